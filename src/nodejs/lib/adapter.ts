@@ -6,8 +6,8 @@ import { Missed } from "./missed";
 import { type Node, type Question, callUser } from "./node";
 import type { Payload } from "./packets";
 import type { Watch } from "./presence";
-import { type AskOptions, type Client, Recovery } from "./recovery";
-import { sendMissed } from "./returns";
+import { Recovery } from "./recovery";
+import { hostOf, sendMissed } from "./recovery/host";
 import { NUMBERS, hasTwin, isShared, nameOf, textOf, typesOf } from "./rooms";
 import { fromJson, toJson } from "./values";
 import { joinWrites } from "./writes";
@@ -17,10 +17,6 @@ import { Telling } from "./telling";
 /** `server` is the id of a Socket.IO server, if only one is meant. */
 type Options = BroadcastOptions & { server?: string };
 
-/** How long other servers may take to answer about sessions, in milliseconds. The user's timeout is for the user's own questions. */
-const SESSION_MS = 5000;
-/** How long clients may have to stay at a server that closes, in milliseconds. They get nothing there, and what they send is lost. */
-const STAY_MS = 2000;
 /** The longest time to wait for answers, in milliseconds: a timer takes no longer one. */
 export const LONGEST_MS = 2 ** 31 - 1 - GRACE_MS;
 
@@ -56,7 +52,7 @@ export class RoomcastAdapter extends ServingAdapter {
     // Socket.IO before 4.6 has neither recovery nor this method, and its `opts` are not set yet when "/" is created.
     const { connectionStateRecovery } = nsp.serverSideEmitWithAck ? nsp.server.opts : {};
     if (connectionStateRecovery) {
-      this.recovery = this.recover(connectionStateRecovery.maxDisconnectionDuration);
+      this.recovery = new Recovery(hostOf(this), connectionStateRecovery.maxDisconnectionDuration, node.options.recoveryBytes);
     }
     try {
       this.native = node.open(nsp.name, nsp.server, this);
@@ -82,7 +78,7 @@ export class RoomcastAdapter extends ServingAdapter {
         }
       } else {
         this.digests.delete(name);
-        if (!isOpen && !this.recovery?.holds(name)) {
+        if (!isOpen && !this.recovery?.sessions.holds(name)) {
           this.native?.leave(name);
         }
       }
@@ -107,7 +103,7 @@ export class RoomcastAdapter extends ServingAdapter {
       this.joins(id, id, this.native?.setClients(this.sids.size) ?? 0);
       const socket = this.socket(id);
       if (socket) {
-        this.recovery?.connect(id, socket.pid);
+        this.recovery?.sessions.connect(id, socket.pid);
       }
     }
     if (rooms.has(id)) {
@@ -152,23 +148,16 @@ export class RoomcastAdapter extends ServingAdapter {
     // `io.close()` has ended all sockets, and closes their connections only after this, which can take seconds. A program that closes the
     // adapter alone keeps its clients.
     const isOver = engine && this.nsp.name === "/" && this.nsp.sockets.size === 0;
-    let staying: NodeJS.Timeout | undefined;
     if (isOver) {
       refuseClients(this.nsp.server);
       // `io.close()` ends the sockets of the other namespaces after those of this one. With their connections, they would end for another reason.
       await Promise.resolve();
-      if (this.recovery && this.node.hasOlder()) {
-        // A server of 0.1.0 asks only once for the session of a client that comes back, and does not find one that is just being handed over.
-        staying = setTimeout(() => sendAway(engine), STAY_MS);
-      } else {
-        sendAway(engine);
-      }
+      sendAway(engine);
     }
     if (this.recovery) {
       // Clients may have data that JSON cannot hold.
       await this.recovery.close().catch((error) => this.node.dropped(error));
     }
-    clearTimeout(staying);
     if (isOver) {
       await endUpgrades(this.nsp.server);
     }
@@ -233,7 +222,7 @@ export class RoomcastAdapter extends ServingAdapter {
   }
 
   override persistSession(session: any): void {
-    this.recovery?.persist(session);
+    this.recovery?.sessions.persist(session);
   }
 
   override async restoreSession(pid: string, offset: string): Promise<any> {
@@ -445,75 +434,12 @@ export class RoomcastAdapter extends ServingAdapter {
     return this.nsp.sockets.get(id) ?? (this.nsp as any)._preConnectSockets?.get(id);
   }
 
-  /** Connects connection state recovery with other servers. */
-  private recover(maxMs: number): Recovery {
-    const ask = (name: string, data: object, { server, waitMs = SESSION_MS, isEnough, miss }: AskOptions = {}) =>
-      new Promise<any[]>((resolve) => {
-        const answers: any[] = [];
-        const look = () => {
-          if (isEnough?.(answers)) {
-            resolve(answers);
-          }
-        };
-        look();
-        const payload = { body: Buffer.from(JSON.stringify(data)), attachments: [] };
-        const opts = { rooms: new Set<string>(), server };
-        this.ask("ServerEvent", [RECOVERY + name], opts, waitMs, payload, {
-          answer: ({ failed }, body) => {
-            if (!failed) {
-              answers.push(JSON.parse(body.toString()));
-              look();
-            }
-          },
-          end: (missing) => {
-            miss?.(missing);
-            resolve(answers);
-          },
-        });
-      });
-    const { pingInterval = 25_000, pingTimeout = 20_000 } = (this.nsp.server as any).opts;
-    const host = {
-      serverId: this.node.serverId(this.nsp.server),
-      // engine.io waits a second time when something else than the answer comes.
-      silenceMs: pingInterval + 2 * pingTimeout,
-      hold: (room: string) => this.hold(room),
-      release: (room: string) => this.release(room),
-      areLinksMissing: () => this.node.areLinksMissing(),
-      hasOlder: () => this.node.hasOlder(),
-      isAnyAlive: (servers: string[]) =>
-        servers.length > 0 && this.node.members().some(({ id, state }) => servers.includes(id) && state !== "dead" && state !== "leaving"),
-      servers: () => this.native?.servers() ?? 1,
-      ask: async (name: string, data: object, options?: AskOptions) => {
-        try {
-          return this.native && !this.isClosed ? await ask(name, data, options) : [];
-        } catch (error) {
-          this.node.dropped(error);
-          return [];
-        }
-      },
-      decode: (payload: Payload, offset: string) => [...this.packets.decode(payload), offset],
-      session: ({ sid, pid }: Client) => {
-        const socket = this.socket(sid);
-        return socket?.pid === pid ? { sid, pid, rooms: [...socket.rooms], data: socket.data } : undefined;
-      },
-      disconnect: ({ sid, pid }: Client) => {
-        const socket: any = this.nsp.sockets.get(sid);
-        if (socket?.pid === pid) {
-          // Otherwise engine.io waits up to 30 s for the next request of long-polling, and keeps the process running.
-          socket.conn.transport.discard?.();
-          callUser(() => socket.conn.onClose("transport close"));
-        }
-      },
-    };
-    return new Recovery(host, maxMs, this.node.options.recoveryBytes);
-  }
-
-  /** A client that may come back needs a room. */
+  /** Keeps a room open for a client that may come back. */
   protected hold(room: string): void {
     this.native?.hold(room);
   }
 
-  /** None needs it any more. */
+  /** Closes such a room, unless it has members. */
   protected release(room: string): void {
     if (!this.digests.has(room) && !this.rooms.has(room) && !hasTwin(this.rooms, room)) {
       this.native?.leave(room);

@@ -3,9 +3,9 @@
 import { createHash } from "node:crypto";
 import { Adapter, type BroadcastOptions } from "socket.io-adapter";
 import { LONGEST_MS, RoomcastAdapter } from "./adapter";
-import { OLD } from "./log";
 import { callUser } from "./node";
 import { OldCluster } from "./old-cluster";
+import { OLD } from "./recovery/log";
 import { nameOf } from "./rooms";
 import { GRACE_MS } from "./serving";
 
@@ -32,7 +32,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
         nsp,
         rooms,
         sids,
-        wants: (room) => rooms.has(room) || rooms.has(+room as any) || !!this.recovery?.holds(room),
+        wants: (room) => rooms.has(room) || rooms.has(+room as any) || !!this.recovery?.sessions.holds(room),
         deliver: (packet, opts) => {
           try {
             this.hear(packet, opts);
@@ -59,9 +59,9 @@ export class AlongsideAdapter extends RoomcastAdapter {
     const payload = this.packets.encode(packet.data);
     const [rooms, except] = [Array.from(opts.rooms, nameOf), Array.from(opts.except!, nameOf)];
     const { recovery } = this;
-    const name = this.names.next(payload.body, rooms, except, (offset) => recovery.has(offset));
+    const name = this.names.next(payload.body, rooms, except, (offset) => recovery.log.has(offset));
     const offset = recovery.keep({ payload, rooms, except }, name);
-    recovery.whoHas(offset).forEach((id) => opts.except!.add(id));
+    recovery.sessions.whoHas(offset).forEach((id) => opts.except!.add(id));
     Adapter.prototype.broadcast.call(this, this.packets.event(payload, packet.data, offset), opts);
   }
 
@@ -112,7 +112,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
 
   /** With sharded Redis, each room has a channel: as long as clients are there, or may come back. */
   override emit(event: string | symbol, ...args: any[]): boolean {
-    if (event !== "delete-room" || !this.recovery?.holds(args[0])) {
+    if (event !== "delete-room" || !this.recovery?.sessions.holds(args[0])) {
       this.old?.member.emit(event, ...args);
     }
     return super.emit(event, ...args);

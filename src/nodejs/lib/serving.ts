@@ -138,7 +138,7 @@ export abstract class ServingAdapter extends Adapter {
     }));
     const opts = this.select(head);
     if (opts) {
-      this.recovery?.whoHas(offset).forEach((id) => opts.except!.add(id));
+      this.recovery?.sessions.whoHas(offset).forEach((id) => opts.except!.add(id));
       this.exceptNewer(opts, beforeUs, JOIN_GRACE_US);
       this.delivered(head, () => super.broadcast(packet, opts));
     }
@@ -146,7 +146,7 @@ export abstract class ServingAdapter extends Adapter {
 
   /** Messages of other servers were lost on their way here. */
   lose(): void {
-    this.recovery?.lose();
+    this.recovery?.log.loseAll(Date.now());
   }
 
   private delivered({ flags }: Selected, deliver: () => void): void {

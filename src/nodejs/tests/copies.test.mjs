@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, before, beforeEach, mock, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Copies, Teller } from "../dist/copies.js";
+import { Copier, Copies } from "../dist/recovery/copies.js";
 import { Recovery } from "../dist/recovery.js";
 import { until } from "./cluster.mjs";
 
@@ -31,7 +31,6 @@ function start(id, serve = (recovery, name, data) => recovery.serve(name, data),
     release: () => {},
     areLinksMissing: () => [...known.values()].some(({ isLinked }) => !isLinked),
     isAnyAlive: (names) => names.some((name) => known.has(name)),
-    hasOlder: () => [...known.values()].some(({ isOlder }) => isOlder),
     servers: () => known.size,
     ask: async (name, data, { server: only, miss, waitMs } = {}) => {
       const others = [...known].filter(([other]) => other !== id && [undefined, other].includes(only));
@@ -62,7 +61,7 @@ function emit(from, text, ...others) {
 
 async function connect(server) {
   server.clients.set(pid, session);
-  server.recovery.connect(session.sid, pid);
+  server.recovery.sessions.connect(session.sid, pid);
   await until("another server has a copy", () => [...servers.values()].some(({ recovery }) => recovery.copies.find(pid)));
 }
 
@@ -86,10 +85,10 @@ test("after a crash, each server says what it sent since the last message, which
 
 test("a client gets what it missed, although the server crashes to which it came back first", async () => {
   const [a, b, c] = ["a", "b", "c"].map((id) => start(id));
-  a.recovery.connect(session.sid, pid);
+  a.recovery.sessions.connect(session.sid, pid);
   const last = emit(b, "last", a);
   emit(b, "missed", a);
-  a.recovery.persist(session);
+  a.recovery.sessions.persist(session);
   mock.timers.tick(5000);
   c.recovery.keep({ rooms: ["elsewhere"], except: [], payload: { body: Buffer.from("[]"), attachments: [] } });
   // This answer does not reach the client.
@@ -160,17 +159,17 @@ test("a server that stood still does not give a session that has moved on", asyn
   const last = emit(a, "last", b);
   servers.delete("a");
   assert.ok(await b.recovery.restore(pid, last));
-  b.recovery.persist({ ...session, data: { name: "Bea" } });
+  b.recovery.sessions.persist({ ...session, data: { name: "Bea" } });
   // It is back, and notices only now that the client was gone.
   servers.set("a", a);
-  a.recovery.persist(session);
+  a.recovery.sessions.persist(session);
   assert.deepEqual((await c.recovery.restore(pid, last)).data, { name: "Bea" });
 });
 
 test("a server that stood still gives a session away when it has what others sent meanwhile", async () => {
   const [a, b] = [start("a"), start("b")];
   const last = emit(a, "last", b);
-  b.recovery.persist(session);
+  b.recovery.sessions.persist(session);
   const offset = emit(a, "missed");
   b.isLinked = false;
   mock.timers.tick(1000);
@@ -193,7 +192,7 @@ test("a server that stood still gives a session itself, as soon as it is linked 
   const restored = a.recovery.restore(pid, last);
   await sleep(100);
   b.recovery.keep({ rooms: ["room"], except: [], payload: { body: Buffer.from('["missed"]'), attachments: [] } }, offset);
-  b.recovery.persist(session);
+  b.recovery.sessions.persist(session);
   b.isLinked = true;
   assert.deepEqual(missed(await restored), ["missed"]);
 });
@@ -210,13 +209,13 @@ test("a client does not wait for ever for a server that is not linked again", { 
 test("a client starts anew when messages were lost on their way to its server", async () => {
   const [a, b] = [start("a"), start("b")];
   const last = emit(a, "last", b);
-  b.recovery.persist(session);
+  b.recovery.sessions.persist(session);
   mock.timers.tick(1);
-  b.recovery.lose();
+  b.recovery.log.loseAll(Date.now());
   assert.equal(await b.recovery.restore(pid, last), null);
   // With a newer message, the client was there when the others were lost.
   const next = emit(a, "next", b);
-  b.recovery.persist(session);
+  b.recovery.sessions.persist(session);
   assert.deepEqual(missed(await b.recovery.restore(pid, next)), []);
 });
 
@@ -232,7 +231,7 @@ test("a client gets what its server missed, because that could not reach another
   cut = ["a", "b"];
   const offset = emit(b, "missed", c);
   const last = emit(c, "last", a, b);
-  a.recovery.persist(session);
+  a.recovery.sessions.persist(session);
   const restored = c.recovery.restore(pid, last);
   await link(a, offset);
   assert.deepEqual(missed(await restored), ["missed"]);
@@ -246,7 +245,7 @@ test("a server that cannot be reached from everywhere has not crashed", async ()
   const last = ["1", "2", "3"].map((text) => emit(c, text, a, b)).at(-1);
   const restored = b.recovery.restore(pid, last);
   await sleep(50);
-  a.recovery.persist(session);
+  a.recovery.sessions.persist(session);
   await link(a, offset);
   assert.deepEqual(missed(await restored), ["missed"]);
 });
@@ -256,17 +255,17 @@ test("a client gets nothing twice that comes late to its new server", async () =
   cut = ["b", "c"];
   const offset = emit(b, "late", a);
   const last = ["1", "2", "3"].map((text) => emit(a, text, b, c)).at(-1);
-  a.recovery.persist(session);
+  a.recovery.sessions.persist(session);
   assert.deepEqual(missed(await c.recovery.restore(pid, last)), []);
-  assert.deepEqual(c.recovery.whoHas(offset), [session.sid]);
-  assert.deepEqual(c.recovery.whoHas(emit(b, "new")), []);
+  assert.deepEqual(c.recovery.sessions.whoHas(offset), [session.sid]);
+  assert.deepEqual(c.recovery.sessions.whoHas(emit(b, "new")), []);
 });
 
 /** A server of the first version. */
 function startOlder() {
   // It knows these questions, and sends and takes these fields.
   const known = ["find", "take", "heir", "hold", "inherit"];
-  const old = start("old", async (recovery, name, { isNew: _, ...data }) => {
+  return start("old", async (recovery, name, { isNew: _, ...data }) => {
     const answer = known.includes(name) ? await recovery.serve(name, data) : undefined;
     if (name !== "take" || !answer) {
       return answer;
@@ -274,39 +273,18 @@ function startOlder() {
     const { from, entries, sessions: [{ session, names, left }] } = answer;
     return { from, entries: entries.map(({ at: _, ...entry }) => entry), sessions: [{ session, names, left }] };
   });
-  return Object.assign(old, { isOlder: true });
 }
 
 test("a client of an older server that is busy comes back when that server answers", async () => {
   const [old, server] = [startOlder(), start("new")];
   const last = emit(old, "last", server);
-  old.recovery.persist(session);
+  old.recovery.sessions.persist(session);
   emit(old, "missed");
   cut = ["old", "new"];
   const restored = server.recovery.restore(pid, last);
   await sleep(50);
   cut = [];
   assert.deepEqual(missed(await restored), ["missed"]);
-});
-
-test("an older server gets a session although a third server is too busy to answer", async () => {
-  const [a, b] = ["a", "b"].map((id) => start(id));
-  const last = emit(a, "last", b);
-  a.recovery.persist(session);
-  emit(a, "missed");
-  cut = ["a", "b"];
-  // As the first version asks. It gets nothing when this server waits for the third one until it gives up.
-  const { entries } = await a.serve("take", { pid, offset: last });
-  assert.equal(entries.filter(({ body }) => body).length, 1);
-});
-
-test("after a crash, a client starts anew when an older server may have sent something to it", async () => {
-  const [a, b, old] = [start("a"), start("b"), startOlder()];
-  await connect(a);
-  const last = emit(b, "last", a);
-  emit(old, "missed", a);
-  servers.delete("a");
-  assert.equal(await b.recovery.restore(pid, last), null);
 });
 
 test("a server that begins to close still takes what an older one gives it, and hands it on", async () => {
@@ -328,12 +306,12 @@ test("a server that begins to close still takes what an older one gives it, and 
 test("sessions move between servers of this version and of the first one", async () => {
   const [old, server] = [startOlder(), start("new")];
   const first = emit(old, "first", server);
-  old.recovery.persist(session);
+  old.recovery.sessions.persist(session);
   emit(server, "second", old);
   const restored = await server.recovery.restore(pid, first);
   assert.deepEqual(missed(restored), ["second"]);
   const [[, second]] = restored.missed();
-  server.recovery.persist(session);
+  server.recovery.sessions.persist(session);
   emit(old, "third", server);
   // As the first version asks.
   assert.deepEqual(server.serve("find", { pid }), session.rooms);
@@ -349,7 +327,7 @@ test("data that does not fit costs only its own client the copy", async () => {
   const odd = { large: "x".repeat(2 << 20), bigint: 1n };
   for (const [pid, data] of Object.entries(odd)) {
     a.clients.set(pid, { sid: pid, pid, rooms: [pid], data });
-    a.recovery.connect(pid, pid);
+    a.recovery.sessions.connect(pid, pid);
   }
   await connect(a);
   assert.deepEqual(Object.keys(odd).map((pid) => b.recovery.copies.find(pid)), [undefined, undefined]);
@@ -359,7 +337,7 @@ test("a server that closes hands over any number of sessions", async () => {
   const [a, b] = ["a", "b"].map((id) => start(id));
   const last = emit(a, "last");
   const pids = Array.from({ length: 20_001 }, (_, index) => `client ${index}`);
-  pids.forEach((pid) => a.recovery.persist({ ...session, pid }));
+  pids.forEach((pid) => a.recovery.sessions.persist({ ...session, pid }));
   emit(a, "missed");
   await a.recovery.close();
   // Only one server has a session.
@@ -382,7 +360,7 @@ test("a client that comes back while its server hands the sessions over changes 
     return recovery.serve(question, data);
   });
   const last = emit(a, "last");
-  pids.forEach((pid) => a.recovery.persist({ ...session, pid }));
+  pids.forEach((pid) => a.recovery.sessions.persist({ ...session, pid }));
   emit(a, "missed");
   await a.recovery.close();
   servers.delete("a");
@@ -405,7 +383,7 @@ for (const question of ["heir", "hold", "inherit"]) {
     });
     const c = start("c");
     const last = emit(a, "last", b, c);
-    a.recovery.persist(session);
+    a.recovery.sessions.persist(session);
     emit(a, "missed");
     await a.recovery.close();
     await closed;
@@ -431,10 +409,10 @@ test("a server that closes gives the newest messages when there is no time for a
   }, options);
   for (const pid of ["old", "new"]) {
     a.clients.set(pid, { ...session, pid });
-    a.recovery.connect(session.sid, pid);
+    a.recovery.sessions.connect(session.sid, pid);
   }
   const offsets = Array.from({ length: 40 }, (_, number) => emit(a, `${number} ${"x".repeat(300_000)}`));
-  a.clients.forEach((session) => a.recovery.persist(session));
+  a.clients.forEach((session) => a.recovery.sessions.persist(session));
   await a.recovery.close();
   servers.delete("a");
   assert.ok(mostOpen > 1 && now < 14_000, `${mostOpen} at a time, ${now} ms`);
@@ -449,15 +427,15 @@ test("what servers hand over takes half of the memory at most", async () => {
   for (let number = 0; number < 10; number++) {
     const { recovery, clients } = start("closing");
     clients.set(String(number), { ...session, pid: String(number) });
-    recovery.connect(session.sid, String(number));
+    recovery.sessions.connect(session.sid, String(number));
     const offsets = Array.from({ length: 50 }, () => recovery.keep({ ...message, isOwn: true }));
     last.push(offsets.at(-2));
-    clients.forEach((session) => recovery.persist(session));
+    clients.forEach((session) => recovery.sessions.persist(session));
     await recovery.close();
     servers.delete("closing");
   }
   const { log, sessions } = heir.recovery;
-  const logs = new Set([log, ...sessions.all().map(({ before }) => before.log)]);
+  const logs = new Set([log, ...sessions.all().map(({ origin }) => origin.log)]);
   const bytes = [...logs].reduce((sum, { bytes }) => sum + bytes, 0);
   assert.ok(logs.size === 11 && bytes > 30_000 && bytes <= 50_000, `${bytes} bytes in ${logs.size} logs`);
   // The newest are still there.
@@ -468,12 +446,12 @@ test("what servers hand over takes half of the memory at most", async () => {
 
 test("nothing is left of clients that left for good", () => {
   const { recovery } = start("a");
-  recovery.connect(session.sid, pid);
+  recovery.sessions.connect(session.sid, pid);
   mock.timers.tick(10_000);
-  assert.equal(recovery.clients.size, 0);
-  recovery.persist(session);
+  assert.equal(recovery.sessions.clients.size, 0);
+  recovery.sessions.persist(session);
   mock.timers.tick(70_000);
-  assert.equal(recovery.sessions.sessions.size, 0);
+  assert.equal(recovery.sessions.stored.size, 0);
 });
 
 test("clients may stay away for ever", async (t) => {
@@ -482,7 +460,7 @@ test("clients may stay away for ever", async (t) => {
   // A timer takes no longer time, and ends at once instead.
   setInterval.mock.calls.forEach(({ arguments: [, ms] }) => assert.ok(ms < 2 ** 31, String(ms)));
   const last = emit(a, "last");
-  a.recovery.persist(session);
+  a.recovery.sessions.persist(session);
   emit(a, "missed");
   await a.recovery.close();
   servers.delete("a");
@@ -497,12 +475,12 @@ test("another server is asked only when something has changed, but for a rare si
     return name === "copy" ? [++told] : ["b"];
   };
   const copy = { session: { ...session }, start: 0, returns: 0 };
-  const teller = new Teller("a", ask, () => [copy], () => count, 600_000);
+  const copier = new Copier({ serverId: "a", ask, servers: () => count }, () => [copy], 600_000);
   /** Looks so many times, and returns how often the other server was told something. */
   const look = async (times = 1) => {
     const before = told;
     for (let time = 0; time < times; time++) {
-      await teller.look();
+      await copier.look();
     }
     return told - before;
   };
@@ -516,7 +494,7 @@ test("another server is asked only when something has changed, but for a rare si
   // The other server may have gone.
   count = 3;
   assert.equal(await look(), 1);
-  await teller.close();
+  await copier.close();
 });
 
 test("a server without sessions tells nothing, until there are some again", async () => {
@@ -524,17 +502,17 @@ test("a server without sessions tells nothing, until there are some again", asyn
   const ask = async (name, data) => (name === "copy" ? [news.push(data)] : ["b"]);
   const copy = { session, start: 0, returns: 0 };
   let sessions = [];
-  const teller = new Teller("a", ask, () => sessions, () => 2, 1000, () => sessions.length > 0);
+  const copier = new Copier({ serverId: "a", ask, servers: () => 2 }, () => sessions, 1000, () => sessions.length > 0);
   for (let time = 0; time < 2; time++) {
     sessions = [copy];
-    teller.begin();
+    copier.begin();
     await until("the other server has it", () => news.length > 0);
     sessions = [];
-    await until("nothing is looked for any more", () => !teller.isRunning);
+    await until("nothing is looked for any more", () => !copier.isRunning);
     const [first, ...later] = news.splice(0);
     assert.deepEqual([first.isFirst, first.changed.length, later.at(-1).gone], [true, 1, [pid]]);
   }
-  await teller.close();
+  await copier.close();
   assert.deepEqual(news, []);
 });
 

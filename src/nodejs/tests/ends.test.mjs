@@ -155,30 +155,16 @@ describe("a server that stays", { timeout: 250_000 }, () => {
     assert.deepEqual(members.map((count) => count > 0), [true, true]);
   });
 
-  for (const hasOlder of [false, true]) {
-    const beside = hasOlder ? ", after a while also beside a server of 0.1.0" : "";
-    test(`clients go elsewhere before their server has handed over their sessions${beside}`, async (t) => {
-      const closes = await startServer([stays.node.address], { connectionStateRecovery: {} });
-      t.mock.method(closes.node, "hasOlder", () => hasOlder);
-      const { client } = await startClient(closes);
-      const gone = once(client, "disconnect").then(() => "gone");
-      const { recovery } = closes.io.of("/").adapter;
-      const first = new Promise((resolve) => {
-        recovery.close = async () => resolve(await Promise.race([gone, sleep(20_000, "handed over")]));
-      });
-      await closes.io.close();
-      assert.equal(await first, "gone");
-    });
-  }
-
-  test("clients stay until their sessions have been handed over while a server of 0.1.0 is there", async (t) => {
-    const { recovery } = stays.io.of("/").adapter;
+  test("clients go elsewhere before their server has handed over their sessions", async () => {
     const closes = await startServer([stays.node.address], { connectionStateRecovery: {} });
-    t.mock.method(closes.node, "hasOlder", () => true);
-    const { client, socket } = await startClient(closes);
-    const found = once(client, "disconnect").then(() => recovery.sessions.find(socket.pid)?.session.sid);
+    const { client } = await startClient(closes);
+    const gone = once(client, "disconnect").then(() => "gone");
+    const { recovery } = closes.io.of("/").adapter;
+    const first = new Promise((resolve) => {
+      recovery.close = async () => resolve(await Promise.race([gone, sleep(20_000, "handed over")]));
+    });
     await closes.io.close();
-    assert.equal(await found, socket.id);
+    assert.equal(await first, "gone");
   });
 
   test("clients of every namespace go because the server shuts down", async () => {

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Log, readOffset } from "../dist/log.js";
+import { Log, readOffset } from "../dist/recovery/log.js";
 
 /** Keeps a message of about 1,000 bytes, and returns its offset. */
 function keep(log, rooms, except = []) {

@@ -17,7 +17,7 @@ const { PACKAGES, PLATFORM: platform = getPlatform(), NODE } = process.env;
 const [program, ...before] = NODE?.split(" ") ?? [process.execPath];
 const ofSource = { timeout: 250_000, skip: PACKAGES && "it is about the addon that was built here" };
 const project = makeProject();
-const modules = readdirSync(join(PACKAGE, "lib")).map((name) => name.replace(".ts", ""));
+const modules = readdirSync(join(PACKAGE, "lib"), { recursive: true }).flatMap((name) => /^(.*)\.ts$/.exec(name)?.[1].replace("\\", "/") ?? []);
 const built = modules.flatMap((name) => [`dist/${name}.d.ts`, `dist/${name}.js`]);
 const start = 'const { Node } = require("roomcast"); console.log(new Node({ id: "a", listen: "127.0.0.1:0" }).id)';
 const server = `

@@ -4,23 +4,24 @@
 // changes once a second, because nothing says when `socket.data` changes.
 
 import { setImmediate as turn, setTimeout as sleep } from "node:timers/promises";
+import type { Host } from "./host";
 import { readOffset } from "./log";
 import type { Session } from "./sessions";
 
 /** How long a change of a session may wait before another server knows it, in milliseconds. */
 const PAUSE_MS = 1000;
-/** After so many pauses without a change, the other server gets a sign of life. */
+/** After this many pauses without a change, the other server gets a sign of life. */
 const MOST_PAUSES = 30;
 /** How many sessions are looked at before other work has its turn. */
 const SESSIONS_A_TURN = 500;
-/** What goes to another server at once, in characters. */
+/** The length of the sessions in one message, in characters. */
 const PART_LENGTH = 256 * 1024;
 /** Longer sessions have no copy. */
 const MAX_LENGTH = 1 << 20;
 
 export interface Copy {
   session: Session;
-  /** What came until then, the client has, or it was not for the client. On the clock of its server. */
+  /** The client needs nothing older than this. On the clock of its server. */
   start: number;
   /** How many times the client came back. */
   returns: number;
@@ -38,10 +39,10 @@ interface News {
 }
 
 /** Tells another server which sessions are here. */
-export class Teller {
+export class Copier {
   /** The other server, once it is chosen. */
   private server: string | undefined;
-  /** What it was told of each session, and in which round the session was still here. */
+  /** The copy that the other server has of each session, and the last round in which the session was here. */
   private readonly told = new Map<string, { text: string; round: number }>();
   /** Begins anywhere, so that many namespaces give their signs of life one after the other. */
   private round = Math.floor(Math.random() * MOST_PAUSES);
@@ -52,17 +53,15 @@ export class Teller {
   private isClosing = false;
 
   constructor(
-    private readonly from: string,
-    private readonly ask: (name: string, data: object, options?: { server?: string; waitMs?: number }) => Promise<any[]>,
+    private readonly host: Pick<Host, "serverId" | "ask" | "servers">,
     private readonly sessions: () => Iterable<Copy>,
-    private readonly servers: () => number,
     /** After how long without a sign of life the other server drops the copies, in milliseconds. */
     private readonly silenceMs: number,
     /** Whether there are clients, also some that are just coming back. */
     private readonly isNeeded: () => boolean,
   ) {}
 
-  /** There are sessions. From now on it looks for changes, until there are none. */
+  /** Looks for changes from now on, until no session is left. */
   begin(): void {
     if (!this.isRunning) {
       this.isRunning = true;
@@ -127,7 +126,7 @@ export class Teller {
       return;
     }
     const before = this.count;
-    this.count = this.servers();
+    this.count = this.host.servers();
     const pauses = Math.max(1, Math.min(MOST_PAUSES, Math.floor(this.silenceMs / 4 / PAUSE_MS)));
     // The other server may have gone.
     if (changed.length > 0 || gone.length > 0 || this.count !== before || this.round % pauses === 0) {
@@ -136,20 +135,20 @@ export class Teller {
   }
 
   private async choose(): Promise<string | undefined> {
-    const servers = this.servers() > 1 ? await this.ask("holder", {}) : [];
+    const servers = this.host.servers() > 1 ? await this.host.ask("holder", {}) : [];
     return servers[Math.floor(Math.random() * servers.length)];
   }
 
   /** Returns whether the other server has everything. If not, all of it is told again, perhaps to another one. */
   private async tell(changed: News["changed"], gone: string[]): Promise<boolean> {
-    const { from, isFirst, server } = this;
+    const { host: { serverId: from }, isFirst, server } = this;
     this.isFirst = false;
     const news: News = { from, now: Date.now(), isFirst, changed, gone };
     // The end of this server does not wait for one that stands still.
-    const [isKept] = await this.ask("copy", news, { server, waitMs: this.isClosing ? PAUSE_MS : undefined });
+    const [isKept] = await this.host.ask("copy", news, { server, waitMs: this.isClosing ? PAUSE_MS : undefined });
     if (!isKept) {
       // If that server only stood still, it has to drop its copies, because nobody tells it what changes.
-      void this.ask("copy", { from, now: Date.now(), isFirst: true, changed: [], gone: [] }, { server });
+      void this.host.ask("copy", { from, now: Date.now(), isFirst: true, changed: [], gone: [] }, { server });
       [this.server, this.isFirst] = [undefined, true];
       this.told.clear();
     }
@@ -159,25 +158,25 @@ export class Teller {
 
 interface Source {
   copies: Map<string, string>;
-  /** What to add to a time there for the time here. */
+  /** Added to a time of that server, gives the time on this one. */
   clock: number;
-  /** The same from the last pieces of news. */
+  /** The last values of `clock`. */
   clocks: number[];
-  /** When it told something last. */
+  /** When the last news came. */
   at: number;
-  /** The same on the clock of the server. */
+  /** When the last news was sent, on the clock of that server. */
   toldAt: number;
 }
 
 /** A copy, and what is known of the server that it comes from. */
-interface Found {
+interface FoundCopy {
   copy: Copy;
   copyOf: string;
   clock: number;
   toldAt: number;
 }
 
-/** What other servers told this one. */
+/** The copies that this server keeps for other servers. */
 export class Copies {
   private readonly sources = new Map<string, Source>();
   private length = 0;
@@ -215,8 +214,8 @@ export class Copies {
   }
 
   /** The newest copy, and the server that it comes from. A client may have been on several servers. */
-  find(pid: string): Found | undefined {
-    const found: Found[] = [];
+  find(pid: string): FoundCopy | undefined {
+    const found: FoundCopy[] = [];
     for (const [copyOf, { copies, clock, toldAt }] of this.sources) {
       const text = copies.get(pid);
       if (text !== undefined) {
@@ -226,8 +225,8 @@ export class Copies {
     return found.sort((a, b) => b.copy.returns - a.copy.returns || b.toldAt - a.toldAt)[0];
   }
 
-  /** The same, and removes it. */
-  take(pid: string): Found | undefined {
+  /** Finds a copy, and removes all copies of the session. */
+  take(pid: string): FoundCopy | undefined {
     const found = this.find(pid);
     this.sources.forEach((source) => this.remove(source, pid));
     return found;
@@ -257,7 +256,7 @@ export class Copies {
   }
 }
 
-/** As JSON; none when the data is too large, or nothing for JSON. After a crash the client starts anew then. */
+/** A copy as JSON. None if the data is too large, or JSON cannot hold it: then the client starts anew after a crash. */
 function write(copy: Copy): string | undefined {
   try {
     const text = JSON.stringify(copy);

@@ -1,19 +1,19 @@
 // Messages and sessions as servers give them to each other, in JSON. (pure)
 //
-// Servers of older versions take part: unknown fields are ignored, and fields marked as newer may be missing.
+// The names of the fields are released. Servers of 0.1.0 ignore most optional fields, and do not send them.
 
-import type { Entry, Log } from "./log";
+import type { Log, Message } from "./log";
 import type { Session } from "./sessions";
 
 export interface Parcel {
   from: string;
   entries: Packed[];
   sessions: Moved[];
-  /** Newer: whether this is only what one of several servers knows of the client. */
+  /** Whether this is only what one of several servers knows of the client. */
   isPart?: boolean;
-  /** Newer: whether a message may be missing in this part. */
+  /** Whether a message may be missing in this part. */
   isIncomplete?: boolean;
-  /** Newer: the name of the last message of each server that came where the parcel comes from. */
+  /** The last offset of each server in the log of the sender. Only set if messages may come late to the receiver. */
   seen?: string[];
 }
 
@@ -27,7 +27,7 @@ export interface Packed {
   attachments?: number[];
   /** How long ago the message came, in milliseconds. */
   age: number;
-  /** Newer: when it came, on the clock of the server that the parcel comes from. */
+  /** When it came, on the clock of the server that the parcel comes from. */
   at?: number;
 }
 
@@ -37,18 +37,18 @@ export interface Moved {
   names: string[];
   /** For how long the client may still come back, in milliseconds. */
   left: number;
-  /** Newer: what came until then, the client has, or it was not for the client. On the same clock as `at`. */
+  /** The client needs nothing older than this. On the same clock as `at`. */
   start?: number;
-  /** Newer: when the last message for the client came that was dropped to save memory. */
+  /** When the last message for the client came that was dropped to save memory. */
   lostAt?: number;
-  /** Newer: how many times the client came back. */
+  /** How many times the client came back. */
   returns?: number;
-  /** Newer: for a copy, when its server told the last news of its sessions, on its own clock. */
+  /** For a copy: when it was updated, on the clock of its server. */
   toldAt?: number;
 }
 
-export function pack(entries: Entry[], now: number): Packed[] {
-  return entries.map(({ offset, rooms, except, at, payload }) => ({
+export function pack(messages: Message[], now: number): Packed[] {
+  return messages.map(({ offset, rooms, except, at, payload }) => ({
     offset,
     rooms,
     except,
@@ -83,13 +83,8 @@ export function joinParts(from: string, parts: Parcel[], last: Packed): Parcel {
 }
 
 /** A message of which only the offset matters. */
-export function bare({ offset, at }: Pick<Entry, "offset" | "at">): Entry {
+export function bare({ offset, at }: Pick<Message, "offset" | "at">): Message {
   return { offset, rooms: [], except: [], at };
-}
-
-/** Whether JSON can hold something that the user has set. */
-export function isPlain(data: unknown): boolean {
-  return lengthOf(data) > 0;
 }
 
 /** The bytes of something as JSON; 0 if JSON cannot hold it. */

@@ -1,12 +1,12 @@
 // The messages that a server delivered lately, for clients that come back. (pure)
 //
-// The log of the engine, for `keepMissed`, cannot do this. It keeps messages for five minutes at most, and knows the rooms only by their
-// hashes, so older servers could not use what it has. Its clients name the last message of each server, but those of Socket.IO only one: what
-// they got before that depends on the order in which their server delivered all messages.
+// The log of the engine, for `keepMissed`, cannot do this. A client of Socket.IO names only one offset, so what it has depends on the order in
+// which its server delivered all messages, also those for this server alone. The engine keeps an order for each sender, only broadcasts, and for five
+// minutes at most. And it knows rooms by their hashes, where servers of 0.1.1 ask for names.
 
-import type { Payload } from "./packets";
+import type { Payload } from "../packets";
 
-export interface Entry {
+export interface Message {
   /** The name of the message, the same on every server. */
   offset: string;
   /** None when the message is for everybody. */
@@ -14,7 +14,7 @@ export interface Entry {
   except: string[];
   /** None when only the offset matters, or when the message was dropped to save memory. */
   payload?: Payload;
-  /** When the message came, in milliseconds. No two entries of a log have the same time. */
+  /** When the message came, in milliseconds. No two messages of a log have the same time. */
   at: number;
   /** Whether the message is only for clients of the server that delivered it. */
   isLocal?: boolean;
@@ -23,19 +23,19 @@ export interface Entry {
 }
 
 interface Shelf {
-  entries: Entry[];
+  messages: Message[];
   bytes: number;
   /** When the last message came that was dropped to save memory. */
   lostAt: number;
 }
 
-/** The smallest difference between two times, which a number can still hold: so many make a millisecond. */
+/** Times differ by whole steps. A number cannot hold smaller ones. */
 const STEPS_PER_MS = 1024;
 /** An offset has the time in digits of base 36: the milliseconds, and two digits for the steps. */
 const STEP_DIGITS = 36 ** 2;
 /** Milliseconds since 1970 are more than this, and a number that only counts messages is less. */
 const FIRST_MS = 1e12;
-/** In the offset of a message of an old cluster, a hash of the message stands for the server, after this. */
+/** In the offset of a message of an old cluster, this and a hash of the message stand for the server. */
 export const OLD = "old-";
 /** An offset: a number, which is the time on newer servers, and the id of a server. */
 const OFFSET = /^[0-9a-z]{1,16}@[\w-]{1,32}$/;
@@ -43,8 +43,8 @@ const OFFSET = /^[0-9a-z]{1,16}@[\w-]{1,32}$/;
 export class Log {
   /** The messages by room. Those to everybody are under `undefined`. A message to several rooms takes the memory of the first. */
   private readonly shelves = new Map<string | undefined, Shelf>();
-  private readonly entries = new Map<string, Entry>();
-  /** The name of the last message of each server, by the id in it. */
+  private readonly messages = new Map<string, Message>();
+  /** The offset of the last message of each server, by the id of the server. */
   readonly newest = new Map<string, string>();
   /** The memory that the messages take. */
   bytes = 0;
@@ -72,56 +72,56 @@ export class Log {
   }
 
   /** Adds a message. Without an offset it gets one, in the name of this server. */
-  keep({ rooms, except, payload, isLocal, isOwn }: Omit<Entry, "offset" | "at">, now: number, offset = ""): Entry {
+  keep({ rooms, except, payload, isLocal, isOwn }: Omit<Message, "offset" | "at">, now: number, offset = ""): Message {
     const at = Math.max(this.lastAt + 1 / STEPS_PER_MS, now);
     this.lastAt = at;
-    const entry: Entry = { offset: offset || this.name(at), rooms, except, payload, at, isLocal, isOwn };
-    this.entries.set(entry.offset, entry);
-    const server = entry.offset.slice(entry.offset.indexOf("@") + 1);
+    const message: Message = { offset: offset || this.name(at), rooms, except, payload, at, isLocal, isOwn };
+    this.messages.set(message.offset, message);
+    const server = message.offset.slice(message.offset.indexOf("@") + 1);
     if (!server.startsWith(OLD)) {
-      this.newest.set(server, entry.offset);
+      this.newest.set(server, message.offset);
     }
-    if (entry.payload) {
-      const rooms = entry.rooms.length > 0 ? entry.rooms : [undefined];
-      rooms.forEach((room) => this.shelf(room).entries.push(entry));
-      this.shelf(rooms[0]).bytes += size(entry);
-      this.bytes += size(entry);
+    if (message.payload) {
+      const rooms = message.rooms.length > 0 ? message.rooms : [undefined];
+      rooms.forEach((room) => this.shelf(room).messages.push(message));
+      this.shelf(rooms[0]).bytes += size(message);
+      this.bytes += size(message);
       if (this.bytes > this.maxBytes) {
         this.shrink();
       }
     }
-    return entry;
+    return message;
   }
 
   has(offset: string): boolean {
-    return this.entries.has(offset);
+    return this.messages.has(offset);
   }
 
   timeOf(offset: string): number | undefined {
-    return this.entries.get(offset)?.at;
+    return this.messages.get(offset)?.at;
   }
 
   /** All messages, the oldest first. */
-  all(): Iterable<Entry> {
-    return this.entries.values();
+  all(): Iterable<Message> {
+    return this.messages.values();
   }
 
   /** The messages for a client in these rooms that came after a time, the oldest first. */
-  after(names: string[], at: number): Entry[] {
-    const found = new Set<Entry>();
+  after(names: string[], at: number): Message[] {
+    const found = new Set<Message>();
     for (const room of [undefined, ...names]) {
-      const entries = this.shelves.get(room)?.entries ?? [];
-      for (let index = entries.length - 1; index >= 0 && entries[index].at > at; index--) {
-        found.add(entries[index]);
+      const messages = this.shelves.get(room)?.messages ?? [];
+      for (let index = messages.length - 1; index >= 0 && messages[index].at > at; index--) {
+        found.add(messages[index]);
       }
     }
-    const isFor = ({ except }: Entry) => !except.some((room) => names.includes(room));
+    const isFor = ({ except }: Message) => !except.some((room) => names.includes(room));
     return [...found].filter(isFor).sort((a, b) => a.at - b.at);
   }
 
   /**
-   * Until when a client has everything, by the last offset that it got. A client whose last message is not here any more got no newer one,
-   * so it has what was forgotten, and what came before `start`. Returns `undefined` when a message may be missing that is lost.
+   * The time until which a client has everything, by its last offset. If that message is not here any more, the client got no newer one, so it
+   * needs nothing that was forgotten, or that came before `start`. Returns `undefined` if a message for the client may be lost.
    */
   position(names: string[], offset: string, start: number): number | undefined {
     const known = this.timeOf(offset);
@@ -136,21 +136,27 @@ export class Log {
   }
 
   /** Clients miss a message for good, because it never came, or there is no time to give it to another server. */
-  lose({ rooms, at }: Pick<Entry, "rooms" | "at">): void {
+  lose({ rooms, at }: Pick<Message, "rooms" | "at">): void {
     for (const room of rooms.length > 0 ? rooms : [undefined]) {
       const shelf = this.shelf(room);
       shelf.lostAt = Math.max(shelf.lostAt, at);
     }
   }
 
-  /** Forgets what came until a time. */
+  /** Messages of another server were lost on their way here. Only clients that connect from now on miss nothing. */
+  loseAll(now: number): void {
+    this.lastAt = Math.max(now, this.lastAt);
+    this.lose({ rooms: [], at: this.lastAt });
+  }
+
+  /** Forgets the messages up to a time. */
   forget(at: number): void {
     this.forgottenAt = at;
     this.newest.forEach((offset, server) => this.has(offset) || this.newest.delete(server));
     for (const [room, shelf] of this.shelves) {
-      const first = shelf.entries.findIndex((entry) => entry.at > at);
-      this.drop(room, shelf, first < 0 ? shelf.entries.length : first);
-      if (shelf.entries.length === 0 && shelf.lostAt <= at) {
+      const first = shelf.messages.findIndex((message) => message.at > at);
+      this.drop(room, shelf, first < 0 ? shelf.messages.length : first);
+      if (shelf.messages.length === 0 && shelf.lostAt <= at) {
         this.shelves.delete(room);
       }
     }
@@ -168,7 +174,7 @@ export class Log {
   private shelf(room: string | undefined): Shelf {
     let shelf = this.shelves.get(room);
     if (!shelf) {
-      shelf = { entries: [], bytes: 0, lostAt: 0 };
+      shelf = { messages: [], bytes: 0, lostAt: 0 };
       this.shelves.set(room, shelf);
     }
     return shelf;
@@ -187,44 +193,44 @@ export class Log {
     for (const [room, shelf] of this.shelves) {
       let count = 0;
       for (let bytes = shelf.bytes; bytes > share; count++) {
-        bytes -= pays(room, shelf.entries[count]) ? size(shelf.entries[count]) : 0;
+        bytes -= pays(room, shelf.messages[count]) ? size(shelf.messages[count]) : 0;
       }
       if (count > 0) {
-        shelf.lostAt = shelf.entries[count - 1].at;
+        shelf.lostAt = shelf.messages[count - 1].at;
         this.lostAt = Math.max(this.lostAt, shelf.lostAt);
         this.drop(room, shelf, count);
       }
     }
     // Messages to several rooms were dropped from the first one only.
     for (const shelf of this.shelves.values()) {
-      const lost = shelf.entries.filter(({ payload }) => !payload);
+      const lost = shelf.messages.filter(({ payload }) => !payload);
       if (lost.length > 0) {
         shelf.lostAt = Math.max(shelf.lostAt, lost.at(-1)!.at);
-        shelf.entries = shelf.entries.filter(({ payload }) => payload);
+        shelf.messages = shelf.messages.filter(({ payload }) => payload);
       }
     }
   }
 
   private drop(room: string | undefined, shelf: Shelf, count: number): void {
-    for (const entry of shelf.entries.splice(0, count)) {
-      if (entry.payload && pays(room, entry)) {
-        shelf.bytes -= size(entry);
-        this.bytes -= size(entry);
-        this.entries.delete(entry.offset);
+    for (const message of shelf.messages.splice(0, count)) {
+      if (message.payload && pays(room, message)) {
+        shelf.bytes -= size(message);
+        this.bytes -= size(message);
+        this.messages.delete(message.offset);
         // It may be in other rooms, too.
-        entry.payload = undefined;
+        message.payload = undefined;
       }
     }
   }
 }
 
-/** Whether a client can have got a text as an offset. */
+/** Whether a text of a client has the form of an offset. */
 export function isOffset(text: string): boolean {
   return OFFSET.test(text);
 }
 
 /**
- * The server that sent a message, and when, on the clock of that server. Emitters and servers of older versions have a small number
+ * The server that sent a message, and when, on the clock of that server. Emitters and servers of 0.1.0 have a small number
  * there, which grows with each message, too.
  */
 export function readOffset(offset: string): { at: number; server: string } {
@@ -235,11 +241,11 @@ export function readOffset(offset: string): { at: number; server: string } {
 }
 
 /** Whether the memory of a message counts for a room. */
-function pays(room: string | undefined, { rooms }: Entry): boolean {
+function pays(room: string | undefined, { rooms }: Message): boolean {
   return rooms[0] === room;
 }
 
-/** The memory of a message: with what an entry takes by itself, and about as much as a name has. */
-export function size({ payload, rooms, except }: Entry): number {
+/** The memory of a message: its body, 300 bytes for the objects, and 24 for each name. */
+export function size({ payload, rooms, except }: Message): number {
   return (payload?.body.length ?? 0) + 300 + 24 * (rooms.length + except.length);
 }
