@@ -78,7 +78,7 @@ struct Waiting {
     lost: u64,
     /// Whether JavaScript has been woken, and has not taken the records yet.
     is_awake: bool,
-    /// Open checks whether the event loop runs. They end when JavaScript calls [`Engine::take`], which drops the senders.
+    /// Open checks whether the event loop runs. They end when JavaScript calls [`NativeNode::take`], which drops the senders.
     asking: Vec<oneshot::Sender<()>>,
 }
 
@@ -221,7 +221,7 @@ pub fn run_command(args: Vec<String>) -> u32 {
 
 /// A server of the cluster, or an emitter.
 #[napi]
-pub struct Engine {
+pub struct NativeNode {
     /// `None` once [`drain`](Self::drain) was called, which then owns the server and frees its port at the end.
     running: Option<Running>,
     /// Returns the server until it has left. While it drains, it still passes requests on to the servers of their sessions.
@@ -238,7 +238,7 @@ struct Running {
 }
 
 #[napi]
-impl Engine {
+impl NativeNode {
     /// Starts a server or an emitter, with options in JSON. `wake` is called when messages wait for [`take`](Self::take).
     #[napi(factory)]
     pub fn start(options: String, is_emitter: bool, wake: Function<'_, (), ()>) -> Result<Self> {

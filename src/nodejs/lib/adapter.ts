@@ -168,7 +168,7 @@ export class RoomcastAdapter extends ServingAdapter {
       return;
     }
     // With the answers that wait.
-    this.node.flush();
+    this.node.outgoing.flush();
     this.native.close();
     if (!this.node.closed(this) && this.ownsNode) {
       await this.node.drain();

@@ -4,7 +4,7 @@ import { type IncomingMessage, type Server, type ServerResponse, createServer } 
 import { setTimeout as sleep } from "node:timers/promises";
 import type { TLSSocket } from "node:tls";
 import { type Connection, type Detour, Detours, openSocket } from "./detours";
-import type { NativeEngine } from "./native";
+import type { NativeNode } from "./native";
 
 /** The most bytes of headers in a request that another server passes on. High, because that server has checked its own limit. */
 const HEADER_BYTES = 1 << 20;
@@ -23,10 +23,10 @@ const SOON_MS = 5;
 const isBun = "bun" in process.versions;
 
 /** What answers requests in a server of engine.io. */
-type Handlers = Pick<Engine, "handleRequest" | "handleUpgrade">;
+type Handlers = Pick<EngineIo, "handleRequest" | "handleUpgrade">;
 
 /** A server of engine.io. */
-interface Engine {
+interface EngineIo {
   /** Missing if it does not use the HTTP server of Node.js. */
   onWebSocket?: unknown;
   opts: { transports?: string[]; maxHttpBufferSize: number; maxBufferedChunks?: number; httpRequestBodyTimeout?: number };
@@ -54,9 +54,9 @@ interface EngineSocket {
 }
 
 interface SocketIoServer {
-  engine?: Engine;
+  engine?: EngineIo;
   httpServer?: Server;
-  bind(engine: Engine): unknown;
+  bind(engine: EngineIo): unknown;
 }
 
 /** Passes requests on for the Socket.IO servers of a node. */
@@ -70,7 +70,7 @@ export class AnyServer {
   private readonly server = createServer({ maxHeaderSize: HEADER_BYTES, keepAliveTimeout: 0 });
   readonly detours: Detours;
 
-  constructor(readonly native: NativeEngine) {
+  constructor(readonly native: NativeNode) {
     this.detours = new Detours(native);
     // These requests are never passed on a second time.
     this.server.on("request", (req, res) => {
@@ -133,7 +133,7 @@ export class AnyServer {
     return own;
   }
 
-  private addEngine(engine: Engine, httpServer?: Server): void {
+  private addEngine(engine: EngineIo, httpServer?: Server): void {
     if (!engine.onWebSocket || isBun) {
       // `@socket.io/bun-engine` has no such option, and always takes both.
       if (engine.opts.transports?.includes("polling") ?? true) {
@@ -170,7 +170,7 @@ class Entrance {
   isClosing = false;
 
   constructor(
-    readonly engine: Engine,
+    readonly engine: EngineIo,
     /** Belongs to the latest adapter. */
     public anyServer: AnyServer,
     httpServer?: Server,

@@ -3,7 +3,7 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { Socket } from "node:net";
 import type { Duplex } from "node:stream";
-import type { NativeDetour, NativeEngine } from "./native";
+import type { NativeDetour, NativeNode } from "./native";
 
 /** When a WebSocket has ended, how long its client may read nothing of what is left, in milliseconds. */
 const GOODBYE_MS = 5000;
@@ -40,7 +40,7 @@ export class Detours {
   /** What takes the answers from the engine, by the numbers of the requests. */
   readonly open = new Map<number, (answer: Answer, part: Buffer) => void>();
 
-  constructor(private readonly native: NativeEngine) {}
+  constructor(private readonly native: NativeNode) {}
 
   /** Passes a request of long-polling on. Calls `begin` right before the answer. */
   passRequest(req: IncomingMessage, res: ServerResponse, id: string, body: Buffer, begin: () => void, refuse: () => void): Detour {

@@ -101,8 +101,8 @@ export class Missed {
       const number = node.ask({
         answer: () => {
           // The engine has to know what was emitted here until now.
-          node.flush();
-          back.rest(number).forEach(({ head, payload }) => node.take(JSON.parse(head), payload));
+          node.outgoing.flush();
+          back.rest(number).forEach(({ head, payload }) => node.incoming.take(JSON.parse(head), payload));
           this.coming.delete(coming);
           this.enter(socket, coming);
           known.forEach((name) => name === null || this.adapter["release"](name));

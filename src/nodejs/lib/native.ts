@@ -36,7 +36,7 @@ export interface NativeDetour {
   end(): void;
 }
 
-export interface NativeEngine {
+export interface NativeNode {
   id(): string;
   address(): string;
   lookAt(source: string, addresses: string[]): void;
@@ -61,7 +61,7 @@ export interface NativeEngine {
 }
 
 interface Native {
-  Engine: { start(options: string, isEmitter: boolean, wake: () => void): NativeEngine };
+  NativeNode: { start(options: string, isEmitter: boolean, wake: () => void): NativeNode };
   readBytes(text: string): number | null;
   closestName(name: string, known: string[]): string | null;
   runCommand(args: string[]): number;
@@ -112,8 +112,8 @@ export function getNative(): Native {
 }
 
 /** Starts a server, or an emitter. `wake` is called when there is something to take. */
-export function start(options: object, isEmitter: boolean, wake: () => void): NativeEngine {
+export function start(options: object, isEmitter: boolean, wake: () => void): NativeNode {
   // JSON has no infinity, and the engine takes whole numbers only.
   const text = JSON.stringify(options, (_, value) => (typeof value === "number" ? Math.min(value, Number.MAX_SAFE_INTEGER) : value));
-  return getNative().Engine.start(text, isEmitter, wake);
+  return getNative().NativeNode.start(text, isEmitter, wake);
 }

@@ -1,28 +1,25 @@
-// A server of the cluster inside this process, and what comes from it.
+// A server of the cluster inside this process: its start, its end, and what it knows of the other servers.
 
 import { randomBytes } from "node:crypto";
 import { EventEmitter } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import debugModule from "debug";
 import { AnyServer } from "./any-server";
-import { start, type NativeEngine, type NativeNamespace } from "./native";
+import { Incoming } from "./incoming";
+import { start, type NativeNode, type NativeNamespace } from "./native";
 import { type OwnOptions, type RoomcastOptions, readOptions } from "./options";
+import { Outgoing } from "./outgoing";
 import { lastPause, watchPauses } from "./patience";
-import { Reader, type Entry } from "./records";
 import type { ServingAdapter } from "./serving";
 import { Warnings } from "./warnings";
 
 const debug = debugModule("roomcast");
-/** So long may messages be read before other work has its turn, in milliseconds. */
-const TURN_MS = 10;
 /** So long after clients have gone, what their handlers emit goes out before this server leaves, in milliseconds. */
 const LAST_WORDS_MS = 100;
 /** How long it takes until a server that has died counts as dead, in milliseconds; three times as long if gossip did not know it yet. */
 const DYING_MS = 4000;
 /** After a server stood still, its links are back within this time, in milliseconds. */
 const LINKS_MS = 4000;
-/** What a transport has for `writable` while messages gather for it: to engine.io it is busy. */
-const GATHERS = 0;
 
 /** A server of the cluster, as another one sees it. */
 export interface Member {
@@ -100,24 +97,19 @@ export class Node extends EventEmitter {
   isLinked: boolean;
   private lastOffset = 0;
   private lastMark = 0;
-  private readonly engine: NativeEngine;
-  /** What was ordered before that, in bytes. */
-  private held = 0;
-  /** The adapters here, by number. Several Socket.IO servers may have one for the same namespace. */
-  private readonly receivers = new Map<number, ServingAdapter>();
+  private readonly engine: NativeNode;
+  /** @internal */
+  readonly outgoing = new Outgoing(this);
+  /** @internal */
+  readonly incoming = new Incoming(this);
+  /** @internal The adapters here, by number. Several Socket.IO servers may have one for the same namespace. */
+  readonly receivers = new Map<number, ServingAdapter>();
   private lastReceiver = 0;
-  /** What waits for the end of this turn of the event loop, or until the emitter is linked, in the order of the calls. */
-  private unsent: { from: ServingAdapter; records: Entry[] }[] = [];
   /** @internal When a client went last, on the clock of `performance`. */
   lastGone = -Infinity;
   /** @internal */
   readonly questions = new Map<number, Question>();
   private lastQuestion = 0;
-  private readonly reader = new Reader();
-  /** Connections of clients whose messages wait for the end of what is read now. */
-  private gathering: any[] = [];
-  /** Connections that were written to already, since reading began. */
-  private readonly written = new Set<any>();
   private unreadable = 0;
   /** When another server came back that had been suspect or dead, on the clock of `performance`. */
   private returnedAt = -Infinity;
@@ -207,7 +199,7 @@ export class Node extends EventEmitter {
       this.engine.leave();
       await sleep(wordsMs);
     }
-    this.flush();
+    this.outgoing.flush();
     this.hasLeft = true;
     await this.wait((id) => this.engine.drain(id));
     running.delete(this);
@@ -216,49 +208,15 @@ export class Node extends EventEmitter {
 
   /** @internal The process ends: the other servers get what was emitted, also without `close()`. */
   exit(): void {
-    if (!this.isLinked && this.unsent.length > 0) {
+    if (!this.isLinked && !this.outgoing.isEmpty()) {
       this.isLinked = this.engine.linkNow(exitMs);
       if (!this.isLinked) {
         // It is too late for a warning.
         console.error("roomcast: what the emitter has emitted is lost, because the process ended before a server was found");
       }
     }
-    this.flush();
+    this.outgoing.flush();
     this.engine.stopNow(exitMs);
-  }
-
-  /** @internal Gives something to the engine at the end of this turn of the event loop: each crossing costs some microseconds. */
-  order(from: ServingAdapter, record: Entry): void {
-    const [head] = record;
-    if (this.hasLeft && ("emit" in head || "ask" in head)) {
-      this.warnings.warn("closed", `${this.isEmitter ? "the emitter is closed" : "this server has left the cluster"}, so what it emits may be lost`);
-    }
-    if (!this.isLinked && !this.hold(record[1].length)) {
-      return;
-    }
-    if (this.unsent.length === 0) {
-      setImmediate(() => this.flush());
-    }
-    const last = this.unsent.at(-1);
-    if (last?.from === from) {
-      last.records.push(record);
-    } else {
-      this.unsent.push({ from, records: [record] });
-    }
-  }
-
-  /** @internal Gives the engine everything that waits, if this emitter is linked. */
-  flush(): void {
-    if (!this.isLinked) {
-      return;
-    }
-    const unsent = this.unsent;
-    this.unsent = [];
-    for (const { from, records } of unsent) {
-      from.send(records).forEach((error) => {
-        this.warnings.warn("send", `roomcast could not send a message to other servers: ${error}`);
-      });
-    }
   }
 
   /** @internal Waits until this emitter is linked to the servers. Throws when there are none within 10 s. */
@@ -266,7 +224,7 @@ export class Node extends EventEmitter {
     if (!this.isLinked) {
       await this.wait((id) => this.engine.link(id), keepsRunning);
       this.isLinked = true;
-      this.flush();
+      this.outgoing.flush();
     }
   }
 
@@ -276,18 +234,6 @@ export class Node extends EventEmitter {
         process.emitWarning(`the emitter keeps what it emits, because ${error.message}`);
       });
     }
-  }
-
-  /** Keeps a payload until this emitter is linked; returns whether there is room. */
-  private hold(length: number): boolean {
-    // With what a message costs by itself.
-    this.held += length + 200;
-    if (this.held > this.options.queueBytes) {
-      this.dropped(new Error("no server is linked yet, and the memory of queueBytes is used up"));
-      this.held -= length + 200;
-      return false;
-    }
-    return true;
   }
 
   /** Waits until the engine has done something, and by default keeps the process running for that. */
@@ -398,96 +344,19 @@ export class Node extends EventEmitter {
     this.read(Infinity);
   }
 
-  /** Reads what waits. */
-  private read(end = performance.now() + TURN_MS): void {
-    this.reader.refill((memory) => this.engine.take(memory));
-    while (this.readOne()) {
-      if (performance.now() > end) {
-        setImmediate(() => this.read());
-        break;
-      }
-    }
-    this.writeGathered();
-    this.written.clear();
-  }
-
-  /** @internal Has messages for a client wait for those that were read with them. Returns whether it takes volatile ones, too. */
-  gather(connection: any, isVolatile: boolean): boolean {
-    const { transport } = connection;
-    if (!transport.writable) {
-      // What is read together was not sent together: the client is as ready as before the first of these messages.
-      return !isVolatile || transport.writable === GATHERS || this.written.has(connection);
-    }
-    if (transport.name !== "websocket" || transport.socket._socket) {
-      // Whatever comes for this client stays in order, in the buffer that engine.io has for a client that is busy.
-      transport.writable = GATHERS;
-      this.gathering.push(connection);
-    } else {
-      // uWebSockets.js joins writes by itself.
-      this.written.add(connection);
-    }
-    return true;
-  }
-
-  private writeGathered(): void {
-    const connections = this.gathering;
-    this.gathering = [];
-    for (const connection of connections) {
-      connection.transport.writable = true;
-      callUser(() => connection.flush());
-    }
-  }
-
-  private readOne(): boolean {
-    let isForClients = false;
-    try {
-      return this.reader.next((head, payload) => {
-        isForClients = Array.isArray(head) || head.request?.op === "Deliver";
-        this.take(head, payload);
-      });
-    } catch (error) {
-      this.dropped(error, isForClients);
-      return true;
-    }
-  }
-
-  /** @internal Takes a record. */
-  take(head: any, payload: Buffer): void {
-    if (Array.isArray(head)) {
-      const [receiver, kind, flags, rooms, except, socket, attachments, beforeUs] = head;
-      this.receivers.get(receiver)?.deliver({ kind, flags, rooms, except, socket, attachments }, payload, beforeUs);
-      return;
-    }
-    // What follows can call the user's code, which takes as long as it likes.
-    this.gathering.forEach((connection) => this.written.add(connection));
-    this.writeGathered();
-    if (head.answerTo !== undefined) {
-      if (head.missing) {
-        this.end(head.answerTo, head.missing, head.error);
-      } else {
-        this.questions.get(head.answerTo)?.answer?.(head, payload);
-      }
-    } else if (head.event) {
-      const { event, ...what } = head;
-      debug("%s: %s %o", this.id, event, what);
-      if (event === "lost" && !what.outgoing) {
-        this.receivers.forEach((receiver) => receiver.lose());
-      } else if (event === "state" && what.state === "live") {
-        this.returnedAt = performance.now();
-      }
-      callUser(() => this.emit(event, what));
-    } else if (head.detour) {
-      this.anyServer?.detours.open.get(head.detour)?.(head, payload);
-    } else if (head.socket !== undefined) {
-      this.anyServer?.take(head.socket, head.address, head.port);
-    } else if (head.lost) {
-      const messages = head.lost;
+  /** @internal Takes an event of the cluster, and emits it. */
+  happened({ event, ...what }: any): void {
+    debug("%s: %s %o", this.id, event, what);
+    if (event === "lost" && !what.outgoing) {
       this.receivers.forEach((receiver) => receiver.lose());
-      process.emitWarning(`roomcast lost ${messages} messages of other servers: the event loop was blocked for too long`);
-      callUser(() => this.emit("lost", { id: this.id, messages, outgoing: false }));
-    } else {
-      this.receivers.get(head.receiver)?.serve(head, payload);
+    } else if (event === "state" && what.state === "live") {
+      this.returnedAt = performance.now();
     }
+    callUser(() => this.emit(event, what));
+  }
+
+  private read(end?: number): void {
+    this.incoming.read(this.engine, end);
   }
 }
 

@@ -42,7 +42,7 @@ const JOIN_GRACE_US = 50_000;
 const MOST_NEWEST = 1 << 16;
 
 /** What another server asks or orders. */
-interface Asked {
+interface IncomingRequest {
   /** By which the engine names it. */
   reply: number;
   request: { op: string; names: string[]; timeout_ms: number; to: Selected };
@@ -87,7 +87,7 @@ export abstract class ServingAdapter extends Adapter {
     };
     const { apply } = Adapter.prototype as any;
     const gather = (action: (socket: any) => void, flags: number) => (socket: any) => {
-      if (node.gather(socket.client.conn, (flags & VOLATILE) !== 0)) {
+      if (node.incoming.gather(socket.client.conn, (flags & VOLATILE) !== 0)) {
         action(socket);
       }
     };
@@ -105,7 +105,7 @@ export abstract class ServingAdapter extends Adapter {
   }
 
   /** Takes what another server asks or orders. */
-  serve(asked: Asked, body: Buffer): void {
+  serve(asked: IncomingRequest, body: Buffer): void {
     try {
       this.sinceUs = asked.sinceUs ?? undefined;
       if (!this.serveRequest(asked, body)) {
@@ -119,11 +119,11 @@ export abstract class ServingAdapter extends Adapter {
     }
   }
 
-  private answer({ reply }: Asked, value: unknown): void {
+  private answer({ reply }: IncomingRequest, value: unknown): void {
     this.order({ answer: [reply, "", []] }, toJson(value));
   }
 
-  private finish({ reply }: Asked, failed = false): void {
+  private finish({ reply }: IncomingRequest, failed = false): void {
     this.order({ end: [reply, failed] });
   }
 
@@ -204,7 +204,7 @@ export abstract class ServingAdapter extends Adapter {
   }
 
   /** Does what another server asks or orders; returns whether it calls `finish` later. */
-  private serveRequest(asked: Asked, body: Buffer): boolean {
+  private serveRequest(asked: IncomingRequest, body: Buffer): boolean {
     const { op, names, to } = asked.request;
     if (op === "ServerEvent") {
       return this.serveEvent(asked, body);
@@ -271,7 +271,7 @@ export abstract class ServingAdapter extends Adapter {
     return false;
   }
 
-  private serveEvent(asked: Asked, body: Buffer): boolean {
+  private serveEvent(asked: IncomingRequest, body: Buffer): boolean {
     const [event, count] = asked.request.names;
     if (event.startsWith(RECOVERY)) {
       const value = this.recovery?.serve(event.slice(RECOVERY.length), JSON.parse(body.toString()));
@@ -308,7 +308,7 @@ export abstract class ServingAdapter extends Adapter {
     return true;
   }
 
-  private serveDeliver(asked: Asked, packet: Received, opts: BroadcastOptions, sockets: any[]): boolean {
+  private serveDeliver(asked: IncomingRequest, packet: Received, opts: BroadcastOptions, sockets: any[]): boolean {
     if (sockets.length === 0) {
       return false;
     }
@@ -412,13 +412,13 @@ export abstract class ServingAdapter extends Adapter {
   /** Gives something to the engine at the end of this turn of the event loop. */
   protected order(head: object, payload: string | Buffer = ""): void {
     if (this.native) {
-      this.node.order(this, [head, payload]);
+      this.node.outgoing.add(this, [head, payload]);
     }
   }
 
   /** Gives the engine a question, after everything that waits. Returns what is wrong with it, if anything. */
   protected sendNow(head: object, payload: string | Buffer = ""): string | undefined {
-    this.node.flush();
+    this.node.outgoing.flush();
     return this.native ? this.send([[head, payload]])[0] : "the namespace is not in the cluster";
   }
 

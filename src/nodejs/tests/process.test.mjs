@@ -150,7 +150,7 @@ describe("a cluster", { timeout }, () => {
     for (let number = 0; number < 1000; number++) {
       servers[0].io.emit("flood", "x".repeat(1000));
     }
-    servers[0].node.flush();
+    servers[0].node.outgoing.flush();
     // Another process looks until some are lost; this one waits for it without running its event loop.
     const look = `(async () => {
       while (!/^roomcast_client_drops_total\\S* [1-9]/m.test(await (await fetch("http://${status}/metrics")).text()));

@@ -166,7 +166,7 @@ test("the released version gets the same questions, and its answers are read", a
   io.to("lobby").except("quiet").emit("news", "two", Buffer.from("binary"));
   io.serverSideEmit("tell", "all");
   io.in("lobby").disconnectSockets(true);
-  adapter.node.flush();
+  adapter.node.outgoing.flush();
   assert.equal(asked.size, 10);
 });
 

@@ -1,0 +1,105 @@
+// Reads the records of the engine, and hands each to its receiver. Messages that are read together go to each client in one write.
+
+import type { NativeNode } from "./native";
+import { type Node, callUser } from "./node";
+import { Reader } from "./records";
+
+/** How long to read before yielding to the event loop, in milliseconds. */
+const TURN_MS = 10;
+/** The value of `writable` of a transport while messages gather for it. To engine.io, the transport is busy. */
+const GATHERS = 0;
+
+export class Incoming {
+  private readonly reader = new Reader();
+  /** The connections of clients whose messages wait until reading ends. */
+  private gathering: any[] = [];
+  /** The connections that were written to since reading began. */
+  private readonly written = new Set<any>();
+
+  constructor(private readonly node: Node) {}
+
+  /** Reads the records that wait. After the time `end`, it goes on in the next turn of the event loop. */
+  read(native: NativeNode, end = performance.now() + TURN_MS): void {
+    this.reader.refill((memory) => native.take(memory));
+    while (this.readOne()) {
+      if (performance.now() > end) {
+        setImmediate(() => this.read(native));
+        break;
+      }
+    }
+    this.writeGathered();
+    this.written.clear();
+  }
+
+  /** Makes messages for a client wait until reading ends. Returns whether the client takes this message, which may be volatile. */
+  gather(connection: any, isVolatile: boolean): boolean {
+    const { transport } = connection;
+    if (!transport.writable) {
+      // Messages that are read together were not sent together, so the client is as ready as before the first one.
+      return !isVolatile || transport.writable === GATHERS || this.written.has(connection);
+    }
+    if (transport.name !== "websocket" || transport.socket._socket) {
+      // All messages for this client stay in order, in the buffer that engine.io has for a busy client.
+      transport.writable = GATHERS;
+      this.gathering.push(connection);
+    } else {
+      // uWebSockets.js joins writes by itself.
+      this.written.add(connection);
+    }
+    return true;
+  }
+
+  /** Hands a record to its receiver. */
+  take(head: any, payload: Buffer): void {
+    const { node } = this;
+    if (Array.isArray(head)) {
+      const [receiver, kind, flags, rooms, except, socket, attachments, beforeUs] = head;
+      node.receivers.get(receiver)?.deliver({ kind, flags, rooms, except, socket, attachments }, payload, beforeUs);
+      return;
+    }
+    // All other records can call the user's code, which may take long.
+    this.gathering.forEach((connection) => this.written.add(connection));
+    this.writeGathered();
+    if (head.answerTo !== undefined) {
+      if (head.missing) {
+        node.end(head.answerTo, head.missing, head.error);
+      } else {
+        node.questions.get(head.answerTo)?.answer?.(head, payload);
+      }
+    } else if (head.event) {
+      node.happened(head);
+    } else if (head.detour) {
+      node.anyServer?.detours.open.get(head.detour)?.(head, payload);
+    } else if (head.socket !== undefined) {
+      node.anyServer?.take(head.socket, head.address, head.port);
+    } else if (head.lost) {
+      process.emitWarning(`roomcast lost ${head.lost} messages of other servers: the event loop was blocked for too long`);
+      node.happened({ event: "lost", id: node.id, messages: head.lost, outgoing: false });
+    } else {
+      node.receivers.get(head.receiver)?.serve(head, payload);
+    }
+  }
+
+  /** Returns whether there was a record. */
+  private readOne(): boolean {
+    let isForClients = false;
+    try {
+      return this.reader.next((head, payload) => {
+        isForClients = Array.isArray(head) || head.request?.op === "Deliver";
+        this.take(head, payload);
+      });
+    } catch (error) {
+      this.node.dropped(error, isForClients);
+      return true;
+    }
+  }
+
+  private writeGathered(): void {
+    const connections = this.gathering;
+    this.gathering = [];
+    for (const connection of connections) {
+      connection.transport.writable = true;
+      callUser(() => connection.flush());
+    }
+  }
+}

@@ -1,0 +1,57 @@
+// Collects records for the engine until the end of this turn of the event loop, because each call of the addon costs some microseconds. An
+// emitter keeps them until it is linked to the servers.
+
+import type { Node } from "./node";
+import type { Entry } from "./records";
+import type { ServingAdapter } from "./serving";
+
+/** The memory of a record without its payload, in bytes. */
+const RECORD_BYTES = 200;
+
+export class Outgoing {
+  /** In the order of the calls. */
+  private unsent: { from: ServingAdapter; records: Entry[] }[] = [];
+  /** The memory of the records that wait until this emitter is linked. */
+  private bytes = 0;
+
+  constructor(private readonly node: Node) {}
+
+  add(from: ServingAdapter, record: Entry): void {
+    const { node } = this;
+    const [head, payload] = record;
+    if (node.hasLeft && ("emit" in head || "ask" in head)) {
+      node.warnings.warn("closed", `${node.isEmitter ? "the emitter is closed" : "this server has left the cluster"}, so what it emits may be lost`);
+    }
+    if (!node.isLinked) {
+      if (this.bytes + payload.length + RECORD_BYTES > node.options.queueBytes) {
+        return node.dropped(new Error("no server is linked yet, and the memory of queueBytes is used up"));
+      }
+      this.bytes += payload.length + RECORD_BYTES;
+    }
+    if (this.isEmpty()) {
+      setImmediate(() => this.flush());
+    }
+    const last = this.unsent.at(-1);
+    if (last?.from === from) {
+      last.records.push(record);
+    } else {
+      this.unsent.push({ from, records: [record] });
+    }
+  }
+
+  isEmpty(): boolean {
+    return this.unsent.length === 0;
+  }
+
+  /** Gives all records to the engine, unless this emitter is not linked yet. */
+  flush(): void {
+    if (!this.node.isLinked) {
+      return;
+    }
+    const unsent = this.unsent;
+    this.unsent = [];
+    for (const { from, records } of unsent) {
+      from.send(records).forEach((error) => this.node.warnings.warn("send", `roomcast could not send a message to other servers: ${error}`));
+    }
+  }
+}
