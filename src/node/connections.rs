@@ -23,25 +23,23 @@
 //! For the client, a connection that is closed here looks like a network error, so it reconnects by itself. The official Socket.IO
 //! client does so after a `transport close`, but not after a disconnection by the server (`io server disconnect`).
 
-use std::any::Any;
+mod halves;
+mod listener;
+
 use std::collections::BTreeMap;
-use std::io::{self, IoSlice};
 use std::mem::take;
-use std::net::SocketAddr;
-use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::serve::Listener;
 use parking_lot::Mutex;
-use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf, ReadHalf, WriteHalf};
-use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::{oneshot, watch};
+use tokio::time::{sleep, timeout};
 use tokio_util::either::Either;
 
+pub use self::halves::{Connection, Reader, Writer};
+pub use self::listener::Tracked;
 use crate::detours::{Detours, Stream};
 use crate::node::Node;
 use crate::peers::peer::count;
@@ -52,15 +50,9 @@ use crate::router::counters::Warning;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// In a shorter time, the process could not tell a client that reads nothing from a pause of its own.
 const LEAST_TIMEOUT: Duration = Duration::from_millis(100);
-/// The timeout consists of this many parts. A part does not count if this process was paused in it.
-const PARTS: u32 = 4;
 /// How long [`Connections::close_in_slices`] waits for the disconnect handlers of the last clients, and how often it looks.
 const HANDLERS_TIME: Duration = Duration::from_secs(1);
 const LOOK_PAUSE: Duration = Duration::from_millis(5);
-/// When a connection has been idle for this time, the system asks whether the device of the client is still there, and then again and
-/// again. It ends the connection after some minutes without an answer.
-const KEEPALIVE: TcpKeepalive =
-    TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
 
 /// The open connections of one or several listeners. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -131,12 +123,7 @@ impl Connections {
     /// For each of them, the `accept` of `listener` is cancelled and called again, so a listener with TLS should do its handshakes
     /// in tasks.
     pub fn listener<L: Listener>(&self, listener: L) -> Tracked<L> {
-        Tracked {
-            listener: Some(listener),
-            passed_on: self.detours.upgrade().map(|detours| detours.listen()),
-            closed: self.closed.subscribe(),
-            connections: self.clone(),
-        }
+        Tracked::new(listener, self)
     }
 
     /// The number of open connections.
@@ -191,10 +178,7 @@ impl Connections {
         open.next += 1;
         open.closers.insert(number, closer);
         drop(open);
-        let (reader, writer) = tokio::io::split(io);
-        let reader = Reader { io: reader, closing: Some(closing), number, connections: self.clone() };
-        let writer = Writer { io: writer, waiting: None, is_over: false, number, connections: self.clone() };
-        tokio::io::join(reader, writer)
+        halves::split(io, closing, number, self)
     }
 
     /// Closes a connection whose client reads nothing.
@@ -222,176 +206,15 @@ impl Connections {
     }
 }
 
-/// A listener whose connections are tracked by [`Connections`].
-#[derive(Debug)]
-pub struct Tracked<L> {
-    /// `None` when it is closed.
-    listener: Option<L>,
-    /// Connections that other servers pass on, with the addresses of the clients.
-    passed_on: Option<mpsc::Receiver<(Stream, SocketAddr)>>,
-    closed: watch::Receiver<bool>,
-    connections: Connections,
-}
-
-impl<L: Listener> Listener for Tracked<L> {
-    type Io = Connection<L::Io>;
-    type Addr = L::Addr;
-
-    async fn accept(&mut self) -> (Self::Io, Self::Addr) {
-        loop {
-            let (listener, passed_on, closed) = (&mut self.listener, &mut self.passed_on, &mut self.closed);
-            tokio::select! {
-                () = async { drop(closed.wait_for(|closed| *closed).await) }, if listener.is_some() => {
-                    self.listener = None;
-                }
-                Some((io, addr)) = async { Some(listener.as_mut()?.accept().await) } => {
-                    if let Some(tcp) = (&io as &dyn Any).downcast_ref::<TcpStream>() {
-                        let socket = SockRef::from(tcp);
-                        // It may have settings of the user. Setting it fails if the connection has ended already.
-                        if matches!(socket.keepalive(), Ok(false)) {
-                            let _ = socket.set_tcp_keepalive(&KEEPALIVE);
-                        }
-                    }
-                    return (self.connections.track(Either::Left(io)), addr);
-                }
-                Some((mut stream, client)) = async { passed_on.as_mut()?.recv().await } => {
-                    stream.is_served = true;
-                    // If the listener has another type of address, its own address is used.
-                    let addr = (Box::new(client) as Box<dyn Any>).downcast::<L::Addr>();
-                    if let Some(addr) = addr.map(|addr| *addr).ok().or_else(|| self.local_addr().ok()) {
-                        return (self.connections.track(Either::Right(stream)), addr);
-                    }
-                }
-                else => std::future::pending().await,
-            }
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<Self::Addr> {
-        let closed = || io::Error::new(io::ErrorKind::NotConnected, "the listener is closed");
-        self.listener.as_ref().ok_or_else(closed)?.local_addr()
-    }
-}
-
-/// A tracked connection. Reading from it ends when [`Connections`] closes it.
-pub type Connection<I> = Join<Reader<I>, Writer<I>>;
-
-/// The reading half of a connection.
-#[derive(Debug)]
-pub struct Reader<I> {
-    /// A connection that was accepted here, or a stream from a server that passes requests on.
-    io: ReadHalf<Either<I, Stream>>,
-    /// `None` when the connection is closed.
-    closing: Option<oneshot::Receiver<()>>,
-    number: u64,
-    connections: Connections,
-}
-
-impl<I> Drop for Reader<I> {
-    fn drop(&mut self) {
-        self.connections.open.lock().closers.remove(&self.number);
-    }
-}
-
-impl<I: AsyncRead> AsyncRead for Reader<I> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let open = self.closing.as_mut().is_some_and(|closing| pin!(closing).poll(cx).is_pending());
-        if !open {
-            self.closing = None;
-            return Poll::Ready(Ok(()));
-        }
-        Pin::new(&mut self.io).poll_read(cx, buf)
-    }
-}
-
-/// The writing half of a connection. Writing fails when the client reads nothing for too long.
-///
-/// A timer measures this, because no socket option works on every system and for connections with TLS.
-#[derive(Debug)]
-pub struct Writer<I> {
-    io: WriteHalf<Either<I, Stream>>,
-    /// While the client reads nothing: a timer for the current part of the timeout, and how many parts are over.
-    waiting: Option<(Pin<Box<Sleep>>, u32)>,
-    /// Whether a call has failed.
-    is_over: bool,
-    number: u64,
-    connections: Connections,
-}
-
-impl<I: AsyncWrite> Writer<I> {
-    /// Passes a call on to the connection. Fails when the client has read nothing for too long.
-    ///
-    /// After an error, calls succeed with the result `discarded`, and their bytes are thrown away. engineioxide goes on writing all
-    /// messages that wait for the client, and would otherwise keep them in memory.
-    fn call<T>(
-        &mut self,
-        cx: &mut Context<'_>,
-        discarded: T,
-        poll: impl FnOnce(Pin<&mut WriteHalf<Either<I, Stream>>>, &mut Context<'_>) -> Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>> {
-        if self.is_over {
-            return Poll::Ready(Ok(discarded));
-        }
-        if let Poll::Ready(result) = poll(Pin::new(&mut self.io), cx) {
-            self.waiting = None;
-            self.is_over = result.is_err();
-            return Poll::Ready(result);
-        }
-        let part = self.connections.write_timeout / PARTS;
-        let (timer, parts) = self.waiting.get_or_insert_with(|| (Box::pin(sleep(part)), 0));
-        while timer.as_mut().poll(cx).is_ready() {
-            if timer.deadline().elapsed() <= part {
-                *parts += 1;
-            }
-            if *parts == PARTS {
-                self.is_over = true;
-                self.connections.give_up(self.number);
-                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-            }
-            timer.as_mut().reset(Instant::now() + part);
-        }
-        Poll::Pending
-    }
-}
-
-impl<I: AsyncWrite> AsyncWrite for Writer<I> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.call(cx, buf.len(), |io, cx| io.poll_write(cx, buf))
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let len = bufs.iter().map(|buf| buf.len()).sum();
-        self.call(cx, len, |io, cx| io.poll_write_vectored(cx, bufs))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.call(cx, (), |io, cx| io.poll_flush(cx))
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.call(cx, (), |io, cx| io.poll_shutdown(cx))
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::io;
+    use std::pin::pin;
     use std::sync::atomic::Ordering;
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
     use tokio::net::{TcpListener, TcpStream};
-    use tokio::time::{advance, timeout};
+    use tokio::time::{Instant, advance, timeout};
 
     use super::*;
 

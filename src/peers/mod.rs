@@ -2,6 +2,7 @@
 
 pub(crate) mod actor;
 pub(crate) mod config;
+mod frame_reader;
 pub(crate) mod handshake;
 pub(crate) mod held;
 pub(crate) mod inbox;

@@ -15,7 +15,7 @@ use super::side::Datagrams;
 use super::{Ends, LinkHost, Signals};
 use crate::ids::{PeerSlot, Seq};
 use crate::peers::LinkError;
-use crate::peers::handshake::FrameReader;
+use crate::peers::frame_reader::FrameReader;
 use crate::peers::held::{Held, Message};
 use crate::peers::inbox::Inbox;
 use crate::peers::outbox::Gap;

@@ -1,0 +1,142 @@
+//! The two halves of a connection: reading ends when the server closes it, and writing when its client reads nothing.
+
+use std::io::{self, IoSlice};
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf, ReadHalf, WriteHalf};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, Sleep, sleep};
+use tokio_util::either::Either;
+
+use super::Connections;
+use crate::detours::Stream;
+
+/// The timeout consists of this many parts. A part does not count if this process was paused in it.
+const PARTS: u32 = 4;
+
+/// A tracked connection. Reading from it ends when [`Connections`] closes it.
+pub type Connection<I> = Join<Reader<I>, Writer<I>>;
+
+/// Reading ends when the sender of `closing` is dropped.
+pub(super) fn split<I: AsyncRead + AsyncWrite>(
+    io: Either<I, Stream>,
+    closing: oneshot::Receiver<()>,
+    number: u64,
+    connections: &Connections,
+) -> Connection<I> {
+    let (reader, writer) = tokio::io::split(io);
+    let reader = Reader { io: reader, closing: Some(closing), number, connections: connections.clone() };
+    let writer =
+        Writer { io: writer, waiting: None, is_over: false, number, connections: connections.clone() };
+    tokio::io::join(reader, writer)
+}
+
+/// The reading half of a connection.
+#[derive(Debug)]
+pub struct Reader<I> {
+    /// A connection that was accepted here, or a stream from a server that passes requests on.
+    io: ReadHalf<Either<I, Stream>>,
+    /// `None` when the connection is closed.
+    closing: Option<oneshot::Receiver<()>>,
+    number: u64,
+    connections: Connections,
+}
+
+impl<I> Drop for Reader<I> {
+    fn drop(&mut self) {
+        self.connections.open.lock().closers.remove(&self.number);
+    }
+}
+
+impl<I: AsyncRead> AsyncRead for Reader<I> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let open = self.closing.as_mut().is_some_and(|closing| pin!(closing).poll(cx).is_pending());
+        if !open {
+            self.closing = None;
+            return Poll::Ready(Ok(()));
+        }
+        Pin::new(&mut self.io).poll_read(cx, buf)
+    }
+}
+
+/// The writing half of a connection. Writing fails when the client reads nothing for too long.
+///
+/// A timer measures this, because no socket option works on every system and for connections with TLS.
+#[derive(Debug)]
+pub struct Writer<I> {
+    io: WriteHalf<Either<I, Stream>>,
+    /// While the client reads nothing: a timer for the current part of the timeout, and how many parts are over.
+    waiting: Option<(Pin<Box<Sleep>>, u32)>,
+    /// Whether a call has failed.
+    is_over: bool,
+    number: u64,
+    connections: Connections,
+}
+
+impl<I: AsyncWrite> Writer<I> {
+    /// Passes a call on to the connection. Fails when the client has read nothing for too long.
+    ///
+    /// After an error, calls succeed with the result `discarded`, and their bytes are thrown away. engineioxide goes on writing all
+    /// messages that wait for the client, and would otherwise keep them in memory.
+    fn call<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        discarded: T,
+        poll: impl FnOnce(Pin<&mut WriteHalf<Either<I, Stream>>>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if self.is_over {
+            return Poll::Ready(Ok(discarded));
+        }
+        if let Poll::Ready(result) = poll(Pin::new(&mut self.io), cx) {
+            self.waiting = None;
+            self.is_over = result.is_err();
+            return Poll::Ready(result);
+        }
+        let part = self.connections.write_timeout / PARTS;
+        let (timer, parts) = self.waiting.get_or_insert_with(|| (Box::pin(sleep(part)), 0));
+        while timer.as_mut().poll(cx).is_ready() {
+            if timer.deadline().elapsed() <= part {
+                *parts += 1;
+            }
+            if *parts == PARTS {
+                self.is_over = true;
+                self.connections.give_up(self.number);
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+            timer.as_mut().reset(Instant::now() + part);
+        }
+        Poll::Pending
+    }
+}
+
+impl<I: AsyncWrite> AsyncWrite for Writer<I> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.call(cx, buf.len(), |io, cx| io.poll_write(cx, buf))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let len = bufs.iter().map(|buf| buf.len()).sum();
+        self.call(cx, len, |io, cx| io.poll_write_vectored(cx, bufs))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.call(cx, (), |io, cx| io.poll_flush(cx))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.call(cx, (), |io, cx| io.poll_shutdown(cx))
+    }
+}

@@ -1,0 +1,82 @@
+//! Accepts the connections of clients, and the detours from other servers.
+
+use std::any::Any;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use axum::serve::Listener;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, watch};
+use tokio_util::either::Either;
+
+use super::{Connection, Connections};
+use crate::detours::Stream;
+
+/// When a connection has been idle for this time, the system asks whether the device of the client is still there, and then again and
+/// again. It ends the connection after some minutes without an answer.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
+
+/// A listener whose connections are tracked by [`Connections`].
+#[derive(Debug)]
+pub struct Tracked<L> {
+    /// `None` when it is closed.
+    listener: Option<L>,
+    /// Connections that other servers pass on, with the addresses of the clients.
+    detours: Option<mpsc::Receiver<(Stream, SocketAddr)>>,
+    closed: watch::Receiver<bool>,
+    connections: Connections,
+}
+
+impl<L> Tracked<L> {
+    pub(super) fn new(listener: L, connections: &Connections) -> Self {
+        Self {
+            listener: Some(listener),
+            detours: connections.detours.upgrade().map(|detours| detours.listen()),
+            closed: connections.closed.subscribe(),
+            connections: connections.clone(),
+        }
+    }
+}
+
+impl<L: Listener> Listener for Tracked<L> {
+    type Io = Connection<L::Io>;
+    type Addr = L::Addr;
+
+    async fn accept(&mut self) -> (Self::Io, Self::Addr) {
+        loop {
+            let (listener, detours, closed) = (&mut self.listener, &mut self.detours, &mut self.closed);
+            tokio::select! {
+                () = async { drop(closed.wait_for(|closed| *closed).await) }, if listener.is_some() => {
+                    self.listener = None;
+                }
+                Some((io, addr)) = async { Some(listener.as_mut()?.accept().await) } => {
+                    if let Some(tcp) = (&io as &dyn Any).downcast_ref::<TcpStream>() {
+                        let socket = SockRef::from(tcp);
+                        // It may have settings of the user. Setting it fails if the connection has ended already.
+                        if matches!(socket.keepalive(), Ok(false)) {
+                            let _ = socket.set_tcp_keepalive(&KEEPALIVE);
+                        }
+                    }
+                    return (self.connections.track(Either::Left(io)), addr);
+                }
+                Some((mut stream, client)) = async { detours.as_mut()?.recv().await } => {
+                    stream.is_served = true;
+                    // If the listener has another type of address, its own address is used.
+                    let addr = (Box::new(client) as Box<dyn Any>).downcast::<L::Addr>();
+                    if let Some(addr) = addr.map(|addr| *addr).ok().or_else(|| self.local_addr().ok()) {
+                        return (self.connections.track(Either::Right(stream)), addr);
+                    }
+                }
+                else => std::future::pending().await,
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<Self::Addr> {
+        let closed = || io::Error::new(io::ErrorKind::NotConnected, "the listener is closed");
+        self.listener.as_ref().ok_or_else(closed)?.local_addr()
+    }
+}
