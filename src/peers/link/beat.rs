@@ -117,12 +117,13 @@ impl State {
     }
 }
 
-/// How long all processors of the machine had nothing to do, how long they have run, and how long they have worked for this process, in a unit
-/// of the system.
+/// Times of all processors of the machine, in a unit of the system.
 #[derive(Clone, Copy, Default)]
 struct Times {
+    /// The time that was left for this process.
     idle: u64,
     all: u64,
+    /// The time that this process took.
     own: u64,
 }
 
@@ -130,8 +131,9 @@ impl Times {
     /// Whether less than this percentage of the time was left, and this process has a part in that.
     fn is_full(&self, before: &Self, left: u64) -> bool {
         let all = self.all.saturating_sub(before.all);
-        let percent = |now: u64, before: u64| now.saturating_sub(before) * 100 / all.max(1);
-        percent(self.idle, before.idle) < left && percent(self.own, before.own) >= LEAST_OWN
+        let percent = |now: u64, before: u64| now.saturating_sub(before) * 100 / all;
+        // In gVisor, all times of the machine stay 0.
+        all > 0 && percent(self.idle, before.idle) < left && percent(self.own, before.own) >= LEAST_OWN
     }
 }
 
@@ -150,7 +152,8 @@ fn read_times(machine: &str, process: &str) -> Option<Times> {
     // The name of the program is in brackets, and may hold spaces.
     let process = numbers(process.rsplit_once(')')?.1, 11);
     Some(Times {
-        idle: machine.get(3)? + machine.get(4)?,
+        // Processes with a low priority give way to this one.
+        idle: machine.get(1)? + machine.get(3)? + machine.get(4)?,
         all: machine.iter().take(8).sum(),
         own: process.first()? + process.get(1)?,
     })
@@ -199,6 +202,7 @@ mod tests {
         state.is_busy(Instant::now(), Duration::from_secs(3_600), 1, || None);
         assert!(GAPS.contains(&state.gap), "one pause does not end it");
         assert!(!state.is_full, "systems that do not tell");
+        assert!(!Times { idle: 0, all: 0, own: 1 }.is_full(&Times::default(), BEGINS), "or tell only zeros");
     }
 
     #[test]
@@ -227,7 +231,7 @@ mod tests {
         let machine = "cpu  10 20 30 400 5 6 7 8 9 10\ncpu0 1 1 1 1 1 1 1 1 1 1\n";
         let process = "7 (a (b) c) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0";
         let times = read_times(machine, process).unwrap();
-        assert_eq!((times.idle, times.all, times.own), (405, 486, 300));
+        assert_eq!((times.idle, times.all, times.own), (425, 486, 300));
         for machine in ["", "cpu", "cpu  1 2 3", "cpu  a b c d e f g h", "intr 1 2 3 4 5"] {
             assert!(read_times(machine, process).is_none());
         }
