@@ -9,10 +9,10 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 
 use crate::clients::Clients;
-use crate::commands::ROOT;
+use crate::commands::{ROOT, block};
 use crate::pages::folder;
 use crate::presence::seen;
-use crate::program::{self, JS, Process, Server, get, until};
+use crate::program::{self, Process, Server, get, until};
 
 /// Six machines in a network without a default route. The last two have no address yet.
 const MACHINES: &str = r#"
@@ -83,28 +83,28 @@ ip -n 1 route del blackhole 10.0.0.2
 wait
 "#;
 
-/// Three machines as `docs/machines.md` sets them up, with its files. The firewalls do not know the fourth one, and clients come from outside.
-/// When there is a file `end`, the second server gets the signal that systemd sends.
+/// Three machines, set up by the commands of `docs/machines.md`. The firewalls do not know the fourth one, and clients come from outside. When
+/// there is a file `end`, the second server is installed again.
 const OWN_MACHINES: &str = r#"
 ip addr add 10.0.0.9/24 dev bridge
-set -a
-. "$files/chat.env"
-start() {
-    ROOMCAST_ID=s$machine
-    ip netns exec $machine nft -f "$files/nftables.conf"
-    exec ip netns exec $machine "$@" >&2
-}
-for machine in 1 3 4; do
-    start "$@" &
-done
-machine=2
+mount -t proc proc /proc
+export PATH="$root/cluster-tests/machines/bin:$PATH" HOME=/run/home
+mkdir -p $HOME /run/clone/target/release/examples
+cd /run/clone && ln -s "$root/examples" . && ln -s "$1" target/release/examples/chat
 {
-    start "$@" &
-    until [ -e "$folder/end" ]; do sleep 0.1; done
-    kill -TERM $!
-    wait $! && echo 's2 has ended in order' >&2
-} &
-exec "$node" "$clients"
+    for machine in 1 2 3 4; do
+        "$root/cluster-tests/machines/boot.sh" $machine
+    done
+    . "$folder/prepare.sh"
+    . "$folder/install.sh"
+    for machine in 1 2 3; do
+        ssh root@10.0.0.$machine "$(cat "$folder/firewall.sh")"
+    done
+    scp -r chat root@10.0.0.4:
+    ssh root@10.0.0.4 sh chat/install.sh &
+    until [ -e "$folder/end" ]; do sleep 0.1; done && ssh root@10.0.0.2 sh chat/install.sh && echo 's2 is ready again' &
+} >&2
+exec "$node" "$root/cluster-tests/js/clients.mjs"
 "#;
 
 /// Starts servers on [`MACHINES`]. None when the test is to be skipped.
@@ -142,13 +142,14 @@ async fn servers_without_a_default_route_link() {
 
 #[tokio::test]
 async fn own_machines_are_a_cluster_behind_their_firewalls() {
-    let Some(node) = program::node() else { return };
+    let (Some(node), Some(_)) = (program::node(), program::tool("openssl")) else { return };
     let folder = folder("machines");
-    let variables = format!(
-        "files='{ROOT}/examples/machines' folder='{}' node='{}' clients='{JS}/clients.mjs'",
-        folder.display(),
-        node.display()
-    );
+    for (file, text) in [("prepare.sh", "openssl"), ("install.sh", "scp"), ("firewall.sh", "nftables")] {
+        let commands =
+            block("docs/machines.md", "sh", text).replace("cargo build --release --example chat", "");
+        fs::write(folder.join(file), commands).unwrap();
+    }
+    let variables = format!("root='{ROOT}' folder='{}' node='{}'", folder.display(), node.display());
     let Some(machines) = on_machines("own machines", &format!("{variables}{OWN_MACHINES}")).await else {
         return;
     };
@@ -177,6 +178,7 @@ async fn own_machines_are_a_cluster_behind_their_firewalls() {
     said.sort_by_key(|text| by_speaker(text));
     assert_eq!(heard, said);
     until("bob is on another server", || clients.got("bob", "connect").len() == 2).await;
+    clients.0.logs(&["s2 is ready again"]).await;
     clients.0.logs(&["other servers may run, but none answers", "node=s4"]).await;
     fs::remove_dir_all(folder).unwrap();
 }
