@@ -100,10 +100,23 @@ async fn rolling_restart() {
     cluster.judge("rolling restart").await;
 }
 
-/// Servers of the released version are updated to today's one after the other, and back. Both run the same small program.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rolling_update() {
-    let (Some(released), today) = (released::build(), program::server()) else { return };
+async fn rolling_update_from_0_1_0() {
+    if let Some([released, _]) = released::build() {
+        rolling_update(released).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rolling_update_from_0_1_1() {
+    if let Some([_, released]) = released::build() {
+        rolling_update(released).await;
+    }
+}
+
+/// Servers of a released version are updated to today's one after the other, and back. Both run the same small program.
+async fn rolling_update(released: &'static released::Released) {
+    let today = program::server();
     let Some(mut cluster) = Talking::of(&released.server, &[]).await else { return };
     for program in [today, &released.server] {
         cluster.program = program;

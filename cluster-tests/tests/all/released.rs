@@ -1,4 +1,4 @@
-//! The released version: its servers and today's are one cluster, and its programs compile with today's library.
+//! The released versions: their servers and today's are one cluster, and their programs compile with today's library.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -17,45 +17,57 @@ use crate::clients::Clients;
 use crate::commands::ROOT;
 use crate::nodejs;
 use crate::pages::{compile_code, folder, rustc};
+use crate::presence;
 use crate::program::{self, DEADLINE, PACKAGE, Process, Server, cargo_build, get, own_ip, until};
 
-/// What is released, as a commit of this repository. `ROOMCAST_RELEASED` names another one.
-const RELEASED: &str = match option_env!("ROOMCAST_RELEASED") {
-    Some(commit) => commit,
-    None => "82a755f",
-};
+/// The commits of version 0.1.0 and 0.1.1.
+const COMMITS: [&str; 2] = ["82a755f", "7396061"];
+
+/// Copies the commit `$0` into the folder `$1`, so that its dependencies are those that are built already: with the profile of today, with
+/// the features of today through one more member, and with the lock file of today, unless a package has changed that makes the bytes between
+/// servers. Its programs get names of their own, because all versions are built into the same folder.
+const COPY: &str = r#"
+set -e
+git cat-file -e "$0"
+mkdir -p "$1/today/src"
+git archive "$0" | tar -x -C "$1"
+grep -q '^\[profile.dev.package\]' "$1/Cargo.toml" || sed -n '/^\[profile.dev.package\]/,/^$/p' Cargo.toml >> "$1/Cargo.toml"
+bytes() { grep -A1 -E '^name = "(bincode|chitchat|quinn|quinn-proto|rmp-serde|rustls|serde_json|socketioxide|zstd)"' "$1"; }
+if [ "$(bytes Cargo.lock)" = "$(bytes "$1/Cargo.lock")" ]; then
+    cp Cargo.lock "$1"
+    printf '[package]\nname = "today"\nedition = "2024"\n' > "$1/today/Cargo.toml"
+    sed -n '/^\[dependencies\]/,/^\[dev-dependencies\]/{/opentelemetry/d; s/, optional = true//; p;}' Cargo.toml >> "$1/today/Cargo.toml"
+    touch "$1/today/src/lib.rs"
+    sed -i.old 's/^members = \[/&"today", /' "$1/Cargo.toml"
+fi
+cp "$1/examples/emitter.rs" "$1/examples/emitter_$0.rs"
+printf '\n[[example]]\nname = "nodejs_%s"\npath = "addon.rs"\ncrate-type = ["cdylib"]\n' "$0" >> "$1/src/nodejs/Cargo.toml"
+"#;
 
 /// A server that is built with both versions, and its counterpart in the npm package.
 const SERVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/server.rs");
 const SERVER_JS: &str = "tests/versions-server.mjs";
 
-/// Programs with the released version.
+/// The programs of a released version.
 pub(crate) struct Released {
     /// The one of `tests/released/server.rs`.
     pub(crate) server: PathBuf,
     emitter: PathBuf,
     addon: PathBuf,
     source: PathBuf,
+    /// The folder of the npm package, when it is built.
+    package: OnceCell<PathBuf>,
 }
 
-/// Its source, from the history of the repository; none, and a word about it, where there is no history.
-fn source() -> Option<PathBuf> {
+/// The source of a commit; none, and a word about it, where the repository has no history.
+fn source(commit: &str) -> Option<PathBuf> {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-    let folder = program::profile().join(format!("released-{RELEASED}"));
+    let folder = program::profile().join(format!("release-{commit}"));
     if !folder.exists() {
         let new = folder.with_extension(std::process::id().to_string());
-        // With names that programs of today do not have: both are built into the same folder.
-        // With the profile of today, so that what both depend on is built once. For that it also gets the lock file of today, unless a package
-        // has changed that makes the bytes between servers.
-        let script = r#"git cat-file -e "$0" && mkdir -p "$1" && git archive "$0" | tar -x -C "$1" &&
-            { grep -q '^\[profile.dev.package\]' "$1/Cargo.toml" || sed -n '/^\[profile.dev.package\]/,/^$/p' Cargo.toml >> "$1/Cargo.toml"; } &&
-            bytes() { grep -A1 -E '^name = "(bincode|chitchat|quinn|quinn-proto|rmp-serde|rustls|serde_json|socketioxide|zstd)"' "$1"; } &&
-            if [ "$(bytes Cargo.lock)" = "$(bytes "$1/Cargo.lock")" ]; then cp Cargo.lock "$1"; fi &&
-            cd "$1/examples" && cp emitter.rs released_emitter.rs &&
-            printf '\n[[example]]\nname = "released_nodejs"\npath = "addon.rs"\ncrate-type = ["cdylib"]\n' >> ../src/nodejs/Cargo.toml"#;
         let mut sh = Command::new("sh");
-        sh.current_dir(ROOT).args(["-c", script, RELEASED]).arg(&new);
+        sh.current_dir(ROOT).args(["-c", COPY, commit]).arg(&new);
         let found = sh.status().unwrap().success().then_some(());
         program::require("the history of the repository", "run `git fetch --unshallow`", found)?;
         fs::rename(new, &folder).unwrap();
@@ -64,32 +76,40 @@ fn source() -> Option<PathBuf> {
     #[cfg(unix)]
     let _ = std::os::unix::fs::symlink(
         fs::canonicalize(SERVER).unwrap(),
-        folder.join("examples/released_server.rs"),
+        folder.join(format!("examples/server_{commit}.rs")),
     );
     Some(folder)
 }
 
-/// Builds its programs. What they depend on is there already: the versions are the same.
-pub(crate) fn build() -> Option<&'static Released> {
-    static BUILT: OnceLock<Option<Released>> = OnceLock::new();
-    let build = || {
-        let (source, examples) = (source()?, ["released_server", "released_emitter", "released_nodejs"]);
-        let what = examples.map(|name| ["--example", name]).concat();
-        let built = cargo_build(source.to_str().unwrap(), "the released version", &what);
+/// Builds the programs of 0.1.0 and 0.1.1.
+pub(crate) fn build() -> Option<&'static [Released; 2]> {
+    static BUILT: OnceLock<Option<[Released; 2]>> = OnceLock::new();
+    let build = |commit: &str| {
+        let source = source(commit)?;
+        let examples = ["server", "emitter", "nodejs"].map(|name| format!("{name}_{commit}"));
+        let what: Vec<&str> = examples.iter().flat_map(|name| ["--example", name]).collect();
+        let built = cargo_build(source.to_str().unwrap(), commit, &what);
         let [server, emitter, addon] = examples.map(|example| {
-            built.iter().find(|(_, name, _)| name == example).expect("cargo names the program").2.clone()
+            built.iter().find(|(_, name, _)| *name == example).expect("cargo names the program").2.clone()
         });
-        Some(Released { server, emitter, addon, source })
+        Some(Released { server, emitter, addon, source, package: OnceCell::new() })
     };
-    BUILT.get_or_init(build).as_ref()
+    BUILT.get_or_init(|| Some([build(COMMITS[0])?, build(COMMITS[1])?])).as_ref()
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_of_all_versions_and_both_languages_are_one_cluster() {
+    for released in build().into_iter().flatten() {
+        are_one_cluster(released).await;
+    }
 }
 
 /// Servers of both versions, in Rust and in Node.js: each gets answers from the clients and the servers of all others, and messages
 /// and those of emitters reach every client once.
 #[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_of_both_versions_and_languages_are_one_cluster() {
-    let (Some(released), Some(mut clients)) = (build(), Clients::start()) else { return };
+async fn are_one_cluster(released: &Released) {
+    let Some(mut clients) = Clients::start() else { return };
     let Some(node) = nodejs::node().await else { return };
     let free = [SocketAddr::new(own_ip(), 0); 3];
     let old = Server::of(&released.server, "old", free, []).await;
@@ -149,11 +169,31 @@ async fn servers_of_both_versions_and_languages_are_one_cluster() {
     }
 }
 
-/// Before a command, a server of today sends on what it has kept for clients that are just joining. The released version would give it to all
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_on_a_server_of_0_1_1_are_in_the_list_until_they_leave() {
+    let (Some([_, released]), Some(mut clients)) = (build(), Clients::start()) else { return };
+    let free = SocketAddr::new(own_ip(), 0);
+    let older = Server::of(&released.server, "older", [free; 3], []).await;
+    let secret = ClusterSecret::parse(&program::secret()).unwrap();
+    let node = Node::builder().listen(free.to_string()).seeds([older.listen]).secret(secret);
+    let node = node.start().await.unwrap();
+    node.ready().await;
+    for client in ["ann", "bob"] {
+        clients.connect(client, older.http, json!({})).await;
+        clients.emit(client, "name", client).await;
+        clients.emit(client, "join", "lobby").await;
+    }
+    let mut list = node.namespace("/").unwrap().presence("lobby").by(presence::name).watch().await.unwrap();
+    presence::becomes(&mut list, &[("ann", 1), ("bob", 1)]).await;
+    clients.emit("ann", "leave", "lobby").await;
+    presence::becomes(&mut list, &[("bob", 1)]).await;
+}
+
+/// Before a command, a server of today sends on what it has kept for clients that are just joining. Version 0.1.0 would give it to all
 /// clients in the room, also to those that come from another server and have it already.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_move_to_a_released_server_get_nothing_twice() {
-    let (Some(released), Some(mut clients)) = (build(), Clients::start()) else { return };
+async fn clients_that_move_to_a_server_of_0_1_0_get_nothing_twice() {
+    let (Some([released, _]), Some(mut clients)) = (build(), Clients::start()) else { return };
     let free = [SocketAddr::new(own_ip(), 0); 3];
     let older = Server::of(&released.server, "older", free, []).await;
     let newer =
@@ -177,10 +217,10 @@ async fn clients_that_move_to_a_released_server_get_nothing_twice() {
     }
 }
 
-/// The released version suspects a server that is silent for 1.8 s. An idle server of today has a heartbeat every 2 s, but answers others.
+/// Version 0.1.0 suspects a server that is silent for 1.8 s. An idle server of today has a heartbeat every 2 s, but answers others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_server_is_no_suspect_on_a_released_one() {
-    let Some(released) = build() else { return };
+async fn an_idle_server_is_no_suspect_on_one_of_0_1_0() {
+    let Some([released, _]) = build() else { return };
     let free = SocketAddr::new(own_ip(), 0);
     let older = Server::of(&released.server, "older", [free; 3], []).await;
     let secret = ClusterSecret::parse(&program::secret()).unwrap();
@@ -199,21 +239,22 @@ async fn an_idle_server_is_no_suspect_on_a_released_one() {
     }
 }
 
-/// Clients go from the servers of one version to those of the other, and recover their sessions.
+/// Clients go from the servers of one version to those of the other, and recover their sessions. To 0.1.1, they also go back.
 #[cfg(unix)]
 #[tokio::test]
 async fn node_js_servers_are_updated() {
-    let (Some(released), Some(node)) = (build(), nodejs::node().await) else { return };
-    let package = package(released, &node).await;
-    let mut test = tokio::process::Command::new(&node);
-    test.args(["--test", "tests/rolling.test.mjs"]);
-    nodejs::run(test.env("ROLLING_FROM", package.join("tests/rolling-server.mjs"))).await;
+    let (Some(releases), Some(node)) = (build(), nodejs::node().await) else { return };
+    for (released, goes_back) in releases.iter().zip(["", "1"]) {
+        let from = package(released, &node).await.join("tests/rolling-server.mjs");
+        let mut test = tokio::process::Command::new(&node);
+        test.args(["--test", "tests/rolling.test.mjs"]);
+        nodejs::run(test.env("ROLLING_FROM", from).env("ROLLING_BACK", goes_back)).await;
+    }
 }
 
-/// The npm package of the released version, built once.
+/// The npm package of a released version, built once.
 #[cfg(unix)]
-async fn package(released: &Released, node: &Path) -> &'static Path {
-    static BUILT: OnceCell<PathBuf> = OnceCell::const_new();
+async fn package<'r>(released: &'r Released, node: &Path) -> &'r Path {
     let build = async || {
         let package = released.source.join("src/nodejs");
         if !package.join("dist").exists() {
@@ -228,23 +269,25 @@ async fn package(released: &Released, node: &Path) -> &'static Path {
         fs::copy(Path::new(PACKAGE).join(SERVER_JS), package.join(SERVER_JS)).unwrap();
         package
     };
-    BUILT.get_or_init(build).await
+    released.package.get_or_init(build).await
 }
 
 /// They are compiled as they were: what they use is promised.
 #[test]
-fn its_programs_compile_with_todays_library() {
-    let Some(source) = source() else { return };
+fn their_programs_compile_with_todays_library() {
     let folder = folder("released");
-    let examples = source.join("examples");
-    for example in ["hello.rs", "native.rs", "released_emitter.rs", "chat/main.rs"] {
-        let to = folder.join("program.rmeta");
-        rustc(&examples.join(example), &to, &["--crate-type=bin", "--emit=metadata"]);
+    for source in COMMITS.into_iter().filter_map(source) {
+        let examples = source.join("examples");
+        for example in ["hello.rs", "native.rs", "emitter.rs", "chat/main.rs"] {
+            let to = folder.join("program.rmeta");
+            rustc(&examples.join(example), &to, &["--crate-type=bin", "--emit=metadata"]);
+        }
+        let pages = fs::read_dir(source.join("docs")).unwrap().map(|entry| entry.unwrap().path());
+        let pages = pages
+            .chain([source.join("README.md")])
+            .filter(|file| file.extension().is_some_and(|it| it == "md"));
+        compile_code(pages.map(|page| page.to_str().unwrap().to_owned()), &folder);
     }
-    let pages = fs::read_dir(source.join("docs")).unwrap().map(|entry| entry.unwrap().path());
-    let pages =
-        pages.chain([source.join("README.md")]).filter(|file| file.extension().is_some_and(|it| it == "md"));
-    compile_code(pages.map(|page| page.to_str().unwrap().to_owned()), &folder);
     for program in ["api.rs", "kit.rs"] {
         let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(program);
         rustc(&program, &folder.join("program.rmeta"), &["--crate-type=lib", "--emit=metadata"]);

@@ -72,10 +72,10 @@ async fn come_back(programs: [&Path; 3], scenario: &str) {
     cluster.judge(scenario).await;
 }
 
-/// Servers of the released version pass nothing on: the balancer keeps its affinity until the last of them is gone.
+/// Servers of 0.1.0 pass nothing on: the balancer keeps its affinity until the last of them is gone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn affinity_ends_after_a_rolling_update() {
-    let (Some(released), today) = (released::build(), program::chat()) else { return };
+    let (Some([released, _]), today) = (released::build(), program::chat()) else { return };
     let Some(mut cluster) = Roaming::start([&released.server; 3], true).await else { return };
     for server in [A, B, C] {
         cluster.restart(today, server, "TERM").await;

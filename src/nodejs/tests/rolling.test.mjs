@@ -1,5 +1,5 @@
 // Three servers are restarted one after the other while all of them emit: clients reconnect by themselves, to any server. With the program
-// of another version in ROLLING_FROM, that one runs first, and again in the end.
+// of another version in ROLLING_FROM, that one runs first, and with ROLLING_BACK again in the end.
 
 import assert from "node:assert/strict";
 import { fork } from "node:child_process";
@@ -79,8 +79,7 @@ test("a rolling restart under load: nothing is missed, and nothing comes twice",
   }
   polling.disconnect();
   let runs = 2 * IDS.length;
-  if (process.env.ROLLING_FROM) {
-    // Without the client that polls: servers of the released version pass no requests on.
+  if (process.env.ROLLING_BACK) {
     for (const id of IDS) {
       await restart(id, process.env.ROLLING_FROM);
     }
