@@ -7,10 +7,11 @@ export ROOMCAST_REQUIRE_ALL=1
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 
-# Versions, links, and the code of the pages.
-cargo test --workspace --test all pages::
-# Servers and programs of 0.1.1; the other tests have those of 0.1.0.
-ROOMCAST_RELEASED=7396061 cargo test --workspace --test all -- released::servers released::node_js released::its_programs at_the_client::rolling_update
+# Versions, links, the code of the pages, and servers and programs of the released versions.
+cargo test --workspace --test all -- pages:: released:: rolling_update
+actionlint
+sed 's#^ExecStart=.*#ExecStart=/bin/true#' examples/machines/chat.service >"$folder/chat.service"
+systemd-analyze verify "$folder/chat.service"
 
 rm -f target/package/roomcast-*.crate
 cargo package -p roomcast --no-verify
@@ -24,3 +25,16 @@ npm ci --no-audit --no-fund
 npm run build
 npm run addon published
 node --test tests/pack.test.mjs
+cd ../..
+
+# Both languages from the URL of the repository, as the README and the page on splits say. That is the last commit, without changes since.
+url=file://$PWD
+block() { awk -v text="$2" '/^```/ { if (index(block, text)) printf "%s", block; block = ""; next } { block = block $0 "\n" }' "$1"; }
+make=$(block docs/test-a-split.md 'cargo new' | sed "s#<URL of this repository>#$url#")
+server=$(block docs/test-a-split.md 'pub async fn serve')
+test=$(block docs/test-a-split.md '#[tokio::test]')
+install=$(block README.md 'npm install' | sed "s#<URL of this repository>#$url#")
+(cd "$folder" && eval "$make" && mkdir tests && echo "$server" >src/lib.rs && echo "$test" >tests/split.rs && cargo check --tests --target-dir "$target")
+mkdir "$folder/node" && cd "$folder/node" && npm init -y >/dev/null && eval "$install"
+node -e 'const node = new (require("roomcast").Node)({ listen: "127.0.0.1:0" }); node.drain()'
+npx roomcast --version
