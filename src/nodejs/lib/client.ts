@@ -67,7 +67,7 @@ export function isMark(value: any): boolean {
  * Lets a client get what it misses while it connects again, also from another server. On the server, rooms are joined with `rejoin`.
  *
  * ```js
- * const socket = keepUp(io(url));
+ * const socket = keepUp(io(url, { transports: ["websocket", "polling"], tryAllTransports: true }));
  * socket.on("rejoined", (room, ticket, isComplete) => isComplete || location.reload());
  * ```
  *
