@@ -152,7 +152,7 @@ impl Engine {
     /// server.
     pub(crate) fn gone(&self, peer: &Arc<Peer>, has_left: bool) -> bool {
         #[cfg(feature = "events")]
-        self.remember_clock(peer);
+        self.remember_clocks(std::slice::from_ref(peer));
         let gap = peer.close();
         if !has_left {
             self.router.lost(peer, &gap, None);

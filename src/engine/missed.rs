@@ -222,22 +222,26 @@ impl Engine {
         let now_us = self.now_i64();
         let (before, _) = std::mem::replace(&mut *self.missed.run.lock(), (run, marks::run_name(run).into()));
         if before != run {
-            self.missed.clocks.remember(before, Clock { ahead_us: 0, known_us: now_us }, now_us);
+            self.missed.clocks.remember([(before, Clock { ahead_us: 0, known_us: now_us })], now_us);
         }
     }
 
     /// The clocks of all servers whose tickets clients may have. A server that has just started never met one that was killed before.
     fn clocks(&self) -> Vec<(RunId, Clock)> {
-        self.router.peers().iter().for_each(|peer| self.remember_clock(peer));
+        self.remember_clocks(&self.router.peers());
         self.missed.clocks.all()
     }
 
-    /// Remembers the clock of a server.
-    pub(super) fn remember_clock(&self, peer: &Peer) {
-        if let Some(ahead_us) = self.router.rooms.routes.difference_us(peer.slot) {
-            let (run, now_us) = (RunId::new(&peer.id, peer.incarnation), self.now_i64());
-            self.missed.clocks.remember(run, Clock { ahead_us, known_us: now_us }, now_us);
-        }
+    /// Remembers the clocks of servers, as far as they are measured.
+    pub(super) fn remember_clocks(&self, peers: &[Arc<Peer>]) {
+        let now_us = self.now_i64();
+        let measured = |peer: &Arc<Peer>| {
+            let ahead_us = self.router.rooms.routes.difference_us(peer.slot)?;
+            Some((RunId::new(&peer.id, peer.incarnation), Clock { ahead_us, known_us: now_us }))
+        };
+        // Collected first, so that the routes are not locked while the clocks are.
+        let clocks: Vec<_> = peers.iter().filter_map(measured).collect();
+        self.missed.clocks.remember(clocks, now_us);
     }
 
     /// How far the clock of a run is ahead of that of this server.

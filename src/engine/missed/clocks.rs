@@ -26,24 +26,27 @@ pub(super) struct Clock {
 pub(super) struct Clocks(Mutex<HashMap<RunId, Clock>>);
 
 impl Clocks {
-    pub(super) fn remember(&self, run: RunId, clock: Clock, now_us: i64) {
+    /// Adds clocks, and forgets old ones. Each call looks at every remembered clock, so pass all new ones at once.
+    pub(super) fn remember(&self, new: impl IntoIterator<Item = (RunId, Clock)>, now_us: i64) {
         let oldest_us = now_us.saturating_sub(MissedConfig::LONGEST.as_micros() as i64);
         let mut clocks = self.0.lock();
         clocks.retain(|_, clock| clock.known_us >= oldest_us);
-        let is_newer =
-            clocks.get(&run).map_or(clocks.len() < MAX_CLOCKS, |old| old.known_us < clock.known_us);
-        if clock.known_us >= oldest_us && is_newer {
-            clocks.insert(run, clock);
+        for (run, clock) in new {
+            let is_newer =
+                clocks.get(&run).map_or(clocks.len() < MAX_CLOCKS, |old| old.known_us < clock.known_us);
+            if clock.known_us >= oldest_us && is_newer {
+                clocks.insert(run, clock);
+            }
         }
     }
 
     /// Adds the clocks that another server remembers, whose own clock is `ahead_us` ahead.
     pub(super) fn learn(&self, clocks: Vec<(RunId, Clock)>, ahead_us: i64, now_us: i64) {
-        for (run, clock) in clocks.into_iter().take(MAX_CLOCKS) {
+        let converted = clocks.into_iter().take(MAX_CLOCKS).map(|(run, clock)| {
             let known_us = clock.known_us.saturating_sub(ahead_us);
-            let clock = Clock { ahead_us: clock.ahead_us.saturating_add(ahead_us), known_us };
-            self.remember(run, clock, now_us);
-        }
+            (run, Clock { ahead_us: clock.ahead_us.saturating_add(ahead_us), known_us })
+        });
+        self.remember(converted, now_us);
     }
 
     /// How far the clock of a run was ahead. `None` if it is not remembered.
@@ -64,7 +67,7 @@ mod tests {
     fn clocks_are_forgotten_when_nobody_needs_them() {
         let (clocks, minute_us) = (Clocks::default(), 60_000_000);
         let remember = |number: u8, known_us, now_us| {
-            clocks.remember(RunId([number; 6]), Clock { ahead_us: 0, known_us }, now_us);
+            clocks.remember([(RunId([number; 6]), Clock { ahead_us: 0, known_us })], now_us);
             clocks.all().len()
         };
         assert_eq!([remember(1, 0, 0), remember(2, minute_us, minute_us)], [1, 2]);

@@ -314,8 +314,7 @@ impl Kept {
 
     /// Takes a part of an answer of a server whose clock is `ahead_us`.
     fn take(&self, parts: Vec<Part>, ahead_us: i64, whole: &mut Whole) {
-        let engine = &self.engine;
-        let (mut log, now_us) = (self.lock(), self.now_us());
+        let mut messages = Vec::new();
         for part in parts {
             match part {
                 Part::About { dropped_us, clocks } => {
@@ -324,14 +323,17 @@ impl Kept {
                     let dropped_us = dropped_us.map(|dropped_us| dropped_us.saturating_sub(ahead_us));
                     whole.kept_us =
                         whole.kept_us.max(dropped_us.map_or(i64::MIN, |dropped| dropped.saturating_add(1)));
-                    engine.missed.clocks.learn(clocks, ahead_us, now_us);
+                    self.engine.missed.clocks.learn(clocks, ahead_us, self.now_us());
                 }
-                Part::Message(message) => {
-                    // Messages are forgotten in the order in which they came, so none may be in the future.
-                    let at_us = message.at_us.saturating_sub(ahead_us).min(now_us);
-                    log.keep(Message { at_us, ..message });
-                }
+                Part::Message(message) => messages.push(message),
             }
+        }
+        // Every emit waits for this lock, so it is held for the messages only.
+        let (mut log, now_us) = (self.lock(), self.now_us());
+        for message in messages {
+            // Messages are forgotten in the order in which they came, so none may be in the future.
+            let at_us = message.at_us.saturating_sub(ahead_us).min(now_us);
+            log.keep(Message { at_us, ..message });
         }
     }
 }
@@ -340,4 +342,32 @@ impl Kept {
 fn runs_of(peer: &Arc<Peer>) -> [RunId; 2] {
     let run = RunId::new(&peer.id, peer.incarnation);
     [run, run.of_events()]
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::*;
+    use crate::engine::tests::server;
+    use crate::ids::NamespaceId;
+
+    /// Each server of a cluster answers with the clocks of all others, and every emit needs the log.
+    #[test]
+    fn the_clocks_in_an_answer_are_learned_without_the_log() {
+        let engine = server("a", 1, 1);
+        let kept = engine.keep(&NamespaceId::new("/").unwrap());
+        let clock = Clock { ahead_us: 7, known_us: kept.now_us() };
+        let clocks = (0..200).map(|number| (RunId([number; 6]), clock)).collect();
+        let answer = vec![Part::About { dropped_us: None, clocks }];
+        thread::scope(|scope| {
+            let _emitting = kept.lock();
+            scope.spawn(|| kept.take(answer, 0, &mut Whole { up_us: 0, kept_us: 0 }));
+            let are_learned = (0..60_000).any(|_| {
+                thread::park_timeout(Duration::from_millis(1));
+                engine.missed.clocks.all().len() == 200
+            });
+            assert!(are_learned, "the answer waits for the log");
+        });
+    }
 }
