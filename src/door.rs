@@ -111,8 +111,8 @@ enum Order {
     Answer(u32, String, Vec<u32>),
     /// The request with this number is finished. The flag says whether it failed.
     End(u32, bool),
-    /// The number of clients in a room that is watched.
-    Present(String, u64),
+    /// A report about the clients in a room that is watched, and whether it has their data.
+    Present(String, bool),
 }
 
 #[derive(Deserialize)]
@@ -298,7 +298,7 @@ impl Door {
                 answered?;
             }
             Order::End(to, failed) => self.end(to, failed.then_some(EndStatus::Failed)),
-            Order::Present(room, size) => self.told_clients(&room, size, payload)?,
+            Order::Present(room, has_data) => self.told_clients(&room, has_data, payload)?,
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Passes on which clients are in watched rooms: from JavaScript to other servers, and from all servers to JavaScript.
 //!
-//! Each room that some server watches has a copy here, which JavaScript keeps up to date. So JavaScript tells of a client once, however many
-//! servers watch the room.
+//! JavaScript reports changes, and the list of each watched room is kept here. So a further server gets the list without the event loop, and
+//! the clients leave all lists when the namespace closes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -36,9 +36,8 @@ struct WatchedRoom {
     wants_clients: bool,
     /// Whether the clients, or their number, are known.
     is_told: bool,
-    size: u64,
-    /// Empty if only the number is wanted.
-    clients: HashMap<Arc<str>, SocketRecord>,
+    /// The data of each client, by its id. The data is empty if only the number is wanted.
+    clients: HashMap<Arc<str>, Box<str>>,
     /// Lists for other servers that wait for JavaScript.
     waiting: Vec<Listing>,
 }
@@ -55,7 +54,7 @@ impl Door {
         let wants_more = !listing.only_size() && !known.wants_clients;
         if known.is_told && !wants_more {
             if !listing.only_size() {
-                known.clients.values().for_each(|client| listing.add(client.clone()));
+                known.clients.iter().for_each(|(id, data)| listing.add(self.record(id, data)));
             }
             return;
         }
@@ -75,7 +74,7 @@ impl Door {
 
     /// The number of clients in a room that is watched.
     pub(super) fn size_of(&self, room: &str) -> u64 {
-        self.watched.lock().rooms.get(room).map_or(0, |known| known.size)
+        self.watched.lock().rooms.get(room).map_or(0, |known| known.clients.len() as u64)
     }
 
     /// One of the watches of a room has ended.
@@ -83,13 +82,8 @@ impl Door {
         let mut watched = self.watched.lock();
         let Some(known) = watched.rooms.get_mut(room) else { return };
         match self.place.engine.watched.wants_clients(&self.place.ns, room) {
-            None => {
-                watched.rooms.remove(room);
-            }
-            Some(false) if known.wants_clients => {
-                known.wants_clients = false;
-                known.clients = HashMap::new();
-            }
+            None => _ = watched.rooms.remove(room),
+            Some(false) if known.wants_clients => known.wants_clients = false,
             Some(_) => return,
         }
         self.call(&mut watched, room);
@@ -116,44 +110,39 @@ impl Door {
         serde_json::Value::from(rooms.into_iter().map(wants).collect::<Vec<_>>()).to_string()
     }
 
-    /// Takes a report of JavaScript: the number of clients in a room, and the clients themselves if `payload` is not empty.
-    pub(super) fn told_clients(&self, room: &str, size: u64, payload: &[u8]) -> Result<()> {
-        let told = if payload.is_empty() { None } else { Some(from_slice::<Told>(payload)?) };
+    /// Applies a report of JavaScript, and passes its changes on to the servers that watch the room.
+    pub(super) fn told_clients(&self, room: &str, has_data: bool, payload: &[u8]) -> Result<()> {
+        let (is_all, mut left, here): Told = from_slice(payload)?;
         let mut watched = self.watched.lock();
-        // Nobody may watch the room any more.
-        let Some(known) = watched.rooms.get_mut(room) else { return Ok(()) };
-        known.size = size;
-        match told {
-            Some((is_all, left, here)) if known.wants_clients => {
-                let mut left: Vec<Arc<str>> = left.into_iter().map(Arc::from).collect();
-                if is_all {
-                    let here: HashSet<&str> = here.iter().map(|(id, _)| &**id).collect();
-                    left.extend(known.clients.keys().filter(|id| !here.contains(&***id)).cloned());
-                }
-                for id in left {
-                    if known.clients.remove(&id).is_some() {
-                        self.place.gone(room, || id);
-                    }
-                }
-                for (id, data) in here {
-                    let (key, server) = (Arc::from(&*id), Some(self.server.clone()));
-                    let client = SocketRecord { id, server, rooms: Vec::new(), data: data.into_bytes() };
-                    self.place.here(room, || client.clone());
-                    known.clients.insert(key, client);
-                }
-                if !is_all {
-                    return Ok(());
-                }
-            }
-            // Notes only that the number has changed: no client has the empty id.
-            None if !known.wants_clients => self.place.gone(room, || "".into()),
-            // JavaScript does not know yet what is wanted.
-            _ => return Ok(()),
+        // JavaScript may not know yet what is wanted. It reports all clients when it does.
+        let known = watched.rooms.get_mut(room).filter(|known| known.wants_clients == has_data);
+        let Some(known) = known else { return Ok(()) };
+        if is_all {
+            let here: HashSet<&str> = here.iter().map(|(id, _)| &**id).collect();
+            left.extend(known.clients.keys().filter(|id| !here.contains(&***id)).map(|id| id.to_string()));
         }
-        known.is_told = true;
-        // Dropping the listings completes the lists.
-        known.waiting.clear();
+        for (id, _) in left.iter().filter_map(|id| known.clients.remove_entry(&**id)) {
+            self.place.gone(room, || id);
+        }
+        for (id, data) in here {
+            self.place.here(room, || self.record(&id, &data));
+            known.clients.insert(id.into(), data.into());
+        }
+        if is_all {
+            known.is_told = true;
+            // Dropping the listings completes the lists.
+            known.waiting.clear();
+        }
         Ok(())
+    }
+
+    fn record(&self, id: &str, data: &str) -> SocketRecord {
+        SocketRecord {
+            id: id.into(),
+            server: Some(self.server.clone()),
+            rooms: Vec::new(),
+            data: data.into(),
+        }
     }
 
     /// Tells other servers that no clients are here any more.
@@ -161,7 +150,7 @@ impl Door {
         let closed = WatchedRooms { is_closed: true, ..WatchedRooms::default() };
         let WatchedRooms { rooms, .. } = std::mem::replace(&mut *self.watched.lock(), closed);
         for (room, known) in rooms {
-            known.clients.into_keys().chain(["".into()]).for_each(|id| self.place.gone(&room, || id));
+            known.clients.into_keys().for_each(|id| self.place.gone(&room, || id));
         }
     }
 

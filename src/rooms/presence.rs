@@ -74,7 +74,7 @@ impl Changes<Arc<str>> {
 /// The clients in a room on all servers.
 ///
 /// [`apply`](Self::apply) takes the messages of a server in order, and [`gone`](Self::gone) removes a server. Both pass on what happens to
-/// each client.
+/// each client. Data is not compared here: the readers do that, because they also see clients that left and came back.
 #[derive(Debug)]
 pub(crate) struct Room {
     servers: HashMap<ServerKey, OnServer>,
@@ -120,20 +120,15 @@ impl Room {
             if let Some(unnamed) = &mut on_server.unnamed {
                 unnamed.remove(&*record.id);
             }
-            match on_server.clients.get_mut(&*record.id) {
-                Some(known) if **known == record => {}
-                Some(known) => {
-                    *known = Arc::new(record);
-                    changed((server, known.id.as_str().into()), Step::Here(Arc::clone(known)));
-                }
-                None if self.clients >= self.max_clients => left_out += 1,
-                None => {
-                    let (id, record) = (Arc::<str>::from(&*record.id), Arc::new(record));
-                    on_server.clients.insert(Arc::clone(&id), Arc::clone(&record));
-                    self.clients += 1;
-                    changed((server, id), Step::Came(record));
-                }
+            let is_new = !on_server.clients.contains_key(&*record.id);
+            if is_new && self.clients >= self.max_clients {
+                left_out += 1;
+                continue;
             }
+            let (id, record) = (Arc::<str>::from(&*record.id), Arc::new(record));
+            on_server.clients.insert(Arc::clone(&id), Arc::clone(&record));
+            self.clients += usize::from(is_new);
+            changed((server, id), if is_new { Step::Came(record) } else { Step::Here(record) });
         }
         if change.is_last {
             on_server.is_known = true;

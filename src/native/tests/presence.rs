@@ -115,6 +115,32 @@ async fn answers_that_were_lost_are_made_up_for_by_a_new_list() {
     becomes(&mut list, &wire, &[]).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn nothing_is_stored_or_sent_where_nobody_watches() {
+    let (a, b, wire) = two();
+    let (here, there) = (open(&a), open(&b));
+    let adapter = Attachment::new(&b, &crate::ids::NamespaceId::new("/chat").unwrap()).unwrap();
+    let costs_nothing = async |room: &str| {
+        adapter.here(room, || unreachable!("the client is not read"));
+        adapter.gone(room, || unreachable!("the client is not read"));
+        let bob = client(&there, &[]).0;
+        bob.join(room).unwrap();
+        bob.set_data("bob").unwrap();
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        drop(bob);
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!([wire.carry(0), wire.carry(1)], [0, 0]);
+        assert_eq!([&a, &b].map(|engine| engine.watched.wants_clients(&adapter.ns, room)), [None, None]);
+    };
+    costs_nothing("r").await;
+    let list = run(&wire, here.presence("r").watch()).await.unwrap();
+    run(&wire, tokio::time::sleep(Duration::from_secs(1))).await;
+    costs_nothing("another room").await;
+    drop(list);
+    run(&wire, tokio::time::sleep(Duration::from_secs(1))).await;
+    costs_nothing("r").await;
+}
+
 /// Servers of 0.1.0 do not tell who is in a room.
 #[tokio::test(start_paused = true)]
 async fn clients_on_an_older_server_are_missing_and_nobody_waits_for_them() {

@@ -1,4 +1,4 @@
-// Tells other servers who is in the rooms that they watch, with the data of each client.
+// Reports to the engine which sockets join and leave the rooms that some server watches, and their data. The engine keeps the lists.
 
 import type { RoomcastAdapter } from "./adapter";
 import { nameOf } from "./rooms";
@@ -13,9 +13,7 @@ const LONGEST_MS = 20;
 interface Room {
   /** Whether its clients are wanted, and not only their number. */
   wantsClients: boolean;
-  /** The ids of the sockets of which other servers know. */
-  told: Set<string>;
-  /** The ids of sockets that have joined, left or have new data since, each with whether it has left. It may have come back. */
+  /** The ids of sockets that have joined or left since the last report, each with whether it has left. It may have come back. */
   changed: Map<string, boolean>;
 }
 
@@ -43,7 +41,7 @@ export class Telling {
       this.rooms.delete(name);
       if (wantsClients !== null) {
         const ids = [...this.adapter["known"]([name])].flatMap((room) => [...(this.adapter.rooms.get(room) ?? [])]);
-        const room = { wantsClients, told: new Set<string>(), changed: new Map(ids.map((id) => [id, false])) };
+        const room = { wantsClients, changed: new Map(ids.map((id) => [id, false])) };
         this.rooms.set(name, room);
         this.tell(name, room, true);
       }
@@ -56,7 +54,7 @@ export class Telling {
     }
   }
 
-  /** A socket has joined or left a room, or has new data. */
+  /** A socket has joined or left a room. */
   moved(room: unknown, id: string, hasLeft: boolean): void {
     const name = this.rooms.size > 0 ? nameOf(room) : "";
     const watched = this.rooms.get(name);
@@ -138,23 +136,23 @@ export class Telling {
     const names = [...this.adapter["known"]([name])];
     for (const [id, hasLeft] of room.changed) {
       const isHere = this.has(name, id, names);
-      if ((hasLeft || !isHere) && room.told.delete(id)) {
+      if (hasLeft || !isHere) {
         left.push(id);
       }
       if (isHere) {
-        if (room.wantsClients && !room.told.has(id) && this.data.has(id)) {
-          // It is new here. Reading its data for this room alone would hide a change from the others.
-          this.compare(id);
-        }
-        room.told.add(id);
-        // Read once for all rooms: `presenceData` may throw now, and not the next time.
-        here.push([id, room.wantsClients ? (this.data.get(id) ?? this.read(id)) : ""]);
+        here.push([id, room.wantsClients ? this.newest(id) : ""]);
       }
     }
     room.changed.clear();
-    if (isAll || left.length > 0 || here.length > 0) {
-      this.adapter["order"]({ present: [name, room.told.size] }, room.wantsClients ? JSON.stringify([isAll, left, here]) : "");
+    this.adapter["order"]({ present: [name, room.wantsClients] }, JSON.stringify([isAll, left, here]));
+  }
+
+  /** The data of a socket that has joined a room. If the data has changed, the other rooms of the socket get it, too. */
+  private newest(id: string): string {
+    if (this.data.has(id)) {
+      this.compare(id);
     }
+    return this.data.get(id) ?? this.read(id);
   }
 
   /** The data of a socket for other servers, which is remembered. */
@@ -203,7 +201,8 @@ export class Telling {
     if (rooms.length === 0 || !this.adapter.nsp.sockets.has(id)) {
       this.data.delete(id);
     } else if (this.data.get(id) !== this.read(id)) {
-      rooms.forEach((room) => this.moved(room, id, false));
+      const report = JSON.stringify([false, [], [[id, this.data.get(id)]]]);
+      rooms.forEach((room) => this.adapter["order"]({ present: [nameOf(room), true] }, report));
     }
   }
 }
