@@ -5,10 +5,11 @@
 mod adapter;
 mod any_server;
 mod detours;
-mod presence;
+mod mirror;
 mod returns;
 mod server;
 mod sockets;
+mod watch;
 
 use std::any::Any;
 use std::error::Error;
@@ -25,16 +26,16 @@ use smallvec::SmallVec;
 
 pub use self::any_server::{is_elsewhere, name_session, take_requests, while_running};
 pub use self::detours::{Asker, Detour, ask, ask_upgrade};
-pub use self::presence::RoomWatch;
-use self::presence::WatchedRooms;
+use self::mirror::Mirror;
 pub use self::returns::Back;
 use self::returns::Coming;
 pub use self::server::{
     ask_event_loop, config, count_unreadable, flushed, has_older, linked, meet, memory, start_emitter, told,
 };
 pub use self::sockets::Connection;
+pub use self::watch::DoorWatch;
 use crate::engine::missed::Kept;
-use crate::engine::{Adapter, Ask, Asked, Attachment, Engine, MissingReason, Reply, Targets, everyone};
+use crate::engine::{Adapter, Ask, Attachment, Engine, MissingReason, OpenRequest, Reply, Targets, everyone};
 use crate::ids::{NamespaceId, RunId};
 use crate::native::EmitError;
 use crate::node::Node;
@@ -78,7 +79,7 @@ pub struct Door {
     state: Mutex<State>,
     /// The clients that have not got yet what they missed. Its lock comes after those of `kept` and `state`.
     coming: Mutex<Vec<Coming>>,
-    watched: Mutex<WatchedRooms>,
+    mirror: Mutex<Mirror>,
     /// The thread on which this adapter sends a request. A request that reaches it on the same thread meanwhile is its own, and is ignored.
     /// Other threads of this process send requests, too: those for `POST /emit`.
     asking: Mutex<Option<ThreadId>>,
@@ -166,7 +167,7 @@ impl Door {
             run: OnceLock::new(),
             state: Mutex::default(),
             coming: Mutex::default(),
-            watched: Mutex::default(),
+            mirror: Mutex::default(),
             asking: Mutex::default(),
         });
         if keeps && !door.place.others().is_empty() {
@@ -220,7 +221,7 @@ impl Door {
         drop(open);
         joins.values().for_each(|since_us| self.place.engine.router.rooms.end_joins(*since_us));
         rooms.iter().for_each(|room| self.place.left(room, true, || "".into()));
-        self.end_watched();
+        self.close_mirror();
         self.place.has_clients(false);
         self.place.has_server(&self.server, false);
         count_servers(&self.place, -1);
@@ -403,7 +404,7 @@ impl Drop for Door {
 }
 
 /// Passes the answers to a request to JavaScript, then the names of the servers whose answers are missing.
-async fn collect(engine: Arc<Engine>, mailbox: Arc<dyn Mailbox>, id: u64, op: Op, asked: Asked) {
+async fn collect(engine: Arc<Engine>, mailbox: Arc<dyn Mailbox>, id: u64, op: Op, asked: OpenRequest) {
     let read = |body: &Bytes| match op {
         Op::Deliver => decode_ack(body).map(|(_, ack)| ack.ok().map(encode_value)),
         Op::Sockets => decode_body::<Vec<SocketRecord>>(body).map(|records| {

@@ -2,11 +2,11 @@
 
 mod adapter;
 mod adapters;
-mod asked;
 pub(crate) mod cluster_rooms;
 mod links;
 #[cfg(feature = "events")]
 pub(crate) mod missed;
+mod open_request;
 pub(crate) mod presence;
 mod reply;
 mod requests;
@@ -27,11 +27,11 @@ use tokio::time::Instant;
 
 pub(crate) use self::adapter::{Adapter, Attachment, JOIN_GRACE_US, Request};
 use self::adapters::Adapters;
-pub(crate) use self::asked::Asked;
-pub use self::asked::{Missing, MissingReason, TooManyRequests};
 #[cfg(feature = "events")]
 pub use self::missed::MissedConfig;
-use self::presence::{Following, Watched};
+pub(crate) use self::open_request::OpenRequest;
+pub use self::open_request::{Missing, MissingReason, TooManyRequests};
+use self::presence::{Subscriptions, Watches};
 pub(crate) use self::reply::Reply;
 use self::requests::Requests;
 pub use self::requests::RequestsConfig;
@@ -67,9 +67,9 @@ pub(crate) struct Engine {
     list_parts: Arc<Semaphore>,
     pub(crate) server_events: ServerEvents,
     /// The rooms whose clients on this server are watched, by any server.
-    pub(crate) watched: Watched,
+    pub(crate) subscriptions: Subscriptions,
     /// The rooms that users of this server watch, with their clients on all servers.
-    pub(crate) following: Following,
+    pub(crate) watches: Watches,
     pub(crate) presence_events: presence::PresenceEvents,
     /// The messages that are kept for clients that come back.
     #[cfg(feature = "events")]
@@ -117,8 +117,8 @@ impl Engine {
             requests: Requests::default(),
             list_parts: Arc::new(Semaphore::new(reply::MAX_PARTS as usize)),
             server_events: ServerEvents::new(config.max_requests),
-            watched: Watched::default(),
-            following: Following::default(),
+            subscriptions: Subscriptions::default(),
+            watches: Watches::default(),
             presence_events: Default::default(),
             opening: Mutex::default(),
             gossip: OnceLock::new(),

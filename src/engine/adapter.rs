@@ -11,7 +11,7 @@ use super::presence::{InformedRoom, Listing};
 use super::{Engine, Reply, servers};
 use crate::event::RoomEvent;
 use crate::ids::{IdError, NamespaceId, NodeId, RoomKey};
-use crate::rooms::presence::Step;
+use crate::rooms::roster::Step;
 use crate::wire::{BroadcastHead, PayloadKind, RequestHead, SocketRecord};
 
 /// A request or a command for an adapter.
@@ -108,7 +108,7 @@ impl Attachment {
     pub(crate) fn begin(&self, adapter: Weak<dyn Adapter>) {
         self.engine.adapters.add(&self.ns, self.id, adapter.clone());
         if let Some(adapter) = adapter.upgrade() {
-            self.engine.watched.list_for(&self.ns, &*adapter);
+            self.engine.subscriptions.list_for(&self.ns, &*adapter);
         }
     }
 
@@ -175,7 +175,7 @@ impl Attachment {
     /// adapter.
     #[inline]
     pub(crate) fn here(&self, room: &str, client: impl FnOnce() -> SocketRecord) {
-        self.engine.watched.tell(&self.ns, room, || {
+        self.engine.subscriptions.tell(&self.ns, room, || {
             let client = client();
             (Arc::from(&*client.id), Step::Here(Arc::new(client)))
         });
@@ -184,7 +184,7 @@ impl Attachment {
     /// Tells the servers that watch a room that a client has left it. The caller must hold the lock for the rooms of the adapter.
     #[inline]
     pub(crate) fn gone(&self, room: &str, id: impl FnOnce() -> Arc<str>) {
-        self.engine.watched.tell(&self.ns, room, || (id(), Step::Left));
+        self.engine.subscriptions.tell(&self.ns, room, || (id(), Step::Left));
     }
 
     /// Notes whether a Socket.IO server with this id is on this server.

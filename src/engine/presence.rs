@@ -1,23 +1,23 @@
 //! Lists and numbers of the clients in a room, on all servers of the cluster.
 //!
 //! A server whose users watch rooms sends one request to each server. The request stays open, and commands name the rooms. Each server answers
-//! with its clients in these rooms, and then with the changes ([`tell`]). [`listen`] receives the answers, and [`follow`] has the result for the
-//! users.
+//! with its clients in these rooms, and then with the changes ([`tell`]). [`listen`] receives the answers, and [`watches`] has the result for
+//! the users. A *watch* is what a user of this server holds. A *subscription* is its counterpart on each server that answers.
 //!
 //! The clients of servers that do not know [`Extension::Presence`](crate::wire::extensions::Extension::Presence) are missing.
 
-mod follow;
 mod inform;
 mod listen;
 mod tell;
+mod watches;
 
 use std::time::Duration;
 
-pub(crate) use self::follow::{Following, Watch};
 pub(crate) use self::inform::{InformedRoom, PresenceEvents};
 #[cfg(test)]
 pub(crate) use self::tell::MAX_LEFT;
-pub(crate) use self::tell::{Listing, MAX_WATCHES, Watched};
+pub(crate) use self::tell::{Listing, MAX_WATCHES, Subscriptions};
+pub(crate) use self::watches::{PresenceWatch, Watches};
 
 /// The most bytes of all names over `max_room_bytes` among the watched rooms. After a lost message, a server gets all names again at once,
 /// and they have to fit into the memory for messages. For shorter names, [`MAX_WATCHES`] is enough.

@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::mpsc;
 
-use super::asked::Said;
+use super::open_request::Said;
 use super::reply::Serving;
-use super::{Asked, Engine, Missing, MissingReason, Reply, Request, TooManyRequests};
+use super::{Engine, Missing, MissingReason, OpenRequest, Reply, Request, TooManyRequests};
 use crate::event::DropReason;
 use crate::ids::{NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
 use crate::peers::peer::{LinkState, Peer, count};
@@ -119,7 +119,7 @@ impl Engine {
         ask: Ask<'_>,
         timeout: Option<Duration>,
         payload: &Bytes,
-    ) -> Result<Asked, TooManyRequests> {
+    ) -> Result<OpenRequest, TooManyRequests> {
         self.ask_after(|| (), ask, timeout, payload)
     }
 
@@ -130,14 +130,14 @@ impl Engine {
         ask: Ask<'_>,
         timeout: Option<Duration>,
         payload: &Bytes,
-    ) -> Result<Asked, TooManyRequests> {
+    ) -> Result<OpenRequest, TooManyRequests> {
         let Ask { op, names, to, targets, here } = ask;
         let (mut peers, missing) = self.select(targets);
         let (credit, grace) =
             if op == Op::Deliver { (ACK_CREDIT, ANSWER_GRACE) } else { (CREDIT, Duration::ZERO) };
         let servers = here.then_some(None).into_iter().chain(peers.iter().cloned().map(Some));
         let longest = timeout.map(|timeout| timeout.saturating_add(grace));
-        let mut asked = Asked::new(self, servers, missing, longest, credit)?;
+        let mut asked = OpenRequest::new(self, servers, missing, longest, credit)?;
         // The states are checked after the request was registered, so that `no_answers` reports all later changes. A server whose link has
         // ended a moment ago gets the request over the next link.
         peers.retain(|peer| {

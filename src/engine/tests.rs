@@ -162,7 +162,7 @@ impl Clients {
         clients
     }
 
-    fn ask(&self, timeout: Option<Duration>) -> Asked {
+    fn ask(&self, timeout: Option<Duration>) -> OpenRequest {
         let to = everyone("/chat", PayloadKind::Native);
         let ask = Ask { op: Op::Count, names: SmallVec::new(), to, targets: Targets::All, here: false };
         self.attachment.engine.ask(ask, timeout, &Bytes::new()).unwrap()
@@ -195,7 +195,7 @@ impl Adapter for Clients {
     }
 }
 
-async fn every(asked: Asked) -> (usize, Vec<Missing>) {
+async fn every(asked: OpenRequest) -> (usize, Vec<Missing>) {
     let mut answers = 0;
     let missing = asked.all(number, |_, answer| {
         assert_eq!(answer, 7);
@@ -284,7 +284,7 @@ async fn the_time_is_over_for_those_who_say_nothing() {
 async fn answers_that_came_in_time_count_however_many_there_are() {
     let (a, b) = (server("a", 200, 8), server("b", 200, 8));
     let (clients, _others, wire) = (Clients::open(&a, false), Clients::open(&b, false), Wire::new(&a, &b));
-    let asked: Vec<Asked> = (0..200).map(|_| clients.ask(Some(Duration::from_secs(1)))).collect();
+    let asked: Vec<OpenRequest> = (0..200).map(|_| clients.ask(Some(Duration::from_secs(1)))).collect();
     assert_eq!((wire.carry(0), wire.carry(1)), (200, 400));
     tokio::time::advance(Duration::from_secs(2)).await;
     let answers = futures_util::future::join_all(asked.into_iter().map(every)).await;

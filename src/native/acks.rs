@@ -13,7 +13,7 @@ use hashbrown::HashSet;
 use tokio::sync::mpsc;
 
 use super::{ClientId, Sink};
-use crate::engine::{Asked, Missing, Reply};
+use crate::engine::{Missing, OpenRequest, Reply};
 use crate::ids::NodeId;
 use crate::rooms::run_time::RunTime;
 pub use crate::wire::AckError;
@@ -42,13 +42,13 @@ pub struct ClientAck {
 /// may be lost, and the server is missing. Dropping this value gives up, and nothing is kept.
 #[must_use = "acknowledgements that nobody waits for are given up at once"]
 pub struct Acks {
-    asked: Asked,
+    asked: OpenRequest,
     /// Acknowledgements that have arrived together and are not returned yet.
     came: VecDeque<ClientAck>,
 }
 
 impl Acks {
-    pub(super) fn new(asked: Asked) -> Self {
+    pub(super) fn new(asked: OpenRequest) -> Self {
         Self { asked, came: VecDeque::new() }
     }
 

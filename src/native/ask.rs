@@ -10,7 +10,7 @@ use serde::Deserialize;
 use tokio::runtime::Handle;
 
 use super::{Acks, ClientId, EmitError, Namespace, Selection};
-use crate::engine::{Ask, Asked, Engine, Missing, TooManyRequests};
+use crate::engine::{Ask, Engine, Missing, OpenRequest, TooManyRequests};
 use crate::ids::NodeId;
 use crate::wire::{Op, RoomRecord, SocketRecord, decode_body};
 
@@ -158,7 +158,7 @@ impl Selection<'_> {
         Ok(asked.all(|body| decode_body(body), |node, part| take(&node, part)).await)
     }
 
-    fn ask(&self, op: Op, timeout: Duration, message: &Bytes) -> Result<Asked, AskError> {
+    fn ask(&self, op: Op, timeout: Duration, message: &Bytes) -> Result<OpenRequest, AskError> {
         let socket = self.socket();
         ask(self.inner.engine(), self.request(op, &[], socket.as_deref()), timeout, message)
     }
@@ -169,7 +169,7 @@ pub(super) fn ask(
     ask: Ask<'_>,
     timeout: Duration,
     message: &Bytes,
-) -> Result<Asked, AskError> {
+) -> Result<OpenRequest, AskError> {
     // Needed for the timeout, and for the tasks that answer on this server.
     Handle::try_current().map_err(|_| AskError::NoRuntime)?;
     engine.check(&ask, message.len()).map_err(EmitError::from)?;

@@ -13,7 +13,7 @@ pub use self::inform::Inform;
 use self::people::{Key, People};
 pub use self::people::{PresenceChange, Present};
 use super::{AskError, Namespace, SocketInfo};
-use crate::engine::presence::{MAX_WATCHES, Watch};
+use crate::engine::presence::{MAX_WATCHES, PresenceWatch};
 use crate::ids::NodeId;
 
 /// A room whose clients are watched: see [`Namespace::presence`].
@@ -96,7 +96,7 @@ impl Presence {
         &self,
         only_size: bool,
         timeout: Option<Duration>,
-    ) -> Result<(Watch, Vec<NodeId>), AskError> {
+    ) -> Result<(PresenceWatch, Vec<NodeId>), AskError> {
         let inner = &self.ns.inner;
         let engine = inner.engine();
         let watch = engine.watch_clients(inner.ns().shared_path(), &self.room, only_size);
@@ -108,7 +108,7 @@ impl Presence {
 
 /// Who is in a room, from [`Presence::watch`]. Dropping it ends the watch.
 pub struct PresenceList {
-    watch: Watch,
+    watch: PresenceWatch,
     missing: Vec<NodeId>,
     people: People,
 }
@@ -156,7 +156,7 @@ impl PresenceList {
 
 /// How many clients are in a room, from [`Presence::watch_count`]. Dropping it ends the watch.
 pub struct PresenceCount {
-    watch: Watch,
+    watch: PresenceWatch,
     missing: Vec<NodeId>,
     last: u64,
 }

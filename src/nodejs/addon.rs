@@ -5,7 +5,7 @@
 //! records are passed in one buffer, because each call between Rust and JavaScript costs some microseconds. JavaScript is woken for the
 //! first record, and then takes all that wait.
 
-mod presence;
+mod native_watch;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};

@@ -6,9 +6,9 @@ pub(crate) mod history;
 pub(crate) mod local;
 pub(crate) mod open_rooms;
 pub(crate) mod peer_set;
-pub(crate) mod presence;
 pub(crate) mod recent;
 pub(crate) mod registry;
+pub(crate) mod roster;
 pub(crate) mod routes;
 pub(crate) mod run_time;
 #[cfg(test)]

@@ -14,7 +14,7 @@ use socketioxide_core::adapter::{AckStreamItem, SocketEmitter};
 use tokio::time::{Sleep, sleep};
 
 use super::RoomcastAdapterCtr;
-use crate::engine::{Asked, Reply};
+use crate::engine::{OpenRequest, Reply};
 use crate::ids::NamespaceId;
 use crate::rooms::run_time::RunTime;
 use crate::wire::acks::{NoAck, decode_ack, encode_ack};
@@ -33,7 +33,7 @@ pub struct AckStream<E: SocketEmitter> {
     /// The acknowledgements of sockets on this server. `None` when they have ended.
     here: Option<AfterPause<E::AckStream>>,
     /// The acknowledgements from other servers. `None` when they have ended.
-    asked: Option<Asked>,
+    asked: Option<OpenRequest>,
     /// The format of the parser of this server.
     kind: PayloadKind,
     ctr: RoomcastAdapterCtr,
@@ -43,7 +43,7 @@ pub struct AckStream<E: SocketEmitter> {
 impl<E: SocketEmitter> AckStream<E> {
     pub(super) fn new(
         here: Option<E::AckStream>,
-        asked: Option<Asked>,
+        asked: Option<OpenRequest>,
         kind: PayloadKind,
         ctr: &RoomcastAdapterCtr,
         ns: &NamespaceId,

@@ -38,7 +38,7 @@ pub(crate) mod list;
 pub(crate) mod long;
 #[cfg(feature = "events")]
 pub(crate) mod marks;
-mod presence;
+mod watch_clients;
 
 use bincode::config::Configuration;
 use bytes::{BufMut, Bytes};
@@ -51,7 +51,7 @@ pub(crate) use self::head::{
     BroadcastHead, EndStatus, Head, Heartbeat, Hello, Kind, Names, Op, PayloadKind, Refusal, RefusalKind,
     RequestHead, Resume, RoomsHead, RoomsPart,
 };
-pub(crate) use self::presence::{RoomChange, WatchChange};
+pub(crate) use self::watch_clients::{RoomChange, WatchChange};
 use crate::ids::{NamespaceId, NodeId, RoomKey};
 
 /// The version of the protocol. Servers with different versions do not link.

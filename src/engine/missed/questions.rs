@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Kept;
 use super::clocks::Clock;
-use crate::engine::{Ask, Asked, Engine, Missing, MissingReason, Reply, Request, Targets, everyone};
+use crate::engine::{Ask, Engine, Missing, MissingReason, OpenRequest, Reply, Request, Targets, everyone};
 use crate::ids::{NodeId, RoomKey, RunId};
 use crate::peers::peer::Peer;
 use crate::rooms::history::{Message, Seen};
@@ -210,7 +210,7 @@ impl Kept {
             asked.silent().filter(|peer| self.has_clients_on(peer)).map(|peer| peer.id.clone()).collect();
         let mut answered = HashSet::new();
         // A server with clients that ends without an answer keeps no messages. Whatever it emitted may be missing.
-        let all_keep = |answered: &HashSet<NodeId>, asked: &Asked| {
+        let all_keep = |answered: &HashSet<NodeId>, asked: &OpenRequest| {
             with_clients.iter().all(|id| {
                 answered.contains(id)
                     || asked.missing.iter().any(|missing| missing.node == *id)

@@ -7,9 +7,9 @@ use hashbrown::HashMap;
 use tokio::time::sleep;
 
 use super::GATHER;
-use super::follow::{Followed, Over, Untold};
+use super::watches::{Over, Untold, WatchedRoom};
 use crate::engine::runs::{Follower, Run, Runs, follow_all};
-use crate::engine::{Ask, Asked, Engine};
+use crate::engine::{Ask, Engine, OpenRequest};
 use crate::peers::peer::Peer;
 use crate::wire::extensions::Extension;
 use crate::wire::{FrameError, Op, RoomChange, WatchChange, decode_body, encode_body, parts};
@@ -18,7 +18,7 @@ use crate::wire::{FrameError, Op, RoomChange, WatchChange, decode_body, encode_b
 const ALL: &str = "!presence";
 
 /// Rooms by their numbers, as in [`Untold::rooms`].
-type Rooms = HashMap<u32, Option<Arc<Followed>>>;
+type Rooms = HashMap<u32, Option<Arc<WatchedRoom>>>;
 
 impl Follower for Engine {
     type Own = Untold;
@@ -28,7 +28,7 @@ impl Follower for Engine {
     }
 
     fn runs(&self) -> &Runs<Untold> {
-        &self.following.runs
+        &self.watches.runs
     }
 
     async fn ask(self: &Arc<Self>, run: &Run<Untold>) {
@@ -42,7 +42,7 @@ impl Follower for Engine {
 
     async fn gone(&self, run: &Run<Untold>) {
         self.watched().iter().for_each(|room| room.gone(run.key));
-        self.following.runs.remove(run.key);
+        self.watches.runs.remove(run.key);
         self.wake_watches();
     }
 }
@@ -51,12 +51,12 @@ impl Engine {
     /// Follows every server from the first watch on. Runs until this server stops. Dropping the future ends all watches.
     pub(crate) async fn follow_clients(self: Arc<Self>) {
         let _over = Over(Arc::clone(&self));
-        self.following.begun.notified().await;
+        self.watches.begun.notified().await;
         follow_all(&self).await;
     }
 
-    fn watched(&self) -> Vec<Arc<Followed>> {
-        self.following.table.lock().rooms.values().cloned().collect()
+    fn watched(&self) -> Vec<Arc<WatchedRoom>> {
+        self.watches.table.lock().rooms.values().cloned().collect()
     }
 
     /// Wakes the watches that wait for their first lists, so that they check again which servers are missing.
@@ -66,7 +66,7 @@ impl Engine {
 
     /// All rooms that are watched. Clears `news`, which from now on has the changes since this call.
     fn watched_rooms(&self, news: &Untold) -> Rooms {
-        let table = self.following.table.lock();
+        let table = self.watches.table.lock();
         news.rooms.lock().clear();
         table.rooms.iter().map(|(number, room)| (*number, Some(Arc::clone(room)))).collect()
     }
@@ -106,12 +106,12 @@ impl Engine {
     }
 
     /// Tells a server which rooms are watched from now on, and which are not watched any more.
-    fn tell_rooms_to(self: &Arc<Self>, peer: Option<&Arc<Peer>>, asked: &Asked, rooms: Rooms) {
+    fn tell_rooms_to(self: &Arc<Self>, peer: Option<&Arc<Peer>>, asked: &OpenRequest, rooms: Rooms) {
         // Ends first, because the other server limits the number of watches.
         let (begins, ends): (Vec<_>, Vec<_>) = rooms.iter().partition(|(_, room)| room.is_some());
         let changes = ends.into_iter().chain(begins).map(|(watch, room)| match room {
             Some(room) => {
-                let Followed { ns, room, only_size, .. } = &**room;
+                let WatchedRoom { ns, room, only_size, .. } = &**room;
                 WatchChange::Begin { watch: *watch, ns, room, only_size: *only_size }
             }
             None => WatchChange::End { watch: *watch },

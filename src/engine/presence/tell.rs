@@ -15,31 +15,31 @@ use super::GATHER;
 use crate::engine::{Adapter, Engine, Reply};
 use crate::ids::NamespaceId;
 use crate::peers::peer::count;
-use crate::rooms::presence::{Changes, Step};
+use crate::rooms::roster::{Changes, Step};
 use crate::wire::{
     EndStatus, FrameError, RoomChange, SocketRecord, WatchChange, decode_body, encode_body, parts,
 };
 
 /// The most rooms that one server can watch.
 pub(crate) const MAX_WATCHES: usize = 65_536;
-/// The most clients that leave watched rooms while the asker takes no answers. If there are more, the request ends as busy, and the asker
-/// begins anew with lists. Cost: about 100 bytes for each.
+/// The most clients that leave watched rooms while the subscriber takes no answers. If there are more, the request ends as busy, and the
+/// subscriber begins anew with lists. Cost: about 100 bytes for each.
 pub(crate) const MAX_LEFT: usize = 1 << 17;
 
 /// The rooms of this server that are watched.
 #[derive(Default)]
-pub(crate) struct Watched {
-    /// The number of watches. Joins read it without a lock.
+pub(crate) struct Subscriptions {
+    /// The number of subscriptions. Joins read it without a lock.
     count: AtomicUsize,
     /// By the path of the namespace.
-    watches: RwLock<HashMap<Arc<str>, Rooms>>,
+    namespaces: RwLock<HashMap<Arc<str>, Rooms>>,
 }
 
-/// The watches of the rooms in a namespace, by the name of the room.
-type Rooms = HashMap<Arc<str>, SmallVec<[Arc<Watch>; 1]>>;
+/// The subscriptions of the rooms in a namespace, by the name of the room.
+type Rooms = HashMap<Arc<str>, SmallVec<[Arc<Subscription>; 1]>>;
 
-/// A room that a server watches.
-struct Watch {
+/// A room of this server, as one server watches it.
+struct Subscription {
     /// The number that the other server has given to the room.
     number: u32,
     ns: NamespaceId,
@@ -56,15 +56,15 @@ struct State {
     listings: usize,
     /// Whether the list was sent.
     is_told: bool,
-    /// Whether the watch is in the list of the stream.
+    /// Whether the subscription is in the list of the stream.
     is_changed: bool,
 }
 
 /// The answers to one server.
 #[derive(Default)]
 struct Stream {
-    /// The watches that have something to send.
-    changed: Mutex<Vec<Arc<Watch>>>,
+    /// The subscriptions that have something to send.
+    changed: Mutex<Vec<Arc<Subscription>>>,
     wake: Notify,
     /// How many clients have left since the changes were last taken.
     left: AtomicUsize,
@@ -76,7 +76,7 @@ struct Stream {
 #[derive(Clone)]
 pub(crate) struct Listing(Arc<Listed>);
 
-struct Listed(Arc<Watch>);
+struct Listed(Arc<Subscription>);
 
 impl Drop for Listed {
     fn drop(&mut self) {
@@ -85,9 +85,9 @@ impl Drop for Listed {
 }
 
 impl Listing {
-    fn new(watch: &Arc<Watch>) -> Self {
-        watch.state.lock().listings += 1;
-        Self(Arc::new(Listed(Arc::clone(watch))))
+    fn new(subscription: &Arc<Subscription>) -> Self {
+        subscription.state.lock().listings += 1;
+        Self(Arc::new(Listed(Arc::clone(subscription))))
     }
 
     /// Adds a client, or changes its data. The caller must hold the lock for the rooms of the adapter.
@@ -102,7 +102,7 @@ impl Listing {
     }
 }
 
-impl Watch {
+impl Subscription {
     fn change(self: &Arc<Self>, change: impl FnOnce(&mut State)) {
         let mut state = self.state.lock();
         change(&mut state);
@@ -135,7 +135,7 @@ impl Watch {
     }
 }
 
-impl Watched {
+impl Subscriptions {
     /// Tells the servers that watch a room of a client there. The caller must hold the lock for the rooms of the adapter.
     #[inline]
     pub(crate) fn tell(&self, ns: &NamespaceId, room: &str, step: impl FnOnce() -> (Arc<str>, Step)) {
@@ -145,18 +145,19 @@ impl Watched {
     }
 
     fn each(&self, ns: &NamespaceId, room: &str, step: impl FnOnce() -> (Arc<str>, Step)) {
-        let namespaces = self.watches.read();
-        let Some(watches) = namespaces.get(ns.path()).and_then(|rooms| rooms.get(room)) else { return };
-        let step = if watches.iter().all(|watch| watch.only_size) { None } else { Some(step()) };
-        for watch in watches {
-            let step = step.as_ref().filter(|_| !watch.only_size);
-            watch.change(|state| {
+        let namespaces = self.namespaces.read();
+        let Some(subscriptions) = namespaces.get(ns.path()).and_then(|rooms| rooms.get(room)) else { return };
+        let step =
+            if subscriptions.iter().all(|subscription| subscription.only_size) { None } else { Some(step()) };
+        for subscription in subscriptions {
+            let step = step.as_ref().filter(|_| !subscription.only_size);
+            subscription.change(|state| {
                 if let Some((id, step)) = step {
                     state.changes.add(Arc::clone(id), step.clone());
                 }
             });
             if let Some((_, Step::Left)) = step
-                && let Some(stream) = watch.stream.upgrade()
+                && let Some(stream) = subscription.stream.upgrade()
                 && stream.left.fetch_add(1, Ordering::Relaxed) == MAX_LEFT
             {
                 stream.full.notify_one();
@@ -166,59 +167,61 @@ impl Watched {
 
     /// Asks a new adapter of a namespace for the clients in the rooms that are watched already.
     pub(crate) fn list_for(&self, ns: &NamespaceId, adapter: &dyn Adapter) {
-        let rooms = self.watches.read().get(ns.path()).cloned().unwrap_or_default();
-        rooms.values().flatten().for_each(|watch| adapter.list(&watch.room, &Listing::new(watch)));
+        let rooms = self.namespaces.read().get(ns.path()).cloned().unwrap_or_default();
+        for subscription in rooms.values().flatten() {
+            adapter.list(&subscription.room, &Listing::new(subscription));
+        }
     }
 
-    /// Whether a watch of a room needs the clients themselves. False if all its watches only need their number, and none if the room is not
+    /// Whether a subscription needs the clients of a room themselves. False if all need only their number, and none if the room is not
     /// watched.
     pub(crate) fn wants_clients(&self, ns: &NamespaceId, room: &str) -> Option<bool> {
-        let namespaces = self.watches.read();
-        let watches = namespaces.get(ns.path())?.get(room)?;
-        Some(watches.iter().any(|watch| !watch.only_size))
+        let namespaces = self.namespaces.read();
+        let subscriptions = namespaces.get(ns.path())?.get(room)?;
+        Some(subscriptions.iter().any(|subscription| !subscription.only_size))
     }
 
-    fn add(&self, watch: &Arc<Watch>) {
-        let mut namespaces = self.watches.write();
-        let rooms = namespaces.entry(Arc::clone(watch.ns.shared_path())).or_default();
-        rooms.entry(Arc::clone(&watch.room)).or_default().push(Arc::clone(watch));
+    fn add(&self, subscription: &Arc<Subscription>) {
+        let mut namespaces = self.namespaces.write();
+        let rooms = namespaces.entry(Arc::clone(subscription.ns.shared_path())).or_default();
+        rooms.entry(Arc::clone(&subscription.room)).or_default().push(Arc::clone(subscription));
         self.count.fetch_add(1, Ordering::AcqRel);
     }
 
-    fn remove(&self, watch: &Arc<Watch>) {
-        let mut namespaces = self.watches.write();
-        if let Some(rooms) = namespaces.get_mut(watch.ns.path())
-            && let Some(watches) = rooms.get_mut(&watch.room)
+    fn remove(&self, subscription: &Arc<Subscription>) {
+        let mut namespaces = self.namespaces.write();
+        if let Some(rooms) = namespaces.get_mut(subscription.ns.path())
+            && let Some(subscriptions) = rooms.get_mut(&subscription.room)
         {
-            watches.retain(|other| !Arc::ptr_eq(other, watch));
-            if watches.is_empty() {
-                rooms.remove(&watch.room);
+            subscriptions.retain(|other| !Arc::ptr_eq(other, subscription));
+            if subscriptions.is_empty() {
+                rooms.remove(&subscription.room);
             }
             if rooms.is_empty() {
-                namespaces.remove(watch.ns.path());
+                namespaces.remove(subscription.ns.path());
             }
         }
         self.count.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
-/// The rooms that one server watches. Dropping it ends the watches.
-struct Asker {
+/// The rooms that one server watches. Dropping it ends the subscriptions.
+struct Subscriber {
     engine: Arc<Engine>,
-    watches: HashMap<u32, Arc<Watch>>,
+    subscriptions: HashMap<u32, Arc<Subscription>>,
     stream: Arc<Stream>,
 }
 
-impl Asker {
+impl Subscriber {
     fn apply(&mut self, changes: &[u8]) -> Result<(), FrameError> {
         for change in decode_body::<Vec<WatchChange<'_>>>(changes)? {
             match change {
-                WatchChange::Begin { watch, ns, room, only_size } => {
-                    self.begin(watch, ns, room, only_size)?
+                WatchChange::Begin { watch: number, ns, room, only_size } => {
+                    self.begin(number, ns, room, only_size)?
                 }
-                WatchChange::End { watch } => {
-                    if let Some(watch) = self.watches.remove(&watch) {
-                        self.end(&watch);
+                WatchChange::End { watch: number } => {
+                    if let Some(subscription) = self.subscriptions.remove(&number) {
+                        self.end(&subscription);
                     }
                 }
             }
@@ -227,7 +230,7 @@ impl Asker {
     }
 
     fn begin(&mut self, number: u32, ns: &str, room: &str, only_size: bool) -> Result<(), FrameError> {
-        if self.watches.len() >= MAX_WATCHES {
+        if self.subscriptions.len() >= MAX_WATCHES {
             return Err(FrameError::Limit {
                 field: "watched rooms",
                 got: MAX_WATCHES + 1,
@@ -236,50 +239,53 @@ impl Asker {
         }
         let ns = NamespaceId::new(ns).map_err(|_| FrameError::Payload("not a namespace"))?;
         let (stream, state) = (Arc::downgrade(&self.stream), Mutex::default());
-        let watch = Arc::new(Watch { number, ns, room: room.into(), only_size, state, stream });
-        if let Some(before) = self.watches.insert(number, Arc::clone(&watch)) {
+        let subscription = Arc::new(Subscription { number, ns, room: room.into(), only_size, state, stream });
+        if let Some(before) = self.subscriptions.insert(number, Arc::clone(&subscription)) {
             self.end(&before);
         }
-        let listing = Listing::new(&watch);
+        let listing = Listing::new(&subscription);
         // Added before the adapters list their clients, so that no change is missed.
-        self.engine.watched.add(&watch);
-        for adapter in self.engine.adapters.of(watch.ns.path()) {
-            adapter.list(&watch.room, &listing);
+        self.engine.subscriptions.add(&subscription);
+        for adapter in self.engine.adapters.of(subscription.ns.path()) {
+            adapter.list(&subscription.room, &listing);
         }
         Ok(())
     }
 
-    fn end(&self, watch: &Arc<Watch>) {
-        self.engine.watched.remove(watch);
-        self.engine.adapters.of(watch.ns.path()).iter().for_each(|adapter| adapter.watch_ended(&watch.room));
+    fn end(&self, subscription: &Arc<Subscription>) {
+        self.engine.subscriptions.remove(subscription);
+        for adapter in self.engine.adapters.of(subscription.ns.path()) {
+            adapter.watch_ended(&subscription.room);
+        }
     }
 }
 
-impl Drop for Asker {
+impl Drop for Subscriber {
     fn drop(&mut self) {
-        self.watches.values().for_each(|watch| self.end(watch));
+        self.subscriptions.values().for_each(|subscription| self.end(subscription));
     }
 }
 
 impl Engine {
-    /// Answers a request for the clients in some rooms until it ends. `changes` receives messages of the asker, which begin and end watches
-    /// of rooms: see [`WatchChange`].
+    /// Answers a request for the clients in some rooms until it ends. `changes` receives messages of the subscriber, which begin and end
+    /// subscriptions: see [`WatchChange`].
     pub(in crate::engine) async fn tell_clients(
         self: Arc<Self>,
         reply: Reply,
         mut changes: mpsc::Receiver<Bytes>,
     ) {
         let (stream, engine) = (Arc::<Stream>::default(), Arc::clone(&self));
-        let mut asker = Asker { engine: self, watches: HashMap::new(), stream: Arc::clone(&stream) };
-        // Both at the same time, so that an asker that takes its answers slowly can still change its rooms.
+        let mut subscriber =
+            Subscriber { engine: self, subscriptions: HashMap::new(), stream: Arc::clone(&stream) };
+        // Both at the same time, so that a subscriber that takes its answers slowly can still change its rooms.
         let hear = async {
             while let Some(change) = changes.recv().await {
-                if let Err(error) = asker.apply(&change) {
+                if let Err(error) = subscriber.apply(&change) {
                     tracing::warn!(node = %engine.router.id, %error, "another server cannot watch rooms here");
                     return EndStatus::Failed;
                 }
             }
-            // The asker has sent too many messages at once.
+            // The subscriber has sent too many messages at once.
             EndStatus::Busy
         };
         let tell = async {
@@ -288,7 +294,7 @@ impl Engine {
                 sleep(GATHER).await;
                 stream.left.store(0, Ordering::Relaxed);
                 let changed = std::mem::take(&mut *stream.changed.lock());
-                let changes = changed.iter().filter_map(|watch| watch.take(&engine));
+                let changes = changed.iter().filter_map(|subscription| subscription.take(&engine));
                 let changes = changes.flat_map(RoomChange::divide).collect();
                 for part in parts(changes) {
                     reply.answer(encode_body(&part).unwrap_or_default()).await;

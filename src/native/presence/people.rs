@@ -8,7 +8,7 @@ use hashbrown::HashMap;
 
 use crate::ids::NodeId;
 use crate::native::SocketInfo;
-use crate::rooms::presence::{Change, ClientKey, ServerKey};
+use crate::rooms::roster::{Change, ClientKey, ServerKey};
 use crate::wire::SocketRecord;
 
 /// Returns the key of a client.

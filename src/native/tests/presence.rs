@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use arbtest::arbitrary::Unstructured;
 
 use super::*;
-use crate::engine::presence::{Listing, MAX_LEFT, MAX_WATCHES, Watch};
+use crate::engine::presence::{Listing, MAX_LEFT, MAX_WATCHES, PresenceWatch};
 use crate::engine::{Adapter, Attachment, MissingReason, Reply, Request};
 use crate::peers::link::LinkHost;
 use crate::peers::outbox::Gap;
@@ -130,7 +130,10 @@ async fn nothing_is_stored_or_sent_where_nobody_watches() {
         drop(bob);
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!([wire.carry(0), wire.carry(1)], [0, 0]);
-        assert_eq!([&a, &b].map(|engine| engine.watched.wants_clients(&adapter.ns, room)), [None, None]);
+        assert_eq!(
+            [&a, &b].map(|engine| engine.subscriptions.wants_clients(&adapter.ns, room)),
+            [None, None]
+        );
     };
     costs_nothing("r").await;
     let list = run(&wire, here.presence("r").watch()).await.unwrap();
@@ -162,7 +165,7 @@ async fn as_many_rooms_are_watched_as_the_limit_says() {
     tokio::spawn(Arc::clone(&engine).follow_clients());
     let (ns, path) = (open(&engine), Arc::<str>::from("/of a namespace with a long name"));
     let watch = |room: usize| engine.watch_clients(&path, &room.to_string(), true);
-    let mut watches: Vec<Watch> = (0..MAX_WATCHES).map(|room| watch(room).unwrap()).collect();
+    let mut watches: Vec<PresenceWatch> = (0..MAX_WATCHES).map(|room| watch(room).unwrap()).collect();
     let is_refused = ns.presence("one more").watch().await.err();
     assert_eq!(is_refused, Some(AskError::TooManyWatches { limit: MAX_WATCHES }));
     assert_eq!(engine.router.counters.watches_refused.load(Ordering::Relaxed), 1);
@@ -195,7 +198,7 @@ async fn the_names_of_watched_rooms_have_a_limit() {
     let (here, there) = (open(&a), open(&b));
     let _bob = join(&there, "bob");
     let name = |room: usize| format!("{room:0>5}").repeat(20_000);
-    let long: Vec<Watch> =
+    let long: Vec<PresenceWatch> =
         (0..700).map_while(|room| a.watch_clients(&"/chat".into(), &name(room), false)).collect();
     assert_eq!(long.len(), (4 << 20) / 100_000);
     let mut list = run(&wire, here.presence("r").watch()).await.unwrap();

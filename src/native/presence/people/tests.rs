@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use arbtest::arbitrary::{Result, Unstructured};
 
 use super::*;
-use crate::rooms::presence::{Changes, Room, Step};
+use crate::rooms::roster::{Changes, Roster, Step};
 use crate::tests::cases;
 use crate::wire::RoomChange;
 
@@ -103,7 +103,7 @@ impl User {
 struct World {
     servers: [Server; SERVERS],
     last_key: ServerKey,
-    room: Room,
+    room: Roster,
     user: User,
     /// The clients that have joined since the last [`settle`](Self::settle). Only these may be reported as newcomers.
     joined: BTreeSet<(NodeId, String)>,
@@ -206,7 +206,7 @@ fn a_list_ends_as_the_truth_and_its_changes_lead_there() {
         let people = People::new(Arc::new(key));
         let (waiting, told, newcomers) = Default::default();
         let user = User { waiting, people, told, newcomers };
-        let (room, joined, expected) = (Room::new(100), BTreeSet::new(), BTreeSet::new());
+        let (room, joined, expected) = (Roster::new(100), BTreeSet::new(), BTreeSet::new());
         let servers = std::array::from_fn(|key| Server { key: key as ServerKey, ..Server::default() });
         let mut world = World { servers, last_key: SERVERS as ServerKey, room, user, joined, expected };
         for _ in 0..random.int_in_range(0..=199)? {

@@ -14,7 +14,7 @@ use crate::engine::Engine;
 use crate::engine::runs::Runs;
 use crate::ids::NodeId;
 use crate::peers::peer::{LinkState, Peer, count};
-use crate::rooms::presence::{Change, Changes, ClientKey, Room, ServerKey, Step};
+use crate::rooms::roster::{Change, Changes, ClientKey, Roster, ServerKey, Step};
 use crate::wire::RoomChange;
 use crate::wire::extensions::Extension;
 
@@ -23,7 +23,7 @@ const MAX_CLIENTS: usize = 1_000_000;
 
 /// The rooms that users of this server watch.
 #[derive(Default)]
-pub(crate) struct Following {
+pub(crate) struct Watches {
     pub(super) table: Mutex<Table>,
     /// The servers that are followed. Empty before the first watch. Never locked before `table`.
     pub(in crate::engine) runs: Runs<Untold>,
@@ -36,7 +36,7 @@ pub(crate) struct Following {
 #[derive(Default)]
 pub(super) struct Table {
     /// The rooms by their numbers.
-    pub(super) rooms: HashMap<u32, Arc<Followed>>,
+    pub(super) rooms: HashMap<u32, Arc<WatchedRoom>>,
     /// The numbers of the rooms, by namespace, name, and whether only the size is watched.
     numbers: HashMap<(Arc<str>, Arc<str>, bool), u32>,
     /// The number of the last room.
@@ -49,7 +49,7 @@ pub(super) struct Table {
 #[derive(Default)]
 pub(crate) struct Untold {
     /// By the number of the room. None for a room that is not watched any more.
-    pub(super) rooms: Mutex<HashMap<u32, Option<Arc<Followed>>>>,
+    pub(super) rooms: Mutex<HashMap<u32, Option<Arc<WatchedRoom>>>>,
     pub(super) wake: Notify,
 }
 
@@ -65,9 +65,9 @@ impl Table {
     }
 }
 
-impl Following {
+impl Watches {
     /// Tells all servers that a room is watched, or not any more.
-    fn tell(&self, number: u32, room: Option<&Arc<Followed>>) {
+    fn tell(&self, number: u32, room: Option<&Arc<WatchedRoom>>) {
         for run in self.runs.all() {
             let mut rooms = run.own.rooms.lock();
             // If the server was not told of the watch yet, it does not have to hear of its end.
@@ -81,7 +81,7 @@ impl Following {
 }
 
 /// A room that is watched.
-pub(super) struct Followed {
+pub(super) struct WatchedRoom {
     pub(super) number: u32,
     pub(super) ns: Arc<str>,
     pub(super) room: Arc<str>,
@@ -92,22 +92,22 @@ pub(super) struct Followed {
 }
 
 struct State {
-    room: Room,
+    roster: Roster,
     users: Vec<Arc<User>>,
 }
 
-/// One watch of a room. Several can share a [`Followed`] room.
+/// One watch of a room. Several can share a [`WatchedRoom`].
 #[derive(Default)]
 struct User {
     changes: Mutex<Changes<ClientKey>>,
     wake: Notify,
 }
 
-impl Followed {
-    fn change<T>(&self, change: impl FnOnce(&mut Room, &mut dyn FnMut(ClientKey, Step)) -> T) -> T {
+impl WatchedRoom {
+    fn change<T>(&self, change: impl FnOnce(&mut Roster, &mut dyn FnMut(ClientKey, Step)) -> T) -> T {
         let mut state = self.state.lock();
-        let State { room, users } = &mut *state;
-        let changed = change(room, &mut |client, step| {
+        let State { roster, users } = &mut *state;
+        let changed = change(roster, &mut |client, step| {
             for user in users.iter() {
                 user.changes.lock().add(client.clone(), step.clone());
             }
@@ -118,7 +118,7 @@ impl Followed {
 
     /// Removes the clients of a server that has gone.
     pub(super) fn gone(&self, server: ServerKey) {
-        self.change(|room, changed| room.gone(server, changed));
+        self.change(|roster, changed| roster.gone(server, changed));
     }
 
     /// Wakes the users that wait for the first lists. Needed after each new list, and when a server has gone.
@@ -132,9 +132,9 @@ pub(super) struct Over(pub(super) Arc<Engine>);
 
 impl Drop for Over {
     fn drop(&mut self) {
-        let following = &self.0.following;
-        following.is_over.store(true, Ordering::Release);
-        let rooms: Vec<_> = following.table.lock().rooms.values().cloned().collect();
+        let watches = &self.0.watches;
+        watches.is_over.store(true, Ordering::Release);
+        let rooms: Vec<_> = watches.table.lock().rooms.values().cloned().collect();
         for room in rooms {
             room.wake();
             room.state.lock().users.iter().for_each(|user| user.wake.notify_one());
@@ -143,33 +143,33 @@ impl Drop for Over {
 }
 
 /// A watch of the clients in a room. Dropping it ends the watch.
-pub(crate) struct Watch {
+pub(crate) struct PresenceWatch {
     engine: Arc<Engine>,
-    followed: Arc<Followed>,
+    watched: Arc<WatchedRoom>,
     user: Arc<User>,
 }
 
-impl Drop for Watch {
+impl Drop for PresenceWatch {
     fn drop(&mut self) {
-        let mut table = self.engine.following.table.lock();
-        let users = &mut self.followed.state.lock().users;
+        let mut table = self.engine.watches.table.lock();
+        let users = &mut self.watched.state.lock().users;
         users.retain(|user| !Arc::ptr_eq(user, &self.user));
-        let Followed { number, ns, room, only_size, .. } = &*self.followed;
+        let WatchedRoom { number, ns, room, only_size, .. } = &*self.watched;
         if users.is_empty() && table.rooms.remove(number).is_some() {
             table.numbers.remove(&(Arc::clone(ns), Arc::clone(room), *only_size));
             table.long_names -= self.engine.long_name(room);
-            self.engine.following.tell(*number, None);
+            self.engine.watches.tell(*number, None);
         }
     }
 }
 
-impl Watch {
+impl PresenceWatch {
     /// Waits for changes. Returns false if this server has stopped. Cancel safe.
     pub(crate) async fn changed(&self) -> bool {
-        if !self.engine.following.is_over.load(Ordering::Acquire) {
+        if !self.engine.watches.is_over.load(Ordering::Acquire) {
             self.user.wake.notified().await;
         }
-        !self.engine.following.is_over.load(Ordering::Acquire)
+        !self.engine.watches.is_over.load(Ordering::Acquire)
     }
 
     /// Takes the changes since the last call. The first ones are the clients in the room.
@@ -179,12 +179,12 @@ impl Watch {
 
     /// The number of clients, if only this is watched.
     pub(crate) fn size(&self) -> u64 {
-        self.followed.state.lock().room.size()
+        self.watched.state.lock().roster.size()
     }
 
     /// The id of the server with this key, which is a part of each [`ClientKey`]. None if the server has left.
     pub(crate) fn server(&self, key: ServerKey) -> Option<NodeId> {
-        self.engine.following.runs.id(key)
+        self.engine.watches.runs.id(key)
     }
 
     /// Waits until the clients on all servers are known, but not longer than `timeout`, and not for servers that are unreachable. Returns
@@ -194,16 +194,16 @@ impl Watch {
             |peer: &Arc<Peer>| peer.state() != LinkState::Unreachable && !peer.lacks(Extension::Presence);
         let is_awaited = |peer: &Option<Arc<Peer>>| peer.as_ref().is_none_or(answers);
         let missing = || {
-            let (runs, state) = (self.engine.following.runs.all(), self.followed.state.lock());
-            let missing = runs.iter().filter(|run| !state.room.knows(run.key));
+            let (runs, state) = (self.engine.watches.runs.all(), self.watched.state.lock());
+            let missing = runs.iter().filter(|run| !state.roster.knows(run.key));
             missing.map(|run| (run.id.clone(), is_awaited(&run.peer))).unzip::<_, _, Vec<_>, Vec<_>>()
         };
         let complete = async {
             loop {
-                let mut heard = std::pin::pin!(self.followed.heard.notified());
+                let mut heard = std::pin::pin!(self.watched.heard.notified());
                 heard.as_mut().enable();
                 let (missing, awaited) = missing();
-                if !awaited.contains(&true) || self.engine.following.is_over.load(Ordering::Acquire) {
+                if !awaited.contains(&true) || self.engine.watches.is_over.load(Ordering::Acquire) {
                     return missing;
                 }
                 heard.await;
@@ -229,57 +229,57 @@ impl Engine {
         ns: &Arc<str>,
         room: &str,
         only_size: bool,
-    ) -> Option<Watch> {
-        let mut table = self.following.table.lock();
-        if self.following.runs.all().is_empty() {
-            self.following.runs.add_new(self);
+    ) -> Option<PresenceWatch> {
+        let mut table = self.watches.table.lock();
+        if self.watches.runs.all().is_empty() {
+            self.watches.runs.add_new(self);
         }
         let (user, name) = (Arc::<User>::default(), (Arc::clone(ns), Arc::<str>::from(room), only_size));
         let known = table.numbers.get(&name).and_then(|number| table.rooms.get(number)).cloned();
         let long_names = table.long_names + self.long_name(room);
-        let followed = match known {
-            Some(followed) => followed,
+        let watched = match known {
+            Some(watched) => watched,
             None if table.rooms.len() >= MAX_WATCHES || long_names > MAX_LONG_NAMES => {
                 count(&self.router.counters.watches_refused, 1);
                 return None;
             }
             None => {
-                let state = Mutex::new(State { room: Room::new(MAX_CLIENTS), users: Vec::new() });
+                let state = Mutex::new(State { roster: Roster::new(MAX_CLIENTS), users: Vec::new() });
                 let (number, (ns, room, _)) = (table.next_number(), name.clone());
-                let followed = Followed { number, ns, room, only_size, state, heard: Notify::new() };
-                let followed = Arc::new(followed);
-                table.rooms.insert(number, Arc::clone(&followed));
+                let watched = WatchedRoom { number, ns, room, only_size, state, heard: Notify::new() };
+                let watched = Arc::new(watched);
+                table.rooms.insert(number, Arc::clone(&watched));
                 table.numbers.insert(name, number);
                 table.long_names = long_names;
-                self.following.tell(number, Some(&followed));
-                followed
+                self.watches.tell(number, Some(&watched));
+                watched
             }
         };
         {
-            let mut state = followed.state.lock();
+            let mut state = watched.state.lock();
             let mut changes = user.changes.lock();
-            let clients = state.room.clients();
+            let clients = state.roster.clients();
             clients.for_each(|(client, record)| changes.add(client, Step::Came(Arc::clone(record))));
             drop(changes);
             user.wake.notify_one();
             state.users.push(Arc::clone(&user));
         }
-        self.following.begun.notify_one();
-        Some(Watch { engine: Arc::clone(self), followed, user })
+        self.watches.begun.notify_one();
+        Some(PresenceWatch { engine: Arc::clone(self), watched, user })
     }
 
     /// Applies a message of a server about one of the rooms.
     pub(super) fn heard_clients(&self, key: ServerKey, change: RoomChange) {
         // The last user may have dropped the watch while the message was on its way.
-        let Some(followed) = self.following.table.lock().rooms.get(&change.watch).cloned() else { return };
+        let Some(watched) = self.watches.table.lock().rooms.get(&change.watch).cloned() else { return };
         let is_last = change.is_last;
-        let left_out = followed.change(|room, changed| room.apply(key, change, changed));
+        let left_out = watched.change(|roster, changed| roster.apply(key, change, changed));
         if is_last {
-            followed.wake();
+            watched.wake();
         }
         let counter = &self.router.counters.clients_left_out;
         if left_out > 0 && counter.fetch_add(left_out, Ordering::Relaxed) == 0 {
-            let (ns, room, limit) = (&followed.ns, &followed.room, MAX_CLIENTS);
+            let (ns, room, limit) = (&watched.ns, &watched.room, MAX_CLIENTS);
             tracing::warn!(%ns, %room, limit, "a room has more clients than can be listed: others are left out");
         }
     }

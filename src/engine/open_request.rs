@@ -77,7 +77,7 @@ pub(super) enum Said {
 }
 
 /// A request that waits for answers. Dropping it cancels the request on all servers.
-pub(crate) struct Asked {
+pub(crate) struct OpenRequest {
     engine: Arc<Engine>,
     /// The number of the request.
     pub(super) id: u64,
@@ -114,7 +114,7 @@ impl Pending {
     }
 }
 
-impl Asked {
+impl OpenRequest {
     /// Registers a request to these servers. `None` stands for this server.
     pub(super) fn new(
         engine: &Arc<Engine>,
@@ -282,7 +282,7 @@ impl Asked {
     }
 }
 
-impl Drop for Asked {
+impl Drop for OpenRequest {
     fn drop(&mut self) {
         self.engine.requests.pending.lock().remove(&self.id);
         self.give_up();

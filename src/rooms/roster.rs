@@ -76,7 +76,7 @@ impl Changes<Arc<str>> {
 /// [`apply`](Self::apply) takes the messages of a server in order, and [`gone`](Self::gone) removes a server. Both pass on what happens to
 /// each client. Data is not compared here: the readers do that, because they also see clients that left and came back.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct Roster {
     servers: HashMap<ServerKey, OnServer>,
     /// The number of clients in all lists.
     clients: usize,
@@ -93,7 +93,7 @@ struct OnServer {
     size: u64,
 }
 
-impl Room {
+impl Roster {
     pub(crate) fn new(max_clients: usize) -> Self {
         Self { servers: HashMap::new(), clients: 0, max_clients }
     }
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn a_full_room_leaves_clients_out_and_counts_them() {
-        let mut room = Room::new(2);
+        let mut room = Roster::new(2);
         let mut apply = |server, left: &[&str], here: &[&str]| {
             let left = left.iter().map(|id| id.to_string()).collect();
             let here = here.iter().map(|id| record(id)).collect();

@@ -2,7 +2,7 @@
 
 use napi::Result;
 use napi_derive::napi;
-use roomcast::door::RoomWatch;
+use roomcast::door::DoorWatch;
 
 use super::{Namespace, failed, runtime};
 
@@ -16,36 +16,36 @@ impl Namespace {
 
     /// Watches the clients in a room on all servers, or only their number. Messages about this watch contain `number`.
     #[napi]
-    pub fn watch(&self, room: String, only_size: bool, number: u32, timeout_ms: u32) -> Result<Watch> {
+    pub fn watch(&self, room: String, only_size: bool, number: u32, timeout_ms: u32) -> Result<NativeWatch> {
         let _runtime = runtime()?.enter();
-        let following = self.door.watch(&room, only_size, number, timeout_ms).map_err(failed)?;
-        Ok(Watch { following: Some(following) })
+        let watch = self.door.watch(&room, only_size, number, timeout_ms).map_err(failed)?;
+        Ok(NativeWatch { watch: Some(watch) })
     }
 }
 
 /// A room that is watched.
 #[napi]
-pub struct Watch {
-    following: Option<RoomWatch>,
+pub struct NativeWatch {
+    watch: Option<DoorWatch>,
 }
 
 #[napi]
-impl Watch {
-    /// Takes the changes since the last call, in JSON: see `RoomWatch::take`.
+impl NativeWatch {
+    /// Takes the changes since the last call, in JSON: see `DoorWatch::take`.
     #[napi]
     pub fn take(&self) -> String {
-        self.following.as_ref().map_or_else(|| "[]".to_owned(), RoomWatch::take)
+        self.watch.as_ref().map_or_else(|| "[]".to_owned(), DoorWatch::take)
     }
 
     /// The number of clients, if only this is watched.
     #[napi]
     pub fn size(&self) -> f64 {
-        self.following.as_ref().map_or(0.0, |following| following.size() as f64)
+        self.watch.as_ref().map_or(0.0, |watch| watch.size() as f64)
     }
 
     /// Ends the watch.
     #[napi]
     pub fn close(&mut self) {
-        self.following = None;
+        self.watch = None;
     }
 }
