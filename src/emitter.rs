@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use crate::error::StartError;
 use crate::event::Events;
 use crate::ids::IdError;
-use crate::membership::meeting::Progress;
+use crate::membership::progress::Progress;
 use crate::native::Namespace;
 use crate::node::{Node, NodeBuilder};
 use crate::peers::peer::LinkState;

@@ -1,14 +1,17 @@
 //! Handshakes with other servers, for dialled and for accepted connections. `Membership` decides which connections become links.
 //! The others are closed with a reason.
 
+use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Addr;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::detours::Detours;
 use crate::membership::membership::{Membership, Offer};
+use crate::membership::servers::Run;
 use crate::peers::LinkError;
 use crate::peers::actor::{NewLink, PeerActor};
 use crate::peers::config::LinkConfig;
@@ -16,29 +19,52 @@ use crate::peers::handshake::{self, Card, CloseCode, Greeted};
 use crate::peers::peer::count;
 use crate::router::Router;
 use crate::tasks;
+use crate::transport::knock::is_refused;
 
 /// How much longer than its limit a handshake may take when it is refused, so that the other server still hears the reason.
 const REFUSAL: Duration = Duration::from_secs(2);
+/// How long a dial goes on before this server asks whether anybody listens there. Most servers answer within milliseconds.
+const KNOCK_AFTER: Duration = Duration::from_millis(200);
 
 /// Dials an address. The connection becomes a link if `Membership` accepts it.
 pub(super) async fn dial(
     endpoint: &quinn::Endpoint,
-    addr: std::net::SocketAddr,
+    addr: SocketAddr,
     card: &Card,
     router: &Router,
     limit: Duration,
     membership: &Addr<Membership>,
-) -> Result<Card, LinkError> {
+) -> Result<Run, LinkError> {
     let connecting = endpoint.connect(addr, &card.cluster.server_name());
     let greeting = handshake::greet(connecting, card, router.config.limits, false);
     let greeted = tokio::time::timeout(limit, greeting).await;
     let greeted =
         greeted.map_err(|_| LinkError::Lost(format!("no answer within {} s", limit.as_secs())))??;
-    let theirs = greeted.theirs.clone();
+    let Card { id, incarnation, advertise, .. } = greeted.theirs.clone();
     let refuse = |error: &LinkError| CloseCode::Refused.close(&greeted.conn, &error.to_string());
     let peer = ask(membership, &greeted).await.inspect_err(refuse)?;
     let _ = peer.send(NewLink(greeted)).await;
-    Ok(theirs)
+    Ok(Run { id, incarnation, addr: advertise })
+}
+
+/// Waits for the end of a dial. If it has no answer because nobody listens at the address, the error says so.
+pub(super) async fn dial_and_knock(
+    dial: impl Future<Output = Result<Run, LinkError>>,
+    addr: SocketAddr,
+) -> Result<Run, LinkError> {
+    let mut dial = pin!(dial);
+    let knocking = async {
+        sleep(KNOCK_AFTER).await;
+        is_refused(addr, || false).await
+    };
+    let is_refused = tokio::select! {
+        dialled = &mut dial => return dialled,
+        is_refused = knocking => is_refused,
+    };
+    dial.await.map_err(|error| match error {
+        LinkError::Lost(_) if is_refused => LinkError::Deserted,
+        error => error,
+    })
 }
 
 async fn ask(membership: &Addr<Membership>, greeted: &Greeted) -> Result<Addr<PeerActor>, LinkError> {

@@ -4,8 +4,8 @@ pub(crate) mod accept;
 pub(crate) mod dialer;
 pub(crate) mod discovery;
 pub(crate) mod gossip;
-pub(crate) mod meeting;
 pub(crate) mod members;
 #[expect(clippy::module_inception, reason = "the actor has the name of what it does")]
 pub(crate) mod membership;
+pub(crate) mod progress;
 mod servers;

@@ -1,33 +1,99 @@
 //! What this server knows of the others (pure).
 //!
-//! There is one [`Server`] for each id, and one function from what was heard to what has changed: [`Servers::hear`].
+//! There is one [`Server`] for each id, and one function from an input to what has to be done: [`Servers::handle`].
 
+mod dials;
+mod meeting;
+mod rival;
 mod server;
 
-use std::cell::LazyCell;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-pub(crate) use self::server::End;
-use self::server::{Detector, LinkSignal, Server};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+pub(crate) use self::rival::Own;
+use self::server::{Detector, End, LinkSignal, Server};
 use crate::event::{Event, MemberState};
 use crate::ids::{Incarnation, NodeId};
+use crate::membership::dialer::Dialer;
 use crate::membership::gossip::Facts;
-use crate::membership::meeting::{Contact, Meeting};
 use crate::membership::members::{Conflict, Member, MembersConfig};
+use crate::peers::LinkError;
+use crate::peers::handshake::CloseCode;
+use crate::peers::peer::LinkState;
 use crate::wire::MemberRecord;
 
-/// What this server hears of the others.
-#[derive(Clone, Debug)]
-pub(crate) enum Heard {
-    /// Everything that gossip knows. It does not know incarnations that are missing here.
-    Gossip(Vec<Gossiped>),
-    /// The link to an incarnation came up. The server advertises this address.
-    LinkUp(NodeId, Incarnation, SocketAddr),
-    /// The link to an incarnation has ended. If the server has ended, too, it is dead at once, whatever gossip says.
-    LinkDown(NodeId, Incarnation, Option<End>),
+/// One run of a server, and the address that it advertises.
+#[derive(Clone)]
+pub(crate) struct Run {
+    pub(crate) id: NodeId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) addr: SocketAddr,
+}
+
+/// Something has happened. Only the first five inputs update the list of members: the effect of the others shows with the next of these.
+#[derive(Clone)]
+pub(crate) enum Input {
+    /// Everything that gossip knows. `is_waking` is true shortly after this process was paused, when the failure detector takes live servers
+    /// for dead. `links_ms` says when each link came up.
+    Gossip { view: Vec<Gossiped>, is_waking: bool, links_ms: Vec<u64> },
+    /// A link has come up.
+    LinkUp(Run),
+    /// A link has ended. If the server has left or crashed, it is dead at once, whatever gossip says.
+    LinkDown { run: Run, error: LinkError, was_useful: bool, has_crashed: bool },
+    /// The last link of a retired peer has ended.
+    Retired(Run),
     /// Only time has passed.
-    Nothing,
+    Tick,
+    /// Whether nothing has come over a link for longer than usual. Ignored if the link is not up.
+    Quiet(Run, bool),
+    /// A server has sent its list of members.
+    Members { by: NodeId, members: Vec<Run> },
+    /// No server has to be met any more.
+    Met,
+    /// Dials may begin. If it is time to look at the seeds, these are their addresses, and the remote addresses of all links.
+    MayDial(Option<(Vec<SocketAddr>, Vec<SocketAddr>)>),
+    /// A dial has found a server, or has failed.
+    Dialled { addr: SocketAddr, begun_ms: u64, result: Result<Run, LinkError> },
+    /// A greeting or a refusal has named a newer incarnation of the own id.
+    Rival(Incarnation, Option<SocketAddr>),
+}
+
+/// Something has to be done.
+pub(crate) enum Output {
+    /// Dial the address, and report the end with [`Input::Dialled`].
+    Dial(SocketAddr),
+    /// Count and log a failed dial. `is_new` if the previous dial of the address ended in another way.
+    DialFailed { addr: SocketAddr, error: LinkError, is_new: bool },
+    /// Begin an exchange of gossip, which tells both servers what the other knows.
+    Tell(SocketAddr),
+    /// Make sure that the run has a peer, so that messages are queued for it.
+    Expect(Run),
+    /// Set the state of the peer, unless it has a link.
+    Mark(NodeId, Incarnation, LinkState),
+    /// End the peer, and close its link.
+    Retire(NodeId, Incarnation, CloseCode),
+    /// Take the `new` incarnation, because `known` is in use, and give up all peers.
+    Renumber { known: Incarnation, new: Incarnation },
+    /// Log the event of a member, and send it to the listeners.
+    Event(Event),
+    /// Publish the list of members, which may have changed.
+    Publish,
+}
+
+/// The state of this server at the moment of an input.
+pub(crate) struct Now<'a> {
+    /// If the time goes back, waits get longer.
+    pub(crate) ms: u64,
+    /// The address that this server advertises.
+    pub(crate) addr: SocketAddr,
+    /// Whether a server has a link. This is ahead of [`Input::LinkUp`] and [`Input::LinkDown`], which wait in a mailbox.
+    pub(crate) is_linked: &'a dyn Fn(&NodeId) -> bool,
+    /// The runs that have a peer.
+    pub(crate) peers: &'a dyn Fn() -> Vec<Run>,
+    pub(crate) can_dial: &'a dyn Fn(&SocketAddr) -> bool,
 }
 
 /// What gossip says of one incarnation.
@@ -52,24 +118,22 @@ impl Gossiped {
     /// A member that another server has named. `None` if its id is invalid.
     pub(crate) fn told(MemberRecord { id, incarnation, addr }: MemberRecord) -> Option<Self> {
         let (id, incarnation) = (NodeId::new(id).ok()?, Incarnation(incarnation));
-        Some(Self {
-            id,
-            incarnation,
-            addr,
-            has_moved: false,
-            alive: true,
-            heartbeat: 0,
-            leaving: false,
-            facts: Facts::default(),
-        })
+        let (has_moved, heartbeat, leaving, facts) = Default::default();
+        Some(Self { id, incarnation, addr, has_moved, alive: true, heartbeat, leaving, facts })
+    }
+
+    pub(crate) fn run(&self) -> Run {
+        Run { id: self.id.clone(), incarnation: self.incarnation, addr: self.addr }
     }
 }
 
+/// The most servers that are taken from one list. Gossip finds the rest.
+const MAX_NAMED: usize = 1024;
 /// The cluster is calm when no member has changed for this long.
 const CALM_MS: u64 = 5_000;
 /// A cluster with this many other servers is large.
 const LARGE: usize = 10;
-/// The usual [`Servers::still_ms`]: four intervals of gossip.
+/// The least [`Servers::still_ms`]. Otherwise it is four intervals of gossip.
 const STILL_MS: u64 = 4_000;
 
 /// The members, as this server sees them.
@@ -85,133 +149,82 @@ const STILL_MS: u64 = 4_000;
 /// Only the newest known incarnation of an id counts. While it is known from gossip or lists only, and not confirmed by a link or
 /// the detector, the older one stays listed as dead.
 ///
-/// * [`hear`](Self::hear) takes what was heard, and returns what has changed. To be called at intervals, too. If `now_ms` goes back, waits
-///   get longer.
-/// * [`to_dial`](Self::to_dial) returns the servers to dial.
-/// * [`name`](Self::name), [`dialled`](Self::dialled), [`found`](Self::found) and [`listed`](Self::listed) say how far this server has met
-///   the others when it is new, and [`has_met`](Self::has_met) whether it has met all.
+/// [`handle`](Self::handle) makes every change. The other methods that the actor can call are getters.
 ///
 /// Memory: one entry for each id that gossip lists, that has a link, that is a member or that has to be met.
-#[derive(Debug)]
 pub(crate) struct Servers {
-    own_id: NodeId,
-    own_incarnation: Incarnation,
+    own: Own,
     config: MembersConfig,
     /// A server whose link has ended is gone if its heartbeat has not grown in gossip for this long. The failure detector needs longer to
     /// notice that after a calm time, because it is used to rare gossip.
-    pub(crate) still_ms: u64,
+    still_ms: u64,
     servers: BTreeMap<NodeId, Server>,
-    /// The newest other process that uses the id of this server and has a newer incarnation, if one is known.
-    pub(crate) conflict: Option<Conflict>,
-    /// Whether this process was paused until a moment ago. The detector then takes live servers for dead, because their messages were not
-    /// read.
-    pub(crate) is_waking: bool,
+    /// Addresses have their own table, because a seed has no id.
+    dialer: Dialer,
+    conflict: Option<Conflict>,
     /// The longest time that a server took to send its list of members.
     slowest_ms: u64,
+    rng: StdRng,
+    /// The outputs of the current input.
+    out: Vec<Output>,
 }
 
 impl Servers {
-    /// An empty list for the server `own_id`, which is never in the list itself.
-    pub(crate) fn new(own_id: NodeId, own_incarnation: Incarnation, config: MembersConfig) -> Self {
-        let (servers, conflict, slowest_ms) = Default::default();
-        Self {
-            own_id,
-            own_incarnation,
-            config,
-            still_ms: STILL_MS,
-            servers,
-            conflict,
-            is_waking: false,
-            slowest_ms,
-        }
+    /// An empty list. This server is never in the list itself.
+    pub(crate) fn new(own: Own, config: MembersConfig, gossip_interval_ms: u64, random_seed: u64) -> Self {
+        let (servers, dialer, conflict, slowest_ms, out) = Default::default();
+        let still_ms = STILL_MS.max(gossip_interval_ms.saturating_mul(4));
+        let rng = StdRng::seed_from_u64(random_seed);
+        Self { own, config, still_ms, servers, dialer, conflict, slowest_ms, rng, out }
     }
 
-    /// Takes what was heard, and updates the list of members. Returns what has changed, in the order of the ids. Messages are kept for a server
-    /// after the event that it joined, restarted or is no longer dead. That ends with the event that it left. A dead server stays in the
-    /// list, unless it has left on purpose.
-    pub(crate) fn hear(&mut self, heard: Heard, now_ms: u64) -> Vec<Event> {
-        match heard {
-            Heard::Gossip(view) => self.gossip(&view, now_ms),
-            Heard::LinkUp(id, incarnation, addr) if id == self.own_id => {
-                self.own_run(incarnation, Some(addr));
+    /// Takes an input, and returns what has to be done, in this order. Events of members come in the order of the ids. A dead server stays
+    /// in the list, unless it has left on purpose.
+    pub(crate) fn handle(&mut self, input: Input, now: &Now<'_>) -> Vec<Output> {
+        match input {
+            Input::Gossip { view, is_waking, links_ms } => {
+                self.check_rivals(&view, &links_ms, now);
+                self.gossip(&view, is_waking, now.ms);
+                self.settle(now.ms);
             }
-            Heard::LinkUp(id, incarnation, addr) => {
-                if let Some(server) = self.server(&id, incarnation, addr, now_ms) {
-                    server.link_up(addr, now_ms);
+            Input::LinkUp(run) => self.link_up(&run, now.ms),
+            Input::LinkDown { run, error, was_useful, has_crashed } => {
+                self.dialer.link_down(run.addr, was_useful, now.ms);
+                let mut end = has_crashed.then_some(End::Crash);
+                if error == LinkError::Left {
+                    end = Some(End::Goodbye);
+                    self.dialer.left(run.addr);
+                    self.out.push(Output::Retire(run.id.clone(), run.incarnation, CloseCode::Left));
+                }
+                self.link_down(&run, end, now.ms);
+                if self.own.accepted_ms.is_none() && matches!(error, LinkError::Closed(_)) {
+                    // The other server dialled this one, and refused it. It names the reason, such as a higher incarnation of this server,
+                    // only when it is dialled.
+                    self.must_meet(&run, (now.is_linked)(&run.id), now);
                 }
             }
-            Heard::LinkDown(id, incarnation, end) => {
-                if let Some(server) = self.servers.get_mut(&id).filter(|it| it.incarnation == incarnation) {
-                    server.link_down(end, now_ms);
+            // A link that ended because a newer run came is not reported in another way.
+            Input::Retired(run) if (now.is_linked)(&run.id) => {}
+            Input::Retired(run) => self.link_down(&run, None, now.ms),
+            Input::Tick => self.settle(now.ms),
+            Input::Quiet(run, quiet) => {
+                if let Some(server) = self.known(&run).filter(|it| it.link == LinkSignal::Up) {
+                    server.quiet = quiet;
                 }
             }
-            Heard::Nothing => {}
+            Input::Members { by, members } => {
+                self.own.accepted_ms.get_or_insert(now.ms);
+                for run in members.iter().take(MAX_NAMED) {
+                    self.must_meet(run, (now.is_linked)(&run.id), now);
+                }
+                self.listed(&by, now.ms);
+            }
+            Input::Met => self.end_meeting(),
+            Input::MayDial(seeds) => self.begin_dials(seeds, now),
+            Input::Dialled { addr, begun_ms, result } => self.end_dial(addr, begun_ms, result, now),
+            Input::Rival(incarnation, addr) => _ = self.rival(incarnation, addr, now),
         }
-        let mut changes = Vec::new();
-        self.servers.retain(|id, server| {
-            server.settle(id, now_ms, self.still_ms, &self.config, &mut changes);
-            let is_known = server.in_gossip || server.meeting.is_some();
-            is_known || server.link == LinkSignal::Up || server.member.is_some()
-        });
-        changes
-    }
-
-    fn gossip(&mut self, view: &[Gossiped], now_ms: u64) {
-        let mut newest: BTreeMap<&NodeId, &Gossiped> = BTreeMap::new();
-        for said in view {
-            if said.id == self.own_id {
-                // Gossip lists an earlier run of this server for a while after its end. That is no conflict.
-                if said.alive {
-                    self.own_run(said.incarnation, Some(said.addr));
-                }
-                continue;
-            }
-            let current = self.servers.get(&said.id).map(|server| server.addr);
-            let slot = newest.entry(&said.id).or_insert(said);
-            if rank(said, current) > rank(slot, current) {
-                *slot = said;
-            }
-        }
-        let (is_waking, still_ms) = (self.is_waking, self.still_ms);
-        for (id, server) in &mut self.servers {
-            if newest.get(id).is_none_or(|said| said.incarnation < server.incarnation) {
-                server.in_gossip = false;
-                server.hear(false, is_waking);
-            }
-        }
-        for said in newest.into_values() {
-            if let Some(server) = self.server(&said.id, said.incarnation, said.addr, now_ms) {
-                if !server.in_gossip && server.member.is_none() && server.link != LinkSignal::Up {
-                    // It may have been named long ago. The time to reach it begins now.
-                    server.link = LinkSignal::Never { since_ms: now_ms };
-                }
-                server.in_gossip = true;
-                (server.leaving, server.facts) = (said.leaving, said.facts);
-                // While the link is up, gossip knows the address better only if it has changed since.
-                if server.link != LinkSignal::Up || said.has_moved {
-                    server.addr = said.addr;
-                }
-                // A list for an emitter has no heartbeats.
-                if said.heartbeat == 0 || said.heartbeat > server.heartbeat.0 {
-                    server.heartbeat = (said.heartbeat, now_ms);
-                }
-                let is_still = matches!(server.link, LinkSignal::Lost { .. })
-                    && now_ms.saturating_sub(server.heartbeat.1) >= still_ms;
-                let link_works = server.link == LinkSignal::Up && !server.quiet;
-                server.hear(
-                    said.alive && !is_still && server.end.is_none(),
-                    link_works || is_waking && server.end.is_none(),
-                );
-            }
-        }
-    }
-
-    /// Whether nothing has come over the link of this incarnation for longer than usual. Ignored if the link is not up.
-    pub(crate) fn link_quiet(&mut self, id: &NodeId, incarnation: Incarnation, quiet: bool) {
-        let server = self.servers.get_mut(id).filter(|server| server.incarnation == incarnation);
-        if let Some(server) = server.filter(|server| server.link == LinkSignal::Up) {
-            server.quiet = quiet;
-        }
+        std::mem::take(&mut self.out)
     }
 
     /// All members in the order of their ids, dead ones included, without this server.
@@ -238,13 +251,6 @@ impl Servers {
             })
     }
 
-    /// Whether gossip lists this incarnation, and does not take it for dead.
-    pub(crate) fn is_heard(&self, id: &NodeId, incarnation: Incarnation) -> bool {
-        self.servers.get(id).is_some_and(|server| {
-            server.incarnation == incarnation && server.in_gossip && server.detector != Detector::Gone
-        })
-    }
-
     /// Whether the process of a server is known to have ended.
     pub(crate) fn has_ended(&self, id: &NodeId) -> bool {
         self.servers.get(id).is_some_and(|server| server.end.is_some())
@@ -252,115 +258,7 @@ impl Servers {
 
     /// The addresses of servers that have a link and are not in gossip yet.
     pub(crate) fn unheard(&self) -> impl Iterator<Item = SocketAddr> {
-        self.servers
-            .values()
-            .filter(|server| server.link == LinkSignal::Up && !server.in_gossip)
-            .map(|server| server.addr)
-    }
-
-    /// The servers to dial, in the order of their ids. These are the servers in gossip without a link, whether they are members or not, and
-    /// those that this one still has to meet. Dead members are included until they are removed, so that the end of a network split is
-    /// noticed.
-    ///
-    /// The server with the smaller id dials first, and the other one does so after `yield_ms`. Left out are servers that are leaving, and
-    /// removed ones without a sign of life since. A server that is not live is also left out if another id has a link at the same address,
-    /// as when a pod address is used again: a dial would reach that other server.
-    pub(crate) fn to_dial(&self, now_ms: u64, yield_ms: u64) -> Vec<(&NodeId, SocketAddr)> {
-        let taken: LazyCell<HashSet<SocketAddr>, _> = LazyCell::new(|| {
-            self.servers.values().filter(|it| it.link == LinkSignal::Up).map(|it| it.addr).collect()
-        });
-        let is_wanted = |(id, server): &(&NodeId, &Server)| {
-            let waits = |since_ms: u64| now_ms.saturating_sub(since_ms) < yield_ms;
-            let is_due = |meeting: Meeting| !meeting.dials || !waits(meeting.since_ms);
-            if server.meeting.is_some_and(|meeting| meeting.is_waiting() && is_due(meeting)) {
-                return true;
-            }
-            let (LinkSignal::Never { since_ms } | LinkSignal::Lost { at_ms: since_ms }) = server.link else {
-                return false;
-            };
-            let is_live = server.member.as_ref().is_some_and(|member| {
-                member.incarnation == server.incarnation
-                    && matches!(member.state, MemberState::Live | MemberState::Unreachable)
-            });
-            (self.own_id < **id || !waits(since_ms))
-                && server.in_gossip
-                && !server.forgotten
-                && !server.leaving
-                && (is_live || !taken.contains(&server.addr))
-        };
-        self.servers.iter().filter(is_wanted).map(|(id, server)| (id, server.addr)).collect()
-    }
-
-    /// A server has to be met, because another one has named it or a dial has found it. It may have been named before.
-    pub(crate) fn name(&mut self, id: &NodeId, incarnation: Incarnation, addr: SocketAddr, meeting: Meeting) {
-        let before = self.servers.get(id).and_then(|server| Some((server.addr, server.meeting?)));
-        let Some(server) = self.server(id, incarnation, addr, meeting.since_ms) else {
-            // The list is older than what is known: the newer run has to be met.
-            if let Some(server) = self.servers.get_mut(id) {
-                server.meeting.get_or_insert(meeting);
-            }
-            return;
-        };
-        // A server that was met stays met, because its link may use another address than the one it advertises.
-        if before.is_none_or(|(known, before)| known != addr && before.contact != Contact::Listed) {
-            server.meeting = Some(meeting);
-            if server.link != LinkSignal::Up {
-                server.addr = addr;
-            }
-        }
-    }
-
-    /// Notes that this server dials an address. The time for the answer begins now.
-    pub(crate) fn dialled(&mut self, addr: SocketAddr, now_ms: u64) {
-        self.meetings_at(addr).for_each(|(_, meeting)| meeting.dialled(now_ms));
-    }
-
-    /// Notes which server a dial has found at an address, if any. Other servers that were named with this address are absent.
-    pub(crate) fn found(&mut self, addr: SocketAddr, there: Option<&NodeId>) {
-        for (id, meeting) in self.meetings_at(addr) {
-            if Some(id) != there && meeting.is_waiting() {
-                meeting.contact = Contact::Absent;
-            }
-        }
-    }
-
-    fn meetings_at(&mut self, addr: SocketAddr) -> impl Iterator<Item = (&NodeId, &mut Meeting)> {
-        let there = self.servers.iter_mut().filter(move |(_, server)| server.addr == addr);
-        there.filter_map(|(id, server)| Some((id, server.meeting.as_mut()?)))
-    }
-
-    /// Notes that a server has sent its list of members. Only the first list says how fast the server answers: it sends another one whenever
-    /// a new connection takes the place of its link.
-    pub(crate) fn listed(&mut self, id: &NodeId, now_ms: u64) {
-        let meeting = self.servers.get_mut(id).and_then(|server| server.meeting.as_mut());
-        if let Some(meeting) = meeting.filter(|meeting| meeting.contact != Contact::Listed) {
-            meeting.contact = Contact::Listed;
-            self.slowest_ms = self.slowest_ms.max(now_ms.saturating_sub(meeting.since_ms));
-        }
-    }
-
-    /// Whether this server has met all others that were named, or waits for them no longer. False if it has found nobody. On a busy
-    /// machine, even live servers take long to answer.
-    pub(crate) fn has_met(&self, now_ms: u64, is_busy: bool) -> bool {
-        let mut named = self.servers.values().filter_map(|server| Some((server, server.meeting?))).peekable();
-        let is_over = |(server, meeting): (&Server, Meeting)| {
-            let (has_link, heard_ms) = (server.link == LinkSignal::Up, server.heartbeat.1);
-            meeting.is_over(now_ms, has_link, heard_ms, self.slowest_ms, is_busy)
-        };
-        named.peek().is_some() && named.all(is_over)
-    }
-
-    /// The servers that were named, except those that have ended.
-    pub(crate) fn named(&self) -> Vec<(NodeId, Incarnation, SocketAddr)> {
-        let named =
-            self.servers.iter().filter(|(_, server)| server.meeting.is_some() && server.end.is_none());
-        named.map(|(id, server)| (id.clone(), server.incarnation, server.addr)).collect()
-    }
-
-    /// No server has to be met any more.
-    pub(crate) fn end_meeting(&mut self) {
-        self.servers.values_mut().for_each(|server| server.meeting = None);
-        self.slowest_ms = 0;
+        self.servers.values().filter(|it| it.link == LinkSignal::Up && !it.in_gossip).map(|it| it.addr)
     }
 
     /// The address of this incarnation.
@@ -370,36 +268,104 @@ impl Servers {
 
     /// The newest known incarnation of this id, confirmed or not. For the own id, that of this process.
     pub(crate) fn newest(&self, id: &NodeId) -> Option<Incarnation> {
-        if *id == self.own_id {
-            return Some(self.own_incarnation);
+        if *id == self.own.id {
+            return Some(self.own.incarnation);
         }
         self.servers.get(id).map(|server| server.incarnation)
     }
 
-    /// This process has another incarnation now, which is higher than all others of its id.
-    pub(crate) fn renumber(&mut self, incarnation: Incarnation) {
-        (self.own_incarnation, self.conflict) = (incarnation, None);
-        self.end_meeting();
+    pub(crate) fn dialer(&self) -> &Dialer {
+        &self.dialer
     }
 
-    /// An incarnation of the own id is in use. It is a conflict if it is newer than this process.
-    pub(crate) fn own_run(&mut self, incarnation: Incarnation, addr: Option<SocketAddr>) {
-        match &mut self.conflict {
-            Some(known) if known.incarnation == incarnation => known.addr = known.addr.or(addr),
-            Some(known) if known.incarnation > incarnation => {}
-            _ if incarnation > self.own_incarnation => self.conflict = Some(Conflict { incarnation, addr }),
-            _ => {}
+    /// Updates the list of members, and forgets the servers of which nothing is known any more.
+    fn settle(&mut self, now_ms: u64) {
+        self.servers.retain(|id, server| {
+            server.settle(id, now_ms, self.still_ms, &self.config, &mut self.out);
+            let is_known = server.in_gossip || server.meeting.is_some();
+            is_known || server.link == LinkSignal::Up || server.member.is_some()
+        });
+        self.out.push(Output::Publish);
+    }
+
+    fn link_up(&mut self, run @ &Run { ref id, incarnation, addr }: &Run, now_ms: u64) {
+        let is_heard = |server: &mut Server| server.in_gossip && server.detector != Detector::Gone;
+        if self.own.id < *id && !self.known(run).is_some_and(is_heard) {
+            self.out.push(Output::Tell(addr));
+        }
+        self.dialer.link_up(addr, id, now_ms);
+        if *id == self.own.id {
+            self.own_run(incarnation, Some(addr));
+        } else if let Some(server) = self.server(run, now_ms) {
+            server.link_up(addr, now_ms);
+        }
+        self.settle(now_ms);
+    }
+
+    fn link_down(&mut self, run: &Run, end: Option<End>, now_ms: u64) {
+        if let Some(server) = self.known(run) {
+            server.link_down(end, now_ms);
+        }
+        self.settle(now_ms);
+    }
+
+    fn gossip(&mut self, view: &[Gossiped], is_waking: bool, now_ms: u64) {
+        let mut newest: BTreeMap<&NodeId, &Gossiped> = BTreeMap::new();
+        for said in view {
+            if said.id == self.own.id {
+                // Gossip lists an earlier run of this server for a while after its end. That is no conflict.
+                if said.alive {
+                    self.own_run(said.incarnation, Some(said.addr));
+                }
+                continue;
+            }
+            let current = self.servers.get(&said.id).map(|server| server.addr);
+            let slot = newest.entry(&said.id).or_insert(said);
+            if rank(said, current) > rank(slot, current) {
+                *slot = said;
+            }
+        }
+        let still_ms = self.still_ms;
+        for (id, server) in &mut self.servers {
+            if newest.get(id).is_none_or(|said| said.incarnation < server.incarnation) {
+                server.in_gossip = false;
+                server.detected(false, is_waking);
+            }
+        }
+        for said in newest.into_values() {
+            if let Some(server) = self.server(&said.run(), now_ms) {
+                if !server.in_gossip && server.member.is_none() && server.link != LinkSignal::Up {
+                    // It may have been named long ago. The time to reach it begins now.
+                    server.link = LinkSignal::Never { since_ms: now_ms };
+                }
+                server.in_gossip = true;
+                (server.leaving, server.facts) = (said.leaving, said.facts);
+                // While the link is up, gossip knows the address better only if it has changed since.
+                if server.link != LinkSignal::Up || said.has_moved {
+                    server.addr = said.addr;
+                }
+                // A list for an emitter has no heartbeats.
+                if said.heartbeat == 0 || said.heartbeat > server.heartbeat.0 {
+                    server.heartbeat = (said.heartbeat, now_ms);
+                }
+                let is_still = matches!(server.link, LinkSignal::Lost { .. })
+                    && now_ms.saturating_sub(server.heartbeat.1) >= still_ms;
+                let link_works = server.link == LinkSignal::Up && !server.quiet;
+                server.detected(
+                    said.alive && !is_still && server.end.is_none(),
+                    link_works || is_waking && server.end.is_none(),
+                );
+            }
         }
     }
 
+    /// The entry of this incarnation, if it is the newest known one.
+    fn known(&mut self, run: &Run) -> Option<&mut Server> {
+        self.servers.get_mut(&run.id).filter(|server| server.incarnation == run.incarnation)
+    }
+
     /// The entry of this incarnation, which is created if it is new. `None` if a newer incarnation is known.
-    fn server(
-        &mut self,
-        id: &NodeId,
-        incarnation: Incarnation,
-        addr: SocketAddr,
-        now_ms: u64,
-    ) -> Option<&mut Server> {
+    fn server(&mut self, &Run { ref id, incarnation, addr }: &Run, now_ms: u64) -> Option<&mut Server> {
         let new = || Server::new(incarnation, addr, now_ms);
         let server = self.servers.entry(id.clone()).or_insert_with(new);
         if incarnation > server.incarnation {

@@ -9,10 +9,9 @@ use crate::engine::servers;
 use crate::event::MemberState;
 use crate::ids::NodeId;
 use crate::membership::gossip::Gossip;
-use crate::membership::meeting::Progress;
-use crate::membership::servers::{Gossiped, Heard};
+use crate::membership::progress::Progress;
+use crate::membership::servers::{Gossiped, Input};
 use crate::peers::handshake::CloseCode;
-use crate::peers::link::Link;
 use crate::rooms::peer_set::PeerSet;
 use crate::wire::extensions::Extension;
 
@@ -21,16 +20,13 @@ const LOOKUP_TICKS: u64 = 25;
 const LOOKUP_TICKS_ALONE: u64 = 5;
 /// How many ticks lie between two checks of the seeds and of remembered addresses. They are checked at each tick while this server
 /// is alone.
-pub(super) const SEED_TICKS: u64 = 10;
+const SEED_TICKS: u64 = 10;
 /// How many ticks lie between two updates of the numbers of clients and rooms in gossip.
 const FACTS_TICKS: u64 = 25;
 /// How many ticks lie between two checks of the own address. It is checked at each tick while this server is alone.
 const ADDR_TICKS: u64 = 5;
 /// How many ticks lie between two looks at gossip while the cluster is calm. When a link becomes quiet, the cluster is no longer calm.
 const CALM_TICKS: u64 = 10;
-/// A server that knows a newer incarnation of this one closes the link at once. So when a link has lasted for this long since the
-/// last notice of a newer incarnation, the newer one has ended.
-const ACCEPTED_MS: u64 = 5_000;
 /// A server is suspect when its link is quiet for this long: see [`Peer::is_quiet`](crate::peers::peer::Peer::is_quiet).
 const QUIET_MS: u64 = 1_800;
 /// How long after the end of its server a client is back on another one. The official client waits for up to 1.5 s.
@@ -49,9 +45,10 @@ impl Membership {
         self.follow_addr();
         let now_ms = self.now_ms();
         let [with_clients, without_recovery] = self.update_rooms();
+        let mut quiet = Vec::new();
         // A quiet server stays suspect when its link ends. Otherwise it would be live for a moment before it is dead.
-        for (id, entry) in self.peers.iter_mut().filter(|(_, entry)| entry.is_linked()) {
-            self.servers.link_quiet(id, entry.peer.incarnation, entry.peer.is_quiet(now_ms, QUIET_MS));
+        for entry in self.peers.servers.values_mut().filter(|entry| entry.is_linked()) {
+            quiet.push(Input::Quiet(entry.run(), entry.peer.is_quiet(now_ms, QUIET_MS)));
             let knows = entry.peer.knows(Extension::Missed);
             let has = |servers: &PeerSet| servers.contains(entry.peer.slot);
             entry.peer.set_clients(!knows || has(&with_clients), knows && !has(&without_recovery));
@@ -59,12 +56,13 @@ impl Membership {
                 entry.check(now_ms, &self.parts.runtime);
             }
         }
+        quiet.into_iter().for_each(|input| self.apply(input, ctx));
         // A server that still meets the others has to hear of them soon, also if those that it knows are calm.
         let has_met = *self.parts.progress.borrow() == Progress::Met;
         let is_calm = has_met && self.stage() == Stage::Running && self.servers.are_calm(now_ms);
         if let Some(gossip) = &self.parts.gossip {
             if self.stage() != Stage::Running || self.ticks.is_multiple_of(FACTS_TICKS) {
-                self.tell(gossip);
+                self.tell_facts(gossip);
             }
             gossip.set_calm(is_calm);
             if self.ticks.is_multiple_of(SEED_TICKS) {
@@ -74,11 +72,11 @@ impl Membership {
         }
         self.expire(now_ms);
         self.router().log_lost(now_ms, |id| self.why_no_link(id));
-        let lookup_ticks = if self.is_alone() { LOOKUP_TICKS_ALONE } else { LOOKUP_TICKS };
+        let lookup_ticks = if self.peers.is_alone() { LOOKUP_TICKS_ALONE } else { LOOKUP_TICKS };
         if self.ticks.is_multiple_of(lookup_ticks) {
             self.parts.discovery.look_up(&self.parts.runtime);
         }
-        self.router().counters.emitters.store(self.emitters.len() as u64, Ordering::Relaxed);
+        self.router().counters.emitters.store(self.peers.emitters.len() as u64, Ordering::Relaxed);
         if !is_calm || self.ticks.is_multiple_of(CALM_TICKS) {
             self.look(ctx);
         }
@@ -88,7 +86,7 @@ impl Membership {
 
     /// Notices that this machine has another address now, as after a start without a network.
     fn follow_addr(&mut self) {
-        let is_due = self.is_alone() || self.ticks.is_multiple_of(ADDR_TICKS);
+        let is_due = self.peers.is_alone() || self.ticks.is_multiple_of(ADDR_TICKS);
         let Parts { card, discovery, own_ip, .. } = &mut self.parts;
         let Some(own_ip) = own_ip.as_mut().filter(|_| is_due) else { return };
         if !own_ip.follow(discovery.addresses()) {
@@ -97,7 +95,7 @@ impl Membership {
         let old = card.advertise;
         card.advertise.set_ip(own_ip.ip);
         tracing::info!(node = %card.id, %old, new = %card.advertise, "the address of this server has changed");
-        self.parts.gossip.iter().for_each(|gossip| self.tell(gossip));
+        self.parts.gossip.iter().for_each(|gossip| self.tell_facts(gossip));
         self.publish();
     }
 
@@ -118,7 +116,7 @@ impl Membership {
         })
     }
 
-    fn tell(&self, gossip: &Gossip) {
+    fn tell_facts(&self, gossip: &Gossip) {
         let is_leaving = self.stage() != Stage::Running;
         gossip.tell(own_facts(&self.parts.engine), is_leaving, self.parts.card.advertise);
     }
@@ -128,37 +126,40 @@ impl Membership {
         self.exchanges = None;
         let view = self.parts.gossip.as_ref().and_then(|gossip| gossip.view());
         self.take(view, ctx);
-        self.meet(ctx);
+        self.check_ready(ctx);
     }
 
     /// Updates the members from `view`, if there is one, and dials the servers that are due.
     pub(super) fn take(&mut self, view: Option<Vec<Gossiped>>, ctx: &mut Context<Self>) {
-        let now_ms = self.now_ms();
-        if let Some(view) = &view {
+        let input = view.map_or(Input::Tick, |view| {
             let since_pause = self.router().rooms.run_time.since_pause();
             let waking = self.parts.gossip_interval.saturating_mul(WAKING_INTERVALS);
-            self.servers.is_waking = since_pause.is_some_and(|since_pause| since_pause < waking);
-            let is_accepted =
-                |link: &Link| link.since_ms > self.conflict_seen_ms && now_ms - link.since_ms >= ACCEPTED_MS;
-            if self.peers.values().filter_map(|entry| entry.peer.link()).any(|link| is_accepted(&link)) {
-                // If the other process is still in gossip, the conflict is noted again at once.
-                self.servers.conflict = None;
-            }
-            let own = view.iter().filter(|said| said.id == self.parts.card.id);
-            // Otherwise the others would take this run for an older one.
-            if let Some(newest) = own.map(|said| said.incarnation).max() {
-                self.outnumber(newest);
-            }
-        }
-        self.hear(view.map_or(Heard::Nothing, Heard::Gossip), ctx);
+            let is_waking = since_pause.is_some_and(|since_pause| since_pause < waking);
+            let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());
+            Input::Gossip { view, is_waking, links_ms: links.map(|link| link.since_ms).collect() }
+        });
+        self.apply(input, ctx);
         self.dial(ctx);
+    }
+
+    /// Dials the servers that are due.
+    pub(super) fn dial(&mut self, ctx: &mut Context<Self>) {
+        if self.stage() >= Stage::Draining {
+            return;
+        }
+        let looks_over = self.peers.is_alone() || self.ticks.is_multiple_of(SEED_TICKS);
+        let seeds = (looks_over && self.stage() == Stage::Running).then(|| {
+            let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());
+            (self.parts.discovery.addresses(), links.map(|link| link.remote()).collect())
+        });
+        self.apply(Input::MayDial(seeds), ctx);
     }
 
     /// Drops messages that wait too long for a peer without a link, and ends peers that are not members any more.
     fn expire(&mut self, now_ms: u64) {
         let window_ms = u64::try_from(self.parts.link.resume_window.as_millis()).unwrap_or(u64::MAX);
         let mut gone = Vec::new();
-        for entry in self.peers.values_mut().chain(self.emitters.values_mut()) {
+        for entry in self.peers.servers.values_mut().chain(self.peers.emitters.values_mut()) {
             let peer = &entry.peer;
             if !entry.is_linked() {
                 let back_ms = peer.heard_ms() + CLIENTS_BACK_MS;
@@ -180,23 +181,23 @@ impl Membership {
             }
         }
         for (id, incarnation) in gone {
-            self.retire(&id, incarnation, CloseCode::Stale);
+            self.peers.retire(&id, incarnation, CloseCode::Stale);
         }
     }
 
     /// Why a server has no link: it is gone, or the last dial has failed.
     fn why_no_link(&self, id: &NodeId) -> Option<String> {
-        let Some(entry) = self.peers.get(id) else { return Some(self.why_dead(id).into()) };
+        let Some(entry) = self.peers.servers.get(id) else { return Some(self.why_dead(id).into()) };
         let peer = (!entry.is_linked()).then_some(&entry.peer)?;
         let addr = self.addr(peer);
         let never = self.parts.discovery.why_not_dialled(&addr).map(str::to_owned);
-        let error = never.or_else(|| self.dialer.failed(&addr).map(ToString::to_string));
+        let error = never.or_else(|| self.servers.dialer().failed(&addr).map(ToString::to_string));
         error.map(|error| format!("{addr}: {error}"))
     }
 
     /// Why a server is taken for dead.
     pub(super) fn why_dead(&self, id: &NodeId) -> &'static str {
-        if self.servers.conflict.is_some() {
+        if self.servers.conflict().is_some() {
             "it refuses this server, because another process uses the same id"
         } else if self.servers.has_ended(id) {
             "its process has ended without leaving the cluster"

@@ -8,6 +8,7 @@ use actix::Addr;
 use tokio::runtime::Handle;
 
 use crate::ids::Incarnation;
+use crate::membership::servers::Run;
 use crate::peers::actor::PeerActor;
 use crate::peers::handshake::CloseCode;
 use crate::peers::link::Link;
@@ -38,6 +39,10 @@ impl Entry {
     pub(super) fn new(actor: Addr<PeerActor>, peer: Arc<Peer>, now_ms: u64) -> Self {
         let (packets, unanswered, has_crashed, is_guarded) = Default::default();
         Self { actor, peer, needed_ms: now_ms, packets, unanswered, has_crashed, is_guarded }
+    }
+
+    pub(super) fn run(&self) -> Run {
+        Run { id: self.peer.id.clone(), incarnation: self.peer.incarnation, addr: self.peer.advertise }
     }
 
     pub(super) fn is_linked(&self) -> bool {

@@ -1,24 +1,20 @@
-//! The messages that `Membership` handles.
+//! The messages that `Membership` handles, and the inputs that they become.
 
-use std::net::SocketAddr;
+use actix::{Addr, AsyncContext, Context, Handler, Message};
 
-use actix::{Addr, Handler, Message};
-
-use super::{Entry, Membership};
-use crate::ids::{Incarnation, NodeId};
-use crate::membership::meeting::{Contact, Meeting, Progress};
-use crate::membership::servers::Gossiped;
+use super::peers::end_streams;
+use super::{Membership, NEWS, Stage};
+use crate::event::Event;
+use crate::ids::{NodeId, PeerSlot};
+use crate::membership::progress::Progress;
+use crate::membership::servers::{Gossiped, Input, Run};
 use crate::peers::LinkError;
-use crate::peers::actor::{LinkChange, PeerActor};
-use crate::peers::handshake::Card;
+use crate::peers::actor::{Change, LinkChange, PeerActor};
+use crate::peers::handshake::{Card, CloseCode};
+use crate::peers::link::Ended;
+use crate::peers::peer::count;
 use crate::router::registry::Ping;
 use crate::wire::MemberRecord;
-
-/// The most servers that are taken from one list. Gossip finds the rest.
-pub(super) const MAX_NAMED: usize = 1024;
-
-/// Two servers count as started at the same time if their start times (incarnations) differ by less than this, in microseconds.
-const STARTS_US: u64 = 10_000_000;
 
 /// A server has greeted on a new connection. The answer is the peer that takes the connection as its link, or the reason to refuse
 /// it.
@@ -32,15 +28,86 @@ impl Handler<Offer> for Membership {
     type Result = Result<Addr<PeerActor>, LinkError>;
 
     fn handle(&mut self, Offer(card): Offer, ctx: &mut Self::Context) -> Self::Result {
-        self.admit(&card, ctx)
+        if self.stage() >= Stage::Draining {
+            return Err(LinkError::Stopping);
+        }
+        let Card { id, incarnation, advertise: addr, is_emitter, .. } = card;
+        let run = Run { id: id.clone(), incarnation, addr };
+        if is_emitter {
+            return self.peers.admit_emitter(run, self.parts.link.max_emitters, ctx);
+        }
+        let peer = self.peers.servers.get(&id).map(|entry| entry.peer.incarnation);
+        if let Some(known) = self.servers.newest(&id).max(peer).filter(|known| incarnation < *known) {
+            return Err(LinkError::Stale { id, got: incarnation, known });
+        }
+        if id == self.router().id {
+            self.apply(Input::Rival(incarnation, Some(addr)), ctx);
+            return Err(LinkError::Taken(id));
+        }
+        self.peers.expect(&run, ctx);
+        // Not only when the server is a member: the next server that connects has to find it in the list.
+        self.set_directory();
+        self.peers.servers.get(&id).map(|entry| entry.actor.clone()).ok_or(LinkError::Stopping)
     }
 }
 
 impl Handler<LinkChange> for Membership {
     type Result = ();
 
-    fn handle(&mut self, change: LinkChange, ctx: &mut Self::Context) {
-        self.link_changed(change, ctx);
+    fn handle(&mut self, LinkChange { peer, change }: LinkChange, ctx: &mut Self::Context) {
+        let run = Run { id: peer.id.clone(), incarnation: peer.incarnation, addr: self.addr(&peer) };
+        match change {
+            Change::Down(Ended { error: LinkError::Left, .. }) if peer.slot == PeerSlot::EMITTER => {
+                self.peers.retire(&run.id, run.incarnation, CloseCode::Left);
+            }
+            _ if peer.slot == PeerSlot::EMITTER => {}
+            Change::Up => self.link_up(run, ctx),
+            Change::Down(Ended { mut error, was_useful }) => {
+                let entry = self.peers.servers.get(&run.id);
+                let has_crashed = entry.is_some_and(|entry| entry.has_crashed(run.incarnation));
+                if has_crashed {
+                    error = LinkError::Lost("the process of the other server has ended".into());
+                    end_streams(peer, CloseCode::Stale);
+                }
+                tracing::info!(node = %self.router().id, peer = %run.id, reason = %error, "link down");
+                match error {
+                    LinkError::Violation(_) => count(&self.router().counters.violations, 1),
+                    LinkError::Replaced { newer } => self.apply(Input::Rival(newer, None), ctx),
+                    _ => {}
+                }
+                self.router().event(Event::LinkDown { peer: run.id.clone(), reason: error.to_string() });
+                self.apply(Input::LinkDown { run, error, was_useful, has_crashed }, ctx);
+                self.dial(ctx);
+            }
+            Change::Over => {
+                self.router().remove_peer(&peer);
+                self.apply(Input::Retired(run), ctx);
+            }
+        }
+    }
+}
+
+impl Membership {
+    fn link_up(&mut self, run: Run, ctx: &mut Context<Self>) {
+        let (node, &Run { ref id, incarnation, addr }) = (&self.parts.card.id, &run);
+        self.peers.servers.get_mut(id).into_iter().for_each(|entry| entry.link_up(incarnation));
+        if self.servers.get(id).is_some_and(|member| member.linked && member.incarnation == incarnation) {
+            tracing::debug!(%node, peer = %id, "another connection is the link now");
+        } else {
+            tracing::info!(%node, peer = %id, %addr, "link up");
+            if addr == self.parts.card.advertise && !(addr.ip().is_loopback() && self.parts.own_ip.is_some())
+            {
+                tracing::warn!(%node, peer = %id, %addr,
+                    "another server advertises the address of this one, so some servers cannot reach each other: \
+                     give each its own address as ROOMCAST_ADVERTISE or with `advertise`");
+            }
+        }
+        if self.exchanges.is_none() {
+            self.exchanges = Some(0);
+            ctx.run_later(NEWS, Self::look);
+        }
+        self.apply(Input::LinkUp(run.clone()), ctx);
+        self.router().event(Event::LinkUp { peer: run.id, incarnation });
     }
 }
 
@@ -63,32 +130,11 @@ impl Handler<NamedMembers> for Membership {
             self.take(Some(members.collect()), ctx);
             // Every server of the list has a peer now, with or without a link.
             self.parts.progress.send_replace(Progress::Met);
-        } else if self.peers.contains_key(&by) {
-            let now_ms = self.now_ms();
-            self.accepted_ms.get_or_insert(now_ms);
-            for Gossiped { id, incarnation, addr, .. } in members.take(MAX_NAMED) {
-                self.named(&id, incarnation, addr, now_ms);
-            }
-            self.servers.listed(&by, now_ms);
-            self.meet(ctx);
+        } else if self.peers.servers.contains_key(&by) {
+            self.apply(Input::Members { by, members: members.map(|said| said.run()).collect() }, ctx);
+            self.check_ready(ctx);
             self.dial(ctx);
         }
-    }
-}
-
-impl Membership {
-    /// Another server has named this one, which has to be met.
-    pub(super) fn named(&mut self, id: &NodeId, incarnation: Incarnation, addr: SocketAddr, now_ms: u64) {
-        let card = &self.parts.card;
-        // Another id at the address of this server belongs to an earlier server, which has ended.
-        if *id == card.id || addr == card.advertise || card.is_emitter {
-            return;
-        }
-        // Of two servers that start at the same time, the one with the smaller id dials.
-        let dials = *id < card.id && incarnation.0.abs_diff(card.incarnation.0) < STARTS_US;
-        let is_dialled = self.peers.get(id).is_some_and(Entry::is_linked) || self.dialer.is_dialled(&addr);
-        let contact = if is_dialled { Contact::Dialled } else { Contact::Named };
-        self.servers.name(id, incarnation, addr, Meeting { contact, since_ms: now_ms, dials });
     }
 }
 
@@ -103,7 +149,7 @@ impl Handler<Tried> for Membership {
     type Result = Option<String>;
 
     fn handle(&mut self, _: Tried, _: &mut Self::Context) -> Self::Result {
-        self.dialer.tried(&self.parts.discovery.seeds(), self.parts.card.advertise)
+        self.servers.dialer().tried(&self.parts.discovery.seeds(), self.parts.card.advertise)
     }
 }
 

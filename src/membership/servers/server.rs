@@ -2,14 +2,17 @@
 
 use std::net::SocketAddr;
 
+use super::meeting::Meeting;
+use super::{Output, Run};
 use crate::event::{Event, MemberState};
 use crate::ids::{Incarnation, NodeId};
 use crate::membership::gossip::Facts;
-use crate::membership::meeting::Meeting;
 use crate::membership::members::{Member, MembersConfig};
+use crate::peers::handshake::CloseCode;
+use crate::peers::peer::LinkState;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LinkSignal {
+pub(super) enum LinkSignal {
     /// No link came up since the incarnation became known.
     Never {
         since_ms: u64,
@@ -22,7 +25,7 @@ pub(crate) enum LinkSignal {
 
 /// The last result of the failure detector for an incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Detector {
+pub(super) enum Detector {
     /// It has not called the server alive yet, or a new link has reset it.
     Never,
     Alive,
@@ -32,7 +35,7 @@ pub(crate) enum Detector {
 
 /// How a server has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum End {
+pub(super) enum End {
     /// Its process ended without a goodbye.
     Crash,
     Goodbye,
@@ -40,31 +43,31 @@ pub(crate) enum End {
 
 /// What is known of the newest incarnation of an id, and the member that is listed under the id.
 #[derive(Debug)]
-pub(crate) struct Server {
-    pub(crate) incarnation: Incarnation,
-    pub(crate) addr: SocketAddr,
+pub(super) struct Server {
+    pub(super) incarnation: Incarnation,
+    pub(super) addr: SocketAddr,
     /// Whether gossip lists the incarnation.
-    pub(crate) in_gossip: bool,
-    pub(crate) detector: Detector,
+    pub(super) in_gossip: bool,
+    pub(super) detector: Detector,
     /// The heartbeat in gossip, and when it last grew or a link came up.
-    pub(crate) heartbeat: (u64, u64),
-    pub(crate) link: LinkSignal,
+    pub(super) heartbeat: (u64, u64),
+    pub(super) link: LinkSignal,
     /// Whether the link is up, but nothing has come over it for longer than usual.
-    pub(crate) quiet: bool,
-    pub(crate) leaving: bool,
-    pub(crate) facts: Facts,
+    pub(super) quiet: bool,
+    pub(super) leaving: bool,
+    pub(super) facts: Facts,
     /// The incarnation was a member and was removed. It is dialled again only after a sign of life.
-    pub(crate) forgotten: bool,
+    pub(super) forgotten: bool,
     /// Set when the server has ended. Gossip may still call it alive for a moment.
-    pub(crate) end: Option<End>,
+    pub(super) end: Option<End>,
     /// How far this server has met it. None if it does not have to.
-    pub(crate) meeting: Option<Meeting>,
+    pub(super) meeting: Option<Meeting>,
     /// The listed member. It is an older incarnation while the newest one is unconfirmed.
-    pub(crate) member: Option<Member>,
+    pub(super) member: Option<Member>,
 }
 
 impl Server {
-    pub(crate) fn new(incarnation: Incarnation, addr: SocketAddr, now_ms: u64) -> Self {
+    pub(super) fn new(incarnation: Incarnation, addr: SocketAddr, now_ms: u64) -> Self {
         Self {
             incarnation,
             addr,
@@ -82,7 +85,7 @@ impl Server {
         }
     }
 
-    pub(crate) fn link_up(&mut self, addr: SocketAddr, now_ms: u64) {
+    pub(super) fn link_up(&mut self, addr: SocketAddr, now_ms: u64) {
         (self.addr, self.link, self.quiet, self.end) = (addr, LinkSignal::Up, false, None);
         self.heartbeat.1 = now_ms;
         if self.detector == Detector::Gone {
@@ -92,7 +95,7 @@ impl Server {
     }
 
     /// Does nothing if the link was not up, unless the server has ended.
-    pub(crate) fn link_down(&mut self, end: Option<End>, now_ms: u64) {
+    pub(super) fn link_down(&mut self, end: Option<End>, now_ms: u64) {
         if self.link == LinkSignal::Up {
             // The server was there a moment ago, so it gets as much time as a new one.
             self.meeting.iter_mut().for_each(|meeting| meeting.since_ms = now_ms);
@@ -108,7 +111,7 @@ impl Server {
     }
 
     /// Notes whether the failure detector calls the server alive. While it `may_err`, only a yes counts.
-    pub(crate) fn hear(&mut self, alive: bool, may_err: bool) {
+    pub(super) fn detected(&mut self, alive: bool, may_err: bool) {
         if alive {
             self.detector = Detector::Alive;
         } else if self.detector == Detector::Alive && !may_err {
@@ -138,34 +141,28 @@ impl Server {
         if self.leaving && state != MemberState::Dead { MemberState::Leaving } else { state }
     }
 
-    /// Updates the listed member, and adds what changed to `changes`.
-    pub(crate) fn settle(
+    /// Updates the listed member, and adds what has to be done to `out`.
+    pub(super) fn settle(
         &mut self,
         id: &NodeId,
         now_ms: u64,
         still_ms: u64,
         config: &MembersConfig,
-        changes: &mut Vec<Event>,
+        out: &mut Vec<Output>,
     ) {
         let (id, incarnation, addr) = (id.clone(), self.incarnation, self.addr);
         let (linked, facts, state) =
             (self.link == LinkSignal::Up, self.facts, self.state(now_ms, still_ms, config));
         let superseded = self.member.as_ref().is_some_and(|member| member.incarnation < incarnation);
         if (self.member.is_none() || superseded) && (linked || self.detector == Detector::Alive) {
-            let member = Member {
-                id: id.clone(),
-                incarnation,
-                addr,
-                state,
-                linked,
-                since_ms: now_ms,
-                facts,
-                conflict: None,
-            };
-            changes.push(match self.member.replace(member) {
+            let (since_ms, conflict) = (now_ms, None);
+            let member =
+                Member { id: id.clone(), incarnation, addr, state, linked, since_ms, facts, conflict };
+            out.push(Output::Expect(Run { id: id.clone(), incarnation, addr }));
+            out.push(Output::Event(match self.member.replace(member) {
                 None => Event::MemberJoined { id, incarnation, addr },
                 Some(_) => Event::MemberRestarted { id, incarnation, addr },
-            });
+            }));
             self.forgotten = false;
             return;
         }
@@ -183,11 +180,22 @@ impl Server {
         if has_left && !matches!(member.state, MemberState::Leaving | MemberState::Dead) {
             // The server never announced that it leaves, so the goodbye stands for both events.
             let state = MemberState::Leaving;
-            changes.push(Event::MemberState { id: id.clone(), incarnation, state });
+            out.push(Output::Event(Event::MemberState { id: id.clone(), incarnation, state }));
         }
         if std::mem::replace(&mut member.state, state) != state {
             member.since_ms = now_ms;
-            changes.push(Event::MemberState { id: id.clone(), incarnation, state });
+            if state != MemberState::Dead {
+                // The peer may have been given up while the member was dead.
+                out.push(Output::Expect(Run { id: id.clone(), incarnation, addr }));
+            }
+            let means = match state {
+                MemberState::Dead => LinkState::Dead,
+                MemberState::Unreachable => LinkState::Unreachable,
+                // A suspect server may still answer in time.
+                _ => LinkState::Down,
+            };
+            out.push(Output::Mark(id.clone(), incarnation, means));
+            out.push(Output::Event(Event::MemberState { id: id.clone(), incarnation, state }));
         }
         // Only a member that left on purpose is removed at once.
         let linger_ms = if has_left { 0 } else { config.dead_linger_ms.max(1) };
@@ -198,7 +206,8 @@ impl Server {
                 self.link = LinkSignal::Never { since_ms: now_ms };
             }
             self.member = None;
-            changes.push(Event::MemberLeft { id, incarnation });
+            out.push(Output::Retire(id.clone(), incarnation, CloseCode::Stale));
+            out.push(Output::Event(Event::MemberLeft { id, incarnation }));
         }
     }
 }

@@ -10,33 +10,45 @@ use crate::tests::cases;
 
 const LINGER: u64 = 60_000;
 
-fn id(name: &str) -> NodeId {
+pub(super) fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
 }
 
-fn at(port: u16) -> SocketAddr {
+pub(super) fn at(port: u16) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, 1], port))
 }
 
-fn servers() -> Servers {
-    Servers::new(id("me"), Incarnation(5), MembersConfig::default())
+pub(super) fn servers() -> Servers {
+    Servers::new(Own::new(id("me"), Incarnation(5), false), MembersConfig::default(), 0, 0)
 }
 
-fn said(name: &str, incarnation: u64, port: u16, alive: bool) -> Gossiped {
-    Gossiped {
-        id: id(name),
-        incarnation: Incarnation(incarnation),
-        addr: at(port),
-        has_moved: false,
-        alive,
-        heartbeat: 0,
-        leaving: false,
-        facts: Facts::default(),
-    }
+pub(super) fn run(name: &str, incarnation: u64, port: u16) -> Run {
+    said(name, incarnation, port, true).run()
+}
+
+pub(super) fn said(name: &str, incarnation: u64, port: u16, alive: bool) -> Gossiped {
+    let record = MemberRecord { id: name.into(), incarnation, addr: at(port) };
+    Gossiped { alive, ..Gossiped::told(record).unwrap() }
+}
+
+/// The events that an input causes.
+fn events(servers: &mut Servers, input: Input, ms: u64) -> Vec<Event> {
+    let now = Now { ms, addr: at(0), is_linked: &|_| false, peers: &Vec::new, can_dial: &|_| true };
+    let event = |output| if let Output::Event(event) = output { Some(event) } else { None };
+    servers.handle(input, &now).into_iter().filter_map(event).collect()
+}
+
+fn gossip(view: Vec<Gossiped>) -> Input {
+    Input::Gossip { view, is_waking: false, links_ms: Vec::new() }
+}
+
+fn link_down(run: Run, end: Option<End>) -> Input {
+    let error = if end == Some(End::Goodbye) { LinkError::Left } else { LinkError::Lost(String::new()) };
+    Input::LinkDown { run, error, was_useful: true, has_crashed: end == Some(End::Crash) }
 }
 
 /// What has changed, as text.
-fn take(servers: &mut Servers, heard: Heard, now_ms: u64) -> Vec<String> {
+fn take(servers: &mut Servers, input: Input, now_ms: u64) -> Vec<String> {
     let words = |event| match event {
         Event::MemberJoined { id, incarnation, addr } => {
             format!("{id}@{incarnation} joined at {}", addr.port())
@@ -48,27 +60,27 @@ fn take(servers: &mut Servers, heard: Heard, now_ms: u64) -> Vec<String> {
         Event::MemberLeft { id, incarnation } => format!("{id}@{incarnation} left"),
         other => panic!("{other:?}"),
     };
-    servers.hear(heard, now_ms).into_iter().map(words).collect()
+    events(servers, input, now_ms).into_iter().map(words).collect()
 }
 
-fn hear(servers: &mut Servers, view: &[Gossiped], now_ms: u64) -> Vec<String> {
-    take(servers, Heard::Gossip(view.to_vec()), now_ms)
+pub(super) fn hear(servers: &mut Servers, view: &[Gossiped], now_ms: u64) -> Vec<String> {
+    take(servers, gossip(view.to_vec()), now_ms)
 }
 
-fn up(servers: &mut Servers, name: &str, incarnation: u64, port: u16, now_ms: u64) -> Vec<String> {
-    take(servers, Heard::LinkUp(id(name), Incarnation(incarnation), at(port)), now_ms)
+pub(super) fn up(servers: &mut Servers, name: &str, incarnation: u64, port: u16, now_ms: u64) -> Vec<String> {
+    take(servers, Input::LinkUp(run(name, incarnation, port)), now_ms)
 }
 
-fn down(servers: &mut Servers, name: &str, incarnation: u64, now_ms: u64) -> Vec<String> {
-    take(servers, Heard::LinkDown(id(name), Incarnation(incarnation), None), now_ms)
+pub(super) fn down(servers: &mut Servers, name: &str, incarnation: u64, now_ms: u64) -> Vec<String> {
+    take(servers, link_down(run(name, incarnation, 1), None), now_ms)
 }
 
 fn end(servers: &mut Servers, end: End, now_ms: u64) -> Vec<String> {
-    take(servers, Heard::LinkDown(id("a"), Incarnation(1), Some(end)), now_ms)
+    take(servers, link_down(run("a", 1, 1), Some(end)), now_ms)
 }
 
 fn tick(servers: &mut Servers, now_ms: u64) -> Vec<String> {
-    take(servers, Heard::Nothing, now_ms)
+    take(servers, Input::Tick, now_ms)
 }
 
 const NOTHING: [&str; 0] = [];
@@ -85,8 +97,8 @@ fn dialled(servers: &Servers) -> Vec<String> {
 #[test]
 fn who_is_quiet_is_suspected_until_it_is_heard_or_lost() {
     let mut servers = servers();
-    let quiet = |servers: &mut Servers, run, quiet| {
-        servers.link_quiet(&id("a"), Incarnation(run), quiet);
+    let quiet = |servers: &mut Servers, incarnation, quiet| {
+        take(servers, Input::Quiet(run("a", incarnation, 1), quiet), 10);
         tick(servers, 10).len()
     };
     hear(&mut servers, &[said("a", 1, 1, true)], 0);
@@ -349,18 +361,18 @@ fn the_newest_run_of_an_id_is_known_though_it_is_a_rumour() {
 /// Everything that happened since an id was last unknown. The rules are applied to the whole history each time.
 #[derive(Default)]
 struct Model {
-    history: Vec<(u64, Heard)>,
+    history: Vec<(u64, Input)>,
     /// How much of the history was before the member was removed.
     forgotten_at: usize,
 }
 
 impl Model {
     fn newest(&self, id: &NodeId) -> Option<Incarnation> {
-        let runs = |step: &Heard| match step {
-            Heard::Gossip(view) => {
+        let runs = |step: &Input| match step {
+            Input::Gossip { view, .. } => {
                 view.iter().filter(|said| said.id == *id).map(|said| said.incarnation).max()
             }
-            Heard::LinkUp(who, run, _) if who == id => Some(*run),
+            Input::LinkUp(run) if run.id == *id => Some(run.incarnation),
             _ => None,
         };
         self.history.iter().filter_map(|(_, step)| runs(step)).max()
@@ -376,7 +388,7 @@ impl Model {
                 (ever_up, lost_ms) = (false, None);
             }
             match step {
-                Heard::Gossip(view) => {
+                Input::Gossip { view, .. } => {
                     let lines: Vec<_> =
                         view.iter().filter(|said| said.id == *id && said.incarnation == newest).collect();
                     known = !lines.is_empty();
@@ -385,11 +397,11 @@ impl Model {
                     ever_alive |= alive;
                     leaving = if known { lines.iter().any(|said| said.leaving) } else { leaving };
                 }
-                Heard::LinkUp(who, run, _) if who == id && *run == newest => {
+                Input::LinkUp(run) if run.id == *id && run.incarnation == newest => {
                     (ever_up, lost_ms) = (true, None);
                     ever_alive = alive;
                 }
-                Heard::LinkDown(who, run, None) if who == id && *run == newest && ever_up => {
+                Input::LinkDown { run, .. } if run.id == *id && run.incarnation == newest && ever_up => {
                     lost_ms = lost_ms.or(Some(*when));
                 }
                 _ => {}
@@ -434,35 +446,24 @@ fn apply(list: &mut HashMap<NodeId, (Incarnation, Option<MemberState>)>, changes
     }
 }
 
-fn random_step(random: &mut Unstructured<'_>) -> Result<Heard> {
-    let name = |random: &mut Unstructured<'_>| {
-        Ok(id(random.choose(&["a", "a", "a", "a", "b", "b", "b", "c", "c", "me"])?))
+fn random_step(random: &mut Unstructured<'_>) -> Result<Input> {
+    let said = |random: &mut Unstructured<'_>| {
+        let name = random.choose(&["a", "a", "a", "a", "b", "b", "b", "c", "c", "me"])?;
+        let said = said(name, random.int_in_range(1..=3)?, random.int_in_range(1..=4)?, random.arbitrary()?);
+        Ok(Gossiped { leaving: random.ratio(1, 10)?, ..said })
     };
-    let run = |random: &mut Unstructured<'_>| Ok(Incarnation(random.int_in_range(1..=3)?));
-    let addr = |random: &mut Unstructured<'_>| Ok(at(random.int_in_range(1..=4)?));
     Ok(match random.int_in_range(0..=9)? {
         0..3 => {
-            let mut view = Vec::new();
-            for _ in 0..random.int_in_range(0..=5)? {
-                view.push(Gossiped {
-                    id: name(random)?,
-                    incarnation: run(random)?,
-                    addr: addr(random)?,
-                    has_moved: false,
-                    alive: random.arbitrary()?,
-                    heartbeat: 0,
-                    leaving: random.ratio(1, 10)?,
-                    facts: Facts::default(),
-                });
-            }
+            let mut view =
+                (0..random.int_in_range(0..=5)?).map(|_| said(random)).collect::<Result<Vec<_>>>()?;
             // One entry for each incarnation, because the model does not choose between several.
             view.sort_by(|x, y| (&x.id, x.incarnation).cmp(&(&y.id, y.incarnation)));
             view.dedup_by(|x, y| x.id == y.id && x.incarnation == y.incarnation);
-            Heard::Gossip(view)
+            gossip(view)
         }
-        3..6 => Heard::LinkUp(name(random)?, run(random)?, addr(random)?),
-        6..8 => Heard::LinkDown(name(random)?, run(random)?, None),
-        _ => Heard::Nothing,
+        3..6 => Input::LinkUp(said(random)?.run()),
+        6..8 => link_down(said(random)?.run(), None),
+        _ => Input::Tick,
     })
 }
 
@@ -471,7 +472,7 @@ fn every_history_follows_the_rules() {
     cases(400, |random| {
         // The model does not know servers that are only in gossip.
         let config = MembersConfig { unreachable_ms: u64::MAX, ..MembersConfig::default() };
-        let mut servers = Servers::new(id("me"), Incarnation(5), config);
+        let mut servers = Servers { config, ..servers() };
         let mut list = HashMap::new();
         let mut models: HashMap<NodeId, Model> =
             ["a", "b", "c"].into_iter().map(|name| (id(name), Model::default())).collect();
@@ -483,8 +484,8 @@ fn every_history_follows_the_rules() {
                 _ => random.int_in_range(55_000..=64_999)?,
             };
             // Settle first, as the caller does at intervals, because the model has no timers.
-            for (which, step) in [Heard::Nothing, random_step(random)?].into_iter().enumerate() {
-                let changes = servers.hear(step.clone(), now_ms);
+            for (which, step) in [Input::Tick, random_step(random)?].into_iter().enumerate() {
+                let changes = events(&mut servers, step.clone(), now_ms);
                 for model in models.values_mut() {
                     model.history.push((now_ms, step.clone()));
                 }
