@@ -1,8 +1,8 @@
-//! Passes requests of clients on to the server that has their session, over streams between servers.
+//! Detours: requests of clients that are passed on to the server that has their session, over streams between servers.
 //!
 //! The streams do not use the link. The server that passes requests on dials another QUIC connection for them, with the first request. So
 //! a client that reads slowly cannot fill the flow control window of the link, and frames and heartbeats never wait for it. Both sides begin it
-//! with a Hello: see [`Extension::Streams`]. Only the dialler opens streams, with HTTP/1.1: one for each WebSocket, while other requests of a
+//! with a Hello: see [`Extension::Detours`]. Only the dialler opens streams, with HTTP/1.1: one for each WebSocket, while other requests of a
 //! session may share one.
 
 #[cfg(feature = "status")]
@@ -40,7 +40,7 @@ use crate::peers::LinkError;
 use crate::peers::handshake::{self, Card, CloseCode, Greeted, connection_error};
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::router::Router;
-use crate::transport::endpoint::{Endpoint, MAX_STREAMS, STREAMS_BYTES};
+use crate::transport::endpoint::{DETOURS_BYTES, Endpoint, MAX_DETOURS};
 use crate::wire::extensions::Extension;
 
 /// The longest time to open a stream for a request, and on the other server, to hand the stream to a listener.
@@ -58,7 +58,7 @@ pub(crate) fn count_stuck(router: &Weak<Router>) {
 pub(crate) enum DetourError {
     #[error("the server of the session is not in the cluster")]
     Gone,
-    #[error("{MAX_STREAMS} requests are passed on to the same server, which is the limit")]
+    #[error("{MAX_DETOURS} requests are passed on to the same server, which is the limit")]
     Full,
     #[error("the server of the session did not answer within {} s", OPEN_TIME.as_secs())]
     Late,
@@ -125,7 +125,7 @@ impl Detours {
     /// A request has an id that names no server, and this server does not know the session. Tells the operator if there is a server of
     /// version 0.1.0, because these make such ids.
     pub(crate) fn unknown(&self) {
-        let is_older = |peer: &Arc<Peer>| peer.link().is_some() && !peer.knows(Extension::Streams);
+        let is_older = |peer: &Arc<Peer>| peer.link().is_some() && !peer.knows(Extension::Detours);
         let Some(older) = self.router.peers().into_iter().find(is_older) else { return };
         self.failed();
         if !self.has_named_older.swap(true, Ordering::Relaxed) {
@@ -151,7 +151,7 @@ impl Detours {
 
     async fn try_open(&self, owner: RunId, client: Option<SocketAddr>) -> Result<Stream, DetourError> {
         let peer = self.peer(owner).ok_or(DetourError::Gone)?;
-        let place = Arc::clone(&peer.stream_places).try_acquire_owned().map_err(|_| DetourError::Full)?;
+        let place = Arc::clone(&peer.detour_places).try_acquire_owned().map_err(|_| DetourError::Full)?;
         let conn = self.connection(&peer).await?;
         let lost = |error: std::io::Error| LinkError::Lost(error.to_string());
         let stream = conn.open_bi().await.map_err(|error| connection_error(&error))?;
@@ -168,19 +168,19 @@ impl Detours {
         let is_owner = |peer: &Arc<Peer>| RunId::new(&peer.id, peer.incarnation) == owner;
         let peer = self.router.peers().into_iter().find(is_owner)?;
         let is_there = !matches!(peer.state(), LinkState::Unreachable | LinkState::Dead | LinkState::Gone);
-        (is_there && peer.knows(Extension::Streams)).then_some(peer)
+        (is_there && peer.knows(Extension::Detours)).then_some(peer)
     }
 
     /// The connection for streams to a peer, which is dialled if there is none.
     async fn connection(&self, peer: &Peer) -> Result<Connection, LinkError> {
-        let mut current = peer.for_streams.lock().await;
+        let mut current = peer.for_detours.lock().await;
         if let Some(conn) = current.as_ref().filter(|conn| conn.close_reason().is_none()) {
             return Ok(conn.clone());
         }
         // The other end of the link can be dialled, even if the address of the peer has changed since its start.
         let addr = peer.link().map_or(peer.advertise, |link| link.remote());
         let card = (self.card)();
-        let connecting = self.endpoint.dial_for_streams(addr, &card.cluster.server_name());
+        let connecting = self.endpoint.dial_for_detours(addr, &card.cluster.server_name());
         let greeted = handshake::greet(connecting, &card, self.router.config.limits, true).await?;
         if (&greeted.theirs.id, greeted.theirs.incarnation) != (&peer.id, peer.incarnation) {
             CloseCode::Stale.close(&greeted.conn, "another run of the server was expected");
@@ -199,8 +199,8 @@ impl Detours {
     /// Accepts the streams of a connection that another server has dialled for them, until it ends.
     pub(crate) async fn accept(&self, mut greeted: Greeted) {
         // The limits are raised before the welcome, after which the other server opens streams. One more stream is for the handshake.
-        greeted.conn.set_max_concurrent_bi_streams(VarInt::from_u32(MAX_STREAMS + 1));
-        greeted.conn.set_receive_window(VarInt::from_u32(STREAMS_BYTES));
+        greeted.conn.set_max_concurrent_bi_streams(VarInt::from_u32(MAX_DETOURS + 1));
+        greeted.conn.set_receive_window(VarInt::from_u32(DETOURS_BYTES));
         if greeted.welcome(&(self.card)()).await.is_err() || greeted.send.finish().is_err() {
             return;
         }

@@ -3,7 +3,6 @@
 //! Both sides exchange messages with a head in JSON and a payload. A request from another server contains its `RequestHead` of `wire`.
 
 mod adapter;
-mod any_server;
 mod detours;
 mod mirror;
 mod returns;
@@ -24,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{from_slice, json, to_string};
 use smallvec::SmallVec;
 
-pub use self::any_server::{is_elsewhere, name_session, take_requests, while_running};
+pub use self::detours::accept::{is_elsewhere, name_session, take_requests, while_running};
 pub use self::detours::{Asker, Detour, ask, ask_upgrade};
 use self::mirror::Mirror;
 pub use self::returns::Back;

@@ -367,7 +367,7 @@ impl Inner {
             // After `drain`, only messages about the end itself are queued. They do not count as lost.
             self.engine.gone(&peer, has_drained);
             // The handle of this connection would keep the socket open.
-            drop(peer.for_streams.try_lock().map(|mut for_streams| for_streams.take()));
+            drop(peer.for_detours.try_lock().map(|mut for_detours| for_detours.take()));
         }
         self.engine.router.log_lost(u64::MAX, |_| None);
     }

@@ -37,7 +37,7 @@ const CASES: [Case; 5] = [
 /// roomcast, where servers keep messages for clients that come back.
 const MISSED: &str = "roomcast-missed";
 /// roomcast, where servers pass on every request.
-const PASSED_ON: &str = "roomcast-detour";
+const DETOUR: &str = "roomcast-detour";
 /// roomcast, where a process stands before each server that only copies all data.
 const RELAYED: &str = "roomcast-relay";
 
@@ -47,7 +47,7 @@ fn main() -> Outcome<()> {
         format!("{} servers, members on {}{transport}", case.servers, case.spread)
     };
     let comparison = Comparison {
-        systems: &["roomcast", MISSED, PASSED_ON, RELAYED, "socketioxide-redis"],
+        systems: &["roomcast", MISSED, DETOUR, RELAYED, "socketioxide-redis"],
         cases: CASES.iter().map(name).collect(),
         feature: |_| Some("clients"),
         seconds: 4.0,
@@ -55,7 +55,7 @@ fn main() -> Outcome<()> {
     comparison.run(|worker, system, case, seconds| {
         let (case, address) = (&CASES[case], free()?);
         let broker = start_broker(system, address)?;
-        let adapter = if [PASSED_ON, RELAYED].contains(&system) { "roomcast" } else { system };
+        let adapter = if [DETOUR, RELAYED].contains(&system) { "roomcast" } else { system };
         let (mut servers, mut http) = (Vec::new(), Vec::new());
         for name in 0..case.servers {
             let (server, mut listens) =
@@ -75,7 +75,7 @@ fn main() -> Outcome<()> {
             "members": case.members,
             "spread": case.spread,
             "polling": case.polling,
-            "passed_on": system == PASSED_ON,
+            "detour": system == DETOUR,
             "rate": (RATE * case.servers) as f64,
             "seconds": seconds,
         });

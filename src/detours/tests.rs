@@ -71,10 +71,10 @@ async fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
     assert!(near.read_u8().await.is_err());
     let peer = &b.engine().router.peers()[0];
     drop(near);
-    assert_eq!(peer.stream_places.available_permits(), MAX_STREAMS as usize);
+    assert_eq!(peer.detour_places.available_permits(), MAX_DETOURS as usize);
 
     // The limit, a server that is leaving, and one that is gone.
-    let places = Arc::clone(&peer.stream_places).acquire_many_owned(MAX_STREAMS).await.unwrap();
+    let places = Arc::clone(&peer.detour_places).acquire_many_owned(MAX_DETOURS).await.unwrap();
     assert_eq!(b.detours().open(owner, None).await.unwrap_err(), DetourError::Full);
     drop(places);
     let _streams = a.detours().listen();

@@ -3,6 +3,8 @@
 //! JavaScript gets the answers to requests as messages, but not the data of a WebSocket: a task copies that between the connection of the
 //! client and the other server.
 
+pub(super) mod accept;
+
 use std::borrow::Cow;
 use std::future::poll_fn;
 use std::io;
@@ -105,7 +107,7 @@ pub fn ask(node: Option<&Node>, id: String, head: &str, body: Vec<u8>, asker: As
             tell_answer(answer, &asker, &wanted, &router).await
         };
         if let Err(error) = answered.await {
-            tracing::debug!(error, "a request was not passed on");
+            tracing::debug!(error, "the detour of a request has failed");
             asker.tell(json!({ "failed": true }), &[]);
         }
     });
@@ -177,7 +179,7 @@ pub fn ask_upgrade(node: Option<&Node>, id: String, request: Vec<u8>, asker: Ask
                 asker.tell(json!({ "more": false }), &[]);
             }
             Err(error) => {
-                tracing::debug!(error, "a WebSocket was not passed on");
+                tracing::debug!(error, "the detour of a WebSocket has failed");
                 asker.tell(json!({ "failed": true }), &[]);
             }
         }

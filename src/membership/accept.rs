@@ -116,7 +116,7 @@ pub(crate) async fn accept_all(
     }
 }
 
-/// Performs the handshake of an accepted connection. Returns the connection if it is for streams of clients and not a link.
+/// Performs the handshake of an accepted connection. Returns the connection if it is for detours and not a link.
 async fn accept(
     incoming: quinn::Incoming,
     router: &Router,
@@ -125,7 +125,7 @@ async fn accept(
     deadline: Instant,
 ) -> Result<Option<Greeted>, LinkError> {
     let mut greeted = handshake::accept(incoming, card, router.config.limits, deadline).await?;
-    if greeted.extensions.is_for_streams {
+    if greeted.extensions.is_for_detours {
         return Ok(Some(greeted));
     }
     match ask(membership, &greeted).await {

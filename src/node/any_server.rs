@@ -123,7 +123,7 @@ impl AnyServer {
                 match answer {
                     Ok(response) => response,
                     Err(error) => {
-                        tracing::debug!(error, "a request was not passed on");
+                        tracing::debug!(error, "the detour of a request has failed");
                         // engineioxide answers that it does not know the id, because of its length.
                         next.run(Request::from_parts(head, Body::empty())).await
                     }
@@ -229,7 +229,7 @@ mod tests {
     use super::*;
     use crate::connections::Connections;
     use crate::detours::tests::two;
-    use crate::transport::endpoint::MAX_STREAMS;
+    use crate::transport::endpoint::MAX_DETOURS;
 
     async fn serve(node: &Node, app: Router) -> (SocketAddr, Connections) {
         let app = app.layer(any_server(node)).into_make_service_with_connect_info::<SocketAddr>();
@@ -254,7 +254,7 @@ mod tests {
             client
         };
         let peer = &b.engine().router.peers()[0];
-        let streams = || MAX_STREAMS as usize - peer.stream_places.available_permits();
+        let streams = || MAX_DETOURS as usize - peer.detour_places.available_permits();
         let until = async |clients: usize| {
             while [on_a.count(), on_b.count(), streams()] != [clients; 3] {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -268,7 +268,7 @@ mod tests {
         drop(clients);
         until(0).await;
 
-        let all = Arc::clone(&peer.stream_places).acquire_many_owned(MAX_STREAMS).await.unwrap();
+        let all = Arc::clone(&peer.detour_places).acquire_many_owned(MAX_DETOURS).await.unwrap();
         let mut answer = [0; 12];
         ask().await.read_exact(&mut answer).await.unwrap();
         assert_eq!(&answer, b"HTTP/1.1 400", "that of this server to an unknown session");
@@ -330,8 +330,8 @@ mod tests {
             clients.insert(client.to_owned());
         }
         assert_eq!((clients.len(), on_a.count()), (4, 4), "one for each session and method");
-        let passed_on = &b.engine().router.counters.detours;
-        assert_eq!(passed_on.load(std::sync::atomic::Ordering::Relaxed), 12);
+        let detours = &b.engine().router.counters.detours;
+        assert_eq!(detours.load(std::sync::atomic::Ordering::Relaxed), 12);
     }
 
     #[tokio::test]
@@ -415,7 +415,7 @@ mod tests {
         );
         let answer = ask(servers[1], &format!("&sid={id}")).await;
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-        let passed_on = &b.engine().router.counters.detours;
-        assert_eq!(passed_on.load(std::sync::atomic::Ordering::Relaxed), 1);
+        let detours = &b.engine().router.counters.detours;
+        assert_eq!(detours.load(std::sync::atomic::Ordering::Relaxed), 1);
     }
 }

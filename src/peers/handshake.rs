@@ -64,19 +64,19 @@ pub(crate) struct Greeted {
     pub(crate) dialled: Dialled,
 }
 
-/// Does the handshake on a connection that is being dialled. A connection that `is_for_streams` is not a link: see
-/// [`Extension::Streams`](crate::wire::extensions::Extension::Streams).
+/// Does the handshake on a connection that is being dialled. A connection that `is_for_detours` is not a link: see
+/// [`Extension::Detours`](crate::wire::extensions::Extension::Detours).
 pub(crate) async fn greet(
     connecting: Result<Connecting, ConnectError>,
     own: &Card,
     limits: FrameLimits,
-    is_for_streams: bool,
+    is_for_detours: bool,
 ) -> Result<Greeted, LinkError> {
     let connecting = connecting.map_err(|error| LinkError::Lost(error.to_string()))?;
     let conn = connecting.await.map_err(|error| connection_error(&error))?;
     let (send, recv) = conn.open_bi().await.map_err(|error| connection_error(&error))?;
     let mut send = OutStream::from(send);
-    send_hello(&mut send, own, is_for_streams).await?;
+    send_hello(&mut send, own, is_for_detours).await?;
     let mut reader = FrameReader::new(recv, limits);
     let heard = match read_hello(&mut reader, own, conn.remote_address()).await {
         Ok((theirs, _)) if theirs.is_emitter => {
@@ -114,7 +114,7 @@ pub(crate) async fn accept(
     let (mut send, reader, theirs) = heard?;
     match theirs {
         Ok((theirs, extensions)) => {
-            if extensions.is_for_streams {
+            if extensions.is_for_detours {
                 turn.gather();
             }
             let dialled = Dialled { by_us: false, nonce: theirs.nonce };
@@ -159,7 +159,7 @@ async fn refuse(conn: &Connection, send: &mut OutStream, error: &LinkError) {
     CloseCode::Refused.close(conn, &text);
 }
 
-async fn send_hello(send: &mut OutStream, own: &Card, is_for_streams: bool) -> Result<(), LinkError> {
+async fn send_hello(send: &mut OutStream, own: &Card, is_for_detours: bool) -> Result<(), LinkError> {
     let advertise = own.advertise.to_string();
     let hello = Hello {
         protocol: PROTOCOL,
@@ -170,7 +170,7 @@ async fn send_hello(send: &mut OutStream, own: &Card, is_for_streams: bool) -> R
         advertise: &advertise,
         is_emitter: own.is_emitter,
     };
-    let (mut frame, extensions) = (Vec::new(), extensions::encode(is_for_streams));
+    let (mut frame, extensions) = (Vec::new(), extensions::encode(is_for_detours));
     encode_head(&Head::Hello(hello), extensions.len(), &mut frame)?;
     frame.extend_from_slice(&extensions);
     send.write_all(&frame).await.map_err(|error| LinkError::Lost(error.to_string()))

@@ -18,7 +18,7 @@ use crate::peers::held::Held;
 use crate::peers::inbox::Inbox;
 use crate::peers::link::{IDLE_PAUSE_MS, Link};
 use crate::peers::outbox::{Gap, Next, Outbox};
-use crate::transport::endpoint::MAX_STREAMS;
+use crate::transport::endpoint::MAX_DETOURS;
 use crate::wire::extensions::{Extension, Extensions};
 use crate::wire::{Frame, Kind, Resume};
 
@@ -47,9 +47,9 @@ pub(crate) struct Peer {
     /// The difference between the two clocks that heartbeats report to the peer, in microseconds. `i64::MAX` if it is not known.
     pub(crate) difference_us: AtomicI64,
     /// The connection for requests of clients whose sessions are on the peer. It is dialled with the first request.
-    pub(crate) for_streams: tokio::sync::Mutex<Option<quinn::Connection>>,
+    pub(crate) for_detours: tokio::sync::Mutex<Option<quinn::Connection>>,
     /// Limits the number of streams on this connection.
-    pub(crate) stream_places: Arc<Semaphore>,
+    pub(crate) detour_places: Arc<Semaphore>,
     /// Wakes the writer of the link.
     pub(crate) wake: Notify,
     /// Wakes the writer of the link for broadcasts, which can [wait](crate::peers::link::Load).
@@ -110,8 +110,8 @@ impl Peer {
             applied: AtomicU64::new(0),
             heard_ms: AtomicU64::new(0),
             difference_us: AtomicI64::new(i64::MAX),
-            for_streams: tokio::sync::Mutex::default(),
-            stream_places: Arc::new(Semaphore::new(MAX_STREAMS as usize)),
+            for_detours: tokio::sync::Mutex::default(),
+            detour_places: Arc::new(Semaphore::new(MAX_DETOURS as usize)),
             wake: Notify::new(),
             has_broadcasts: Notify::new(),
             changed: Notify::new(),

@@ -37,11 +37,11 @@ const DATAGRAM_BYTES: usize = 1 << 20;
 /// The most bytes of volatile messages and gossip that may be on their way over a link. They do not use the stream of the frames.
 pub(crate) const SIDE_BYTES: u32 = 1 << 20;
 /// The most bytes that another server may send on the stream of one client before the client has read them.
-const STREAM_BYTES: u32 = 64 << 10;
+const DETOUR_BYTES: u32 = 64 << 10;
 /// The most bytes that clients may send to this server by way of another one before it has read them.
-pub(crate) const STREAMS_BYTES: u32 = 256 << 20;
-/// The most streams of clients to another server at a time. A WebSocket uses one for its whole life.
-pub(crate) const MAX_STREAMS: u32 = 16_384;
+pub(crate) const DETOURS_BYTES: u32 = 256 << 20;
+/// The most detours to another server at a time. A WebSocket uses one for its whole life.
+pub(crate) const MAX_DETOURS: u32 = 16_384;
 /// The most incoming connections that wait to be accepted.
 const MAX_INCOMING: usize = 256;
 /// The most memory for the first packets of one of these connections, in bytes.
@@ -120,13 +120,13 @@ impl QuicConfig {
         transport
     }
 
-    /// The QUIC settings of dialled connections for streams of clients. Each stream can fill only its own window, so a client that
+    /// The QUIC settings of dialled connections for detours. Each stream can fill only its own window, so a client that
     /// reads slowly delays neither other clients nor links.
-    fn streams_transport(&self, search: Search) -> TransportConfig {
+    fn detours_transport(&self, search: Search) -> TransportConfig {
         let mut transport = self.transport(search);
         transport
-            .stream_receive_window(STREAM_BYTES.into())
-            .receive_window((MAX_STREAMS * STREAM_BYTES).into())
+            .stream_receive_window(DETOUR_BYTES.into())
+            .receive_window((MAX_DETOURS * DETOUR_BYTES).into())
             .max_concurrent_bidi_streams(0u8.into())
             .max_concurrent_uni_streams(0u8.into())
             .datagram_receive_buffer_size(None);
@@ -166,8 +166,8 @@ pub(crate) struct Endpoint {
     socket: Weak<dyn AsyncUdpSocket>,
     /// The endpoint, and when its current certificate expires.
     current: Mutex<(quinn::Endpoint, SystemTime)>,
-    /// How to dial connections for streams of clients with the current certificate.
-    for_streams: Mutex<Option<quinn::ClientConfig>>,
+    /// How to dial connections for detours with the current certificate.
+    for_detours: Mutex<Option<quinn::ClientConfig>>,
 }
 
 impl Endpoint {
@@ -192,7 +192,7 @@ impl Endpoint {
             search,
             socket: limited,
             current: Mutex::new((quinn, UNIX_EPOCH)),
-            for_streams: Mutex::default(),
+            for_detours: Mutex::default(),
         };
         endpoint.renew(now)?;
         Ok(endpoint)
@@ -218,9 +218,9 @@ impl Endpoint {
         client
             .transport_config(Arc::new(self.config.transport(self.search)))
             .token_store(Arc::new(NoneTokenStore));
-        let mut for_streams = client.clone();
-        for_streams.transport_config(Arc::new(self.config.streams_transport(self.search)));
-        *self.for_streams.lock() = Some(for_streams);
+        let mut for_detours = client.clone();
+        for_detours.transport_config(Arc::new(self.config.detours_transport(self.search)));
+        *self.for_detours.lock() = Some(for_detours);
         let mut current = self.current.lock();
         current.0.set_server_config(self.accepts.then_some(server));
         current.0.set_default_client_config(client);
@@ -233,13 +233,13 @@ impl Endpoint {
         self.current.lock().0.clone()
     }
 
-    /// Dials a connection for the streams of clients.
-    pub(crate) fn dial_for_streams(
+    /// Dials a connection for detours.
+    pub(crate) fn dial_for_detours(
         &self,
         addr: SocketAddr,
         server_name: &str,
     ) -> Result<Connecting, ConnectError> {
-        let config = self.for_streams.lock().clone().ok_or(ConnectError::NoDefaultClientConfig)?;
+        let config = self.for_detours.lock().clone().ok_or(ConnectError::NoDefaultClientConfig)?;
         let connecting = self.quinn().connect_with(config, addr, server_name)?;
         Turn::of_newest().gather();
         Ok(connecting)

@@ -16,9 +16,9 @@ pub(crate) enum Extension {
     LongHeads = 2,
     /// The server can read [`Head::Emitted`](super::Head::Emitted).
     Emitted = 3,
-    /// The server accepts streams with requests of clients whose sessions it has. On a link, this extension has no bytes. With the bytes
-    /// [`FOR_STREAMS`], the connection is for such streams, and is not a link.
-    Streams = 4,
+    /// The server accepts detours: streams with requests of clients whose sessions it has. On a link, this extension has no bytes. With the bytes
+    /// [`FOR_DETOURS`], the connection is for detours, and is not a link.
+    Detours = 4,
     /// Messages keep their order for a client that has just joined a room: [`Head::Await`](super::Head::Await).
     Order = 5,
     /// The server answers [`Op::WatchClients`](super::Op::WatchClients).
@@ -29,8 +29,8 @@ pub(crate) enum Extension {
     Missed = 8,
 }
 
-/// The bytes of [`Extension::Streams`] on a connection for streams.
-const FOR_STREAMS: &[u8] = &[1];
+/// The bytes of [`Extension::Detours`] on a connection for detours.
+const FOR_DETOURS: &[u8] = &[1];
 
 /// The extensions in the Hello of a peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(crate) struct Extensions {
     /// The version of roomcast. None if the peer has not named it.
     pub(crate) version: Option<String>,
     /// Whether the connection is for streams, and is not a link.
-    pub(crate) is_for_streams: bool,
+    pub(crate) is_for_detours: bool,
 }
 
 /// The most extensions in a Hello.
@@ -57,11 +57,11 @@ impl Extensions {
 }
 
 /// Encodes the extensions of this server.
-pub(crate) fn encode(is_for_streams: bool) -> Vec<u8> {
+pub(crate) fn encode(is_for_detours: bool) -> Vec<u8> {
     let mut out = Vec::new();
     for (extension, bytes) in [
         (Extension::Version, env!("CARGO_PKG_VERSION").as_bytes()),
-        (Extension::Streams, if is_for_streams { FOR_STREAMS } else { b"" }),
+        (Extension::Detours, if is_for_detours { FOR_DETOURS } else { b"" }),
         (Extension::LongHeads, b""),
         (Extension::Emitted, b""),
         (Extension::Order, b""),
@@ -90,8 +90,8 @@ pub(crate) fn decode(mut bytes: &[u8]) -> Result<Extensions, FrameError> {
         if number < u64::from(u64::BITS) {
             extensions.bits |= 1 << number;
         }
-        if number == Extension::Streams as u64 {
-            extensions.is_for_streams = value.starts_with(FOR_STREAMS);
+        if number == Extension::Detours as u64 {
+            extensions.is_for_detours = value.starts_with(FOR_DETOURS);
         }
         if number == Extension::Version as u64 {
             super::limit("version", value.len(), MAX_VERSION_BYTES)?;
@@ -107,10 +107,10 @@ mod tests {
 
     #[test]
     fn own_extensions_are_read_again() {
-        for is_for_streams in [false, true] {
-            let extensions = decode(&encode(is_for_streams)).unwrap();
-            assert!(extensions.has(Extension::Streams));
-            assert_eq!(extensions.is_for_streams, is_for_streams);
+        for is_for_detours in [false, true] {
+            let extensions = decode(&encode(is_for_detours)).unwrap();
+            assert!(extensions.has(Extension::Detours));
+            assert_eq!(extensions.is_for_detours, is_for_detours);
         }
         let extensions = decode(&encode(false)).unwrap();
         assert!(extensions.has(Extension::Version));

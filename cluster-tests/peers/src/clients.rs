@@ -33,7 +33,7 @@ pub(crate) struct Plan {
     /// Whether they use long-polling, and not a WebSocket.
     polling: bool,
     /// Whether each of their requests arrives at another server than that of their session.
-    passed_on: bool,
+    detour: bool,
     /// Messages a second where it is measured how long they take.
     rate: f64,
     /// How long each measurement takes.
@@ -57,7 +57,7 @@ pub(crate) async fn run(plan: &Plan) -> Outcome<()> {
         let server = |number| &plan.servers[number % plan.servers.len()];
         let members = (0..plan.members).map(async |member| {
             let own = room + member % plan.spread;
-            let via = own + usize::from(plan.passed_on);
+            let via = own + usize::from(plan.detour);
             let packets = Packets::connect(server(own), server(via), plan.polling).await?;
             Client::join(packets, room, &counted).await
         });

@@ -2,7 +2,7 @@
 
 use actix::{Addr, AsyncContext, Context, Handler, Message};
 
-use super::peers::end_streams;
+use super::peers::end_detours;
 use super::{Membership, NEWS, Stage};
 use crate::event::Event;
 use crate::ids::{NodeId, PeerSlot};
@@ -67,7 +67,7 @@ impl Handler<LinkChange> for Membership {
                 let has_crashed = entry.is_some_and(|entry| entry.has_crashed(run.incarnation));
                 if has_crashed {
                     error = LinkError::Lost("the process of the other server has ended".into());
-                    end_streams(peer, CloseCode::Stale);
+                    end_detours(peer, CloseCode::Stale);
                 }
                 tracing::info!(node = %self.router().id, peer = %run.id, reason = %error, "link down");
                 match error {

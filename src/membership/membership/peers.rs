@@ -45,10 +45,10 @@ struct GivenUp {
 
 /// Closes the connection for requests that are passed on to a server. Otherwise their clients would learn that it has gone only when this
 /// connection times out.
-pub(super) fn end_streams(peer: Arc<Peer>, code: CloseCode) {
+pub(super) fn end_detours(peer: Arc<Peer>, code: CloseCode) {
     actix::spawn(async move {
-        if let Some(for_streams) = peer.for_streams.lock().await.take() {
-            code.close(&for_streams, "the server has gone");
+        if let Some(for_detours) = peer.for_detours.lock().await.take() {
+            code.close(&for_detours, "the server has gone");
         }
     });
 }
@@ -150,7 +150,7 @@ impl Peers {
             if actor.send(Retire(code)).await.is_err() {
                 engine.router.remove_peer(&peer);
             }
-            end_streams(peer, code);
+            end_detours(peer, code);
         });
         waited
     }

@@ -6,8 +6,8 @@
 use std::io;
 use std::net::SocketAddr;
 
-use super::sockets::pair;
 use crate::detours::carry;
+use crate::door::sockets::pair;
 use crate::node::Node;
 use crate::tasks;
 
