@@ -22,7 +22,7 @@ pub(super) struct Mirror {
     /// Whether the namespace has left the cluster.
     is_closed: bool,
     rooms: HashMap<Arc<str>, MirroredRoom>,
-    /// Rooms that are watched in another way than JavaScript knows. JavaScript is called for the first one, and then takes all.
+    /// Rooms whose kind of watch JavaScript has not read yet. JavaScript is called for the first one, and then takes all.
     news: HashSet<Arc<str>>,
 }
 
@@ -60,6 +60,8 @@ impl Door {
         known.is_told = is_empty;
         if is_empty {
             known.waiting.clear();
+            // JavaScript has not reported yet that the last clients have left.
+            known.clients.drain().for_each(|(id, _)| self.place.gone(room, || id));
         } else {
             known.waiting.push(listing.clone());
         }

@@ -43,7 +43,7 @@ pub(crate) enum Alone {
 }
 
 impl Progress {
-    /// How far a server has come that was so far until now. `has_met` says whether it has met all others that were named. `alone` is called
+    /// Returns the next stage of the start. `has_met` says whether it has met all others that were named. `alone` is called
     /// if no other server has a link to this one. In a pod, it waits longer for an answer.
     ///
     /// If all others refuse this server, a setting is wrong. Then it does not become ready, because it would take clients that belong

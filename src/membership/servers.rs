@@ -33,12 +33,15 @@ pub(crate) struct Run {
     pub(crate) addr: SocketAddr,
 }
 
-/// Something has happened. Only the first five inputs update the list of members: the effect of the others shows with the next of these.
+/// An input of the table. The list of members is updated by `Gossip`, `LinkUp`, `LinkDown`, `Retired` and `Tick`; others show with the next of these.
 #[derive(Clone)]
 pub(crate) enum Input {
     /// Everything that gossip knows. `is_waking` is true shortly after this process was paused, when the failure detector takes live servers
-    /// for dead. `links_ms` says when each link came up.
-    Gossip { view: Vec<Gossiped>, is_waking: bool, links_ms: Vec<u64> },
+    /// for dead.
+    Gossip { view: Vec<Gossiped>, is_waking: bool },
+    /// The newest incarnation of the own id in gossip, and when each link came up. Comes before [`Gossip`](Self::Gossip), because
+    /// [`Output::Renumber`] gives up all peers.
+    OwnRun { newest: Option<Incarnation>, links_ms: Vec<u64> },
     /// A link has come up.
     LinkUp(Run),
     /// A link has ended. If the server has left or crashed, it is dead at once, whatever gossip says.
@@ -61,7 +64,7 @@ pub(crate) enum Input {
     Rival(Incarnation, Option<SocketAddr>),
 }
 
-/// Something has to be done.
+/// An action for the actor.
 pub(crate) enum Output {
     /// Dial the address, and report the end with [`Input::Dialled`].
     Dial(SocketAddr),
@@ -133,7 +136,7 @@ const MAX_NAMED: usize = 1024;
 const CALM_MS: u64 = 5_000;
 /// A cluster with this many other servers is large.
 const LARGE: usize = 10;
-/// The least [`Servers::still_ms`]. Otherwise it is four intervals of gossip.
+/// The lower limit of [`Servers::still_ms`], which is four intervals of gossip.
 const STILL_MS: u64 = 4_000;
 
 /// The members, as this server sees them.
@@ -182,8 +185,8 @@ impl Servers {
     /// in the list, unless it has left on purpose.
     pub(crate) fn handle(&mut self, input: Input, now: &Now<'_>) -> Vec<Output> {
         match input {
-            Input::Gossip { view, is_waking, links_ms } => {
-                self.check_rivals(&view, &links_ms, now);
+            Input::OwnRun { newest, links_ms } => self.check_rivals(newest, &links_ms, now),
+            Input::Gossip { view, is_waking } => {
                 self.gossip(&view, is_waking, now.ms);
                 self.settle(now.ms);
             }

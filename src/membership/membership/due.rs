@@ -136,7 +136,10 @@ impl Membership {
             let waking = self.parts.gossip_interval.saturating_mul(WAKING_INTERVALS);
             let is_waking = since_pause.is_some_and(|since_pause| since_pause < waking);
             let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());
-            Input::Gossip { view, is_waking, links_ms: links.map(|link| link.since_ms).collect() }
+            let own = view.iter().filter(|said| said.id == self.parts.card.id);
+            let newest = own.map(|said| said.incarnation).max();
+            self.apply(Input::OwnRun { newest, links_ms: links.map(|link| link.since_ms).collect() }, ctx);
+            Input::Gossip { view, is_waking }
         });
         self.apply(input, ctx);
         self.dial(ctx);

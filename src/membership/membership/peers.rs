@@ -38,12 +38,12 @@ struct GivenUp {
     incarnation: Incarnation,
     /// The number of broadcasts, without volatile ones, when it was given up.
     broadcasts: u64,
-    /// Whether it waited for answers. It does not know that they have ended.
+    /// Whether the server had open requests, which have ended without its knowledge.
     waited: bool,
     memory: Memory,
 }
 
-/// Closes the connection for requests that are passed on to a server. Otherwise their clients would learn that it has gone only when this
+/// Closes the connection for detours to a server. Otherwise their clients would learn that it has gone only when this
 /// connection times out.
 pub(super) fn end_detours(peer: Arc<Peer>, code: CloseCode) {
     actix::spawn(async move {
@@ -57,7 +57,7 @@ impl Peers {
     pub(super) fn new(parts: &Parts) -> Self {
         let (engine, runtime) = (Arc::clone(&parts.engine), parts.runtime.clone());
         let (servers, emitters, given_up) = Default::default();
-        Self { engine, runtime, rng: StdRng::seed_from_u64(parts.random_seed), servers, emitters, given_up }
+        Self { engine, runtime, rng: StdRng::seed_from_u64(!parts.random_seed), servers, emitters, given_up }
     }
 
     pub(super) fn is_alone(&self) -> bool {

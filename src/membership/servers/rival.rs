@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use rand::RngExt;
 
-use super::{Gossiped, Now, Output, Servers};
+use super::{Now, Output, Servers};
 use crate::ids::{Incarnation, NodeId};
 use crate::membership::members::Conflict;
 
@@ -51,14 +51,13 @@ impl Servers {
     }
 
     /// Ends a conflict if the other servers accept this one, and outnumbers an earlier run that gossip lists.
-    pub(super) fn check_rivals(&mut self, view: &[Gossiped], links_ms: &[u64], now: &Now<'_>) {
+    pub(super) fn check_rivals(&mut self, newest: Option<Incarnation>, links_ms: &[u64], now: &Now<'_>) {
         if links_ms.iter().any(|&up_ms| up_ms > self.own.conflict_seen_ms && now.ms >= up_ms + ACCEPTED_MS) {
             // If the other process is still in gossip, the conflict is noted again at once.
             self.conflict = None;
         }
-        let own = view.iter().filter(|said| said.id == self.own.id);
         // Otherwise the others would take this run for an older one.
-        if let Some(newest) = own.map(|said| said.incarnation).max() {
+        if let Some(newest) = newest {
             self.outnumber(newest, now);
         }
     }

@@ -39,7 +39,7 @@ fn events(servers: &mut Servers, input: Input, ms: u64) -> Vec<Event> {
 }
 
 fn gossip(view: Vec<Gossiped>) -> Input {
-    Input::Gossip { view, is_waking: false, links_ms: Vec::new() }
+    Input::Gossip { view, is_waking: false }
 }
 
 fn link_down(run: Run, end: Option<End>) -> Input {

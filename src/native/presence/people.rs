@@ -84,12 +84,16 @@ impl People {
         // The groups that have changed, and whether each was there before.
         let (mut touched, mut newcomers) = (HashMap::<Arc<str>, bool>::new(), Vec::new());
         for (client, Change { has_left, now, .. }) in changes {
+            let before = self.clients.get(&client).cloned();
+            let known =
+                before.as_ref().and_then(|(key, number)| Some((key, self.groups.get(key)?.get(number)?)));
             // If the server of the client has just left, `server` returns `None`, and the next changes remove the client.
             let now = now.and_then(|record| {
                 let info = SocketInfo::new(&server(client.0)?, SocketRecord::clone(&record));
-                Some((self.key_of(&info)?, info))
+                // A new list of a server repeats clients. The function of the user gets each only once.
+                let same = known.filter(|(_, known)| **known == info).map(|(key, _)| Arc::clone(key));
+                Some((same.or_else(|| self.key_of(&info))?, info))
             });
-            let before = self.clients.get(&client).cloned();
             if let Some((_, info)) = now.as_ref().filter(|_| has_left || before.is_none()) {
                 newcomers.push(info.clone());
             }

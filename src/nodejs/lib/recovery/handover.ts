@@ -19,7 +19,7 @@ const PARCELS = 8;
 export class Handover {
   /** Set when this server begins to close. No server chooses it as its heir any more, but it takes sessions that are on their way. */
   isLeaving = false;
-  /** Set when it takes no more sessions. Their server then chooses another heir. */
+  /** Set when this server refuses sessions. The sender then chooses another heir. */
   private isClosed = false;
   private lastNumber = 0;
 

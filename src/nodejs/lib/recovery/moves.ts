@@ -152,11 +152,11 @@ export class Moves {
     const { host, sessions } = this;
     sessions.disconnect(pid);
     // If this server closes and hands the session over meanwhile, the other server asks again, and finds it there.
-    const taken = (await catchUp(host)) && sessions.take(pid, offset);
+    const taken = (await catchUp(host)) && sessions.remove(pid, offset);
     if (!taken) {
       return undefined;
     }
-    const had = [...taken.had, { offset, at: taken.start }].map(bare);
+    const had = [...sessions.broughtBy(taken.stored.session.sid), ...taken.had, { offset, at: taken.start }].map(bare);
     const parcel = sessions.parcel(`${host.serverId} ${pid}`, [...had, ...taken.missed], [taken.stored]);
     return isLate ? { ...parcel, seen: [...sessions.log.newest.values()] } : parcel;
   }

@@ -7,7 +7,7 @@ import { type Parcel, lengthOf, pack, unpack } from "./parcels";
 
 /** Messages of this age have reached every server that they are for, in milliseconds. */
 const SETTLED_MS = 2000;
-/** The same for a server that could not be reached. */
+/** The longest delay of a message to a server that could not be reached, in milliseconds. */
 const LATEST_MS = 20_000;
 /** How much later a message may reach one server than another, in milliseconds. */
 export const LATE_MS = 200;
@@ -103,7 +103,7 @@ export class Sessions {
 
   /** Makes a stored session that of a connected client. Fails if a message for it may be missing. */
   resume(pid: string, offset: string): { stored: Stored; missed: Message[] } | undefined {
-    const taken = this.take(pid, offset);
+    const taken = this.remove(pid, offset);
     if (!taken) {
       return undefined;
     }
@@ -125,7 +125,7 @@ export class Sessions {
    * Removes a stored session. Returns what its client missed after an offset, and what it got shortly before. Does nothing if a message may be
    * missing.
    */
-  take(pid: string, offset: string): { stored: Stored; start: number; had: Message[]; missed: Message[] } | undefined {
+  remove(pid: string, offset: string): { stored: Stored; start: number; had: Message[]; missed: Message[] } | undefined {
     const stored = this.find(pid);
     if (!stored) {
       return undefined;
@@ -143,9 +143,12 @@ export class Sessions {
       return undefined;
     }
     this.drop(pid);
-    // The client may have come from a third server just now.
-    const earlier = this.arrived.flatMap(({ sid, origin }) => (sid === stored.session.sid ? [...origin.log.all()] : []));
-    return { stored, start, had: [...earlier, ...recent.filter(({ at }) => at <= start)], missed };
+    return { stored, start, had: recent.filter(({ at }) => at <= start), missed };
+  }
+
+  /** The messages that came with a client from another server just now. */
+  broughtBy(id: string): Message[] {
+    return this.arrived.flatMap(({ sid, origin }) => (sid === id ? [...origin.log.all()] : []));
   }
 
   find(pid: string): Stored | undefined {
@@ -285,7 +288,7 @@ export class Sessions {
   }
 }
 
-/** Whether a message of this server is for clients that come from another one, which did not know it. */
+/** Whether clients from another server still need a message of this one, because their old server never had it. */
 export function isNew({ at, isLocal, offset }: Message, origin: Origin): boolean {
   return at > origin.since && !isLocal && !isKnown(offset, origin);
 }
