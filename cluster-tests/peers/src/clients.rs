@@ -77,6 +77,7 @@ pub(crate) async fn run(plan: &Plan) -> Outcome<()> {
     let took = begun.elapsed().as_secs_f64();
     print("publishes a second", sent / took);
     print("CPU of all servers for each of them, us", (plan.cpu_us()? - before - idle * took) / sent);
+    print("latency at full speed, 99 %, us", quantile(&talk.counted.latencies(), 0.99));
 
     sleep(REST).await;
     let (before, begun) = (plan.cpu_us()?, Instant::now());
@@ -119,8 +120,9 @@ struct Talk<'a> {
 }
 
 impl Talk<'_> {
-    /// The next member of the next room says `number`.
-    fn speak(&mut self, number: u64) -> Outcome<()> {
+    /// The next member of the next room says `number`. Its delay counts from `due`.
+    fn speak(&mut self, number: u64, due: Instant) -> Outcome<()> {
+        self.counted.expect(due);
         let (rooms, members) = (self.plan.rooms, self.plan.members);
         let (room, member) = (self.next % rooms, self.next / rooms % members);
         self.next += 1;
@@ -136,10 +138,10 @@ impl Talk<'_> {
     async fn until_all_hear(&mut self) -> Outcome<()> {
         let begun = Instant::now();
         while begun.elapsed() < DEADLINE {
-            self.counted.begin(None);
+            self.counted.begin();
             let all = (self.plan.rooms * self.plan.members) as u64;
             for number in 0..all {
-                self.speak(number)?;
+                self.speak(number, Instant::now())?;
             }
             if timeout(Duration::from_secs(5), self.counted.reach(self.due(all))).await.is_ok() {
                 return Ok(());
@@ -150,11 +152,11 @@ impl Talk<'_> {
 
     /// As many as there can be; returns how many, when the last of them has come to all.
     async fn as_fast_as_they_go(&mut self, seconds: f64) -> Outcome<u64> {
-        self.counted.begin(None);
+        self.counted.begin();
         let (end, mut sent) = (Instant::now() + Duration::from_secs_f64(seconds), 0);
         while Instant::now() < end {
             self.arrived(sent.max(WINDOW) - WINDOW).await?;
-            self.speak(sent)?;
+            self.speak(sent, Instant::now())?;
             sent += 1;
         }
         self.arrived(sent).await?;
@@ -167,15 +169,14 @@ impl Talk<'_> {
         let every = Duration::from_secs_f64(1.0 / self.plan.rate);
         let all = (self.plan.seconds * self.plan.rate) as u64;
         let begun = Instant::now() + every;
-        self.counted.begin(Some((begun, every)));
+        self.counted.begin();
         for number in 0..all {
-            sleep_until(begun + every * number as u32).await;
-            self.speak(number)?;
+            let due = begun + every * number as u32;
+            sleep_until(due).await;
+            self.speak(number, due)?;
         }
         self.arrived(all).await?;
-        let mut late = self.counted.latencies();
-        late.sort_by(f64::total_cmp);
-        Ok(late)
+        Ok(self.counted.latencies())
     }
 
     async fn arrived(&self, sent: u64) -> Outcome<()> {

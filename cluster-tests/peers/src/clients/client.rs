@@ -2,7 +2,6 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -24,15 +23,16 @@ pub(super) struct Counted {
     /// From so many on somebody wants to know.
     wanted: AtomicU64,
     enough: Notify,
-    /// When the first message is due, and how far apart they are; and how long they took.
-    due: Mutex<Option<(Instant, Duration)>>,
+    /// When each message of this round was due, by its number.
+    due: Mutex<Vec<Instant>>,
+    /// How long each took to each member, in microseconds.
     late: Mutex<Vec<f64>>,
 }
 
 impl Counted {
-    /// A new round begins. With `due`, how long messages take is noted.
-    pub(super) fn begin(&self, due: Option<(Instant, Duration)>) {
-        *self.due.lock().unwrap_or_else(PoisonError::into_inner) = due;
+    /// A new round begins.
+    pub(super) fn begin(&self) {
+        self.due.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.late.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.round.fetch_add(1, Ordering::SeqCst);
         self.count.store(0, Ordering::SeqCst);
@@ -42,8 +42,16 @@ impl Counted {
         self.count.load(Ordering::SeqCst)
     }
 
+    /// Notes when the next message is due.
+    pub(super) fn expect(&self, due: Instant) {
+        self.due.lock().unwrap_or_else(PoisonError::into_inner).push(due);
+    }
+
+    /// How long the messages of this round took, in microseconds, sorted.
     pub(super) fn latencies(&self) -> Vec<f64> {
-        self.late.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let mut late = self.late.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        late.sort_by(f64::total_cmp);
+        late
     }
 
     /// Waits until so many have come.
@@ -58,10 +66,9 @@ impl Counted {
         if round != self.round.load(Ordering::SeqCst) {
             return;
         }
-        let due = *self.due.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((begun, every)) = due {
-            let took = begun.elapsed().saturating_sub(every * u32::try_from(number).unwrap_or(u32::MAX));
-            self.late.lock().unwrap_or_else(PoisonError::into_inner).push(took.as_secs_f64() * 1e6);
+        let due = self.due.lock().unwrap_or_else(PoisonError::into_inner).get(number as usize).copied();
+        if let Some(due) = due {
+            self.late.lock().unwrap_or_else(PoisonError::into_inner).push(due.elapsed().as_secs_f64() * 1e6);
         }
         if self.count.fetch_add(1, Ordering::SeqCst) + 1 >= self.wanted.load(Ordering::SeqCst) {
             self.enough.notify_one();
@@ -140,9 +147,10 @@ mod tests {
     #[test]
     fn what_is_late_from_another_round_does_not_count() {
         let counted = Counted::default();
-        counted.begin(None);
+        counted.begin();
         counted.take(1, 0);
-        counted.begin(Some((Instant::now(), Duration::ZERO)));
+        counted.begin();
+        counted.expect(Instant::now());
         counted.take(1, 1);
         counted.take(2, 0);
         assert_eq!((counted.count(), counted.latencies().len()), (1, 1));
