@@ -20,7 +20,7 @@ def selects(selector, labels):
 
 peers = found["Service", "eu-roomcast-peers-a"]
 policy = found["NetworkPolicy", "eu-roomcast-a"]["spec"]
-with open("docs/kubernetes.md") as page:
+with open("docs/load-balancers.md") as page:
     pauses = [int(seconds) for seconds in re.findall(r"^\| (?:AWS|Google|Azure)[^|]* \| \[?(\d+)", page.read(), re.M)]
 assert len(pauses) == 4
 
