@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
-use crate::program::{self, Answering, DEADLINE, Server};
+use crate::program::{self, Answering, DEADLINE, Server, until};
 
 const CLIENTS: usize = 24;
 const ROOMS: usize = 3;
@@ -24,6 +24,8 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 /// A server that is killed may not have sent its last messages.
 const UNSENT: usize = 20;
+/// After this many further messages of a server, all clients were there before the next one.
+const SETTLED: usize = 10;
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -81,6 +83,11 @@ impl Returning {
             let call = json!({ "count": count, "rooms": ROOMS, "isAlone": is_alone, "parser": parser });
             cluster.clients.call("connect", call).await;
             cluster.all_joined(connected + count).await;
+        }
+        // On a busy machine, a server may print a message long after it has emitted it, and the last clients have joined in between.
+        for server in &cluster.servers {
+            let before = server.process.lines_from(0).len();
+            until("each server has said more", || server.process.lines_from(before).len() >= SETTLED).await;
         }
         (0..3).for_each(|server| cluster.note(server, 0));
         cluster.clients.call("begin", json!({ "said": std::mem::take(&mut cluster.said) })).await;
