@@ -24,10 +24,10 @@ const WRITES: u32 = 64;
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 /// How often a server looks how busy the processors are.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Messages wait when less than this percentage of the processors' time is left, until there is as much as `ENDS`. Waiting saves time, so
-/// with one limit it would begin and end all the time.
-const BEGINS: u64 = 3;
-const ENDS: u64 = 20;
+/// Messages wait when less than this percentage of the processors' time is left, until there is as much as `ENDS`. Waiting saves up to
+/// half of the time, so with closer limits it would begin and end all the time: 3 and 20 cost a tenth of the messages in `bench clients`.
+const BEGINS: u64 = 8;
+const ENDS: u64 = 45;
 /// The least percentage of the processors' time that this process takes. If others keep them busy, waiting does not help.
 const LEAST_OWN: u64 = 1;
 
@@ -213,7 +213,7 @@ mod tests {
             let times = Times { idle, all: u64::from(number) * 100, own: u64::from(number) * 50 };
             state.is_busy(begin + LOOK_EVERY * number, GAPS.end / 2, 1, || Some(times))
         };
-        assert_eq!([look(1, 15), look(2, 15 + 30), look(3, 45 + 15)], [true, false, false]);
+        assert_eq!([look(1, 40), look(2, 40 + 50), look(3, 90 + 15)], [true, false, false]);
     }
 
     #[test]
