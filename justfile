@@ -100,7 +100,7 @@ packages *PLATFORMS="linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl":
 semver:
     for released in 82a755f 7396061; do cargo semver-checks --package roomcast --baseline-rev $released --release-type minor || exit 1; done
 
-# All that can be checked before a release: licences, vulnerabilities, the API, links, and both packages where users install them.
+# All that can be checked before a release: licences, vulnerabilities, the API, links, the workflow, and both packages where users install them.
 release: deny deny-advisories docs semver
     cluster-tests/release.sh
 
