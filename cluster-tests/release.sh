@@ -29,7 +29,8 @@ cd ../..
 
 # Both languages from the URL of the repository, as the README and the page on splits say. That is the last commit, without changes since.
 url=file://$PWD
-block() { awk -v text="$2" '/^```/ { if (index(block, text)) printf "%s", block; block = ""; next } { block = block $0 "\n" }' "$1"; }
+# The first block of a page that has this text.
+block() { awk -v text="$2" '/^```/ { if (index(block, text)) { printf "%s", block; exit } block = ""; next } { block = block $0 "\n" }' "$1"; }
 make=$(block docs/test-a-split.md 'cargo new' | sed "s#<URL of this repository>#$url#")
 server=$(block docs/test-a-split.md 'pub async fn serve')
 test=$(block docs/test-a-split.md '#[tokio::test]')
