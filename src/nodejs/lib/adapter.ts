@@ -7,7 +7,7 @@ import { type Node, type Question, callUser } from "./node";
 import type { Payload } from "./packets";
 import type { Watch } from "./presence";
 import { Recovery } from "./recovery";
-import { hostOf, sendMissed } from "./recovery/host";
+import { hostOf } from "./recovery/host";
 import { NUMBERS, hasTwin, isShared, nameOf, textOf, typesOf } from "./rooms";
 import { fromJson, toJson } from "./values";
 import { joinWrites } from "./writes";
@@ -33,10 +33,8 @@ export class RoomcastAdapter extends ServingAdapter {
   readonly watches = new Map<number, Watch>();
   /** @internal */
   lastWatch = 0;
-  private isClosed = false;
+  isClosed = false;
   private closing: Promise<void> | undefined;
-  /** Clients that have come back and are not connected yet, by their ids, and what they missed. */
-  private readonly returning = new Map<string, () => unknown[][]>();
   /** The answer to the next `serverCount()`: see `expectCounts`. */
   protected counted: number | undefined;
   /** The answer to the next `fetchSockets()`: see `shown`. */
@@ -108,11 +106,9 @@ export class RoomcastAdapter extends ServingAdapter {
     }
     if (rooms.has(id)) {
       this.telling.connected(id);
-      const missed = this.returning.get(id);
       const socket = this.nsp.sockets.get(id);
-      if (socket && missed) {
-        this.returning.delete(id);
-        sendMissed(socket, missed);
+      if (socket) {
+        this.recovery?.connected(socket);
       }
       if (socket && this.node.options.keepMissed) {
         this.missed.connected(socket);
@@ -132,7 +128,7 @@ export class RoomcastAdapter extends ServingAdapter {
       this.persistSession({ sid: id, pid: socket.pid, rooms: [...socket.rooms], data: socket.data });
     }
     super.delAll(id);
-    this.returning.delete(id);
+    this.recovery?.returning.delete(id);
     this.native?.setClients(this.sids.size);
     this.node.lastGone = performance.now();
   }
@@ -193,27 +189,27 @@ export class RoomcastAdapter extends ServingAdapter {
 
   override broadcast(packet: any, opts: BroadcastOptions): void {
     checkName(packet.data[0]);
-    // Socket.IO asks only a socket of this server for an acknowledgement in this way.
-    const isLocal = !this.native || opts.flags?.local || packet.id !== undefined || this.isOwn(opts);
-    // What asks for an acknowledgement, or is volatile, is not sent again.
-    const isRecoverable = packet.id === undefined && !opts.flags?.volatile;
-    const recovery = isRecoverable ? this.recovery : undefined;
-    // Clients take a text at the end of a volatile message for the name of the last message that they got.
-    const end = this.recovery && packet.id === undefined && typeof packet.data.at(-1) === "string" ? null : undefined;
-    const isMarked = !isLocal && isRecoverable && this.node.options.keepMissed;
-    const data = this.missed.mark(packet.data, isMarked);
+    if (packet.id !== undefined) {
+      // Socket.IO asks only a socket of this server for an acknowledgement in this way. Such a message is never sent again.
+      return super.broadcast({ ...packet, data: this.missed.mark(packet.data, false) }, opts);
+    }
+    const isLocal = !this.native || opts.flags?.local || this.isOwn(opts);
+    const isKept = !opts.flags?.volatile;
+    // A message that is kept for clients that come back ends with its name: a mark for `keepMissed`, an offset for Socket.IO's recovery.
+    const data = this.missed.mark(packet.data, isKept && !isLocal);
+    const recovery = isKept ? this.recovery : undefined;
+    // Clients would take a text at the end of a volatile message for its offset.
+    const end = this.recovery && typeof packet.data.at(-1) === "string" ? null : undefined;
     if (isLocal && !recovery) {
-      const isChanged = end === null || data !== packet.data;
-      return super.broadcast(isChanged ? { ...packet, data: end === null ? [...data, end] : data } : packet, opts);
+      return super.broadcast({ ...packet, data: end === null ? [...data, end] : data }, opts);
     }
     const payload = this.packets.encode(data);
     const to = this.selection(opts, payload);
     const text = payload.attachments.length ? payload.body : (payload.text ?? payload.body);
     const goesOut = !isLocal && this.check("Deliver", [], to, text);
-    const isFromEmitter = isRecoverable && this.node.isEmitter;
     const message = { payload, rooms: to.rooms, except: to.except, isLocal: !goesOut, isOwn: true };
-    const offset = recovery?.keep(message) ?? (isFromEmitter ? this.node.nextOffset() : undefined);
-    super.broadcast(this.packets.event(payload, data, offset ?? end), goesOut && isMarked ? this.missed.without(opts, to.rooms) : opts);
+    const offset = recovery?.keep(message) ?? (isKept && this.node.isEmitter ? this.node.nextOffset() : undefined);
+    super.broadcast(this.packets.event(payload, data, offset ?? end), goesOut && isKept ? this.missed.without(opts, to.rooms) : opts);
     if (goesOut) {
       const { kind, flags, rooms, except, attachments } = to;
       const excepted = offset ? [...except, RECOVERY + offset] : except;
@@ -228,9 +224,6 @@ export class RoomcastAdapter extends ServingAdapter {
   override async restoreSession(pid: string, offset: string): Promise<any> {
     try {
       const session = await this.recovery?.restore(pid, offset);
-      if (session) {
-        this.returning.set(session.sid, session.missed);
-      }
       return session && { ...session, missedPackets: [] };
     } catch (error) {
       // Socket.IO would leave it unhandled. The client starts anew.
@@ -430,17 +423,17 @@ export class RoomcastAdapter extends ServingAdapter {
   }
 
   /** A socket here, also one that is still connecting. */
-  private socket(id: string): any {
+  socket(id: string): any {
     return this.nsp.sockets.get(id) ?? (this.nsp as any)._preConnectSockets?.get(id);
   }
 
   /** Keeps a room open for a client that may come back. */
-  protected hold(room: string): void {
+  hold(room: string): void {
     this.native?.hold(room);
   }
 
   /** Closes such a room, unless it has members. */
-  protected release(room: string): void {
+  release(room: string): void {
     if (!this.digests.has(room) && !this.rooms.has(room) && !hasTwin(this.rooms, room)) {
       this.native?.leave(room);
     }
@@ -486,7 +479,7 @@ export class RoomcastAdapter extends ServingAdapter {
   }
 
   /** Asks other servers. Each question ends: when they have answered, after the timeout, or at once when it cannot be asked. */
-  private ask(
+  ask(
     op: string,
     names: string[],
     opts: Options,

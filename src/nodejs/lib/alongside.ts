@@ -118,7 +118,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
     return super.emit(event, ...args);
   }
 
-  protected override hold(room: string): void {
+  override hold(room: string): void {
     super.hold(room);
     // The room of a socket has none.
     if (room.length !== ID_LENGTH) {
@@ -126,7 +126,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
     }
   }
 
-  protected override release(room: string): void {
+  override release(room: string): void {
     super.release(room);
     if (room.length !== ID_LENGTH && !this.rooms.has(room)) {
       this.old.member.emit("delete-room", room);

@@ -84,7 +84,7 @@ export async function closeInSlices(io: { engine: any; of(name: string): { adapt
   }
   const { adapter } = io.of("/");
   if (adapter instanceof RoomcastAdapter) {
-    adapter["node"].leave();
+    adapter.node.leave();
   }
   if (!io.engine) {
     return;
@@ -97,7 +97,7 @@ export async function closeInSlices(io: { engine: any; of(name: string): { adapt
   const size = Math.max(clientsPerSlice, Math.ceil(clients.length / (Math.floor(timeoutMs / intervalMs) || 1)), 1);
   while (clients.length > 0) {
     if (adapter instanceof RoomcastAdapter) {
-      adapter["node"].catchUp();
+      adapter.node.catchUp();
     }
     clients.splice(0, size).forEach((client) => callUser(() => client.close()));
     if (clients.length > 0) {

@@ -93,7 +93,7 @@ class InformedRoom extends Watch {
       }
     }
     const { nsp } = this.adapter;
-    const server = this.adapter["node"].serverId(nsp.server);
+    const server = this.adapter.node.serverId(nsp.server);
     const ids = newcomers.flatMap(({ id, server: of }) => (of === server && this.adapter.telling.has(this.room, id) ? [id] : []));
     ids.forEach((id) => this.left(id));
     this.tellSoon();
@@ -151,7 +151,7 @@ class InformedRoom extends Watch {
     };
     // Past connection state recovery: a client that comes back gets a complete list.
     const data: unknown[] = [this.event, people, isComplete, this.room];
-    if (this.adapter["recovery"]) {
+    if (this.adapter.recovery) {
       // The client would take a text at the end for the name of the last message that it got.
       data.push(null);
     }
@@ -196,7 +196,7 @@ export function informPresence(namespace: NamespaceOrServer, event: string, opti
   const rooms = new Map<string, InformedRoom>();
   const begin = (room: unknown) => {
     // A room with the id of a socket is its own.
-    if (!isShared(room) || adapter.sids.has(room as string) || adapter["isClosed"]) {
+    if (!isShared(room) || adapter.sids.has(room as string) || adapter.isClosed) {
       return;
     }
     const name = nameOf(room);
@@ -209,7 +209,7 @@ export function informPresence(namespace: NamespaceOrServer, event: string, opti
       // It ends with the room.
       informed.begun.catch(() => {});
     } catch (error) {
-      adapter["node"].warnings.warn("inform", `clients do not hear who is in their room: ${(error as Error).message}`);
+      adapter.node.warnings.warn("inform", `clients do not hear who is in their room: ${(error as Error).message}`);
     }
   };
   const end = (room: unknown) => {

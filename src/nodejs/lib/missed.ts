@@ -27,15 +27,15 @@ export class Missed {
 
   /** Adds a mark to an event that `isKept`. Any other one gets an empty mark if its last argument looks like one: a user may have sent that. */
   mark(data: unknown[], isKept: boolean): unknown[] {
-    const node = this.adapter["node"];
+    const node = this.adapter.node;
     if (!node.options.keepMissed) {
       return data;
     }
     if (!isKept) {
       return isMark(data.at(-1)) ? [...data, { "~": "" }] : data;
     }
-    this.run ??= this.adapter["native"]!.runName();
-    return [...data, { "~": `${this.run}.${node.nextMark(this.adapter["native"]!.now())}` }];
+    this.run ??= this.adapter.native!.runName();
+    return [...data, { "~": `${this.run}.${node.nextMark(this.adapter.native!.now())}` }];
   }
 
   /** Leaves out the clients that still wait for earlier messages. They get this one from the engine. */
@@ -55,7 +55,7 @@ export class Missed {
   }
 
   async rejoin(socket: any, rooms: any[]): Promise<boolean> {
-    const { options, warnings } = this.adapter["node"];
+    const { options, warnings } = this.adapter.node;
     if (!options.keepMissed) {
       warnings.warn("rejoin", "`rejoin` only joins: clients get what they missed with `createAdapter({ keepMissed: true })`");
     }
@@ -87,7 +87,7 @@ export class Missed {
   private read(socket: any): NativeBack | null | undefined {
     const said = socket.handshake.auth?.roomcast;
     try {
-      return said && this.adapter["native"]?.back(socket.id, JSON.stringify(said));
+      return said && this.adapter.native?.back(socket.id, JSON.stringify(said));
     } catch {
       // Clients can send lists in lists that are too deep for JSON.
       return undefined;
@@ -95,7 +95,7 @@ export class Missed {
   }
 
   private come(socket: any, back: NativeBack, rooms: any[]): Promise<boolean> {
-    const node = this.adapter["node"];
+    const node = this.adapter.node;
     const coming: Coming = { id: socket.id, rooms: new Map(rooms.map((room) => [room === null ? null : nameOf(room), room])) };
     return new Promise((resolve) => {
       const number = node.ask({
@@ -105,7 +105,7 @@ export class Missed {
           back.rest(number).forEach(({ head, payload }) => node.incoming.take(JSON.parse(head), payload));
           this.coming.delete(coming);
           this.enter(socket, coming);
-          known.forEach((name) => name === null || this.adapter["release"](name));
+          known.forEach((name) => name === null || this.adapter.release(name));
         },
         end: (missing) => resolve(missing.length === 0),
       });
@@ -117,7 +117,7 @@ export class Missed {
       }
       if (known.includes(null)) {
         // The log has what other servers have said to everybody until now.
-        this.adapter["joins"](socket.id, socket.id, this.adapter["native"]!.now());
+        this.adapter.joins(socket.id, socket.id, this.adapter.native!.now());
       }
       socket.join(joined.flatMap(([, room]) => room ?? []));
     });
@@ -129,7 +129,7 @@ export class Missed {
       const joined = [...rooms.values()].filter((room) => room !== null);
       socket.join(joined);
       // Only now: messages that were in the queue before the client came are in the log, too.
-      this.adapter["wasIn"](new Set([id]), new Set(rooms.has(null) ? [id, ...joined] : joined));
+      this.adapter.wasIn(new Set([id]), new Set(rooms.has(null) ? [id, ...joined] : joined));
     }
   }
 }

@@ -42,8 +42,8 @@ export abstract class Watch extends EventEmitter {
   ) {
     super();
     const { requestsTimeout, watches } = adapter;
-    const native = adapter["native"];
-    if (!native || adapter["isClosed"]) {
+    const native = adapter.native;
+    if (!native || adapter.isClosed) {
       throw new Error(`nobody can watch who is in a room of the namespace ${adapter.nsp.name}: it is not in the cluster, or it is closed`);
     }
     this.number = ++adapter.lastWatch;
@@ -224,5 +224,5 @@ export function checkFunction<T>(name: string, value: T): T {
 /** @internal An error in a function of the user, which is called for any client. */
 export function warnOf(adapter: RoomcastAdapter, name: string, error: unknown): void {
   const text = error instanceof Error ? (error.stack ?? error.message) : String(error);
-  adapter["node"].warnings.warn(`presence ${name}`, `a client is left out of a list, because \`${name}\` has thrown: ${text}`);
+  adapter.node.warnings.warn(`presence ${name}`, `a client is left out of a list, because \`${name}\` has thrown: ${text}`);
 }

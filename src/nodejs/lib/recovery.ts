@@ -20,11 +20,15 @@ import { type Session, Sessions } from "./recovery/sessions";
 const LONGEST_MS = 2 ** 31 - 1;
 /** Old messages are forgotten in this many steps during the time for which each is kept. */
 const STEPS = 10;
+/** The type of the Socket.IO packet for an event. */
+const EVENT = 2;
 
 /** The recovery of one namespace, as its adapter calls it. */
 export class Recovery {
   readonly log: Log;
   readonly sessions: Sessions;
+  /** Clients that have come back and are not connected yet, by their ids, and what they missed. */
+  readonly returning = new Map<string, () => unknown[][]>();
   /** Copies of the sessions of other servers. */
   private readonly copies: Copies;
   private readonly copier: Copier;
@@ -62,7 +66,7 @@ export class Recovery {
     return this.log.keep({ rooms, except, payload: { body, attachments }, isLocal, isOwn }, Date.now(), offset).offset;
   }
 
-  /** Restores the session of a client that comes back. Call `missed` when the client is connected: it returns all messages that it has not got. */
+  /** Restores the session of a client that comes back. The client gets what it missed when it is `connected`. */
   async restore(pid: string, offset: string): Promise<(Session & { missed(): unknown[][] }) | null> {
     if (pid.length > 64 || !isOffset(offset)) {
       return null;
@@ -81,7 +85,17 @@ export class Recovery {
     const { lastAt } = this.log;
     const decode = ({ payload, offset }: Message) => this.host.decode(payload!, offset);
     const decoded = resumed.missed.map(decode);
-    return { ...session, missed: () => [...decoded, ...this.log.after(names, lastAt).map(decode)] };
+    const missed = () => [...decoded, ...this.log.after(names, lastAt).map(decode)];
+    this.returning.set(session.sid, missed);
+    return { ...session, missed };
+  }
+
+  connected(socket: any): void {
+    const missed = this.returning.get(socket.id);
+    if (missed) {
+      this.returning.delete(socket.id);
+      sendMissed(socket, missed);
+    }
   }
 
   /** Answers a question of another server, perhaps with a promise. `undefined` is no answer. */
@@ -135,4 +149,34 @@ export class Recovery {
     this.copies.forget();
     this.sessions.forget();
   }
+}
+
+/**
+ * Sends a client what it missed, together with the next packet, which tells it that it is connected. Socket.IO would send it before. The
+ * official client keeps such early messages even if the connection breaks, and then gets them a second time over the next connection.
+ */
+function sendMissed(socket: any, missed: () => unknown[][]): void {
+  // Replaces the method of the class for one call.
+  socket.packet = (connected: object, options?: object) => {
+    delete socket.packet;
+    const events = missed();
+    const send = () => events.forEach((data) => socket.packet({ type: EVENT, data }));
+    const { conn } = socket;
+    const { transport } = conn;
+    if (transport.name !== "polling") {
+      // Each message arrives by itself. A client that is connected remembers the last one.
+      socket.packet(connected, options);
+      return send();
+    }
+    // One answer has all of them, and arrives as a whole or not at all. So the order can be that of Socket.IO.
+    const { writable } = transport;
+    transport.writable = false;
+    send();
+    socket.packet(connected, options);
+    transport.writable = writable;
+    // It is not `true` if no request of the client waits, or if messages of other servers are being gathered for it.
+    if (writable === true) {
+      conn.flush();
+    }
+  };
 }

@@ -58,9 +58,9 @@ export abstract class ServingAdapter extends Adapter {
   /** By which the engine names this adapter. */
   number = 0;
   readonly packets: Packets;
-  protected recovery: Recovery | undefined;
+  recovery: Recovery | undefined;
   /** None when the namespace was rejected, and is not in the cluster. */
-  protected native: NativeNamespace | undefined;
+  native: NativeNamespace | undefined;
   /** Since when joins count that another server has ordered. */
   protected sinceUs: number | undefined;
   /** Rooms whose name in the cluster is a digest, by that name. */
@@ -72,7 +72,7 @@ export abstract class ServingAdapter extends Adapter {
 
   constructor(
     nsp: any,
-    protected readonly node: Node,
+    readonly node: Node,
   ) {
     super(nsp);
     const { encoder, _parser: parser } = nsp.server;
@@ -159,7 +159,7 @@ export abstract class ServingAdapter extends Adapter {
   }
 
   /** A client joins a room, at a time of the engine. When it connects, that is the room with its id. */
-  protected joins(id: string, room: any, us: number): void {
+  joins(id: string, room: any, us: number): void {
     const { length } = this.newest;
     const first = this.newest.findIndex((newer) => newer.us > us - NEWEST_US);
     this.newest.splice(0, first < 0 ? length : Math.max(first, length < MOST_NEWEST ? 0 : length / 2));
@@ -170,7 +170,7 @@ export abstract class ServingAdapter extends Adapter {
   }
 
   /** Clients were in these rooms before, so late messages are for them, too. Forgets their joins since this time. */
-  protected wasIn(ids: ReadonlySet<string>, rooms: ReadonlySet<any>, sinceUs = -Infinity): void {
+  wasIn(ids: ReadonlySet<string>, rooms: ReadonlySet<any>, sinceUs = -Infinity): void {
     for (let at = this.newest.length - 1; at >= 0 && this.newest[at].us > sinceUs; at--) {
       if (ids.has(this.newest[at].id) && rooms.has(this.newest[at].room)) {
         this.newest.splice(at, 1);
@@ -374,7 +374,7 @@ export abstract class ServingAdapter extends Adapter {
   }
 
   /** Rooms by the names that they have here. */
-  private known(names: string[], flags = 0): Set<any> {
+  known(names: string[], flags = 0): Set<any> {
     return new Set(names.flatMap((name) => this.digests.get(name) ?? meant(name, flags, this.rooms)));
   }
 
@@ -410,7 +410,7 @@ export abstract class ServingAdapter extends Adapter {
   }
 
   /** Gives something to the engine at the end of this turn of the event loop. */
-  protected order(head: object, payload: string | Buffer = ""): void {
+  order(head: object, payload: string | Buffer = ""): void {
     if (this.native) {
       this.node.outgoing.add(this, [head, payload]);
     }

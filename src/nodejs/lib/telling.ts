@@ -36,11 +36,11 @@ export class Telling {
 
   /** Takes which rooms are watched, where this has changed. */
   update(): void {
-    const wanted: [string, boolean | null][] = JSON.parse(this.adapter["native"]?.takeWatched() ?? "[]");
+    const wanted: [string, boolean | null][] = JSON.parse(this.adapter.native?.takeWatched() ?? "[]");
     for (const [name, wantsClients] of wanted) {
       this.rooms.delete(name);
       if (wantsClients !== null) {
-        const ids = [...this.adapter["known"]([name])].flatMap((room) => [...(this.adapter.rooms.get(room) ?? [])]);
+        const ids = [...this.adapter.known([name])].flatMap((room) => [...(this.adapter.rooms.get(room) ?? [])]);
         const room = { wantsClients, changed: new Map(ids.map((id) => [id, false])) };
         this.rooms.set(name, room);
         this.tell(name, room, true);
@@ -108,7 +108,7 @@ export class Telling {
   }
 
   /** Whether a connected socket is in a room. The room with the id of the socket is its own, and has nobody. */
-  has(name: string, id: string, names = [...this.adapter["known"]([name])]): boolean {
+  has(name: string, id: string, names = [...this.adapter.known([name])]): boolean {
     const rooms = this.adapter.nsp.sockets.has(id) ? this.adapter.sids.get(id) : undefined;
     return !!rooms && names.some((room) => room !== id && rooms.has(room));
   }
@@ -133,7 +133,7 @@ export class Telling {
   private tell(name: string, room: Room, isAll: boolean): void {
     const left: string[] = [];
     const here: [id: string, data: string][] = [];
-    const names = [...this.adapter["known"]([name])];
+    const names = [...this.adapter.known([name])];
     for (const [id, hasLeft] of room.changed) {
       const isHere = this.has(name, id, names);
       if (hasLeft || !isHere) {
@@ -144,7 +144,7 @@ export class Telling {
       }
     }
     room.changed.clear();
-    this.adapter["order"]({ present: [name, room.wantsClients] }, JSON.stringify([isAll, left, here]));
+    this.adapter.order({ present: [name, room.wantsClients] }, JSON.stringify([isAll, left, here]));
   }
 
   /** The data of a socket that has joined a room. If the data has changed, the other rooms of the socket get it, too. */
@@ -158,7 +158,7 @@ export class Telling {
   /** The data of a socket for other servers, which is remembered. */
   private read(id: string): string {
     const socket = this.adapter.nsp.sockets.get(id)!;
-    const { options, warnings } = this.adapter["node"];
+    const { options, warnings } = this.adapter.node;
     let text = "{}";
     let fault: string | undefined;
     try {
@@ -184,7 +184,7 @@ export class Telling {
 
   /** What the user lets lists have of a socket. */
   private choose(socket: unknown): unknown {
-    const { options, warnings } = this.adapter["node"];
+    const { options, warnings } = this.adapter.node;
     const { presenceData } = options;
     try {
       return presenceData(socket);
@@ -202,7 +202,7 @@ export class Telling {
       this.data.delete(id);
     } else if (this.data.get(id) !== this.read(id)) {
       const report = JSON.stringify([false, [], [[id, this.data.get(id)]]]);
-      rooms.forEach((room) => this.adapter["order"]({ present: [nameOf(room), true] }, report));
+      rooms.forEach((room) => this.adapter.order({ present: [nameOf(room), true] }, report));
     }
   }
 }

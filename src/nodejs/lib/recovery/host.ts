@@ -15,8 +15,6 @@ export const PATIENCE_MS = 6000;
 export const RETRY_MS = 250;
 /** The default of `waitMs`. The timeout in the options is only for the questions of the user. */
 const WAIT_MS = 5000;
-/** The type of the Socket.IO packet for an event. */
-const EVENT = 2;
 
 export interface AskOptions {
   /** The only server that is asked. */
@@ -54,21 +52,21 @@ export interface Host {
 
 export function hostOf(adapter: RoomcastAdapter): Host {
   const { nsp, packets } = adapter;
-  const node = adapter["node"];
+  const node = adapter.node;
   const { pingInterval = 25_000, pingTimeout = 20_000 } = nsp.server.opts;
   return {
     serverId: node.serverId(nsp.server),
     // engine.io waits a second time when something else than the answer comes.
     silenceMs: pingInterval + 2 * pingTimeout,
-    hold: (room) => adapter["hold"](room),
-    release: (room) => adapter["release"](room),
+    hold: (room) => adapter.hold(room),
+    release: (room) => adapter.release(room),
     areLinksMissing: () => node.areLinksMissing(),
     isAnyAlive: (servers) =>
       servers.length > 0 && node.members().some(({ id, state }) => servers.includes(id) && state !== "dead" && state !== "leaving"),
-    servers: () => adapter["native"]?.servers() ?? 1,
+    servers: () => adapter.native?.servers() ?? 1,
     ask: async (name, data, options = {}) => {
       try {
-        return adapter["native"] && !adapter["isClosed"] ? await ask(adapter, name, data, options) : [];
+        return adapter.native && !adapter.isClosed ? await ask(adapter, name, data, options) : [];
       } catch (error) {
         node.dropped(error);
         return [];
@@ -76,7 +74,7 @@ export function hostOf(adapter: RoomcastAdapter): Host {
     },
     decode: (payload, offset) => [...packets.decode(payload), offset],
     session: ({ sid, pid }) => {
-      const socket = adapter["socket"](sid);
+      const socket = adapter.socket(sid);
       return socket?.pid === pid ? { sid, pid, rooms: [...socket.rooms], data: socket.data } : undefined;
     },
     disconnect: ({ sid, pid }) => {
@@ -111,36 +109,6 @@ export async function catchUp(host: Host): Promise<boolean> {
   }
 }
 
-/**
- * Sends a client what it missed, together with the next packet, which tells it that it is connected. Socket.IO would send it before. The
- * official client keeps such early messages even if the connection breaks, and then gets them a second time over the next connection.
- */
-export function sendMissed(socket: any, missed: () => unknown[][]): void {
-  // Replaces the method of the class for one call.
-  socket.packet = (connected: object, options?: object) => {
-    delete socket.packet;
-    const events = missed();
-    const send = () => events.forEach((data) => socket.packet({ type: EVENT, data }));
-    const { conn } = socket;
-    const { transport } = conn;
-    if (transport.name !== "polling") {
-      // Each message arrives by itself. A client that is connected remembers the last one.
-      socket.packet(connected, options);
-      return send();
-    }
-    // One answer has all of them, and arrives as a whole or not at all. So the order can be that of Socket.IO.
-    const { writable } = transport;
-    transport.writable = false;
-    send();
-    socket.packet(connected, options);
-    transport.writable = writable;
-    // It is not `true` if no request of the client waits, or if messages of other servers are being gathered for it.
-    if (writable === true) {
-      conn.flush();
-    }
-  };
-}
-
 /** A question is an event for servers with a reserved name. */
 function ask(adapter: RoomcastAdapter, name: string, data: object, { server, waitMs = WAIT_MS, isEnough, miss }: AskOptions): Promise<any[]> {
   return new Promise((resolve) => {
@@ -148,7 +116,7 @@ function ask(adapter: RoomcastAdapter, name: string, data: object, { server, wai
     const look = () => isEnough?.(answers) && resolve(answers);
     look();
     const payload = { body: Buffer.from(JSON.stringify(data)), attachments: [] };
-    adapter["ask"]("ServerEvent", [RECOVERY + name], { rooms: new Set(), server }, waitMs, payload, {
+    adapter.ask("ServerEvent", [RECOVERY + name], { rooms: new Set(), server }, waitMs, payload, {
       answer: ({ failed }, body) => {
         if (!failed) {
           answers.push(JSON.parse(body.toString()));
