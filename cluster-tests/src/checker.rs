@@ -24,8 +24,9 @@ use crate::agent::{LOBBY, Listed};
 use crate::history::{Entry, Run};
 
 /// How long after a join newer messages may overtake messages to the joined room, if the network is slow. Newer messages do not wait for
-/// ever. On any network, messages that were emitted right before the join may arrive late.
-const MOMENT: Duration = Duration::from_secs(3);
+/// ever. A sender that hears nothing of the join sends all rooms after 4 s of silence (`silent_us` of the router), at its next sweep. On any
+/// network, messages that were emitted right before the join may arrive late.
+const MOMENT: Duration = Duration::from_millis(4_200);
 /// The network between two servers counts as slow if a message took longer than this.
 const LONGEST_WAIT: Duration = Duration::from_millis(180);
 /// How long before the end of a run its messages may be missing. They may still wait for a link, or for the peer to say which frames of the
