@@ -33,7 +33,7 @@ newest-packages:
 
 # The libraries compile with the newest crates that `Cargo.toml` allows, which new projects get.
 newest-crates:
-    mkdir -p target/newest-crates && cp Cargo.toml Cargo.lock target/newest-crates && ln -sfn "$PWD"/src "$PWD"/examples "$PWD"/cluster-tests target/newest-crates && cd target/newest-crates && cargo update && cargo check --workspace --lib --all-features --target-dir ..
+    mkdir -p target/newest-crates && cp Cargo.toml Cargo.lock target/newest-crates && ln -sfn "$PWD"/src "$PWD"/examples "$PWD"/cluster-tests target/newest-crates && cd target/newest-crates && cargo update && cargo check --workspace --lib --all-features
 
 # New JavaScript and TypeScript has no errors that ESLint finds; needs the recipe `client`.
 lint:
@@ -92,9 +92,10 @@ deny:
 deny-advisories:
     cargo deny check advisories
 
-# What is published on npm, with the addons for Linux, in `target/packages`. Tries the one for this machine. Needs cargo-zigbuild, the targets in Rust, and `client`.
+# What is published on npm, with the addons for Linux, in `target/packages`; tries each. `docs/CONTRIBUTING.md` says what it needs.
 packages *PLATFORMS="linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl":
-    cd src/nodejs && npm run build && node pack.mjs ../../target/packages {{PLATFORMS}} && case " {{PLATFORMS}} " in *" $(node -p 'require("./dist/native.js").getPlatform()') "*) PACKAGES=../../target/packages node --test tests/pack.test.mjs;; esac
+    cd src/nodejs && npm ci --no-audit --no-fund && npm run build && node pack.mjs ../../target/packages {{PLATFORMS}}
+    cluster-tests/packages.sh {{PLATFORMS}}
 
 # The Rust API has all that released versions had; for before a release, needs cargo-semver-checks.
 semver:

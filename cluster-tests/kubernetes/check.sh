@@ -27,7 +27,7 @@ if has kubectl "the manifests"; then
     kubectl kustomize cluster-tests/kubernetes >"$out/all.yaml"
     grep -A 1 backendRefs: "$out/all.yaml" | grep -q 'name: eu-chat'
     python3 -m venv "$out/venv"
-    "$out/venv/bin/python" -m pip install --quiet --disable-pip-version-check kubernetes-validate==1.37.0
+    "$out/venv/bin/python" -m pip install --quiet --no-compile --disable-pip-version-check kubernetes-validate==1.37.0
     validate "$out/chat.yaml"
 fi
 

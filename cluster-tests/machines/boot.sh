@@ -3,7 +3,7 @@
 set -eu
 machine=/run/machines/10.0.0.$1
 mkdir -p "$machine/home" "$machine/bin" "$machine/etc/systemd/system"
-for file in alternatives ld.so.cache protocols; do
+for file in alternatives default ld.so.cache protocols services ufw; do
     [ ! -e "/etc/$file" ] || cp -RP "/etc/$file" "$machine/etc"
 done
 ip netns exec "$1" unshare --mount --uts sh -ec "

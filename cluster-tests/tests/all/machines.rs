@@ -83,8 +83,8 @@ ip -n 1 route del blackhole 10.0.0.2
 wait
 "#;
 
-/// Three machines, set up by the commands of `docs/machines.md`. The firewalls do not know the fourth one, and clients come from outside. When
-/// there is a file `end`, the second server is installed again.
+/// Three machines, set up by the commands of `docs/machines.md`, the third with ufw. The firewalls do not know the fourth one, and clients come
+/// from outside. When there is a file `end`, the second server is installed again.
 const OWN_MACHINES: &str = r#"
 ip addr add 10.0.0.9/24 dev bridge
 mount -t proc proc /proc
@@ -97,9 +97,11 @@ cd /run/clone && ln -s "$root/examples" . && ln -s "$1" target/release/examples/
     done
     . "$folder/prepare.sh"
     . "$folder/install.sh"
-    for machine in 1 2 3; do
-        ssh root@10.0.0.$machine "$(cat "$folder/firewall.sh")"
+    for machine in 1 2; do
+        ssh root@10.0.0.$machine "$(cat "$folder/nftables.sh")"
     done
+    ssh root@10.0.0.3 "$(cat "$folder/ufw.sh")"
+    ssh root@10.0.0.1 "$(sed s/10.0.0.8/10.0.0.3/ "$folder/look.sh")" &
     scp -r chat root@10.0.0.4:
     ssh root@10.0.0.4 sh chat/install.sh &
     until [ -e "$folder/end" ]; do sleep 0.1; done && ssh root@10.0.0.2 sh chat/install.sh && echo 's2 is ready again' &
@@ -142,9 +144,13 @@ async fn servers_without_a_default_route_link() {
 
 #[tokio::test]
 async fn own_machines_are_a_cluster_behind_their_firewalls() {
-    let (Some(node), Some(_)) = (program::node(), program::tool("openssl")) else { return };
+    let has_tools = ["openssl", "ufw", "tcpdump", "ping"].iter().all(|tool| program::tool(tool).is_some());
+    let Some(node) = program::node().filter(|_| has_tools) else { return };
     let folder = folder("machines");
-    for (file, text) in [("prepare.sh", "openssl"), ("install.sh", "scp"), ("firewall.sh", "nftables")] {
+    fs::write(folder.join("look.sh"), block("docs/networks.md", "sh", "tcpdump")).unwrap();
+    let scripts =
+        [("prepare.sh", "openssl"), ("install.sh", "scp"), ("nftables.sh", "nftables"), ("ufw.sh", "ufw")];
+    for (file, text) in scripts {
         let commands =
             block("docs/machines.md", "sh", text).replace("cargo build --release --example chat", "");
         fs::write(folder.join(file), commands).unwrap();
@@ -180,6 +186,7 @@ async fn own_machines_are_a_cluster_behind_their_firewalls() {
     until("bob is on another server", || clients.got("bob", "connect").len() == 2).await;
     clients.0.logs(&["s2 is ready again"]).await;
     clients.0.logs(&["other servers may run, but none answers", "node=s4"]).await;
+    clients.0.logs(&["1208 bytes from 10.0.0.3"]).await;
     fs::remove_dir_all(folder).unwrap();
 }
 

@@ -15,6 +15,8 @@ use crate::program::{self, Process};
 
 /// More than all of them take on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(600);
+/// What Node.js is called with to compile TypeScript. That is over before its optimisations pay.
+pub(crate) const COMPILER: [&str; 2] = ["--no-opt", "node_modules/typescript/bin/tsc"];
 /// The one in `src/nodejs/tests/cluster.mjs`.
 const SECRET: &str = "5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f";
 
@@ -127,7 +129,7 @@ pub(crate) async fn node() -> Option<PathBuf> {
     let node = program::node_with(program::PACKAGE)?;
     let build = async {
         std::fs::copy(program::addon(), format!("{}/roomcast.node", program::PACKAGE)).unwrap();
-        run(Command::new(&node).arg("node_modules/typescript/bin/tsc")).await;
+        run(Command::new(&node).args(COMPILER)).await;
     };
     BUILT.get_or_init(|| build).await;
     Some(node)
@@ -138,6 +140,7 @@ pub(crate) async fn run(command: &mut Command) -> String {
     command
         .current_dir(program::PACKAGE)
         .env_remove("ROOMCAST_SECRET")
+        .env_remove(program::EXTRA_CERTIFICATES)
         .stdin(Stdio::null())
         .kill_on_drop(true);
     let output = timeout(DEADLINE, command.output()).await.expect("it ends").expect("it starts");

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::env;
+use std::fmt::Debug;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr};
@@ -24,6 +25,8 @@ pub(crate) const JS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/js");
 pub(crate) const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/nodejs");
 /// How long anything may take. Far more than it takes on a busy machine: reaching it means that it never happens.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
+/// With this variable, Node.js takes four times as long to start. Only npm needs it.
+pub(crate) const EXTRA_CERTIFICATES: &str = "NODE_EXTRA_CA_CERTS";
 /// How long npm may take to install the packages of a folder.
 const INSTALL_TIME: Duration = Duration::from_secs(300);
 
@@ -54,6 +57,7 @@ pub(crate) struct Process {
 
 impl Process {
     pub(crate) fn spawn(name: impl Into<String>, mut command: Command) -> Self {
+        command.env_remove(EXTRA_CERTIFICATES);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let name = name.into();
         let mut child = command.spawn().unwrap_or_else(|error| panic!("{name} does not start: {error}"));
@@ -70,22 +74,24 @@ impl Process {
 
     /// Waits for a line of standard output that begins like this, and returns the rest of it.
     pub(crate) async fn line(&self, start: &str) -> String {
-        let mut found = None;
-        until(format_args!("{} prints {start:?}", self.name), || {
-            found = self.lines_from(0).iter().find_map(|line| line.strip_prefix(start).map(str::to_owned));
-            found.is_some()
-        })
-        .await;
-        found.unwrap()
+        self.find(0, start, |line| line.strip_prefix(start).map(str::to_owned)).await
     }
 
     /// Waits for a line, also of the log, that has all these parts.
     pub(crate) async fn logs(&self, parts: &[&str]) {
-        let has_all = |line: &String| parts.iter().all(|part| line.contains(part));
-        until(format_args!("{} prints {parts:?}", self.name), || {
-            self.printed.lock().unwrap()[1].iter().any(has_all)
+        self.find(1, parts, |line| parts.iter().all(|part| line.contains(part)).then_some(())).await;
+    }
+
+    /// Waits until a function finds something in a line of one list of `printed`. It gets each line once.
+    async fn find<T>(&self, list: usize, what: impl Debug, find: impl Fn(&String) -> Option<T>) -> T {
+        let (mut found, mut seen) = (None, 0);
+        until(format_args!("{} prints {what:?}", self.name), || {
+            let lines = &self.printed.lock().unwrap()[list];
+            (found, seen) = (lines[seen..].iter().find_map(&find), lines.len());
+            found.is_some()
         })
         .await;
+        found.unwrap()
     }
 
     pub(crate) async fn write(&mut self, line: &str) {
@@ -423,7 +429,8 @@ pub(crate) fn python_with(folder: &str, packages: &[&str]) -> Option<PathBuf> {
             let ended = std::process::Command::new(program).args(args).stdout(Stdio::null()).status();
             ended.is_ok_and(|status| status.success())
         };
-        let pip = [&["-m", "pip", "install", "--quiet", "--disable-pip-version-check"], packages].concat();
+        let install = ["-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check"];
+        let pip = [&install, packages].concat();
         if run(&python, &["-m", "venv", folder.to_str().unwrap()]) && run(&own, &pip) {
             fs::write(&done, "").unwrap();
         }

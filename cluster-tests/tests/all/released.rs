@@ -31,7 +31,9 @@ set -e
 git cat-file -e "$0"
 mkdir -p "$1/today/src"
 git archive "$0" | tar -x -C "$1"
-grep -q '^\[profile.dev.package\]' "$1/Cargo.toml" || sed -n '/^\[profile.dev.package\]/,/^$/p' Cargo.toml >> "$1/Cargo.toml"
+sed -i.old '/^\[profile/,$d' "$1/Cargo.toml"
+printf '[profile.dev]\ndebug = false\ndebug-assertions = false\nincremental = false\ncodegen-units = 2\n' >> "$1/Cargo.toml"
+sed -n '/^\[profile.dev.package/,$p' Cargo.toml >> "$1/Cargo.toml"
 bytes() { grep -A1 -E '^name = "(bincode|chitchat|quinn|quinn-proto|rmp-serde|rustls|serde_json|socketioxide|zstd)"' "$1"; }
 if [ "$(bytes Cargo.lock)" = "$(bytes "$1/Cargo.lock")" ]; then
     cp Cargo.lock "$1"
@@ -263,8 +265,8 @@ async fn package<'r>(released: &'r Released, node: &Path) -> &'r Path {
             let _ = fs::remove_file(package.join("node_modules"));
             std::os::unix::fs::symlink(modules, package.join("node_modules")).unwrap();
             fs::copy(&released.addon, package.join("roomcast.node")).unwrap();
-            let compiler = package.join("node_modules/typescript/bin/tsc");
-            nodejs::run(tokio::process::Command::new(node).arg(compiler).arg("-p").arg(&package)).await;
+            let mut compiler = tokio::process::Command::new(node);
+            nodejs::run(compiler.args(nodejs::COMPILER).args(["--skipLibCheck", "-p"]).arg(&package)).await;
         }
         fs::copy(Path::new(PACKAGE).join(SERVER_JS), package.join(SERVER_JS)).unwrap();
         package

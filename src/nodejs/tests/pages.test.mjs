@@ -58,7 +58,11 @@ test("the code of the pages and programs of the first release compile in an ordi
   for (const options of SETTINGS) {
     const host = ts.createCompilerHost(options);
     host.getCurrentDirectory = () => project;
-    const errors = ts.getPreEmitDiagnostics(ts.createProgram(files, options, host));
+    const program = ts.createProgram(files, options, host);
+    // The declarations of other packages take most of the time, and no change here can break them.
+    const own = program.getSourceFiles().filter(({ fileName }) => !/node_modules\/(?!roomcast\/)/.test(fileName));
+    assert.ok(own.some(({ fileName }) => fileName.endsWith("roomcast/dist/index.d.ts")));
+    const errors = own.flatMap((file) => ts.getPreEmitDiagnostics(program, file));
     assert.equal(ts.formatDiagnostics(errors, host), "", JSON.stringify(options));
   }
 });
