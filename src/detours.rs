@@ -58,7 +58,7 @@ pub(crate) fn count_stuck(router: &Weak<Router>) {
 pub(crate) enum DetourError {
     #[error("the server of the session is not in the cluster")]
     Gone,
-    #[error("{MAX_DETOURS} requests are passed on to the same server, which is the limit")]
+    #[error("{MAX_DETOURS} detours lead to the same server, which is the limit")]
     Full,
     #[error("the server of the session did not answer within {} s", OPEN_TIME.as_secs())]
     Late,
@@ -229,7 +229,7 @@ impl Detours {
         if takers.is_empty() && !self.has_warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 node = %self.router.id,
-                "another server passes on requests of clients, but this server has no listener for them: serve clients with a listener of `Connections::of(&node)`"
+                "another server sends requests of clients on a detour, but this server has no listener for them: serve clients with a listener of `Connections::of(&node)`"
             );
         }
         takers.clone()

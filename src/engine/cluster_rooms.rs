@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, mpsc};
 
-use crate::engine::runs::{Follower, Run, Runs, follow_all};
+use crate::engine::runs::{Followed, Follower, Runs, follow_all};
 use crate::engine::{Ask, Engine, Reply};
 use crate::event::RoomEvent;
 use crate::rooms::open_rooms::{OpenRooms, ServerKey};
@@ -121,7 +121,7 @@ impl Follower for Watcher {
         &self.runs
     }
 
-    async fn ask(self: &Arc<Self>, run: &Run<()>) {
+    async fn ask(self: &Arc<Self>, run: &Followed<()>) {
         // If this server has reached its limit of requests, it asks again after the pause.
         let ask = Ask::to_run(Op::WatchRooms, ALL, run.peer.as_ref());
         let Ok(mut asked) = self.engine.ask(ask, None, &Bytes::new()) else { return };
@@ -134,7 +134,7 @@ impl Follower for Watcher {
         }
     }
 
-    async fn gone(&self, run: &Run<()>) {
+    async fn gone(&self, run: &Followed<()>) {
         self.change(|rooms, out| rooms.gone(run.key, out)).await;
         self.runs.remove(run.key);
     }

@@ -15,8 +15,8 @@ use crate::rooms::open_rooms::ServerKey;
 /// The pause before a server is asked again after a failure.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// One run of a server. `T` is what the follower keeps for it.
-pub(super) struct Run<T> {
+/// A run of a server that is followed. `T` is what the follower keeps for it.
+pub(super) struct Followed<T> {
     pub(super) key: ServerKey,
     pub(super) id: NodeId,
     /// None for this server.
@@ -26,10 +26,10 @@ pub(super) struct Run<T> {
 
 /// The runs that are followed.
 #[derive(Default)]
-pub(super) struct Runs<T>(Mutex<(Vec<Arc<Run<T>>>, ServerKey)>);
+pub(super) struct Runs<T>(Mutex<(Vec<Arc<Followed<T>>>, ServerKey)>);
 
 impl<T: Default> Runs<T> {
-    pub(super) fn all(&self) -> Vec<Arc<Run<T>>> {
+    pub(super) fn all(&self) -> Vec<Arc<Followed<T>>> {
         self.0.lock().0.clone()
     }
 
@@ -49,7 +49,7 @@ impl<T: Default> Runs<T> {
             if runs.iter().all(|run| address(&run.peer) != address(&peer)) {
                 *last += 1;
                 let id = peer.as_ref().map_or(&engine.router.id, |peer| &peer.id).clone();
-                runs.push(Arc::new(Run { key: *last, id, peer, own: T::default() }));
+                runs.push(Arc::new(Followed { key: *last, id, peer, own: T::default() }));
             }
         }
     }
@@ -66,9 +66,9 @@ pub(super) trait Follower: Send + Sync + 'static {
     fn engine(&self) -> &Engine;
     fn runs(&self) -> &Runs<Self::Own>;
     /// Asks a server, and takes its answers until the request ends, for example because messages were lost.
-    fn ask(self: &Arc<Self>, run: &Run<Self::Own>) -> impl Future<Output = ()> + Send;
+    fn ask(self: &Arc<Self>, run: &Followed<Self::Own>) -> impl Future<Output = ()> + Send;
     /// Forgets a server that has gone, and removes it from [`runs`](Self::runs).
-    fn gone(&self, run: &Run<Self::Own>) -> impl Future<Output = ()> + Send;
+    fn gone(&self, run: &Followed<Self::Own>) -> impl Future<Output = ()> + Send;
 }
 
 /// Follows every server until the future is dropped.
@@ -92,7 +92,7 @@ pub(super) async fn follow_all<F: Follower>(follower: &Arc<F>) {
     }
 }
 
-async fn follow<F: Follower>(follower: Arc<F>, run: Arc<Run<F::Own>>) {
+async fn follow<F: Follower>(follower: Arc<F>, run: Arc<Followed<F::Own>>) {
     loop {
         follower.ask(&run).await;
         if run.peer.as_deref().is_some_and(Peer::is_dead) {

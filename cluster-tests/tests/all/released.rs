@@ -31,9 +31,7 @@ set -e
 git cat-file -e "$0"
 mkdir -p "$1/today/src"
 git archive "$0" | tar -x -C "$1"
-sed -i.old '/^\[profile/,$d' "$1/Cargo.toml"
-printf '[profile.dev]\ndebug = false\ndebug-assertions = false\nincremental = false\ncodegen-units = 2\n' >> "$1/Cargo.toml"
-sed -n '/^\[profile.dev.package/,$p' Cargo.toml >> "$1/Cargo.toml"
+grep -q '^\[profile.dev.package\]' "$1/Cargo.toml" || sed -n '/^\[profile.dev.package\]/,/^$/p' Cargo.toml >> "$1/Cargo.toml"
 bytes() { grep -A1 -E '^name = "(bincode|chitchat|quinn|quinn-proto|rmp-serde|rustls|serde_json|socketioxide|zstd)"' "$1"; }
 if [ "$(bytes Cargo.lock)" = "$(bytes "$1/Cargo.lock")" ]; then
     cp Cargo.lock "$1"

@@ -44,7 +44,7 @@ const LONGEST: Duration = Duration::from_secs(20);
 /// How far a question is answered.
 #[derive(Debug, Clone)]
 pub(crate) struct Progress {
-    pub(crate) stage: Stage,
+    pub(crate) stage: QuestionStage,
     /// This server has every message to the room since this time, on its clock. `i64::MAX` if some may be missing at any time.
     pub(crate) whole_since_us: i64,
     /// The runs of servers that have not answered. When the question is over, it may help to ask again.
@@ -53,12 +53,12 @@ pub(crate) struct Progress {
 
 impl Default for Progress {
     fn default() -> Self {
-        Self { stage: Stage::Asked, whole_since_us: i64::MAX, silent: Arc::default() }
+        Self { stage: QuestionStage::Asked, whole_since_us: i64::MAX, silent: Arc::default() }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Stage {
+pub(crate) enum QuestionStage {
     Asked,
     /// The servers that answer quickly have answered.
     Enough,
@@ -198,7 +198,11 @@ impl Kept {
         let Ok(mut asked) = asked else {
             // There are too many requests at the moment. Clients ask again.
             let silent = peers.iter().flat_map(runs_of).collect();
-            progress.send_replace(Progress { stage: Stage::Over, whole_since_us: whole.since_us(), silent });
+            progress.send_replace(Progress {
+                stage: QuestionStage::Over,
+                whole_since_us: whole.since_us(),
+                silent,
+            });
             return;
         };
         // Those that have left do not answer any more. Others may have their messages. One that counts as dead may only stand still.
@@ -244,7 +248,7 @@ impl Kept {
                     let since_us = if silent.is_empty() { whole.since_us() } else { whole.kept_us };
                     let is_known = are_clocks_known && all_keep(&answered, &asked);
                     let whole_since_us = if is_known { since_us } else { i64::MAX };
-                    progress.send_replace(Progress { stage: Stage::Enough, whole_since_us, silent });
+                    progress.send_replace(Progress { stage: QuestionStage::Enough, whole_since_us, silent });
                 }
             }
         }
@@ -262,7 +266,7 @@ impl Kept {
         }
         let is_known = are_clocks_known && all_keep(&answered, &asked);
         let whole_since_us = if is_known { whole.since_us() } else { i64::MAX };
-        progress.send_replace(Progress { stage: Stage::Over, whole_since_us, silent });
+        progress.send_replace(Progress { stage: QuestionStage::Over, whole_since_us, silent });
     }
 
     /// The last message of each run that other servers do not have to send: the one that the clients have seen, or the newest one here if

@@ -12,7 +12,7 @@ use socketioxide_core::adapter::Room;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::questions::{Progress, Stage};
+use super::questions::{Progress, QuestionStage};
 use super::{Kept, LogGuard, client_hash};
 use crate::engine::JOIN_GRACE_US;
 use crate::ids::{RoomKey, RunId};
@@ -212,7 +212,7 @@ impl<H: Host> Return<H> {
             self.known.iter().map(|(room, _)| kept.ask(kept.key(room.as_deref()), &self.of.seen)).collect();
         let mut silent = HashSet::new();
         for question in &mut questions {
-            let progress = question.wait_for(|progress| progress.stage > Stage::Asked).await;
+            let progress = question.wait_for(|progress| progress.stage > QuestionStage::Asked).await;
             let progress = progress.map_or_else(|_| Progress::default(), |progress| progress.clone());
             silent.extend(progress.silent.iter().copied());
             is_whole &= self.of.since_us >= progress.whole_since_us;
@@ -303,7 +303,7 @@ impl<H: Host> Return<H> {
             let mut still = HashSet::new();
             are_whole = true;
             for question in &mut questions {
-                let is_over = |progress: &Progress| progress.stage == Stage::Over;
+                let is_over = |progress: &Progress| progress.stage == QuestionStage::Over;
                 if let Ok(Ok(progress)) = timeout(until - Instant::now(), question.wait_for(is_over)).await {
                     are_whole &= self.of.since_us >= progress.whole_since_us;
                     still.extend(progress.silent.iter().copied());

@@ -1,7 +1,7 @@
 use smallvec::SmallVec;
 use socketioxide_core::adapter::Room;
 
-use super::questions::{Complete, Stage};
+use super::questions::{Complete, QuestionStage};
 use super::returns::{Host, Place, Return, Returning, Said};
 use super::*;
 use crate::engine::tests::{Wire, server};
@@ -51,7 +51,7 @@ impl Servers {
     /// The second server asks the first one. Returns how far its messages go back then.
     async fn whole_since_us(&self, seen: &Seen) -> i64 {
         let mut progress = self.kept[1].ask(self.kept[1].key(Some(ROOM)), seen);
-        let is_over = progress.wait_for(|progress| progress.stage == Stage::Over);
+        let is_over = progress.wait_for(|progress| progress.stage == QuestionStage::Over);
         self.wire.run(is_over).await.unwrap().whole_since_us
     }
 
@@ -106,7 +106,7 @@ async fn a_dead_server_may_only_stand_still() {
     assert!(dead.without_link(LinkState::Dead));
     for is_silent in [true, false] {
         let mut progress = servers.kept[1].ask(servers.kept[1].key(Some(ROOM)), &Seen::new());
-        let progress = progress.wait_for(|progress| progress.stage == Stage::Over).await.unwrap();
+        let progress = progress.wait_for(|progress| progress.stage == QuestionStage::Over).await.unwrap();
         assert_eq!(!progress.silent.is_empty(), is_silent);
         dead.ended(0);
     }
@@ -178,7 +178,7 @@ async fn the_answer_of_a_new_server_waits_for_its_first_heartbeat() {
     tokio::time::sleep(Duration::from_millis(20)).await;
     assert_eq!(servers.kept[1].lock().history.to_room(room, &Seen::new()).len(), 0);
     servers.wire.tell(0);
-    let progress = progress.wait_for(|progress| progress.stage == Stage::Over).await.unwrap();
+    let progress = progress.wait_for(|progress| progress.stage == QuestionStage::Over).await.unwrap();
     assert!(progress.whole_since_us < i64::MAX);
     assert_eq!(servers.kept[1].lock().history.to_room(room, &Seen::new()).len(), 1);
 }

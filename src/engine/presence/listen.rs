@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::GATHER;
 use super::watches::{Over, Untold, WatchedRoom};
-use crate::engine::runs::{Follower, Run, Runs, follow_all};
+use crate::engine::runs::{Followed, Follower, Runs, follow_all};
 use crate::engine::{Ask, Engine, OpenRequest};
 use crate::peers::peer::Peer;
 use crate::wire::extensions::Extension;
@@ -31,7 +31,7 @@ impl Follower for Engine {
         &self.watches.runs
     }
 
-    async fn ask(self: &Arc<Self>, run: &Run<Untold>) {
+    async fn ask(self: &Arc<Self>, run: &Followed<Untold>) {
         // A server that does not name this extension is not linked yet, or is of version 0.1.0: its clients are missing.
         if run.peer.as_ref().is_none_or(|peer| peer.knows(Extension::Presence)) {
             self.watch(run).await;
@@ -40,7 +40,7 @@ impl Follower for Engine {
         self.wake_watches();
     }
 
-    async fn gone(&self, run: &Run<Untold>) {
+    async fn gone(&self, run: &Followed<Untold>) {
         self.watched().iter().for_each(|room| room.gone(run.key));
         self.watches.runs.remove(run.key);
         self.wake_watches();
@@ -72,7 +72,7 @@ impl Engine {
     }
 
     /// Watches the rooms on a server until the request ends, for example because messages were lost.
-    async fn watch(self: &Arc<Self>, run: &Run<Untold>) {
+    async fn watch(self: &Arc<Self>, run: &Followed<Untold>) {
         let (peer, news) = (run.peer.as_ref(), &run.own);
         // If this server has reached its limit of requests, it asks again after the pause.
         let Ok(mut asked) = self.ask(Ask::to_run(Op::WatchClients, ALL, peer), None, &Bytes::new()) else {

@@ -139,7 +139,7 @@ export class AnyServer {
       if (engine.opts.transports?.includes("polling") ?? true) {
         const reason = isBun ? "in Bun" : "because this Socket.IO server does not use the HTTP server of Node.js";
         process.emitWarning(
-          `roomcast cannot pass on requests of clients ${reason}: long-polling ` +
+          `roomcast has no detours for requests of clients ${reason}: long-polling ` +
             "needs sticky sessions in the load balancer. The option anyServer: false of createAdapter hides this warning",
         );
       }
