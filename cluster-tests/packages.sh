@@ -17,7 +17,7 @@ unpack_debian() {
     "${apt[@]}" update
     "${apt[@]}" install --download-only --no-install-recommends "${@:3}"
     find "$root/apt/archives" -name '*.deb' -exec dpkg -x {} "$root" \;
-    ln -sfn usr/lib "$root/lib"
+    ln -s usr/lib usr/lib64 "$root"
 }
 
 # Sets `node` to the command that runs the Node.js of a platform here.
@@ -42,13 +42,6 @@ find_node() {
 for platform in "$@"; do
     node=
     if [ "$platform" != "$host" ]; then find_node "$platform"; fi
-    if [[ $platform != *-musl ]]; then
-        needs=$(readelf --version-info "target/packages/roomcast-$platform/roomcast.node" | grep -o 'GLIBC_[0-9.]*' | sort -V | tail -1)
-        if [ "$(printf '%s\n' "$needs" GLIBC_2.17 | sort -V | tail -1)" != GLIBC_2.17 ]; then
-            echo "$platform: the addon needs $needs, and has to load with 2.17" >&2
-            exit 1
-        fi
-    fi
     env PACKAGES=target/packages PLATFORM="$platform" ${node:+"NODE=$node"} node --test --test-reporter=dot src/nodejs/tests/pack.test.mjs
     echo "$platform: a message has crossed two servers, with Node.js $(${node:-node} --version)"
 done

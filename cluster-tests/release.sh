@@ -17,8 +17,9 @@ rm -f target/package/roomcast-*.crate
 cargo package -p roomcast --no-verify
 tar -xf target/package/roomcast-*.crate -C "$folder"
 target=$PWD/target/release-check
-(cd "$folder"/roomcast-* && cargo build --example hello --target-dir "$target")
-cargo run -q -p roomcast-testing --bin scenario -- --run "$target/debug/examples/hello" split
+(cd "$folder"/roomcast-* && cargo install --locked --path . --features cli --profile addon --bin roomcast --example hello --root "$folder" --target-dir "$target")
+"$folder/bin/roomcast" --version
+cargo run -q -p roomcast-testing --bin scenario -- --run "$folder/bin/hello" split
 
 cd src/nodejs
 npm ci --no-audit --no-fund
@@ -33,9 +34,19 @@ url=file://$PWD
 block() { awk -v text="$2" '/^```/ { if (index(block, text)) { printf "%s", block; exit } block = ""; next } { block = block $0 "\n" }' "$1"; }
 make=$(block docs/test-a-split.md 'cargo new' | sed "s#<URL of this repository>#$url#")
 server=$(block docs/test-a-split.md 'pub async fn serve')
+change=$(block docs/test-a-split.md 'RoomcastAdapter')
+server=${server/"$(sed '/^+/d; s/^.//' <<<"$change")"/"$(sed '/^-/d; s/^.//' <<<"$change")"}
 test=$(block docs/test-a-split.md '#[tokio::test]')
 install=$(block README.md 'npm install' | sed "s#<URL of this repository>#$url#")
-(cd "$folder" && eval "$make" && mkdir tests && echo "$server" >src/lib.rs && echo "$test" >tests/split.rs && cargo check --tests --target-dir "$target")
+(cd "$folder" && eval "$make" && mkdir tests && echo "$server" >src/lib.rs && echo "$test" >tests/split.rs && cargo test --test split --target-dir "$target")
 mkdir "$folder/node" && cd "$folder/node" && npm init -y >/dev/null && eval "$install"
-node -e 'const node = new (require("roomcast").Node)({ listen: "127.0.0.1:0" }); node.drain()'
+timeout 60 node -e '
+  const { Node, createAdapter } = require("roomcast");
+  const start = (...seeds) => new Node({ listen: "127.0.0.1:0", secret: "5f".repeat(32), seeds });
+  const serve = (node) => new (require("socket.io").Server)({ adapter: createAdapter(node) });
+  const first = start();
+  serve(first).on("hello", () => process.exit(0));
+  const second = serve(start(first.address));
+  setInterval(() => second.serverSideEmit("hello"), 100);
+'
 npx roomcast --version

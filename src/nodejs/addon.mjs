@@ -4,7 +4,7 @@
 // `node addon.mjs published linux-arm64 FILE` builds it for another Linux. Needs cargo-zigbuild and the target in Rust.
 
 import { spawnSync } from "node:child_process";
-import { copyFileSync, rmSync } from "node:fs";
+import { copyFileSync, readFileSync, rmSync } from "node:fs";
 
 // With the oldest glibc that Rust supports, the addon loads on every Linux that has one.
 const TARGETS = {
@@ -33,3 +33,8 @@ const messages = stdout.toString().split("\n").filter((line) => line.startsWith(
 // A server may have the old file loaded: it ends when that is overwritten.
 rmSync(file, { force: true });
 copyFileSync(messages.find(({ target }) => target?.name === "roomcast_nodejs").filenames[0], file);
+const tooNew = platform && readFileSync(file, "latin1").match(/GLIBC_2\.\d+/g)?.find((version) => version.split(".")[1] > 17);
+if (tooNew) {
+  console.error(`the addon for ${platform} needs ${tooNew}, and has to load with 2.17`);
+  process.exit(1);
+}

@@ -9,6 +9,7 @@ import { copyFileSync, cpSync, mkdirSync, readFileSync, rmSync, symlinkSync, wri
 import { join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { getPlatform } from "./dist/native.js";
+import { readLicences } from "./licences.mjs";
 
 const PLATFORMS = ["linux-x64", "linux-x64-musl", "linux-arm64", "linux-arm64-musl", "darwin-x64", "darwin-arm64", "win32-x64"];
 const here = fileURLToPath(new URL(".", import.meta.url));
@@ -39,16 +40,18 @@ for (const name of Object.keys(common.dependencies)) {
   symlinkSync(join(here, "node_modules", name), join(modules, name), "junction");
 }
 
+const licences = readLicences();
 for (const platform of platforms.length ? platforms : [getPlatform()]) {
   const [os, cpu, libc = "glibc"] = platform.split("-");
   const addon = write(`roomcast-${platform}`, {
     description: `The addon of roomcast for ${platform}`,
     main: "roomcast.node",
-    files: ["roomcast.node"],
+    files: ["roomcast.node", "THIRD-PARTY-LICENSES"],
     os: [os],
     cpu: [cpu],
     ...(os === "linux" ? { libc: [libc] } : {}),
   });
+  writeFileSync(join(addon, "THIRD-PARTY-LICENSES"), licences);
   symlinkSync(addon, join(modules, `roomcast-${platform}`), "junction");
   const file = join(addon, "roomcast.node");
   if (platforms.length) {

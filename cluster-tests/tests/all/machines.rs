@@ -17,6 +17,7 @@ use crate::program::{self, Process, Server, get, until};
 /// Six machines in a network without a default route. The last two have no address yet.
 const MACHINES: &str = r#"
 set -e
+PATH=$PATH:/usr/sbin
 mount -t tmpfs none /run
 ip link add bridge type bridge
 ip link set bridge up

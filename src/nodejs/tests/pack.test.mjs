@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
-import { cpSync, existsSync, readdirSync, renameSync, writeFileSync } from "node:fs";
+import { cpSync, existsSync, readFileSync, readdirSync, renameSync, writeFileSync } from "node:fs";
 import { basename, dirname, join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { test } from "node:test";
@@ -74,7 +74,8 @@ test("the packages to publish have the files that they need, and work where they
   const [main, addon] = ["roomcast", `roomcast-${platform}`].map((name) => join(published, name));
   const packed = pack(main, project);
   assert.deepEqual(files(packed), ["LICENSE", "README.md", ...built, "package.json"].sort());
-  assert.deepEqual(readdirSync(addon).sort(), ["LICENSE", "package.json", "roomcast.node"]);
+  assert.deepEqual(readdirSync(addon).sort(), ["LICENSE", "THIRD-PARTY-LICENSES", "package.json", "roomcast.node"]);
+  assert.match(readFileSync(join(addon, "THIRD-PARTY-LICENSES"), "utf8"), /^quinn \d.*Permission is hereby granted/ms);
 
   // npm takes an addon for another platform only as an optional dependency, and with these flags.
   const [os, cpu, libc = "glibc"] = platform.split("-");
