@@ -102,7 +102,7 @@ semver:
     for released in 82a755f 7396061; do cargo semver-checks --package roomcast --baseline-rev $released --release-type minor || exit 1; done
 
 # All that can be checked before a release: licences, vulnerabilities, the API, links, the workflow, and both packages where users install them.
-release: deny deny-advisories docs semver
+release: deny deny-advisories docs semver packages
     cluster-tests/release.sh
 
 # Plays one scenario with simulated servers and prints its story: `just partition split 7`; `split 7 20` takes 20 servers, and

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds both packages as they are published, and runs them outside of the checkout: for `just release`.
+# Builds the crate as it is published, and both languages from git, and runs them outside of the checkout: for `just release`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # A test that lacks a tool fails.
@@ -20,13 +20,6 @@ target=$PWD/target/release-check
 (cd "$folder"/roomcast-* && cargo install --locked --path . --features cli --profile addon --bin roomcast --example hello --root "$folder" --target-dir "$target")
 "$folder/bin/roomcast" --version
 cargo run -q -p roomcast-testing --bin scenario -- --run "$folder/bin/hello" split
-
-cd src/nodejs
-npm ci --no-audit --no-fund
-npm run build
-npm run addon published
-node --test tests/pack.test.mjs
-cd ../..
 
 # Both languages from the URL of the repository, as the README and the page on splits say. That is the last commit, without changes since.
 url=file://$PWD
