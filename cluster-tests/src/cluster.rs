@@ -81,6 +81,8 @@ struct Server {
     is_running: bool,
     is_frozen: bool,
     rooms: BTreeSet<String>,
+    /// When its client has joined the lobby.
+    in_lobby_since: Duration,
     traffic: Option<Ask>,
     /// Whether the server watches the clients in [`WATCHED`].
     watches: bool,
@@ -283,6 +285,7 @@ impl Cluster {
             self.kill(server).await;
         }
         self.start_server(server).await;
+        self.servers[server].in_lobby_since = self.now();
         let Server { rooms, traffic, watches, .. } = self.servers[server].clone();
         for ask in rooms.into_iter().map(Ask::Join).chain(traffic) {
             self.backend.ask(server, ask);

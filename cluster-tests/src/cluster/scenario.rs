@@ -22,6 +22,9 @@ const ON_SERVER: Duration = Duration::from_secs(120);
 const LARGE: usize = 30;
 
 #[doc(hidden)]
+/// A command may or may not reach clients that have joined less than this before: see "the exact moment of a command" in `docs/contract.md`.
+const UNCERTAIN: Duration = Duration::from_millis(3);
+
 impl Cluster {
     /// Starts simulated servers, plays `scenario`, heals everything and checks what happened; returns the history.
     ///
@@ -60,7 +63,9 @@ impl Cluster {
 
     /// The client of a server joins a room.
     pub async fn join(&mut self, server: usize, room: &str) {
-        self.servers[server].rooms.insert(room.to_owned());
+        if self.servers[server].rooms.insert(room.to_owned()) && room == LOBBY {
+            self.servers[server].in_lobby_since = self.now();
+        }
         self.backend.ask(server, Ask::Join(room.to_owned()));
     }
 
@@ -84,6 +89,10 @@ impl Cluster {
 
     /// A server orders all clients in the lobby to join a room, whose name begins with `ordered-`. Nobody leaves it.
     pub async fn order(&mut self, server: usize, room: &str) {
+        let last = self.servers.iter().map(|server| server.in_lobby_since).max().unwrap_or_default();
+        if self.now() < last + UNCERTAIN {
+            self.sleep(UNCERTAIN).await;
+        }
         if let Answer::Unable = self.backend.ask(server, Ask::Order(room.to_owned())) {
             return;
         }
