@@ -76,7 +76,7 @@ impl Rooms {
 
     /// Converts a time of [`now_us`](Self::now_us) to one of [`now_ms`](Self::now_ms).
     pub(crate) fn to_ms(&self, at_us: u64) -> u64 {
-        self.now_ms().saturating_sub(self.now_us().saturating_sub(at_us) / 1000)
+        self.run_time.of_plain(at_us) / 1000
     }
 
     /// Converts a time of [`now_ms`](Self::now_ms) to one of [`now_us`](Self::now_us), which is at most a millisecond later than the true

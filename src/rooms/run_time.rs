@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 const LOOK_US: u64 = 400_000;
 /// Pauses are looked for at most this often. In between, a thread reads the clock without a lock.
 const LOOK_AGAIN_US: u64 = 50_000;
-/// The number of pauses that [`RunTime::to_plain`] knows.
+/// The number of pauses that [`RunTime::to_plain`] and [`RunTime::of_plain`] know.
 const KNOWN_PAUSES: usize = 64;
 /// A pause of this length is logged.
 pub(crate) const LONG_PAUSE: Duration = Duration::from_secs(1);
@@ -72,6 +72,20 @@ impl RunTime {
         let pauses = self.pauses.lock();
         let next = pauses.last.iter().find(|(ended_us, _)| run_us < *ended_us);
         run_us + next.map_or(pauses.total_us, |(_, before_us)| *before_us)
+    }
+
+    /// Converts a time of the plain clock to one of [`now_us`](Self::now_us).
+    pub(crate) fn of_plain(&self, plain_us: u64) -> u64 {
+        self.look(|pauses, _| {
+            let mut paused_us = pauses.total_us;
+            for &(ended_us, before_us) in pauses.last.iter().rev() {
+                if plain_us >= ended_us + before_us {
+                    return plain_us.saturating_sub(paused_us).max(ended_us);
+                }
+                paused_us = before_us;
+            }
+            plain_us.saturating_sub(paused_us)
+        })
     }
 
     /// How long this process has stood still in total.
@@ -135,7 +149,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[tokio::test(start_paused = true)]
-    async fn a_time_before_a_pause_is_found_on_the_plain_clock() {
+    async fn a_time_before_a_pause_is_found_on_the_other_clock() {
         let (started, mut times) = (Instant::now(), Vec::new());
         let time = RunTime::new(started);
         time.watch(true);
@@ -147,7 +161,7 @@ mod tests {
             }
         }
         for (run_us, plain_us) in times {
-            assert_eq!(time.to_plain(run_us), plain_us);
+            assert_eq!((time.to_plain(run_us), time.of_plain(plain_us)), (plain_us, run_us));
         }
     }
 

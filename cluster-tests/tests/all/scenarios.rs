@@ -189,6 +189,30 @@ fn a_server_that_leaves_waits_for_a_lost_link() {
     }
 }
 
+/// The sender hears of the join only after the pause. The message must not seem as much older than the join as the pause was long.
+#[test]
+fn a_join_right_before_a_pause_of_the_sender_misses_nothing() {
+    const LONG: Duration = Duration::from_secs(10);
+    let mut simulation = Simulation::new(1, |_| {});
+    (0..2).for_each(|server| simulation.start(server, 2));
+    simulation.run(Duration::from_secs(2));
+    simulation.rule(1, 0, &Rule::cut());
+    let heard = Arc::new(AtomicUsize::new(0));
+    let hears = Arc::clone(&heard);
+    simulation.on(1, LONG, async move |node| {
+        let client = node.namespace("/").unwrap().connect(move |_| _ = hears.fetch_add(1, Ordering::Relaxed));
+        client.join("room").unwrap();
+        std::mem::forget(client);
+    });
+    simulation.on(0, LONG, async |node| _ = node.namespace("/").unwrap().to("room").emit("text").unwrap());
+    simulation.freeze(0);
+    simulation.rule(1, 0, &Rule::default());
+    simulation.run(Duration::from_secs(2));
+    simulation.thaw(0);
+    simulation.run(LONG);
+    assert_eq!(heard.load(Ordering::Relaxed), 1);
+}
+
 /// The other server gives it up meanwhile, and nothing is said that it could miss.
 #[test]
 fn a_watch_goes_on_after_a_long_pause_of_a_calm_cluster() {
