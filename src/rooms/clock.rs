@@ -63,16 +63,24 @@ impl Difference {
         let sum_us = theirs_us.map_or(0, |theirs| theirs.saturating_add(smallest));
         // One of the two differences is out of date. The peer also replaces its own.
         self.smallest = Some(if sum_us < -DRIFT_US { difference } else { smallest });
-        self.drifted_us = if sum_us < -DRIFT_US { Some(now_us) } else { self.drifted_us };
+        let fell_us = self.before.take().map_or(0, |before| difference.saturating_sub(before));
+        // Also if a jump has ended the last link: messages from before the jump would seem that much older than they are.
+        if sum_us < -DRIFT_US || fell_us <= -JUMP_US {
+            self.drifted_us = Some(now_us);
+        }
         (self.noted_us, self.theirs) = (now_us, theirs_us);
         let is_same = |jumped_us| now_us.saturating_sub(jumped_us) < SAME_JUMP_US;
-        let fell_us = self.before.take().map_or(0, |before| difference.saturating_sub(before));
         let by_us = sum_us.min(fell_us);
         if by_us > -JUMP_US || self.jumped_us.is_some_and(is_same) {
             return None;
         }
         self.jumped_us = Some(now_us);
         Some(by_us.unsigned_abs())
+    }
+
+    /// Whether the last heartbeat has shown that a difference was out of date.
+    pub(crate) fn was_outdated(&self) -> bool {
+        self.drifted_us == Some(self.noted_us)
     }
 
     /// Checks whether messages are late that arrive now and were emitted before a time on the clock of the peer. If they are, returns this

@@ -397,8 +397,9 @@ impl Reader {
         }
         let told = self.difference.told_us();
         self.peer.difference_us.store(told.unwrap_or(i64::MAX), Ordering::Release);
-        if before.zip(told).is_some_and(|(before, told)| before.saturating_sub(told) > FELL_US) {
-            // The clock of this server has stood still. Until the peer knows this, it takes messages of this server for late ones.
+        let has_fallen = before.zip(told).is_some_and(|(before, told)| before.saturating_sub(told) > FELL_US);
+        if has_fallen || self.difference.was_outdated() {
+            // A clock has jumped or stood still. Until both servers know by how much, they get the times of messages and joins wrong.
             self.signal(&self.signals.ack);
         }
         if self.peer.slot == PeerSlot::EMITTER {

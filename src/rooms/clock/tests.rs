@@ -185,6 +185,19 @@ fn a_jump_that_ended_the_link_is_reported_on_the_next() {
 }
 
 #[test]
+fn messages_from_before_a_jump_that_ended_the_link_do_not_seem_old() {
+    let mut difference = Difference::after(Some(5_000_300));
+    difference.note(10_000_300, 35_000_000, None);
+    assert!(difference.was_outdated());
+    // The message is from a moment ago, right before the jump.
+    assert_eq!(difference.given_us(10_000_400, 4_999_000), None);
+    assert_eq!(difference.late_since(10_000_400, 4_999_000), None);
+    difference.note(16_000_300, 41_000_000, Some(25_000_300));
+    assert!(!difference.was_outdated());
+    assert_eq!(difference.given_us(16_000_300, 41_000_000), Some(16_000_000));
+}
+
+#[test]
 fn converted_times_are_never_negative() {
     assert_eq!(to_own_clock(0, 5_000_300), 0);
     assert_eq!(at_most_now(7, i64::MIN, 0, 0), 0);
