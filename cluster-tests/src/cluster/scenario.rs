@@ -21,10 +21,10 @@ const ON_SERVER: Duration = Duration::from_secs(120);
 /// From this number of servers on, they run on all processors. With fewer, the threads would mostly wait for each other.
 const LARGE: usize = 30;
 
-#[doc(hidden)]
 /// A command may or may not reach clients that have joined less than this before: see "the exact moment of a command" in `docs/contract.md`.
 const UNCERTAIN: Duration = Duration::from_millis(3);
 
+#[doc(hidden)]
 impl Cluster {
     /// Starts simulated servers, plays `scenario`, heals everything and checks what happened; returns the history.
     ///
