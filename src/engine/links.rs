@@ -142,6 +142,11 @@ impl LinkHost for Engine {
         }
     }
 
+    fn jumped(&self) {
+        #[cfg(feature = "events")]
+        self.clock_jumped();
+    }
+
     fn members(&self, for_emitter: bool, seen: &mut u64) -> Option<Bytes> {
         let directory = self.directory.load();
         let is_new = std::mem::replace(seen, directory.version) != directory.version;

@@ -84,6 +84,8 @@ pub(crate) struct Missed {
     /// The runs that did not answer the last question in time. Clients hardly wait for them.
     slow: Mutex<HashSet<RunId>>,
     clocks: Clocks,
+    /// When this server last noticed that a clock has jumped.
+    jumped_us: Mutex<Option<i64>>,
 }
 
 /// The kept messages of one namespace.
@@ -215,6 +217,12 @@ impl Engine {
             let now_us = kept.now_us();
             kept.complete.lock().values_mut().for_each(|complete| *complete = Complete::since(now_us));
         }
+    }
+
+    /// After a jump, the ticket of a client can seem newer than messages that it has missed. Clients that are away now hear that
+    /// something may be missing.
+    pub(super) fn clock_jumped(&self) {
+        *self.missed.jumped_us.lock() = Some(self.now_i64());
     }
 
     /// This server has another incarnation now. Clients may have tickets of the earlier one.

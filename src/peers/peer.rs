@@ -18,6 +18,7 @@ use crate::peers::held::Held;
 use crate::peers::inbox::Inbox;
 use crate::peers::link::{IDLE_PAUSE_MS, Link};
 use crate::peers::outbox::{Gap, Next, Outbox};
+use crate::rooms::clock::Difference;
 use crate::transport::endpoint::MAX_DETOURS;
 use crate::wire::extensions::{Extension, Extensions};
 use crate::wire::{Frame, Kind, Resume};
@@ -37,6 +38,8 @@ pub(crate) struct Peer {
     pub(super) inbox: Mutex<Option<Inbox>>,
     /// Messages of the last link that wait for older ones. Taken by the next link.
     pub(crate) held: Mutex<Held>,
+    /// What the last link has measured of the clocks.
+    pub(crate) last_difference: Mutex<Difference>,
     /// A [`LinkState`].
     state: AtomicU8,
     link: ArcSwapOption<Link>,
@@ -105,6 +108,7 @@ impl Peer {
             outbox: Mutex::new(Outbox::new(epoch)),
             inbox: Mutex::new(Some(Inbox::default())),
             held: Mutex::default(),
+            last_difference: Mutex::default(),
             state: AtomicU8::new(LinkState::New as u8),
             link: ArcSwapOption::empty(),
             applied: AtomicU64::new(0),

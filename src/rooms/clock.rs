@@ -42,6 +42,8 @@ pub(crate) struct Difference {
     theirs: Option<i64>,
     /// The difference that the last link has reported to the peer. None after the first heartbeat.
     before: Option<i64>,
+    /// The difference that the peer has reported on the last link. None when it has reported a new one.
+    theirs_before: Option<i64>,
     /// When a jump was last reported.
     jumped_us: Option<u64>,
     /// When a difference was last out of date.
@@ -49,10 +51,15 @@ pub(crate) struct Difference {
 }
 
 impl Difference {
-    /// The difference for a new link, which has to be measured anew. `before` is the difference that the last link [told](Self::told_us).
-    /// It shows a jump that has ended the last link.
-    pub(crate) fn after(before: Option<i64>) -> Self {
-        Self { before, ..Self::default() }
+    /// The difference for the next link, which has to be measured anew. It remembers enough to notice a jump that has ended this link, or
+    /// an earlier one.
+    pub(crate) fn for_next_link(&self) -> Self {
+        Self {
+            before: self.told_us().or(self.before),
+            theirs_before: self.theirs.or(self.theirs_before),
+            drifted_us: self.drifted_us,
+            ..Self::default()
+        }
     }
 
     /// Updates the difference with a heartbeat: its time on the clock of the peer, and the difference that the peer has measured. If a
@@ -70,7 +77,10 @@ impl Difference {
         }
         (self.noted_us, self.theirs) = (now_us, theirs_us);
         let is_same = |jumped_us| now_us.saturating_sub(jumped_us) < SAME_JUMP_US;
-        let by_us = sum_us.min(fell_us);
+        // A jump in the other direction shows only in the difference of the peer, because a late heartbeat also makes the own one larger.
+        let theirs_fell_us =
+            theirs_us.and_then(|theirs| Some(theirs.saturating_sub(self.theirs_before.take()?)));
+        let by_us = sum_us.min(fell_us).min(theirs_fell_us.unwrap_or(0));
         if by_us > -JUMP_US || self.jumped_us.is_some_and(is_same) {
             return None;
         }

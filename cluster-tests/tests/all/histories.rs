@@ -174,6 +174,21 @@ struct Clients {
 }
 
 impl Clients {
+    /// Serves clients on all servers. None is connected yet.
+    async fn of(cluster: &mut Cluster) -> Self {
+        let mut clients = Self {
+            doors: Vec::new(),
+            said: Arc::default(),
+            killed: BTreeMap::new(),
+            pages: (0..CLIENTS).map(|_| Arc::default()).collect(),
+            at: (0..CLIENTS).map(|_| None).collect(),
+        };
+        for server in 0..SERVERS {
+            clients.serve(cluster, server).await;
+        }
+        clients
+    }
+
     /// A client that has last `heard` of its server at a time goes to one that runs, after a while.
     async fn go(&mut self, cluster: &mut Cluster, client: usize, heard: Duration) {
         self.at[client] = None;
@@ -181,6 +196,10 @@ impl Clients {
         cluster.sleep(away).await;
         let running: Vec<usize> = cluster.running().collect();
         let server = running[cluster.pick(0..running.len() as u64) as usize];
+        self.arrive(cluster, client, server, heard).await;
+    }
+
+    async fn arrive(&mut self, cluster: &mut Cluster, client: usize, server: usize, heard: Duration) {
         let (door, page) = (self.doors[server].clone(), Arc::clone(&self.pages[client]));
         let now = cluster.now();
         let says = page.lock().says(now, heard);
@@ -274,16 +293,7 @@ impl Clients {
 fn play(seed: u64) {
     let setup = Setup { servers: SERVERS, seed, repeat: format!("ROOMCAST_SEED={seed}"), ..Setup::default() };
     Cluster::simulate(setup, async |cluster| {
-        let mut clients = Clients {
-            doors: Vec::new(),
-            said: Arc::default(),
-            killed: BTreeMap::new(),
-            pages: (0..CLIENTS).map(|_| Arc::default()).collect(),
-            at: (0..CLIENTS).map(|_| None).collect(),
-        };
-        for server in 0..SERVERS {
-            clients.serve(cluster, server).await;
-        }
+        let mut clients = Clients::of(cluster).await;
         for client in 0..CLIENTS {
             clients.go(cluster, client, Duration::ZERO).await;
         }
@@ -309,4 +319,27 @@ fn clients_that_move_between_disturbed_servers_have_every_message() {
     let number = |name: &str, or: u64| std::env::var(name).map_or(or, |number| number.parse().unwrap());
     let first = number("ROOMCAST_SEED", 1);
     (first..first + number("ROOMCAST_SEEDS", 2)).for_each(play);
+}
+
+/// After the jump, its ticket seems newer than the messages that it has missed.
+#[test]
+fn a_client_that_is_away_while_a_clock_jumps_hears_that_something_is_missing() {
+    Cluster::simulate(Setup { servers: SERVERS, ..Setup::default() }, async |cluster| {
+        let (mut clients, second) = (Clients::of(cluster).await, Duration::from_secs(1));
+        clients.arrive(cluster, 0, 0, Duration::ZERO).await;
+        // How often it was told so, after it has gone to server 1 for the first and the second time.
+        let mut told = Vec::new();
+        for jump in [20 * second, Duration::ZERO] {
+            cluster.sleep(second).await;
+            let heard = cluster.now();
+            clients.at[0] = None;
+            cluster.sleep(second).await;
+            cluster.simulation().jump_clock(1, jump);
+            cluster.sleep(3 * second).await;
+            clients.arrive(cluster, 0, 1, heard).await;
+            cluster.sleep(second).await;
+            told.push(std::mem::take(&mut clients.pages[0].lock().incomplete));
+        }
+        assert!(told[0] > 0 && told[1] == 0, "{told:?}: {:#?}", clients.wrong(&clients.pages[0].lock()));
+    });
 }

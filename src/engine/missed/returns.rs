@@ -219,6 +219,7 @@ impl<H: Host> Return<H> {
         }
         // The answers also had clocks of other servers.
         let mut places = Vec::new();
+        is_whole &= kept.engine.missed.jumped_us.lock().is_none_or(|jumped_us| jumped_us < self.of.since_us);
         for (room, first) in std::mem::take(&mut self.known) {
             let since_us = kept.to_own_clock(first);
             is_whole &= since_us.is_some();

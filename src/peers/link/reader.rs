@@ -94,7 +94,8 @@ impl Reader {
     ) -> Self {
         let Ends { peer, host, signals } = ends;
         // Reset, so that the writer does not tell the peer the difference of the last link.
-        let before = Some(peer.difference_us.swap(i64::MAX, Ordering::AcqRel)).filter(|us| *us != i64::MAX);
+        peer.difference_us.store(i64::MAX, Ordering::Release);
+        let difference = peer.last_difference.lock().for_next_link();
         let held = std::mem::take(&mut *peer.held.lock());
         Self {
             reader,
@@ -106,7 +107,7 @@ impl Reader {
             resume: Some(resume),
             epoch: 0,
             has_started: false,
-            difference: Difference::after(before),
+            difference,
             late_us: None,
             round_trip_us: u64::MAX,
             unacked: 0,
@@ -394,6 +395,7 @@ impl Reader {
         if let Some(by_us) = self.difference.note(now_us, heartbeat.clock_us, heartbeat.difference_us) {
             tracing::warn!(peer = %self.peer.id, by_ms = by_us / 1000,
                 "the clock of this server or of the other one has jumped: one of the machines was paused or migrated");
+            self.host.jumped();
         }
         let told = self.difference.told_us();
         self.peer.difference_us.store(told.unwrap_or(i64::MAX), Ordering::Release);
@@ -441,6 +443,7 @@ impl Drop for Reader {
     /// Keeps the messages that wait, because the peer does not send them again. The next link delivers them. If no link comes soon, a task
     /// does.
     fn drop(&mut self) {
+        *self.peer.last_difference.lock() = self.difference.clone();
         // Without a runtime, this server has stopped.
         if self.held.is_waiting()
             && let Ok(runtime) = Handle::try_current()

@@ -173,22 +173,35 @@ fn a_jump_is_reported_once_and_measured_at_once() {
     assert_eq!((difference.told_us(), difference.theirs_us()), (Some(300 - 15_000_000), Some(15_000_300)));
 }
 
+/// For the link after one on which the clock of the peer was 5 s behind.
+fn next_link() -> Difference {
+    let mut difference = Difference::default();
+    difference.note(9_000_300, 4_000_000, Some(300 - 5_000_000));
+    difference.for_next_link()
+}
+
 #[test]
 fn a_jump_that_ended_the_link_is_reported_on_the_next() {
-    let before = Some(5_000_300);
     // A first heartbeat that is late is not a jump, and neither is one that is less than half a second too early.
-    assert_eq!(Difference::after(before).note(12_000_000, 5_000_000, None), None);
-    assert_eq!(Difference::after(before).note(10_000_300, 5_400_000, None), None);
-    let mut difference = Difference::after(before);
+    assert_eq!(next_link().note(12_000_000, 5_000_000, None), None);
+    assert_eq!(next_link().note(10_000_300, 5_400_000, None), None);
+    let mut difference = next_link();
     assert_eq!(difference.note(10_000_300, 35_000_000, None), Some(30_000_000));
     assert_eq!(difference.note(10_500_300, 35_500_000, Some(25_000_300)), None);
+    // The own clock has jumped.
+    let mut difference = next_link();
+    assert_eq!(difference.note(40_000_300, 5_000_000, None), None);
+    assert_eq!(difference.note(40_500_300, 5_500_000, Some(300 - 35_000_000)), Some(30_000_000));
 }
 
 #[test]
 fn messages_from_before_a_jump_that_ended_the_link_do_not_seem_old() {
-    let mut difference = Difference::after(Some(5_000_300));
-    difference.note(10_000_300, 35_000_000, None);
+    // One link ends before its first heartbeat, and one right after it.
+    let mut difference = next_link().for_next_link();
+    difference.note(10_000_200, 34_999_900, None);
     assert!(difference.was_outdated());
+    let mut difference = difference.for_next_link();
+    difference.note(10_000_300, 35_000_000, None);
     // The message is from a moment ago, right before the jump.
     assert_eq!(difference.given_us(10_000_400, 4_999_000), None);
     assert_eq!(difference.late_since(10_000_400, 4_999_000), None);
