@@ -71,13 +71,13 @@ impl Difference {
         // One of the two differences is out of date. The peer also replaces its own.
         self.smallest = Some(if sum_us < -DRIFT_US { difference } else { smallest });
         let fell_us = self.before.take().map_or(0, |before| difference.saturating_sub(before));
-        // Also if a jump has ended the last link: messages from before the jump would seem that much older than they are.
+        // After a jump that has ended the last link, the new difference does not fit older messages: they would seem too old.
         if sum_us < -DRIFT_US || fell_us <= -JUMP_US {
             self.drifted_us = Some(now_us);
         }
         (self.noted_us, self.theirs) = (now_us, theirs_us);
         let is_same = |jumped_us| now_us.saturating_sub(jumped_us) < SAME_JUMP_US;
-        // A jump in the other direction shows only in the difference of the peer, because a late heartbeat also makes the own one larger.
+        // If the own clock jumps ahead, the own difference grows, as it does with a late heartbeat. Only that of the peer falls.
         let theirs_fell_us =
             theirs_us.and_then(|theirs| Some(theirs.saturating_sub(self.theirs_before.take()?)));
         let by_us = sum_us.min(fell_us).min(theirs_fell_us.unwrap_or(0));

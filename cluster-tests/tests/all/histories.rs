@@ -327,7 +327,7 @@ fn a_client_that_is_away_while_a_clock_jumps_hears_that_something_is_missing() {
     Cluster::simulate(Setup { servers: SERVERS, ..Setup::default() }, async |cluster| {
         let (mut clients, second) = (Clients::of(cluster).await, Duration::from_secs(1));
         clients.arrive(cluster, 0, 0, Duration::ZERO).await;
-        // How often it was told so, after it has gone to server 1 for the first and the second time.
+        // How often the client heard that something is missing: on a return with a jump, and on one without.
         let mut told = Vec::new();
         for jump in [20 * second, Duration::ZERO] {
             cluster.sleep(second).await;

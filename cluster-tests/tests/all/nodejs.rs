@@ -15,7 +15,7 @@ use crate::program::{self, Process};
 
 /// More than all of them take on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(600);
-/// What Node.js is called with to compile TypeScript. That is over before its optimisations pay.
+/// The arguments of Node.js that compile TypeScript. The run is so short that it is faster without the optimiser of Node.js.
 pub(crate) const COMPILER: [&str; 2] = ["--no-opt", "node_modules/typescript/bin/tsc"];
 /// The one in `src/nodejs/tests/cluster.mjs`.
 const SECRET: &str = "5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f";

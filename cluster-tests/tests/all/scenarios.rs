@@ -189,7 +189,7 @@ fn a_server_that_leaves_waits_for_a_lost_link() {
     }
 }
 
-/// The sender hears of the join only after the pause. The message must not seem as much older than the join as the pause was long.
+/// The sender hears of the join only after the pause. The message keeps its time, so it does not seem older than the join.
 #[test]
 fn a_join_right_before_a_pause_of_the_sender_misses_nothing() {
     const LONG: Duration = Duration::from_secs(10);
