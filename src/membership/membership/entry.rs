@@ -11,12 +11,12 @@ use crate::ids::Incarnation;
 use crate::membership::servers::Run;
 use crate::peers::actor::PeerActor;
 use crate::peers::handshake::CloseCode;
-use crate::peers::link::Link;
+use crate::peers::link::{IDLE_PAUSE_MS, Link};
 use crate::peers::peer::Peer;
 use crate::tasks;
 use crate::transport::knock::is_refused;
 
-/// After this many ticks in which packets had no answer, this server knocks at the port of the other one.
+/// After this many ticks without an answer, this server knocks at the port of the other one.
 const UNANSWERED_TICKS: u32 = 2;
 
 /// The actor of one incarnation of another server.
@@ -25,20 +25,40 @@ pub(super) struct Entry {
     pub(super) peer: Arc<Peer>,
     /// When the server last had a link or was a member.
     pub(super) needed_ms: u64,
-    /// How many packets the link had sent and received when it was last looked at.
-    packets: (u64, u64),
-    /// For how many ticks packets were sent and none came.
-    unanswered: u32,
+    unanswered: Unanswered,
     /// Whether [`knock`] has closed the link.
     has_crashed: Arc<AtomicBool>,
     /// Whether a firewall refuses knocks, although the server runs.
     is_guarded: bool,
 }
 
+/// Counts the ticks in which a packet should have come over a link, and none did.
+#[derive(Default)]
+struct Unanswered {
+    /// How many packets the link had sent and received when it was last looked at.
+    packets: (u64, u64),
+    ticks: u32,
+}
+
+impl Unanswered {
+    /// Returns whether it is time to knock. A packet should come if one was sent, or if a heartbeat is missing. Sent packets alone are not
+    /// enough: after slow answers, QUIC repeats a heartbeat so rarely that the link would end first.
+    fn tick(&mut self, (sent, received): (u64, u64), lacks_heartbeat: bool) -> bool {
+        let (sent_before, received_before) = std::mem::replace(&mut self.packets, (sent, received));
+        if received != received_before {
+            self.ticks = 0;
+        } else if sent != sent_before || lacks_heartbeat {
+            self.ticks += 1;
+            return self.ticks == UNANSWERED_TICKS;
+        }
+        false
+    }
+}
+
 impl Entry {
     pub(super) fn new(actor: Addr<PeerActor>, peer: Arc<Peer>, now_ms: u64) -> Self {
-        let (packets, unanswered, has_crashed, is_guarded) = Default::default();
-        Self { actor, peer, needed_ms: now_ms, packets, unanswered, has_crashed, is_guarded }
+        let (unanswered, has_crashed, is_guarded) = Default::default();
+        Self { actor, peer, needed_ms: now_ms, unanswered, has_crashed, is_guarded }
     }
 
     pub(super) fn run(&self) -> Run {
@@ -66,22 +86,15 @@ impl Entry {
     pub(super) fn check(&mut self, now_ms: u64, runtime: &Handle) {
         // An idle link is looked at only when a heartbeat is missing: with many servers, the numbers of QUIC take noticeable time.
         let Some(link) = self.peer.link().filter(|_| self.peer.is_quiet(now_ms, 0)) else {
-            self.unanswered = 0;
+            self.unanswered.ticks = 0;
             return;
         };
-        let before = std::mem::replace(&mut self.packets, link.packets());
-        if before.1 != self.packets.1 {
-            self.unanswered = 0;
-            return;
-        }
-        if before.0 == self.packets.0 {
-            return;
-        }
-        self.unanswered += 1;
+        let lacks_heartbeat = now_ms.saturating_sub(self.peer.heard_ms()) >= IDLE_PAUSE_MS;
+        let is_due = self.unanswered.tick(link.packets(), lacks_heartbeat);
         let addr = self.peer.advertise;
         // Behind a router, another address may be closed for all but the link.
         let is_direct = (link.remote().ip().to_canonical(), link.remote().port()) == (addr.ip(), addr.port());
-        if self.unanswered == UNANSWERED_TICKS && is_direct && !self.is_guarded {
+        if is_due && is_direct && !self.is_guarded {
             let (peer, has_crashed) = (Arc::clone(&self.peer), Arc::clone(&self.has_crashed));
             tasks::spawn_on(runtime, async move {
                 // The only packet that the other system refuses in a second has to be a knock, not a message or gossip.
@@ -100,5 +113,23 @@ async fn knock(addr: SocketAddr, link: &Link, has_crashed: &AtomicBool) {
     if is_refused(addr, || link.packets().1 != received || link.is_closed()).await {
         has_crashed.store(true, Ordering::Release);
         link.close(CloseCode::Silent, "nobody listens at the port");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_knocks_once_when_packets_are_unanswered_or_a_heartbeat_is_missing() {
+        let knocks = |ticks: [(u64, u64); 4], lacks_heartbeat| {
+            let mut unanswered = Unanswered::default();
+            ticks.map(|packets| unanswered.tick(packets, lacks_heartbeat))
+        };
+        let once = [false, false, true, false];
+        assert_eq!(knocks([(1, 1), (2, 1), (3, 1), (4, 1)], false), once);
+        assert_eq!(knocks([(1, 1); 4], true), once, "QUIC repeats nothing in time");
+        assert_eq!(knocks([(1, 1); 4], false), [false; 4], "QUIC has acknowledged all");
+        assert_eq!(knocks([(1, 1), (2, 1), (3, 2), (4, 2)], true), [false; 4], "the server answers");
     }
 }
