@@ -121,9 +121,12 @@ const operations = {
     });
   },
   // A client that was never here says that it has been away, with tickets that are not its own, or of another room. Returns the messages that
-  // are older than the last ones that others had when it came.
+  // all others had when it came.
   async spy() {
     const known = newest();
+    // A message that is still on its way to a server is not from before.
+    const hasKnown = ({ got }) => [...got].every(([key, list]) => list.at(-1) >= known.get(key));
+    while (!clients.every(hasKnown)) await sleep(5);
     const url = `http://127.0.0.1:${proxy.address().port}`;
     const [room, other] = clients[0].rooms;
     const listen = (roomcast) =>
