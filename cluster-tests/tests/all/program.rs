@@ -29,6 +29,8 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 pub(crate) const EXTRA_CERTIFICATES: &str = "NODE_EXTRA_CA_CERTS";
 /// How long npm may take to install the packages of a folder.
 const INSTALL_TIME: Duration = Duration::from_secs(300);
+/// How many lines of a program a failed test shows. With thousands, nobody finds the reason above them.
+const SHOWN_LINES: usize = 25;
 
 /// Waits until a condition holds.
 #[track_caller]
@@ -49,6 +51,7 @@ pub(crate) fn until(
 /// A running program. Dropping it kills it, and shows what it printed when the test has failed.
 pub(crate) struct Process {
     name: String,
+    id: u32,
     child: Child,
     input: Option<ChildStdin>,
     /// The lines of standard output, and those of both.
@@ -64,7 +67,7 @@ impl Process {
         let printed = Arc::<Mutex<[Vec<String>; 2]>>::default();
         tokio::spawn(keep(child.stdout.take().unwrap(), Arc::clone(&printed), 0));
         tokio::spawn(keep(child.stderr.take().unwrap(), Arc::clone(&printed), 1));
-        Self { name, input: child.stdin.take(), child, printed }
+        Self { name, id: child.id().unwrap(), input: child.stdin.take(), child, printed }
     }
 
     /// The lines of standard output from one on.
@@ -162,7 +165,11 @@ impl Answering {
 impl Drop for Process {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("--- {} printed:\n{}", self.name, self.printed.lock().unwrap()[1].join("\n"));
+            let lines = &self.printed.lock().unwrap()[1];
+            let file = format!("{}/printed-{}.log", env!("CARGO_TARGET_TMPDIR"), self.id);
+            let _ = fs::write(&file, lines.join("\n"));
+            let last = lines[lines.len().saturating_sub(SHOWN_LINES)..].join("\n");
+            eprintln!("--- {} printed last (all is in {file}):\n{last}", self.name);
         }
     }
 }
