@@ -321,6 +321,27 @@ fn clients_that_move_between_disturbed_servers_have_every_message() {
     (first..first + number("ROOMCAST_SEEDS", 2)).for_each(play);
 }
 
+/// The client is back before anybody knows that its server is dead, so the last messages of that server wait at first.
+#[test]
+fn a_dead_server_holds_nothing_back() {
+    Cluster::simulate(Setup { servers: SERVERS, ..Setup::default() }, async |cluster| {
+        let (mut clients, second) = (Clients::of(cluster).await, Duration::from_secs(1));
+        clients.arrive(cluster, 0, 0, Duration::ZERO).await;
+        cluster.sleep(second).await;
+        let heard = cluster.now();
+        clients.at[0] = None;
+        cluster.sleep(second).await;
+        cluster.kill(0).await;
+        clients.arrive(cluster, 0, 1, heard).await;
+        // The contract: dead after at most 10 s.
+        cluster.sleep(11 * second).await;
+        let page = clients.pages[0].lock();
+        assert_eq!(clients.wrong(&page), [""; 0]);
+        assert!(page.open.is_empty(), "the page has not heard that it is back in {:?}", page.open);
+        assert_eq!(page.incomplete, 0);
+    });
+}
+
 /// After the jump, its ticket seems newer than the messages that it has missed.
 #[test]
 fn a_client_that_is_away_while_a_clock_jumps_hears_that_something_is_missing() {

@@ -294,15 +294,12 @@ impl<H: Host> Return<H> {
         mut questions: Vec<watch::Receiver<Progress>>,
         mut silent: HashSet<RunId>,
         mut got: HashSet<(RunId, u64)>,
-        (mut is_whole, is_told): (bool, bool),
+        (mut is_whole, mut is_told): (bool, bool),
     ) {
         let (kept, until) = (&self.of.kept, Instant::now() + LATE_TIMEOUT);
         let are_dead = |runs: &HashSet<RunId>| runs.iter().all(|run| kept.is_dead(*run));
-        // What the last answers say.
-        let mut are_whole = true;
         while !silent.is_empty() {
-            let mut still = HashSet::new();
-            are_whole = true;
+            let (mut still, mut are_whole) = (HashSet::new(), true);
             for question in &mut questions {
                 let is_over = |progress: &Progress| progress.stage == QuestionStage::Over;
                 if let Ok(Ok(progress)) = timeout(until - Instant::now(), question.wait_for(is_over)).await {
@@ -313,26 +310,28 @@ impl<H: Host> Return<H> {
             let is_last = Instant::now() >= until || !self.host.is_here(&self.client);
             is_whole &= !is_last || are_dead(&silent);
             let answered: HashSet<RunId> = silent.extract_if(|run| is_last || !still.contains(run)).collect();
-            // Servers that were killed since may have sent their last messages only to these.
-            let is_next = |message: &Message| {
-                let is_old = message.at_us < self.joined_us;
-                answered.contains(&message.run) || (is_old && !silent.contains(&message.run))
+            let dead: HashSet<RunId> = silent.iter().copied().filter(|run| kept.is_dead(*run)).collect();
+            let is_next = |Message { run, at_us, .. }: &Message| {
+                // Servers that were killed since may have sent their last messages only to those that have answered now.
+                let is_old = *at_us < self.joined_us && !silent.contains(run);
+                answered.contains(run) || dead.contains(run) || is_old
             };
             let (is_all, log) = self.catch_up(&places, &mut got, is_next).await;
             self.host.answered(&self.client, &places, &answered);
             drop(log);
             is_whole &= is_all;
+            let awaits_none = dead == silent;
+            // Not earlier: a client that is cut off before has to begin again.
+            if awaits_none && !std::mem::replace(&mut is_told, true) {
+                self.tell_all(&places, is_whole && are_whole).await;
+            }
             if !silent.is_empty() {
                 sleep(LATE_PAUSE).await;
-                while are_dead(&silent) && Instant::now() < until {
+                while awaits_none && are_dead(&silent) && Instant::now() < until {
                     sleep(LATE_PAUSE).await;
                 }
                 questions = places.iter().map(|place| kept.ask(place.key, &self.of.seen)).collect();
             }
-        }
-        // Only now: a client that is cut off before has to begin again.
-        if !is_told {
-            self.tell_all(&places, is_whole && are_whole).await;
         }
         self.host.is_over(&self.client);
     }
