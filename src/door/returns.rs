@@ -123,6 +123,11 @@ impl Back {
         known
     }
 
+    /// The client has left a room.
+    pub fn left(&self, room: &str) {
+        self.of.left(room);
+    }
+
     /// Takes what JavaScript has emitted since the answer to the request `id` was put into its queue: the head and the payload of each
     /// message. Everything that it has emitted must have been given to [`Door::order`].
     pub fn rest(&self, id: u64) -> Vec<(String, Bytes)> {

@@ -668,6 +668,12 @@ impl Back {
         Ok(self.back.rejoin(id as u64, rooms))
     }
 
+    /// The client has left a room.
+    #[napi]
+    pub fn left(&self, room: String) {
+        self.back.left(&room);
+    }
+
     /// Takes what JavaScript has emitted since the request `id` was answered.
     #[napi]
     pub fn rest(&self, id: f64) -> Vec<Missed> {

@@ -134,8 +134,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         members.keep(sid, |room| !left.contains(room));
         let socket = self.kept.get().and_then(|_| members.known.get(&sid)?.0.upgrade());
         drop(members);
-        // Otherwise the page would not get what is said to all but the members of these rooms.
-        socket.iter().for_each(|socket| rooms.iter().for_each(|room| socket.tell(Some(room), None, true)));
+        socket.iter().for_each(|socket| rooms.iter().for_each(|room| socket.left(room)));
     }
 
     pub(super) fn leave_all(&self, sid: Sid) {

@@ -75,6 +75,10 @@ pub(super) trait Connection: Send + Sync {
 
     /// Emits the event `rejoined` if the page uses `keepUp`.
     fn tell(&self, room: Option<&str>, ticket: Option<&str>, is_whole: bool);
+
+    /// Ends the return to a room that the socket has left, and tells the page. Otherwise the page would not get what is said to all but the
+    /// members of this room.
+    fn left(&self, room: &str);
 }
 
 impl<A: Adapter> Connection for Socket<A> {
@@ -98,6 +102,11 @@ impl<A: Adapter> Connection for Socket<A> {
         if self.extensions.get::<Returns<A>>().is_some() {
             let _ = self.emit(REJOINED, &(room, ticket, is_whole));
         }
+    }
+
+    fn left(&self, room: &str) {
+        self.extensions.get::<Returns<A>>().inspect(|returns| returns.of.left(room));
+        self.tell(Some(room), None, true);
     }
 
     fn is_full(&self) -> bool {

@@ -262,7 +262,7 @@ struct Data(Arc<Bytes>);
 
 /// What the client says that it has seen. Stored in the extensions of its socket.
 pub(super) struct Returns<A: Adapter> {
-    of: Arc<Returning>,
+    pub(super) of: Arc<Returning>,
     socket: Weak<Socket<A>>,
 }
 

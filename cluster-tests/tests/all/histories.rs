@@ -34,6 +34,9 @@ const UNSENT: u64 = 5;
 /// When the links between servers have sent what waited for them. A server that is killed before takes it with it, also for clients that stay
 /// connected.
 const MENDED: Duration = Duration::from_secs(3);
+const SECOND: Duration = Duration::from_secs(1);
+/// When a server that has stopped counts as dead.
+const DEAD: Duration = Duration::from_secs(11);
 /// How long clients may get messages late in the end.
 const END: Duration = Duration::from_secs(30);
 
@@ -69,7 +72,10 @@ impl Page {
         if event[0] == "rejoined" {
             let room = event[1].as_str().map(str::to_owned);
             self.open.remove(&room);
-            self.tickets.insert(room, event[2].as_str().unwrap().to_owned());
+            match event[2].as_str() {
+                Some(ticket) => self.tickets.insert(room, ticket.to_owned()),
+                None => self.tickets.remove(&room),
+            };
             self.incomplete += usize::from(event[3] == false);
             return;
         }
@@ -321,20 +327,24 @@ fn clients_that_move_between_disturbed_servers_have_every_message() {
     (first..first + number("ROOMCAST_SEEDS", 2)).for_each(play);
 }
 
-/// The client is back before anybody knows that its server is dead, so the last messages of that server wait at first.
+/// The first client has missed a second of messages when its server stops, and is back on the next server before anybody knows that.
+async fn back_early(cluster: &mut Cluster, stop: impl AsyncFnOnce(&mut Cluster)) -> Clients {
+    let mut clients = Clients::of(cluster).await;
+    clients.arrive(cluster, 0, 0, Duration::ZERO).await;
+    cluster.sleep(SECOND).await;
+    let heard = cluster.now();
+    clients.at[0] = None;
+    cluster.sleep(SECOND).await;
+    stop(cluster).await;
+    clients.arrive(cluster, 0, 1, heard).await;
+    clients
+}
+
 #[test]
 fn a_dead_server_holds_nothing_back() {
     Cluster::simulate(Setup { servers: SERVERS, ..Setup::default() }, async |cluster| {
-        let (mut clients, second) = (Clients::of(cluster).await, Duration::from_secs(1));
-        clients.arrive(cluster, 0, 0, Duration::ZERO).await;
-        cluster.sleep(second).await;
-        let heard = cluster.now();
-        clients.at[0] = None;
-        cluster.sleep(second).await;
-        cluster.kill(0).await;
-        clients.arrive(cluster, 0, 1, heard).await;
-        // The contract: dead after at most 10 s.
-        cluster.sleep(11 * second).await;
+        let clients = back_early(cluster, async |cluster| cluster.kill(0).await).await;
+        cluster.sleep(DEAD).await;
         let page = clients.pages[0].lock();
         assert_eq!(clients.wrong(&page), [""; 0]);
         assert!(page.open.is_empty(), "the page has not heard that it is back in {:?}", page.open);
@@ -342,23 +352,58 @@ fn a_dead_server_holds_nothing_back() {
     });
 }
 
+/// The page has heard that it has everything. After a jump of a clock, that is no longer certain.
+#[test]
+fn a_dead_server_may_wake_up() {
+    for jump in [Duration::ZERO, 20 * SECOND] {
+        Cluster::simulate(Setup { servers: SERVERS, ..Setup::default() }, async |cluster| {
+            let clients = back_early(cluster, async |cluster| cluster.freeze(0).await).await;
+            cluster.sleep(DEAD).await;
+            assert!(clients.pages[0].lock().open.is_empty());
+            assert_eq!(clients.pages[0].lock().incomplete, 0);
+            cluster.thaw(0).await;
+            cluster.simulation().jump_clock(0, jump);
+            cluster.sleep(END).await;
+            let page = clients.pages[0].lock();
+            assert_eq!(page.incomplete > 0, !jump.is_zero());
+            assert!(page.incomplete > 0 || clients.wrong(&page).is_empty(), "{:#?}", clients.wrong(&page));
+        });
+    }
+}
+
+#[test]
+fn a_client_that_has_left_a_room_gets_no_late_messages_there() {
+    Cluster::simulate(Setup { servers: SERVERS, ..Setup::default() }, async |cluster| {
+        let clients = back_early(cluster, async |cluster| cluster.freeze(0).await).await;
+        cluster.sleep(SECOND).await;
+        cluster.on(1, async |node| node.namespace("/").unwrap().to(ROOM).leave(ROOM).unwrap()).await;
+        cluster.sleep(SECOND).await;
+        let got = clients.pages[0].lock().marks.len();
+        cluster.thaw(0).await;
+        cluster.sleep(END).await;
+        let page = clients.pages[0].lock();
+        assert_eq!(page.marks.len(), got);
+        assert_eq!(page.tickets.keys().collect::<Vec<_>>(), [&None]);
+    });
+}
+
 /// After the jump, its ticket seems newer than the messages that it has missed.
 #[test]
 fn a_client_that_is_away_while_a_clock_jumps_hears_that_something_is_missing() {
     Cluster::simulate(Setup { servers: SERVERS, ..Setup::default() }, async |cluster| {
-        let (mut clients, second) = (Clients::of(cluster).await, Duration::from_secs(1));
+        let mut clients = Clients::of(cluster).await;
         clients.arrive(cluster, 0, 0, Duration::ZERO).await;
         // How often the client heard that something is missing: on a return with a jump, and on one without.
         let mut told = Vec::new();
-        for jump in [20 * second, Duration::ZERO] {
-            cluster.sleep(second).await;
+        for jump in [20 * SECOND, Duration::ZERO] {
+            cluster.sleep(SECOND).await;
             let heard = cluster.now();
             clients.at[0] = None;
-            cluster.sleep(second).await;
+            cluster.sleep(SECOND).await;
             cluster.simulation().jump_clock(1, jump);
-            cluster.sleep(3 * second).await;
+            cluster.sleep(3 * SECOND).await;
             clients.arrive(cluster, 0, 1, heard).await;
-            cluster.sleep(second).await;
+            cluster.sleep(SECOND).await;
             told.push(std::mem::take(&mut clients.pages[0].lock().incomplete));
         }
         assert!(told[0] > 0 && told[1] == 0, "{told:?}: {:#?}", clients.wrong(&clients.pages[0].lock()));

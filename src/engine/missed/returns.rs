@@ -60,6 +60,8 @@ pub(crate) struct Returning {
     rooms: HashSet<u64>,
     /// Each is taken once.
     tickets: Mutex<HashMap<Option<String>, String>>,
+    /// The rooms whose tickets were taken, until the client leaves them.
+    back_in: Mutex<HashSet<RoomKey>>,
 }
 
 /// A room that a client comes back to.
@@ -136,18 +138,34 @@ impl Returning {
             was: said.was.iter().map(|id| client_hash(id)).collect(),
             rooms: rooms.chain(own).collect(),
             tickets: Mutex::new(tickets),
+            back_in: Mutex::default(),
         }
+    }
+
+    /// The client has left a room. It gets neither late messages nor a ticket there.
+    pub(crate) fn left(&self, room: &str) {
+        self.back_in.lock().remove(&self.kept.key(Some(room)));
+    }
+
+    fn is_in(&self, place: &Place) -> bool {
+        self.back_in.lock().contains(&place.key)
+    }
+
+    /// Whether a clock has jumped since the client went away.
+    fn has_jumped(&self) -> bool {
+        self.kept.engine.missed.jumped_us.lock().is_some_and(|jumped_us| jumped_us >= self.since_us)
     }
 
     /// What the client has missed in these rooms.
     pub(crate) fn missed(&self, history: &History, places: &[Place]) -> Vec<Arc<Message>> {
+        let places: Vec<Place> = places.iter().filter(|place| self.is_in(place)).cloned().collect();
         let rooms: Vec<_> = places.iter().map(|place| (place.key, place.since_us)).collect();
         let mut missed = history.missed(&rooms, &self.seen);
         let mut clocks = HashMap::new();
         missed.retain(|message| {
             !self.was.contains(&message.sender)
                 && !message.except.iter().any(|room| self.rooms.contains(room))
-                && self.may_read(message, places, &mut clocks)
+                && self.may_read(message, &places, &mut clocks)
         });
         missed
     }
@@ -185,6 +203,7 @@ impl<H: Host> Return<H> {
                 None => new.push((room, ticket.is_some())),
             }
         }
+        of.back_in.lock().extend(known.iter().map(|(room, _)| of.kept.key(room.as_deref())));
         let joined: Vec<Room> = new.iter().filter_map(|(room, _)| room.clone()).collect();
         if !joined.is_empty() {
             host.join(&client, joined);
@@ -217,9 +236,9 @@ impl<H: Host> Return<H> {
             silent.extend(progress.silent.iter().copied());
             is_whole &= self.of.since_us >= progress.whole_since_us;
         }
+        is_whole &= !self.of.has_jumped();
         // The answers also had clocks of other servers.
         let mut places = Vec::new();
-        is_whole &= kept.engine.missed.jumped_us.lock().is_none_or(|jumped_us| jumped_us < self.of.since_us);
         for (room, first) in std::mem::take(&mut self.known) {
             let since_us = kept.to_own_clock(first);
             is_whole &= since_us.is_some();
@@ -294,10 +313,12 @@ impl<H: Host> Return<H> {
         mut questions: Vec<watch::Receiver<Progress>>,
         mut silent: HashSet<RunId>,
         mut got: HashSet<(RunId, u64)>,
-        (mut is_whole, mut is_told): (bool, bool),
+        (mut is_whole, is_told): (bool, bool),
     ) {
         let (kept, until) = (&self.of.kept, Instant::now() + LATE_TIMEOUT);
         let are_dead = |runs: &HashSet<RunId>| runs.iter().all(|run| kept.is_dead(*run));
+        // What the page has heard last.
+        let mut told = is_told.then_some(is_whole);
         while !silent.is_empty() {
             let (mut still, mut are_whole) = (HashSet::new(), true);
             for question in &mut questions {
@@ -310,20 +331,25 @@ impl<H: Host> Return<H> {
             let is_last = Instant::now() >= until || !self.host.is_here(&self.client);
             is_whole &= !is_last || are_dead(&silent);
             let answered: HashSet<RunId> = silent.extract_if(|run| is_last || !still.contains(run)).collect();
-            let dead: HashSet<RunId> = silent.iter().copied().filter(|run| kept.is_dead(*run)).collect();
+            // A server that is not dead may have older messages of the dead ones.
+            let awaits_none = are_dead(&silent);
             let is_next = |Message { run, at_us, .. }: &Message| {
                 // Servers that were killed since may have sent their last messages only to those that have answered now.
-                let is_old = *at_us < self.joined_us && !silent.contains(run);
-                answered.contains(run) || dead.contains(run) || is_old
+                if silent.contains(run) {
+                    awaits_none
+                } else {
+                    answered.contains(run) || *at_us < self.joined_us
+                }
             };
             let (is_all, log) = self.catch_up(&places, &mut got, is_next).await;
             self.host.answered(&self.client, &places, &answered);
             drop(log);
-            is_whole &= is_all;
-            let awaits_none = dead == silent;
-            // Not earlier: a client that is cut off before has to begin again.
-            if awaits_none && !std::mem::replace(&mut is_told, true) {
-                self.tell_all(&places, is_whole && are_whole).await;
+            is_whole &= is_all && !self.of.has_jumped();
+            let has_all = is_whole && are_whole;
+            // Not earlier: a client that is cut off before has to begin again. A server that wakes up can still show a loss.
+            if awaits_none && told.is_none_or(|had_all| had_all && !has_all) {
+                self.tell_all(&places, has_all).await;
+                told = Some(has_all);
             }
             if !silent.is_empty() {
                 sleep(LATE_PAUSE).await;
@@ -348,7 +374,7 @@ impl<H: Host> Return<H> {
     }
 
     async fn tell_all(&self, places: &[Place], is_whole: bool) {
-        for place in places {
+        for place in places.iter().filter(|place| self.of.is_in(place)) {
             self.tell(place.room.as_deref(), place.since_us, is_whole).await;
         }
     }

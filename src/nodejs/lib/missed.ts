@@ -77,7 +77,9 @@ export class Missed {
   left(id: string, room: unknown): void {
     this.coming.forEach((coming) => coming.id === id && coming.rooms.delete(nameOf(room)));
     const socket = this.adapter.nsp.sockets.get(id);
-    if (socket && this.backs.has(socket)) {
+    const back = socket && this.backs.get(socket);
+    if (socket && back) {
+      back.left(nameOf(room));
       // Otherwise the page would not get what is said to all but this room.
       socket.emit("rejoined", nameOf(room), null, true);
     }

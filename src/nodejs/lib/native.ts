@@ -21,6 +21,7 @@ export interface NativeNamespace {
 
 export interface NativeBack {
   rejoin(number: number, rooms: (string | null)[]): (string | null)[];
+  left(room: string): void;
   rest(number: number): { head: string; payload: Buffer }[];
 }
 

@@ -254,19 +254,47 @@ test("it works beside connection state recovery, and says when something is miss
   assert.equal(new Set(numbers()).size, got.length, "nothing comes twice");
 });
 
+/** A server in a process of its own, which says something in `room0` after each pause. */
+async function startProcess(t, id, { node }, pauseUs = 1e12) {
+  const own = Object.fromEntries(["HTTP", "ADMIN", "LISTEN"].map((name) => [`ROOMCAST_${name}`, "127.0.0.1:0"]));
+  const cluster = { ROOMCAST_ID: id, ROOMCAST_SEEDS: node.address, ROOMCAST_SECRET: SECRET };
+  const program = fileURLToPath(new URL("returns-server.mjs", import.meta.url));
+  const env = { ...process.env, ...own, ...cluster, ROOMS: "1", PAUSE_US: pauseUs };
+  const server = spawn(process.execPath, [program], { env, stdio: ["ignore", "pipe", "inherit"] });
+  t.after(() => server.kill("SIGKILL"));
+  const [line] = await once(createInterface(server.stdout), "line");
+  return { server, url: `http://${/http=(\S+)/.exec(line)[1]}` };
+}
+
+test("a client that has left a room gets no late messages there", { timeout: 120_000 }, async (t) => {
+  const stays = await startServer([], { roomcast: { keepMissed: true } });
+  t.after(() => stays.io.close());
+  const stops = await startProcess(t, "stops", stays, 50_000);
+  const client = keepUp(startConnecting(stops.url, { autoConnect: false }));
+  t.after(() => client.disconnect());
+  client.auth = { rooms: ["room0", "other"] };
+  await once(client.connect(), "joined");
+  client.disconnect();
+  stops.server.kill("SIGSTOP");
+
+  const [got, rejoined] = [listen(client, "said"), listen(client, "rejoined")];
+  stays.io.on("connection", async (socket) => {
+    await rejoin(socket, ["room0", "other"]);
+    socket.leave("room0");
+  });
+  client.io.uri = stays.url;
+  client.connect();
+  await until("it has left", () => rejoined.some(([room, ticket]) => room === "room0" && !ticket));
+  [got.length, rejoined.length] = [0, 0];
+  stops.server.kill("SIGCONT");
+  await until("it has messages to everybody again", () => got.filter(([room]) => room === "all").length > 2);
+  assert.deepEqual([...got, ...rejoined].filter(([room]) => room === "room0"), []);
+});
+
 test("after a crash, a client comes back to a server that has just started", { timeout: 120_000 }, async (t) => {
   const stays = await startServer([], { roomcast: { keepMissed: true } });
   t.after(() => stays.io.close());
-  const start = async (id) => {
-    const own = Object.fromEntries(["HTTP", "ADMIN", "LISTEN"].map((name) => [`ROOMCAST_${name}`, "127.0.0.1:0"]));
-    const cluster = { ROOMCAST_ID: id, ROOMCAST_SEEDS: stays.node.address, ROOMCAST_SECRET: SECRET };
-    const program = fileURLToPath(new URL("returns-server.mjs", import.meta.url));
-    const env = { ...process.env, ...own, ...cluster, ROOMS: "1", PAUSE_US: "1e12" };
-    const server = spawn(process.execPath, [program], { env, stdio: ["ignore", "pipe", "inherit"] });
-    t.after(() => server.kill("SIGKILL"));
-    const [line] = await once(createInterface(server.stdout), "line");
-    return { server, url: `http://${/http=(\S+)/.exec(line)[1]}` };
-  };
+  const start = (id) => startProcess(t, id, stays);
   const killed = await start("killed");
   const client = keepUp(startConnecting(killed.url, { autoConnect: false }));
   t.after(() => client.disconnect());

@@ -395,7 +395,10 @@ impl Reader {
         if let Some(by_us) = self.difference.note(now_us, heartbeat.clock_us, heartbeat.difference_us) {
             tracing::warn!(peer = %self.peer.id, by_ms = by_us / 1000,
                 "the clock of this server or of the other one has jumped: one of the machines was paused or migrated");
-            self.host.jumped();
+            // No ticket has a time of an emitter. A jump of this server also shows on its other links.
+            if self.peer.slot != PeerSlot::EMITTER {
+                self.host.jumped();
+            }
         }
         let told = self.difference.told_us();
         self.peer.difference_us.store(told.unwrap_or(i64::MAX), Ordering::Release);
