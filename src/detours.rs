@@ -6,7 +6,7 @@
 //! session may share one.
 
 #[cfg(feature = "status")]
-pub(crate) mod kept;
+pub(crate) mod idle;
 #[cfg(feature = "status")]
 mod requests;
 pub(crate) mod session_id;
@@ -27,7 +27,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 #[cfg(feature = "status")]
-use self::kept::Kept;
+use self::idle::IdleConnections;
 #[cfg(feature = "status")]
 pub(crate) use self::requests::CLOSE;
 use self::session_id::SessionIds;
@@ -82,7 +82,7 @@ pub(crate) struct Detours {
     has_left: watch::Sender<bool>,
     pub(crate) upgrades: Upgrades,
     #[cfg(feature = "status")]
-    pub(crate) kept: Arc<Kept>,
+    pub(crate) idle: Arc<IdleConnections>,
     /// Whether it was logged that nobody takes streams.
     has_warned: AtomicBool,
     /// Whether it was logged that a server is too old to be asked.
@@ -106,7 +106,7 @@ impl Detours {
             has_left,
             upgrades: Upgrades::default(),
             #[cfg(feature = "status")]
-            kept: Arc::default(),
+            idle: Arc::default(),
             has_warned,
             has_named_older,
         })

@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::Detours;
 use super::Stream;
-use super::kept::Way;
+use super::idle::Way;
 use crate::ids::RunId;
 use crate::peers::peer::count;
 use crate::tasks;
@@ -65,7 +65,7 @@ impl Detours {
             self.failed();
             error.to_string()
         })?;
-        self.kept.keep(way, connection);
+        self.idle.keep(way, connection);
         remove_connection_headers(&mut head.headers);
         Ok(Response::from_parts(head, body))
     }
@@ -82,7 +82,7 @@ impl Detours {
             self.refused(error.source().and_then(|cause| cause.downcast_ref()));
             error.to_string()
         };
-        if let Some(mut connection) = self.kept.take(way) {
+        if let Some(mut connection) = self.idle.take(way) {
             match connection.try_send_request(request).await {
                 Ok(response) => {
                     count(&self.router.counters.detours, 1);

@@ -12,7 +12,7 @@ use serde_json::{from_str, json};
 use socketioxide_core::adapter::Room;
 
 use super::Door;
-use crate::engine::missed::returns::{Host, Place, Return, Returning};
+use crate::engine::missed::returns::{Place, Return, ReturnHost, Returning};
 use crate::ids::{Incarnation, NodeId, RoomKey, RunId};
 use crate::rooms::history::History;
 use crate::tasks;
@@ -156,7 +156,7 @@ impl Door {
     }
 }
 
-impl Host for Door {
+impl ReturnHost for Door {
     type Client = Client;
 
     fn kind(&self) -> PayloadKind {

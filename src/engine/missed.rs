@@ -27,7 +27,7 @@ use self::clocks::{Clock, Clocks};
 pub(super) use self::questions::QUESTION;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::questions::decode;
-use self::questions::{Complete, Question};
+use self::questions::{Coverage, Question};
 use super::Engine;
 use crate::ids::{NamespaceId, RoomKey, RunId};
 use crate::peers::peer::Peer;
@@ -93,7 +93,7 @@ pub(crate) struct Kept {
     engine: Arc<Engine>,
     ns: NamespaceId,
     log: Mutex<Log>,
-    complete: Mutex<RoomMap<Complete>>,
+    complete: Mutex<RoomMap<Coverage>>,
     /// The rooms about which a question was asked a moment ago, with the next question if clients wait for it.
     questions: Mutex<RoomMap<Option<Question>>>,
 }
@@ -215,7 +215,7 @@ impl Engine {
     pub(super) fn lost_messages(&self) {
         for kept in self.missed.all() {
             let now_us = kept.now_us();
-            kept.complete.lock().values_mut().for_each(|complete| *complete = Complete::since(now_us));
+            kept.complete.lock().values_mut().for_each(|complete| *complete = Coverage::since(now_us));
         }
     }
 
@@ -336,7 +336,7 @@ impl Kept {
 
     /// From now on, this server gets every message to a room.
     pub(crate) fn opened(&self, room: RoomKey) {
-        self.complete.lock().insert(room, Complete::since(self.now_us()));
+        self.complete.lock().insert(room, Coverage::since(self.now_us()));
     }
 
     /// From now on, this server may not get every message to a room.

@@ -68,7 +68,7 @@ pub struct TooManyRequests {
 }
 
 /// A message of a server about a request.
-pub(super) enum Said {
+pub(super) enum Response {
     Answer(Bytes),
     /// The server has finished. The reason is set if its answers are incomplete.
     End(Option<MissingReason>),
@@ -81,7 +81,7 @@ pub(crate) struct OpenRequest {
     engine: Arc<Engine>,
     /// The number of the request.
     pub(super) id: u64,
-    said: mpsc::UnboundedReceiver<(PeerSlot, Said)>,
+    said: mpsc::UnboundedReceiver<(PeerSlot, Response)>,
     /// The servers that have not finished their answers.
     pending: SmallVec<[Pending; 4]>,
     /// The servers whose answers are missing. The list is complete when there are no more answers.
@@ -165,7 +165,7 @@ impl OpenRequest {
             };
             let Some(place) = self.pending.iter().position(|server| server.slot() == slot) else { continue };
             match said {
-                Said::Answer(body) => {
+                Response::Answer(body) => {
                     self.extend(cx);
                     self.take(place);
                     let server = self.name(&self.pending[place]);
@@ -174,9 +174,9 @@ impl OpenRequest {
                         Err(error) => self.unreadable(server, &error),
                     }
                 }
-                Said::End(reason) => self.end(slot, reason),
+                Response::End(reason) => self.end(slot, reason),
                 // A request that was not sent yet goes on. One without a timeout ends in any case, because its caller asks again.
-                Said::Lost(until) => {
+                Response::Lost(until) => {
                     if self.deadline.is_none() || self.pending[place].sent <= until {
                         self.end(slot, Some(MissingReason::Lost));
                     }

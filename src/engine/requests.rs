@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::mpsc;
 
-use super::open_request::Said;
+use super::open_request::Response;
 use super::reply::Serving;
 use super::{Engine, Missing, MissingReason, OpenRequest, Reply, Request, TooManyRequests};
 use crate::event::DropReason;
@@ -92,7 +92,7 @@ impl<'a> Ask<'a> {
 }
 
 /// Receives the messages of servers about a request.
-pub(super) type Answers = mpsc::UnboundedSender<(PeerSlot, Said)>;
+pub(super) type Answers = mpsc::UnboundedSender<(PeerSlot, Response)>;
 
 /// The requests of this server and of other servers that are not finished.
 #[derive(Default)]
@@ -283,14 +283,14 @@ impl Engine {
             Head::Credit { id, answers } => return self.requests.serving.grant(from, id, answers),
             Head::Cancel { id } => return self.requests.serving.cancel(from, id),
             // Copied, because the original keeps the whole buffer of the link in memory.
-            Head::Answer { id } => (id, Said::Answer(Bytes::copy_from_slice(body))),
+            Head::Answer { id } => (id, Response::Answer(Bytes::copy_from_slice(body))),
             Head::End { id, status } => {
                 let reason = match status {
                     EndStatus::Done => None,
                     EndStatus::Busy => Some(MissingReason::Busy),
                     EndStatus::Failed => Some(MissingReason::Failed),
                 };
-                (id, Said::End(reason))
+                (id, Response::End(reason))
             }
             _ => return,
         };
@@ -327,14 +327,14 @@ impl Engine {
     pub(crate) fn no_answers(&self, peer: &Peer, reason: MissingReason) {
         for answers in self.requests.pending.lock().values() {
             // Requests that do not wait for this peer ignore the message.
-            let _ = answers.send((peer.slot, Said::End(Some(reason))));
+            let _ = answers.send((peer.slot, Response::End(Some(reason))));
         }
     }
 
     /// Ends the wait for the answers of a peer to the requests among the frames up to `until`.
     pub(super) fn lost_answers(&self, peer: &Peer, until: Seq) {
         for answers in self.requests.pending.lock().values() {
-            let _ = answers.send((peer.slot, Said::Lost(until)));
+            let _ = answers.send((peer.slot, Response::Lost(until)));
         }
     }
 

@@ -345,7 +345,7 @@ mod tests {
         while !connection.is_ready() {
             tokio::task::yield_now().await;
         }
-        b.detours().kept.keep((id.clone(), None, Method::POST), connection);
+        b.detours().idle.keep((id.clone(), None, Method::POST), connection);
         // When the request is sent, no task has noticed yet that the connection has ended.
         drop(far);
         let request = Request::post("/").body(Body::from("hello")).unwrap();

@@ -652,7 +652,7 @@ pub struct Back {
 
 /// A message for one client.
 #[napi(object)]
-pub struct Missed {
+pub struct MissedMessage {
     /// As in a record.
     pub head: String,
     /// As in a record.
@@ -676,9 +676,9 @@ impl Back {
 
     /// Takes what JavaScript has emitted since the request `id` was answered.
     #[napi]
-    pub fn rest(&self, id: f64) -> Vec<Missed> {
+    pub fn rest(&self, id: f64) -> Vec<MissedMessage> {
         let rest = self.back.rest(id as u64).into_iter();
-        rest.map(|(head, payload)| Missed { head, payload: payload.to_vec().into() }).collect()
+        rest.map(|(head, payload)| MissedMessage { head, payload: payload.to_vec().into() }).collect()
     }
 }
 

@@ -26,7 +26,7 @@ pub(crate) struct Held {
     known_us: u64,
     /// When the peer was asked. None if no answer is expected.
     asked_us: Option<u64>,
-    messages: VecDeque<Message>,
+    messages: VecDeque<Numbered>,
     /// How many messages at the front do not have to wait any longer.
     free: usize,
     /// The bytes of all messages.
@@ -37,7 +37,7 @@ pub(crate) struct Held {
 
 /// A numbered frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Message {
+pub(crate) struct Numbered {
     pub(crate) seq: Seq,
     /// Set for a message that was sent late: the number of the frame before which it was emitted, and its place among the late messages.
     /// From [`Head::Earlier`](crate::wire::Head::Earlier).
@@ -52,7 +52,7 @@ pub(crate) struct Message {
     pub(crate) late_us: Option<u64>,
 }
 
-impl Message {
+impl Numbered {
     /// The sort key. A message that was sent late comes before the frame that it names.
     fn place(&self) -> (Seq, u64) {
         self.earlier.unwrap_or((self.seq, u64::MAX))
@@ -76,7 +76,7 @@ impl Held {
         !self.messages.is_empty()
     }
 
-    pub(crate) fn add(&mut self, message: Message) {
+    pub(crate) fn add(&mut self, message: Numbered) {
         self.bytes += message.frame.len();
         self.first.get_or_insert(message.seq);
         self.messages.push_back(message);
@@ -93,14 +93,14 @@ impl Held {
         if self.asked_us.take_if(|asked_us| *asked_us <= until_us).is_some() {
             self.end();
             // A message that was sent late only waits for the messages before it.
-            let waits = |message: &Message| message.earlier.is_none() && message.opened_us >= self.known_us;
+            let waits = |message: &Numbered| message.earlier.is_none() && message.opened_us >= self.known_us;
             self.free = self.messages.iter().position(waits).unwrap_or(self.free);
         }
     }
 
     /// Ends the wait for all messages.
     pub(crate) fn end(&mut self) {
-        self.messages.make_contiguous().sort_by_key(Message::place);
+        self.messages.make_contiguous().sort_by_key(Numbered::place);
         self.free = self.messages.len();
     }
 
@@ -121,7 +121,7 @@ impl Held {
     }
 
     /// Takes the next message that does not have to wait any longer.
-    pub(crate) fn next(&mut self) -> Option<Message> {
+    pub(crate) fn next(&mut self) -> Option<Numbered> {
         self.free = self.free.checked_sub(1)?;
         let message = self.messages.pop_front()?;
         self.bytes -= message.frame.len();
@@ -136,9 +136,9 @@ impl Held {
 mod tests {
     use super::*;
 
-    fn message(seq: u64, earlier: Option<(u64, u64)>, opened_us: u64) -> Message {
+    fn message(seq: u64, earlier: Option<(u64, u64)>, opened_us: u64) -> Numbered {
         let (frame, earlier) = (vec![0; 1].into(), earlier.map(|(than, place)| (Seq(than), place)));
-        Message { seq: Seq(seq), earlier, frame, came_us: 0, opened_us, late_us: None }
+        Numbered { seq: Seq(seq), earlier, frame, came_us: 0, opened_us, late_us: None }
     }
 
     fn order(held: &mut Held) -> Vec<u64> {
@@ -185,7 +185,7 @@ mod tests {
     fn at_the_limit_messages_wait_no_longer_until_the_answer() {
         let mut held = Held::default();
         held.ask(7);
-        held.add(Message { frame: vec![0; MAX_BYTES].into(), ..message(1, None, 5) });
+        held.add(Numbered { frame: vec![0; MAX_BYTES].into(), ..message(1, None, 5) });
         assert!(!held.is_full());
         held.add(message(2, None, 5));
         assert!(held.is_full() && !held.is_over());

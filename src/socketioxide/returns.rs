@@ -14,7 +14,7 @@ use socketioxide_core::{Sid, Value};
 
 use super::adapter::RoomcastAdapter;
 use crate::engine::missed::LogGuard;
-use crate::engine::missed::returns::{Host, Place, Returning, Said};
+use crate::engine::missed::returns::{Place, ReturnHost, Returning, Said};
 use crate::ids::{RoomKey, RunId};
 use crate::rooms::history::History;
 use crate::wire::events::decode_value;
@@ -105,7 +105,7 @@ fn late_rooms(runs: &HashSet<RunId>, places: &[Place]) -> Vec<Room> {
     runs.iter().flat_map(|run| places.iter().map(|place| late_room(*run, place.key))).collect()
 }
 
-impl<E: SocketEmitter> Host for RoomcastAdapter<E> {
+impl<E: SocketEmitter> ReturnHost for RoomcastAdapter<E> {
     type Client = Sid;
 
     fn kind(&self) -> PayloadKind {

@@ -43,7 +43,7 @@ const LONGEST: Duration = Duration::from_secs(20);
 
 /// How far a question is answered.
 #[derive(Debug, Clone)]
-pub(crate) struct Progress {
+pub(crate) struct QuestionState {
     pub(crate) stage: QuestionStage,
     /// This server has every message to the room since this time, on its clock. `i64::MAX` if some may be missing at any time.
     pub(crate) whole_since_us: i64,
@@ -51,7 +51,7 @@ pub(crate) struct Progress {
     pub(crate) silent: Arc<[RunId]>,
 }
 
-impl Default for Progress {
+impl Default for QuestionState {
     fn default() -> Self {
         Self { stage: QuestionStage::Asked, whole_since_us: i64::MAX, silent: Arc::default() }
     }
@@ -67,21 +67,21 @@ pub(crate) enum QuestionStage {
 
 /// A question that is not asked yet.
 pub(super) struct Question {
-    progress: watch::Sender<Progress>,
+    progress: watch::Sender<QuestionState>,
     /// What all clients that wait for it have seen.
     seen: Seen,
 }
 
 /// Which messages to a room this server has.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Complete {
+pub(super) struct Coverage {
     /// Every message since this time.
     since_us: i64,
     /// Of some runs, also every message with a higher number than this.
     above: Seen,
 }
 
-impl Complete {
+impl Coverage {
     pub(super) fn since(since_us: i64) -> Self {
         Self { since_us, above: Seen::new() }
     }
@@ -148,7 +148,7 @@ impl Engine {
 impl Kept {
     /// Asks the other servers for the messages to a room that a client has not `seen`. Clients that come back at the same time share a
     /// question.
-    pub(crate) fn ask(self: &Arc<Self>, room: RoomKey, seen: &Seen) -> watch::Receiver<Progress> {
+    pub(crate) fn ask(self: &Arc<Self>, room: RoomKey, seen: &Seen) -> watch::Receiver<QuestionState> {
         let mut questions = self.questions.lock();
         let is_asked = questions.contains_key(&room);
         let next = questions.entry(room).or_default().get_or_insert_with(|| Question {
@@ -198,7 +198,7 @@ impl Kept {
         let Ok(mut asked) = asked else {
             // There are too many requests at the moment. Clients ask again.
             let silent = peers.iter().flat_map(runs_of).collect();
-            progress.send_replace(Progress {
+            progress.send_replace(QuestionState {
                 stage: QuestionStage::Over,
                 whole_since_us: whole.since_us(),
                 silent,
@@ -248,7 +248,7 @@ impl Kept {
                     let since_us = if silent.is_empty() { whole.since_us() } else { whole.kept_us };
                     let is_known = are_clocks_known && all_keep(&answered, &asked);
                     let whole_since_us = if is_known { since_us } else { i64::MAX };
-                    progress.send_replace(Progress { stage: QuestionStage::Enough, whole_since_us, silent });
+                    progress.send_replace(QuestionState { stage: QuestionStage::Enough, whole_since_us, silent });
                 }
             }
         }
@@ -266,16 +266,16 @@ impl Kept {
         }
         let is_known = are_clocks_known && all_keep(&answered, &asked);
         let whole_since_us = if is_known { whole.since_us() } else { i64::MAX };
-        progress.send_replace(Progress { stage: QuestionStage::Over, whole_since_us, silent });
+        progress.send_replace(QuestionState { stage: QuestionStage::Over, whole_since_us, silent });
     }
 
     /// The last message of each run that other servers do not have to send: the one that the clients have seen, or the newest one here if
     /// this server has everything in between.
-    fn last_of_each(&self, room: RoomKey, seen: &Seen, complete: Option<&Complete>) -> Vec<(RunId, u64)> {
+    fn last_of_each(&self, room: RoomKey, seen: &Seen, complete: Option<&Coverage>) -> Vec<(RunId, u64)> {
         let (mut last_of, oldest_us) = (seen.clone(), self.oldest_us());
         for (run, newest) in self.lock().history.newest(room) {
             let seen = seen.get(&run).copied().unwrap_or(0);
-            let has_all = |complete: &Complete| {
+            let has_all = |complete: &Coverage| {
                 complete.since_us <= oldest_us || complete.above.get(&run).is_some_and(|above| *above <= seen)
             };
             if complete.is_some_and(has_all) {
@@ -287,7 +287,7 @@ impl Kept {
 
     /// Notes that this server has everything of some runs after what the clients have `seen`. Does nothing if the room was closed since
     /// `before`, or if messages were lost.
-    fn completed(&self, room: RoomKey, seen: &Seen, before: &Complete, is_complete: impl Fn(RunId) -> bool) {
+    fn completed(&self, room: RoomKey, seen: &Seen, before: &Coverage, is_complete: impl Fn(RunId) -> bool) {
         let newest = self.lock().history.newest(room);
         let mut all = self.complete.lock();
         let Some(now) = all.get_mut(&room).filter(|now| now.since_us == before.since_us) else { return };

@@ -12,7 +12,7 @@ use socketioxide_core::adapter::Room;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::questions::{Progress, QuestionStage};
+use super::questions::{QuestionStage, QuestionState};
 use super::{Kept, LogGuard, client_hash};
 use crate::engine::JOIN_GRACE_US;
 use crate::ids::{RoomKey, RunId};
@@ -78,7 +78,7 @@ pub(crate) struct Place {
 ///
 /// Of each return, `open` is called first, then `enter`, then `entered`. If servers are silent, `answered` follows for each part of them, and
 /// `is_over` for all.
-pub(crate) trait Host: Send + Sync + 'static {
+pub(crate) trait ReturnHost: Send + Sync + 'static {
     /// The name of a return and of its client.
     type Client: Clone + Send + Sync;
 
@@ -110,7 +110,7 @@ pub(crate) trait Host: Send + Sync + 'static {
 }
 
 /// A return to rooms that has begun. The cluster knows that the client is there, but it gets no messages yet.
-pub(crate) struct Return<H: Host> {
+pub(crate) struct Return<H: ReturnHost> {
     host: Arc<H>,
     client: H::Client,
     of: Arc<Returning>,
@@ -186,7 +186,7 @@ impl Returning {
     }
 }
 
-impl<H: Host> Return<H> {
+impl<H: ReturnHost> Return<H> {
     /// Begins the return of a client to rooms; `None` stands for the whole namespace. The client joins rooms at once in which it was not
     /// before.
     pub(crate) fn new(
@@ -232,7 +232,7 @@ impl<H: Host> Return<H> {
         let mut silent = HashSet::new();
         for question in &mut questions {
             let progress = question.wait_for(|progress| progress.stage > QuestionStage::Asked).await;
-            let progress = progress.map_or_else(|_| Progress::default(), |progress| progress.clone());
+            let progress = progress.map_or_else(|_| QuestionState::default(), |progress| progress.clone());
             silent.extend(progress.silent.iter().copied());
             is_whole &= self.of.since_us >= progress.whole_since_us;
         }
@@ -310,7 +310,7 @@ impl<H: Host> Return<H> {
     async fn late(
         self,
         places: Vec<Place>,
-        mut questions: Vec<watch::Receiver<Progress>>,
+        mut questions: Vec<watch::Receiver<QuestionState>>,
         mut silent: HashSet<RunId>,
         mut got: HashSet<(RunId, u64)>,
         (mut is_whole, is_told): (bool, bool),
@@ -322,7 +322,7 @@ impl<H: Host> Return<H> {
         while !silent.is_empty() {
             let (mut still, mut are_whole) = (HashSet::new(), true);
             for question in &mut questions {
-                let is_over = |progress: &Progress| progress.stage == QuestionStage::Over;
+                let is_over = |progress: &QuestionState| progress.stage == QuestionStage::Over;
                 if let Ok(Ok(progress)) = timeout(until - Instant::now(), question.wait_for(is_over)).await {
                     are_whole &= self.of.since_us >= progress.whole_since_us;
                     still.extend(progress.silent.iter().copied());
@@ -400,7 +400,7 @@ impl<H: Host> Return<H> {
     }
 }
 
-impl<H: Host> Drop for Return<H> {
+impl<H: ReturnHost> Drop for Return<H> {
     fn drop(&mut self) {
         self.end();
     }

@@ -1,8 +1,8 @@
 use smallvec::SmallVec;
 use socketioxide_core::adapter::Room;
 
-use super::questions::{Complete, QuestionStage};
-use super::returns::{Host, Place, Return, Returning, Said};
+use super::questions::{Coverage, QuestionStage};
+use super::returns::{Place, Return, ReturnHost, Returning, Said};
 use super::*;
 use crate::engine::tests::{Wire, server};
 use crate::engine::{JOIN_GRACE_US, everyone};
@@ -72,7 +72,7 @@ async fn what_was_lost_between_servers_is_asked_for() {
     let servers = Servers::new();
     let b = &servers.kept[1];
     // It has had clients in the room for long enough.
-    b.complete.lock().insert(b.key(Some(ROOM)), Complete::since(i64::MIN));
+    b.complete.lock().insert(b.key(Some(ROOM)), Coverage::since(i64::MIN));
     servers.say();
     drop(b.receive(&head(), &servers.say(), None));
     assert_eq!(servers.ask(&Seen::new()).await, 1, "only newer ones are asked for");
@@ -116,7 +116,7 @@ async fn a_dead_server_may_only_stand_still() {
 #[derive(Default)]
 struct Page(Mutex<Vec<Bytes>>);
 
-impl Host for Page {
+impl ReturnHost for Page {
     type Client = ();
 
     fn kind(&self) -> PayloadKind {

@@ -16,7 +16,7 @@ use super::{Ends, LinkHost, Signals};
 use crate::ids::{PeerSlot, Seq};
 use crate::peers::LinkError;
 use crate::peers::frame_reader::FrameReader;
-use crate::peers::held::{Held, Message};
+use crate::peers::held::{Held, Numbered};
 use crate::peers::inbox::Inbox;
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, Tally, count};
@@ -330,7 +330,7 @@ impl Reader {
         let rooms = self.host.rooms();
         let (came_us, opened_us) = (rooms.now_us(), rooms.opened_us());
         let seq = self.inbox.received;
-        self.held.add(Message { seq, earlier, frame, came_us, opened_us, late_us });
+        self.held.add(Numbered { seq, earlier, frame, came_us, opened_us, late_us });
         if self.held.is_full() {
             self.give_up();
         }
@@ -471,7 +471,7 @@ impl Drop for Reader {
 }
 
 /// Delivers a message that has waited. Returns the same as [`LinkHost::deliver`].
-fn deliver_held(peer: &Arc<Peer>, host: &dyn LinkHost, message: &Message) -> Result<bool, LinkError> {
+fn deliver_held(peer: &Arc<Peer>, host: &dyn LinkHost, message: &Numbered) -> Result<bool, LinkError> {
     let (head, used) = decode_head(&message.frame)?;
     let is_late = || host.rooms().now_us() > message.came_us + SHORT_HOLD_US;
     let late_us = message.late_us.or_else(|| is_late().then_some(message.came_us));

@@ -24,16 +24,16 @@ pub(crate) type Way = (String, Option<IpAddr>, Method);
 
 /// The connections that are kept, at most one for each way.
 #[derive(Default)]
-pub(crate) struct Kept(Mutex<Idle>);
+pub(crate) struct IdleConnections(Mutex<Table>);
 
 #[derive(Default)]
-struct Idle {
+struct Table {
     connections: HashMap<Way, (SendRequest<Body>, Instant)>,
-    /// Whether [`Kept::sweep`] runs.
+    /// Whether [`IdleConnections::sweep`] runs.
     is_swept: bool,
 }
 
-impl Kept {
+impl IdleConnections {
     /// Takes a connection, if there is one that can send a request now.
     pub(super) fn take(&self, way: &Way) -> Option<SendRequest<Body>> {
         let (connection, _) = self.0.lock().connections.remove(way)?;
@@ -75,7 +75,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn connections_are_kept_for_a_while_and_have_a_limit() {
-        let (kept, mut far) = (Arc::new(Kept::default()), Vec::new());
+        let (kept, mut far) = (Arc::new(IdleConnections::default()), Vec::new());
         let way = |number: usize| (number.to_string(), None, Method::GET);
         for number in 0..=MAX_KEPT {
             let (near, other) = duplex(64);
