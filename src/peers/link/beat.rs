@@ -11,8 +11,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use crate::ids::Seq;
+use crate::ids::{PeerSlot, Seq};
 use crate::peers::peer::Peer;
+use crate::rooms::peer_set::PeerSet;
 
 /// The time between two beats. Shorter ones save less.
 const BEAT: Duration = Duration::from_millis(20);
@@ -30,6 +31,9 @@ const BEGINS: u64 = 8;
 const ENDS: u64 = 45;
 /// The least percentage of the processors' time that this process takes. If others keep them busy, waiting does not help.
 const LEAST_OWN: u64 = 1;
+/// The least number of servers that this one writes to. With two, waiting saves a tenth of the time, and can cost a fifth of the messages in
+/// `bench clients`.
+const LEAST_SERVERS: usize = 3;
 
 /// What a link has written.
 pub(super) struct Beat {
@@ -49,7 +53,7 @@ impl Beat {
         let before = std::mem::replace(self, Self { at: now, last });
         let messages = u32::try_from(last.0.saturating_sub(before.last.0)).unwrap_or(u32::MAX);
         let Some(load) = load.filter(|_| messages > 0) else { return };
-        if load.is_busy(now, now - before.at, messages) {
+        if load.is_busy(peer.slot, now, now - before.at, messages) {
             let _ = timeout(until_beat(wall_clock(), load.beat), peer.wake.notified()).await;
         }
     }
@@ -78,19 +82,22 @@ struct State {
     gap: Duration,
     /// The last look at the processors.
     looked: Option<(Instant, Times)>,
+    /// The servers that were written to since then.
+    servers: PeerSet,
     is_full: bool,
 }
 
 impl Default for Load {
     fn default() -> Self {
-        Self { beat: BEAT, state: Mutex::new(State { gap: LONGEST_PAUSE, looked: None, is_full: false }) }
+        let state = State { gap: LONGEST_PAUSE, looked: None, servers: PeerSet::default(), is_full: false };
+        Self { beat: BEAT, state: Mutex::new(state) }
     }
 }
 
 impl Load {
-    fn is_busy(&self, now: Instant, pause: Duration, messages: u32) -> bool {
+    fn is_busy(&self, to: PeerSlot, now: Instant, pause: Duration, messages: u32) -> bool {
         // Another link may be looking at the processors: nobody waits for that.
-        self.state.try_lock().is_some_and(|mut state| state.is_busy(now, pause, messages, processors))
+        self.state.try_lock().is_some_and(|mut state| state.is_busy(to, now, pause, messages, processors))
     }
 }
 
@@ -98,6 +105,7 @@ impl State {
     /// Notes that a link writes this many messages after a pause, and returns whether they should wait for a beat.
     fn is_busy(
         &mut self,
+        to: PeerSlot,
         now: Instant,
         pause: Duration,
         messages: u32,
@@ -107,11 +115,13 @@ impl State {
         if !GAPS.contains(&self.gap) {
             return false;
         }
+        self.servers.insert(to);
         if self.looked.is_none_or(|(looked, _)| now - looked >= LOOK_EVERY) {
             let (before, times) = (self.looked, processors());
             self.looked = Some((now, times.unwrap_or_default()));
             let left = if self.is_full { ENDS } else { BEGINS };
-            self.is_full = before.zip(times).is_some_and(|((_, before), times)| times.is_full(&before, left));
+            self.is_full = std::mem::take(&mut self.servers).len() >= LEAST_SERVERS
+                && before.zip(times).is_some_and(|((_, before), times)| times.is_full(&before, left));
         }
         self.is_full
     }
@@ -167,7 +177,7 @@ mod tests {
         /// Of a server that is busy for the next hour. The next beat is decades away.
         pub(in crate::peers::link) fn full() -> Self {
             let looked = Some((Instant::now() + Duration::from_secs(3_600), Times::default()));
-            let state = State { gap: GAPS.end / 2, looked, is_full: true };
+            let state = State { gap: GAPS.end / 2, looked, is_full: true, ..idle() };
             Self { beat: Duration::from_secs(100 * 365 * 86_400), state: Mutex::new(state) }
         }
     }
@@ -176,16 +186,20 @@ mod tests {
         Load::default().state.into_inner()
     }
 
-    /// Whether messages wait in the end, if a link has written so many after each pause, the processors had `idle` percent of the time left,
-    /// and this process took `own` percent of it.
-    fn waits(pause_ms: u64, messages: u32, [idle_percent, own_percent]: [u64; 2]) -> bool {
+    fn waits(pause_ms: u64, messages: u32, percents: [u64; 2]) -> bool {
+        waits_with(3, pause_ms, messages, percents)
+    }
+
+    /// Whether messages wait in the end, if some links have written so many after each pause, the processors had `idle` percent of the time
+    /// left, and this process took `own` percent of it.
+    fn waits_with(links: u16, pause_ms: u64, messages: u32, [idle_percent, own_percent]: [u64; 2]) -> bool {
         let (pause, mut now, mut state) = (Duration::from_millis(pause_ms), Instant::now(), idle());
         let (mut all, mut is_busy) = (0, false);
-        for _ in 0..1_000 {
+        for write in 0..1_000 {
             now += pause;
             all += pause_ms;
             let times = Times { idle: all * idle_percent, all: all * 100, own: all * own_percent };
-            is_busy = state.is_busy(now, pause, messages, || Some(times));
+            is_busy = state.is_busy(PeerSlot(write % links), now, pause, messages, || Some(times));
         }
         is_busy
     }
@@ -198,8 +212,9 @@ mod tests {
         assert!(!waits(4, 100, [2, 20]), "so many that they always come together");
         assert!(!waits(4, 1, [2, 0]), "others take the time");
         assert!(!waits(4, 1, [15, 20]), "time to spare");
+        assert!(!waits_with(2, 4, 1, [2, 20]), "few servers");
         let mut state = State { gap: GAPS.end / 2, ..idle() };
-        state.is_busy(Instant::now(), Duration::from_secs(3_600), 1, || None);
+        state.is_busy(PeerSlot(0), Instant::now(), Duration::from_secs(3_600), 1, || None);
         assert!(GAPS.contains(&state.gap), "one pause does not end it");
         assert!(!state.is_full, "systems that do not tell");
         assert!(!Times { idle: 0, all: 0, own: 1 }.is_full(&Times::default(), BEGINS), "or tell only zeros");
@@ -208,10 +223,12 @@ mod tests {
     #[test]
     fn what_waiting_saves_does_not_end_it() {
         let begin = Instant::now();
-        let mut state = State { gap: GAPS.end / 2, looked: Some((begin, Times::default())), is_full: true };
+        let mut state =
+            State { gap: GAPS.end / 2, looked: Some((begin, Times::default())), is_full: true, ..idle() };
         let mut look = |number: u32, idle| {
             let times = Times { idle, all: u64::from(number) * 100, own: u64::from(number) * 50 };
-            state.is_busy(begin + LOOK_EVERY * number, GAPS.end / 2, 1, || Some(times))
+            (1..3).for_each(|slot| _ = state.servers.insert(PeerSlot(slot)));
+            state.is_busy(PeerSlot(0), begin + LOOK_EVERY * number, GAPS.end / 2, 1, || Some(times))
         };
         assert_eq!([look(1, 40), look(2, 40 + 50), look(3, 90 + 15)], [true, false, false]);
     }
