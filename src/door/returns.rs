@@ -126,6 +126,11 @@ impl Back {
     /// The client has left a room.
     pub fn left(&self, room: &str) {
         self.of.left(room);
+        let key = self.door.place.ns.room(room);
+        let mut all = self.door.coming.lock();
+        for coming in all.iter_mut().filter(|coming| coming.client.1 == self.id) {
+            coming.rooms.retain(|room| *room != key);
+        }
     }
 
     /// Takes what JavaScript has emitted since the answer to the request `id` was put into its queue: the head and the payload of each

@@ -130,6 +130,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     pub(super) fn leave(&self, sid: Sid, rooms: Vec<Room>) {
         let mut members = self.members.lock();
         self.local.del(sid, rooms.clone());
+        self.leave_late(sid, &rooms);
         let left: HashSet<&str> = rooms.iter().map(AsRef::as_ref).collect();
         members.keep(sid, |room| !left.contains(room));
         let socket = self.kept.get().and_then(|_| members.known.get(&sid)?.0.upgrade());

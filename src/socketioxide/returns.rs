@@ -84,6 +84,26 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             && !self.local.socket_rooms(sid).contains(room)
     }
 
+    /// No longer holds back messages to rooms that a client has left.
+    pub(super) fn leave_late(&self, sid: Sid, rooms: &[Room]) {
+        if self.late.load(Ordering::Acquire) > 0 {
+            let ends: Vec<String> = rooms.iter().map(|room| late_end(self.ns.room(room))).collect();
+            let mut late = self.local.socket_rooms(sid);
+            late.retain(|room| room.starts_with(LATE) && ends.iter().any(|end| room.ends_with(end)));
+            self.local.del(sid, late.into_iter().collect::<Vec<_>>());
+        }
+    }
+
+    /// The rooms that a client comes back to and has not joined yet.
+    pub(super) fn coming(&self, sid: Sid) -> Vec<Room> {
+        let rooms = self.members.lock().sockets.get(&sid).cloned().unwrap_or_default();
+        rooms
+            .keys()
+            .map(|room| Room::from(room.to_string()))
+            .filter(|room| self.is_coming(sid, room))
+            .collect()
+    }
+
     fn gone(&self, sid: Sid) {
         if !self.is_here(sid) {
             self.leave_all(sid);
@@ -98,7 +118,11 @@ pub(super) fn is_for_returns(room: &str) -> bool {
 
 /// The local room of clients that do not get the messages of a run to a room, because they still wait for earlier ones.
 fn late_room(run: RunId, room: RoomKey) -> Room {
-    format!("{LATE}{} {:x}", marks::run_name(run), room.0).into()
+    format!("{LATE}{}{}", marks::run_name(run), late_end(room)).into()
+}
+
+fn late_end(room: RoomKey) -> String {
+    format!(" {:x}", room.0)
 }
 
 fn late_rooms(runs: &HashSet<RunId>, places: &[Place]) -> Vec<Room> {

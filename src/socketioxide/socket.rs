@@ -130,7 +130,7 @@ impl<A: Adapter> SocketRef<A> {
         match self.adapter() {
             Some(adapter) if self.is_replaced(&adapter) => {}
             Some(adapter) => {
-                adapter.leave(self.id, self.rooms());
+                adapter.leave(self.id, [self.rooms(), adapter.coming(self.id)].concat());
                 adapter.leave_all(self.id);
             }
             None => self.socket.leave_all(),

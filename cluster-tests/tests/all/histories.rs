@@ -387,6 +387,24 @@ fn a_client_that_has_left_a_room_gets_no_late_messages_there() {
     });
 }
 
+#[test]
+fn a_client_that_leaves_and_joins_again_gets_all_that_is_said_from_then_on() {
+    Cluster::simulate(Setup { servers: SERVERS, ..Setup::default() }, async |cluster| {
+        let clients = back_early(cluster, async |cluster| cluster.isolate(0).await).await;
+        cluster.sleep(SECOND).await;
+        cluster.on(1, async |node| node.namespace("/").unwrap().to(ROOM).leave(ROOM).unwrap()).await;
+        cluster.on(1, async |node| node.namespace("/").unwrap().all().join(ROOM).unwrap()).await;
+        cluster.sleep(SECOND / 10).await;
+        let (name, before) = clients.said.lock().clone().pop_first().unwrap();
+        cluster.sleep(SECOND).await;
+        cluster.heal().await;
+        cluster.sleep(END).await;
+        let got = &clients.pages[0].lock().got[&name];
+        let missed: Vec<_> = (before + 1..*got.last().unwrap()).filter(|it| !got.contains(it)).collect();
+        assert!(got.last() > Some(&before) && missed.is_empty(), "{name}: {missed:?}");
+    });
+}
+
 /// After the jump, its ticket seems newer than the messages that it has missed.
 #[test]
 fn a_client_that_is_away_while_a_clock_jumps_hears_that_something_is_missing() {

@@ -142,13 +142,16 @@ impl Returning {
         }
     }
 
-    /// The client has left a room. It gets neither late messages nor a ticket there.
+    /// The client has left a room. It gets neither late messages nor a ticket there. The adapter has to stop holding messages back, because
+    /// the client may join again.
     pub(crate) fn left(&self, room: &str) {
         self.back_in.lock().remove(&self.kept.key(Some(room)));
     }
 
-    fn is_in(&self, place: &Place) -> bool {
-        self.back_in.lock().contains(&place.key)
+    /// The places that the client has not left.
+    fn still_in(&self, places: &[Place]) -> Vec<Place> {
+        let back_in = self.back_in.lock();
+        places.iter().filter(|place| back_in.contains(&place.key)).cloned().collect()
     }
 
     /// Whether a clock has jumped since the client went away.
@@ -158,7 +161,7 @@ impl Returning {
 
     /// What the client has missed in these rooms.
     pub(crate) fn missed(&self, history: &History, places: &[Place]) -> Vec<Arc<Message>> {
-        let places: Vec<Place> = places.iter().filter(|place| self.is_in(place)).cloned().collect();
+        let places = self.still_in(places);
         let rooms: Vec<_> = places.iter().map(|place| (place.key, place.since_us)).collect();
         let mut missed = history.missed(&rooms, &self.seen);
         let mut clocks = HashMap::new();
@@ -269,7 +272,7 @@ impl<H: ReturnHost> Return<H> {
             silent.iter().copied().filter(|run| !self.of.kept.is_dead(*run)).collect();
         let is_next = |message: &Message| !awaited.contains(&message.run);
         let (is_whole, log) = self.catch_up(places, got, is_next).await;
-        self.host.enter(&self.client, places, silent, &log.history);
+        self.host.enter(&self.client, &self.of.still_in(places), silent, &log.history);
         let joined_us = self.of.kept.now_us();
         drop(log);
         self.joined_us = joined_us;
@@ -356,7 +359,10 @@ impl<H: ReturnHost> Return<H> {
                 while awaits_none && are_dead(&silent) && Instant::now() < until {
                     sleep(LATE_PAUSE).await;
                 }
-                questions = places.iter().map(|place| kept.ask(place.key, &self.of.seen)).collect();
+                questions.clear();
+                if Instant::now() < until {
+                    questions.extend(places.iter().map(|place| kept.ask(place.key, &self.of.seen)));
+                }
             }
         }
         self.host.is_over(&self.client);
@@ -374,7 +380,7 @@ impl<H: ReturnHost> Return<H> {
     }
 
     async fn tell_all(&self, places: &[Place], is_whole: bool) {
-        for place in places.iter().filter(|place| self.of.is_in(place)) {
+        for place in self.of.still_in(places) {
             self.tell(place.room.as_deref(), place.since_us, is_whole).await;
         }
     }

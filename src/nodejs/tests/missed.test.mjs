@@ -275,6 +275,7 @@ test("a client that has left a room gets no late messages there", { timeout: 120
   client.auth = { rooms: ["room0", "other"] };
   await once(client.connect(), "joined");
   client.disconnect();
+  await until("the servers are linked", () => stays.node.members().length === 2);
   stops.server.kill("SIGSTOP");
 
   const [got, rejoined] = [listen(client, "said"), listen(client, "rejoined")];
