@@ -207,7 +207,9 @@ async fn a_client_does_not_get_what_was_emitted_before_it_came() {
     let since_us = b.now_us();
     let after = servers.say();
     let place = Place { room: Some(ROOM.into()), key: b.key(Some(ROOM)), since_us };
-    let returning = Returning::new(b, Said::default());
+    let said = serde_json::json!({ "tickets": [[ROOM, b.ticket(Some(ROOM), since_us)]] });
+    let returning = Arc::new(Returning::new(b, serde_json::from_value::<Said>(said).unwrap()));
+    let _begun = Return::new(&Arc::new(Page::default()), (), &returning, vec![Some(ROOM.into())]);
     let missed = |payload: &Bytes| {
         let (log, mark) = b.receive(&head(), payload, None).unwrap();
         let missed = returning.missed(&log.history, std::slice::from_ref(&place));
