@@ -69,7 +69,8 @@ impl Difference {
         let smallest = self.smallest_us(now_us).map_or(difference, |before| before.min(difference));
         let sum_us = theirs_us.map_or(0, |theirs| theirs.saturating_add(smallest));
         // One of the two differences is out of date. The peer also replaces its own.
-        self.smallest = Some(if sum_us < -DRIFT_US { difference } else { smallest });
+        let measured = if sum_us < -DRIFT_US { difference } else { smallest };
+        self.smallest = Some(measured);
         let fell_us = self.before.take().map_or(0, |before| difference.saturating_sub(before));
         // After a jump that has ended the last link, the new difference does not fit older messages: they would seem too old.
         if sum_us < -DRIFT_US || fell_us <= -JUMP_US {
@@ -80,7 +81,9 @@ impl Difference {
         // If the own clock jumps ahead, the own difference grows, as it does with a late heartbeat. Only that of the peer falls.
         let theirs_fell_us =
             theirs_us.and_then(|theirs| Some(theirs.saturating_sub(self.theirs_before.take()?)));
-        let by_us = sum_us.min(fell_us).min(theirs_fell_us.unwrap_or(0));
+        // On a link that survives, the peer tells only a little of that: see `told_us`. Then the new measurement shows how much it is.
+        let rose_us = measured.saturating_sub(smallest);
+        let by_us = sum_us.min(fell_us).min(theirs_fell_us.unwrap_or(0)).min(rose_us.saturating_neg());
         if by_us > -JUMP_US || self.jumped_us.is_some_and(is_same) {
             return None;
         }

@@ -216,3 +216,15 @@ fn converted_times_are_never_negative() {
     assert_eq!(at_most_now(7, i64::MIN, 0, 0), 0);
     assert_eq!(at_most_now(7, i64::MAX, u64::MAX >> 2, 0), 7);
 }
+
+#[test]
+fn a_server_notices_a_jump_of_its_own_clock_on_a_link_that_survives() {
+    let (mut own, mut other, mut jumps) = (Difference::default(), Difference::default(), Vec::new());
+    for beat in 1..10 {
+        let now_us = beat * 500_000;
+        let own_us = now_us + if beat > 3 { 20_000_000 } else { 0 };
+        other.note(now_us + 100, own_us, own.told_us());
+        jumps.extend(own.note(own_us + 300, now_us + 200, other.told_us()));
+    }
+    assert!(matches!(jumps[..], [19_900_000..=20_000_000]), "{jumps:?}");
+}
