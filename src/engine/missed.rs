@@ -363,9 +363,18 @@ impl Kept {
 
     /// Whether the server of a run is dead or has gone.
     fn is_dead(&self, run: RunId) -> bool {
+        self.peer(run).is_none_or(|peer| peer.is_dead())
+    }
+
+    /// Whether the server of a run counts as dead only because it does not answer.
+    fn may_wake(&self, run: RunId) -> bool {
+        self.peer(run).is_some_and(|peer| peer.may_wake())
+    }
+
+    fn peer(&self, run: RunId) -> Option<Arc<Peer>> {
         let is_it =
             |peer: &Arc<Peer>| [run, run.of_events()].contains(&RunId::new(&peer.id, peer.incarnation));
-        self.engine.router.peers().into_iter().find(is_it).is_none_or(|peer| peer.is_dead())
+        self.engine.router.peers().into_iter().find(is_it)
     }
 
     /// Converts a time of another run to the clock of this server.

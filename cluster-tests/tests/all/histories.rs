@@ -345,21 +345,22 @@ fn a_dead_server_holds_nothing_back() {
     Cluster::simulate(Setup { servers: SERVERS, ..Setup::default() }, async |cluster| {
         let clients = back_early(cluster, async |cluster| cluster.kill(0).await).await;
         cluster.sleep(DEAD).await;
+        assert_eq!(clients.wrong(&clients.pages[0].lock()), [""; 0]);
+        cluster.sleep(END).await;
         let page = clients.pages[0].lock();
-        assert_eq!(clients.wrong(&page), [""; 0]);
         assert!(page.open.is_empty(), "the page has not heard that it is back in {:?}", page.open);
         assert_eq!(page.incomplete, 0);
     });
 }
 
-/// The page has heard that it has everything. After a jump of a clock, that is no longer certain.
+/// After a jump of a clock, it is not certain that the page has everything.
 #[test]
 fn a_dead_server_may_wake_up() {
     for jump in [Duration::ZERO, 20 * SECOND] {
         Cluster::simulate(Setup { servers: SERVERS, ..Setup::default() }, async |cluster| {
             let clients = back_early(cluster, async |cluster| cluster.freeze(0).await).await;
             cluster.sleep(DEAD).await;
-            assert!(clients.pages[0].lock().open.is_empty());
+            assert!(!clients.pages[0].lock().open.is_empty(), "if it is cut off now, it has to begin again");
             assert_eq!(clients.pages[0].lock().incomplete, 0);
             cluster.thaw(0).await;
             cluster.simulation().jump_clock(0, jump);

@@ -320,8 +320,8 @@ impl<H: ReturnHost> Return<H> {
     ) {
         let (kept, until) = (&self.of.kept, Instant::now() + LATE_TIMEOUT);
         let are_dead = |runs: &HashSet<RunId>| runs.iter().all(|run| kept.is_dead(*run));
-        // What the page has heard last.
-        let mut told = is_told.then_some(is_whole);
+        // What the page has heard. A server that wakes up can still show a loss.
+        let told = is_told.then_some(is_whole);
         while !silent.is_empty() {
             let (mut still, mut are_whole) = (HashSet::new(), true);
             for question in &mut questions {
@@ -349,14 +349,17 @@ impl<H: ReturnHost> Return<H> {
             drop(log);
             is_whole &= is_all && !self.of.has_jumped();
             let has_all = is_whole && are_whole;
-            // Not earlier: a client that is cut off before has to begin again. A server that wakes up can still show a loss.
-            if awaits_none && told.is_none_or(|had_all| had_all && !has_all) {
+            // Only when no server is silent: a client that is cut off before has to begin again, because one room may be ahead of another.
+            if silent.is_empty() && told.is_none_or(|had_all| had_all && !has_all) {
                 self.tell_all(&places, has_all).await;
-                told = Some(has_all);
             }
             if !silent.is_empty() {
                 sleep(LATE_PAUSE).await;
-                while awaits_none && are_dead(&silent) && Instant::now() < until {
+                while awaits_none
+                    && silent.iter().any(|run| kept.may_wake(*run))
+                    && are_dead(&silent)
+                    && Instant::now() < until
+                {
                     sleep(LATE_PAUSE).await;
                 }
                 questions.clear();
