@@ -123,7 +123,7 @@ impl Back {
         known
     }
 
-    /// The client has left a room.
+    /// Ends the return to a room that the client has left. Messages to that room are no longer held back, in case it joins again.
     pub fn left(&self, room: &str) {
         self.of.left(room);
         let key = self.door.place.ns.room(room);

@@ -81,7 +81,7 @@ impl Difference {
         // If the own clock jumps ahead, the own difference grows, as it does with a late heartbeat. Only that of the peer falls.
         let theirs_fell_us =
             theirs_us.and_then(|theirs| Some(theirs.saturating_sub(self.theirs_before.take()?)));
-        // On a link that survives, the peer tells only a little of that: see `told_us`. Then the new measurement shows how much it is.
+        // If the link survives the jump, `told_us` of the peer hides most of that fall. Then the new measurement shows the size of the jump.
         let rose_us = measured.saturating_sub(smallest);
         let by_us = sum_us.min(fell_us).min(theirs_fell_us.unwrap_or(0)).min(rose_us.saturating_neg());
         if by_us > -JUMP_US || self.jumped_us.is_some_and(is_same) {

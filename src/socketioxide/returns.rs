@@ -121,6 +121,7 @@ fn late_room(run: RunId, room: RoomKey) -> Room {
     format!("{LATE}{}{}", marks::run_name(run), late_end(room)).into()
 }
 
+/// The end of the name of every [`late_room`] of a room.
 fn late_end(room: RoomKey) -> String {
     format!(" {:x}", room.0)
 }

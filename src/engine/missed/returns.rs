@@ -320,7 +320,7 @@ impl<H: ReturnHost> Return<H> {
     ) {
         let (kept, until) = (&self.of.kept, Instant::now() + LATE_TIMEOUT);
         let are_dead = |runs: &HashSet<RunId>| runs.iter().all(|run| kept.is_dead(*run));
-        // What the page has heard. A server that wakes up can still show a loss.
+        // Whether the page was told that it has everything. It is told again if a late answer shows a loss.
         let told = is_told.then_some(is_whole);
         while !silent.is_empty() {
             let (mut still, mut are_whole) = (HashSet::new(), true);
@@ -334,7 +334,7 @@ impl<H: ReturnHost> Return<H> {
             let is_last = Instant::now() >= until || !self.host.is_here(&self.client);
             is_whole &= !is_last || are_dead(&silent);
             let answered: HashSet<RunId> = silent.extract_if(|run| is_last || !still.contains(run)).collect();
-            // A server that is not dead may have older messages of the dead ones.
+            // Messages of dead servers wait while a live one is silent, because it may have older messages of theirs.
             let awaits_none = are_dead(&silent);
             let is_next = |Message { run, at_us, .. }: &Message| {
                 // Servers that were killed since may have sent their last messages only to those that have answered now.
@@ -349,7 +349,7 @@ impl<H: ReturnHost> Return<H> {
             drop(log);
             is_whole &= is_all && !self.of.has_jumped();
             let has_all = is_whole && are_whole;
-            // Only when no server is silent: a client that is cut off before has to begin again, because one room may be ahead of another.
+            // The page is told last. Until then one room may be ahead of another, so a client that is cut off has to begin again.
             if silent.is_empty() && told.is_none_or(|had_all| had_all && !has_all) {
                 self.tell_all(&places, has_all).await;
             }
