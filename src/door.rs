@@ -17,7 +17,6 @@ use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{from_slice, json, to_string};
@@ -35,6 +34,7 @@ pub use self::sockets::Connection;
 pub use self::watch::DoorWatch;
 use crate::engine::missed::Kept;
 use crate::engine::{Adapter, Ask, Attachment, Engine, MissingReason, OpenRequest, Reply, Targets, everyone};
+use crate::hash::{HashMap, HashSet};
 use crate::ids::{NamespaceId, RunId};
 use crate::native::EmitError;
 use crate::node::Node;

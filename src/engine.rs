@@ -81,7 +81,7 @@ pub(crate) struct Engine {
     directory: ArcSwap<Directory>,
     /// Receives the members that another server has sent, with the id of that server. Set before the first link.
     pub(crate) told_members: OnceLock<mpsc::Sender<(NodeId, Vec<MemberRecord>)>>,
-    /// How busy this server is. Set before the first link, but not in a simulation.
+    /// How busy this server is. Set before the first link.
     pub(crate) load: OnceLock<Load>,
     is_leaving: AtomicBool,
     /// When a Socket.IO server has closed last. Its disconnect handlers may still emit then.

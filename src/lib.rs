@@ -90,6 +90,7 @@ mod event;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzz;
+mod hash;
 mod ids;
 mod membership;
 mod native;
@@ -98,6 +99,8 @@ mod node;
 #[doc(hidden)]
 pub mod order;
 mod peers;
+#[doc(hidden)]
+pub mod platform;
 mod rooms;
 mod router;
 #[doc(hidden)]

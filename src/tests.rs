@@ -26,12 +26,12 @@ pub(crate) fn cases(count: u32, mut test: impl FnMut(&mut Unstructured<'_>) -> R
 
 /// The layers of modules, the lowest first. Modules of the same layer do not use each other.
 const LAYERS: &[&[&str]] = &[
-    &["ids", "settings", "tasks"],
+    &["hash", "ids", "settings", "tasks"],
     &["trace"],
     &["event"],
     &["wire"],
     &["transport"],
-    &["rooms"],
+    &["platform", "rooms"],
     &["peers"],
     &["router"],
     &["engine", "detours"],

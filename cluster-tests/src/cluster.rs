@@ -36,8 +36,7 @@ const MESSAGE_BYTES: usize = 100;
 pub struct Setup {
     /// The number of servers. Default is 3.
     pub servers: usize,
-    /// The seed for the random failures and for the random behaviour of the network. Default is 1. The same seed repeats the failures
-    /// of a run. Keys and gossip use other random numbers, so times can differ by some milliseconds.
+    /// The seed for the random failures and for the random behaviour of the network. Default is 1.
     pub seed: u64,
     /// Changes the settings of every server. By default, nothing is changed.
     pub configure: Configure,

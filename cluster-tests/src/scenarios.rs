@@ -2,7 +2,7 @@
 //!
 //! At the start, a client on every server joins the lobby, and emits to it regularly until the end. Whenever a scenario lets time pass,
 //! clients also join and leave other rooms, and emit to them right after a join. At the end, the network is healed, and the history is
-//! checked. The seed determines times, servers and rooms.
+//! checked. The seed determines times, servers and rooms, and which simulated machines hide a crash behind a firewall.
 
 mod chaos;
 mod network;
@@ -24,6 +24,8 @@ use crate::programs::Programs;
 /// The time between two messages of a client to the lobby, in a cluster of five servers. In a larger cluster it is longer, so that the
 /// servers together emit as often.
 const TRAFFIC: Duration = Duration::from_millis(100);
+/// The same on a busy server. It is short enough for write batching.
+const BUSY_TRAFFIC: Duration = Duration::from_millis(12);
 /// The number of rooms beside the lobby.
 const ROOMS: u64 = 8;
 /// The most joins and leaves during one pause. After each, a message is emitted.
@@ -95,7 +97,7 @@ impl Scenario {
     /// The command that plays it with so many simulated servers.
     pub fn repeat(&self, servers: usize, seed: u64) -> String {
         let servers = if servers == self.servers { String::new() } else { format!(" {servers}") };
-        format!("just partition {} {seed}{servers}", self.name)
+        format!("cargo run -p roomcast-testing --bin scenario {} {seed}{servers}", self.name)
     }
 
     /// Plays the scenario with any program that uses roomcast. `command` is a line for the shell, which is run once for each server. Must
@@ -130,6 +132,9 @@ impl Scenario {
             cluster.join(server, LOBBY).await;
             cluster.watch(server).await;
             cluster.traffic(server, LOBBY, every).await;
+            if cluster.is_simulated() && (cluster.seed() % 4) as usize == server % 4 {
+                cluster.simulation().firewall(server);
+            }
         }
         pause(cluster, 500..1500).await;
         (self.play)(cluster).await;
@@ -178,6 +183,7 @@ pub static ALL: &[Scenario] = &[
     scenario!(servers::clock_back, "a clock is set back", servers: 3, configure: short, simulated: true),
     scenario!(servers::start_beside_dead, "a server starts soon after another was killed", simulated: true),
     scenario!(servers::many_restarts, "a server restarts a hundred times", servers: 3, configure: short, simulated: true),
+    scenario!(servers::busy, "saturated servers batch their writes while others fail", simulated: true),
     scenario!(chaos::chaos, "all of it, in any order"),
 ];
 
@@ -227,6 +233,13 @@ async fn mend(cluster: &mut Cluster) {
     let within = MENDED[usize::from(!cluster.is_simulated())];
     cluster.converged_within(within).await;
     pause(cluster, 100..2000).await;
+}
+
+/// Saturates a simulated server, and lets it emit so often that it batches its writes.
+async fn make_busy(cluster: &mut Cluster, server: usize) {
+    cluster.note(format!("s{server} is busy"));
+    cluster.simulation().saturate(server, true);
+    cluster.traffic(server, LOBBY, BUSY_TRAFFIC).await;
 }
 
 /// Checks that no link has ended so far.

@@ -2,16 +2,22 @@
 //!
 //! The servers run one after the other, or on several threads, each for a few milliseconds of simulated time. Every packet takes longer
 //! than that, so the order of the servers within a step makes no difference. To kill a server, its runtime is dropped. A frozen server is skipped.
+//!
+//! A simulation that runs in [`entropy::with_seed`] has the same [`trace`] each time.
 
 mod crew;
+pub mod entropy;
 mod machine;
 mod packets;
+mod platform;
 mod socket;
+pub mod trace;
 
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -23,6 +29,8 @@ use self::crew::Crew;
 use self::machine::Machine;
 use self::packets::Packets;
 pub use self::packets::Traffic;
+use self::platform::SimulatedOs;
+use self::socket::Socket;
 use crate::agent::{Answer, Ask, Recorder, id};
 use crate::backend::{Backend, Configure};
 use crate::history::{Entry, What};
@@ -30,7 +38,7 @@ use crate::network::Rule;
 
 /// The simulated time of a step. No packet arrives sooner.
 const STEP: Duration = packets::TRIP.start;
-/// The wall clock at the start of a cluster, in microseconds since the Unix epoch. It is used only for incarnations.
+/// The wall clock at the start of a cluster, in microseconds since the Unix epoch.
 const WALL_US: u64 = 1_700_000_000_000_000;
 const PORT: u16 = 7946;
 /// The longest time that a server may take to leave.
@@ -62,6 +70,8 @@ struct Place {
     wall_offset_us: i64,
     /// How much too fast the clock runs, in parts per million.
     fast_ppm: u32,
+    /// Whether the processors of its machine have no time left.
+    is_saturated: Arc<AtomicBool>,
 }
 
 /// The current address of each server, by its name.
@@ -103,7 +113,17 @@ impl Simulation {
             .config(config)
             .resolver(Arc::clone(&self.names) as Arc<dyn Resolver>);
         let random_seed = self.seed ^ ((server as u64) << 48) ^ (self.place(server).starts << 16);
-        let builder = move |socket| builder.simulated(socket, random_seed, Incarnation(incarnation));
+        let wall_start_us = WALL_US.saturating_add_signed(self.place(server).wall_offset_us);
+        let is_saturated = Arc::clone(&self.place(server).is_saturated);
+        let builder = move |socket: Arc<Socket>| {
+            let os = SimulatedOs {
+                socket: Arc::clone(&socket),
+                wall_start_us,
+                is_saturated,
+                cpu: Mutex::default(),
+            };
+            builder.simulated(socket, random_seed, Incarnation(incarnation)).platform(Arc::new(os))
+        };
         let news = Arc::clone(&self.news);
         let recorder = move |now| {
             let add = Arc::new(move |entry| news.lock().push(entry));
@@ -132,6 +152,16 @@ impl Simulation {
     /// Limits the bytes per second from one server to another. 0 means no limit.
     pub fn limit(&mut self, from: usize, to: usize, bytes_per_second: u64) {
         self.packets.limit(from, to, bytes_per_second);
+    }
+
+    /// Sets whether the processors of a server have no time left. If it also sends many broadcasts, it then batches its writes.
+    pub fn saturate(&mut self, server: usize, is_saturated: bool) {
+        self.place(server).is_saturated.store(is_saturated, Ordering::Relaxed);
+    }
+
+    /// Makes the machine of a server drop packets to a closed port, instead of refusing them. Then only its silence shows a crash.
+    pub fn firewall(&mut self, server: usize) {
+        self.packets.firewall(server);
     }
 
     /// Runs a future on a server, and the whole cluster with it. Returns `None` if the future has not finished after `within`.
@@ -244,6 +274,8 @@ impl Simulation {
         // How far the clock of each server gets ahead. None for a frozen server.
         let ahead = |place: &Place| (!place.is_frozen).then(|| time * place.fast_ppm / 1_000_000);
         let ahead: Arc<[Option<Duration>]> = self.places.iter().map(ahead).collect();
+        self.packets.flush(self.now);
+        let before = self.news.lock().len();
         self.crew.all(move |machines| {
             for (server, machine) in machines {
                 let Some(ahead) = ahead[*server] else { continue };
@@ -254,6 +286,9 @@ impl Simulation {
             }
         });
         self.now = until;
+        self.packets.flush(until);
+        // Threads add their entries in any order.
+        self.news.lock()[before..].sort_by_key(|entry| entry.run.0);
     }
 
     /// The incarnation of the next run, which is the time of its wall clock. If that was the last incarnation, it is one more.
@@ -273,6 +308,13 @@ impl Simulation {
 
     fn did(&self, server: usize, what: What) {
         self.news.lock().push(Entry { at: self.now, run: (server, 0), what });
+    }
+}
+
+impl Drop for Simulation {
+    fn drop(&mut self) {
+        Backend::news(self);
+        trace::flush();
     }
 }
 
@@ -306,6 +348,8 @@ impl Backend for Simulation {
     }
 
     fn readdress(&mut self, server: usize) {
+        let addr = self.address(server);
+        self.packets.release(addr);
         let place = self.place(server);
         assert!(!place.is_running, "server {server} runs and keeps its address");
         place.moves += 1;
@@ -323,6 +367,9 @@ impl Backend for Simulation {
         let mut news = std::mem::take(&mut *self.news.lock());
         // Within a step, the entries of different servers are not in the order of time.
         news.sort_by_key(|entry| entry.at);
+        for Entry { at, run, what } in &news {
+            trace::line(format_args!("{at:?} s{} {what:?}", run.0));
+        }
         news
     }
 

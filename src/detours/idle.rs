@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::Method;
-use hashbrown::HashMap;
 use hyper::client::conn::http1::SendRequest;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
+use crate::hash::HashMap;
 use crate::tasks;
 
 /// How long a connection is kept for the next request.

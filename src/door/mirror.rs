@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use hashbrown::{HashMap, HashSet};
 use serde_json::{from_slice, json};
 
 use super::{Door, Result};
 use crate::engine::presence::Listing;
+use crate::hash::{HashMap, HashSet};
 use crate::wire::SocketRecord;
 
 /// A report of JavaScript about the clients in a room: whether it lists all clients, the ids of clients that have left, and the ids and

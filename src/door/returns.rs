@@ -7,12 +7,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hashbrown::HashSet;
 use serde_json::{from_str, json};
 use socketioxide_core::adapter::Room;
 
 use super::Door;
 use crate::engine::missed::returns::{Place, Return, ReturnHost, Returning};
+use crate::hash::HashSet;
 use crate::ids::{Incarnation, NodeId, RoomKey, RunId};
 use crate::rooms::history::History;
 use crate::tasks;

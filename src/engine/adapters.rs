@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, Weak};
 
-use hashbrown::HashMap;
 use parking_lot::RwLock;
 use smallvec::SmallVec;
 
 use super::Adapter;
+use crate::hash::HashMap;
 use crate::ids::{IdError, NamespaceId};
 #[cfg(feature = "events")]
 use crate::wire::PayloadKind;

@@ -14,7 +14,6 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hashbrown::{HashMap, HashSet};
 use parking_lot::{Mutex, MutexGuard};
 use ring::hmac;
 use smallvec::smallvec;
@@ -29,6 +28,7 @@ pub(super) use self::questions::QUESTION;
 pub(crate) use self::questions::decode;
 use self::questions::{Coverage, Question};
 use super::Engine;
+use crate::hash::{HashMap, HashSet};
 use crate::ids::{NamespaceId, RoomKey, RunId};
 use crate::peers::peer::Peer;
 use crate::rooms::RoomMap;

@@ -1,9 +1,9 @@
 //! Sends the answers to a request. The asker limits how many are sent in advance: see [`requests`](super::requests).
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use hashbrown::HashMap;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::{Semaphore, mpsc};
@@ -26,9 +26,10 @@ pub(super) const MAX_PARTS: u32 = 2048;
 /// The most messages to a running request that wait to be read, each of about 32 KiB. The names of all rooms that a server can watch fit.
 const MAX_MORE: usize = 4096;
 
-/// The requests that this server is answering, by asker and number.
+/// The requests that this server is answering, by asker and number. The map is ordered because the key contains an address, whose
+/// hash would differ between two runs of a simulation.
 #[derive(Default)]
-pub(super) struct Serving(Mutex<HashMap<(usize, u64), Weak<Answering>>>);
+pub(super) struct Serving(Mutex<BTreeMap<(usize, u64), Weak<Answering>>>);
 
 /// The key of a request. The asker `None` is this server.
 fn key(asker: Option<&Arc<Peer>>, id: u64) -> (usize, u64) {
@@ -68,8 +69,9 @@ impl Serving {
     /// Cancels all requests of an asker. Returns whether there were any.
     pub(super) fn cancel_all(&self, asker: &Arc<Peer>) -> bool {
         let (of, _) = key(Some(asker), 0);
+        let keys = (of, 0)..=(of, u64::MAX);
         let all: Vec<_> =
-            self.0.lock().extract_if(|key, _| key.0 == of).map(|(_, answering)| answering).collect();
+            self.0.lock().extract_if(keys, |_, _| true).map(|(_, answering)| answering).collect();
         all.iter().filter_map(Weak::upgrade).map(|answering| answering.close()).count() > 0
     }
 

@@ -9,7 +9,6 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hashbrown::HashMap;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::mpsc;
@@ -18,6 +17,7 @@ use super::open_request::Response;
 use super::reply::Serving;
 use super::{Engine, Missing, MissingReason, OpenRequest, Reply, Request, TooManyRequests};
 use crate::event::DropReason;
+use crate::hash::HashMap;
 use crate::ids::{NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::rooms::Scope;

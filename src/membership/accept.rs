@@ -17,14 +17,15 @@ use crate::peers::actor::{NewLink, PeerActor};
 use crate::peers::config::LinkConfig;
 use crate::peers::handshake::{self, Card, CloseCode, Greeted};
 use crate::peers::peer::count;
+use crate::platform::Platform;
+use crate::platform::port_probe::is_refused;
 use crate::router::Router;
 use crate::tasks;
-use crate::transport::knock::is_refused;
 
 /// How much longer than its limit a handshake may take when it is refused, so that the other server still hears the reason.
 const REFUSAL: Duration = Duration::from_secs(2);
 /// How long a dial goes on before this server asks whether anybody listens there. Most servers answer within milliseconds.
-const KNOCK_AFTER: Duration = Duration::from_millis(200);
+const PROBE_AFTER: Duration = Duration::from_millis(200);
 
 /// Dials an address. The connection becomes a link if `Membership` accepts it.
 pub(super) async fn dial(
@@ -48,18 +49,19 @@ pub(super) async fn dial(
 }
 
 /// Waits for the end of a dial. If it has no answer because nobody listens at the address, the error says so.
-pub(super) async fn dial_and_knock(
+pub(super) async fn dial_and_probe(
     dial: impl Future<Output = Result<Run, LinkError>>,
+    platform: &dyn Platform,
     addr: SocketAddr,
 ) -> Result<Run, LinkError> {
     let mut dial = pin!(dial);
-    let knocking = async {
-        sleep(KNOCK_AFTER).await;
-        is_refused(addr, || false).await
+    let probing = async {
+        sleep(PROBE_AFTER).await;
+        is_refused(platform, addr, || false).await
     };
     let is_refused = tokio::select! {
         dialled = &mut dial => return dialled,
-        is_refused = knocking => is_refused,
+        is_refused = probing => is_refused,
     };
     dial.await.map_err(|error| match error {
         LinkError::Lost(_) if is_refused => LinkError::Deserted,

@@ -2,8 +2,7 @@
 
 use std::net::SocketAddr;
 
-use hashbrown::HashMap;
-
+use crate::hash::HashMap;
 use crate::ids::NodeId;
 use crate::membership::discovery::{Answer, Seed};
 use crate::peers::LinkError;

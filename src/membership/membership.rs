@@ -21,7 +21,7 @@ use self::ready::ALONE_MS;
 use crate::engine::Engine;
 use crate::event::{Event, MemberState};
 use crate::ids::{Incarnation, NodeId};
-use crate::membership::accept::{dial, dial_and_knock};
+use crate::membership::accept::{dial, dial_and_probe};
 use crate::membership::discovery::Discovery;
 use crate::membership::gossip::{Facts, Gossip};
 use crate::membership::members::{Member, MembersConfig};
@@ -31,6 +31,7 @@ use crate::peers::LinkError;
 use crate::peers::config::LinkConfig;
 use crate::peers::handshake::Card;
 use crate::peers::peer::{LinkState, Peer, count};
+use crate::platform::Platform;
 use crate::router::Router;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::own_address::OwnIp;
@@ -63,8 +64,7 @@ pub(crate) struct Parts {
     pub(crate) published: watch::Sender<Arc<Vec<Member>>>,
     pub(crate) progress: watch::Sender<Progress>,
     pub(crate) random_seed: u64,
-    /// Whether the other servers are simulated, too: then there is nothing at their addresses.
-    pub(crate) is_simulated: bool,
+    pub(crate) platform: Arc<dyn Platform>,
 }
 
 pub(crate) struct Membership {
@@ -146,10 +146,10 @@ impl Membership {
         let (router, endpoint, card) =
             (Arc::clone(self.router()), self.parts.endpoint.quinn(), self.parts.card.clone());
         let (limit, membership) = (self.parts.link.handshake_timeout, ctx.address());
-        let (is_simulated, begun_ms) = (self.parts.is_simulated, self.now_ms());
+        let (platform, begun_ms) = (Arc::clone(&self.parts.platform), self.now_ms());
         let dialling = self.parts.runtime.spawn(async move {
             let dial = dial(&endpoint, addr, &card, &router, limit, &membership);
-            if is_simulated { dial.await } else { dial_and_knock(dial, addr).await }
+            dial_and_probe(dial, &*platform, addr).await
         });
         ctx.spawn(dialling.into_actor(self).map(move |result, own, ctx| {
             let result = result.unwrap_or_else(|error| Err(LinkError::Lost(error.to_string())));

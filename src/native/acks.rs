@@ -9,11 +9,11 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hashbrown::HashSet;
 use tokio::sync::mpsc;
 
 use super::{ClientId, Sink};
 use crate::engine::{Missing, OpenRequest, Reply};
+use crate::hash::HashSet;
 use crate::ids::NodeId;
 use crate::rooms::run_time::RunTime;
 pub use crate::wire::AckError;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use super::{Inner, Namespace, Rooms, Selection, Sink};
 use crate::engine::DataError;
+use crate::hash::HashMap;
 use crate::ids::IdError;
 use crate::wire::SocketRecord;
 
@@ -55,7 +55,7 @@ pub(super) type Crowd = Arc<HashMap<ClientId, Arc<Entry>>>;
 impl Client {
     pub(super) fn connect(inner: Arc<Inner>, sink: impl Sink) -> Self {
         let id = ClientId(inner.next_id.fetch_add(1, Ordering::Relaxed));
-        let (since_us, rooms) = (inner.router().rooms.now_us(), Mutex::new(Some(HashMap::new())));
+        let (since_us, rooms) = (inner.router().rooms.now_us(), Mutex::new(Some(HashMap::default())));
         let entry: Arc<Entry> = Arc::new(Entry { id, since_us, rooms, data: Mutex::default(), sink });
         {
             let mut locals = inner.locals.write();

@@ -14,12 +14,12 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use hashbrown::{HashMap, HashSet};
 use parking_lot::RwLock;
 use smallvec::{SmallVec, smallvec};
 
 use crate::engine::presence::Listing;
 use crate::engine::{Adapter, Attachment, Engine, JOIN_GRACE_US, Reply, Request};
+use crate::hash::{HashMap, HashSet};
 use crate::ids::{self, IdError, NodeId};
 use crate::node::Node;
 use crate::router::Router;

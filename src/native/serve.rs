@@ -4,7 +4,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hashbrown::{HashMap, HashSet};
 use tokio::sync::mpsc;
 
 use super::acks::{AckSender, collect};
@@ -12,6 +11,7 @@ use super::client::Entry;
 use super::selection::BROADCAST;
 use super::{ClientId, Filter, Inner};
 use crate::engine::{Reply, Request};
+use crate::hash::{HashMap, HashSet};
 use crate::ids::NodeId;
 use crate::peers::peer::count;
 use crate::wire::{Op, PayloadKind, RoomRecord, SocketRecord, parts};
@@ -60,7 +60,7 @@ impl Inner {
                 }
             }),
             Op::Rooms => {
-                let mut rooms = HashSet::<Arc<str>>::new();
+                let mut rooms = HashSet::<Arc<str>>::default();
                 self.each(&filter, |client| {
                     rooms.extend(client.rooms.lock().iter().flat_map(HashMap::keys).cloned())
                 });

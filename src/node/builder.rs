@@ -9,6 +9,7 @@ use crate::config::Config;
 use crate::error::StartError;
 use crate::ids::Incarnation;
 use crate::membership::discovery::{Resolver, SystemResolver};
+use crate::platform::{Os, Platform};
 use crate::settings::{list, plain};
 use crate::trace::Tracer;
 use crate::transport::tls::{ClusterSecret, PemFiles};
@@ -35,6 +36,7 @@ pub struct NodeBuilder {
     pub(crate) config: Config,
     pub(super) tracer: Option<Box<dyn Tracer>>,
     pub(super) resolver: Arc<dyn Resolver>,
+    pub(super) platform: Arc<dyn Platform>,
     pub(crate) on_start: Vec<OnStart>,
     /// For simulations: the socket, the seed of all random numbers, and the incarnation.
     pub(super) simulated: Option<(Arc<dyn AsyncUdpSocket>, u64, Incarnation)>,
@@ -57,6 +59,7 @@ impl NodeBuilder {
             emit_token: None,
             config: Config::default(),
             resolver: Arc::new(SystemResolver),
+            platform: Arc::new(Os),
             tracer: None,
             on_start: Vec::new(),
             simulated: None,
@@ -167,6 +170,13 @@ impl NodeBuilder {
         incarnation: Incarnation,
     ) -> Self {
         self.simulated = Some((socket, random_seed, incarnation));
+        self
+    }
+
+    /// For simulations: replaces the operating system.
+    #[doc(hidden)]
+    pub fn platform(mut self, platform: Arc<dyn Platform>) -> Self {
+        self.platform = platform;
         self
     }
 

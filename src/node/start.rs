@@ -6,7 +6,6 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use hashbrown::HashSet;
 use quinn::AsyncUdpSocket;
 use ring::hmac;
 use tokio::sync::{mpsc, watch};
@@ -21,6 +20,7 @@ use crate::detours::Detours;
 use crate::detours::session_id::SessionIds;
 use crate::engine::Engine;
 use crate::error::StartError;
+use crate::hash::HashSet;
 use crate::ids::{Incarnation, NodeId};
 use crate::membership::accept::accept_all;
 use crate::membership::discovery::{Discovery, Seed};
@@ -77,9 +77,7 @@ impl NodeBuilder {
         let Network { endpoint, discovery, card, own_ip, local, random_seed } =
             self.network(is_emitter).await?;
         let (engine, gossip, named) = self.engine(&card);
-        if !is_simulated {
-            let _ = engine.load.set(Load::default());
-        }
+        let _ = engine.load.set(Load::new(Arc::clone(&self.platform)));
         let config = self.config;
         if config.memory_bytes < 1 << 20 {
             tracing::warn!(node = %card.id, bytes = config.memory_bytes, "there is very little memory for messages to other servers: see ROOMCAST_MEMORY_BYTES");
@@ -105,7 +103,7 @@ impl NodeBuilder {
             published,
             progress: told_progress,
             random_seed,
-            is_simulated,
+            platform: self.platform,
         };
         let actors = Actors::start(parts, is_simulated).await?;
         #[cfg(feature = "events")]
@@ -207,7 +205,7 @@ impl NodeBuilder {
             ports.retain(|seed| seed.addresses.iter().any(|addr| UdpSocket::bind(addr).is_err()));
         }
         // A seed that is given twice is looked up once.
-        let mut sources = HashSet::new();
+        let mut sources = HashSet::default();
         let is_new = |seed: &Seed| sources.insert(seed.source.clone());
         let seeds = seeds.into_iter().flatten().filter(is_new).collect();
         // The service of the pods has no emitters.
@@ -370,9 +368,14 @@ async fn keep_certificates(endpoint: Arc<Endpoint>, node: NodeId) {
     let mut is_failing = false;
     loop {
         tokio::time::sleep(CERTIFICATE_PAUSE).await;
-        let endpoint = Arc::clone(&endpoint);
-        let renewed = tokio::task::spawn_blocking(move || endpoint.renew(wall_clock()));
-        let Ok(renewed) = renewed.await else { continue };
+        let renewed = if endpoint.identity.reads_files() {
+            let endpoint = Arc::clone(&endpoint);
+            let renewing = tokio::task::spawn_blocking(move || endpoint.renew(wall_clock()));
+            let Ok(renewed) = renewing.await else { continue };
+            renewed
+        } else {
+            endpoint.renew(wall_clock())
+        };
         match &renewed {
             Ok(true) => tracing::info!(%node, "certificate renewed"),
             Ok(false) => {}

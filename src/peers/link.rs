@@ -57,7 +57,7 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     fn lost(&self, peer: &Arc<Peer>, gap: &Gap, outgoing: bool);
     /// Called when the clock of this server or of a peer has jumped.
     fn jumped(&self);
-    /// How busy this server is. None in a simulation.
+    /// How busy this server is. None before the server has started.
     fn load(&self) -> Option<&Load>;
     /// The frame with the members of the cluster for an emitter or a server, if it has changed since `seen`. `seen` is the number of the last
     /// one, and is updated.

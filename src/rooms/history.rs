@@ -8,10 +8,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hashbrown::HashMap;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
+use crate::hash::HashMap;
 use crate::ids::{RoomKey, RunId};
 use crate::wire::{PayloadKind, list};
 
@@ -230,7 +230,7 @@ mod tests {
                     model.retain(|_, (at_us, _)| *at_us >= forgotten_us);
                 }
             }
-            let mut seen = Seen::new();
+            let mut seen = Seen::default();
             for run in RUNS {
                 if u.ratio(1, 2)? {
                     seen.insert(run, u.int_in_range(0..=60)?);
@@ -269,10 +269,10 @@ mod tests {
         }
         assert!(history.drop_oldest() > 0 && history.drop_oldest() > 0);
         assert_eq!(history.dropped_us, Some(10));
-        assert_eq!(history.newest(RoomKey(1)), Seen::from([(RUNS[0], 4)]));
-        assert_eq!(history.to_room(RoomKey(1), &Seen::from([(RUNS[0], 3)])).len(), 1);
+        assert_eq!(history.newest(RoomKey(1)), Seen::from_iter([(RUNS[0], 4)]));
+        assert_eq!(history.to_room(RoomKey(1), &Seen::from_iter([(RUNS[0], 3)])).len(), 1);
         assert!(history.forget_before(25) > 0);
         assert_eq!(history.dropped_us, None);
-        assert_eq!(history.to_room(RoomKey(1), &Seen::new()).len(), 2);
+        assert_eq!(history.to_room(RoomKey(1), &Seen::default()).len(), 2);
     }
 }

@@ -16,8 +16,7 @@ mod tests;
 
 use std::hash::{BuildHasherDefault, Hasher};
 
-use hashbrown::HashMap;
-
+use crate::hash::HashMap;
 use crate::ids::RoomKey;
 
 /// The receivers of a broadcast.

@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
 use smallvec::SmallVec;
 
 use crate::event::RoomEvent;
+use crate::hash::HashMap;
 
 /// The number that the caller gives to a server.
 pub(crate) type ServerKey = u32;

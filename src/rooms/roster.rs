@@ -4,8 +4,8 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use hashbrown::hash_map::Entry;
-use hashbrown::{HashMap, HashSet};
 
+use crate::hash::{HashMap, HashSet};
 pub(crate) use crate::rooms::open_rooms::ServerKey;
 use crate::wire::{RoomChange, SocketRecord};
 
@@ -95,7 +95,7 @@ struct OnServer {
 
 impl Roster {
     pub(crate) fn new(max_clients: usize) -> Self {
-        Self { servers: HashMap::new(), clients: 0, max_clients }
+        Self { servers: HashMap::default(), clients: 0, max_clients }
     }
 
     /// Applies a message of a server. Returns how many clients were left out because of `max_clients`.

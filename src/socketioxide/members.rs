@@ -10,7 +10,6 @@ use ::socketioxide::extract::AckSender;
 use ::socketioxide::socket::Socket;
 use ::socketioxide::{SendError, SocketError};
 use bytes::Bytes;
-use hashbrown::{HashMap, HashSet};
 use serde::ser::{Error, Serialize, Serializer};
 use socketioxide_core::adapter::Room;
 use socketioxide_core::{Sid, Uid};
@@ -21,6 +20,7 @@ use crate::engine::Attachment;
 use crate::engine::missed::Kept;
 use crate::engine::missed::returns::REJOINED;
 use crate::engine::presence::InformedRoom;
+use crate::hash::{HashMap, HashSet};
 use crate::wire::SocketRecord;
 
 /// A presence event of a room, and the sockets that have its complete list and so get its changes.
@@ -225,7 +225,7 @@ impl RoomMembers {
         }
         let events = self.informed.entry(Arc::clone(&room.room)).or_default();
         let place = events.iter().position(|(known, _)| Arc::ptr_eq(known, room)).unwrap_or_else(|| {
-            events.push((Arc::clone(room), HashSet::new()));
+            events.push((Arc::clone(room), HashSet::default()));
             events.len() - 1
         });
         let (_, told) = &mut events[place];

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use hashbrown::HashSet;
 use serde::Deserialize;
 use socketioxide_core::adapter::errors::SocketError;
 use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, Room, SocketEmitter};
@@ -15,6 +14,7 @@ use socketioxide_core::{Sid, Value};
 use super::adapter::RoomcastAdapter;
 use crate::engine::missed::LogGuard;
 use crate::engine::missed::returns::{Place, ReturnHost, Returning, Said};
+use crate::hash::HashSet;
 use crate::ids::{RoomKey, RunId};
 use crate::rooms::history::History;
 use crate::wire::events::decode_value;

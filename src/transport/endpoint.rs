@@ -159,7 +159,7 @@ pub(crate) fn async_socket(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSock
 /// at most three times as much as it received (RFC 9000, section 8.1). Under load, `accept_all` asks for the proof (Retry).
 pub(crate) struct Endpoint {
     config: QuicConfig,
-    identity: Identity,
+    pub(crate) identity: Identity,
     /// Whether it accepts connections. An emitter does not.
     accepts: bool,
     search: Search,
@@ -201,7 +201,7 @@ impl Endpoint {
     /// Takes a new certificate into use if one is due, and returns whether it did. New handshakes use it; open connections stay as
     /// they are. After an error the old certificate stays in use.
     ///
-    /// This reads files and makes keys, so it must not run on a thread that serves tasks. Every 10 s is often enough.
+    /// If the identity [reads files](Identity::reads_files), this must not run on a thread that serves tasks. Every 10 s is often enough.
     pub(crate) fn renew(&self, now: SystemTime) -> anyhow::Result<bool> {
         let Some(Tls { mut server, mut client, not_after }) = self.identity.renew(self.not_after(), now)?
         else {

@@ -2,7 +2,6 @@
 
 pub(crate) mod driver;
 pub(crate) mod endpoint;
-pub(crate) mod knock;
 pub(crate) mod own_address;
 mod packets;
 pub(crate) mod stream;

@@ -100,6 +100,11 @@ impl Identity {
         Self { cluster, source: Source::Files(files, Mutex::default()) }
     }
 
+    /// Whether [`renew`](Self::renew) reads files, and so can block.
+    pub(crate) fn reads_files(&self) -> bool {
+        matches!(self.source, Source::Files(..))
+    }
+
     /// Returns a new certificate if one is due. `not_after` says when the current one expires.
     pub(crate) fn renew(&self, not_after: SystemTime, now: SystemTime) -> anyhow::Result<Option<Tls>> {
         match &self.source {

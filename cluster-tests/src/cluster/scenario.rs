@@ -4,7 +4,6 @@
 use std::ops::Range;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
-use std::thread::available_parallelism;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -18,8 +17,10 @@ use crate::simulation::Simulation;
 
 /// How long a future may take on a server.
 const ON_SERVER: Duration = Duration::from_secs(120);
-/// From this number of servers on, they run on all processors. With fewer, the threads would mostly wait for each other.
+/// From this number of servers on, they run on several threads. With fewer, the threads would mostly wait for each other.
 const LARGE: usize = 30;
+/// The threads of a large cluster. The number does not depend on the machine, because the history depends on it.
+const LARGE_THREADS: usize = 4;
 
 /// A command may or may not reach clients that have joined less than this before: see "the exact moment of a command" in `docs/contract.md`.
 const UNCERTAIN: Duration = Duration::from_millis(3);
@@ -35,7 +36,7 @@ impl Cluster {
     /// When the scenario does, when the servers do not become one cluster, or when a promise was broken. The story is printed.
     pub fn simulate(setup: Setup, scenario: impl AsyncFnOnce(&mut Self)) -> Vec<Entry> {
         let is_large = setup.servers >= LARGE;
-        let threads = if is_large { available_parallelism().map_or(1, usize::from) } else { 1 };
+        let threads = if is_large { LARGE_THREADS } else { 1 };
         let simulation = Simulation::with_threads(setup.seed, setup.configure, threads);
         let play = pin!(Self::play(setup, Box::new(simulation), scenario));
         match play.poll(&mut Context::from_waker(Waker::noop())) {
@@ -54,6 +55,11 @@ impl Cluster {
         cluster.begin().await;
         scenario(&mut cluster).await;
         cluster.finish().await
+    }
+
+    /// The seed of this play.
+    pub fn seed(&self) -> u64 {
+        self.setup.seed
     }
 
     /// A number from a range, picked by the seed.

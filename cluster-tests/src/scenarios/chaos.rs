@@ -2,13 +2,19 @@
 
 use std::time::Duration;
 
-use super::{Cluster, one, pause, sides, ways};
+use super::{Cluster, make_busy, one, pause, sides, ways};
 use crate::network::Rule;
 
 /// How much happens.
 const STEPS: usize = 12;
+/// One seed in this many has a busy server. Its messages make a play much slower.
+const BUSY_SEEDS: u64 = 7;
 
 pub(super) async fn chaos(cluster: &mut Cluster) {
+    if cluster.is_simulated() && cluster.seed().is_multiple_of(BUSY_SEEDS) {
+        let server = one(cluster);
+        make_busy(cluster, server).await;
+    }
     for _ in 0..STEPS {
         // One of them stays, so that there is always somebody to talk to.
         let has_others = cluster.running().count() > 1;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use roomcast::AckSender;
 
-use super::{Cluster, LOBBY, links_stand, mend, one, pause, sides};
+use super::{Cluster, LOBBY, links_stand, make_busy, mend, one, pause, sides};
 use crate::agent::NAMESPACE;
 
 /// A killed server is suspected by all others within the first time, and found dead within the second.
@@ -262,6 +262,26 @@ pub(super) async fn start_beside_dead(cluster: &mut Cluster) {
         cluster.restart(dead).await;
         cluster.converged().await;
     }
+}
+
+/// Broadcasts wait for the next batch while their sender stalls, is cut off, leaves or is killed.
+pub(super) async fn busy(cluster: &mut Cluster) {
+    let server = one(cluster);
+    make_busy(cluster, server).await;
+    make_busy(cluster, (server + 1) % cluster.len()).await;
+    pause(cluster, 2000..3000).await;
+    cluster.freeze(server).await;
+    pause(cluster, 100..1500).await;
+    cluster.thaw(server).await;
+    pause(cluster, 500..1000).await;
+    cluster.isolate(server).await;
+    pause(cluster, 100..1500).await;
+    mend(cluster).await;
+    cluster.shut_down(server).await;
+    cluster.restart(server).await;
+    pause(cluster, 500..1000).await;
+    cluster.restart((server + 1) % cluster.len()).await;
+    pause(cluster, 500..1000).await;
 }
 
 /// Old runs do not pile up.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 
+use super::entropy;
 use super::machine::Machine;
 
 /// The running servers of a thread, by number. They never leave their thread.
@@ -51,7 +52,11 @@ impl Crew {
 impl Worker {
     fn start() -> Self {
         let (jobs, next) = channel::<Job>();
+        let seed = entropy::child_seed();
         let thread = thread::spawn(move || {
+            if let Some(seed) = seed {
+                entropy::seed_thread(seed);
+            }
             let mut machines = Machines::new();
             next.into_iter().for_each(|job| job(&mut machines));
         });

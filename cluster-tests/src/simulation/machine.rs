@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::AsyncUdpSocket;
 use roomcast::{Node, NodeBuilder};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::LocalSet;
@@ -25,7 +24,7 @@ pub(super) struct Machine {
 impl Machine {
     /// Starts the server `index` at the time `now`. `recorder` is given the clock of the server.
     pub(super) fn start(
-        builder: impl FnOnce(Arc<dyn AsyncUdpSocket>) -> NodeBuilder,
+        builder: impl FnOnce(Arc<Socket>) -> NodeBuilder,
         addr: SocketAddr,
         packets: &Arc<Packets>,
         (index, now): (usize, Duration),
@@ -44,7 +43,7 @@ impl Machine {
         let recorder = recorder(Arc::new(move || clock.clock.now()));
         let tasks = LocalSet::new();
         let agent = tasks.block_on(&runtime, async {
-            let node = builder(Arc::clone(&socket) as Arc<_>).start().await;
+            let node = builder(Arc::clone(&socket)).start().await;
             Agent::new(node.expect("nothing keeps a simulated server from starting"), recorder)
         });
         Self { agent: Some(agent), tasks: Some(tasks), socket, runtime }

@@ -1,6 +1,9 @@
 //! The packets between simulated servers, by the address that they go to.
+//!
+//! Packets that are sent during a step enter the network at its end, sorted by sender. So the outcome does not depend on the order in which
+//! the servers have run.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::task::Waker;
@@ -11,6 +14,8 @@ use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
+use super::platform::RefusedAt;
+use super::trace;
 use crate::network::{Rule, between};
 
 /// How long every packet takes before rules add to it.
@@ -21,6 +26,9 @@ const MTU: usize = 1472;
 const QUEUE: Duration = Duration::from_millis(200);
 /// What may be on its way to an address or wait in its socket, in bytes; more is lost, as in the buffer of a system.
 const BUFFER: usize = 2 << 20;
+/// Linux sends one ICMP error to each machine in this time, after a burst of six (`net.ipv4.icmp_ratelimit`).
+const ICMP_PAUSE: Duration = Duration::from_secs(1);
+const ICMP_BURST: u32 = 6;
 
 /// What became of the packets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -47,6 +55,12 @@ struct Inner {
     /// The server that has an address, or had it last.
     owners: HashMap<SocketAddr, usize>,
     inboxes: HashMap<SocketAddr, Inbox>,
+    /// The packets of the current step.
+    outgoing: Vec<Outgoing>,
+    /// The addresses whose process has ended, while their machine still runs.
+    closed: BTreeSet<SocketAddr>,
+    /// The servers whose machines send no ICMP errors.
+    firewalled: BTreeSet<usize>,
     traffic: Traffic,
     /// Counts packets and bound sockets.
     number: u64,
@@ -60,6 +74,15 @@ struct Way {
     last: Duration,
     /// Until when the packets before take the way, where only so many bytes pass in a second.
     busy: Duration,
+    /// Until when earlier ICMP errors use up the rate limit.
+    icmp_busy: Duration,
+}
+
+#[derive(Debug)]
+struct Outgoing {
+    at: Duration,
+    to: SocketAddr,
+    packet: Packet,
 }
 
 /// What goes to one address.
@@ -75,10 +98,12 @@ struct Inbox {
     announced: Duration,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Packet {
     pub(super) from: SocketAddr,
     pub(super) data: Bytes,
+    /// Set for a port probe.
+    refused_at: Option<RefusedAt>,
 }
 
 impl Packets {
@@ -94,6 +119,15 @@ impl Packets {
         self.0.lock().bytes_per_second.insert((from, to), bytes_per_second);
     }
 
+    pub(super) fn firewall(&self, server: usize) {
+        self.0.lock().firewalled.insert(server);
+    }
+
+    /// No machine has this address any more, so nothing refuses packets to it.
+    pub(super) fn release(&self, addr: SocketAddr) {
+        self.0.lock().closed.remove(&addr);
+    }
+
     pub(super) fn traffic(&self) -> Traffic {
         self.0.lock().traffic
     }
@@ -102,6 +136,7 @@ impl Packets {
     pub(super) fn bind(&self, addr: SocketAddr, server: usize, now: Duration) -> u64 {
         let mut inner = self.0.lock();
         inner.owners.insert(addr, server);
+        inner.closed.remove(&addr);
         inner.number += 1;
         let number = inner.number;
         let inbox = inner.inboxes.entry(addr).or_default();
@@ -114,6 +149,7 @@ impl Packets {
     pub(super) fn unbind(&self, addr: SocketAddr, now: Duration) {
         let waker = {
             let mut inner = self.0.lock();
+            inner.closed.insert(addr);
             let inbox = inner.inboxes.entry(addr).or_default();
             inbox.forget_before(now);
             inbox.bound = None;
@@ -124,49 +160,35 @@ impl Packets {
 
     /// Sends a packet. It never fails: what cannot arrive is lost.
     pub(super) fn send(&self, socket: u64, from: SocketAddr, to: SocketAddr, data: &[u8], now: Duration) {
+        let packet = Packet { from, data: Bytes::copy_from_slice(data), refused_at: None };
+        self.0.lock().queue(socket, Outgoing { at: now, to, packet });
+    }
+
+    /// Sends a port probe. If the port is closed, `refused_at` gets the time at which the refusal arrives.
+    pub(super) fn probe(
+        &self,
+        socket: u64,
+        from: SocketAddr,
+        to: SocketAddr,
+        now: Duration,
+        refused_at: RefusedAt,
+    ) {
+        let packet = Packet { from, data: Bytes::from_static(&[0]), refused_at: Some(refused_at) };
+        self.0.lock().queue(socket, Outgoing { at: now, to, packet });
+    }
+
+    /// Puts the packets that were sent on their way, and refuses those that have reached a closed port. No server may run meanwhile.
+    pub(super) fn flush(&self, now: Duration) {
         let mut inner = self.0.lock();
-        let inner = &mut *inner;
-        // The last words of a killed server are not heard.
-        if inner.inboxes.get(&from).is_none_or(|inbox| inbox.bound != Some(socket)) {
-            return;
+        let mut outgoing = std::mem::take(&mut inner.outgoing);
+        outgoing.sort_by_key(|outgoing| (outgoing.at, outgoing.packet.from));
+        for outgoing in outgoing {
+            inner.route(outgoing);
         }
-        inner.traffic.sent += 1;
-        inner.traffic.sent_bytes += data.len() as u64;
-        let (Some(&source), Some(&target)) = (inner.owners.get(&from), inner.owners.get(&to)) else {
-            inner.traffic.lost += 1;
-            return;
-        };
-        let seed = inner.seed ^ ((source as u64) << 40) ^ ((target as u64) << 20);
-        let way = inner.ways.entry((source, target));
-        let random = || StdRng::seed_from_u64(seed);
-        let way = way.or_insert_with(|| Way { random: random(), last: Duration::ZERO, busy: Duration::ZERO });
-        let rule = inner.rules.entry((source, target)).or_default();
-        let bytes_per_second = inner.bytes_per_second.get(&(source, target)).copied().unwrap_or_default();
-        let copies: Vec<_> = rule.copies(&mut way.random).filter(|_| data.len() <= MTU).collect();
-        inner.traffic.lost += u64::from(copies.is_empty());
-        let (inbox, data) = (inner.inboxes.entry(to).or_default(), Bytes::copy_from_slice(data));
-        for copy in copies {
-            let mut begins = now;
-            if let Some(time) = (data.len() as u64 * 1_000_000).checked_div(bytes_per_second) {
-                begins = now.max(way.busy);
-                if begins - now > QUEUE {
-                    inner.traffic.lost += 1;
-                    continue;
-                }
-                way.busy = begins + Duration::from_micros(time);
+        for addr in inner.closed.clone() {
+            while let Some((at, packet)) = inner.inboxes.get_mut(&addr).and_then(|inbox| inbox.take(now)) {
+                inner.refuse(addr, at, &packet);
             }
-            let mut at = begins + between(&TRIP, &mut way.random) + copy.delay;
-            if !copy.is_held_back {
-                at = at.max(way.last);
-                way.last = at;
-            }
-            if inbox.bytes + data.len() > BUFFER {
-                inner.traffic.lost += 1;
-                continue;
-            }
-            inner.number += 1;
-            inbox.bytes += data.len();
-            inbox.packets.insert((at, inner.number), Packet { from, data: data.clone() });
         }
     }
 
@@ -180,7 +202,7 @@ impl Packets {
     ) -> Option<Packet> {
         let mut inner = self.0.lock();
         let inbox = inner.inboxes.get_mut(&addr).filter(|inbox| inbox.bound == Some(socket))?;
-        let packet = inbox.take(now);
+        let packet = inbox.take(now).map(|(_, packet)| packet);
         if packet.is_none() {
             inbox.waker = Some(waker.clone());
         }
@@ -208,12 +230,84 @@ impl Packets {
     }
 }
 
+impl Inner {
+    fn queue(&mut self, socket: u64, outgoing: Outgoing) {
+        // The last words of a killed server are not heard.
+        if self.inboxes.get(&outgoing.packet.from).is_some_and(|inbox| inbox.bound == Some(socket)) {
+            self.outgoing.push(outgoing);
+        }
+    }
+
+    fn route(&mut self, Outgoing { at: now, to, packet }: Outgoing) {
+        let (from, data) = (packet.from, &packet.data);
+        trace::line(format_args!("{now:?} packet from {from} to {to}, {} bytes", data.len()));
+        self.traffic.sent += 1;
+        self.traffic.sent_bytes += data.len() as u64;
+        let (Some(&source), Some(&target)) = (self.owners.get(&from), self.owners.get(&to)) else {
+            self.traffic.lost += 1;
+            return;
+        };
+        let way = self.ways.entry((source, target)).or_insert_with(|| Way::new(self.seed, source, target));
+        let rule = self.rules.entry((source, target)).or_default();
+        let bytes_per_second = self.bytes_per_second.get(&(source, target)).copied().unwrap_or_default();
+        let copies: Vec<_> = rule.copies(&mut way.random).filter(|_| data.len() <= MTU).collect();
+        self.traffic.lost += u64::from(copies.is_empty());
+        let inbox = self.inboxes.entry(to).or_default();
+        for copy in copies {
+            let mut begins = now;
+            if let Some(time) = (data.len() as u64 * 1_000_000).checked_div(bytes_per_second) {
+                begins = now.max(way.busy);
+                if begins - now > QUEUE {
+                    self.traffic.lost += 1;
+                    continue;
+                }
+                way.busy = begins + Duration::from_micros(time);
+            }
+            let mut at = begins + between(&TRIP, &mut way.random) + copy.delay;
+            if !copy.is_held_back {
+                at = at.max(way.last);
+                way.last = at;
+            }
+            if inbox.bytes + data.len() > BUFFER {
+                self.traffic.lost += 1;
+                continue;
+            }
+            self.number += 1;
+            inbox.bytes += data.len();
+            inbox.packets.insert((at, self.number), packet.clone());
+        }
+    }
+
+    /// Answers a packet that has reached the closed port `addr`. Every packet uses up the rate limit, but only a probe sees the answer.
+    fn refuse(&mut self, addr: SocketAddr, at: Duration, packet: &Packet) {
+        let (source, target) = (self.owners[&addr], self.owners[&packet.from]);
+        let way = self.ways.entry((source, target)).or_insert_with(|| Way::new(self.seed, source, target));
+        if self.firewalled.contains(&source) || way.icmp_busy > at + ICMP_PAUSE * (ICMP_BURST - 1) {
+            return;
+        }
+        way.icmp_busy = way.icmp_busy.max(at) + ICMP_PAUSE;
+        let Some(refused_at) = &packet.refused_at else { return };
+        let copy = self.rules.entry((source, target)).or_default().copies(&mut way.random).next();
+        if let Some(copy) = copy {
+            refused_at.lock().get_or_insert(at + between(&TRIP, &mut way.random) + copy.delay);
+        }
+    }
+}
+
+impl Way {
+    fn new(seed: u64, source: usize, target: usize) -> Self {
+        let random = StdRng::seed_from_u64(seed ^ ((source as u64) << 40) ^ ((target as u64) << 20));
+        Self { random, last: Duration::ZERO, busy: Duration::ZERO, icmp_busy: Duration::ZERO }
+    }
+}
+
 impl Inbox {
-    fn take(&mut self, now: Duration) -> Option<Packet> {
+    /// The next packet that has arrived, with the time of its arrival.
+    fn take(&mut self, now: Duration) -> Option<(Duration, Packet)> {
         let first = self.packets.first_entry().filter(|first| first.key().0 <= now)?;
-        let packet = first.remove();
+        let ((at, _), packet) = first.remove_entry();
         self.bytes -= packet.data.len();
-        Some(packet)
+        Some((at, packet))
     }
 
     fn forget_before(&mut self, now: Duration) {
@@ -237,6 +331,7 @@ mod tests {
     }
 
     fn received(packets: &Packets, at: SocketAddr, socket: u64, now: Duration) -> Vec<u8> {
+        packets.flush(now);
         let next = || packets.receive(at, socket, now, Waker::noop());
         std::iter::from_fn(next).map(|packet| packet.data[0]).collect()
     }
@@ -256,6 +351,7 @@ mod tests {
         let (packets, [a, b], [one, other]) = network();
         packets.rule(0, 1, Rule::cut());
         packets.send(one, a, b, &[1], ms(0));
+        packets.flush(ms(0));
         packets.rule(0, 1, Rule::default());
         packets.send(one, a, b, &vec![2; MTU + 1], ms(0));
         packets.send(one, a, ([10, 0, 0, 3], 1).into(), &[3], ms(0));
@@ -266,11 +362,33 @@ mod tests {
         packets.unbind(a, ms(100));
         packets.send(one, a, b, &[5], ms(100));
         packets.send(other, b, a, &[6], ms(100));
+        packets.flush(ms(100));
         let new = packets.bind(a, 0, ms(200));
         packets.send(other, b, a, &[7], ms(200));
         assert_eq!(received(&packets, a, one, ms(300)), [0; 0]);
         assert_eq!(received(&packets, a, new, ms(300)), [7]);
         assert_eq!(received(&packets, b, other, ms(300)), [0; 0]);
+    }
+
+    #[test]
+    fn a_closed_port_refuses_probes_within_the_rate_limit() {
+        let (packets, [a, b], [one, _]) = network();
+        let is_refused = |at| {
+            let refused_at = RefusedAt::default();
+            packets.probe(one, a, b, ms(at), refused_at.clone());
+            packets.flush(ms(at) + TRIP.end);
+            refused_at.lock().is_some()
+        };
+        assert!(!is_refused(0), "a server listens");
+        packets.unbind(b, ms(10));
+        assert!(is_refused(20));
+        (0..ICMP_BURST).for_each(|_| packets.send(one, a, b, &[1], ms(30)));
+        assert_eq!([is_refused(40), is_refused(1_100)], [false, true]);
+        packets.rule(1, 0, Rule::cut());
+        assert!(!is_refused(10_000), "the refusal is lost");
+        packets.rule(1, 0, Rule::default());
+        packets.firewall(1);
+        assert!(!is_refused(20_000));
     }
 
     #[test]

@@ -14,6 +14,7 @@ use futures_util::{SinkExt, StreamExt};
 use parking_lot::Mutex;
 use roomcast::Node;
 use roomcast::socketioxide::{RoomcastAdapter, RoomcastAdapterCtr, SocketRef};
+use roomcast_testing::simulation::trace;
 use roomcast_testing::{Cluster, Setup};
 use serde_json::{Value, json};
 use socketioxide::SocketIo;
@@ -23,6 +24,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 use tokio_tungstenite::client_async;
 use tokio_tungstenite::tungstenite::Message;
+
+use crate::seeded;
 
 const SERVERS: usize = 4;
 const CLIENTS: usize = 5;
@@ -148,6 +151,7 @@ async fn connect(door: Door, page: Arc<Mutex<Page>>, says: Value) -> oneshot::Se
                 Some(Ok(Message::Text(packet))) = socket.next() => packet,
                 else => return,
             };
+            trace::line(format_args!("a client gets {packet}"));
             let answer = match &packet[..1] {
                 "0" => format!("40{}", json!({ "roomcast": says })),
                 "2" => "3".to_owned(),
@@ -297,7 +301,7 @@ impl Clients {
 }
 
 fn play(seed: u64) {
-    let setup = Setup { servers: SERVERS, seed, repeat: format!("ROOMCAST_SEED={seed}"), ..Setup::default() };
+    let setup = Setup { servers: SERVERS, seed, ..Setup::default() };
     Cluster::simulate(setup, async |cluster| {
         let mut clients = Clients::of(cluster).await;
         for client in 0..CLIENTS {
@@ -322,9 +326,18 @@ fn play(seed: u64) {
 
 #[test]
 fn clients_that_move_between_disturbed_servers_have_every_message() {
-    let number = |name: &str, or: u64| std::env::var(name).map_or(or, |number| number.parse().unwrap());
-    let first = number("ROOMCAST_SEED", 1);
-    (first..first + number("ROOMCAST_SEEDS", 2)).for_each(play);
+    seeded::play([2], play);
+}
+
+#[test]
+fn a_seed_repeats_what_clients_get() {
+    seeded::play_twice(1, play);
+}
+
+fn simulate(test: impl AsyncFn(&mut Cluster) + Sync) {
+    seeded::play([1], |seed| {
+        _ = Cluster::simulate(Setup { servers: SERVERS, seed, ..Setup::default() }, &test)
+    });
 }
 
 /// The first client has missed a second of messages when its server stops, and is back on the next server before anybody knows that.
@@ -342,7 +355,7 @@ async fn back_early(cluster: &mut Cluster, stop: impl AsyncFnOnce(&mut Cluster))
 
 #[test]
 fn a_dead_server_holds_nothing_back() {
-    Cluster::simulate(Setup { servers: SERVERS, ..Setup::default() }, async |cluster| {
+    simulate(async |cluster| {
         let clients = back_early(cluster, async |cluster| cluster.kill(0).await).await;
         cluster.sleep(DEAD).await;
         assert_eq!(clients.wrong(&clients.pages[0].lock()), [""; 0]);
@@ -356,8 +369,9 @@ fn a_dead_server_holds_nothing_back() {
 /// After a jump of a clock, it is not certain that the page has everything.
 #[test]
 fn a_dead_server_may_wake_up() {
-    for jump in [Duration::ZERO, 20 * SECOND] {
-        Cluster::simulate(Setup { servers: SERVERS, ..Setup::default() }, async |cluster| {
+    seeded::play([1, 2], |seed| {
+        let jump = if seed.is_multiple_of(2) { 20 * SECOND } else { Duration::ZERO };
+        Cluster::simulate(Setup { servers: SERVERS, seed, ..Setup::default() }, async |cluster| {
             let clients = back_early(cluster, async |cluster| cluster.freeze(0).await).await;
             cluster.sleep(DEAD).await;
             assert!(!clients.pages[0].lock().open.is_empty(), "if it is cut off now, it has to begin again");
@@ -369,12 +383,12 @@ fn a_dead_server_may_wake_up() {
             assert_eq!(page.incomplete > 0, !jump.is_zero());
             assert!(page.incomplete > 0 || clients.wrong(&page).is_empty(), "{:#?}", clients.wrong(&page));
         });
-    }
+    });
 }
 
 #[test]
 fn a_client_that_has_left_a_room_gets_no_late_messages_there() {
-    Cluster::simulate(Setup { servers: SERVERS, ..Setup::default() }, async |cluster| {
+    simulate(async |cluster| {
         let clients = back_early(cluster, async |cluster| cluster.freeze(0).await).await;
         cluster.sleep(SECOND).await;
         cluster.on(1, async |node| node.namespace("/").unwrap().to(ROOM).leave(ROOM).unwrap()).await;
@@ -390,7 +404,7 @@ fn a_client_that_has_left_a_room_gets_no_late_messages_there() {
 
 #[test]
 fn a_client_that_leaves_and_joins_again_gets_all_that_is_said_from_then_on() {
-    Cluster::simulate(Setup { servers: SERVERS, ..Setup::default() }, async |cluster| {
+    simulate(async |cluster| {
         let clients = back_early(cluster, async |cluster| cluster.isolate(0).await).await;
         cluster.sleep(SECOND).await;
         cluster.on(1, async |node| node.namespace("/").unwrap().to(ROOM).leave(ROOM).unwrap()).await;
@@ -409,7 +423,7 @@ fn a_client_that_leaves_and_joins_again_gets_all_that_is_said_from_then_on() {
 /// After the jump, its ticket seems newer than the messages that it has missed.
 #[test]
 fn a_client_that_is_away_while_a_clock_jumps_hears_that_something_is_missing() {
-    Cluster::simulate(Setup { servers: SERVERS, ..Setup::default() }, async |cluster| {
+    simulate(async |cluster| {
         let mut clients = Clients::of(cluster).await;
         clients.arrive(cluster, 0, 0, Duration::ZERO).await;
         // How often the client heard that something is missing: on a return with a jump, and on one without.

@@ -25,3 +25,4 @@ mod released;
 mod returns;
 mod roaming;
 mod scenarios;
+mod seeded;

@@ -1,7 +1,8 @@
-//! Every scenario with simulated servers. More seeds: `just sim`.
+//! Every scenario with simulated servers, played twice to check that its seed repeats it, and directed tests. More seeds: `just sim`.
 
 use std::cell::RefCell;
 use std::io::Write;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -15,11 +16,14 @@ use roomcast_testing::scenarios::{ALL, Scenario};
 use roomcast_testing::simulation::Simulation;
 use roomcast_testing::{Cluster, Rule, Setup};
 
+use crate::seeded;
+
 macro_rules! simulated {
     ($($name:ident),* $(,)?) => {
         $(#[test]
         fn $name() {
-            Scenario::find(stringify!($name)).expect("it is in the table").simulate(1);
+            let scenario = Scenario::find(stringify!($name)).expect("it is in the table");
+            passes_and_repeats(scenario, scenario.servers, 1);
         })*
 
         #[test]
@@ -61,8 +65,30 @@ simulated!(
     clock_back,
     start_beside_dead,
     many_restarts,
+    busy,
     chaos,
 );
+
+fn passes_and_repeats(scenario: &Scenario, servers: usize, seed: u64) {
+    let command = |seed: u64| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_scenario"));
+        command.args([scenario.name, &seed.to_string(), &servers.to_string()]);
+        command
+    };
+    seeded::assert_repeats(command, seed, &scenario.repeat(servers, seed));
+}
+
+/// Large clusters run on several threads.
+#[test]
+fn a_simulation_on_several_threads_repeats() {
+    seeded::play_twice(1, |seed| {
+        let mut simulation = Simulation::with_threads(seed, |_| {}, 4);
+        (0..12).for_each(|server| simulation.start(server, 3));
+        simulation.run(Duration::from_secs(1));
+        simulation.kill(5);
+        simulation.run(Duration::from_secs(3));
+    });
+}
 
 thread_local! {
     /// What the servers log whose simulation runs on this thread.
@@ -84,10 +110,12 @@ impl Write for Log {
 /// Servers that start at the same time dial each other at the same time.
 #[test]
 fn a_healthy_start_logs_nothing_that_alarms() {
-    // For all threads: what only one thread logs may be lost while others begin.
-    tracing_subscriber::fmt().with_env_filter("roomcast=info").with_ansi(false).with_writer(|| Log).init();
-    for seed in 4..=8 {
-        LOG.take();
+    seeded::play(4..=8, |seed| {
+        tracing_subscriber::fmt()
+            .with_env_filter("roomcast=info")
+            .with_ansi(false)
+            .with_writer(|| Log)
+            .init();
         let start = async |cluster: &mut Cluster| {
             cluster.sleep(Duration::from_secs(2)).await;
             let log = String::from_utf8(LOG.take()).unwrap();
@@ -98,31 +126,89 @@ fn a_healthy_start_logs_nothing_that_alarms() {
             assert!(alarming.is_empty(), "seed {seed}:\n{}", alarming.join("\n"));
         };
         Cluster::simulate(Setup { servers: 5, seed, ..Setup::default() }, start);
-    }
+    });
 }
 
 /// By gossip alone, each server would suspect another one about every 20 s, because servers gossip rarely in a calm cluster.
 #[test]
 fn a_calm_cluster_suspects_nobody() {
     const SERVERS: usize = 12;
-    let mut simulation = Simulation::new(1, |_| {});
-    (0..SERVERS).for_each(|server| simulation.start(server, 1));
-    simulation.run(Duration::from_secs(70));
-    for server in 0..SERVERS {
-        let members = simulation.on(server, Duration::from_secs(1), async |node| node.members()).unwrap();
-        assert_eq!(members.len(), SERVERS);
-        for member in members {
-            let is_live = member.state == MemberState::Live && member.linked;
-            assert!(is_live && member.since_ms < 5_000, "server {server} has {member:?}");
+    seeded::play([1], |seed| {
+        let mut simulation = Simulation::new(seed, |_| {});
+        (0..SERVERS).for_each(|server| simulation.start(server, 1));
+        simulation.run(Duration::from_secs(70));
+        for server in 0..SERVERS {
+            let members = simulation.on(server, Duration::from_secs(1), async |node| node.members()).unwrap();
+            assert_eq!(members.len(), SERVERS);
+            for member in members {
+                let is_live = member.state == MemberState::Live && member.linked;
+                assert!(is_live && member.since_ms < 5_000, "server {server} has {member:?}");
+            }
         }
-    }
+    });
+}
+
+/// The kernel refuses the port probe. Behind a firewall, only silence shows the crash.
+#[test]
+fn a_port_probe_finds_a_crash_sooner_than_silence() {
+    seeded::play([1], |seed| {
+        let mut simulation = Simulation::new(seed, |_| {});
+        (0..3).for_each(|server| simulation.start(server, 3));
+        simulation.firewall(2);
+        simulation.run(Duration::from_secs(5));
+        (1..3).for_each(|server| simulation.kill(server));
+        let mut linked_after = |time| {
+            let linked = async move |node: Node| {
+                node.namespace("/").unwrap().servers().emit("ping", &()).unwrap();
+                tokio::time::sleep(time).await;
+                let linked = node.members().into_iter().skip(1).filter(|member| member.linked);
+                linked.map(|member| member.id.to_string()).collect::<Vec<_>>()
+            };
+            simulation.on(0, 2 * time, linked).unwrap()
+        };
+        assert_eq!(linked_after(Duration::from_millis(2_500)), ["s2"]);
+        assert_eq!(linked_after(Duration::from_secs(5)), [""; 0]);
+    });
+}
+
+#[test]
+fn only_a_saturated_server_batches_its_writes() {
+    const SERVERS: usize = 4;
+    const MESSAGES: usize = 500;
+    seeded::play([1], |seed| {
+        let mut simulation = Simulation::new(seed, |_| {});
+        (0..SERVERS).for_each(|server| simulation.start(server, SERVERS));
+        let heard = Arc::new(AtomicUsize::new(0));
+        for server in 1..SERVERS {
+            let heard = Arc::clone(&heard);
+            simulation.on(server, Duration::from_secs(1), async move |node| {
+                let hears = move |_| _ = heard.fetch_add(1, Ordering::Relaxed);
+                std::mem::forget(node.namespace("/").unwrap().connect(hears));
+            });
+        }
+        simulation.run(Duration::from_secs(2));
+        let [idle, saturated] = [false, true].map(|is_saturated| {
+            simulation.saturate(0, is_saturated);
+            let before = simulation.traffic().sent;
+            simulation.on(0, Duration::from_secs(10), async |node| {
+                for _ in 0..MESSAGES {
+                    node.namespace("/").unwrap().all().emit("text").unwrap();
+                    tokio::time::sleep(Duration::from_millis(4)).await;
+                }
+            });
+            simulation.run(Duration::from_millis(100));
+            assert_eq!(heard.swap(0, Ordering::Relaxed), MESSAGES * (SERVERS - 1));
+            simulation.traffic().sent - before
+        });
+        assert!(saturated < idle * 2 / 3, "{idle} packets with time to spare, and {saturated} without");
+    });
 }
 
 /// One that has just started, too, lets the new run in before it hears of the earlier one.
 #[test]
 fn a_server_whose_clock_went_back_meets_a_new_one() {
-    const SERVERS: usize = 3;
-    for ms in (0..60).step_by(10) {
+    seeded::play((0..60).step_by(10), |ms| {
+        const SERVERS: usize = 3;
         let mut simulation = Simulation::new(ms, |_| {});
         (0..SERVERS).for_each(|server| simulation.start(server, SERVERS));
         simulation.run(Duration::from_secs(2));
@@ -143,107 +229,118 @@ fn a_server_whose_clock_went_back_meets_a_new_one() {
                 "{ms} ms, server {server}: {members:?}"
             );
         }
-    }
+    });
 }
 
 /// The link has ended because the other server stood still for long. What waits for it still arrives, or is reported as lost.
 #[test]
 fn a_server_that_leaves_waits_for_a_lost_link() {
     const LONG: Duration = Duration::from_secs(10);
-    for is_back in [true, false] {
-        let mut simulation = Simulation::new(1, |_| {});
-        (0..3).for_each(|server| simulation.start(server, 2));
-        simulation.run(Duration::from_secs(2));
-        let heard = Arc::new(AtomicUsize::new(0));
-        let hears = Arc::clone(&heard);
-        simulation.on(1, LONG, async move |node| {
-            let client =
-                node.namespace("/").unwrap().connect(move |_| _ = hears.fetch_add(1, Ordering::Relaxed));
-            std::mem::forget(client);
-        });
-        simulation.run(Duration::from_secs(1));
-        simulation.freeze(1);
-        simulation.run(Duration::from_secs(5));
-        if is_back {
-            simulation.thaw(1);
-        }
-        // Nothing that waits for this one may keep the others waiting.
-        simulation.kill(2);
-        let lost = simulation.on(0, LONG, async |node| {
-            let mut events = node.events();
-            node.namespace("/").unwrap().all().emit("late").unwrap();
-            node.drain().await;
-            node.stop().await;
-            let mut lost = 0;
-            while let Ok(Some(event)) = tokio::time::timeout(Duration::ZERO, events.recv()).await {
-                if let Event::Gap { peer, frames, .. } = event
-                    && peer.as_str() == "s1"
-                {
-                    lost += frames;
-                }
+    seeded::play([1], |seed| {
+        for is_back in [true, false] {
+            let mut simulation = Simulation::new(seed, |_| {});
+            (0..3).for_each(|server| simulation.start(server, 2));
+            simulation.run(Duration::from_secs(2));
+            let heard = Arc::new(AtomicUsize::new(0));
+            let hears = Arc::clone(&heard);
+            simulation.on(1, LONG, async move |node| {
+                let client =
+                    node.namespace("/").unwrap().connect(move |_| _ = hears.fetch_add(1, Ordering::Relaxed));
+                std::mem::forget(client);
+            });
+            simulation.run(Duration::from_secs(1));
+            simulation.freeze(1);
+            simulation.run(Duration::from_secs(5));
+            if is_back {
+                simulation.thaw(1);
             }
-            lost
-        });
-        simulation.run(Duration::from_secs(1));
-        assert_eq!((heard.load(Ordering::Relaxed), lost), if is_back { (1, Some(0)) } else { (0, Some(1)) });
-    }
+            // Nothing that waits for this one may keep the others waiting.
+            simulation.kill(2);
+            let lost = simulation.on(0, LONG, async |node| {
+                let mut events = node.events();
+                node.namespace("/").unwrap().all().emit("late").unwrap();
+                node.drain().await;
+                node.stop().await;
+                let mut lost = 0;
+                while let Ok(Some(event)) = tokio::time::timeout(Duration::ZERO, events.recv()).await {
+                    if let Event::Gap { peer, frames, .. } = event
+                        && peer.as_str() == "s1"
+                    {
+                        lost += frames;
+                    }
+                }
+                lost
+            });
+            simulation.run(Duration::from_secs(1));
+            assert_eq!(
+                (heard.load(Ordering::Relaxed), lost),
+                if is_back { (1, Some(0)) } else { (0, Some(1)) }
+            );
+        }
+    });
 }
 
 /// The sender hears of the join only after the pause. The message keeps its time, so it does not seem older than the join.
 #[test]
 fn a_join_right_before_a_pause_of_the_sender_misses_nothing() {
     const LONG: Duration = Duration::from_secs(10);
-    let mut simulation = Simulation::new(1, |_| {});
-    (0..2).for_each(|server| simulation.start(server, 2));
-    simulation.run(Duration::from_secs(2));
-    simulation.rule(1, 0, &Rule::cut());
-    let heard = Arc::new(AtomicUsize::new(0));
-    let hears = Arc::clone(&heard);
-    simulation.on(1, LONG, async move |node| {
-        let client = node.namespace("/").unwrap().connect(move |_| _ = hears.fetch_add(1, Ordering::Relaxed));
-        client.join("room").unwrap();
-        std::mem::forget(client);
+    seeded::play([1], |seed| {
+        let mut simulation = Simulation::new(seed, |_| {});
+        (0..2).for_each(|server| simulation.start(server, 2));
+        simulation.run(Duration::from_secs(2));
+        simulation.rule(1, 0, &Rule::cut());
+        let heard = Arc::new(AtomicUsize::new(0));
+        let hears = Arc::clone(&heard);
+        simulation.on(1, LONG, async move |node| {
+            let client =
+                node.namespace("/").unwrap().connect(move |_| _ = hears.fetch_add(1, Ordering::Relaxed));
+            client.join("room").unwrap();
+            std::mem::forget(client);
+        });
+        simulation
+            .on(0, LONG, async |node| _ = node.namespace("/").unwrap().to("room").emit("text").unwrap());
+        simulation.freeze(0);
+        simulation.rule(1, 0, &Rule::default());
+        simulation.run(Duration::from_secs(2));
+        simulation.thaw(0);
+        simulation.run(LONG);
+        assert_eq!(heard.load(Ordering::Relaxed), 1);
     });
-    simulation.on(0, LONG, async |node| _ = node.namespace("/").unwrap().to("room").emit("text").unwrap());
-    simulation.freeze(0);
-    simulation.rule(1, 0, &Rule::default());
-    simulation.run(Duration::from_secs(2));
-    simulation.thaw(0);
-    simulation.run(LONG);
-    assert_eq!(heard.load(Ordering::Relaxed), 1);
 }
 
 /// The other server gives it up meanwhile, and nothing is said that it could miss.
 #[test]
 fn a_watch_goes_on_after_a_long_pause_of_a_calm_cluster() {
     const LONG: Duration = Duration::from_secs(10);
-    let mut simulation = Simulation::new(1, |_| {});
-    (0..2).for_each(|server| simulation.start(server, 2));
-    simulation.run(Duration::from_secs(2));
-    let clients = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&clients);
-    let watch = async move |node: Node| {
-        let mut count = node.namespace("/").unwrap().presence("lobby").watch_count().await.unwrap();
-        tokio::spawn(async move {
-            while let Some(now) = count.next().await {
-                counted.store(now as usize, Ordering::Relaxed);
-            }
-        });
-    };
-    simulation.on(1, LONG, watch).unwrap();
-    simulation.run(Duration::from_secs(1));
-    simulation.freeze(1);
-    simulation.run(Duration::from_secs(40));
-    simulation.thaw(1);
-    simulation.run(LONG);
-    let join = async |node: Node| {
-        let client = node.namespace("/").unwrap().connect(|_| {});
-        client.join("lobby").unwrap();
-        std::mem::forget(client);
-    };
-    simulation.on(0, LONG, join).unwrap();
-    simulation.run(LONG);
-    assert_eq!(clients.load(Ordering::Relaxed), 1);
+    seeded::play([1], |seed| {
+        let mut simulation = Simulation::new(seed, |_| {});
+        (0..2).for_each(|server| simulation.start(server, 2));
+        simulation.run(Duration::from_secs(2));
+        let clients = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&clients);
+        let watch = async move |node: Node| {
+            let mut count = node.namespace("/").unwrap().presence("lobby").watch_count().await.unwrap();
+            tokio::spawn(async move {
+                while let Some(now) = count.next().await {
+                    counted.store(now as usize, Ordering::Relaxed);
+                }
+            });
+        };
+        simulation.on(1, LONG, watch).unwrap();
+        simulation.run(Duration::from_secs(1));
+        simulation.freeze(1);
+        simulation.run(Duration::from_secs(40));
+        simulation.thaw(1);
+        simulation.run(LONG);
+        let join = async |node: Node| {
+            let client = node.namespace("/").unwrap().connect(|_| {});
+            client.join("lobby").unwrap();
+            std::mem::forget(client);
+        };
+        simulation.on(0, LONG, join).unwrap();
+        simulation.run(LONG);
+        assert_eq!(clients.load(Ordering::Relaxed), 1);
+    });
 }
 
 /// An application that allows each user one connection: a login disconnects the room of the user on all servers, and then joins it.
@@ -251,93 +348,99 @@ fn a_watch_goes_on_after_a_long_pause_of_a_calm_cluster() {
 fn a_login_ends_older_ones_and_no_newer_one() {
     const SERVERS: usize = 3;
     const SECOND: Duration = Duration::from_secs(1);
-    let (mut simulation, mut random) = (Simulation::new(1, |_| {}), StdRng::seed_from_u64(1));
-    (0..SERVERS).for_each(|server| simulation.start(server, SERVERS));
-    simulation.run(2 * SECOND);
-    // The servers are further from each other than from the clients, and some packets take much longer than others.
-    let delay = Duration::from_millis(15)..Duration::from_millis(18);
-    for (from, to) in (0..SERVERS).flat_map(|from| (0..SERVERS).map(move |to| (from, to))) {
-        simulation.rule(from, to, &Rule { reorder: 0.2, delay: delay.clone(), ..Rule::default() });
-    }
-    let users = (0..500).map(|user| {
-        let logins = (0..4).map(|_| {
-            let login = async move |node: Node| {
-                let (chat, room) = (node.namespace("/").unwrap(), format!("user {user}"));
-                chat.to(&room).disconnect().unwrap();
-                let client = chat.connect(|_| {});
-                client.join(&room).unwrap();
+    seeded::play([1], |seed| {
+        let (mut simulation, mut random) = (Simulation::new(seed, |_| {}), StdRng::seed_from_u64(seed));
+        (0..SERVERS).for_each(|server| simulation.start(server, SERVERS));
+        simulation.run(2 * SECOND);
+        // The servers are further from each other than from the clients, and some packets take much longer than others.
+        let delay = Duration::from_millis(15)..Duration::from_millis(18);
+        for (from, to) in (0..SERVERS).flat_map(|from| (0..SERVERS).map(move |to| (from, to))) {
+            simulation.rule(from, to, &Rule { reorder: 0.2, delay: delay.clone(), ..Rule::default() });
+        }
+        let users = (0..500).map(|user| {
+            let logins = (0..4).map(|_| {
+                let login = async move |node: Node| {
+                    let (chat, room) = (node.namespace("/").unwrap(), format!("user {user}"));
+                    chat.to(&room).disconnect().unwrap();
+                    let client = chat.connect(|_| {});
+                    client.join(&room).unwrap();
+                    client
+                };
+                let client = simulation.on(random.random_range(0..SERVERS), SECOND, login).unwrap();
+                // The client hears that it is connected, and connects to the next server.
+                simulation.run(Duration::from_millis(random.random_range(8..30)));
                 client
-            };
-            let client = simulation.on(random.random_range(0..SERVERS), SECOND, login).unwrap();
-            // The client hears that it is connected, and connects to the next server.
-            simulation.run(Duration::from_millis(random.random_range(8..30)));
-            client
+            });
+            logins.collect::<Vec<_>>()
         });
-        logins.collect::<Vec<_>>()
+        let users: Vec<_> = users.collect();
+        simulation.run(SECOND);
+        for (user, logins) in users.iter().enumerate() {
+            let connected: Vec<bool> = logins.iter().map(Client::is_connected).collect();
+            assert_eq!(connected, [false, false, false, true], "user {user}");
+        }
     });
-    let users: Vec<_> = users.collect();
-    simulation.run(SECOND);
-    for (user, logins) in users.iter().enumerate() {
-        let connected: Vec<bool> = logins.iter().map(Client::is_connected).collect();
-        assert_eq!(connected, [false, false, false, true], "user {user}");
-    }
 }
 
 #[test]
 fn a_sender_that_waits_for_room_does_not_wait_for_a_lost_server() {
-    let mut simulation = Simulation::new(1, |config| config.memory_bytes = 1 << 20);
-    (0..3).for_each(|server| simulation.start(server, 3));
-    simulation.run(Duration::from_secs(2));
-    let connect = async |node: Node| std::mem::forget(node.namespace("/").unwrap().connect(|_| {}));
-    simulation.on(2, Duration::from_secs(1), connect).unwrap();
-    simulation.run(Duration::from_secs(1));
-    simulation.freeze(2);
-    let sends = async |node: Node| {
-        let everyone = node.namespace("/").unwrap();
-        for _ in 0..100 {
-            everyone.all().emit_wait(vec![0; 10_000]).await.unwrap();
-        }
-    };
-    assert!(
-        simulation.on(0, Duration::from_secs(10), sends).is_some(),
-        "it waits until the server is given up"
-    );
+    seeded::play([1], |seed| {
+        let mut simulation = Simulation::new(seed, |config| config.memory_bytes = 1 << 20);
+        (0..3).for_each(|server| simulation.start(server, 3));
+        simulation.run(Duration::from_secs(2));
+        let connect = async |node: Node| std::mem::forget(node.namespace("/").unwrap().connect(|_| {}));
+        simulation.on(2, Duration::from_secs(1), connect).unwrap();
+        simulation.run(Duration::from_secs(1));
+        simulation.freeze(2);
+        let sends = async |node: Node| {
+            let everyone = node.namespace("/").unwrap();
+            for _ in 0..100 {
+                everyone.all().emit_wait(vec![0; 10_000]).await.unwrap();
+            }
+        };
+        assert!(
+            simulation.on(0, Duration::from_secs(10), sends).is_some(),
+            "it waits until the server is given up"
+        );
+    });
 }
 
 /// Routes with several ways reorder packets. Such a packet is no reason to send more slowly.
 #[test]
 fn reordered_packets_do_not_delay_a_large_message() {
     const BYTES: usize = 4 << 20;
-    let takes = |reorder| {
-        let mut simulation = Simulation::new(1, |_| {});
-        (0..2).for_each(|server| simulation.start(server, 2));
-        simulation.run(Duration::from_secs(2));
-        let got = Arc::new(AtomicUsize::new(0));
-        let counted = Arc::clone(&got);
-        let connect = async move |node: Node| {
-            let client = node.namespace("/").unwrap().connect(move |message: Bytes| {
-                counted.fetch_add(message.len(), Ordering::Relaxed);
-            });
-            std::mem::forget(client);
+    seeded::play([1], |seed| {
+        let takes = |reorder| {
+            let mut simulation = Simulation::new(seed, |_| {});
+            (0..2).for_each(|server| simulation.start(server, 2));
+            simulation.run(Duration::from_secs(2));
+            let got = Arc::new(AtomicUsize::new(0));
+            let counted = Arc::clone(&got);
+            let connect = async move |node: Node| {
+                let client = node.namespace("/").unwrap().connect(move |message: Bytes| {
+                    counted.fetch_add(message.len(), Ordering::Relaxed);
+                });
+                std::mem::forget(client);
+            };
+            simulation.on(1, Duration::from_secs(1), connect).unwrap();
+            let delay = Duration::from_millis(150);
+            for (from, to) in [(0, 1), (1, 0)] {
+                simulation.rule(from, to, &Rule { reorder, delay: delay..delay, ..Rule::default() });
+            }
+            simulation.run(Duration::from_secs(5));
+            let emit = async |node: Node| {
+                node.namespace("/").unwrap().all().emit(vec![7; BYTES]).unwrap();
+            };
+            simulation.on(0, Duration::from_secs(1), emit).unwrap();
+            let begun = simulation.now();
+            while got.load(Ordering::Relaxed) < BYTES {
+                assert!(simulation.now() - begun < Duration::from_secs(300));
+                simulation.run(Duration::from_millis(50));
+            }
+            simulation.now() - begun
         };
-        simulation.on(1, Duration::from_secs(1), connect).unwrap();
-        let delay = Duration::from_millis(150);
-        for (from, to) in [(0, 1), (1, 0)] {
-            simulation.rule(from, to, &Rule { reorder, delay: delay..delay, ..Rule::default() });
-        }
-        simulation.run(Duration::from_secs(5));
-        let emit = async |node: Node| {
-            node.namespace("/").unwrap().all().emit(vec![7; BYTES]).unwrap();
-        };
-        simulation.on(0, Duration::from_secs(1), emit).unwrap();
-        let begun = simulation.now();
-        while got.load(Ordering::Relaxed) < BYTES {
-            assert!(simulation.now() - begun < Duration::from_secs(300));
-            simulation.run(Duration::from_millis(50));
-        }
-        simulation.now() - begun
-    };
-    let [in_order, reordered] = [0.0, 0.02].map(takes);
-    println!("in order {in_order:?}, reordered {reordered:?}");
-    assert!(reordered < 2 * in_order);
+        let [in_order, reordered] = [0.0, 0.02].map(takes);
+        println!("in order {in_order:?}, reordered {reordered:?}");
+        assert!(reordered < 2 * in_order);
+    });
 }

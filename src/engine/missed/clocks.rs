@@ -2,11 +2,11 @@
 //!
 //! The ticket of a client has a time on the clock of the server that made it. Other servers can convert it even when that server has ended.
 
-use hashbrown::HashMap;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::MissedConfig;
+use crate::hash::HashMap;
 use crate::ids::RunId;
 
 /// The most clocks that are remembered, and that another server can add at once.

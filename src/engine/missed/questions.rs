@@ -9,7 +9,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hashbrown::HashSet;
 use serde::{Deserialize, Serialize};
 use smallvec::smallvec;
 use tokio::sync::watch;
@@ -18,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::Kept;
 use super::clocks::Clock;
 use crate::engine::{Ask, Engine, Missing, MissingReason, OpenRequest, Reply, Request, Targets, everyone};
+use crate::hash::HashSet;
 use crate::ids::{NodeId, RoomKey, RunId};
 use crate::peers::peer::Peer;
 use crate::rooms::history::{Message, Seen};
@@ -83,7 +83,7 @@ pub(super) struct Coverage {
 
 impl Coverage {
     pub(super) fn since(since_us: i64) -> Self {
-        Self { since_us, above: Seen::new() }
+        Self { since_us, above: Seen::default() }
     }
 }
 
@@ -212,7 +212,7 @@ impl Kept {
         let left: Vec<NodeId> = left.map(|missing| missing.node.clone()).collect();
         let with_clients: Vec<NodeId> =
             asked.silent().filter(|peer| self.has_clients_on(peer)).map(|peer| peer.id.clone()).collect();
-        let mut answered = HashSet::new();
+        let mut answered = HashSet::default();
         // A server with clients that ends without an answer keeps no messages. Whatever it emitted may be missing.
         let all_keep = |answered: &HashSet<NodeId>, asked: &OpenRequest| {
             with_clients.iter().all(|id| {

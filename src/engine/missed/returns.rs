@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use socketioxide_core::adapter::Room;
@@ -15,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::questions::{QuestionStage, QuestionState};
 use super::{Kept, LogGuard, client_hash};
 use crate::engine::JOIN_GRACE_US;
+use crate::hash::{HashMap, HashSet};
 use crate::ids::{RoomKey, RunId};
 use crate::rooms::history::{History, Message, Seen};
 use crate::tasks;
@@ -164,7 +164,7 @@ impl Returning {
         let places = self.still_in(places);
         let rooms: Vec<_> = places.iter().map(|place| (place.key, place.since_us)).collect();
         let mut missed = history.missed(&rooms, &self.seen);
-        let mut clocks = HashMap::new();
+        let mut clocks = HashMap::default();
         missed.retain(|message| {
             !self.was.contains(&message.sender)
                 && !message.except.iter().any(|room| self.rooms.contains(room))
@@ -232,7 +232,7 @@ impl<H: ReturnHost> Return<H> {
         }
         let mut questions: Vec<_> =
             self.known.iter().map(|(room, _)| kept.ask(kept.key(room.as_deref()), &self.of.seen)).collect();
-        let mut silent = HashSet::new();
+        let mut silent = HashSet::default();
         for question in &mut questions {
             let progress = question.wait_for(|progress| progress.stage > QuestionStage::Asked).await;
             let progress = progress.map_or_else(|_| QuestionState::default(), |progress| progress.clone());
@@ -248,7 +248,7 @@ impl<H: ReturnHost> Return<H> {
             let key = kept.key(room.as_deref());
             places.push(Place { room, key, since_us: since_us.unwrap_or(self.joined_us) });
         }
-        let mut got = HashSet::new();
+        let mut got = HashSet::default();
         is_whole &= self.deliver(&places, &silent, &mut got).await;
         let is_told = silent.iter().all(|run| kept.is_dead(*run));
         if is_told {
@@ -323,7 +323,7 @@ impl<H: ReturnHost> Return<H> {
         // Whether the page was told that it has everything. It is told again if a late answer shows a loss.
         let told = is_told.then_some(is_whole);
         while !silent.is_empty() {
-            let (mut still, mut are_whole) = (HashSet::new(), true);
+            let (mut still, mut are_whole) = (HashSet::default(), true);
             for question in &mut questions {
                 let is_over = |progress: &QuestionState| progress.stage == QuestionStage::Over;
                 if let Ok(Ok(progress)) = timeout(until - Instant::now(), question.wait_for(is_over)).await {

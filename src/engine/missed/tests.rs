@@ -59,7 +59,7 @@ impl Servers {
     async fn ask(&self, seen: &Seen) -> usize {
         self.whole_since_us(seen).await;
         let room = self.kept[1].key(Some(ROOM));
-        self.kept[1].lock().history.to_room(room, &Seen::new()).len()
+        self.kept[1].lock().history.to_room(room, &Seen::default()).len()
     }
 }
 
@@ -75,9 +75,9 @@ async fn what_was_lost_between_servers_is_asked_for() {
     b.complete.lock().insert(b.key(Some(ROOM)), Coverage::since(i64::MIN));
     servers.say();
     drop(b.receive(&head(), &servers.say(), None));
-    assert_eq!(servers.ask(&Seen::new()).await, 1, "only newer ones are asked for");
+    assert_eq!(servers.ask(&Seen::default()).await, 1, "only newer ones are asked for");
     servers.engines[1].lost(&servers.wire.peers[1], &Gap::default(), false);
-    assert_eq!(servers.ask(&Seen::new()).await, 2);
+    assert_eq!(servers.ask(&Seen::default()).await, 2);
 }
 
 /// A server that has just started does not ask for everything, and not twice for the same.
@@ -87,14 +87,14 @@ async fn only_what_a_client_has_not_seen_is_asked_for() {
     servers.kept[1].opened(servers.kept[1].key(Some(ROOM)));
     let says = |times: usize| (0..times).map(|_| servers.say()).last().unwrap();
     let (run, last) = marks::read(PayloadKind::SocketIoText, &says(5)).unwrap();
-    let seen = Seen::from([(run, last)]);
+    let seen = Seen::from_iter([(run, last)]);
     says(2);
     assert_eq!(servers.ask(&seen).await, 2);
     // A later question only names newer messages, so this one stays away.
     assert!(servers.kept[1].lock().log.history.drop_oldest() > 0);
     says(1);
     assert_eq!(servers.ask(&seen).await, 2);
-    assert_eq!(servers.ask(&Seen::new()).await, 8);
+    assert_eq!(servers.ask(&Seen::default()).await, 8);
 }
 
 /// It may still have messages that it could not send. If its process has ended, they are lost.
@@ -105,7 +105,7 @@ async fn a_dead_server_may_only_stand_still() {
     dead.link_down(0);
     assert!(dead.without_link(LinkState::Dead));
     for is_silent in [true, false] {
-        let mut progress = servers.kept[1].ask(servers.kept[1].key(Some(ROOM)), &Seen::new());
+        let mut progress = servers.kept[1].ask(servers.kept[1].key(Some(ROOM)), &Seen::default());
         let progress = progress.wait_for(|progress| progress.stage == QuestionStage::Over).await.unwrap();
         assert_eq!(!progress.silent.is_empty(), is_silent);
         dead.ended(0);
@@ -169,18 +169,18 @@ async fn the_answer_of_a_new_server_waits_for_its_first_heartbeat() {
     let servers = Servers::without_heartbeats();
     servers.say();
     let room = servers.kept[1].key(Some(ROOM));
-    let mut progress = servers.kept[1].ask(room, &Seen::new());
+    let mut progress = servers.kept[1].ask(room, &Seen::default());
     for from in [1, 0] {
         while servers.wire.carry(from) == 0 {
             tokio::task::yield_now().await;
         }
     }
     tokio::time::sleep(Duration::from_millis(20)).await;
-    assert_eq!(servers.kept[1].lock().history.to_room(room, &Seen::new()).len(), 0);
+    assert_eq!(servers.kept[1].lock().history.to_room(room, &Seen::default()).len(), 0);
     servers.wire.tell(0);
     let progress = progress.wait_for(|progress| progress.stage == QuestionStage::Over).await.unwrap();
     assert!(progress.whole_since_us < i64::MAX);
-    assert_eq!(servers.kept[1].lock().history.to_room(room, &Seen::new()).len(), 1);
+    assert_eq!(servers.kept[1].lock().history.to_room(room, &Seen::default()).len(), 1);
 }
 
 /// Clients that return together share a question. Only a client that was away for too long is told that messages are missing.
@@ -189,11 +189,11 @@ async fn each_client_has_everything_since_its_own_time() {
     let servers = Servers::new();
     let began_us = servers.kept[1].now_us();
     servers.say();
-    assert!(servers.whole_since_us(&Seen::new()).await <= began_us);
+    assert!(servers.whole_since_us(&Seen::default()).await <= began_us);
     assert!(servers.kept[0].lock().log.history.drop_oldest() > 0);
     tokio::time::sleep(Duration::from_millis(1)).await;
     let since_us = servers.kept[1].now_us();
-    let whole_since_us = servers.whole_since_us(&Seen::new()).await;
+    let whole_since_us = servers.whole_since_us(&Seen::default()).await;
     assert!(began_us < whole_since_us && whole_since_us <= since_us, "{whole_since_us}");
 }
 

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use hashbrown::HashMap;
 use tokio::time::sleep;
 
 use super::GATHER;
 use super::watches::{Over, Untold, WatchedRoom};
 use crate::engine::runs::{Followed, Follower, Runs, follow_all};
 use crate::engine::{Ask, Engine, OpenRequest};
+use crate::hash::HashMap;
 use crate::peers::peer::Peer;
 use crate::wire::extensions::Extension;
 use crate::wire::{FrameError, Op, RoomChange, WatchChange, decode_body, encode_body, parts};

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc};
@@ -13,6 +12,7 @@ use tokio::time::sleep;
 
 use super::GATHER;
 use crate::engine::{Adapter, Engine, Reply};
+use crate::hash::HashMap;
 use crate::ids::NamespaceId;
 use crate::peers::peer::count;
 use crate::rooms::roster::{Changes, Step};
@@ -276,7 +276,7 @@ impl Engine {
     ) {
         let (stream, engine) = (Arc::<Stream>::default(), Arc::clone(&self));
         let mut subscriber =
-            Subscriber { engine: self, subscriptions: HashMap::new(), stream: Arc::clone(&stream) };
+            Subscriber { engine: self, subscriptions: HashMap::default(), stream: Arc::clone(&stream) };
         // Both at the same time, so that a subscriber that takes its answers slowly can still change its rooms.
         let hear = async {
             while let Some(change) = changes.recv().await {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -12,6 +11,7 @@ use super::MAX_LONG_NAMES;
 use super::tell::MAX_WATCHES;
 use crate::engine::Engine;
 use crate::engine::runs::Runs;
+use crate::hash::HashMap;
 use crate::ids::NodeId;
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::rooms::roster::{Change, Changes, ClientKey, Roster, ServerKey, Step};

@@ -52,9 +52,7 @@ impl Membership {
             let knows = entry.peer.knows(Extension::Missed);
             let has = |servers: &PeerSet| servers.contains(entry.peer.slot);
             entry.peer.set_clients(!knows || has(&with_clients), knows && !has(&without_recovery));
-            if !self.parts.is_simulated {
-                entry.check(now_ms, &self.parts.runtime);
-            }
+            entry.check(now_ms, &self.parts.runtime, &self.parts.platform);
         }
         quiet.into_iter().for_each(|input| self.apply(input, ctx));
         // A server that still meets the others has to hear of them soon, also if those that it knows are calm.

@@ -13,8 +13,9 @@ use crate::peers::actor::PeerActor;
 use crate::peers::handshake::CloseCode;
 use crate::peers::link::{IDLE_PAUSE_MS, Link};
 use crate::peers::peer::Peer;
+use crate::platform::Platform;
+use crate::platform::port_probe::is_refused;
 use crate::tasks;
-use crate::transport::knock::is_refused;
 
 /// After this many ticks without an answer, this server knocks at the port of the other one.
 const UNANSWERED_TICKS: u32 = 2;
@@ -83,7 +84,7 @@ impl Entry {
     }
 
     /// If the server does not answer, begins to [`knock`]. To be called at each tick.
-    pub(super) fn check(&mut self, now_ms: u64, runtime: &Handle) {
+    pub(super) fn check(&mut self, now_ms: u64, runtime: &Handle, platform: &Arc<dyn Platform>) {
         // An idle link is looked at only when a heartbeat is missing: with many servers, the numbers of QUIC take noticeable time.
         let Some(link) = self.peer.link().filter(|_| self.peer.is_quiet(now_ms, 0)) else {
             self.unanswered.ticks = 0;
@@ -96,10 +97,11 @@ impl Entry {
         let is_direct = (link.remote().ip().to_canonical(), link.remote().port()) == (addr.ip(), addr.port());
         if is_due && is_direct && !self.is_guarded {
             let (peer, has_crashed) = (Arc::clone(&self.peer), Arc::clone(&self.has_crashed));
+            let platform = Arc::clone(platform);
             tasks::spawn_on(runtime, async move {
                 // The only packet that the other system refuses in a second has to be a knock, not a message or gossip.
                 link.pause(true);
-                knock(addr, &link, &has_crashed).await;
+                knock(&*platform, addr, &link, &has_crashed).await;
                 link.pause(false);
                 peer.wake.notify_one();
             });
@@ -108,9 +110,9 @@ impl Entry {
 }
 
 /// Closes a link without answers if the process of the server has ended. Otherwise only the silence would tell, which takes seconds.
-async fn knock(addr: SocketAddr, link: &Link, has_crashed: &AtomicBool) {
+async fn knock(platform: &dyn Platform, addr: SocketAddr, link: &Link, has_crashed: &AtomicBool) {
     let (_, received) = link.packets();
-    if is_refused(addr, || link.packets().1 != received || link.is_closed()).await {
+    if is_refused(platform, addr, || link.packets().1 != received || link.is_closed()).await {
         has_crashed.store(true, Ordering::Release);
         link.close(CloseCode::Silent, "nobody listens at the port");
     }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use actix::{Actor, Addr, AsyncContext, Context};
-use hashbrown::HashMap;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::runtime::Handle;
 
 use super::{Entry, Membership, Parts};
 use crate::engine::{Engine, MissingReason};
+use crate::hash::HashMap;
 use crate::ids::{Incarnation, NodeId, PeerSlot};
 use crate::membership::servers::Run;
 use crate::peers::LinkError;

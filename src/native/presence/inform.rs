@@ -5,7 +5,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hashbrown::{HashMap, HashSet};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -16,6 +15,7 @@ use super::{PresenceChange, PresenceList, Present, own_key};
 use crate::engine::everyone;
 use crate::engine::presence::{GATHER, InformedRoom};
 use crate::event::RoomEvent;
+use crate::hash::{HashMap, HashSet};
 use crate::native::{EmitError, Namespace, SocketInfo};
 use crate::wire::BroadcastHead;
 use crate::wire::events::{SocketIoParser, check_name, encode_event};
@@ -112,7 +112,7 @@ impl Inform {
         };
         let (inform, value) = (Arc::new(self), Arc::new(value));
         // The task of each room. Dropping the set of a room ends its task.
-        let mut rooms = HashMap::<Arc<str>, JoinSet<()>>::new();
+        let mut rooms = HashMap::<Arc<str>, JoinSet<()>>::default();
         let engine = inform.ns.inner.engine();
         engine.presence_events.add(inform.ns.inner.ns().shared_path(), &inform.event);
         engine.adapters.of(inform.ns.path()).iter().for_each(|adapter| adapter.answer(&inform.event));
@@ -153,10 +153,10 @@ impl Inform {
             }
         };
         let mut list = PresenceList { watch, missing, people: super::People::new(presence.key) };
-        let (mut told, own) = (HashMap::<Arc<str>, Value>::new(), &self.ns.inner.router().id);
+        let (mut told, own) = (HashMap::<Arc<str>, Value>::default(), &self.ns.inner.router().id);
         let informed = Arc::new(InformedRoom::new(&room, &self.event));
         // Changes that the clients have not been told yet, clients that ask for the complete list, and the earliest time to answer both.
-        let (mut news, mut asking, mut due) = (HashMap::new(), Vec::new(), Instant::now());
+        let (mut news, mut asking, mut due) = (HashMap::<_, _>::default(), Vec::new(), Instant::now());
         loop {
             let (changes, newcomers) = list.update();
             for change in changes {

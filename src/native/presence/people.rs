@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use hashbrown::HashMap;
-
+use crate::hash::HashMap;
 use crate::ids::NodeId;
 use crate::native::SocketInfo;
 use crate::rooms::roster::{Change, ClientKey, ServerKey};
@@ -48,7 +47,7 @@ pub(super) struct People {
 
 impl People {
     pub(super) fn new(key: Key) -> Self {
-        Self { key, clients: HashMap::new(), groups: HashMap::new(), last: 0 }
+        Self { key, clients: HashMap::default(), groups: HashMap::default(), last: 0 }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -82,7 +81,7 @@ impl People {
         server: impl Fn(ServerKey) -> Option<NodeId>,
     ) -> (Vec<PresenceChange>, Vec<SocketInfo>) {
         // The groups that have changed, and whether each was there before.
-        let (mut touched, mut newcomers) = (HashMap::<Arc<str>, bool>::new(), Vec::new());
+        let (mut touched, mut newcomers) = (HashMap::<Arc<str>, bool>::default(), Vec::new());
         for (client, Change { has_left, now, .. }) in changes {
             let before = self.clients.get(&client).cloned();
             let known =

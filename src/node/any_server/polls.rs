@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use hashbrown::HashMap;
+use crate::hash::HashMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -4,8 +4,8 @@
 //! If all servers write at the same moments, each wakes up once for the messages of all others, and writes to its clients together, too. That
 //! only pays off if there is no time to spare: otherwise messages would come later, and nothing would be won.
 
-use std::fs;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::ids::{PeerSlot, Seq};
 use crate::peers::peer::Peer;
+use crate::platform::{CpuTimes, Platform};
 use crate::rooms::peer_set::PeerSet;
 
 /// The time between two beats. Shorter ones save less.
@@ -47,24 +48,19 @@ impl Beat {
     }
 
     /// Called when there are broadcasts to write after a pause. On a busy server, waits for the next beat, or until there is something else to
-    /// write. `load` is None in a simulation.
+    /// write.
     pub(super) async fn wait(&mut self, load: Option<&Load>, peer: &Peer) {
         let (now, last) = (Instant::now(), peer.last());
         let before = std::mem::replace(self, Self { at: now, last });
         let messages = u32::try_from(last.0.saturating_sub(before.last.0)).unwrap_or(u32::MAX);
         let Some(load) = load.filter(|_| messages > 0) else { return };
         if load.is_busy(peer.slot, now, now - before.at, messages) {
-            let _ = timeout(until_beat(wall_clock(), load.beat), peer.wake.notified()).await;
+            let _ = timeout(until_beat(load.platform.wall_clock(), load.beat), peer.wake.notified()).await;
         }
     }
 }
 
-/// The beats of [`Rooms`](crate::rooms::registry::Rooms::next_beat) differ by the milliseconds that servers take to start, which is too much.
-#[expect(clippy::disallowed_methods, reason = "all servers have to write within the same millisecond")]
-fn wall_clock() -> SystemTime {
-    SystemTime::now()
-}
-
+/// Uses the wall clock: the beats of [`Rooms`](crate::rooms::registry::Rooms::next_beat) differ by the milliseconds that servers take to start.
 fn until_beat(now: SystemTime, beat: Duration) -> Duration {
     let since = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     let left = beat.as_nanos() - since % beat.as_nanos();
@@ -74,6 +70,7 @@ fn until_beat(now: SystemTime, beat: Duration) -> Duration {
 /// How busy a server is, for all its links.
 pub(crate) struct Load {
     beat: Duration,
+    platform: Arc<dyn Platform>,
     state: Mutex<State>,
 }
 
@@ -81,21 +78,20 @@ struct State {
     /// The average time between two messages for the same server.
     gap: Duration,
     /// The last look at the processors.
-    looked: Option<(Instant, Times)>,
+    looked: Option<(Instant, CpuTimes)>,
     /// The servers that were written to since then.
     servers: PeerSet,
     is_full: bool,
 }
 
-impl Default for Load {
-    fn default() -> Self {
-        let state = State { gap: LONGEST_PAUSE, looked: None, servers: PeerSet::default(), is_full: false };
-        Self { beat: BEAT, state: Mutex::new(state) }
-    }
-}
-
 impl Load {
+    pub(crate) fn new(platform: Arc<dyn Platform>) -> Self {
+        let state = State { gap: LONGEST_PAUSE, looked: None, servers: PeerSet::default(), is_full: false };
+        Self { beat: BEAT, platform, state: Mutex::new(state) }
+    }
+
     fn is_busy(&self, to: PeerSlot, now: Instant, pause: Duration, messages: u32) -> bool {
+        let processors = || self.platform.cpu_times();
         // Another link may be looking at the processors: nobody waits for that.
         self.state.try_lock().is_some_and(|mut state| state.is_busy(to, now, pause, messages, processors))
     }
@@ -109,7 +105,7 @@ impl State {
         now: Instant,
         pause: Duration,
         messages: u32,
-        processors: impl FnOnce() -> Option<Times>,
+        processors: impl FnOnce() -> Option<CpuTimes>,
     ) -> bool {
         self.gap = self.gap - self.gap / WRITES + pause.min(LONGEST_PAUSE) / messages / WRITES;
         if !GAPS.contains(&self.gap) {
@@ -121,69 +117,40 @@ impl State {
             self.looked = Some((now, times.unwrap_or_default()));
             let left = if self.is_full { ENDS } else { BEGINS };
             self.is_full = std::mem::take(&mut self.servers).len() >= LEAST_SERVERS
-                && before.zip(times).is_some_and(|((_, before), times)| times.is_full(&before, left));
+                && before.zip(times).is_some_and(|((_, before), times)| is_saturated(&before, &times, left));
         }
         self.is_full
     }
 }
 
-/// Times of all processors of the machine, in a unit of the system.
-#[derive(Clone, Copy, Default)]
-struct Times {
-    /// The time that was left for this process.
-    idle: u64,
-    all: u64,
-    /// The time that this process took.
-    own: u64,
-}
-
-impl Times {
-    /// Whether less than this percentage of the time was left, and this process has a part in that.
-    fn is_full(&self, before: &Self, left: u64) -> bool {
-        let all = self.all.saturating_sub(before.all);
-        let percent = |now: u64, before: u64| now.saturating_sub(before) * 100 / all;
-        // In gVisor, all times of the machine stay 0.
-        all > 0 && percent(self.idle, before.idle) < left && percent(self.own, before.own) >= LEAST_OWN
-    }
-}
-
-/// Only Linux tells it. Elsewhere, nothing waits.
-fn processors() -> Option<Times> {
-    read_times(&fs::read_to_string("/proc/stat").ok()?, &fs::read_to_string("/proc/self/stat").ok()?)
-}
-
-/// See proc(5).
-fn read_times(machine: &str, process: &str) -> Option<Times> {
-    let numbers = |words: &str, skipped| -> Vec<u64> {
-        words.split_ascii_whitespace().skip(skipped).map_while(|word| word.parse().ok()).collect()
-    };
-    // user, nice, system, idle, iowait, irq, softirq, steal; guests are part of the first two.
-    let machine = numbers(machine.lines().next()?.strip_prefix("cpu ")?, 0);
-    // The name of the program is in brackets, and may hold spaces.
-    let process = numbers(process.rsplit_once(')')?.1, 11);
-    Some(Times {
-        // Processes with a low priority give way to this one.
-        idle: machine.get(1)? + machine.get(3)? + machine.get(4)?,
-        all: machine.iter().take(8).sum(),
-        own: process.first()? + process.get(1)?,
-    })
+/// Whether less than `left` percent of the CPU time was left between two readings, and this process has a part in that.
+fn is_saturated(before: &CpuTimes, now: &CpuTimes, left: u64) -> bool {
+    let all = now.all.saturating_sub(before.all);
+    let percent = |now: u64, before: u64| now.saturating_sub(before) * 100 / all;
+    // In gVisor, all times of the machine stay 0.
+    all > 0 && percent(now.idle, before.idle) < left && percent(now.own, before.own) >= LEAST_OWN
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::platform::Os;
 
     impl Load {
         /// Of a server that is busy for the next hour. The next beat is decades away.
         pub(in crate::peers::link) fn full() -> Self {
-            let looked = Some((Instant::now() + Duration::from_secs(3_600), Times::default()));
+            let looked = Some((Instant::now() + Duration::from_secs(3_600), CpuTimes::default()));
             let state = State { gap: GAPS.end / 2, looked, is_full: true, ..idle() };
-            Self { beat: Duration::from_secs(100 * 365 * 86_400), state: Mutex::new(state) }
+            Self {
+                beat: Duration::from_secs(100 * 365 * 86_400),
+                platform: Arc::new(Os),
+                state: Mutex::new(state),
+            }
         }
     }
 
     fn idle() -> State {
-        Load::default().state.into_inner()
+        Load::new(Arc::new(Os)).state.into_inner()
     }
 
     fn waits(pause_ms: u64, messages: u32, percents: [u64; 2]) -> bool {
@@ -198,7 +165,7 @@ mod tests {
         for write in 0..1_000 {
             now += pause;
             all += pause_ms;
-            let times = Times { idle: all * idle_percent, all: all * 100, own: all * own_percent };
+            let times = CpuTimes { idle: all * idle_percent, all: all * 100, own: all * own_percent };
             is_busy = state.is_busy(PeerSlot(write % links), now, pause, messages, || Some(times));
         }
         is_busy
@@ -217,16 +184,19 @@ mod tests {
         state.is_busy(PeerSlot(0), Instant::now(), Duration::from_secs(3_600), 1, || None);
         assert!(GAPS.contains(&state.gap), "one pause does not end it");
         assert!(!state.is_full, "systems that do not tell");
-        assert!(!Times { idle: 0, all: 0, own: 1 }.is_full(&Times::default(), BEGINS), "or tell only zeros");
+        assert!(
+            !is_saturated(&CpuTimes::default(), &CpuTimes { idle: 0, all: 0, own: 1 }, BEGINS),
+            "or tell only zeros"
+        );
     }
 
     #[test]
     fn what_waiting_saves_does_not_end_it() {
         let begin = Instant::now();
         let mut state =
-            State { gap: GAPS.end / 2, looked: Some((begin, Times::default())), is_full: true, ..idle() };
+            State { gap: GAPS.end / 2, looked: Some((begin, CpuTimes::default())), is_full: true, ..idle() };
         let mut look = |number: u32, idle| {
-            let times = Times { idle, all: u64::from(number) * 100, own: u64::from(number) * 50 };
+            let times = CpuTimes { idle, all: u64::from(number) * 100, own: u64::from(number) * 50 };
             (1..3).for_each(|slot| _ = state.servers.insert(PeerSlot(slot)));
             state.is_busy(PeerSlot(0), begin + LOOK_EVERY * number, GAPS.end / 2, 1, || Some(times))
         };
@@ -241,21 +211,5 @@ mod tests {
         assert_eq!(at(1_700_000_000_003, 0), Duration::from_millis(17));
         assert_eq!(at(1_700_000_000_019, 999_999), Duration::from_nanos(1));
         assert_eq!(at(1_700_000_000_020, 0), Duration::from_millis(20));
-    }
-
-    #[test]
-    fn the_times_of_linux_are_read() {
-        let machine = "cpu  10 20 30 400 5 6 7 8 9 10\ncpu0 1 1 1 1 1 1 1 1 1 1\n";
-        let process = "7 (a (b) c) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0";
-        let times = read_times(machine, process).unwrap();
-        assert_eq!((times.idle, times.all, times.own), (425, 486, 300));
-        for machine in ["", "cpu", "cpu  1 2 3", "cpu  a b c d e f g h", "intr 1 2 3 4 5"] {
-            assert!(read_times(machine, process).is_none());
-        }
-        assert!(
-            ["", "7 (a)", "7 (a) S 1 2 3 4 5 6 7 8 9 10 x 50"]
-                .iter()
-                .all(|s| read_times(machine, s).is_none())
-        );
     }
 }

@@ -128,7 +128,7 @@ impl World {
     /// The server restarts with some of its clients. The user may be reading at this moment.
     fn restart(&mut self, server: usize, is_reading: bool) {
         let server = &mut self.servers[server];
-        let taken = if is_reading { self.user.waiting.take() } else { HashMap::new() };
+        let taken = if is_reading { self.user.waiting.take() } else { Default::default() };
         self.room.gone(server.key, |client, step| self.user.waiting.add(client, step));
         self.user.apply(taken, Some(server.key));
         let gone = node(server.key);

@@ -1,0 +1,60 @@
+//! The operating system of a simulated server: port probes, CPU load and the wall clock.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use parking_lot::Mutex;
+use roomcast::platform::{CpuTimes, Platform, ProbeSocket, Refusal};
+
+use super::socket::Socket;
+
+pub(super) struct SimulatedOs {
+    pub(super) socket: Arc<Socket>,
+    /// The wall clock of this machine at the start of the simulation.
+    pub(super) wall_start_us: u64,
+    /// Whether the processors have no time left.
+    pub(super) is_saturated: Arc<AtomicBool>,
+    /// The last reading, in microseconds.
+    pub(super) cpu: Mutex<CpuTimes>,
+}
+
+impl Platform for SimulatedOs {
+    fn probe_socket(&self, addr: SocketAddr) -> Option<Box<dyn ProbeSocket>> {
+        Some(Box::new(Probe { socket: Arc::clone(&self.socket), to: addr, refused_at: Arc::default() }))
+    }
+
+    fn cpu_times(&self) -> Option<CpuTimes> {
+        let mut cpu = self.cpu.lock();
+        let passed = (self.socket.clock.now().as_micros() as u64).saturating_sub(cpu.all);
+        cpu.all += passed;
+        *(if self.is_saturated.load(Ordering::Relaxed) { &mut cpu.own } else { &mut cpu.idle }) += passed;
+        Some(*cpu)
+    }
+
+    fn wall_clock(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_micros(self.wall_start_us) + self.socket.clock.now()
+    }
+}
+
+struct Probe {
+    socket: Arc<Socket>,
+    to: SocketAddr,
+    refused_at: RefusedAt,
+}
+
+/// When the first ICMP "port unreachable" arrives at a probing socket.
+pub(super) type RefusedAt = Arc<Mutex<Option<Duration>>>;
+
+impl ProbeSocket for Probe {
+    fn probe(&mut self) -> Option<Refusal> {
+        let Socket { packets, clock, addr, number } = &*self.socket;
+        let now = clock.now();
+        if self.refused_at.lock().is_some_and(|at| at <= now) {
+            return Some(Refusal::Host);
+        }
+        packets.probe(*number, *addr, self.to, now, Arc::clone(&self.refused_at));
+        None
+    }
+}

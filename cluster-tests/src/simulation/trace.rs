@@ -1,0 +1,29 @@
+//! The trace of a simulation: one line on standard output for each event and each packet. Two runs with one seed have the same trace.
+
+use std::fmt::Arguments;
+use std::io::{BufWriter, Stdout, Write, stdout};
+use std::sync::LazyLock;
+
+use parking_lot::Mutex;
+
+/// The environment variable that switches the trace on.
+pub const VARIABLE: &str = "ROOMCAST_TRACE";
+/// The first characters of each line.
+pub const PREFIX: &str = "trace ";
+
+static OUT: LazyLock<Option<Mutex<BufWriter<Stdout>>>> =
+    LazyLock::new(|| std::env::var_os(VARIABLE).map(|_| Mutex::new(BufWriter::new(stdout()))));
+
+/// Adds a line to the trace, if that is switched on.
+pub fn line(text: Arguments<'_>) {
+    if let Some(out) = &*OUT {
+        // The reader may have seen enough.
+        let _ = writeln!(out.lock(), "{PREFIX}{text}");
+    }
+}
+
+pub(super) fn flush() {
+    if let Some(out) = &*OUT {
+        let _ = out.lock().flush();
+    }
+}

@@ -1,0 +1,102 @@
+//! Runs simulated tests so that a seed repeats their history: each seed gets a process of its own, with seeded entropy.
+//!
+//! `ROOMCAST_SEED=7` plays that seed instead of those of the test, in the test's own process. With `ROOMCAST_SEEDS=100`, a hundred seeds are
+//! played from there on.
+
+use std::env;
+use std::io::{BufRead, BufReader, Read};
+use std::process::{Child, Command, Stdio};
+use std::thread;
+
+use roomcast_testing::simulation::{entropy, trace};
+
+roomcast_testing::seeded_getrandom!();
+
+const SEED: &str = "ROOMCAST_SEED";
+const SEEDS: &str = "ROOMCAST_SEEDS";
+
+/// Plays a test with each of these seeds. A test calls this once, and does nothing else.
+pub(crate) fn play(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) + Sync) {
+    let Some(seeds) = to_spawn(seeds, play) else { return };
+    let mut failed = Vec::new();
+    for seed in seeds {
+        let output = this_test(seed).output().unwrap();
+        if !output.status.success() {
+            eprintln!("{}", String::from_utf8_lossy(&output.stderr));
+            failed.push(repeat(seed));
+        }
+    }
+    assert!(failed.is_empty(), "the same again:\n{}", failed.join("\n"));
+}
+
+/// Like [`play`] with one seed, and checks that the seed repeats the history.
+pub(crate) fn play_twice(seed: u64, play: impl Fn(u64) + Sync) {
+    for seed in to_spawn([seed], play).into_iter().flatten() {
+        assert_repeats(this_test, seed, &repeat(seed));
+    }
+}
+
+/// Checks that a play succeeds, that it has the same trace in a second process, and that the next seed has another one. `repeat` is the
+/// command for a user.
+pub(crate) fn assert_repeats(command: impl Fn(u64) -> Command, seed: u64, repeat: &str) {
+    let first = command(seed).env(trace::VARIABLE, "1").output().unwrap();
+    assert!(first.status.success(), "{}\nthe same again: {repeat}", String::from_utf8_lossy(&first.stderr));
+    let expected: Vec<String> = trace_lines(&first.stdout[..]).collect();
+    assert!(expected.iter().any(|line| line.contains("packet")), "the trace has no packets");
+    if !cfg!(all(target_os = "linux", target_env = "gnu")) {
+        return;
+    }
+    if let Some(difference) = first_difference(&expected, command(seed)) {
+        panic!("seed {seed} has two histories; {difference}\nthe trace: {}=1 {repeat}", trace::VARIABLE);
+    }
+    assert!(first_difference(&expected, command(seed + 1)).is_some(), "another seed has the same history");
+}
+
+/// The command that repeats the running test with one seed.
+fn repeat(seed: u64) -> String {
+    format!("{SEED}={seed} cargo test -p roomcast-testing --test all -- --exact {} --nocapture", test_name())
+}
+
+/// The seeds that need a process each. `None` if this is such a process: then it has played its seed.
+fn to_spawn(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) + Sync) -> Option<Vec<u64>> {
+    let number = |name: &str| env::var(name).ok().map(|number| number.parse::<u64>().expect(name));
+    match (number(SEED), number(SEEDS)) {
+        (None, None) => Some(seeds.into_iter().collect()),
+        (first, Some(count)) => Some((first.unwrap_or(1)..).take(count as usize).collect()),
+        (Some(seed), None) => {
+            entropy::with_seed(seed, || play(seed));
+            None
+        }
+    }
+}
+
+fn this_test(seed: u64) -> Command {
+    let mut command = Command::new(env::current_exe().unwrap());
+    // With a single thread, the test runner prints the name of the test in front of the first line of the trace.
+    command.args(["--exact", &test_name(), "--nocapture", "--test-threads=2"]);
+    command.env(SEED, seed.to_string()).env_remove(SEEDS);
+    command
+}
+
+fn test_name() -> String {
+    thread::current().name().expect("the test runner names the thread after the test").to_owned()
+}
+
+/// Runs a play until its trace differs from `expected`.
+fn first_difference(expected: &[String], mut command: Command) -> Option<String> {
+    command.env(trace::VARIABLE, "1").stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut child: Child = command.spawn().unwrap();
+    let mut lines = trace_lines(child.stdout.take().unwrap());
+    let difference = (0..=expected.len()).find_map(|index| {
+        let (first, second) = (expected.get(index), lines.next());
+        (first != second.as_ref())
+            .then(|| format!("line {} is\n  {first:?}, and then\n  {second:?}", index + 1))
+    });
+    let _ = child.kill();
+    child.wait().unwrap();
+    difference
+}
+
+fn trace_lines(output: impl Read) -> impl Iterator<Item = String> {
+    BufReader::new(output).lines().map(Result::unwrap).filter(|line| line.starts_with(trace::PREFIX))
+}

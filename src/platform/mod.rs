@@ -1,0 +1,39 @@
+//! The services of the operating system that a server needs beside its QUIC socket. A simulation replaces them, so it runs the same code
+//! above them as production does.
+
+mod cpu;
+pub(crate) mod port_probe;
+
+use std::net::SocketAddr;
+use std::time::SystemTime;
+
+pub use self::cpu::CpuTimes;
+pub use self::port_probe::{ProbeSocket, Refusal};
+
+/// The machine on which a server runs.
+pub trait Platform: Send + Sync {
+    /// Opens a socket that probes a UDP port of another machine. `None` if there is no route or no free socket.
+    fn probe_socket(&self, addr: SocketAddr) -> Option<Box<dyn ProbeSocket>>;
+    /// The CPU time that has been used so far. `None` if the system does not report it.
+    fn cpu_times(&self) -> Option<CpuTimes>;
+    /// The wall clock, which aligns write batches across servers.
+    fn wall_clock(&self) -> SystemTime;
+}
+
+/// The real operating system.
+pub(crate) struct Os;
+
+impl Platform for Os {
+    fn probe_socket(&self, addr: SocketAddr) -> Option<Box<dyn ProbeSocket>> {
+        Some(Box::new(port_probe::UdpProbe::open(addr).ok()?))
+    }
+
+    fn cpu_times(&self) -> Option<CpuTimes> {
+        cpu::read()
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "all servers have to write within the same millisecond")]
+    fn wall_clock(&self) -> SystemTime {
+        SystemTime::now()
+    }
+}

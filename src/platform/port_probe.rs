@@ -1,0 +1,114 @@
+//! Finds out whether a process listens at a UDP port of another machine. A killed server closes no connection, but its kernel answers
+//! packets to the port with ICMP "port unreachable".
+
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use super::Platform;
+use crate::transport::own_address::connect;
+
+/// The pause between two probes, and their number. One is enough on the same machine. To another one, Linux refuses only about one packet
+/// a second. More probes would fill the buffer of a server that is only stalled.
+const PROBE_PAUSE: Duration = Duration::from_millis(100);
+const PROBES: usize = 20;
+
+/// A socket that is connected to the probed port. Only a connected socket receives ICMP errors, and the QUIC socket is not connected.
+pub trait ProbeSocket: Send {
+    /// Sends a probe. Returns the sender of the refusal if an earlier probe was refused.
+    fn probe(&mut self) -> Option<Refusal>;
+}
+
+/// The sender of an ICMP "port unreachable".
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refusal {
+    /// The probed machine: no process listens at the port.
+    Host,
+    /// A firewall on the way. A server may run behind it.
+    Firewall,
+}
+
+/// Whether the machine refuses packets to the port, because nobody listens there. Gives up after 2 s, or when `is_over` says so. A machine
+/// that has gone refuses nothing, and neither does a firewall that drops packets.
+pub(crate) async fn is_refused(
+    platform: &dyn Platform,
+    addr: SocketAddr,
+    is_over: impl Fn() -> bool,
+) -> bool {
+    let Some(mut socket) = platform.probe_socket(addr) else { return false };
+    for _ in 0..PROBES {
+        if is_over() {
+            return false;
+        }
+        if let Some(refusal) = socket.probe() {
+            return refusal == Refusal::Host;
+        }
+        tokio::time::sleep(PROBE_PAUSE).await;
+    }
+    false
+}
+
+pub(super) struct UdpProbe {
+    socket: UdpSocket,
+    addr: SocketAddr,
+}
+
+impl UdpProbe {
+    pub(super) fn open(addr: SocketAddr) -> io::Result<Self> {
+        let socket = connect(addr)?;
+        socket.set_nonblocking(true)?;
+        firewall::ask(&socket);
+        Ok(Self { socket, addr })
+    }
+}
+
+impl ProbeSocket for UdpProbe {
+    fn probe(&mut self) -> Option<Refusal> {
+        // No QUIC packet is that short, so a running server ignores it.
+        let error = self.socket.send(&[0]).err()?;
+        if !matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset) {
+            return None;
+        }
+        Some(if firewall::has_refused(&self.socket, self.addr) { Refusal::Firewall } else { Refusal::Host })
+    }
+}
+
+/// Tells the refusal of a machine from that of a firewall on the way, such as a network policy of k3s. A server may run behind it.
+#[cfg(target_os = "linux")]
+mod firewall {
+    use std::net::{SocketAddr, UdpSocket};
+    use std::os::fd::AsRawFd;
+
+    use nix::sys::socket::sockopt::{Ipv4RecvErr, Ipv6RecvErr};
+    use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, SockaddrIn6, recvmsg, setsockopt};
+
+    /// Asks the system to keep the sender of each refusal.
+    pub(super) fn ask(socket: &UdpSocket) {
+        let _ = (setsockopt(socket, Ipv4RecvErr, &true), setsockopt(socket, Ipv6RecvErr, &true));
+    }
+
+    pub(super) fn has_refused(socket: &UdpSocket, addr: SocketAddr) -> bool {
+        let (mut space, mut packet) = (nix::cmsg_space!([u64; 8]), []);
+        let (socket, kept) = (socket.as_raw_fd(), MsgFlags::MSG_ERRQUEUE);
+        let error = recvmsg::<()>(socket, &mut packet, Some(&mut space), kept).ok();
+        let sender = |said| match said {
+            ControlMessageOwned::Ipv4RecvErr(_, from) => Some(SocketAddr::from(SockaddrIn::from(from?))),
+            ControlMessageOwned::Ipv6RecvErr(_, from) => Some(SocketAddr::from(SockaddrIn6::from(from?))),
+            _ => None,
+        };
+        let sender = error.and_then(|error| error.cmsgs().ok()?.find_map(sender));
+        sender.is_some_and(|sender| sender.ip() != addr.ip())
+    }
+}
+
+/// Other systems do not name the sender.
+#[cfg(not(target_os = "linux"))]
+mod firewall {
+    use std::net::{SocketAddr, UdpSocket};
+
+    pub(super) fn ask(_: &UdpSocket) {}
+
+    pub(super) fn has_refused(_: &UdpSocket, _: SocketAddr) -> bool {
+        false
+    }
+}
