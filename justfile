@@ -99,7 +99,7 @@ packages *PLATFORMS="linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl":
 
 # The Rust API has all that released versions had; for before a release, needs cargo-semver-checks.
 semver:
-    for released in 82a755f 7396061; do cargo semver-checks --package roomcast --baseline-rev $released --release-type minor || exit 1; done
+    for released in 82a755f 7396061 a758daa; do cargo semver-checks --package roomcast --baseline-rev $released --release-type minor || exit 1; done
 
 # All that can be checked before a release: licences, vulnerabilities, the API, links, the workflow, and both packages where users install them.
 release: deny deny-advisories docs semver packages

@@ -4,11 +4,13 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # A test that lacks a tool fails.
 export ROOMCAST_REQUIRE_ALL=1
+# The mixed-version tests run against every release, not only the newest.
+export ROOMCAST_ALL_RELEASES=1
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 
 # Versions, links, the code of the pages, and servers and programs of the released versions.
-cargo test --workspace --test all -- pages:: released:: rolling_update
+cargo test --workspace --test all -- pages:: released:: rolling_update servers_of_0_2_0
 actionlint
 sed 's#^ExecStart=.*#ExecStart=/bin/true#' examples/machines/chat.service >"$folder/chat.service"
 systemd-analyze verify "$folder/chat.service"

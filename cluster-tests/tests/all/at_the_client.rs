@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::program::{self, Answering, DEADLINE, Process, get, own_ip};
-use crate::released;
+use crate::released::Release;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const A: usize = 0;
@@ -102,20 +102,22 @@ async fn rolling_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_update_from_0_1_0() {
-    if let Some([released, _]) = released::build() {
-        rolling_update(released).await;
-    }
+    rolling_update(Release::V0_1_0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_update_from_0_1_1() {
-    if let Some([_, released]) = released::build() {
-        rolling_update(released).await;
-    }
+    rolling_update(Release::V0_1_1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rolling_update_from_0_2_0() {
+    rolling_update(Release::V0_2_0).await;
 }
 
 /// Servers of a released version are updated to today's one after the other, and back. Both run the same small program.
-async fn rolling_update(released: &'static released::Released) {
+async fn rolling_update(release: Release) {
+    let Some(released) = release.build() else { return };
     let today = program::server();
     let Some(mut cluster) = Talking::of(&released.server, &[]).await else { return };
     for program in [today, &released.server] {
@@ -197,7 +199,7 @@ impl Talking {
     /// The same with another program.
     async fn of(program: &'static Path, apart: &[(usize, usize)]) -> Option<Self> {
         // Otherwise the compiler would take the processors while thousands of clients connect.
-        released::build();
+        Release::build_enabled();
         let clients = Answering::start("ledger.mjs")?;
         let relay = Relay::start().await;
         apart.iter().for_each(|&(one, other)| relay.cut(one, other, true));

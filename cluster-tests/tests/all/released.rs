@@ -1,11 +1,13 @@
 //! The released versions: their servers and today's are one cluster, and their programs compile with today's library.
+//!
+//! Only the newest release is built by default. `ROOMCAST_ALL_RELEASES=1` builds and tests all of them, as CI does.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
+use std::{env, fs};
 
 use roomcast::status::Report;
 use roomcast::{ClusterSecret, Node};
@@ -20,18 +22,20 @@ use crate::pages::{compile_code, folder, rustc};
 use crate::presence;
 use crate::program::{self, DEADLINE, PACKAGE, Process, Server, cargo_build, get, own_ip, until};
 
-/// The commits of version 0.1.0 and 0.1.1.
-const COMMITS: [&str; 2] = ["82a755f", "7396061"];
-
 /// Copies the commit `$0` into the folder `$1`, so that its dependencies are those that are built already: with the profile of today, with
 /// the features of today through one more member, and with the lock file of today, unless a package has changed that makes the bytes between
 /// servers. Its programs get names of their own, because all versions are built into the same folder.
+///
+/// Its library gets an empty feature. Cargo names build artifacts by version and features, not by the location of the workspace, so it would
+/// otherwise reuse today's library for a release with the same version number.
 const COPY: &str = r#"
 set -e
-git cat-file -e "$0"
 mkdir -p "$1/today/src"
 git archive "$0" | tar -x -C "$1"
-grep -q '^\[profile.dev.package\]' "$1/Cargo.toml" || sed -n '/^\[profile.dev.package\]/,/^$/p' Cargo.toml >> "$1/Cargo.toml"
+sed -i.old '/^\[profile.dev.package\]/,/^$/d' "$1/Cargo.toml"
+sed -n '/^\[profile.dev.package\]/,/^$/p' Cargo.toml >> "$1/Cargo.toml"
+sed -i.old 's/^default = \[/released = []\
+&"released", /' "$1/Cargo.toml"
 bytes() { grep -A1 -E '^name = "(bincode|chitchat|quinn|quinn-proto|rmp-serde|rustls|serde_json|socketioxide|zstd)"' "$1"; }
 if [ "$(bytes Cargo.lock)" = "$(bytes "$1/Cargo.lock")" ]; then
     cp Cargo.lock "$1"
@@ -41,6 +45,8 @@ if [ "$(bytes Cargo.lock)" = "$(bytes "$1/Cargo.lock")" ]; then
     sed -i.old 's/^members = \[/&"today", /' "$1/Cargo.toml"
 fi
 cp "$1/examples/emitter.rs" "$1/examples/emitter_$0.rs"
+returns="$1/cluster-tests/tests/returns/server.rs"
+if [ -f "$returns" ]; then cp "$returns" "$1/examples/returns_$0.rs"; fi
 printf '\n[[example]]\nname = "nodejs_%s"\npath = "addon.rs"\ncrate-type = ["cdylib"]\n' "$0" >> "$1/src/nodejs/Cargo.toml"
 "#;
 
@@ -48,67 +54,174 @@ printf '\n[[example]]\nname = "nodejs_%s"\npath = "addon.rs"\ncrate-type = ["cdy
 const SERVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/server.rs");
 const SERVER_JS: &str = "tests/versions-server.mjs";
 
+/// A released version.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+pub(crate) enum Release {
+    V0_1_0,
+    V0_1_1,
+    V0_2_0,
+}
+
 /// The programs of a released version.
 pub(crate) struct Released {
     /// The one of `tests/released/server.rs`.
     pub(crate) server: PathBuf,
+    /// The release's own replay server, `tests/returns/server.rs`. Releases before 0.2.0 have none.
+    pub(crate) returns: Option<PathBuf>,
     emitter: PathBuf,
     addon: PathBuf,
+    library: PathBuf,
     source: PathBuf,
     /// The folder of the npm package, when it is built.
     package: OnceCell<PathBuf>,
 }
 
-/// The source of a commit; none, and a word about it, where the repository has no history.
-fn source(commit: &str) -> Option<PathBuf> {
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-    let folder = program::profile().join(format!("release-{commit}"));
-    if !folder.exists() {
-        let new = folder.with_extension(std::process::id().to_string());
-        let mut sh = Command::new("sh");
-        sh.current_dir(ROOT).args(["-c", COPY, commit]).arg(&new);
-        let found = sh.status().unwrap().success().then_some(());
-        program::require("the history of the repository", "run `git fetch --unshallow`", found)?;
-        fs::rename(new, &folder).unwrap();
+impl Release {
+    const ALL: [Self; 3] = [Self::V0_1_0, Self::V0_1_1, Self::V0_2_0];
+    const NEWEST: Self = Self::ALL[Self::ALL.len() - 1];
+
+    /// Builds the programs of this release once; none when the test is to be skipped.
+    pub(crate) fn build(self) -> Option<&'static Released> {
+        if !self.is_enabled() {
+            // Not `require`: with `ROOMCAST_REQUIRE_ALL=1` alone, the older releases stay optional.
+            program::skip("ROOMCAST_ALL_RELEASES=1", "set it to build the older releases, too");
+            return None;
+        }
+        Some(self.build_from(self.source()?))
     }
-    // Another test may have done so.
-    #[cfg(unix)]
-    let _ = std::os::unix::fs::symlink(
-        fs::canonicalize(SERVER).unwrap(),
-        folder.join(format!("examples/server_{commit}.rs")),
-    );
-    Some(folder)
+
+    /// Builds every release that this run tests, without marking the calling test as skipped.
+    pub(crate) fn build_enabled() {
+        for release in Self::ALL.into_iter().filter(|release| release.is_enabled()) {
+            if let Some(source) = release.copy() {
+                release.build_from(source);
+            }
+        }
+    }
+
+    fn commit(self) -> &'static str {
+        match self {
+            Self::V0_1_0 => "82a755f",
+            Self::V0_1_1 => "7396061",
+            Self::V0_2_0 => "a758daa",
+        }
+    }
+
+    fn is_enabled(self) -> bool {
+        self == Self::NEWEST || env::var("ROOMCAST_ALL_RELEASES").as_deref() == Ok("1")
+    }
+
+    /// The folder with the source of this release; none when the test is to be skipped.
+    fn source(self) -> Option<PathBuf> {
+        program::require("the history of the repository", "run `git fetch --unshallow`", self.copy())
+    }
+
+    /// Copies the source out of the repository once; none if the repository lacks the commit.
+    fn copy(self) -> Option<PathBuf> {
+        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+        let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+        let commit = self.commit();
+        let folder = program::profile().join(format!("release-{commit}"));
+        if !folder.exists() {
+            let found = Command::new("git").current_dir(ROOT).args(["cat-file", "-e", commit]).output();
+            if !found.is_ok_and(|output| output.status.success()) {
+                return None;
+            }
+            let new = folder.with_extension(std::process::id().to_string());
+            let mut sh = Command::new("sh");
+            sh.current_dir(ROOT).args(["-c", COPY, commit]).arg(&new);
+            assert!(sh.status().unwrap().success(), "copying {commit} failed");
+            fs::rename(new, &folder).unwrap();
+        }
+        // Another test may have done so.
+        #[cfg(unix)]
+        let _ = std::os::unix::fs::symlink(
+            fs::canonicalize(SERVER).unwrap(),
+            folder.join(format!("examples/server_{commit}.rs")),
+        );
+        Some(folder)
+    }
+
+    fn build_from(self, source: PathBuf) -> &'static Released {
+        static BUILT: [OnceLock<Released>; Release::ALL.len()] = [const { OnceLock::new() }; _];
+        BUILT[self as usize].get_or_init(|| {
+            let commit = self.commit();
+            let has_replay = self >= Self::V0_2_0;
+            let names = ["server", "emitter", "nodejs"].into_iter().chain(has_replay.then_some("returns"));
+            let examples: Vec<String> = names.map(|name| format!("--example={name}_{commit}")).collect();
+            let examples: Vec<&str> = examples.iter().map(String::as_str).collect();
+            let built = cargo_build(source.to_str().unwrap(), commit, &examples);
+            let artifact = |target: &str| {
+                built.iter().find(|(_, name, _)| name == target).expect("cargo names the artifact").2.clone()
+            };
+            let example = |name: &str| artifact(&format!("{name}_{commit}"));
+            Released {
+                server: example("server"),
+                returns: has_replay.then(|| example("returns")),
+                emitter: example("emitter"),
+                addon: example("nodejs"),
+                library: artifact("roomcast"),
+                source,
+                package: OnceCell::new(),
+            }
+        })
+    }
 }
 
-/// Builds the programs of 0.1.0 and 0.1.1.
-pub(crate) fn build() -> Option<&'static [Released; 2]> {
-    static BUILT: OnceLock<Option<[Released; 2]>> = OnceLock::new();
-    let build = |commit: &str| {
-        let source = source(commit)?;
-        let examples = ["server", "emitter", "nodejs"].map(|name| format!("{name}_{commit}"));
-        let what: Vec<&str> = examples.iter().flat_map(|name| ["--example", name]).collect();
-        let built = cargo_build(source.to_str().unwrap(), commit, &what);
-        let [server, emitter, addon] = examples.map(|example| {
-            built.iter().find(|(_, name, _)| *name == example).expect("cargo names the program").2.clone()
-        });
-        Some(Released { server, emitter, addon, source, package: OnceCell::new() })
-    };
-    BUILT.get_or_init(|| Some([build(COMMITS[0])?, build(COMMITS[1])?])).as_ref()
+impl Released {
+    /// The folder of the release's npm package, built once. Its `tests` has the release's servers, such as `returns-server.mjs`.
+    #[cfg(unix)]
+    pub(crate) async fn package(&self, node: &Path) -> &Path {
+        let build = async || {
+            let package = self.source.join("src/nodejs");
+            if !package.join("dist").exists() {
+                let modules = fs::canonicalize(PACKAGE).unwrap().join("node_modules");
+                // It is there if an earlier run was interrupted.
+                let _ = fs::remove_file(package.join("node_modules"));
+                std::os::unix::fs::symlink(modules, package.join("node_modules")).unwrap();
+                fs::copy(&self.addon, package.join("roomcast.node")).unwrap();
+                let mut compiler = tokio::process::Command::new(node);
+                nodejs::run(compiler.args(nodejs::COMPILER).args(["--skipLibCheck", "-p"]).arg(&package))
+                    .await;
+            }
+            fs::copy(Path::new(PACKAGE).join(SERVER_JS), package.join(SERVER_JS)).unwrap();
+            package
+        };
+        self.package.get_or_init(build).await
+    }
+}
+
+/// With a shared library, the mixed-version tests would compare today's code with itself.
+#[test]
+fn the_newest_release_does_not_share_todays_library() {
+    let Some(released) = Release::NEWEST.build() else { return };
+    let (_, today) = program::libraries().iter().find(|(name, _)| name == "roomcast").unwrap();
+    assert_ne!(&released.library, today);
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_of_all_versions_and_both_languages_are_one_cluster() {
-    for released in build().into_iter().flatten() {
-        are_one_cluster(released).await;
-    }
+async fn servers_of_0_1_0_and_today_are_one_cluster_in_both_languages() {
+    are_one_cluster(Release::V0_1_0).await;
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_of_0_1_1_and_today_are_one_cluster_in_both_languages() {
+    are_one_cluster(Release::V0_1_1).await;
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_of_0_2_0_and_today_are_one_cluster_in_both_languages() {
+    are_one_cluster(Release::V0_2_0).await;
 }
 
 /// Servers of both versions, in Rust and in Node.js: each gets answers from the clients and the servers of all others, and messages
 /// and those of emitters reach every client once.
 #[cfg(unix)]
-async fn are_one_cluster(released: &Released) {
+async fn are_one_cluster(release: Release) {
+    let Some(released) = release.build() else { return };
     let Some(mut clients) = Clients::start() else { return };
     let Some(node) = nodejs::node().await else { return };
     let free = [SocketAddr::new(own_ip(), 0); 3];
@@ -122,7 +235,7 @@ async fn are_one_cluster(released: &Released) {
         command.arg(package.join(SERVER_JS)).args([id, &program::secret(), &seeds]);
         Process::spawn(id, command)
     };
-    let (old_js, new_js) = (js("old-js", package(released, &node).await), js("new-js", PACKAGE.as_ref()));
+    let (old_js, new_js) = (js("old-js", released.package(&node).await), js("new-js", PACKAGE.as_ref()));
     let mut servers = vec![("new", new.http), ("old", old.http)];
     for (id, server) in [("new-js", &new_js), ("old-js", &old_js)] {
         let ready = server.line("ready http=").await;
@@ -171,7 +284,17 @@ async fn are_one_cluster(released: &Released) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_on_a_server_of_0_1_1_are_in_the_list_until_they_leave() {
-    let (Some([_, released]), Some(mut clients)) = (build(), Clients::start()) else { return };
+    are_in_the_list_until_they_leave(Release::V0_1_1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_on_a_server_of_0_2_0_are_in_the_list_until_they_leave() {
+    are_in_the_list_until_they_leave(Release::V0_2_0).await;
+}
+
+async fn are_in_the_list_until_they_leave(release: Release) {
+    let Some(released) = release.build() else { return };
+    let Some(mut clients) = Clients::start() else { return };
     let free = SocketAddr::new(own_ip(), 0);
     let older = Server::of(&released.server, "older", [free; 3], []).await;
     let secret = ClusterSecret::parse(&program::secret()).unwrap();
@@ -193,7 +316,8 @@ async fn clients_on_a_server_of_0_1_1_are_in_the_list_until_they_leave() {
 /// clients in the room, also to those that come from another server and have it already.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_move_to_a_server_of_0_1_0_get_nothing_twice() {
-    let (Some([released, _]), Some(mut clients)) = (build(), Clients::start()) else { return };
+    let Some(released) = Release::V0_1_0.build() else { return };
+    let Some(mut clients) = Clients::start() else { return };
     let free = [SocketAddr::new(own_ip(), 0); 3];
     let older = Server::of(&released.server, "older", free, []).await;
     let newer =
@@ -220,7 +344,16 @@ async fn clients_that_move_to_a_server_of_0_1_0_get_nothing_twice() {
 /// Version 0.1.0 suspects a server that is silent for 1.8 s. An idle server of today has a heartbeat every 2 s, but answers others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_server_is_no_suspect_on_one_of_0_1_0() {
-    let Some([released, _]) = build() else { return };
+    an_idle_server_is_no_suspect(Release::V0_1_0, "0.1.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_server_is_no_suspect_on_one_of_0_2_0() {
+    an_idle_server_is_no_suspect(Release::V0_2_0, "0.2.0").await;
+}
+
+async fn an_idle_server_is_no_suspect(release: Release, version: &str) {
+    let Some(released) = release.build() else { return };
     let free = SocketAddr::new(own_ip(), 0);
     let older = Server::of(&released.server, "older", [free; 3], []).await;
     let secret = ClusterSecret::parse(&program::secret()).unwrap();
@@ -231,7 +364,7 @@ async fn an_idle_server_is_no_suspect_on_one_of_0_1_0() {
         let status: Value = serde_json::from_str(&get(older.admin, "/status").await.1).unwrap();
         let idle = status["members"].as_array().unwrap().iter().find(|member| member["id"] == "idle");
         if idle.is_some_and(|idle| idle["state"] == "live" && idle["since_ms_ago"].as_u64() > Some(6_000)) {
-            assert_eq!(Report::collect(&node).links[0].version.as_deref(), Some("0.1.0"));
+            assert_eq!(Report::collect(&node).links[0].version.as_deref(), Some(version));
             return;
         }
         assert!(Instant::now() < end, "not within {DEADLINE:?}: it is live for 6 s: {idle:?}");
@@ -239,44 +372,41 @@ async fn an_idle_server_is_no_suspect_on_one_of_0_1_0() {
     }
 }
 
-/// Clients go from the servers of one version to those of the other, and recover their sessions. To 0.1.1, they also go back.
 #[cfg(unix)]
 #[tokio::test]
-async fn node_js_servers_are_updated() {
-    let (Some(releases), Some(node)) = (build(), nodejs::node().await) else { return };
-    for (released, goes_back) in releases.iter().zip(["", "1"]) {
-        let from = package(released, &node).await.join("tests/rolling-server.mjs");
-        let mut test = tokio::process::Command::new(&node);
-        test.args(["--test", "tests/rolling.test.mjs"]);
-        nodejs::run(test.env("ROLLING_FROM", from).env("ROLLING_BACK", goes_back)).await;
-    }
+async fn node_js_servers_are_updated_from_0_1_0() {
+    node_js_servers_are_updated(Release::V0_1_0).await;
 }
 
-/// The npm package of a released version, built once.
 #[cfg(unix)]
-async fn package<'r>(released: &'r Released, node: &Path) -> &'r Path {
-    let build = async || {
-        let package = released.source.join("src/nodejs");
-        if !package.join("dist").exists() {
-            let modules = fs::canonicalize(PACKAGE).unwrap().join("node_modules");
-            // It is there if an earlier run was interrupted.
-            let _ = fs::remove_file(package.join("node_modules"));
-            std::os::unix::fs::symlink(modules, package.join("node_modules")).unwrap();
-            fs::copy(&released.addon, package.join("roomcast.node")).unwrap();
-            let mut compiler = tokio::process::Command::new(node);
-            nodejs::run(compiler.args(nodejs::COMPILER).args(["--skipLibCheck", "-p"]).arg(&package)).await;
-        }
-        fs::copy(Path::new(PACKAGE).join(SERVER_JS), package.join(SERVER_JS)).unwrap();
-        package
-    };
-    released.package.get_or_init(build).await
+#[tokio::test]
+async fn node_js_servers_are_updated_from_0_1_1_and_back() {
+    node_js_servers_are_updated(Release::V0_1_1).await;
 }
 
-/// They are compiled as they were: what they use is promised.
+#[cfg(unix)]
+#[tokio::test]
+async fn node_js_servers_are_updated_from_0_2_0_and_back() {
+    node_js_servers_are_updated(Release::V0_2_0).await;
+}
+
+/// Clients go from the servers of one version to those of the other, and recover their sessions. To 0.1.1 and newer, they also go back.
+#[cfg(unix)]
+async fn node_js_servers_are_updated(release: Release) {
+    let Some(released) = release.build() else { return };
+    let Some(node) = nodejs::node().await else { return };
+    let from = released.package(&node).await.join("tests/rolling-server.mjs");
+    let goes_back = if release >= Release::V0_1_1 { "1" } else { "" };
+    let mut test = tokio::process::Command::new(&node);
+    test.args(["--test", "tests/rolling.test.mjs"]);
+    nodejs::run(test.env("ROLLING_FROM", from).env("ROLLING_BACK", goes_back)).await;
+}
+
+/// They are compiled as they were: what they use is promised. This needs no build of a release, so it always covers all of them.
 #[test]
 fn their_programs_compile_with_todays_library() {
     let folder = folder("released");
-    for source in COMMITS.into_iter().filter_map(source) {
+    for source in Release::ALL.into_iter().filter_map(Release::source) {
         let examples = source.join("examples");
         for example in ["hello.rs", "native.rs", "emitter.rs", "chat/main.rs"] {
             let to = folder.join("program.rmeta");

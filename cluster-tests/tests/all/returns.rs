@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -50,6 +50,7 @@ fn programs() -> [&'static Path; 3] {
 
 /// Three servers, and clients behind a proxy.
 struct Returning {
+    programs: [PathBuf; 3],
     servers: [Server; 3],
     clients: Answering,
     all: usize,
@@ -63,6 +64,11 @@ struct Returning {
 
 impl Returning {
     async fn start(is_alone: bool, parser: &str) -> Option<Self> {
+        Self::of(programs(), is_alone, parser).await
+    }
+
+    /// The same with other programs.
+    async fn of(programs: [&Path; 3], is_alone: bool, parser: &str) -> Option<Self> {
         crate::nodejs::node().await?;
         let turn = ONE_AT_A_TIME.lock().await;
         let mut clients = Answering::start("returning.mjs")?;
@@ -74,10 +80,12 @@ impl Returning {
             ("PARSER", parser.into()),
         ];
         let given: Vec<_> = variables.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        let servers = Server::cluster_of(programs(), &given).await;
+        let servers = Server::cluster_of(programs, &given).await;
+        let programs = programs.map(Path::to_owned);
         clients.call("servers", json!({ "list": addrs(&servers, None) })).await;
         let (said, began) = (BTreeMap::new(), Instant::now());
-        let mut cluster = Self { servers, clients, all, is_alone, variables, said, began, _turn: turn };
+        let mut cluster =
+            Self { programs, servers, clients, all, is_alone, variables, said, began, _turn: turn };
         for connected in (0..all).step_by(100) {
             let count = (all - connected).min(100);
             let call = json!({ "count": count, "rooms": ROOMS, "isAlone": is_alone, "parser": parser });
@@ -113,6 +121,26 @@ impl Returning {
         self.clients.call("servers", json!({ "list": list })).await;
     }
 
+    /// Cuts off all clients, and waits until they have rejoined their rooms on this server.
+    #[cfg(unix)]
+    async fn move_to(&mut self, server: usize) {
+        let before = self.returns().await;
+        self.clients.call("servers", json!({ "list": [self.servers[server].http] })).await;
+        self.cut().await;
+        let end = Instant::now() + DEADLINE;
+        while self.returns().await < before + self.all {
+            assert!(Instant::now() < end, "not within {DEADLINE:?}: all clients are on server {server}");
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// How often clients have reconnected and rejoined their rooms.
+    #[cfg(unix)]
+    async fn returns(&mut self) -> usize {
+        let ledger = self.clients.call("ledger", json!({ "until": {} })).await;
+        serde_json::from_value::<Ledger>(ledger).unwrap().returns
+    }
+
     /// Ends a server by a signal, and starts it again.
     async fn restart(&mut self, server: usize, signal: &str) {
         self.without(Some(server)).await;
@@ -129,7 +157,7 @@ impl Returning {
         let seeds = ("ROOMCAST_SEEDS", Server::seeds(&self.servers));
         let variables = self.variables.clone().into_iter().chain([seeds]);
         let id = ["a", "b", "c"][server];
-        self.servers[server] = Server::of(programs()[server], id, [http, admin, listen], variables).await;
+        self.servers[server] = Server::of(&self.programs[server], id, [http, admin, listen], variables).await;
         Server::linked(&self.servers).await;
         self.without(None).await;
         self.all_joined(self.all).await;
@@ -242,6 +270,22 @@ async fn a_client_alone_in_its_room_misses_nothing_of_a_killed_server() {
     cluster.restart(0, "KILL").await;
     cluster.restart(1, "KILL").await;
     cluster.judge("alone").await;
+}
+
+/// The clients use today's `keepUp`. They move in both directions between today's server and those of 0.2.0 in Rust and Node.js.
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_that_move_between_servers_of_0_2_0_and_today_miss_nothing() {
+    let Some(released) = crate::released::Release::V0_2_0.build() else { return };
+    let Some(node) = crate::nodejs::node().await else { return };
+    let old_rust = released.returns.as_deref().expect("0.2.0 has a replay server");
+    let old_js = released.package(&node).await.join("tests/returns-server.mjs");
+    let programs = [program::returns(), old_rust, &old_js];
+    let Some(mut cluster) = Returning::of(programs, false, "json").await else { return };
+    for server in [0, 1, 0, 2, 0] {
+        cluster.move_to(server).await;
+    }
+    cluster.judge("with 0.2.0").await;
 }
 
 /// A client could claim to have seen nothing, and so ask for old messages.

@@ -14,8 +14,9 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::balancer::Balancer;
+use crate::nodejs;
 use crate::program::{self, Answering, DEADLINE, Server, get};
-use crate::{nodejs, released};
+use crate::released::Release;
 
 /// A server in Node.js that these clients can use.
 const NODE_JS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/nodejs/tests/roaming-server.mjs");
@@ -75,7 +76,8 @@ async fn come_back(programs: [&Path; 3], scenario: &str) {
 /// Servers of 0.1.0 pass nothing on: the balancer keeps its affinity until the last of them is gone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn affinity_ends_after_a_rolling_update() {
-    let (Some([released, _]), today) = (released::build(), program::chat()) else { return };
+    let Some(released) = Release::V0_1_0.build() else { return };
+    let today = program::chat();
     let Some(mut cluster) = Roaming::start([&released.server; 3], true).await else { return };
     for server in [A, B, C] {
         cluster.restart(today, server, "TERM").await;
