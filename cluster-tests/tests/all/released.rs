@@ -418,7 +418,7 @@ fn their_programs_compile_with_todays_library() {
             .filter(|file| file.extension().is_some_and(|it| it == "md"));
         compile_code(pages.map(|page| page.to_str().unwrap().to_owned()), &folder);
     }
-    for program in ["api.rs", "kit.rs"] {
+    for program in ["api.rs", "kit.rs", "api_0_2_0.rs", "kit_0_2_0.rs"] {
         let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(program);
         rustc(&program, &folder.join("program.rmeta"), &["--crate-type=lib", "--emit=metadata"]);
     }

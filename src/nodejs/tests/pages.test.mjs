@@ -1,4 +1,4 @@
-// The documentation: its code for Node.js compiles as it stands on the pages, in the project of a user. So do programs of the first release.
+// The documentation: its code for Node.js compiles as it stands on the pages, in the project of a user. So do programs of the releases.
 
 import assert from "node:assert/strict";
 import { cpSync, mkdirSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
@@ -38,7 +38,7 @@ function codeOf(page) {
   ];
 }
 
-test("the code of the pages and programs of the first release compile in an ordinary project", { timeout: 250_000 }, () => {
+test("the code of the pages and programs of the releases compile in an ordinary project", { timeout: 250_000 }, () => {
   const project = makeProject();
   run(process.execPath, [join(PACKAGE, "pack.mjs"), "published"], project);
   install(project, pack(join(project, "published/roomcast"), project));
@@ -48,6 +48,7 @@ test("the code of the pages and programs of the first release compile in an ordi
   writeFileSync(join(folder, "around.d.ts"), AROUND);
   cpSync(join(PACKAGE, "tests/types.ts"), join(folder, "types.ts"));
   cpSync(join(PACKAGE, "tests/released/api.ts"), join(folder, "released-api.ts"));
+  cpSync(join(PACKAGE, "tests/released/api-0.2.0.ts"), join(folder, "released-api-0.2.0.ts"));
   const code = PAGES.filter((page) => page.endsWith(".md")).flatMap((page) => codeOf(page).map((code) => ({ page, code })));
   assert.ok(code.length >= 7, `only ${code.length} pieces of code are found`);
   code.forEach(({ page, code }, index) => {
