@@ -110,9 +110,9 @@ release: deny deny-advisories docs semver packages
 partition *SCENARIO:
     cargo run -q -p roomcast-testing --bin scenario -- "$@"
 
-# Plays every scenario with so many seeds, from the one given on: `just sim 200 1`. One also has 200 servers.
-sim SEEDS="20" FIRST="1":
-    cargo run -q --release -p roomcast-testing --bin scenario -- --all {{SEEDS}} {{FIRST}}
+# Plays every scenario with so many seeds, from the one given on: `just sim 200 1`, or only one: `just sim 200 1 chaos`. One also has 200 servers.
+sim SEEDS="20" FIRST="1" NAME="":
+    cargo run -q --release -p roomcast-testing --bin scenario -- --all {{SEEDS}} {{FIRST}} {{NAME}}
 
 # All that CI does.
 ci:

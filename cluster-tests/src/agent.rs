@@ -308,9 +308,11 @@ impl Emitter {
 fn entry(event: Event) -> What {
     match event {
         Event::Gap { peer, numbers, outgoing, .. } => What::Gap { peer: number_of(&peer), numbers, outgoing },
-        Event::MemberJoined { id, incarnation, .. }
-        | Event::MemberRestarted { id, incarnation, .. }
-        | Event::LinkUp { peer: id, incarnation } => What::Met(run(&id, incarnation)),
+        Event::MemberJoined { id, incarnation, .. } | Event::MemberRestarted { id, incarnation, .. } => {
+            What::Met(run(&id, incarnation))
+        }
+        Event::LinkUp { peer, incarnation } => What::Linked(run(&peer, incarnation)),
+        Event::LinkSynced { peer } => What::Synced(number_of(&peer)),
         Event::MemberState { id, state: MemberState::Dead, .. } | Event::MemberLeft { id, .. } => {
             What::Dead(number_of(&id))
         }

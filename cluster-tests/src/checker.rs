@@ -5,9 +5,10 @@
 //!    contains the number of its frame. A server need not send messages to a server that it does not list yet, or that it considers dead.
 //!    If the dead server comes back, there is a gap.
 //! 2. **Once.** No client gets a message twice, or a message that was never emitted.
-//! 3. **Not before.** No client gets a message to a room that was emitted much earlier than it joined.
+//! 3. **Not before.** No client gets a message to a room that was emitted much earlier than it joined. Over a link that was slow to come
+//!    up, the message may be older by that time.
 //! 4. **In order.** Messages of one run arrive in the order in which they were emitted. Messages to different rooms may change their order
-//!    for a moment after a join. The same applies if the sender was paused during the join.
+//!    for a moment after a join, if the network has delayed the overtaken message. The same applies if the sender was paused during the join.
 //! 5. **Both sides know.** If a client missed a message, its own server has reported a gap, too.
 //! 6. **Requests end.** The result of a request names every server that was listed all the time, with its clients or as missing.
 //!
@@ -27,7 +28,7 @@ use crate::history::{Entry, Run};
 /// ever. A sender that hears nothing of the join sends all rooms after 4 s of silence (`silent_us` of the router), at its next sweep. On any
 /// network, messages that were emitted right before the join may arrive late.
 const MOMENT: Duration = Duration::from_millis(4_200);
-/// The network between two servers counts as slow if a message took longer than this.
+/// A message that took longer than this was delayed by the network. The receiver holds newer messages back for at least this long.
 const LONGEST_WAIT: Duration = Duration::from_millis(180);
 /// How long before the end of a run its messages may be missing. They may still wait for a link, or for the peer to say which frames of the
 /// last link it has applied.
@@ -124,11 +125,7 @@ impl Pair<'_> {
         let Self { from, sender, to, receiver } = self;
         let (mut wrong, mut seen, mut newest) = (Vec::new(), BTreeSet::new(), 0);
         let mut newest_in_room: HashMap<&str, u64> = HashMap::new();
-        let mut waits =
-            self.got().iter().filter_map(|(number, came)| Some((*came, sender.emits.get(number)?.at)));
-        let is_disturbed = waits.any(|(came, emitted)| came > emitted + LONGEST_WAIT);
-        let moment = if is_disturbed { MOMENT } else { Duration::ZERO };
-        for (number, _) in self.got() {
+        for (number, came) in self.got() {
             let Some(emit) = sender.emits.get(number) else {
                 // The last entries of a killed process may be missing in the history.
                 if sender.end.is_none()
@@ -148,6 +145,7 @@ impl Pair<'_> {
                 continue;
             };
             let newest_here = newest_in_room.entry(&emit.room).or_default();
+            let moment = if *came > emit.at + LONGEST_WAIT { MOMENT } else { Duration::ZERO };
             let is_new = || windows.iter().any(|window| emit.at < sender.hears(window.joined.0) + moment);
             if !seen.insert(*number) {
                 wrong.push(format!("twice: {to:?} got message {number} of {from:?} again"));
@@ -173,7 +171,7 @@ impl Pair<'_> {
             // A join that another server ordered counts since the order.
             let orders = runs.runs.values().filter_map(|run| run.ordered.get(&emit.room));
             let joined = orders.chain([&window.joined]).min().map_or(Duration::ZERO, |(at, _)| *at);
-            if emit.at + BEFORE < joined {
+            if emit.at + BEFORE < joined && emit.at + BEFORE + self.clock_error(*came) < joined {
                 let (room, at) = (&emit.room, emit.at);
                 return Some(format!(
                     "before: {to:?} got message {number} of {from:?} ({room:?}, {at:.3?}), and joined at {joined:.3?}"
@@ -181,6 +179,25 @@ impl Pair<'_> {
             }
         }
         None
+    }
+
+    /// By how much the receiver may misjudge the age of a message that it delivers at `came`: see "exact times while clocks cannot be
+    /// compared" in `docs/contract.md`. It measures the clock of the sender anew on each link, with heartbeats. If the first ones are
+    /// retransmitted, the measurement is off by their delay until a faster one arrives. They were sent after the sender had the link, and
+    /// had arrived when the link was in sync at the receiver.
+    fn clock_error(&self, came: Duration) -> Duration {
+        let last = |times: Option<&Vec<Duration>>, until| times?.iter().copied().rfind(|at| *at <= until);
+        let linked = last(self.receiver.linked.get(&self.from), came);
+        let synced =
+            last(self.receiver.synced.get(&self.from.0), came).filter(|synced| Some(*synced) >= linked);
+        let measured = synced.unwrap_or(came);
+        let Some(sent) = last(self.sender.linked.get(&self.to), measured) else { return Duration::ZERO };
+        // Heartbeats share the stream with messages, so they are prompt when a message is.
+        let was_prompt = |(number, at): &(u64, Duration)| {
+            let emit = self.sender.emits.get(number).filter(|_| (measured..came).contains(at));
+            emit.is_some_and(|emit| *at < emit.at + LONGEST_WAIT)
+        };
+        if self.got().iter().any(was_prompt) { Duration::ZERO } else { measured - sent }
     }
 
     fn nothing_missing(&self) -> Option<String> {

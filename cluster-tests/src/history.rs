@@ -100,6 +100,10 @@ pub enum What {
     Dropped(u64),
     /// The server lists this run as a member.
     Met(Run),
+    /// The server has a new link to this run, and lists it as a member.
+    Linked(Run),
+    /// The server has learned the rooms and the clock of another server over its new link.
+    Synced(usize),
     /// The server considers another server dead, or has removed it from its list.
     Dead(usize),
     /// Another event of the server, as text.
@@ -132,11 +136,14 @@ pub fn story(history: &[Entry]) -> String {
                 messages.entry(*run).or_default().1 += 1;
                 continue;
             }
-            What::Met((server, incarnation)) if is_new(*run, *server, Some(*incarnation)) => {
+            What::Met((server, incarnation)) | What::Linked((server, incarnation))
+                if is_new(*run, *server, Some(*incarnation)) =>
+            {
                 format!("s{}  has met s{server}", run.0)
             }
             What::Dead(server) if is_new(*run, *server, None) => format!("s{}  s{server} is dead", run.0),
-            What::Met(_) | What::Dead(_) => continue,
+            What::Met(_) | What::Linked(_) | What::Dead(_) => continue,
+            What::Synced(server) => format!("s{}  the link to s{server} is in sync", run.0),
             What::Gap { peer, outgoing, .. } => {
                 format!("s{}  lost messages {} s{peer}", run.0, if *outgoing { "to" } else { "from" })
             }

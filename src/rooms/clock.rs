@@ -40,23 +40,42 @@ pub(crate) struct Difference {
     noted_us: u64,
     /// The smallest `peer's clock - own clock`, as measured and reported by the peer.
     theirs: Option<i64>,
-    /// The difference that the last link has reported to the peer. None after the first heartbeat.
-    before: Option<i64>,
-    /// The difference that the peer has reported on the last link. None when it has reported a new one.
-    theirs_before: Option<i64>,
+    /// What an earlier link has measured of the own difference. None once it has shown a jump.
+    before: Option<Bounds>,
+    /// The same for the difference of the peer. None when the peer has reported a new one.
+    theirs_before: Option<Bounds>,
     /// When a jump was last reported.
     jumped_us: Option<u64>,
     /// When a difference was last out of date.
     drifted_us: Option<u64>,
 }
 
+/// The range of the true offset between two clocks, as the heartbeats of both directions limit it. It is wide if they were all delayed.
+#[derive(Debug, Clone, Copy)]
+struct Bounds {
+    least: i64,
+    most: i64,
+}
+
+impl Bounds {
+    /// By how much a new difference is below the measured one, as a negative number. 0 unless it is so far below the range that a clock
+    /// has jumped: a heartbeat that is only faster than the earlier ones is no jump.
+    fn fall_us(self, difference: i64) -> i64 {
+        let has_jumped = difference.saturating_sub(self.least) <= -JUMP_US;
+        if has_jumped { difference.saturating_sub(self.most) } else { 0 }
+    }
+}
+
 impl Difference {
     /// The difference for the next link, which has to be measured anew. It remembers enough to notice a jump that has ended this link, or
     /// an earlier one.
     pub(crate) fn for_next_link(&self) -> Self {
+        let bounds = |most: Option<i64>, other: Option<i64>| {
+            Some(Bounds { least: other?.saturating_neg(), most: most? })
+        };
         Self {
-            before: self.told_us().or(self.before),
-            theirs_before: self.theirs.or(self.theirs_before),
+            before: bounds(self.told_us(), self.theirs).or(self.before),
+            theirs_before: bounds(self.theirs, self.told_us()).or(self.theirs_before),
             drifted_us: self.drifted_us,
             ..Self::default()
         }
@@ -70,8 +89,9 @@ impl Difference {
         let sum_us = theirs_us.map_or(0, |theirs| theirs.saturating_add(smallest));
         // One of the two differences is out of date. The peer also replaces its own.
         let measured = if sum_us < -DRIFT_US { difference } else { smallest };
-        self.smallest = Some(measured);
-        let fell_us = self.before.take().map_or(0, |before| difference.saturating_sub(before));
+        let is_first = self.smallest.replace(measured).is_none();
+        let fell_us = self.before.filter(|_| is_first).map_or(0, |before| before.fall_us(difference));
+        self.before.take_if(|_| fell_us < 0);
         // After a jump that has ended the last link, the new difference does not fit older messages: they would seem too old.
         if sum_us < -DRIFT_US || fell_us <= -JUMP_US {
             self.drifted_us = Some(now_us);
@@ -79,8 +99,7 @@ impl Difference {
         (self.noted_us, self.theirs) = (now_us, theirs_us);
         let is_same = |jumped_us| now_us.saturating_sub(jumped_us) < SAME_JUMP_US;
         // If the own clock jumps ahead, the own difference grows, as it does with a late heartbeat. Only that of the peer falls.
-        let theirs_fell_us =
-            theirs_us.and_then(|theirs| Some(theirs.saturating_sub(self.theirs_before.take()?)));
+        let theirs_fell_us = theirs_us.and_then(|theirs| Some(self.theirs_before.take()?.fall_us(theirs)));
         // If the link survives the jump, `told_us` of the peer hides most of that fall. Then the new measurement shows the size of the jump.
         let rose_us = measured.saturating_sub(smallest);
         let by_us = sum_us.min(fell_us).min(theirs_fell_us.unwrap_or(0)).min(rose_us.saturating_neg());

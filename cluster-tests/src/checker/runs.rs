@@ -36,6 +36,10 @@ pub(super) struct RunLog {
     /// The questions without an answer, and when they were asked.
     pub(super) open: BTreeMap<u64, Duration>,
     pub(super) answered: Vec<Answered>,
+    /// When it got a new link to each other run.
+    pub(super) linked: BTreeMap<Run, Vec<Duration>>,
+    /// When a new link to each other server was in sync.
+    pub(super) synced: BTreeMap<usize, Vec<Duration>>,
     /// When it was last heard of, and when it had stood still before, from when to when.
     last: Duration,
     stood: Vec<(Duration, Duration)>,
@@ -162,6 +166,11 @@ impl RunLog {
             What::Gap { peer, numbers, outgoing } => self.gaps.push(Gap { at, peer, numbers, outgoing }),
             What::Dropped(_) => self.dropped.push(at),
             What::Met(run) => self.known.entry(run.0).or_default().push((at, Some(run))),
+            What::Linked(run) => {
+                self.linked.entry(run).or_default().push(at);
+                self.add(moment, &What::Met(run));
+            }
+            What::Synced(server) => self.synced.entry(server).or_default().push(at),
             What::Dead(server) => self.known.entry(server).or_default().push((at, None)),
             What::Became(_) | What::Did(_) | What::Strange(_) | What::Event(_) => {}
         }

@@ -101,6 +101,23 @@ fn nothing_arrives_from_before_a_join() {
 }
 
 #[test]
+fn a_link_that_was_slow_to_come_up_excuses_an_early_message_until_one_is_prompt() {
+    let early = |link_time: Duration, has_prompt: bool| {
+        let mut writer = Writer::new();
+        writer.emit_to("new", 1..2).wait(B, BEFORE / 2).add(A, What::Linked(B)).add(B, What::Linked(A));
+        writer.wait(B, link_time).add(B, What::Synced(A.0)).wait(B, 2 * BEFORE - link_time);
+        if has_prompt {
+            writer.emit(2..3).deliver(B, [2]);
+        }
+        writer.add(B, What::Joined("new".into())).deliver(B, [1]);
+        writer
+    };
+    early(2 * BEFORE, false).is_right();
+    early(BEFORE, false).breaks("before");
+    early(2 * BEFORE, true).breaks("before");
+}
+
+#[test]
 fn only_a_new_room_may_be_overtaken_and_only_on_a_slow_network() {
     let new = || {
         let mut writer = Writer::new();
@@ -110,6 +127,9 @@ fn only_a_new_room_may_be_overtaken_and_only_on_a_slow_network() {
     new().deliver(B, [1, 3, 2]).breaks("order");
     let mut writer = new();
     writer.wait(B, LONGEST_WAIT).deliver(B, [1, 3, 2]).is_right();
+    writer.emit_to("new", 4..5).emit(5..6).deliver(B, [5, 4]).breaks("order");
+    let mut writer = new();
+    writer.wait(B, LONGEST_WAIT).deliver(B, [1, 3, 2]);
     writer.wait(B, MOMENT).emit_to("new", 4..5).emit(5..6).deliver(B, [5, 4]).breaks("order");
 }
 

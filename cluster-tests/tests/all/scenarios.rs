@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use roomcast::{Client, Event, Member, MemberState, Node};
@@ -305,6 +306,33 @@ fn a_join_right_before_a_pause_of_the_sender_misses_nothing() {
         simulation.thaw(0);
         simulation.run(LONG);
         assert_eq!(heard.load(Ordering::Relaxed), 1);
+    });
+}
+
+/// The sender does not hear of the join, and sends the room's message only when it takes the receiver for silent. The receiver cannot hold
+/// the other rooms back for that long: see "order" in `docs/contract.md`.
+#[test]
+fn a_join_during_a_one_way_failure_is_overtaken_but_misses_nothing() {
+    const LONG: Duration = Duration::from_secs(10);
+    seeded::play([1], |seed| {
+        let mut simulation = Simulation::new(seed, |_| {});
+        (0..2).for_each(|server| simulation.start(server, 2));
+        let heard = Arc::new(Mutex::new(Vec::new()));
+        let hears = Arc::clone(&heard);
+        let connect =
+            async move |node: Node| node.namespace("/").unwrap().connect(move |text| hears.lock().push(text));
+        let client = simulation.on(1, LONG, connect).unwrap();
+        simulation.run(Duration::from_secs(2));
+        simulation.rule(1, 0, &Rule::cut());
+        let _client = simulation.on(1, LONG, async move |_| client.join("room").map(|()| client));
+        simulation.on(0, LONG, async |node| {
+            node.namespace("/").unwrap().to("room").emit("first").unwrap();
+            node.namespace("/").unwrap().all().emit("second").unwrap();
+        });
+        simulation.run(Duration::from_secs(1));
+        assert_eq!(*heard.lock(), ["second"]);
+        simulation.run(Duration::from_millis(3_300));
+        assert_eq!(*heard.lock(), ["second", "first"]);
     });
 }
 

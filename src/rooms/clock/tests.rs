@@ -194,6 +194,19 @@ fn a_jump_that_ended_the_link_is_reported_on_the_next() {
     assert_eq!(difference.note(40_500_300, 5_500_000, Some(300 - 35_000_000)), Some(30_000_000));
 }
 
+/// All heartbeats of a short link were two seconds late, in one direction or in both.
+#[test]
+fn a_link_that_is_faster_than_the_last_one_is_no_jump() {
+    for theirs_us in [None, Some(300 - 5_000_000), Some(2_000_000 - 5_000_000)] {
+        let mut slow = next_link();
+        slow.note(12_000_000, 5_000_000, theirs_us);
+        let mut fast = slow.for_next_link();
+        assert_eq!(fast.note(13_000_300, 8_000_000, None), None);
+        assert_eq!(fast.note(13_050_300, 8_050_000, Some(300 - 5_000_000)), None);
+        assert_eq!(fast.late_since(13_050_300, 1_000_000), Some(6_002_300));
+    }
+}
+
 #[test]
 fn messages_from_before_a_jump_that_ended_the_link_do_not_seem_old() {
     // One link ends before its first heartbeat, and one right after it.
