@@ -28,7 +28,8 @@ use self::mirror::Mirror;
 pub use self::returns::Back;
 use self::returns::Coming;
 pub use self::server::{
-    ask_event_loop, config, count_unreadable, flushed, has_older, linked, meet, memory, start_emitter, told,
+    ask_event_loop, check_replay, config, count_unreadable, flushed, has_older, linked, meet, memory,
+    start_emitter, told,
 };
 pub use self::sockets::Connection;
 pub use self::watch::DoorWatch;

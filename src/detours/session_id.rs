@@ -7,6 +7,7 @@
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64URL;
 use ring::hmac;
+use subtle::ConstantTimeEq;
 
 use crate::ids::RunId;
 
@@ -44,7 +45,7 @@ impl SessionIds {
         let (session, owner) = named.split_at_checked(named.len().checked_sub(PART)?)?;
         let part = |text| -> Option<[u8; PART_BYTES]> { BASE64URL.decode(text).ok()?.try_into().ok() };
         let (sum, owner) = (part(sum)?, RunId(part(owner)?));
-        let is_valid = |key| hmac::sign(key, named.as_bytes()).as_ref().starts_with(&sum);
+        let is_valid = |key| hmac::sign(key, named.as_bytes()).as_ref()[..PART_BYTES].ct_eq(&sum).into();
         self.keys.iter().any(is_valid).then_some((session, owner))
     }
 }

@@ -27,6 +27,13 @@ pub async fn start_emitter(builder: NodeBuilder) -> Result<(Node, Emitter), Star
     Ok((node.clone(), Emitter { node }))
 }
 
+/// Stops a server that cannot offer replay, and says what to set.
+pub async fn check_replay(node: &Node) -> Result<(), StartError> {
+    let Err(reason) = node.engine().missed.check_keys() else { return Ok(()) };
+    node.stop().await;
+    Err(StartError::Config(reason.into()))
+}
+
 /// Waits until an emitter is linked to every server. After an error, the emitter keeps trying.
 pub async fn linked(emitter: &Emitter) -> Result<(), ConnectError> {
     emitter.linked().await

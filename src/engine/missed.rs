@@ -41,6 +41,9 @@ const COPIED_BYTES: usize = 16 * 1024;
 /// How often old messages are forgotten.
 const FORGET_PAUSE: Duration = Duration::from_secs(1);
 
+const NO_KEY: &str = "replay (`keep_missed`, `keepMissed`) needs a secret to sign its tickets, also with certificates from files: give \
+                      all servers the same one, as ROOMCAST_SECRET or with `secret`; `openssl rand -hex 32` makes one";
+
 /// What is kept for clients that come back. Only with `keep_missed`.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -125,6 +128,11 @@ impl Missed {
     /// This run, and its name in marks.
     pub(crate) fn run(&self) -> (RunId, Arc<str>) {
         self.run.lock().clone()
+    }
+
+    /// Fails if the servers have no key for tickets. The error says what to set.
+    pub(crate) fn check_keys(&self) -> Result<(), &'static str> {
+        if self.settings.get().is_some_and(|(_, keys)| keys.is_empty()) { Err(NO_KEY) } else { Ok(()) }
     }
 
     fn keys(&self) -> &[hmac::Key] {

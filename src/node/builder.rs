@@ -114,7 +114,7 @@ impl NodeBuilder {
     }
 
     /// The secret that all servers of the cluster share. Each server makes its certificate from it. Required if there are seeds,
-    /// unless [`certificates`](Self::certificates) are given.
+    /// unless [`certificates`](Self::certificates) are given. Beside certificates, it only signs the tickets of replay.
     pub fn secret(mut self, secret: ClusterSecret) -> Self {
         self.secret = Some(secret);
         self

@@ -73,6 +73,8 @@ impl NodeBuilder {
         }
         let is_simulated = self.simulated.is_some();
         let session_keys = self.session_keys().map_err(unusable)?;
+        #[cfg(feature = "events")]
+        let ticket_keys = self.ticket_keys()?;
         let has_secret = self.secret.is_some() || self.pem.is_some();
         let Network { endpoint, discovery, card, own_ip, local, random_seed } =
             self.network(is_emitter).await?;
@@ -107,7 +109,7 @@ impl NodeBuilder {
         };
         let actors = Actors::start(parts, is_simulated).await?;
         #[cfg(feature = "events")]
-        engine.missed.set(config.missed.clone(), session_keys.clone());
+        engine.missed.set(config.missed.clone(), ticket_keys);
         let (first, own) = (card.clone(), members.clone());
         let now = move || {
             // The first member is this server.
@@ -225,11 +227,8 @@ impl NodeBuilder {
     /// The certificate of this server, and the authorities that it accepts.
     fn identity(&mut self, cluster: &ClusterName, is_alone: bool) -> Result<Identity, StartError> {
         let identity = match (self.secret.take(), self.pem.take()) {
-            (Some(_), Some(_)) => {
-                return Err(StartError::Config("expected a secret or certificates, not both".into()));
-            }
             (Some(secret), None) => Identity::from_secret(cluster.clone(), &secret, &self.accepted),
-            (None, Some(files)) => Ok(Identity::from_pem_files(cluster.clone(), files)),
+            (_, Some(files)) => Ok(Identity::from_pem_files(cluster.clone(), files)),
             // A random secret, so that nobody else can connect.
             (None, None) if is_alone => {
                 Identity::from_secret(cluster.clone(), &ClusterSecret::generate()?, &[])
@@ -240,15 +239,25 @@ impl NodeBuilder {
     }
 
     /// The keys for the checksums of session ids. They come from the secrets, or with certificates from the name of the cluster.
-    /// Then anybody can make a valid id, but the other server refuses requests with ids that it does not know.
+    /// Then anybody can make a valid id, but the other server refuses requests with ids that it does not know. A secret beside
+    /// certificates is not used, so that it can be added in a rolling update.
     fn session_keys(&self) -> anyhow::Result<Vec<hmac::Key>> {
-        let secrets = self.secret.iter().chain(&self.accepted);
+        let secrets = self.secret.iter().filter(|_| self.pem.is_none()).chain(&self.accepted);
         let mut keys = secrets.map(ClusterSecret::session_key).collect::<anyhow::Result<Vec<_>>>()?;
         if keys.is_empty() {
             let cluster = ClusterName::new(&self.cluster)?;
             keys.push(hmac::Key::new(hmac::HMAC_SHA256, cluster.as_str().as_bytes()));
         }
         Ok(keys)
+    }
+
+    /// The keys that sign replay tickets, which no client may know. Empty if the servers have no secret in common.
+    #[cfg(feature = "events")]
+    fn ticket_keys(&self) -> Result<Vec<hmac::Key>, StartError> {
+        let is_alone = self.secret.is_none() && self.pem.is_none();
+        let random = is_alone.then(ClusterSecret::generate).transpose()?;
+        let secrets = self.secret.iter().chain(&random).chain(&self.accepted);
+        secrets.map(ClusterSecret::session_key).collect::<anyhow::Result<_>>().map_err(unusable)
     }
 
     /// Returns the socket, the seed of all random numbers, and the incarnation.

@@ -139,6 +139,9 @@ struct Options {
     also_accept: Option<Vec<String>>,
     memory_bytes: Option<usize>,
     max_namespaces: Option<usize>,
+    /// Whether replay is on.
+    #[serde(default)]
+    keep_missed: bool,
     /// The most memory for what clients may have missed, with the option `keepMissed`, in bytes.
     missed_bytes: Option<usize>,
     /// The most bytes of messages that may wait for JavaScript. Default is 64 MiB.
@@ -148,8 +151,7 @@ struct Options {
     verbose: bool,
 }
 
-fn prepare(options: &str, wake: &Function<'_, (), ()>) -> Result<(NodeBuilder, Arc<Queue>)> {
-    let options: Options = serde_json::from_str(options).map_err(failed)?;
+fn prepare(options: Options, wake: &Function<'_, (), ()>) -> Result<(NodeBuilder, Arc<Queue>)> {
     let level = if options.verbose { Level::DEBUG } else { Level::WARN };
     let log = tracing_subscriber::fmt()
         .with_max_level(level)
@@ -242,13 +244,18 @@ impl NativeNode {
     /// Starts a server or an emitter, with options in JSON. `wake` is called when messages wait for [`take`](Self::take).
     #[napi(factory)]
     pub fn start(options: String, is_emitter: bool, wake: Function<'_, (), ()>) -> Result<Self> {
-        let (builder, queue) = prepare(&options, &wake)?;
+        let options: Options = serde_json::from_str(&options).map_err(failed)?;
+        let replays = options.keep_missed && !is_emitter;
+        let (builder, queue) = prepare(options, &wake)?;
         let (node, emitter) = if is_emitter {
             let (node, emitter) = runtime()?.block_on(door::start_emitter(builder)).map_err(failed)?;
             (node, Some(emitter))
         } else {
             (runtime()?.block_on(builder.start()).map_err(failed)?, None)
         };
+        if replays {
+            runtime()?.block_on(door::check_replay(&node)).map_err(failed)?;
+        }
         let event_loop = Arc::clone(&queue);
         door::ask_event_loop(&node, move || event_loop.ask());
         runtime()?.spawn(give_back(door::memory(&node)));

@@ -25,6 +25,7 @@ use super::members::RoomMembers;
 use super::{InitRes, RoomcastAdapterCtr};
 use crate::engine::missed::Kept;
 use crate::engine::{Attachment, servers};
+use crate::error::StartError;
 use crate::ids::{IdError, NamespaceId};
 use crate::native::AskError;
 use crate::tasks;
@@ -96,9 +97,12 @@ pub(super) fn adapter_behind(call: impl FnOnce()) -> Option<Arc<super::Adapter>>
 }
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
-    fn open(self: &Arc<Self>) -> Result<(), IdError> {
+    fn open(self: &Arc<Self>) -> Result<(), StartError> {
         if let Some(error) = &self.rejected {
-            return Err(error.clone());
+            return Err(error.clone().into());
+        }
+        if self.ctr.keeps {
+            self.ctr.engine.missed.check_keys().map_err(|reason| StartError::Config(reason.into()))?;
         }
         let place = Attachment::new(&self.ctr.engine, &self.ns)?;
         let _ = self.me.set(Arc::downgrade(self));

@@ -7,6 +7,7 @@
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64URL;
 use ring::hmac;
+use subtle::ConstantTimeEq;
 
 use crate::ids::RunId;
 
@@ -33,7 +34,7 @@ pub(super) fn read(keys: &[hmac::Key], ticket: &str, ns: &str, room: Option<&str
     let (run, rest) = ticket.split_first_chunk::<{ RunId::BYTES }>()?;
     let (since_us, sum_of_it) = rest.split_first_chunk::<TIME_BYTES>()?;
     let signed = &ticket[..RunId::BYTES + TIME_BYTES];
-    let is_valid = |key| sum(key, signed, ns, room).as_ref()[..SUM_BYTES] == *sum_of_it;
+    let is_valid = |key| sum(key, signed, ns, room).as_ref()[..SUM_BYTES].ct_eq(sum_of_it).into();
     keys.iter().any(is_valid).then(|| (RunId(*run), i64::from_be_bytes(*since_us)))
 }
 

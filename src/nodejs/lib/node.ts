@@ -139,7 +139,7 @@ export class Node extends EventEmitter {
     this.options = { requestsTimeout, partialSockets, keepMissed, recoveryBytes, queueBytes, maxDataBytes, presenceData };
     // The engine keeps this function as long as it lives. With `this` in it, both would stay in memory for ever.
     const self = new WeakRef(this);
-    this.engine = start({ ...rest, queueBytes, missedBytes: Math.ceil(recoveryBytes), verbose: debug.enabled }, isEmitter, () => self.deref()?.read());
+    this.engine = start({ ...rest, queueBytes, keepMissed, missedBytes: Math.ceil(recoveryBytes), verbose: debug.enabled }, isEmitter, () => self.deref()?.read());
     running.add(this);
     watchProcess();
     if (!isEmitter) {
