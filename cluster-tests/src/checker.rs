@@ -8,7 +8,7 @@
 //! 3. **Not before.** No client gets a message to a room that was emitted much earlier than it joined. Over a link that was slow to come
 //!    up, the message may be older by that time.
 //! 4. **In order.** Messages of one run arrive in the order in which they were emitted. Messages to different rooms may change their order
-//!    for a moment after a join, if the network has delayed the overtaken message. The same applies if the sender was paused during the join.
+//!    for a moment after a join, if the network has just delayed a message between the two servers. The same applies if the sender was paused during the join.
 //! 5. **Both sides know.** If a client missed a message, its own server has reported a gap, too.
 //! 6. **Requests end.** The result of a request names every server that was listed all the time, with its clients or as missing.
 //!
@@ -30,6 +30,10 @@ use crate::history::{Entry, Run};
 const MOMENT: Duration = Duration::from_millis(4_200);
 /// A message that took longer than this was delayed by the network. The receiver holds newer messages back for at least this long.
 const LONGEST_WAIT: Duration = Duration::from_millis(180);
+/// After the receiver has held messages back in vain, it holds none for this time (`ASK_AGAIN_US` in `src/peers/held.rs`).
+const NO_HOLD: Duration = Duration::from_secs(1);
+/// A link ends if its heartbeats are delayed for longer.
+const SILENCE: Duration = Duration::from_secs(5);
 /// How long before the end of a run its messages may be missing. They may still wait for a link, or for the peer to say which frames of the
 /// last link it has applied.
 const LAST: Duration = Duration::from_secs(60);
@@ -145,8 +149,10 @@ impl Pair<'_> {
                 continue;
             };
             let newest_here = newest_in_room.entry(&emit.room).or_default();
-            let moment = if *came > emit.at + LONGEST_WAIT { MOMENT } else { Duration::ZERO };
-            let is_new = || windows.iter().any(|window| emit.at < sender.hears(window.joined.0) + moment);
+            let is_new = || {
+                let moment = if self.was_delayed(emit.at, *came) { MOMENT } else { Duration::ZERO };
+                windows.iter().any(|window| emit.at < sender.hears(window.joined.0) + moment)
+            };
             if !seen.insert(*number) {
                 wrong.push(format!("twice: {to:?} got message {number} of {from:?} again"));
             } else if number < newest_here || (*number < newest && !is_new()) {
@@ -160,6 +166,16 @@ impl Pair<'_> {
         }
         wrong.truncate(NAMED);
         wrong
+    }
+
+    /// Whether the network has delayed a message while another one was on its way from `emitted` to `came`, or right before.
+    fn was_delayed(&self, emitted: Duration, came: Duration) -> bool {
+        let during = emitted.saturating_sub(NO_HOLD)..=came;
+        let is_delayed = |(number, at): &(u64, Duration)| {
+            during.contains(at)
+                && self.sender.emits.get(number).is_some_and(|emit| *at > emit.at + LONGEST_WAIT)
+        };
+        self.got().iter().any(is_delayed)
     }
 
     fn nothing_before(&self, runs: &Runs) -> Option<String> {
@@ -194,10 +210,11 @@ impl Pair<'_> {
         let Some(sent) = last(self.sender.linked.get(&self.to), measured) else { return Duration::ZERO };
         // Heartbeats share the stream with messages, so they are prompt when a message is.
         let was_prompt = |(number, at): &(u64, Duration)| {
-            let emit = self.sender.emits.get(number).filter(|_| (measured..came).contains(at));
+            let emit = self.sender.emits.get(number).filter(|_| (sent..came).contains(at));
             emit.is_some_and(|emit| *at < emit.at + LONGEST_WAIT)
         };
-        if self.got().iter().any(was_prompt) { Duration::ZERO } else { measured - sent }
+        let is_corrected = came > measured + SILENCE || self.got().iter().any(was_prompt);
+        if is_corrected { Duration::ZERO } else { SILENCE.min(measured - sent) }
     }
 
     fn nothing_missing(&self) -> Option<String> {

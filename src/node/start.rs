@@ -196,7 +196,14 @@ impl NodeBuilder {
             None => format!("node-{random}"),
         };
         let id = NodeId::new(id)?;
-        let endpoint = Endpoint::new(socket, self.config.quic.clone(), identity, !is_emitter, started);
+        let endpoint = Endpoint::new(
+            socket,
+            self.platform.mtu(),
+            self.config.quic.clone(),
+            identity,
+            !is_emitter,
+            started,
+        );
         let endpoint = Arc::new(endpoint.map_err(unusable)?);
         let local = endpoint.quinn().local_addr()?;
         let is_own = |seed: &Seed| seed.addresses.iter().any(|addr| addr.port() == local.port());

@@ -16,6 +16,8 @@ pub trait Platform: Send + Sync {
     fn probe_socket(&self, addr: SocketAddr) -> Option<Box<dyn ProbeSocket>>;
     /// The CPU time that has been used so far. `None` if the system does not report it.
     fn cpu_times(&self) -> Option<CpuTimes>;
+    /// The smallest MTU of the networks of the machine. `None` if the system does not report it.
+    fn mtu(&self) -> Option<u16>;
     /// The wall clock, which aligns write batches across servers.
     fn wall_clock(&self) -> SystemTime;
 }
@@ -30,6 +32,10 @@ impl Platform for Os {
 
     fn cpu_times(&self) -> Option<CpuTimes> {
         cpu::read()
+    }
+
+    fn mtu(&self) -> Option<u16> {
+        crate::transport::packets::smallest_mtu()
     }
 
     #[expect(clippy::disallowed_methods, reason = "all servers have to write within the same millisecond")]

@@ -21,6 +21,8 @@ const DRIFT_US: i64 = 2_000;
 const TOLD_DRIFT_US: i64 = 3_000;
 /// If a difference changes by this much between two heartbeats, a clock has jumped. Corrections by NTP are slower.
 const JUMP_US: i64 = 500_000;
+/// A heartbeat is not delayed for longer, because the link would end.
+const LONGEST_TRIP_US: i64 = 5_000_000;
 /// For this time after a jump no other one is reported, because several heartbeats show the same jump.
 const SAME_JUMP_US: u64 = 5_000_000;
 /// For this time after a difference was out of date, no message counts as late. If the clocks still drift, a difference is out of date
@@ -58,6 +60,16 @@ struct Bounds {
 }
 
 impl Bounds {
+    /// The bounds after a link that has measured the difference `most`, and `other` in the opposite direction. If they are wide, those from
+    /// `before` the link narrow them.
+    fn next(before: Option<Self>, most: Option<i64>, other: Option<i64>) -> Option<Self> {
+        let Some(most) = most else { return before };
+        let least = other.map_or(most.saturating_sub(LONGEST_TRIP_US), i64::saturating_neg);
+        let narrows =
+            |before: &Self| most.saturating_sub(least) > JUMP_US && (least..=most).contains(&before.least);
+        Some(before.filter(narrows).unwrap_or(Self { least, most }))
+    }
+
     /// By how much a new difference is below the measured one, as a negative number. 0 unless it is so far below the range that a clock
     /// has jumped: a heartbeat that is only faster than the earlier ones is no jump.
     fn fall_us(self, difference: i64) -> i64 {
@@ -70,12 +82,9 @@ impl Difference {
     /// The difference for the next link, which has to be measured anew. It remembers enough to notice a jump that has ended this link, or
     /// an earlier one.
     pub(crate) fn for_next_link(&self) -> Self {
-        let bounds = |most: Option<i64>, other: Option<i64>| {
-            Some(Bounds { least: other?.saturating_neg(), most: most? })
-        };
         Self {
-            before: bounds(self.told_us(), self.theirs).or(self.before),
-            theirs_before: bounds(self.theirs, self.told_us()).or(self.theirs_before),
+            before: Bounds::next(self.before, self.told_us(), self.theirs),
+            theirs_before: Bounds::next(self.theirs_before, self.theirs, self.told_us()),
             drifted_us: self.drifted_us,
             ..Self::default()
         }

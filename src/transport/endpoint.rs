@@ -171,16 +171,17 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Starts QUIC on a socket. Must be called in a tokio runtime.
+    /// Starts QUIC on a socket, on a machine whose smallest MTU is `mtu`. Must be called in a tokio runtime.
     pub(crate) fn new(
         socket: Arc<dyn AsyncUdpSocket>,
+        mtu: Option<u16>,
         config: QuicConfig,
         identity: Identity,
         accepts: bool,
         now: SystemTime,
     ) -> anyhow::Result<Self> {
         let mut own = EndpointConfig::default();
-        let search = Search::new(socket.local_addr()?.ip());
+        let search = Search::new(socket.local_addr()?.ip(), mtu);
         own.max_udp_payload_size(search.accepted)?;
         let socket = search.limit(socket);
         let limited = Arc::downgrade(&socket);

@@ -3,6 +3,6 @@
 pub(crate) mod driver;
 pub(crate) mod endpoint;
 pub(crate) mod own_address;
-mod packets;
+pub(crate) mod packets;
 pub(crate) mod stream;
 pub(crate) mod tls;

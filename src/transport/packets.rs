@@ -33,6 +33,11 @@ thread_local! {
     static LARGEST: Cell<usize> = const { Cell::new(0) };
 }
 
+/// The smallest MTU of the networks of this machine. `None` if the system does not report it.
+pub(crate) fn smallest_mtu() -> Option<u16> {
+    smallest_unit(Path::new(NETWORKS))
+}
+
 /// Runs the task of a connection for a moment. `largest` is the size of the largest packet that it has sent.
 pub(super) fn with_largest<T>(largest: &mut usize, run: impl FnOnce() -> T) -> T {
     LARGEST.set(*largest);
@@ -56,13 +61,13 @@ pub(super) struct Search {
 impl Search {
     /// The search for a server that listens on `own`. If this is a loopback address, no packet leaves the machine. Servers on one machine
     /// that listen on all addresses use the sizes of the network.
-    pub(super) fn new(own: IpAddr) -> Self {
+    pub(super) fn new(own: IpAddr, mtu: Option<u16>) -> Self {
         if own.is_loopback() {
             // The first answer may have three times the size of the first packet, which has 1,200 bytes. From there, one step leads to
             // the 6,500 bytes that servers of older versions accept, and to `NETWORK_BYTES`.
             return Self { first: 3_600, largest: LOOPBACK_BYTES, step: 2_800, accepted: LOOPBACK_BYTES };
         }
-        Self::up_to(smallest_unit(Path::new(NETWORKS)))
+        Self::up_to(mtu)
     }
 
     /// The search where the networks of this machine take packets of up to `unit` bytes, headers included. `None` if that is unknown.
@@ -165,7 +170,7 @@ mod tests {
 
     #[test]
     fn older_servers_get_the_largest_packets_that_they_accept() {
-        let search = Search::new([127, 0, 0, 1].into());
+        let search = Search::new([127, 0, 0, 1].into(), None);
         assert!(6500 - search.first >= search.step, "quinn tries no limit that is less than a step away");
     }
 
@@ -173,7 +178,7 @@ mod tests {
     async fn one_call_never_has_too_many_bytes() {
         let config = QuicConfig::default();
         let socket = async_socket(bind(([127, 0, 0, 1], 0).into(), &config).unwrap()).unwrap();
-        let socket = Search::new([127, 0, 0, 1].into()).limit(socket);
+        let socket = Search::new([127, 0, 0, 1].into(), None).limit(socket);
         let address = socket.local_addr().unwrap();
         for size in [1200, 6500, 8953, 33_000] {
             let contents = vec![0; size];

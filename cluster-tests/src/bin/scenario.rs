@@ -41,6 +41,7 @@ fn main() -> ExitCode {
             let chosen: Vec<_> = ALL.iter().filter(is_chosen).collect();
             if let (Some(seeds), Some(first)) = (number(words.first(), 20_u64), number(words.get(1), 1_u64))
                 && !chosen.is_empty()
+                && seeds > 0
             {
                 let seeds = first..first.saturating_add(seeds);
                 let small = seeds

@@ -115,6 +115,20 @@ fn a_link_that_was_slow_to_come_up_excuses_an_early_message_until_one_is_prompt(
     early(2 * BEFORE, false).is_right();
     early(BEFORE, false).breaks("before");
     early(2 * BEFORE, true).breaks("before");
+    for is_synced in [true, false] {
+        let mut writer = Writer::new();
+        writer.add(A, What::Linked(B)).add(B, What::Linked(A)).wait(B, SILENCE);
+        if is_synced {
+            writer.add(B, What::Synced(A.0)).wait(B, SILENCE);
+        }
+        let age = if is_synced { 2 * BEFORE } else { 2 * SILENCE };
+        writer
+            .emit_to("new", 1..2)
+            .wait(B, age)
+            .add(B, What::Joined("new".into()))
+            .deliver(B, [1])
+            .breaks("before");
+    }
 }
 
 #[test]
@@ -127,7 +141,7 @@ fn only_a_new_room_may_be_overtaken_and_only_on_a_slow_network() {
     new().deliver(B, [1, 3, 2]).breaks("order");
     let mut writer = new();
     writer.wait(B, LONGEST_WAIT).deliver(B, [1, 3, 2]).is_right();
-    writer.emit_to("new", 4..5).emit(5..6).deliver(B, [5, 4]).breaks("order");
+    writer.wait(B, NO_HOLD).emit_to("new", 4..5).emit(5..6).deliver(B, [5, 4]).breaks("order");
     let mut writer = new();
     writer.wait(B, LONGEST_WAIT).deliver(B, [1, 3, 2]);
     writer.wait(B, MOMENT).emit_to("new", 4..5).emit(5..6).deliver(B, [5, 4]).breaks("order");

@@ -1,4 +1,4 @@
-//! The operating system of a simulated server: port probes, CPU load and the wall clock.
+//! The operating system of a simulated server: port probes, CPU load, MTU and the wall clock.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,6 +31,10 @@ impl Platform for SimulatedOs {
         cpu.all += passed;
         *(if self.is_saturated.load(Ordering::Relaxed) { &mut cpu.own } else { &mut cpu.idle }) += passed;
         Some(*cpu)
+    }
+
+    fn mtu(&self) -> Option<u16> {
+        Some(1500)
     }
 
     fn wall_clock(&self) -> SystemTime {

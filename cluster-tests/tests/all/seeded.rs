@@ -21,6 +21,10 @@ pub(crate) fn play(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) + Sy
     let mut failed = Vec::new();
     for seed in seeds {
         let output = this_test(seed).output().unwrap();
+        assert!(
+            String::from_utf8_lossy(&output.stdout).contains("running 1 test"),
+            "the process has not found the test"
+        );
         if !output.status.success() {
             eprintln!("{}", String::from_utf8_lossy(&output.stderr));
             failed.push(repeat(seed));
@@ -62,6 +66,7 @@ fn to_spawn(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) + Sync) -> 
     let number = |name: &str| env::var(name).ok().map(|number| number.parse::<u64>().expect(name));
     match (number(SEED), number(SEEDS)) {
         (None, None) => Some(seeds.into_iter().collect()),
+        (_, Some(0)) => panic!("{SEEDS}=0 plays nothing"),
         (first, Some(count)) => Some((first.unwrap_or(1)..).take(count as usize).collect()),
         (Some(seed), None) => {
             entropy::with_seed(seed, || play(seed));

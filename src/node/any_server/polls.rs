@@ -3,9 +3,10 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use crate::hash::HashMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use crate::hash::HashMap;
 
 /// How long a request is remembered, at least. Clients ask again after each answer, and get one with each ping.
 const MEMORY: Duration = Duration::from_secs(60);

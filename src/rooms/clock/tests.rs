@@ -208,6 +208,16 @@ fn a_link_that_is_faster_than_the_last_one_is_no_jump() {
 }
 
 #[test]
+fn a_jump_is_reported_after_a_link_that_measured_little() {
+    let mut one_sided = Difference::default();
+    one_sided.note(9_000_300, 4_000_000, None);
+    assert_eq!(one_sided.for_next_link().note(10_000_300, 35_000_000, None), Some(30_000_000));
+    let mut slow = next_link();
+    slow.note(10_000_300, 5_000_000, Some(2_000_000 - 5_000_000));
+    assert_eq!(slow.for_next_link().note(11_000_300, 8_000_000, None), Some(2_000_000));
+}
+
+#[test]
 fn messages_from_before_a_jump_that_ended_the_link_do_not_seem_old() {
     // One link ends before its first heartbeat, and one right after it.
     let mut difference = next_link().for_next_link();

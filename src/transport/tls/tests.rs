@@ -45,7 +45,7 @@ fn start(
     now: SystemTime,
 ) -> anyhow::Result<Endpoint> {
     let socket = bind((listen, 0).into(), &config)?;
-    Endpoint::new(async_socket(socket)?, config, identity, true, now)
+    Endpoint::new(async_socket(socket)?, None, config, identity, true, now)
 }
 
 /// A server with a certificate from this secret, for this cluster.
