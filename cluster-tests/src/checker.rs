@@ -208,13 +208,17 @@ impl Pair<'_> {
             last(self.receiver.synced.get(&self.from.0), came).filter(|synced| Some(*synced) >= linked);
         let measured = synced.unwrap_or(came);
         let Some(sent) = last(self.sender.linked.get(&self.to), measured) else { return Duration::ZERO };
-        // Heartbeats share the stream with messages, so they are prompt when a message is.
-        let was_prompt = |(number, at): &(u64, Duration)| {
-            let emit = self.sender.emits.get(number).filter(|_| (sent..came).contains(at));
-            emit.is_some_and(|emit| *at < emit.at + LONGEST_WAIT)
+        // Heartbeats share the stream with messages, so they are prompt when a message is, and over time as fast as the fastest one.
+        let delay = |(number, at): &(u64, Duration)| {
+            let emit = self.sender.emits.get(number).filter(|_| (sent..came).contains(at))?;
+            Some(at.saturating_sub(emit.at))
         };
-        let is_corrected = came > measured + SILENCE || self.got().iter().any(was_prompt);
-        if is_corrected { Duration::ZERO } else { SILENCE.min(measured - sent) }
+        let (first, fastest) = (SILENCE.min(measured - sent), self.got().iter().filter_map(delay).min());
+        match fastest {
+            Some(fastest) if fastest < LONGEST_WAIT => Duration::ZERO,
+            _ if came > measured + SILENCE => first.min(fastest.unwrap_or_default()),
+            _ => first,
+        }
     }
 
     fn nothing_missing(&self) -> Option<String> {
