@@ -5,7 +5,7 @@
 mod adapter;
 mod detours;
 mod mirror;
-mod returns;
+mod replay;
 mod server;
 mod sockets;
 mod watch;
@@ -25,15 +25,15 @@ use smallvec::SmallVec;
 pub use self::detours::accept::{is_elsewhere, name_session, take_requests, while_running};
 pub use self::detours::{Asker, Detour, ask, ask_upgrade};
 use self::mirror::Mirror;
-pub use self::returns::Back;
-use self::returns::Coming;
+pub use self::replay::ReplaySession;
 pub use self::server::{
-    ask_event_loop, check_replay, config, count_unreadable, flushed, has_older, linked, meet, memory,
-    start_emitter, told,
+    ask_event_loop, config, count_unreadable, flushed, has_older, linked, meet, memory, start_emitter,
+    start_replay, told,
 };
 pub use self::sockets::Connection;
 pub use self::watch::DoorWatch;
-use crate::engine::missed::Kept;
+use crate::engine::replay::Source;
+use crate::engine::replay::offset::Offset;
 use crate::engine::{Adapter, Ask, Attachment, Engine, MissingReason, OpenRequest, Reply, Targets, everyone};
 use crate::hash::{HashMap, HashSet};
 use crate::ids::{NamespaceId, RunId};
@@ -72,13 +72,9 @@ pub struct Door {
     /// The id of the Socket.IO server.
     server: String,
     mailbox: Arc<dyn Mailbox>,
-    /// What is kept for clients that come back. `None` without the option `keepMissed`.
-    kept: Option<Arc<Kept>>,
-    /// This run, and its name, in the marks of JavaScript.
-    run: OnceLock<(RunId, Arc<str>)>,
+    /// The origin of the kept broadcasts of JavaScript.
+    origin: OnceLock<RunId>,
     state: Mutex<State>,
-    /// The clients that have not got yet what they missed. Its lock comes after those of `kept` and `state`.
-    coming: Mutex<Vec<Coming>>,
     mirror: Mutex<Mirror>,
     /// The thread on which this adapter sends a request. A request that reaches it on the same thread meanwhile is its own, and is ignored.
     /// Other threads of this process send requests, too: those for `POST /emit`.
@@ -105,6 +101,8 @@ struct State {
 #[serde(rename_all = "camelCase")]
 enum Order {
     Emit(To),
+    /// A kept broadcast, with the number from [`Door::stamp`].
+    Publish(u64, To),
     /// A request or a command: its number (0 for a command), the timeout in milliseconds, the operation, its names, and the
     /// selected clients.
     Ask(u64, u64, Op, Vec<String>, To),
@@ -152,26 +150,27 @@ impl Door {
         keeps: bool,
         mailbox: Arc<dyn Mailbox>,
     ) -> Result<Arc<Self>> {
+        if keeps {
+            node.engine().replay.keep()?;
+        }
         let place = Attachment::new(node.engine(), &NamespaceId::of_user(ns)?)?;
         place.has_server(server, true);
         // Always, because `serverCount()` counts the servers that have the namespace.
         place.has_clients(true);
         count_servers(&place, 1);
         let door = Arc::new(Self {
-            kept: keeps.then(|| node.engine().keep(&place.ns)),
             place,
             receiver,
             kind: if is_binary { PayloadKind::SocketIoBytes } else { PayloadKind::SocketIoText },
             server: server.to_owned(),
             mailbox,
-            run: OnceLock::new(),
+            origin: OnceLock::new(),
             state: Mutex::default(),
-            coming: Mutex::default(),
             mirror: Mutex::default(),
             asking: Mutex::default(),
         });
         if keeps && !door.place.others().is_empty() {
-            door.run_apart();
+            door.use_own_origin();
         }
         let adapter: Weak<dyn Adapter> = Arc::<Self>::downgrade(&door);
         door.place.begin(adapter);
@@ -185,21 +184,16 @@ impl Door {
             return;
         }
         if state.rooms.insert(Arc::clone(&room)) {
-            self.kept.iter().for_each(|kept| kept.opened(self.place.ns.room(&room)));
             self.place.joined(&room, true, since_us, || "".into());
         } else {
             self.place.engine.router.rooms.adjust(self.place.ns.room(&room), 0, since_us);
         }
     }
 
-    /// A room has no clients here any more. Does nothing while one comes back to it.
+    /// A room has no clients here any more.
     pub fn leave(&self, room: &str) {
         let mut state = self.state.lock();
-        if self.is_expected(room) {
-            return;
-        }
         if let Some(room) = state.rooms.take(room) {
-            self.kept.iter().for_each(|kept| kept.closed(self.place.ns.room(&room)));
             self.place.left(&room, true, || "".into());
         }
     }
@@ -259,17 +253,14 @@ impl Door {
 
     /// Executes a message from JavaScript. Must be called in the runtime of the server. After an error, nothing was done.
     pub fn order(&self, head: &[u8], payload: &Bytes) -> Result<()> {
-        let (engine, ns) = (&self.place.engine, &self.place.ns);
+        let engine = &self.place.engine;
         match from_slice(head)? {
-            Order::Emit(to) => {
-                let rooms = engine.router.event_rooms(ns, &to.rooms);
-                let head = self.head(&to);
-                self.check_head(&[], &head, payload.len())?;
-                let kept = self.kept.as_ref().and_then(|kept| kept.receive(&head, payload, None));
-                engine.router.emit_and_keep(ns, &rooms, head.clone(), payload, kept.is_some());
-                // Unlocked first, because the other adapters lock the log, too.
-                drop(kept);
-                self.place.others().iter().for_each(|other| other.deliver(&head, payload, None));
+            Order::Emit(to) => self.publish(Source::Unkept, &to, payload)?,
+            Order::Publish(number, to) => {
+                let published =
+                    self.publish(Source::Numbered(Offset { origin: self.origin(), number }), &to, payload);
+                engine.release_stamp(number);
+                published?;
             }
             Order::Ask(id, timeout_ms, op, names, to) => {
                 let (at_us, to) = (to.at_us, self.head(&to));
@@ -301,6 +292,17 @@ impl Door {
             Order::End(to, failed) => self.end(to, failed.then_some(EndStatus::Failed)),
             Order::Present(room, has_data) => self.told_clients(&room, has_data, payload)?,
         }
+        Ok(())
+    }
+
+    /// Sends a broadcast that JavaScript has delivered to its own clients.
+    fn publish(&self, source: Source, to: &To, payload: &Bytes) -> Result<()> {
+        let (engine, ns, head) = (&self.place.engine, &self.place.ns, self.head(to));
+        self.check_head(&[], &head, payload.len())?;
+        let (rooms, others) = (engine.router.event_rooms(ns, &to.rooms), self.place.others());
+        engine.publish(source, ns, &rooms, &head, payload, |mut gate| {
+            others.iter().for_each(|other| other.deliver(&head, payload, None, gate.as_deref_mut()));
+        });
         Ok(())
     }
 

@@ -87,10 +87,12 @@ impl Emitter {
         self.node.namespace(path)
     }
 
-    /// Lets clients that come back get the events that they missed from this emitter, too. Only for servers with
-    /// [`keep_missed`](crate::socketioxide::RoomcastAdapterCtr::keep_missed): other pages would see one more argument.
+    /// Gives the events of this emitter offsets, so that servers with [`keep_missed`](crate::socketioxide::RoomcastAdapterCtr::keep_missed)
+    /// replay them. Without it, a client that misses one is told that its replay is incomplete.
+    #[doc(alias = "replay")]
     pub fn keep_missed(self) -> Self {
-        self.node.engine().missed.marks_all.store(true, Ordering::Release);
+        // An emitter issues no tickets, so it needs no key.
+        let _ = self.node.engine().replay.keep();
         self
     }
 

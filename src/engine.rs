@@ -4,10 +4,10 @@ mod adapter;
 mod adapters;
 pub(crate) mod cluster_rooms;
 mod links;
-#[cfg(feature = "events")]
-pub(crate) mod missed;
 mod open_request;
 pub(crate) mod presence;
+#[cfg(feature = "events")]
+pub(crate) mod replay;
 mod reply;
 mod requests;
 mod runs;
@@ -25,13 +25,13 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
-pub(crate) use self::adapter::{Adapter, Attachment, JOIN_GRACE_US, Request};
+pub(crate) use self::adapter::{Adapter, Attachment, Gate, JOIN_GRACE_US, Request};
 use self::adapters::Adapters;
-#[cfg(feature = "events")]
-pub use self::missed::MissedConfig;
 pub(crate) use self::open_request::OpenRequest;
 pub use self::open_request::{Missing, MissingReason, TooManyRequests};
 use self::presence::{Subscriptions, Watches};
+#[cfg(feature = "events")]
+pub use self::replay::{Incomplete, MissedConfig};
 pub(crate) use self::reply::Reply;
 use self::requests::Requests;
 pub use self::requests::RequestsConfig;
@@ -71,9 +71,8 @@ pub(crate) struct Engine {
     /// The rooms that users of this server watch, with their clients on all servers.
     pub(crate) watches: Watches,
     pub(crate) presence_events: presence::PresenceEvents,
-    /// The messages that are kept for clients that come back.
     #[cfg(feature = "events")]
-    pub(crate) missed: missed::Missed,
+    pub(crate) replay: replay::Replay,
     /// Held while the native API opens a namespace.
     pub(crate) opening: Mutex<()>,
     /// Receives gossip messages, with the address of the sender. Set before the first link.
@@ -106,11 +105,12 @@ impl Engine {
         max_namespaces: usize,
     ) -> Arc<Self> {
         #[cfg(feature = "events")]
-        let missed = missed::Missed::new(crate::ids::RunId::new(&router.id, router.incarnation));
+        let replay =
+            replay::Replay::new(crate::ids::RunId::new(&router.id, router.incarnation), router.incarnation.0);
         Arc::new_cyclic(|me| Self {
             me: me.clone(),
             #[cfg(feature = "events")]
-            missed,
+            replay,
             router,
             link,
             adapters: Adapters::new(max_namespaces),
@@ -147,14 +147,18 @@ impl Engine {
         self.adapters.all().iter().any(|(_, adapter)| adapter.recovers())
     }
 
+    /// Without events, there is no replay that would care.
+    #[cfg(not(feature = "events"))]
+    pub(crate) fn peer_ended(&self, _: &Peer) {}
+
     /// Closes the queue of a peer that has gone for good, and ends the wait for its answers. The frames in the queue count as lost, unless
     /// the peer `has_left` by itself, because then it has no clients any more. Returns whether the peer still waited for answers of this
     /// server.
     pub(crate) fn gone(&self, peer: &Arc<Peer>, has_left: bool) -> bool {
-        #[cfg(feature = "events")]
-        self.remember_clocks(std::slice::from_ref(peer));
         let gap = peer.close();
-        if !has_left {
+        if has_left {
+            self.peer_ended(peer);
+        } else {
             self.router.lost(peer, &gap, None);
         }
         self.no_answers(peer, MissingReason::Left);

@@ -24,7 +24,7 @@ const DECODERS: &[fn(&[u8])] = &[
     answer,
     gossip,
     #[cfg(feature = "events")]
-    missed,
+    replay,
     #[cfg(all(feature = "events", feature = "status"))]
     crate::order::decode,
 ];
@@ -82,15 +82,10 @@ fn answer(bytes: &[u8]) {
     crate::socketioxide::fuzz::acknowledgement(&Bytes::copy_from_slice(bytes));
 }
 
-/// What servers ask and answer about messages that clients missed.
+/// The requests and responses of replay, and the handshake of a page.
 #[cfg(feature = "events")]
-fn missed(bytes: &[u8]) {
-    let mut history = crate::rooms::history::History::default();
-    for message in crate::engine::missed::decode(bytes) {
-        let _ = wire::marks::read(message.kind, &message.payload);
-        let _ = wire::events::decode_value(message.kind, &message.attachments, &message.payload);
-        history.add(message);
-    }
+fn replay(bytes: &[u8]) {
+    crate::engine::replay::decode(bytes);
 }
 
 fn gossip(bytes: &[u8]) {
@@ -103,7 +98,6 @@ mod tests {
 
     use super::*;
     use crate::ids::RunId;
-    use crate::rooms::history::Message;
     use crate::tests::cases;
     use crate::wire::{
         BroadcastHead, Hello, LENGTH_BYTES, Op, PROTOCOL, PayloadKind, RequestHead, encode_body, encode_head,
@@ -147,25 +141,27 @@ mod tests {
         };
         let records = vec![RoomRecord { room: "lobby".into(), members: 4 }; 3];
         let change = RoomChange { watch: 3, left: vec!["a".into()], ..RoomChange::default() };
-        let message = Message {
-            run: RunId([7; 6]),
-            number: 5,
-            at_us: -3,
-            rooms: smallvec![1, 2],
-            except: smallvec![3],
-            sender: 4,
-            kind: PayloadKind::SocketIoText,
-            attachments: smallvec![2],
-            payload: Bytes::from_static(br#"["said",{"~":"BwcHBwcH.5"}]ab"#),
-        };
+        // The fields of a message in the log: offset, stamp, rooms, except, sender, kind, attachments and payload.
+        let payload = bytes::Bytes::from_static(b"[1]ab");
+        let message = (
+            RunId([7; 6]),
+            5_u64,
+            5_u64,
+            &[1_u64, 2][..],
+            &[3_u64][..],
+            4_u64,
+            PayloadKind::SocketIoText,
+            &[2_u32][..],
+            payload,
+        );
         vec![
             frame(0, &Head::Broadcast(to)),
             frame(0, &Head::Request(request)),
             frame(1, &Head::Hello(hello)),
             [&[2], &encode_body(&records).unwrap()[..]].concat(),
             [&[2], &encode_body(&vec![change]).unwrap()[..]].concat(),
-            // The second kind of part of an answer.
-            [&[4], &encode_body(&vec![(1_u32, message)]).unwrap()[..]].concat(),
+            // The fourth kind of part of a response, with the age of the message.
+            [&[4], &encode_body(&vec![(3_u32, message, 9_u32)]).unwrap()[..]].concat(),
             b"\x05*3\r\n$7\r\nPUBLISH\r\n$12\r\nsocket.io#/#\r\n$4\r\n\x93\x01\x80\x80\r\n".to_vec(),
             // A gossip message without a digest.
             vec![3, 0x53, 0xb0, 0, 0, 0, 0, 4, 0, b't', b'e', b's', b't'],
@@ -175,7 +171,7 @@ mod tests {
     #[test]
     fn no_decoder_panics() {
         let messages = messages();
-        assert_eq!(crate::engine::missed::decode(&messages[5][1..]).len(), 1);
+        assert_eq!(crate::engine::replay::decode(&messages[5][1..]), 1);
         cases(4_000, |random| {
             let mut bytes = random.choose(&messages)?.clone();
             for _ in 0..random.int_in_range(0..=5)? {

@@ -119,6 +119,8 @@ mod wire;
 pub use config::Config;
 #[cfg(feature = "events")]
 pub use emitter::{ConnectError, Emitter, Lost};
+#[cfg(feature = "events")]
+pub use engine::Incomplete;
 pub use engine::cluster_rooms::RoomWatch;
 pub use engine::{Missing, MissingReason, TooManyRequests};
 pub use error::{DropReason, IdError, LinkError, StartError};

@@ -266,6 +266,8 @@ impl Node {
     pub fn leave(&self) {
         if self.inner.enter(Stage::Leaving) {
             tracing::info!(node = %self.id(), "leaving the cluster");
+            #[cfg(feature = "events")]
+            self.engine().request_checkpoint();
         }
     }
 

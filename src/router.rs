@@ -5,7 +5,7 @@ pub(crate) mod registry;
 pub(crate) mod room_events;
 mod tracing;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -22,7 +22,7 @@ use self::room_events::RoomFeed;
 use crate::event::{DropReason, Event};
 use crate::ids::{IdError, Incarnation, NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
 use crate::peers::outbox::Gap;
-use crate::peers::peer::{LinkState, Peer, count};
+use crate::peers::peer::{Peer, count};
 use crate::rooms::Scope;
 use crate::rooms::peer_set::PeerSet;
 use crate::rooms::recent::Complete;
@@ -50,6 +50,18 @@ pub struct Receipt {
     pub queued: usize,
     /// The other targeted servers, which do not get the message, with the reasons.
     pub dropped: Vec<(NodeId, DropReason)>,
+}
+
+/// How many replay logs have to get a broadcast, beside those of servers with members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(not(feature = "events"), expect(dead_code, reason = "only events are kept"))]
+pub(crate) enum Copies {
+    /// That of this server at most.
+    One,
+    /// One more, in case this server crashes.
+    Two,
+    /// All, because this server has handed its own log over.
+    Everywhere,
 }
 
 #[derive(Debug, Clone)]
@@ -143,28 +155,28 @@ impl Router {
         head: BroadcastHead<'_>,
         payload: &Bytes,
     ) -> Receipt {
-        self.emit_and_keep(ns, rooms, head, payload, false)
+        self.emit_copies(ns, rooms, head, payload, Copies::One).0
     }
 
-    /// As [`emit`](Self::emit). If no other server needs the message and it `is_kept`, one of them gets it all the same.
-    pub(crate) fn emit_and_keep(
+    /// As [`emit`](Self::emit), and also to servers that only keep a copy. Also returns whether a server with a replay log gets the message.
+    pub(crate) fn emit_copies(
         &self,
         ns: &NamespaceId,
         rooms: &[RoomKey],
         mut head: BroadcastHead<'_>,
         payload: &Bytes,
-        is_kept: bool,
-    ) -> Receipt {
+        copies: Copies,
+    ) -> (Receipt, bool) {
         let is_volatile = head.flags & VOLATILE != 0;
         count(if is_volatile { &self.counters.volatile } else { &self.counters.ordinary }, 1);
         if self.is_alone.load(Ordering::Relaxed) {
-            return Receipt::default();
+            return (Receipt::default(), false);
         }
         let scope = Scope { namespace: ns.everyone(), rooms };
         let span = self.begin_span(head.ns, "broadcast");
         head.trace = span.as_ref().map(|span| span.context());
         let frame = Frame::new(&Head::Broadcast(head), payload, &self.config.limits, &self.budget);
-        let pushes = Pushes { is_kept, ..Pushes::new(self) };
+        let pushes = Pushes { copies, ..Pushes::new(self) };
         let targets = match frame {
             Ok(frame) if !is_volatile => {
                 self.rooms.routes.send(scope, frame, || self.rooms.now_us(), &pushes)
@@ -180,7 +192,10 @@ impl Router {
         };
         self.free_memory();
         let dropped = pushes.dropped.into_inner();
-        Receipt { targeted: targets.len(), queued: targets.len() - dropped.len(), dropped }
+        (
+            Receipt { targeted: targets.len(), queued: targets.len() - dropped.len(), dropped },
+            pushes.has_replica.get(),
+        )
     }
 
     /// The rooms that an event is sent to. Empty if the only room may be the id of a socket. No server says which sockets it has, so all
@@ -371,14 +386,14 @@ impl Router {
 /// Queues frames for peers, and remembers the peers that do not get them.
 pub(crate) struct Pushes<'r> {
     router: &'r Router,
-    /// Whether a broadcast goes to one peer at least.
-    is_kept: bool,
+    copies: Copies,
+    has_replica: Cell<bool>,
     dropped: RefCell<Vec<(NodeId, DropReason)>>,
 }
 
 impl<'r> Pushes<'r> {
     pub(crate) fn new(router: &'r Router) -> Self {
-        Self { router, is_kept: false, dropped: RefCell::default() }
+        Self { router, copies: Copies::One, has_replica: Cell::new(false), dropped: RefCell::default() }
     }
 
     fn dropped(&self, peer: &Peer, reason: DropReason) {
@@ -420,14 +435,23 @@ impl Queues for Pushes<'_> {
         self.router.peer(peer).is_none_or(|peer| !peer.lacks(Extension::Emitted))
     }
 
-    fn keeper(&self, room: RoomKey) -> Option<PeerSlot> {
-        if !self.is_kept {
-            return None;
+    fn add_replicas(&self, room: RoomKey, targets: &mut PeerSet) {
+        if self.copies == Copies::One {
+            return;
         }
         let peers = self.router.peers.load();
-        let linked = || peers.iter().flatten().filter(|peer| peer.state() == LinkState::Up);
-        // The same peer for a room each time, and another one for the next room.
-        let place = room.0.checked_rem(linked().count() as u64)?;
-        linked().nth(place as usize).map(|peer| peer.slot)
+        let replicas = || peers.iter().flatten().filter(|peer| peer.is_replica());
+        let is_replica =
+            |slot: PeerSlot| matches!(peers.get(usize::from(slot.0)), Some(Some(peer)) if peer.is_replica());
+        if self.copies == Copies::Everywhere {
+            replicas().for_each(|peer| _ = targets.insert(peer.slot));
+        } else if !targets.iter().any(is_replica) {
+            // The same peer for a room each time, and another one for the next room.
+            let place = room.0.checked_rem(replicas().count() as u64);
+            if let Some(peer) = place.and_then(|place| replicas().nth(place as usize)) {
+                targets.insert(peer.slot);
+            }
+        }
+        self.has_replica.set(targets.iter().any(is_replica));
     }
 }

@@ -9,7 +9,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { io } from "socket.io-client";
 import msgpack from "socket.io-msgpack-parser";
 
-const { keepUp } = createRequire(import.meta.url)("../../src/nodejs/dist/client.js");
+const require = createRequire(import.meta.url);
 
 const clients = [];
 const pairs = new Set();
@@ -39,7 +39,7 @@ class Client {
   // Messages whose data was changed on the way.
   broken = 0;
 
-  constructor(number, url, rooms, options) {
+  constructor(number, url, rooms, options, keepUp) {
     this.rooms = rooms;
     const socket = io(url, { forceNew: true, autoConnect: false, reconnectionDelayMax: 1000, timeout: 10000, transports: ["websocket"], ...options });
     socket.auth = { rooms };
@@ -87,14 +87,15 @@ const operations = {
     servers = list;
     if (!proxy.listening) await new Promise((done) => proxy.listen(0, "127.0.0.1", done));
   },
-  // Each is in two of the rooms, or alone in its own one.
-  connect({ count, rooms, isAlone, parser }) {
+  // Each is in two of the rooms, or alone in its own one. They take turns with the `keepUp` of these packages.
+  connect({ count, rooms, isAlone, parser, packages }) {
     const options = parser === "msgpack" ? { parser: msgpack } : {};
     const url = `http://127.0.0.1:${proxy.address().port}`;
     for (let i = 0; i < count; i += 1) {
       const number = clients.length;
       const names = isAlone ? [number] : [number % rooms, (number + 1) % rooms];
-      clients.push(new Client(number, url, [...new Set(names)].map((room) => `room${room}`), options));
+      const { keepUp } = require(`${packages[number % packages.length]}/dist/client.js`);
+      clients.push(new Client(number, url, [...new Set(names)].map((room) => `room${room}`), options, keepUp));
     }
   },
   joined() {

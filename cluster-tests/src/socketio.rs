@@ -368,7 +368,7 @@ impl Connection {
             ("41", _) => return Err(Disconnected),
             ("42", Value::Array(mut parts)) if parts.first().is_some_and(Value::is_string) => {
                 let name = parts.remove(0).as_str().unwrap_or_default().to_owned();
-                // The mark of a message that servers keep for clients that come back.
+                // Servers of 0.2.0 add the offset of a kept message for every client.
                 parts.pop_if(|last| last["~"].is_string());
                 let ack = Ack { number, out: self.out.clone() };
                 let _ = self.event.send(Event { name, data: one(parts), ack });

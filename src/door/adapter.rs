@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::Door;
 use crate::engine::presence::Listing;
-use crate::engine::{Adapter, Reply, Request};
+use crate::engine::{Adapter, Gate, Reply, Request};
 use crate::wire::{BroadcastHead, EndStatus, Op, PayloadKind};
 
 impl Adapter for Door {
@@ -16,13 +16,17 @@ impl Adapter for Door {
         Some(self.kind)
     }
 
-    fn deliver(&self, head: &BroadcastHead<'_>, payload: &Bytes, late_us: Option<u64>) {
+    fn deliver(
+        &self,
+        head: &BroadcastHead<'_>,
+        payload: &Bytes,
+        late_us: Option<u64>,
+        gate: Option<&mut Gate<'_>>,
+    ) {
         let is_other = head.server.is_some_and(|server| server != self.server);
         if is_other || head.kind == PayloadKind::Native {
             return;
         }
-        // Locks the history until the message is in the queue.
-        let kept = self.kept.as_ref().and_then(|kept| kept.receive(head, payload, late_us));
         // The message may wait for JavaScript, and must not reach clients that connect meanwhile.
         let before_us = late_us.unwrap_or_else(|| self.now_us());
         let mut rooms = head.rooms.clone();
@@ -35,13 +39,17 @@ impl Adapter for Door {
         }
         let is_wanted = head.rooms.is_empty() || !rooms.is_empty();
         if is_wanted && !self.is_reserved(head.kind, payload) {
-            let coming = kept.as_ref().map_or_else(Vec::new, |(_, (run, _))| self.coming(*run, &head.rooms));
-            let mut except: Vec<&str> = head.except.to_vec();
-            except.extend(coming.iter().map(|client| &**client));
             // JavaScript reads a list in half the time of an object with names.
-            let (receiver, kind, flags) = (self.receiver, head.kind, head.flags);
-            let head = (receiver, kind, flags, rooms, except, head.socket, &head.attachments, before_us);
-            self.count_missed(!self.put(&head, payload));
+            let (receiver, kind, flags, except) = (self.receiver, head.kind, head.flags, &head.except);
+            let held = |gate: &Gate<'_>| gate.held().map_or(json!(true), |ids| json!(ids));
+            let kept = gate.as_deref().map(|gate| (gate.offset().to_string(), held(gate)));
+            let head =
+                (receiver, kind, flags, rooms, except, head.socket, &head.attachments, before_us, kept);
+            let is_lost = !self.put(&head, payload);
+            self.count_missed(is_lost);
+            if let Some(gate) = gate.filter(|_| is_lost) {
+                gate.lose();
+            }
         }
     }
 

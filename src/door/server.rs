@@ -27,9 +27,9 @@ pub async fn start_emitter(builder: NodeBuilder) -> Result<(Node, Emitter), Star
     Ok((node.clone(), Emitter { node }))
 }
 
-/// Stops a server that cannot offer replay, and says what to set.
-pub async fn check_replay(node: &Node) -> Result<(), StartError> {
-    let Err(reason) = node.engine().missed.check_keys() else { return Ok(()) };
+/// Switches replay on. If that is not possible, stops the server and says what to set.
+pub async fn start_replay(node: &Node) -> Result<(), StartError> {
+    let Err(reason) = node.engine().replay.keep() else { return Ok(()) };
     node.stop().await;
     Err(StartError::Config(reason.into()))
 }

@@ -14,6 +14,12 @@ use crate::ids::{IdError, NamespaceId, NodeId, RoomKey};
 use crate::rooms::roster::Step;
 use crate::wire::{BroadcastHead, PayloadKind, RequestHead, SocketRecord};
 
+/// The delivery gate of replay.
+#[cfg(feature = "events")]
+pub(crate) type Gate<'a> = super::replay::Gate<'a>;
+#[cfg(not(feature = "events"))]
+pub(crate) type Gate<'a> = &'a ();
+
 /// A request or a command for an adapter.
 pub(crate) struct Request<'a, 'h> {
     /// The server that has sent the request.
@@ -35,8 +41,14 @@ pub(crate) const JOIN_GRACE_US: u64 = 50_000;
 pub(crate) trait Adapter: Any + Send + Sync {
     /// Delivers a message to the clients. Runs on the task that reads the link, so it must not wait. `late_us` is set if the message arrives
     /// late: when it was sent. Clients that connected later are left out, and so are those that joined its rooms more than [a
-    /// moment](JOIN_GRACE_US) later.
-    fn deliver(&self, head: &BroadcastHead<'_>, payload: &Bytes, late_us: Option<u64>);
+    /// moment](JOIN_GRACE_US) later. A message that replay keeps comes with its `gate`.
+    fn deliver(
+        &self,
+        head: &BroadcastHead<'_>,
+        payload: &Bytes,
+        late_us: Option<u64>,
+        gate: Option<&mut Gate<'_>>,
+    );
 
     /// The format of events for the clients, which their parser gives. None if they get no events.
     fn kind(&self) -> Option<PayloadKind> {

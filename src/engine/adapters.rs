@@ -103,6 +103,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::engine::Gate;
     use crate::engine::presence::Listing;
     use crate::engine::{Reply, Request};
     use crate::wire::BroadcastHead;
@@ -110,7 +111,7 @@ mod tests {
     struct Nobody;
 
     impl Adapter for Nobody {
-        fn deliver(&self, _: &BroadcastHead<'_>, _: &Bytes, _: Option<u64>) {}
+        fn deliver(&self, _: &BroadcastHead<'_>, _: &Bytes, _: Option<u64>, _: Option<&mut Gate<'_>>) {}
 
         fn clients(&self) -> usize {
             0

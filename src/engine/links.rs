@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::{Directory, Engine};
+use super::{Directory, Engine, Gate};
 use crate::event::Event;
 use crate::ids::{NodeId, Seq};
 use crate::peers::config::LinkConfig;
@@ -51,10 +51,11 @@ impl Engine {
         head: &BroadcastHead<'_>,
         payload: &Bytes,
         late_us: Option<u64>,
+        mut gate: Option<&mut Gate<'_>>,
     ) -> bool {
         let adapters = self.adapters.of(head.ns);
         self.router.in_span(head.trace, from, head.ns, "broadcast", || {
-            adapters.iter().for_each(|adapter| adapter.deliver(head, payload, late_us));
+            adapters.iter().for_each(|adapter| adapter.deliver(head, payload, late_us, gate.as_deref_mut()));
         });
         if *from != self.router.id {
             let counters = &self.router.counters;
@@ -87,7 +88,14 @@ impl LinkHost for Engine {
 
     fn deliver(&self, from: &Arc<Peer>, head: &Head<'_>, payload: Bytes, late_us: Option<u64>) -> bool {
         match head {
-            Head::Broadcast(head) => return self.broadcast(&from.id, head, &payload, late_us),
+            #[cfg(feature = "events")]
+            Head::Broadcast(head) => {
+                return self.receive(from, head, &payload, late_us, |payload, gate| {
+                    self.broadcast(&from.id, head, payload, late_us, gate)
+                });
+            }
+            #[cfg(not(feature = "events"))]
+            Head::Broadcast(head) => return self.broadcast(&from.id, head, &payload, late_us, None),
             Head::Request(head) => {
                 if let Some(me) = self.me.upgrade() {
                     me.request(Some(from), head, &payload, late_us);
@@ -135,16 +143,20 @@ impl LinkHost for Engine {
         // was sent.
         let until = if outgoing { Seq(gap.numbers.end.saturating_sub(1)) } else { peer.reached() };
         self.lost_answers(peer, until);
+        #[cfg(feature = "events")]
+        if outgoing {
+            self.replay_copies_lost();
+        } else if gap.frames > 0 {
+            self.replay_gap();
+        }
         if !outgoing {
-            #[cfg(feature = "events")]
-            self.lost_messages();
             let _ = self.requests.serving.cancel_all(peer);
         }
     }
 
     fn jumped(&self) {
         #[cfg(feature = "events")]
-        self.clock_jumped();
+        self.replay_clock_jumped();
     }
 
     fn members(&self, for_emitter: bool, seen: &mut u64) -> Option<Bytes> {

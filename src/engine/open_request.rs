@@ -206,11 +206,6 @@ impl OpenRequest {
         std::mem::take(&mut self.missing)
     }
 
-    /// The other servers that have not finished their answers.
-    pub(crate) fn silent(&self) -> impl Iterator<Item = &Arc<Peer>> {
-        self.pending.iter().filter_map(|server| server.peer.as_ref())
-    }
-
     /// Removes a server that does not get the request.
     pub(super) fn skip(&mut self, slot: PeerSlot, reason: MissingReason) {
         if let Some(server) = self.remove(slot) {

@@ -345,10 +345,6 @@ impl Engine {
             Op::WatchClients if reply.is_wanted() => {
                 return reply.spawn(Arc::clone(self).tell_clients(reply.clone(), reply.more()));
             }
-            #[cfg(feature = "events")]
-            Op::ServerEvent if request.head.names[..] == [super::missed::QUESTION] => {
-                return self.answer_missed(request, reply);
-            }
             Op::ServerEvent => self.handle(request, reply),
             _ => {}
         }
@@ -389,6 +385,12 @@ impl Engine {
             let request = Request { from: &self.router.id, head, payload, since_us: None, late_us: None };
             return self.serve(&request, &reply);
         };
+        #[cfg(feature = "events")]
+        match (head.op, &head.names[..]) {
+            (Op::ServerEvent, [super::replay::REQUEST]) => return self.serve_replay(peer, payload, &reply),
+            (Op::ServerEvent, [super::replay::LEGACY_REQUEST]) => return self.serve_legacy(payload, &reply),
+            _ => {}
+        }
         let since_us = self.router.rooms.routes.to_own_clock(peer.slot, head.at_us);
         // The clock of an emitter is not compared exactly: `late_us` may be some milliseconds too late.
         let since_us = since_us.or(late_us.map(|late_us| late_us.saturating_sub(EMITTER_US)));

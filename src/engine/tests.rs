@@ -12,6 +12,7 @@ use super::presence::Listing;
 use super::reply::MAX_PARTS;
 use super::requests::CREDIT;
 use super::*;
+use crate::engine::Gate;
 use crate::event::DropReason;
 use crate::ids::{Incarnation, NamespaceId, RoomKey};
 use crate::peers::link::LinkHost;
@@ -170,7 +171,7 @@ impl Clients {
 }
 
 impl Adapter for Clients {
-    fn deliver(&self, _: &BroadcastHead<'_>, _: &Bytes, _: Option<u64>) {}
+    fn deliver(&self, _: &BroadcastHead<'_>, _: &Bytes, _: Option<u64>, _: Option<&mut Gate<'_>>) {}
 
     fn clients(&self) -> usize {
         1

@@ -259,6 +259,11 @@ impl Servers {
         self.servers.get(id).is_some_and(|server| server.end.is_some())
     }
 
+    /// The same for one incarnation.
+    pub(crate) fn has_run_ended(&self, run: &Run) -> bool {
+        self.addr(&run.id, run.incarnation).is_some() && self.has_ended(&run.id)
+    }
+
     /// The addresses of servers that have a link and are not in gossip yet.
     pub(crate) fn unheard(&self) -> impl Iterator<Item = SocketAddr> {
         self.servers.values().filter(|it| it.link == LinkSignal::Up && !it.in_gossip).map(|it| it.addr)

@@ -279,7 +279,13 @@ struct Filter<'a> {
 }
 
 impl Adapter for Inner {
-    fn deliver(&self, head: &BroadcastHead<'_>, payload: &Bytes, late_us: Option<u64>) {
+    fn deliver(
+        &self,
+        head: &BroadcastHead<'_>,
+        payload: &Bytes,
+        late_us: Option<u64>,
+        _: Option<&mut crate::engine::Gate<'_>>,
+    ) {
         if head.kind == PayloadKind::Native {
             let (rooms, except, grace_us) = (&head.rooms[..], &head.except[..], JOIN_GRACE_US);
             let filter = Filter { rooms, except, late_us, grace_us, ..Filter::default() };

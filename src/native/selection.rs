@@ -191,23 +191,26 @@ impl<'a> Selection<'a> {
         data: &T,
     ) -> Result<Receipt, EmitError> {
         let encoded = crate::wire::events::encode_event(self.parser, event, data).map_err(EmitError::Data)?;
-        let (kind, mut encoded) = encoded;
+        let (kind, encoded) = encoded;
         // The number in `only` is that of a client of the native API, which gets no events.
         if self.is_nobody() || self.only.is_some() {
             return Ok(Receipt::default());
         }
         let (router, engine) = (self.inner.router(), self.inner.engine());
-        let is_kept = !self.volatile && !self.local;
-        let mark = engine.mark_event(self.inner.ns().path(), kind, &mut encoded, is_kept);
         let (payload, attachments) = encoded;
         let head = BroadcastHead { kind, attachments, ..self.head() };
-        self.check(&head, payload.len())?;
-        engine.broadcast(&router.id, &head, &payload, None);
+        self.check(&head, payload.len() + engine.replay.offset_bytes())?;
         if self.local {
+            engine.broadcast(&router.id, &head, &payload, None, None);
             return Ok(Receipt::default());
         }
-        let rooms = router.event_rooms(self.inner.ns(), &self.rooms);
-        Ok(router.emit_and_keep(self.inner.ns(), &rooms, head, &payload, mark.is_some()))
+        let (ns, source) = (self.inner.ns(), crate::engine::replay::Source::Event);
+        let rooms = router.event_rooms(ns, &self.rooms);
+        Ok(engine
+            .publish(source, ns, &rooms, &head, &payload, |gate| {
+                engine.broadcast(&router.id, &head, &payload, None, gate)
+            })
+            .1)
     }
 
     /// The parser of the servers, for events. Default is the common one.

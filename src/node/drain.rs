@@ -18,7 +18,7 @@ const LAST_WORDS_TIME: Duration = Duration::from_millis(100);
 const CLOSING_TIME: Duration = Duration::from_millis(500);
 
 impl Node {
-    /// Leaves the cluster without losing messages. Announces it ([`leave`](Self::leave)), waits until the other servers have received
+    /// Leaves the cluster without losing messages. Announces it ([`leave`](Self::leave)), hands the replay log over to another server, waits until the other servers have received
     /// everything (at most [`Config::drain_timeout`](crate::Config::drain_timeout)), and closes the links. Close your clients before.
     /// Afterwards call [`stop`](Self::stop) or drop the server.
     ///
@@ -40,6 +40,13 @@ impl Node {
         // The other servers have to know which rooms have no clients here any more.
         engine.router.rooms.flush();
         let deadline = Instant::now() + limit;
+        #[cfg(feature = "events")]
+        {
+            let members = self.members();
+            let is_leaving =
+                |id: &_| members.iter().any(|it| it.id == *id && it.state == crate::MemberState::Leaving);
+            engine.hand_over(is_leaving, deadline - 2 * CLOSING_TIME.min(limit / 5)).await;
+        }
         // A dead server that this one has never reached got nothing and has no clients. But to an emitter, a server that only stands still
         // seems dead, too.
         let is_emitter = self.inner.gossip.is_none();

@@ -109,7 +109,7 @@ impl NodeBuilder {
         };
         let actors = Actors::start(parts, is_simulated).await?;
         #[cfg(feature = "events")]
-        engine.missed.set(config.missed.clone(), ticket_keys);
+        engine.replay.configure(config.missed.clone(), ticket_keys, is_emitter);
         let (first, own) = (card.clone(), members.clone());
         let now = move || {
             // The first member is this server.
@@ -129,7 +129,7 @@ impl NodeBuilder {
         }
         running.push(tasks::spawn(Arc::clone(&engine).follow_clients()));
         #[cfg(feature = "events")]
-        running.push(tasks::spawn(Arc::clone(&engine).forget_missed()));
+        running.push(tasks::spawn(Arc::clone(&engine).drive_replay()));
         if !is_simulated {
             running.push(tasks::spawn(warn_at_limit(id.clone())));
         }
@@ -416,7 +416,7 @@ async fn keep_gossiping(
         let incarnation = members.borrow()[0].incarnation;
         card.incarnation = incarnation;
         #[cfg(feature = "events")]
-        engine.renew_run(crate::ids::RunId::new(&card.id, incarnation));
+        engine.renew_replay_origin(crate::ids::RunId::new(&card.id, incarnation));
         tokio::select! {
             () = Arc::clone(&gossip).run(config.clone(), card.clone()) => {}
             Ok(_) = members.wait_for(|members| members[0].incarnation != incarnation) => {}

@@ -254,7 +254,7 @@ impl NativeNode {
             (runtime()?.block_on(builder.start()).map_err(failed)?, None)
         };
         if replays {
-            runtime()?.block_on(door::check_replay(&node)).map_err(failed)?;
+            runtime()?.block_on(door::start_replay(&node)).map_err(failed)?;
         }
         let event_loop = Arc::clone(&queue);
         door::ask_event_loop(&node, move || event_loop.ask());
@@ -632,16 +632,35 @@ impl Namespace {
         Ok(errors)
     }
 
-    /// The name of this run in the marks of messages.
+    /// The origin in the offsets of this adapter.
     #[napi]
-    pub fn run_name(&self) -> String {
-        self.door.run_name()
+    pub fn origin(&self) -> String {
+        self.door.origin_name()
     }
 
-    /// Reads what `keepUp` puts into `auth.roomcast` of a client, in JSON. Returns nothing if it is invalid, or if no messages are kept.
+    /// The number of the next kept broadcast. It must be published.
     #[napi]
-    pub fn back(&self, id: String, said: String) -> Option<Back> {
-        self.door.back(&id, &said).map(|back| Back { back })
+    pub fn stamp(&self) -> f64 {
+        self.door.stamp() as f64
+    }
+
+    /// Records a broadcast from a source that keeps nothing. No rooms stands for everybody.
+    #[napi]
+    pub fn unkept(&self, rooms: Vec<String>) {
+        self.door.unkept(&rooms);
+    }
+
+    /// Whether a server of 0.2.0 or older is linked.
+    #[napi]
+    pub fn needs_escape(&self) -> bool {
+        self.door.needs_escape()
+    }
+
+    /// Begins the replay session of a socket. `field` is `auth.roomcast` in JSON.
+    #[napi]
+    pub fn session(&self, id: String, field: String) -> Result<Session> {
+        let _runtime = runtime()?.enter();
+        Ok(Session { session: self.door.session(&id, &field) })
     }
 
     /// Takes the namespace out of the cluster. It gets no more messages, but can still send some.
@@ -651,15 +670,15 @@ impl Namespace {
     }
 }
 
-/// A client that says what it has seen.
+/// The replay session of a socket: see [`door::ReplaySession`].
 #[napi]
-pub struct Back {
-    back: door::Back,
+pub struct Session {
+    session: door::ReplaySession,
 }
 
-/// A message for one client.
+/// A finished event for one client.
 #[napi(object)]
-pub struct MissedMessage {
+pub struct DirectRecord {
     /// As in a record.
     pub head: String,
     /// As in a record.
@@ -667,25 +686,67 @@ pub struct MissedMessage {
 }
 
 #[napi]
-impl Back {
-    /// Begins the return of the client to rooms, and returns those in which it was before. The request `id` is answered when it joins these.
-    #[napi]
-    pub fn rejoin(&self, id: f64, rooms: Vec<Option<String>>) -> Result<Vec<Option<String>>> {
-        let _runtime = runtime()?.enter();
-        Ok(self.back.rejoin(id as u64, rooms))
+impl Session {
+    /// The version of the client protocol.
+    #[napi(getter)]
+    pub fn version(&self) -> u32 {
+        self.session.version()
     }
 
-    /// The client has left a room.
+    /// Whether broadcasts to the whole namespace were gated at the start.
+    #[napi]
+    pub fn gated(&self) -> bool {
+        self.session.is_gated
+    }
+
+    /// The client has got its CONNECT packet.
+    #[napi]
+    pub fn connected(&self) {
+        self.session.connected();
+    }
+
+    /// The client is about to join rooms.
+    #[napi]
+    pub fn join(&self, rooms: Vec<String>, since_us: Option<f64>) {
+        self.session.join(rooms, since_us.map(|since| since as u64));
+    }
+
+    /// The client is about to join rooms with a replay, which ends the request `id`. Returns the rooms that are gated.
+    #[napi]
+    pub fn rejoin(&self, id: f64, rooms: Vec<String>, since_ms: Option<f64>) -> Vec<String> {
+        self.session.rejoin(id as u64, rooms, since_ms.map(|since| since as u64))
+    }
+
+    /// The cluster has been told of a join.
+    #[napi]
+    pub fn joined(&self, rooms: Vec<String>) {
+        self.session.joined(rooms);
+    }
+
+    /// The client leaves a room.
     #[napi]
     pub fn left(&self, room: String) {
-        self.back.left(&room);
+        self.session.left(room);
     }
 
-    /// Takes what JavaScript has emitted since the request `id` was answered.
+    /// Takes what JavaScript has emitted since these rooms opened.
     #[napi]
-    pub fn rest(&self, id: f64) -> Vec<MissedMessage> {
-        let rest = self.back.rest(id as u64).into_iter();
-        rest.map(|(head, payload)| MissedMessage { head, payload: payload.to_vec().into() }).collect()
+    pub fn take_local(&self, rooms: Vec<Option<String>>) -> Vec<DirectRecord> {
+        let records = self.session.take_local(rooms).into_iter();
+        records.map(|(head, payload)| DirectRecord { head, payload: payload.to_vec().into() }).collect()
+    }
+
+    /// The control with the tickets of new memberships.
+    #[napi]
+    pub fn take_new_tickets(&self) -> Option<DirectRecord> {
+        let (head, payload) = self.session.take_new_tickets()?;
+        Some(DirectRecord { head, payload: payload.to_vec().into() })
+    }
+
+    /// The socket has gone.
+    #[napi]
+    pub fn close(&self) {
+        self.session.close();
     }
 }
 

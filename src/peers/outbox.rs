@@ -130,11 +130,6 @@ impl Outbox {
         self.sent < self.last
     }
 
-    /// Whether the process of the peer has [`ended`](Self::ended).
-    pub(crate) fn has_ended(&self) -> bool {
-        self.last_missed.is_some()
-    }
-
     /// Adds a frame. `number` is its place among all messages of this server, in the order in which they were emitted, or 0 if it has none.
     /// `at_ms` is when a message that is sent late was emitted. Returns the number of the frame in this queue.
     pub(crate) fn push(

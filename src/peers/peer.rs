@@ -3,7 +3,7 @@
 pub(crate) mod counters;
 mod state;
 
-use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
@@ -43,6 +43,9 @@ pub(crate) struct Peer {
     /// A [`LinkState`].
     state: AtomicU8,
     link: ArcSwapOption<Link>,
+    /// Whether the peer has a replay log, and whether it has begun to hand that over.
+    has_log: AtomicBool,
+    is_handing_over: AtomicBool,
     /// The last frame of the peer that this server has applied.
     pub(crate) applied: AtomicU64,
     /// When data last arrived from the peer, in milliseconds on the clock of this server.
@@ -111,6 +114,8 @@ impl Peer {
             last_difference: Mutex::default(),
             state: AtomicU8::new(LinkState::New as u8),
             link: ArcSwapOption::empty(),
+            has_log: AtomicBool::new(false),
+            is_handing_over: AtomicBool::new(false),
             applied: AtomicU64::new(0),
             heard_ms: AtomicU64::new(0),
             difference_us: AtomicI64::new(i64::MAX),
@@ -299,9 +304,21 @@ impl Peer {
         self.outbox.lock().ended(since_ms);
     }
 
-    /// Whether the peer counts as dead only because it does not answer.
-    pub(crate) fn may_wake(&self) -> bool {
-        self.state() == LinkState::Dead && !self.outbox.lock().has_ended()
+    /// Whether a message to the peer gets into a replay log that will last.
+    pub(crate) fn is_replica(&self) -> bool {
+        self.has_log.load(Ordering::Relaxed)
+            && !self.is_handing_over.load(Ordering::Relaxed)
+            && matches!(self.state(), LinkState::Syncing | LinkState::Up)
+    }
+
+    #[cfg(feature = "events")]
+    pub(crate) fn set_replica(&self, has_log: bool) {
+        self.has_log.fetch_or(has_log, Ordering::Relaxed);
+    }
+
+    #[cfg(feature = "events")]
+    pub(crate) fn end_replica(&self) {
+        self.is_handing_over.store(true, Ordering::Relaxed);
     }
 
     /// Gives up frames that have waited too long without a link: see [`Outbox::expire`].

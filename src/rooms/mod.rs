@@ -2,7 +2,6 @@
 
 pub(crate) mod clock;
 pub(crate) mod feed;
-pub(crate) mod history;
 pub(crate) mod local;
 pub(crate) mod open_rooms;
 pub(crate) mod peer_set;

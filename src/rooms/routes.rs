@@ -57,10 +57,8 @@ pub(crate) trait Queues {
         true
     }
 
-    /// A peer that keeps a copy of a broadcast to a room that no peer has, in case this server is killed.
-    fn keeper(&self, _room: RoomKey) -> Option<PeerSlot> {
-        None
-    }
+    /// Adds the peers that get a broadcast to `room` only to keep a copy of it.
+    fn add_replicas(&self, _room: RoomKey, _targets: &mut PeerSet) {}
 }
 
 /// The route table. All functions can be called from any thread.
@@ -102,11 +100,7 @@ impl Routes {
     ) -> PeerSet {
         let (mut shards, mut targets) = (self.lock(scope.keys()), PeerSet::default());
         shards.add_targets(scope, &mut targets);
-        if targets.is_empty()
-            && let Some(keeper) = scope.keys().first().and_then(|room| queues.keeper(*room))
-        {
-            targets.insert(keeper);
-        }
+        queues.add_replicas(scope.keys()[0], &mut targets);
         let number = self.next_number();
         if !targets.contains_all(&shards.any().present) {
             let record = Arc::new(Record::new(number, now_us(), scope, frame.clone(), targets.clone()));

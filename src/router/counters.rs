@@ -20,6 +20,9 @@ const LOST_LOG_MS: u64 = 1_000;
 const LOST_LOG_PAUSE_MS: u64 = 10_000;
 /// The least time between two warnings of a kind, because clients and servers can cause any number of them.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
+/// The verdicts of a replay: complete, and then the reasons of `Incomplete` in their order.
+pub(crate) const REPLAY_VERDICTS: [&str; 7] =
+    ["complete", "expired", "evicted", "lost", "unkept", "invalid", "pending"];
 
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
@@ -52,6 +55,10 @@ pub(crate) struct Counters {
     pub(crate) watches_refused: AtomicU64,
     /// How often a client was left out of the list of a watched room, because the list was full.
     pub(crate) clients_left_out: AtomicU64,
+    /// Replays of a room, by [`REPLAY_VERDICTS`].
+    pub(crate) replays: [AtomicU64; REPLAY_VERDICTS.len()],
+    /// Handshakes with a malformed `roomcast` field.
+    pub(crate) replay_malformed: AtomicU64,
     /// Links that ended because the other server broke the protocol.
     pub(crate) violations: AtomicU64,
     /// Incoming connections that were rejected.

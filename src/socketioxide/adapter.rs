@@ -22,8 +22,8 @@ use tokio::time::Instant;
 
 use super::acks::AckStream;
 use super::members::RoomMembers;
+use super::replay::room_names;
 use super::{InitRes, RoomcastAdapterCtr};
-use crate::engine::missed::Kept;
 use crate::engine::{Attachment, servers};
 use crate::error::StartError;
 use crate::ids::{IdError, NamespaceId};
@@ -57,14 +57,8 @@ pub struct RoomcastAdapter<E> {
     pub(super) server: Uid,
     /// The format of the parser of this server.
     pub(super) kind: PayloadKind,
-    /// Locked while a socket joins or leaves rooms, so that it changes together with `local`.
+    /// Locked while a socket joins or leaves rooms, so that it changes together with `local`. The replay lock comes before it.
     pub(super) members: Mutex<RoomMembers>,
-    /// What is kept for clients that come back. Not set without `keep_missed`. Its lock comes before that of `members`.
-    pub(super) kept: OnceLock<Arc<Kept>>,
-    /// How many clients come back at the moment.
-    pub(super) returning: AtomicUsize,
-    /// How many clients wait for messages of servers that stand still.
-    pub(super) late: AtomicUsize,
     me: OnceLock<Weak<Self>>,
     /// Why the namespace cannot be opened.
     rejected: Option<IdError>,
@@ -102,18 +96,13 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             return Err(error.clone().into());
         }
         if self.ctr.keeps {
-            self.ctr.engine.missed.check_keys().map_err(|reason| StartError::Config(reason.into()))?;
+            self.ctr.engine.replay.keep().map_err(|reason| StartError::Config(reason.into()))?;
         }
         let place = Attachment::new(&self.ctr.engine, &self.ns)?;
         let _ = self.me.set(Arc::downgrade(self));
         place.has_server(self.server.as_str(), true);
         // Even without clients, because socketioxide does not say when the first one connects.
         place.has_clients(true);
-        if self.ctr.keeps {
-            let kept = self.ctr.engine.keep(&self.ns);
-            let _ = self.kept.set(Arc::clone(&kept));
-            self.members.lock().kept = Some(kept);
-        }
         place.begin(self.me());
         self.members.lock().place = Some(place);
         Ok(())
@@ -125,6 +114,15 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
 
     /// Makes a socket join rooms. When this returns, broadcasts from every server reach the socket.
     pub(super) fn join(&self, sid: Sid, rooms: Vec<Room>, since_us: Option<u64>) {
+        let Some(session) = self.session(sid) else { return self.add_to_rooms(sid, rooms, since_us) };
+        let names = room_names(&rooms);
+        session.join(&names, since_us);
+        self.add_to_rooms(sid, rooms, since_us);
+        session.joined(&names);
+    }
+
+    /// A join without replay's part.
+    pub(super) fn add_to_rooms(&self, sid: Sid, rooms: Vec<Room>, since_us: Option<u64>) {
         let mut members = self.members.lock();
         // `local` comes first, because a program that gets the event of the join may count the clients in the room at once.
         self.local.add_all(sid, rooms.clone());
@@ -132,14 +130,12 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     pub(super) fn leave(&self, sid: Sid, rooms: Vec<Room>) {
+        // First, because the page's cursor must not pass messages of a room that it still counts as its own.
+        self.session(sid).inspect(|session| session.leave(&room_names(&rooms)));
         let mut members = self.members.lock();
         self.local.del(sid, rooms.clone());
-        self.leave_late(sid, &rooms);
         let left: HashSet<&str> = rooms.iter().map(AsRef::as_ref).collect();
         members.keep(sid, |room| !left.contains(room));
-        let socket = self.kept.get().and_then(|_| members.known.get(&sid)?.0.upgrade());
-        drop(members);
-        socket.iter().for_each(|socket| rooms.iter().for_each(|room| socket.left(room)));
     }
 
     pub(super) fn leave_all(&self, sid: Sid) {
@@ -238,9 +234,6 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         for sockets in sockets.chunks(SOCKETS_PER_TURN) {
             for sid in sockets {
                 let mut members = self.members.lock();
-                if members.returning.contains_key(sid) {
-                    continue;
-                }
                 let rooms = self.local.socket_rooms(*sid);
                 members.keep(*sid, |room| rooms.contains(room));
             }
@@ -249,6 +242,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let mut members = self.members.lock();
         members.data.retain(|_, data| data.strong_count() > 0);
         members.known.retain(|_, (socket, _)| socket.strong_count() > 0);
+        members.sessions.clean_up(|sid| self.is_here(sid));
     }
 }
 
@@ -295,9 +289,6 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
             ctr: state.clone(),
             ns,
             kind,
-            kept: OnceLock::new(),
-            returning: AtomicUsize::new(0),
-            late: AtomicUsize::new(0),
             me: OnceLock::new(),
             rejected,
             runtime: Handle::try_current().ok(),

@@ -61,7 +61,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         full.map(|(sid, _)| sid).take(most).collect()
     }
 
-    /// Counts the drops of sockets that read again, tells their pages, and forgets the drops of sockets that have gone. Returns whether there
+    /// Counts the drops of sockets that read again, and forgets the drops of sockets that have gone. Returns whether there
     /// are no others.
     fn count_missed(&self) -> bool {
         let full = self.members.lock().full.keys().copied().collect();
@@ -72,11 +72,6 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let missed = reads.iter().filter_map(|(sid, _)| members.full.remove(sid)).sum();
         let is_over = members.full.is_empty();
         drop(members);
-        if let Some(kept) = self.kept.get() {
-            let ticket = kept.ticket(None, kept.now_us());
-            let sockets = reads.iter().filter_map(|(_, socket)| socket.upgrade());
-            sockets.for_each(|socket| socket.tell(None, ticket.as_deref(), false));
-        }
         self.ctr.count_drops(&self.ns, missed);
         is_over
     }

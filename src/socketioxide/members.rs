@@ -15,10 +15,8 @@ use socketioxide_core::adapter::Room;
 use socketioxide_core::{Sid, Uid};
 
 use super::SocketRef;
-use super::socket::Returns;
+use super::replay::Sessions;
 use crate::engine::Attachment;
-use crate::engine::missed::Kept;
-use crate::engine::missed::returns::REJOINED;
 use crate::engine::presence::InformedRoom;
 use crate::hash::{HashMap, HashSet};
 use crate::wire::SocketRecord;
@@ -32,10 +30,7 @@ pub(super) struct RoomMembers {
     pub(super) server: Uid,
     /// `None` before the namespace is added and after it is closed. Then joins are ignored.
     pub(super) place: Option<Attachment>,
-    /// What is kept for clients that come back. `None` without `keep_missed`.
-    pub(super) kept: Option<Arc<Kept>>,
-    /// The sockets that come back to rooms. Until they have what they missed, only the cluster knows that they are there.
-    pub(super) returning: HashMap<Sid, usize>,
+    pub(super) sessions: Sessions,
     /// The rooms that have sockets, and how many sockets each has.
     pub(super) rooms: HashMap<Arc<str>, usize>,
     /// The rooms of each socket that is in any, with the time of each join.
@@ -72,13 +67,6 @@ pub(super) trait Connection: Send + Sync {
     /// Lets the client ask for the lists of an event. A later handler of the application replaces this one. No lock may be held, because this
     /// waits for a handler that is just being called.
     fn answer(&self, event: &Arc<str>);
-
-    /// Emits the event `rejoined` if the page uses `keepUp`.
-    fn tell(&self, room: Option<&str>, ticket: Option<&str>, is_whole: bool);
-
-    /// Ends the return to a room that the socket has left, and tells the page. Otherwise the page would not get what is said to all but the
-    /// members of this room.
-    fn left(&self, room: &str);
 }
 
 impl<A: Adapter> Connection for Socket<A> {
@@ -96,17 +84,6 @@ impl<A: Adapter> Connection for Socket<A> {
             let _ = ack.send(&());
             ready(())
         });
-    }
-
-    fn tell(&self, room: Option<&str>, ticket: Option<&str>, is_whole: bool) {
-        if self.extensions.get::<Returns<A>>().is_some() {
-            let _ = self.emit(REJOINED, &(room, ticket, is_whole));
-        }
-    }
-
-    fn left(&self, room: &str) {
-        self.extensions.get::<Returns<A>>().inspect(|returns| returns.of.left(room));
-        self.tell(Some(room), None, true);
     }
 
     fn is_full(&self) -> bool {
@@ -176,9 +153,6 @@ impl RoomMembers {
             let room: Arc<str> = known.unwrap_or_else(|| (&**room).into());
             let members = self.rooms.entry(Arc::clone(&room)).or_default();
             *members += 1;
-            if let Some(kept) = self.kept.as_ref().filter(|_| *members == 1) {
-                kept.opened(place.ns.room(&room));
-            }
             place.joined(&room, *members == 1, since_us, || sid.as_str().into());
             place.here(&room, || record(self.server, &self.data, sid));
             of_socket.insert(room, joined_us);
@@ -200,9 +174,6 @@ impl RoomMembers {
                 told.remove(&sid);
             }
             if let Some(place) = &self.place {
-                if let Some(kept) = self.kept.as_ref().filter(|_| is_last) {
-                    kept.closed(place.ns.room(&room));
-                }
                 place.left(&room, is_last, || sid.as_str().into());
                 place.gone(&room, || sid.as_str().into());
             }

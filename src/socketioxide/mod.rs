@@ -36,7 +36,7 @@ mod drops;
 pub(crate) mod fuzz;
 mod members;
 mod order;
-mod returns;
+mod replay;
 mod send;
 mod serve;
 mod socket;
@@ -100,13 +100,16 @@ impl RoomcastAdapterCtr {
         Self { node: Some(node.clone()), ..Self::with_engine(node.engine()) }
     }
 
-    /// Keeps what is said for a while, so that clients that come back get what they missed: see [`SocketRef::rejoin`]. All servers should
-    /// do this, and pages need `keepUp` of the npm package `roomcast`, or the few lines in the documentation.
+    /// Switches replay on: a client that reconnects gets the broadcasts that it has missed, on any server. All servers should do this. Rooms
+    /// are joined with [`SocketRef::rejoin`], and pages use `keepUp` of the npm package `roomcast`. Other clients notice nothing.
     ///
-    /// [`Config::missed`](crate::Config::missed) says how long and how much. Each broadcast gets one more argument, which `keepUp` removes.
-    /// Messages to a single socket, volatile ones, those with `.local()` and those that clients acknowledge are not kept.
+    /// [`Config::missed`](crate::Config::missed) says how long and how much is kept. Messages to a single socket, volatile ones, those with
+    /// `.local()` and those that clients acknowledge are not kept.
+    #[doc(alias = "replay")]
     #[must_use]
     pub fn keep_missed(self) -> Self {
+        // From now on, because a dynamic namespace opens only with its first client. `init` reports the error.
+        let _ = self.engine.replay.keep();
         Self { keeps: true, ..self }
     }
 

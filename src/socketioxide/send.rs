@@ -11,10 +11,11 @@ use socketioxide_core::{Sid, Value};
 
 use super::acks::AckStream;
 use super::adapter::RoomcastAdapter;
-use crate::engine::{Ask, Targets, everyone, servers};
+use crate::engine::replay::Source;
+use crate::engine::{Ask, Gate, Targets, everyone, servers};
 use crate::native::{AskError, EmitError};
 use crate::wire::events::{check_encoded, encode_value};
-use crate::wire::{BroadcastHead, Op, decode_body, marks};
+use crate::wire::{BroadcastHead, Op, decode_body};
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// The selection for the sockets on this server. None if it selects none of them.
@@ -36,47 +37,31 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     /// Sends a packet to the selected sockets on this server, then into the queues of other servers.
-    pub(super) fn emit(&self, mut packet: Packet, opts: &BroadcastOptions) -> Result<(), BroadcastError> {
+    pub(super) fn emit(&self, packet: Packet, opts: &BroadcastOptions) -> Result<(), BroadcastError> {
         self.check_name(&packet).map_err(AdapterError::from)?;
-        let mut log = self.log_for(opts);
-        let mark = match &mut log {
-            Some(log) => event_mut(&mut packet).and_then(|event| log.mark(event)),
-            None => {
-                self.escape(&mut packet);
-                None
+        let (engine, message) = (&self.ctr.engine, self.message(&packet, opts).map_err(AdapterError::from)?);
+        let deliver = |gate: Option<&mut Gate<'_>>| {
+            self.here(opts).map_or(Ok(()), |here| self.deliver_here(packet, here, None, gate))
+        };
+        let here = match message {
+            None => deliver(None),
+            Some((Ask { to, targets: Targets::SocketIoServer(server), .. }, payload)) => {
+                let (here, servers) = (deliver(None), servers());
+                engine.router.emit(&servers, &[servers.room(server)], to, &payload);
+                here
+            }
+            Some((Ask { to, .. }, payload)) => {
+                let source = if self.ctr.keeps { Source::Adapter } else { Source::Unkept };
+                let rooms = engine.router.event_rooms(&self.ns, &opts.rooms);
+                engine.publish(source, &self.ns, &rooms, &to, &payload, deliver).0
             }
         };
-        let message = self.message(&packet, opts).map_err(AdapterError::from)?;
-        if let (Some(log), Some(mark), Some((ask, payload))) = (&mut log, mark, &message) {
-            log.keep(log.kept.message(mark, &ask.to, payload, None));
-        }
-        let here = self
-            .here(opts)
-            .map_or(Ok(()), |here| self.local.broadcast(packet, self.but_returning(mark, here)));
-        if let Some((Ask { to, targets, .. }, payload)) = message {
-            let router = &self.ctr.engine.router;
-            if let Targets::SocketIoServer(server) = targets {
-                let servers = servers();
-                router.emit(&servers, &[servers.room(server)], to, &payload);
-            } else {
-                let rooms = router.event_rooms(&self.ns, &opts.rooms);
-                router.emit_and_keep(&self.ns, &rooms, to, &payload, mark.is_some());
-            }
-        }
-        drop(log);
         if let (Err(errors), Some(opts)) = (&here, self.here(opts)) {
             self.dropped(opts, errors);
         }
         match here {
             Err(errors) if !errors.is_empty() => Err(BroadcastError::Socket(errors)),
             _ => Ok(()),
-        }
-    }
-
-    /// Lets nothing in an event without a mark look like one to clients.
-    fn escape(&self, packet: &mut Packet) {
-        if self.kept.get().is_some() {
-            event_mut(packet).map(marks::escape);
         }
     }
 
@@ -101,20 +86,26 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let Some(mut ask) = self.ask(Op::Deliver, opts, &[]) else { return Ok(None) };
         let (payload, attachments) = encode_value(event(packet)?);
         ask.to.attachments = attachments;
-        self.ctr.engine.check(&ask, payload.len()).map_err(EmitError::from)?;
+        self.ctr
+            .engine
+            .check(&ask, payload.len() + self.ctr.engine.replay.offset_bytes())
+            .map_err(EmitError::from)?;
         Ok(Some((ask, payload)))
     }
 
     /// Sends a packet to the selected sockets here and on other servers. Returns the stream of all acknowledgements.
     pub(super) fn emit_with_ack(
         &self,
-        mut packet: Packet,
+        packet: Packet,
         opts: &BroadcastOptions,
         timeout: Option<Duration>,
     ) -> Result<AckStream<E>, AskError> {
         self.check_name(&packet)?;
-        self.escape(&mut packet);
-        let message = self.message(&packet, opts)?;
+        // All sockets get the same packet, so it is escaped only while 0.2.0 is involved.
+        let is_for_legacy = self.ctr.keeps && self.ctr.engine.replay.has_legacy_peer();
+        let for_servers = is_for_legacy.then(|| self.escaped(&packet)).flatten();
+        let message = self.message(for_servers.as_ref().unwrap_or(&packet), opts)?;
+        let packet = self.escaped_for_legacy(&packet).unwrap_or(packet);
         let mut acks = None;
         let emit_here =
             || acks = self.here(opts).map(|here| self.local.broadcast_with_ack(packet, here, timeout).0);
@@ -183,13 +174,6 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             ..everyone(self.ns.path(), self.kind)
         };
         Some(Ask { op, names: names.iter().map(AsRef::as_ref).collect(), to, targets, here: false })
-    }
-}
-
-fn event_mut(packet: &mut Packet) -> Option<&mut Value> {
-    match &mut packet.inner {
-        PacketData::Event(value, None) | PacketData::BinaryEvent(value, None) => Some(value),
-        _ => None,
     }
 }
 

@@ -18,13 +18,19 @@ use super::acks::{AfterPause, answer_all};
 use super::adapter::{RoomcastAdapter, everyone};
 use super::members::RoomMembers;
 use crate::engine::presence::{InformedRoom, Listing};
-use crate::engine::{Adapter, Ask, CLOSE, JOIN_GRACE_US, Reply, Request, Targets, everyone as everyone_in};
+use crate::engine::{Adapter, Ask, CLOSE, Gate, Reply, Request, Targets, everyone as everyone_in};
 use crate::peers::peer::count;
 use crate::wire::events::{check_encoded, decode_value};
 use crate::wire::{BroadcastHead, EndStatus, FrameError, Op, PayloadKind, RoomRecord, SocketRecord, parts};
 
 impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
-    fn deliver(&self, head: &BroadcastHead<'_>, payload: &Bytes, late_us: Option<u64>) {
+    fn deliver(
+        &self,
+        head: &BroadcastHead<'_>,
+        payload: &Bytes,
+        late_us: Option<u64>,
+        gate: Option<&mut Gate<'_>>,
+    ) {
         if !self.is_meant(head) || head.kind == PayloadKind::Native {
             return;
         }
@@ -32,12 +38,7 @@ impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
             self.packet(head, payload).and_then(|packet| Ok((packet, self.by_id(options(head)?))));
         match broadcast {
             Ok((packet, opts)) => {
-                let (log, mark) =
-                    self.kept.get().and_then(|kept| kept.receive(head, payload, late_us)).unzip();
-                let opts = self.but_returning(mark, opts);
-                let deliver = |opts| self.local.broadcast(packet, opts);
-                let delivered = self.there_before(late_us, JOIN_GRACE_US, opts, deliver);
-                drop(log);
+                let delivered = self.deliver_here(packet, opts, late_us, gate);
                 if let (Err(errors), Ok(opts)) = (delivered, options(head)) {
                     self.dropped(self.by_id(opts), &errors);
                 }
@@ -149,7 +150,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
 
     /// Calls `action` for the selected sockets that were there before `late_us`, if this time is set: see [`Request::late_us`]. Newer sockets
     /// are put into a temporary room, which is excepted. Joins up to `grace_us` later count as earlier ones.
-    fn there_before<T>(
+    pub(super) fn there_before<T>(
         &self,
         late_us: Option<u64>,
         grace_us: u64,
@@ -190,7 +191,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     /// The sockets that connected after `connected_us`, or joined the first of these rooms after `joined_us`.
-    fn newer(&self, rooms: &[Room], connected_us: u64, joined_us: u64) -> Vec<Sid> {
+    pub(super) fn newer(&self, rooms: &[Room], connected_us: u64, joined_us: u64) -> Vec<Sid> {
         let members = self.members.lock();
         let mut newer = members.connected_since(connected_us);
         if !rooms.is_empty() && members.joined_us > joined_us {
@@ -215,6 +216,10 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             Op::Deliver if to.kind == PayloadKind::Native => {}
             Op::Deliver => {
                 let packet = self.packet(to, request.payload)?;
+                // Beside a 0.2.0 server, the sender has escaped it.
+                let escaped =
+                    self.escaped_for_legacy(&packet).filter(|_| !self.ctr.engine.replay.has_legacy_peer());
+                let packet = escaped.unwrap_or(packet);
                 // The packet is sent at once, in order with broadcasts. A task collects the acknowledgements.
                 let (acks, _) = self.local.broadcast_with_ack(packet, opts, head.timeout());
                 reply.spawn(answer_all(AfterPause::new(acks, self.ctr.run_time()), reply.clone()));

@@ -5,7 +5,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::ptr;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use ::socketioxide::ack::AckStream;
 use ::socketioxide::adapter::Adapter;
@@ -17,13 +17,14 @@ use bytes::Bytes;
 use serde::Serialize;
 use socketioxide_core::Value;
 use socketioxide_core::adapter::{Room, RoomParam};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::adapter::adapter_behind;
 use super::members::Connection;
-use super::returns::is_for_returns;
+use super::replay::room_names;
 use crate::engine::DataError;
-use crate::engine::missed::returns::{Return, Returning};
+use crate::engine::replay::{Incomplete, Session};
 use crate::native::EmitError;
 use crate::tasks;
 use crate::wire::events;
@@ -78,42 +79,48 @@ impl<A: Adapter> SocketRef<A> {
             return;
         }
         adapter.join(self.id, rooms.into_room_iter().collect(), None);
-        // socketioxide removes the rooms of a socket when it disconnects, so a later join would stay for ever. A socket that was never
-        // connected is still in a middleware, or its client was fast and has sent an event already.
-        let was_connected = || self.was_connected || adapter.is_going(self.id);
-        if !self.connected() && was_connected() && !adapter.is_here(self.id) {
-            adapter.leave_all(self.id);
-        }
+        self.undo_join_if_gone(&adapter);
     }
 
-    /// Joins rooms, as [`join`](Self::join). If the client was in them a moment ago, on this server or another one, it first gets what it has
-    /// missed there, in order and before newer messages. Returns whether that is everything.
+    /// Joins rooms, as [`join`](Self::join), and replays the broadcasts that the client has missed there, on this server or another one. They
+    /// come in order and before newer ones. Returns whether the replay is complete; [`rejoin_since`](Self::rejoin_since) also says why not.
     ///
     /// This needs [`keep_missed`](super::RoomcastAdapterCtr::keep_missed) and a page with `keepUp`, which is in the npm package `roomcast`;
-    /// without them it is a plain join. Await it in the connect handler, or wherever the client joins a room. In a middleware, which runs
-    /// before the client is connected, it returns `true` at once, and the client gets everything when it is connected. The event `rejoined`
-    /// tells the page whether something is missing.
+    /// without them it is a plain join. The socket is a member as soon as the future is polled. In a middleware, the future ends with the
+    /// verdict, and the messages follow when the client is connected. If the future is dropped, the replay goes on.
     ///
     /// A client gets nothing from before it was first in a room, whatever it says that it has seen.
+    #[doc(alias = "replay")]
     pub async fn rejoin(&self, rooms: impl RoomParam) -> bool {
-        let mut rooms: Vec<Room> = rooms.into_room_iter().collect();
-        let (adapter, returns) = (self.adapter(), self.extensions.get::<Returns<A>>());
-        let (Some(adapter), Some(Returns { of, socket })) = (&adapter, returns) else {
-            adapter.iter().for_each(|adapter| adapter.warn_without_history());
+        self.rejoin_since(rooms, None).await.is_ok()
+    }
+
+    /// As [`rejoin`](Self::rejoin), but replays nothing from before `since`. Pass the time at which the user was last admitted to the rooms: a
+    /// page that was removed while it was offline still has its old ticket.
+    ///
+    /// # Errors
+    /// Why the replay may lack messages. The socket has joined, and gets all that is left.
+    pub async fn rejoin_since(
+        &self,
+        rooms: impl RoomParam,
+        since: impl Into<Option<SystemTime>>,
+    ) -> Result<(), Incomplete> {
+        let (adapter, session) = (self.adapter(), self.extensions.get::<Arc<Session>>());
+        let (Some(adapter), Some(session)) = (&adapter, session) else {
+            adapter.iter().for_each(|adapter| adapter.warn_without_replay());
             self.join(rooms);
-            return true;
+            return Ok(());
         };
         if self.is_replaced(adapter) {
-            return true;
+            return Ok(());
         }
-        // An earlier call makes the client join when it has what it missed.
-        rooms.retain(|room| !adapter.is_coming(self.id, room));
-        let begun = Return::new(adapter, self.id, &of, rooms.into_iter().map(Some).collect());
-        if self.connected() || self.was_connected {
-            return begun.finish().await;
-        }
-        finish_when_connected(socket, begun);
-        true
+        let rooms: Vec<Room> = rooms.into_room_iter().collect();
+        let (names, (end, verdict)) = (room_names(&rooms), oneshot::channel());
+        session.rejoin(&names, since.into(), |verdict| _ = end.send(verdict));
+        adapter.add_to_rooms(self.id, rooms, None);
+        session.joined(&names);
+        self.undo_join_if_gone(adapter);
+        verdict.await.unwrap_or(Err(Incomplete::Pending))
     }
 
     /// Leaves rooms.
@@ -130,7 +137,7 @@ impl<A: Adapter> SocketRef<A> {
         match self.adapter() {
             Some(adapter) if self.is_replaced(&adapter) => {}
             Some(adapter) => {
-                adapter.leave(self.id, [self.rooms(), adapter.coming(self.id)].concat());
+                adapter.session(self.id).inspect(|session| session.leave_all());
                 adapter.leave_all(self.id);
             }
             None => self.socket.leave_all(),
@@ -142,7 +149,6 @@ impl<A: Adapter> SocketRef<A> {
         let mut rooms = Vec::new();
         // Called in this way, it does not count as a use of socketioxide's own `SocketRef`.
         adapter_behind(|| rooms = self.socket.rooms());
-        rooms.retain(|room| !is_for_returns(room));
         rooms
     }
 
@@ -207,6 +213,7 @@ impl<A: Adapter> SocketRef<A> {
     /// disconnects. Replaces the entries of an earlier socket with the same id.
     fn seen_connecting(&self, socket: &Arc<Socket<A>>, auth: Option<&Value>) {
         let Some(adapter) = self.adapter() else { return };
+        self.begin_replay(&adapter, socket, auth);
         let now_us = adapter.ctr.engine.router.rooms.now_us();
         let mut members = adapter.members.lock();
         let known = members.known.get(&self.id);
@@ -230,11 +237,30 @@ impl<A: Adapter> SocketRef<A> {
         drop(members);
         let events = adapter.ctr.engine.presence_events.of(adapter.ns.path());
         events.iter().for_each(|event| socket.answer(event));
-        if let Some(of) = adapter.read_auth(auth) {
-            self.extensions.insert(Returns { of: Arc::clone(&of), socket: Arc::downgrade(socket) });
-            // Messages to everybody come without a call of the application.
-            let begun = Return::new(&adapter, self.id, &of, vec![None]);
-            finish_when_connected(Arc::downgrade(socket), begun);
+    }
+
+    /// Opens the session of a client that asks for replay, and tells it when the client is connected.
+    fn begin_replay(&self, adapter: &super::Adapter, socket: &Arc<Socket<A>>, auth: Option<&Value>) {
+        if self.extensions.get::<Noted>().is_none()
+            && let Some(session) = adapter.open_session(self.id, auth, self.was_connected)
+        {
+            self.extensions.insert(session);
+            if !self.was_connected {
+                // The connect handler may take no `SocketRef`.
+                tasks::spawn(wait_until_connected(Arc::downgrade(socket)));
+            }
+        }
+        if let Some(session) = self.extensions.get::<Arc<Session>>().filter(|_| self.was_connected) {
+            session.connected();
+        }
+    }
+
+    /// socketioxide removes the rooms of a socket when it disconnects, so a later join would stay for ever. A socket that was never connected
+    /// is still in a middleware, or its client was fast and has sent an event already.
+    fn undo_join_if_gone(&self, adapter: &super::Adapter) {
+        let was_connected = || self.was_connected || adapter.is_going(self.id);
+        if !self.connected() && was_connected() && !adapter.is_here(self.id) {
+            adapter.leave_all(self.id);
         }
     }
 
@@ -260,34 +286,19 @@ fn check_name(event: &str) -> Result<(), ParserError> {
 #[derive(Clone)]
 struct Data(Arc<Bytes>);
 
-/// What the client says that it has seen. Stored in the extensions of its socket.
-pub(super) struct Returns<A: Adapter> {
-    pub(super) of: Arc<Returning>,
-    socket: Weak<Socket<A>>,
-}
-
-impl<A: Adapter> Clone for Returns<A> {
-    fn clone(&self) -> Self {
-        Self { of: Arc::clone(&self.of), socket: Weak::clone(&self.socket) }
-    }
-}
-
-/// Waits until a client is connected, because socketioxide sends it nothing before, and finishes its return.
-fn finish_when_connected<A: Adapter>(socket: Weak<Socket<A>>, begun: Return<super::Adapter>) {
-    tasks::spawn(async move {
-        let began = Instant::now();
-        // `None` if a middleware has rejected the client.
-        while let Some(is_connected) = socket.upgrade().map(|socket| socket.connected())
-            && began.elapsed() < CONNECT_TIMEOUT
-        {
-            if is_connected {
-                begun.finish().await;
-                return;
-            }
-            // The longer a middleware takes, the longer the pause: thousands of clients may wait.
-            sleep(CONNECT_PAUSE.max(began.elapsed() / 16)).await;
+/// Tells the session of a socket when the middlewares have let it in, because socketioxide sends it nothing before.
+async fn wait_until_connected<A: Adapter>(socket: Weak<Socket<A>>) {
+    let began = Instant::now();
+    // `None` if a middleware has rejected the client.
+    while let Some(socket) = socket.upgrade().filter(|_| began.elapsed() < CONNECT_TIMEOUT) {
+        if socket.connected() {
+            socket.extensions.get::<Arc<Session>>().inspect(|session| session.connected());
+            return;
         }
-    });
+        drop(socket);
+        // The longer a middleware takes, the longer the pause: thousands of clients may wait.
+        sleep(CONNECT_PAUSE.max(began.elapsed() / 16)).await;
+    }
 }
 
 /// Stored in the extensions of a socket when the time of its connection has been noted.

@@ -7,6 +7,7 @@ use std::fmt::Write;
 
 use super::report::{COUNTERS, LinkReport, Report, Traffic};
 use crate::event::MemberState;
+use crate::router::counters::REPLAY_VERDICTS;
 
 /// A metric without labels of its own: its name after `roomcast_`, its help text and its value.
 type Plain<R> = (&'static str, &'static str, fn(&R) -> f64);
@@ -24,7 +25,7 @@ const SERVER: &[Plain<Report>] = &[
     ("outbox_limit_bytes", "The most memory that messages for other servers may take together", |r| r.memory.limit as f64),
     ("outbox_memory_bytes", "The memory that messages for other servers take, each counted once", |r| r.memory.used as f64),
     ("recent_bytes", "The part of this memory that is kept for clients whose join is still on its way", |r| r.memory.recent as f64),
-    ("missed_bytes", "The memory of what clients can get that come back", |r| r.memory.missed as f64),
+    ("missed_bytes", "Bytes held in the replay log", |r| r.memory.missed as f64),
     ("gossip_digest_nodes", "Incarnations of servers that each gossip message lists", |r| r.gossip_nodes as f64),
 ];
 
@@ -111,6 +112,14 @@ impl Page {
             "Messages that clients missed on the way to and from other servers",
             ["direction"],
             lost,
+        );
+        let verdicts =
+            REPLAY_VERDICTS.map(|verdict| ([verdict], report.counter(&format!("replays_{verdict}"))));
+        self.add(
+            "replays_total",
+            "Replays of a room to a client that reconnected, by verdict",
+            ["verdict"],
+            verdicts,
         );
         let pending =
             [(["asked"], report.requests_asked as f64), (["answering"], report.requests_answering as f64)];

@@ -14,7 +14,7 @@ use crate::membership::membership::own_facts;
 use crate::node::Node;
 use crate::peers::peer::{LinkState, Peer, counters};
 use crate::router::Router;
-use crate::router::counters::Counters;
+use crate::router::counters::{Counters, REPLAY_VERDICTS};
 use crate::wire::Kind;
 
 /// The status of a server, and the cluster as that server sees it. This is the answer to `GET /status`.
@@ -187,6 +187,7 @@ pub(super) const COUNTERS: &[Counter] = &[
     ("requests_rejected", "Requests of other servers that were rejected because of the limit", |c| get(&c.requests_rejected)),
     ("watches_refused", "Rooms that could not be watched for their clients, because too many are watched", |c| get(&c.watches_refused)),
     ("clients_left_out", "Clients that were left out of the list of a watched room, because it was full", |c| get(&c.clients_left_out)),
+    ("replay_malformed", "Clients whose handshake had a malformed `roomcast` field", |c| get(&c.replay_malformed)),
     ("dials_failed", "Dials that did not end in a link", |c| get(&c.dials_failed)),
     ("connections_rejected", "Incoming connections that were rejected", |c| get(&c.rejected)),
     ("violations", "Links that ended because the other side broke the protocol", |c| get(&c.violations)),
@@ -206,6 +207,10 @@ impl Report {
             ("lost_sent", get(&counters.lost[0])),
             ("lost_received", get(&counters.lost[1])),
         ];
+        let replays = REPLAY_VERDICTS
+            .map(|verdict| format!("replays_{verdict}"))
+            .into_iter()
+            .zip(counters.replays.iter().map(get));
         let changes =
             MemberState::ALL.map(MemberState::name).into_iter().chain(["joined", "restarted", "left"]);
         Self {
@@ -227,14 +232,18 @@ impl Report {
                 limit: router.budget.limit as u64,
                 recent: router.rooms.routes.recent_bytes() as u64,
                 #[cfg(feature = "events")]
-                missed: node.engine().missed.bytes.load(Ordering::Relaxed) as u64,
+                missed: node.engine().replay.bytes() as u64,
                 #[cfg(not(feature = "events"))]
                 missed: 0,
             },
             requests_asked: asked as u64,
             requests_answering: answering as u64,
             gossip_nodes: node.inner.gossip.as_ref().map_or(0, |gossip| gossip.incarnations()) as u64,
-            counters: named.chain(by_label).map(|(name, count)| (name.to_owned(), count)).collect(),
+            counters: named
+                .chain(by_label)
+                .map(|(name, count)| (name.to_owned(), count))
+                .chain(replays)
+                .collect(),
             member_changes: changes.map(str::to_owned).zip(counters.members.iter().map(get)).collect(),
         }
     }

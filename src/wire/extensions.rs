@@ -27,6 +27,8 @@ pub(crate) enum Extension {
     Placed = 7,
     /// The server can read [`Head::Missed`](super::Head::Missed).
     Missed = 8,
+    /// The server answers the backfills of replay with a logical clock and a ledger, and flags the broadcasts that end with an offset.
+    Replay = 9,
 }
 
 /// The bytes of [`Extension::Detours`] on a connection for detours.
@@ -68,6 +70,7 @@ pub(crate) fn encode(is_for_detours: bool) -> Vec<u8> {
         (Extension::Presence, b""),
         (Extension::Placed, b""),
         (Extension::Missed, b""),
+        (Extension::Replay, b""),
     ] {
         if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
             out.extend_from_slice(&encoded);

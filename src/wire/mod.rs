@@ -36,8 +36,6 @@ mod frame;
 mod head;
 pub(crate) mod list;
 pub(crate) mod long;
-#[cfg(feature = "events")]
-pub(crate) mod marks;
 mod watch_clients;
 
 use bincode::config::Configuration;

@@ -296,12 +296,13 @@ async fn the_tutorial_works() {
     };
     let script = block(page, "sh", "client.mjs <<'END'");
     let script = script.split_once("<<'END'\n").unwrap().1.split_once("END\n").unwrap().0.to_owned();
-    let client = |port: u16| {
+    let client_of = |script: &str, port: u16| {
         let mut command = Command::new(&node);
-        command.current_dir(JS).args(["--input-type=module", "-e", &script, "client.mjs"]);
+        command.current_dir(JS).args(["--input-type=module", "-e", script, "client.mjs"]);
         command.arg(format!("http://{ip}:{port}"));
         Process::spawn("client.mjs", command)
     };
+    let client = |port: u16| client_of(&script, port);
     let servers: Vec<String> =
         blocks(page, "sh").into_iter().filter(|block| block.contains("cargo run --example hello")).collect();
     let [alone, a, b, c] = &servers[..] else { panic!("{servers:?}") };
@@ -313,7 +314,8 @@ async fn the_tutorial_works() {
     alone.end().await;
     drop(bob);
 
-    let (_a, b, c) = (start(a), start(b), start(c));
+    let start_c = || start(c);
+    let (_a, b, mut c) = (start(a), start(b), start_c());
     let mut bob = client(3003);
     hear_each_other(&mut ann, &mut bob, "across servers").await;
     b.signal("TERM").await;
@@ -332,6 +334,24 @@ async fn the_tutorial_works() {
     bob.line("> three").await;
     let heard = bob.lines_from(0);
     assert!(heard.ends_with(&lines.map(|line| format!("> {line}"))), "{heard:?}");
+
+    // With `keepUp`, a client gets the lines that were typed while its server was stopped.
+    if crate::nodejs::node().await.is_some() {
+        let folder = secret.with_extension("client").display().to_string();
+        let bundle = block(page, "sh", "bundle.mjs").replace("~/hello-client/roomcast", &folder);
+        let (is_success, printed) = sh(&format!("cd '{ROOT}'\n{}", bundle.split_once('\n').unwrap().1)).await;
+        assert!(is_success, "{printed}");
+        let script = script.clone() + &block(page, "js", "keepUp").replace("./roomcast", &folder);
+        let mut dora = client_of(&script, 3003);
+        hear_each_other(&mut ann, &mut dora, "with replay").await;
+        c.signal("INT").await;
+        c.end().await;
+        ann.write("while away").await;
+        carl.line("> while away").await;
+        let _c = start_c();
+        dora.line("> while away").await;
+        fs::remove_dir_all(folder).unwrap();
+    }
     fs::remove_file(secret).unwrap();
 }
 

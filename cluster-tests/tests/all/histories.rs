@@ -1,444 +1,324 @@
-//! Clients that come back, in simulated clusters whose servers are killed, frozen and cut off: each of them has every message once, in order.
+//! Replay in simulated clusters: servers drain, crash, stall and are cut off, and an [`oracle`] judges every reconnect.
 //!
-//! `ROOMCAST_SEED=7 ROOMCAST_SEEDS=100` plays a hundred seeds from 7 on.
+//! `ROOMCAST_SEEDS=1000 cargo test --release -p roomcast-testing --test all histories::every_verdict` is the sweep.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::future::pending;
-use std::io;
-use std::sync::Arc;
+mod oracle;
+mod page;
+mod server;
+mod world;
+
 use std::time::Duration;
 
-use axum::Router;
-use axum::serve::Listener;
-use futures_util::{SinkExt, StreamExt};
-use parking_lot::Mutex;
-use roomcast::Node;
-use roomcast::socketioxide::{RoomcastAdapter, RoomcastAdapterCtr, SocketRef};
-use roomcast_testing::simulation::trace;
-use roomcast_testing::{Cluster, Setup};
-use serde_json::{Value, json};
-use socketioxide::SocketIo;
-use socketioxide::handler::ConnectHandler;
-use tokio::io::DuplexStream;
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::sleep;
-use tokio_tungstenite::client_async;
-use tokio_tungstenite::tungstenite::Message;
-
+use self::oracle::BUSY;
+use self::server::Source;
+use self::world::{CLIENTS, KEPT, LOBBY, World};
 use crate::seeded;
 
-const SERVERS: usize = 4;
-const CLIENTS: usize = 5;
-const ROOM: &str = "room";
-/// The time between two messages of a server.
-const PAUSE: Duration = Duration::from_millis(40);
-/// A killed server may not have sent its messages of this time.
-const UNSENT: u64 = 5;
-/// When the links between servers have sent what waited for them. A server that is killed before takes it with it, also for clients that stay
-/// connected.
-const MENDED: Duration = Duration::from_secs(3);
 const SECOND: Duration = Duration::from_secs(1);
-/// When a server that has stopped counts as dead.
-const DEAD: Duration = Duration::from_secs(11);
-/// How long clients may get messages late in the end.
-const END: Duration = Duration::from_secs(30);
-
-/// What a page remembers: as `keepUp` in `src/nodejs/lib/client.ts`.
-#[derive(Default)]
-struct Page {
-    seen: BTreeMap<String, u64>,
-    /// What it had seen when it was last in all its rooms, and when that was.
-    place: (BTreeMap<String, u64>, Duration),
-    was: Vec<String>,
-    tickets: BTreeMap<Option<String>, String>,
-    open: BTreeSet<Option<String>>,
-    marks: BTreeSet<String>,
-    /// The messages of each run, as they came.
-    got: BTreeMap<String, Vec<u64>>,
-    /// How often it was told that something is missing.
-    incomplete: usize,
-}
-
-impl Page {
-    /// What it says when it connects.
-    fn says(&mut self, now: Duration, since: Duration) -> Value {
-        if self.open.is_empty() {
-            self.place = (self.seen.clone(), since);
-        }
-        self.open = self.tickets.keys().cloned().collect();
-        let away = (now - self.place.1).as_millis();
-        let tickets: Vec<_> = self.tickets.iter().collect();
-        json!({ "seen": self.place.0, "away": away as u64, "was": self.was, "tickets": tickets })
-    }
-
-    fn hears(&mut self, mut event: Vec<Value>) {
-        if event[0] == "rejoined" {
-            let room = event[1].as_str().map(str::to_owned);
-            self.open.remove(&room);
-            match event[2].as_str() {
-                Some(ticket) => self.tickets.insert(room, ticket.to_owned()),
-                None => self.tickets.remove(&room),
-            };
-            self.incomplete += usize::from(event[3] == false);
-            return;
-        }
-        let mark = event.pop().unwrap()["~"].as_str().expect("every message has a mark").to_owned();
-        let (run, number) = mark.split_once('.').unwrap();
-        let last = self.seen.entry(run.to_owned()).or_default();
-        *last = number.parse::<u64>().unwrap().max(*last);
-        if self.marks.insert(mark) {
-            let name = event[1].as_str().unwrap().to_owned();
-            self.got.entry(name).or_default().push(event[2].as_u64().unwrap());
-        }
-    }
-}
-
-/// Takes connections from the memory of a simulated server.
-struct Connections(mpsc::UnboundedReceiver<DuplexStream>);
-
-impl Listener for Connections {
-    type Io = DuplexStream;
-    type Addr = ();
-
-    async fn accept(&mut self) -> (DuplexStream, ()) {
-        match self.0.recv().await {
-            Some(connection) => (connection, ()),
-            None => pending().await,
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// The last message of each run of a server.
-type Said = Arc<Mutex<BTreeMap<String, u64>>>;
-type Door = mpsc::UnboundedSender<DuplexStream>;
-
-/// Serves clients on a server, which says a numbered message again and again.
-async fn serve(node: Node, said: Said) -> Door {
-    let adapter = RoomcastAdapterCtr::new(&node).keep_missed();
-    let builder = SocketIo::builder().max_buffer_size(4096).with_adapter::<RoomcastAdapter<_>>(adapter);
-    let (layer, io) = builder.build_layer();
-    let prepare = async |_: SocketRef| Ok::<_, std::convert::Infallible>(());
-    let joins = async |socket: SocketRef| _ = socket.rejoin(ROOM).await;
-    io.ns("/", joins.with(prepare)).await.unwrap();
-    let (door, connections) = mpsc::unbounded_channel();
-    tokio::spawn(async { axum::serve(Connections(connections), Router::new().layer(layer)).await });
-    let name = format!("{}:{}", node.id(), node.incarnation());
-    tokio::spawn(async move {
-        for number in 1.. {
-            sleep(PAUSE).await;
-            said.lock().insert(name.clone(), number);
-            let _ = io.to(ROOM).emit("said", &(&name, number)).await;
-        }
-    });
-    door
-}
-
-/// Connects a page until the result is dropped.
-async fn connect(door: Door, page: Arc<Mutex<Page>>, says: Value) -> oneshot::Sender<()> {
-    let (near, far) = tokio::io::duplex(1 << 20);
-    door.send(far).unwrap();
-    let (cut, mut is_cut) = oneshot::channel();
-    tokio::spawn(async move {
-        let url = "ws://server/socket.io/?EIO=4&transport=websocket";
-        let (mut socket, _) = client_async(url, near).await.unwrap();
-        loop {
-            let packet = tokio::select! {
-                _ = &mut is_cut => return,
-                Some(Ok(Message::Text(packet))) = socket.next() => packet,
-                else => return,
-            };
-            trace::line(format_args!("a client gets {packet}"));
-            let answer = match &packet[..1] {
-                "0" => format!("40{}", json!({ "roomcast": says })),
-                "2" => "3".to_owned(),
-                _ => {
-                    let (kind, data) = packet.split_at(2);
-                    let data: Value = serde_json::from_str(data).unwrap();
-                    match kind {
-                        "40" => page.lock().was.push(data["sid"].as_str().unwrap().to_owned()),
-                        _ => page.lock().hears(data.as_array().unwrap().clone()),
-                    }
-                    continue;
-                }
-            };
-            if socket.send(Message::text(answer)).await.is_err() {
-                return;
-            }
-        }
-    });
-    cut
-}
-
-struct Clients {
-    doors: Vec<Door>,
-    said: Said,
-    /// The last messages of killed runs that have to arrive.
-    killed: BTreeMap<String, u64>,
-    pages: Vec<Arc<Mutex<Page>>>,
-    /// The server of each client, and the connection.
-    at: Vec<Option<(usize, oneshot::Sender<()>)>>,
-}
-
-impl Clients {
-    /// Serves clients on all servers. None is connected yet.
-    async fn of(cluster: &mut Cluster) -> Self {
-        let mut clients = Self {
-            doors: Vec::new(),
-            said: Arc::default(),
-            killed: BTreeMap::new(),
-            pages: (0..CLIENTS).map(|_| Arc::default()).collect(),
-            at: (0..CLIENTS).map(|_| None).collect(),
-        };
-        for server in 0..SERVERS {
-            clients.serve(cluster, server).await;
-        }
-        clients
-    }
-
-    /// A client that has last `heard` of its server at a time goes to one that runs, after a while.
-    async fn go(&mut self, cluster: &mut Cluster, client: usize, heard: Duration) {
-        self.at[client] = None;
-        let away = Duration::from_millis(cluster.pick(0..1500));
-        cluster.sleep(away).await;
-        let running: Vec<usize> = cluster.running().collect();
-        let server = running[cluster.pick(0..running.len() as u64) as usize];
-        self.arrive(cluster, client, server, heard).await;
-    }
-
-    async fn arrive(&mut self, cluster: &mut Cluster, client: usize, server: usize, heard: Duration) {
-        let (door, page) = (self.doors[server].clone(), Arc::clone(&self.pages[client]));
-        let now = cluster.now();
-        let says = page.lock().says(now, heard);
-        let cut = cluster.on(server, async move |_| connect(door, page, says).await).await;
-        self.at[client] = Some((server, cut));
-    }
-
-    /// The clients of a server that has just stopped go elsewhere.
-    async fn flee(&mut self, cluster: &mut Cluster, server: usize) {
-        let heard = cluster.now();
-        for client in 0..CLIENTS {
-            if self.at[client].as_ref().is_some_and(|(at, _)| *at == server) {
-                self.go(cluster, client, heard).await;
-            }
-        }
-    }
-
-    async fn serve(&mut self, cluster: &mut Cluster, server: usize) {
-        let said = Arc::clone(&self.said);
-        let door = cluster.on(server, async move |node| serve(node, said).await).await;
-        self.doors.truncate(server.max(self.doors.len()));
-        if server < self.doors.len() { self.doors[server] = door } else { self.doors.push(door) }
-    }
-
-    async fn disturb(&mut self, cluster: &mut Cluster) {
-        let server = cluster.pick(0..SERVERS as u64) as usize;
-        match cluster.pick(0..5) {
-            0 => {
-                cluster.kill(server).await;
-                let start = format!("s{server}:");
-                let said = self.said.lock().clone();
-                let last = said.into_iter().filter(|(name, _)| name.starts_with(&start));
-                for (name, last) in last {
-                    self.killed.entry(name).or_insert(last.saturating_sub(UNSENT));
-                }
-                self.flee(cluster, server).await;
-                cluster.restart(server).await;
-                self.serve(cluster, server).await;
-            }
-            1 => {
-                cluster.freeze(server).await;
-                self.flee(cluster, server).await;
-                let time = Duration::from_millis(cluster.pick(0..2000));
-                cluster.sleep(time).await;
-                cluster.thaw(server).await;
-                cluster.sleep(MENDED).await;
-            }
-            2 => {
-                cluster.isolate(server).await;
-                let now = cluster.now();
-                self.go(cluster, server % CLIENTS, now).await;
-                let time = Duration::from_millis(cluster.pick(0..2000));
-                cluster.sleep(time).await;
-                cluster.heal().await;
-                cluster.sleep(MENDED).await;
-            }
-            _ => {
-                let (client, now) = (cluster.pick(0..CLIENTS as u64) as usize, cluster.now());
-                self.go(cluster, client, now).await;
-            }
-        }
-        let time = Duration::from_millis(cluster.pick(0..1500));
-        cluster.sleep(time).await;
-    }
-
-    /// What is wrong with what a page got.
-    fn wrong(&self, page: &Page) -> Vec<String> {
-        let mut wrong = Vec::new();
-        for (name, last) in self.said.lock().iter() {
-            // The last one is still on its way.
-            let last = self.killed.get(name).copied().unwrap_or(last.saturating_sub(UNSENT));
-            let got = page.got.get(name).map_or(&[][..], Vec::as_slice);
-            if !got.is_sorted() {
-                wrong.push(format!("{name}: out of order"));
-            }
-            let got: BTreeSet<u64> = got.iter().copied().collect();
-            let first = got.first().copied().unwrap_or(1);
-            let missed: Vec<_> = (first..=last).filter(|number| !got.contains(number)).collect();
-            if !missed.is_empty() {
-                wrong.push(format!(
-                    "{name}: {} missed, as {:?}",
-                    missed.len(),
-                    &missed[..missed.len().min(9)]
-                ));
-            }
-        }
-        wrong
-    }
-}
-
-fn play(seed: u64) {
-    let setup = Setup { servers: SERVERS, seed, ..Setup::default() };
-    Cluster::simulate(setup, async |cluster| {
-        let mut clients = Clients::of(cluster).await;
-        for client in 0..CLIENTS {
-            clients.go(cluster, client, Duration::ZERO).await;
-        }
-        cluster.sleep(Duration::from_secs(1)).await;
-        for _ in 0..20 {
-            clients.disturb(cluster).await;
-        }
-        cluster.sleep(END).await;
-        for (client, page) in clients.pages.iter().enumerate() {
-            let page = page.lock();
-            let wrong = clients.wrong(&page);
-            assert!(wrong.is_empty(), "seed {seed}, client {client}: {wrong:#?}");
-            assert_eq!(
-                page.incomplete, 0,
-                "seed {seed}, client {client} has everything, and is told otherwise"
-            );
-        }
-    });
-}
+const FAULTS: usize = 9;
 
 #[test]
-fn clients_that_move_between_disturbed_servers_have_every_message() {
-    seeded::play([2], play);
+fn every_verdict_is_right_whatever_happens() {
+    seeded::play([2, 3], anything);
 }
 
 #[test]
 fn a_seed_repeats_what_clients_get() {
-    seeded::play_twice(1, play);
+    seeded::play_twice(1, anything);
 }
 
-fn simulate(test: impl AsyncFn(&mut Cluster) + Sync) {
-    seeded::play([1], |seed| {
-        _ = Cluster::simulate(Setup { servers: SERVERS, seed, ..Setup::default() }, &test)
+fn anything(seed: u64) {
+    world::play(seed, async |world| {
+        for _ in 0..FAULTS {
+            let client = world.cluster.pick(0..CLIENTS as u64) as usize;
+            disturb_client(world, client).await;
+            disturb_cluster(world).await;
+            world.run_ms(0..2_000).await;
+            // Idle pages get neither messages nor positions for long.
+            world.rate = world.pick(&[0, 5, 40, 40, 100]);
+        }
     });
 }
 
-/// The first client has missed a second of messages when its server stops, and is back on the next server before anybody knows that.
-async fn back_early(cluster: &mut Cluster, stop: impl AsyncFnOnce(&mut Cluster)) -> Clients {
-    let mut clients = Clients::of(cluster).await;
-    clients.arrive(cluster, 0, 0, Duration::ZERO).await;
-    cluster.sleep(SECOND).await;
-    let heard = cluster.now();
-    clients.at[0] = None;
-    cluster.sleep(SECOND).await;
-    stop(cluster).await;
-    clients.arrive(cluster, 0, 1, heard).await;
-    clients
+async fn disturb_client(world: &mut World<'_>, client: usize) {
+    let room = format!("added {}", world.now().as_millis());
+    match world.cluster.pick(0..8) {
+        0 | 1 => {
+            let away = world.pick_ms(0..8_000);
+            world.disconnect(client, away);
+        }
+        2 => {
+            let away = world.pick_ms(10_000..30_000);
+            world.disconnect(client, away);
+        }
+        3 => world.clients[client].asleep_until = world.now() + world.pick_ms(0..10_000),
+        4 => world.add(client, &room),
+        5 => {
+            if let Some(room) = world.rooms_of(client).pop().filter(|room| room.starts_with("added")) {
+                world.remove(client, &room);
+            }
+        }
+        // Its replays break off.
+        6 => {
+            for _ in 0..3 {
+                let away = world.pick_ms(0..600);
+                world.disconnect(client, away);
+                world.run(away).await;
+                world.run_ms(20..200).await;
+            }
+        }
+        _ => {
+            let server = world.any_server();
+            world.say(server, Some(LOBBY), Source::Unkept);
+        }
+    }
+}
+
+async fn disturb_cluster(world: &mut World<'_>) {
+    let (server, has_others) = (world.any_server(), world.serving().len() > 1);
+    let longest = world.pick(&[2_000, 2_000, 9_000, 25_000]);
+    match world.cluster.pick(0..10) {
+        0 | 1 => roll_out(world).await,
+        2 if has_others => {
+            world.drain(server);
+            world.drained().await;
+        }
+        3 | 4 if has_others => world.kill(server).await,
+        5 if has_others => {
+            let silence = world.stall(server).await;
+            world.run_ms(0..longest).await;
+            world.resume(silence).await;
+            world.run_ms(3_000..4_000).await;
+        }
+        6 => {
+            let silence = world.isolate(server).await;
+            let (client, away) = (world.cluster.pick(0..CLIENTS as u64) as usize, world.pick_ms(0..longest));
+            world.disconnect(client, away);
+            world.run_ms(0..longest).await;
+            world.resume(silence).await;
+            world.run_ms(3_000..4_000).await;
+        }
+        7 => {
+            let by = world.pick_ms(100..60_000);
+            world.jump_clock(server, by);
+        }
+        8 => {
+            world.is_busy = true;
+            let away = world.pick_ms(0..5_000);
+            world.disconnect(0, away);
+            world.run_ms(2_000..5_000).await;
+            world.is_busy = false;
+        }
+        _ => {}
+    }
+    while world.serving().len() < 3 && world.cluster.pick(0..4) > 0 {
+        start_one(world).await;
+    }
+}
+
+async fn start_one(world: &mut World<'_>) {
+    let (server, skew_ms) = (world.pick(&world.unused()), world.pick(&[0, 0, 0, 0, 30, -30, -5_000]));
+    world.start(server, skew_ms).await;
+}
+
+/// Replaces all servers, with any surge and at any speed.
+async fn roll_out(world: &mut World<'_>) {
+    let (old, surge, pause) = (world.serving(), world.pick(&[1, 3]), world.pick(&[1, 50, 1_000]));
+    for batch in old.chunks(surge) {
+        while world.unused().len() < batch.len() {
+            world.run_ms(20..21).await;
+        }
+        for _ in batch {
+            start_one(world).await;
+        }
+        for server in batch {
+            world.drain(*server);
+            world.run_ms(0..pause).await;
+        }
+    }
+    world.drained().await;
+}
+
+/// Plays a directed test with one seed. The oracle judges it, too.
+fn directed(test: impl AsyncFn(&mut World<'_>) + Sync) {
+    seeded::play([1], |seed| world::play(seed, &test));
+}
+
+/// Brings a client back, and returns the reasons that it has been given so far.
+async fn reconnect(world: &mut World<'_>, client: usize) -> Vec<String> {
+    world.clients[client].back.0 = world.now();
+    let end = world.now() + 30 * SECOND;
+    while !world.is_live(client) {
+        assert!(world.now() < end, "client {client} gets no verdict");
+        world.run_ms(20..21).await;
+    }
+    let mut reasons: Vec<String> =
+        world.clients[client].witness.reasons().into_iter().map(str::to_owned).collect();
+    reasons.dedup();
+    reasons
+}
+
+/// Client 0 is in all its rooms, and then stays away until [`reconnect`].
+async fn go_away(world: &mut World<'_>) {
+    reconnect(world, 0).await;
+    world.disconnect(0, 1_000 * SECOND);
+    world.run(SECOND).await;
 }
 
 #[test]
-fn a_dead_server_holds_nothing_back() {
-    simulate(async |cluster| {
-        let clients = back_early(cluster, async |cluster| cluster.kill(0).await).await;
-        cluster.sleep(DEAD).await;
-        assert_eq!(clients.wrong(&clients.pages[0].lock()), [""; 0]);
-        cluster.sleep(END).await;
-        let page = clients.pages[0].lock();
-        assert!(page.open.is_empty(), "the page has not heard that it is back in {:?}", page.open);
-        assert_eq!(page.incomplete, 0);
+fn a_gap_survives_all_servers_draining_at_once() {
+    directed(async |world| {
+        go_away(world).await;
+        for _ in 0..2 {
+            let old = world.serving();
+            for server in world.unused() {
+                world.start(server, 0).await;
+            }
+            old.into_iter().for_each(|server| world.drain(server));
+            world.drained().await;
+        }
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
     });
 }
 
-/// After a jump of a clock, it is not certain that the page has everything.
 #[test]
-fn a_dead_server_may_wake_up() {
-    seeded::play([1, 2], |seed| {
-        let jump = if seed.is_multiple_of(2) { 20 * SECOND } else { Duration::ZERO };
-        Cluster::simulate(Setup { servers: SERVERS, seed, ..Setup::default() }, async |cluster| {
-            let clients = back_early(cluster, async |cluster| cluster.freeze(0).await).await;
-            cluster.sleep(DEAD).await;
-            assert!(!clients.pages[0].lock().open.is_empty(), "if it is cut off now, it has to begin again");
-            assert_eq!(clients.pages[0].lock().incomplete, 0);
-            cluster.thaw(0).await;
-            cluster.simulation().jump_clock(0, jump);
-            cluster.sleep(END).await;
-            let page = clients.pages[0].lock();
-            assert_eq!(page.incomplete > 0, !jump.is_zero());
-            assert!(page.incomplete > 0 || clients.wrong(&page).is_empty(), "{:#?}", clients.wrong(&page));
-        });
+fn a_gap_survives_one_crash_but_not_a_second_one() {
+    directed(async |world| {
+        go_away(world).await;
+        world.kill(0).await;
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
+        world.start(0, 0).await;
+        world.run(2 * SECOND).await;
+        go_away(world).await;
+        world.kill(1).await;
+        world.run(4 * SECOND).await;
+        world.kill(2).await;
+        assert_eq!(reconnect(world, 0).await, ["lost"]);
+    });
+}
+
+#[test]
+fn an_idle_page_has_the_whole_time_and_no_more() {
+    directed(async |world| {
+        reconnect(world, 0).await;
+        world.run(15 * SECOND).await;
+        world.disconnect(0, 1_000 * SECOND);
+        world.run(KEPT - 5 * SECOND).await;
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
+        go_away(world).await;
+        world.run(KEPT + SECOND).await;
+        assert_eq!(reconnect(world, 0).await, ["expired"]);
+    });
+}
+
+#[test]
+fn a_busy_room_evicts_only_its_own_messages() {
+    directed(async |world| {
+        go_away(world).await;
+        world.disconnect(4, 1_000 * SECOND);
+        world.is_busy = true;
+        world.run(4 * SECOND).await;
+        world.is_busy = false;
+        assert!(!world.rooms_of(4).contains(&BUSY.to_owned()));
+        assert_eq!(reconnect(world, 4).await, [""; 0]);
+        assert_eq!(reconnect(world, 0).await, ["evicted"]);
+    });
+}
+
+#[test]
+fn a_source_without_replay_makes_a_gap_incomplete() {
+    directed(async |world| {
+        go_away(world).await;
+        world.say(1, Some("user 0"), Source::Unkept);
+        world.run(SECOND).await;
+        assert_eq!(reconnect(world, 0).await, ["unkept"]);
+    });
+}
+
+#[test]
+fn a_stalled_server_holds_back_only_its_own_messages_and_the_verdict() {
+    directed(async |world| {
+        go_away(world).await;
+        let [stalled, other] = [0, 1].map(|server| world.say(server, Some("user 0"), Source::Adapter));
+        world.run(SECOND).await;
+        let silence = world.stall(0).await;
+        world.clients[0].back = (world.now(), Some(2));
+        world.run(SECOND).await;
+        let has =
+            |world: &World<'_>| [stalled, other].map(|id| world.clients[0].witness.got.contains_key(&id));
+        assert_eq!(has(world), [false, true]);
+        world.run(10 * SECOND).await;
+        assert!(!world.clients[0].page.is_live(&None));
+        world.resume(silence).await;
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
+        assert_eq!(has(world), [true, true]);
+    });
+}
+
+#[test]
+fn a_connected_page_hears_of_messages_that_a_split_has_lost() {
+    directed(async |world| {
+        reconnect(world, 0).await;
+        let silence = world.isolate(world.server_of(0).unwrap()).await;
+        world.run(30 * SECOND).await;
+        world.resume(silence).await;
+        world.run(5 * SECOND).await;
+        assert_eq!(reconnect(world, 0).await, ["lost"]);
+    });
+}
+
+/// The server crashes while it can reach only one of the two others.
+#[test]
+fn a_connected_page_gets_the_last_messages_of_a_crashed_server() {
+    directed(async |world| {
+        for (client, server) in [(0, 1), (1, 2)] {
+            world.disconnect(client, Duration::ZERO);
+            world.clients[client].back.1 = Some(server);
+            reconnect(world, client).await;
+        }
+        world.rate = 0;
+        world.cluster.partition([0], [1]).await;
+        let last = world.say(0, Some(LOBBY), Source::Adapter);
+        world.run(SECOND / 5).await;
+        world.kill(0).await;
+        world.cluster.heal().await;
+        world.run(5 * SECOND).await;
+        assert!(world.clients[0].witness.got.contains_key(&last));
+    });
+}
+
+#[test]
+fn a_client_that_does_not_read_for_a_while_catches_up_from_the_log() {
+    directed(async |world| {
+        reconnect(world, 4).await;
+        world.clients[4].asleep_until = world.now() + 3 * SECOND;
+        let mut ids = Vec::new();
+        for _ in 0..100 {
+            ids.extend((0..20).map(|_| world.say(0, Some("user 4"), Source::Adapter)));
+            world.run_ms(20..21).await;
+        }
+        world.run(10 * SECOND).await;
+        assert!(ids.iter().all(|id| world.clients[4].witness.got.contains_key(id)));
+        assert_eq!((reconnect(world, 4).await.len(), world.clients[4].page.duplicates), (0, 0));
     });
 }
 
 #[test]
 fn a_client_that_has_left_a_room_gets_no_late_messages_there() {
-    simulate(async |cluster| {
-        let clients = back_early(cluster, async |cluster| cluster.freeze(0).await).await;
-        cluster.sleep(SECOND).await;
-        cluster.on(1, async |node| node.namespace("/").unwrap().to(ROOM).leave(ROOM).unwrap()).await;
-        cluster.sleep(SECOND).await;
-        let got = clients.pages[0].lock().marks.len();
-        cluster.thaw(0).await;
-        cluster.sleep(END).await;
-        let page = clients.pages[0].lock();
-        assert_eq!(page.marks.len(), got);
-        assert_eq!(page.tickets.keys().collect::<Vec<_>>(), [&None]);
-    });
-}
-
-#[test]
-fn a_client_that_leaves_and_joins_again_gets_all_that_is_said_from_then_on() {
-    simulate(async |cluster| {
-        let clients = back_early(cluster, async |cluster| cluster.isolate(0).await).await;
-        cluster.sleep(SECOND).await;
-        cluster.on(1, async |node| node.namespace("/").unwrap().to(ROOM).leave(ROOM).unwrap()).await;
-        cluster.on(1, async |node| node.namespace("/").unwrap().all().join(ROOM).unwrap()).await;
-        cluster.sleep(SECOND / 10).await;
-        let (name, before) = clients.said.lock().clone().pop_first().unwrap();
-        cluster.sleep(SECOND).await;
-        cluster.heal().await;
-        cluster.sleep(END).await;
-        let got = &clients.pages[0].lock().got[&name];
-        let missed: Vec<_> = (before + 1..*got.last().unwrap()).filter(|it| !got.contains(it)).collect();
-        assert!(got.last() > Some(&before) && missed.is_empty(), "{name}: {missed:?}");
-    });
-}
-
-/// After the jump, its ticket seems newer than the messages that it has missed.
-#[test]
-fn a_client_that_is_away_while_a_clock_jumps_hears_that_something_is_missing() {
-    simulate(async |cluster| {
-        let mut clients = Clients::of(cluster).await;
-        clients.arrive(cluster, 0, 0, Duration::ZERO).await;
-        // How often the client heard that something is missing: on a return with a jump, and on one without.
-        let mut told = Vec::new();
-        for jump in [20 * SECOND, Duration::ZERO] {
-            cluster.sleep(SECOND).await;
-            let heard = cluster.now();
-            clients.at[0] = None;
-            cluster.sleep(SECOND).await;
-            cluster.simulation().jump_clock(1, jump);
-            cluster.sleep(3 * SECOND).await;
-            clients.arrive(cluster, 0, 1, heard).await;
-            cluster.sleep(SECOND).await;
-            told.push(std::mem::take(&mut clients.pages[0].lock().incomplete));
-        }
-        assert!(told[0] > 0 && told[1] == 0, "{told:?}: {:#?}", clients.wrong(&clients.pages[0].lock()));
+    directed(async |world| {
+        world.add(0, "added");
+        world.run(SECOND).await;
+        go_away(world).await;
+        let late = world.say(0, Some("added"), Source::Adapter);
+        world.run(SECOND).await;
+        let silence = world.stall(0).await;
+        world.clients[0].back = (world.now(), Some(1));
+        world.run(SECOND).await;
+        world.remove(0, "added");
+        world.run(SECOND).await;
+        world.resume(silence).await;
+        reconnect(world, 0).await;
+        let client = &world.clients[0];
+        assert!(!client.witness.got.contains_key(&late) && !client.page.has_ticket(&Some("added".into())));
     });
 }

@@ -22,6 +22,7 @@ mod presence;
 mod program;
 mod redis_emitters;
 mod released;
+mod replay;
 mod returns;
 mod roaming;
 mod scenarios;

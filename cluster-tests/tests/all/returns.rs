@@ -64,11 +64,11 @@ struct Returning {
 
 impl Returning {
     async fn start(is_alone: bool, parser: &str) -> Option<Self> {
-        Self::of(programs(), is_alone, parser).await
+        Self::of(programs(), &[Path::new(program::PACKAGE)], is_alone, parser).await
     }
 
-    /// The same with other programs.
-    async fn of(programs: [&Path; 3], is_alone: bool, parser: &str) -> Option<Self> {
+    /// The same with other programs, and with pages that have the `keepUp` of these npm packages.
+    async fn of(programs: [&Path; 3], packages: &[&Path], is_alone: bool, parser: &str) -> Option<Self> {
         crate::nodejs::node().await?;
         let turn = ONE_AT_A_TIME.lock().await;
         let mut clients = Answering::start("returning.mjs")?;
@@ -88,7 +88,7 @@ impl Returning {
             Self { programs, servers, clients, all, is_alone, variables, said, began, _turn: turn };
         for connected in (0..all).step_by(100) {
             let count = (all - connected).min(100);
-            let call = json!({ "count": count, "rooms": ROOMS, "isAlone": is_alone, "parser": parser });
+            let call = json!({ "count": count, "rooms": ROOMS, "isAlone": is_alone, "parser": parser, "packages": packages });
             cluster.clients.call("connect", call).await;
             cluster.all_joined(connected + count).await;
         }
@@ -272,19 +272,27 @@ async fn a_client_alone_in_its_room_misses_nothing_of_a_killed_server() {
     cluster.judge("alone").await;
 }
 
-/// The clients use today's `keepUp`. They move in both directions between today's server and those of 0.2.0 in Rust and Node.js.
+/// Half of the pages have the `keepUp` of 0.2.0. They move in both directions between today's server and those of 0.2.0 in Rust and Node.js.
+/// Then these are replaced.
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_move_between_servers_of_0_2_0_and_today_miss_nothing() {
+async fn pages_of_0_2_0_and_today_miss_nothing_in_a_rolling_update() {
     let Some(released) = crate::released::Release::V0_2_0.build() else { return };
     let Some(node) = crate::nodejs::node().await else { return };
     let old_rust = released.returns.as_deref().expect("0.2.0 has a replay server");
-    let old_js = released.package(&node).await.join("tests/returns-server.mjs");
-    let programs = [program::returns(), old_rust, &old_js];
-    let Some(mut cluster) = Returning::of(programs, false, "json").await else { return };
-    for server in [0, 1, 0, 2, 0] {
+    let old_package = released.package(&node).await;
+    let old_js = old_package.join("tests/returns-server.mjs");
+    let (mixed, packages) =
+        ([program::returns(), old_rust, &old_js], [Path::new(program::PACKAGE), old_package]);
+    let Some(mut cluster) = Returning::of(mixed, &packages, false, "json").await else { return };
+    for server in [0, 1, 0, 2, 0, 1] {
         cluster.move_to(server).await;
     }
+    cluster.programs = programs().map(Path::to_owned);
+    cluster.restart(1, "TERM").await;
+    cluster.move_to(2).await;
+    cluster.restart(2, "TERM").await;
+    cluster.move_to(1).await;
     cluster.judge("with 0.2.0").await;
 }
 

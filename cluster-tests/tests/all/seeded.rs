@@ -1,7 +1,7 @@
 //! Runs simulated tests so that a seed repeats their history: each seed gets a process of its own, with seeded entropy.
 //!
 //! `ROOMCAST_SEED=7` plays that seed instead of those of the test, in the test's own process. With `ROOMCAST_SEEDS=100`, a hundred seeds are
-//! played from there on.
+//! played from there on. With one seed, `RUST_LOG` shows what the servers log.
 
 use std::env;
 use std::io::{BufRead, BufReader, Read};
@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 
 use roomcast_testing::simulation::{entropy, trace};
+use tracing_subscriber::EnvFilter;
 
 roomcast_testing::seeded_getrandom!();
 
@@ -69,6 +70,13 @@ fn to_spawn(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) + Sync) -> 
         (_, Some(0)) => panic!("{SEEDS}=0 plays nothing"),
         (first, Some(count)) => Some((first.unwrap_or(1)..).take(count as usize).collect()),
         (Some(seed), None) => {
+            if let Ok(filter) = EnvFilter::try_from_default_env() {
+                tracing_subscriber::fmt()
+                    .with_env_filter(filter)
+                    .with_writer(std::io::stderr)
+                    .without_time()
+                    .init();
+            }
             entropy::with_seed(seed, || play(seed));
             None
         }

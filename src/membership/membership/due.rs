@@ -167,6 +167,9 @@ impl Membership {
                 if entry.has_crashed(peer.incarnation) && now_ms >= back_ms {
                     peer.ended(back_ms);
                 }
+                if entry.has_crashed(peer.incarnation) || self.servers.has_run_ended(&entry.run()) {
+                    self.parts.engine.peer_ended(peer);
+                }
                 let gap = peer.expire(now_ms, window_ms);
                 self.parts.engine.router.lost(peer, &gap, None);
             }

@@ -72,7 +72,11 @@ impl Peers {
             return;
         }
         if let Some(old) = self.servers.remove(&run.id) {
+            let peer = Arc::clone(&old.peer);
             self.give_up(old);
+            if peer.incarnation < run.incarnation {
+                self.engine.peer_ended(&peer);
+            }
         }
         let entry = self.start(run, ctx);
         self.servers.insert(run.id.clone(), entry);

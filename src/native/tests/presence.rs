@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use arbtest::arbitrary::Unstructured;
 
 use super::*;
+use crate::engine::Gate;
 use crate::engine::presence::{Listing, MAX_LEFT, MAX_WATCHES, PresenceWatch};
 use crate::engine::{Adapter, Attachment, MissingReason, Reply, Request};
 use crate::peers::link::LinkHost;
@@ -217,7 +218,7 @@ struct Slow {
 }
 
 impl Adapter for Slow {
-    fn deliver(&self, _: &BroadcastHead<'_>, _: &Bytes, _: Option<u64>) {}
+    fn deliver(&self, _: &BroadcastHead<'_>, _: &Bytes, _: Option<u64>, _: Option<&mut Gate<'_>>) {}
 
     fn clients(&self) -> usize {
         1

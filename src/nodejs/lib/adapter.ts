@@ -2,12 +2,15 @@
 
 import type { BroadcastOptions } from "socket.io-adapter";
 import { clientsOf, endUpgrades, refuseClients } from "./any-server";
-import { Missed } from "./missed";
+import { isMark } from "./client";
 import { type Node, type Question, callUser } from "./node";
 import type { Payload } from "./packets";
 import type { Watch } from "./presence";
 import { Recovery } from "./recovery";
 import { hostOf } from "./recovery/host";
+import { Replay } from "./replay";
+import { ESCAPE, type LocalEvent } from "./replay/forms";
+import { hostOf as replayHostOf } from "./replay/host";
 import { NUMBERS, hasTwin, isShared, nameOf, textOf, typesOf } from "./rooms";
 import { fromJson, toJson } from "./values";
 import { joinWrites } from "./writes";
@@ -27,8 +30,9 @@ export class RoomcastAdapter extends ServingAdapter {
   readonly ackRequests = this.requests;
   /** @internal Tells other servers who is in the rooms that they watch. */
   readonly telling = new Telling(this);
-  /** @internal Clients that come back, with `keepMissed`. */
-  readonly missed = new Missed(this);
+  readonly replay: Replay = new Replay(replayHostOf(this));
+  /** The first part of the offsets of messages that are kept for replay. */
+  private origin: string | undefined;
   /** @internal The rooms that are watched here, by number. */
   readonly watches = new Map<number, Watch>();
   /** @internal */
@@ -83,7 +87,7 @@ export class RoomcastAdapter extends ServingAdapter {
     } else if (event === "join-room" || event === "leave-room") {
       // A client that comes back to its rooms has no socket yet.
       if (event === "join-room" && room !== id && this.native && this.nsp.sockets.has(id)) {
-        this.joins(id, room, this.sinceUs ?? this.native.now());
+        this.joins.add(id, room, this.sinceUs ?? this.native.now());
       }
       this.telling.moved(room, id, event === "leave-room");
     }
@@ -91,6 +95,10 @@ export class RoomcastAdapter extends ServingAdapter {
   }
 
   override addAll(id: string, rooms: Set<string>): void {
+    this.replay.join(id, rooms, this.sinceUs, () => this.add(id, rooms));
+  }
+
+  private add(id: string, rooms: Set<string>): void {
     const isNew = !this.sids.has(id);
     super.addAll(id, rooms);
     if (isNew) {
@@ -98,7 +106,7 @@ export class RoomcastAdapter extends ServingAdapter {
         this.node.warnings.warn("closed", `clients of ${this.nsp.name} get nothing from other servers: this namespace was closed`);
       }
       joinWrites(this.nsp.server.engine);
-      this.joins(id, id, this.native?.setClients(this.sids.size) ?? 0);
+      this.joins.add(id, id, this.native?.setClients(this.sids.size) ?? 0);
       const socket = this.socket(id);
       if (socket) {
         this.recovery?.sessions.connect(id, socket.pid);
@@ -108,16 +116,17 @@ export class RoomcastAdapter extends ServingAdapter {
       this.telling.connected(id);
       const socket = this.nsp.sockets.get(id);
       if (socket) {
-        this.recovery?.connected(socket);
-      }
-      if (socket && this.node.options.keepMissed) {
-        this.missed.connected(socket);
+        this.recovery?.connected(socket, (events) => this.replay.fromRecoveryLog(id, events));
+        this.replay.connect(socket);
       }
     }
   }
 
   override del(id: string, room: any): void {
-    this.missed.left(id, room);
+    this.replay.leave(id, room);
+    if (room !== id) {
+      this.joins.remove(id, room);
+    }
     super.del(id, room);
   }
 
@@ -127,7 +136,9 @@ export class RoomcastAdapter extends ServingAdapter {
       // The connection ended while Socket.IO still looked at it, or a middleware refused it: the client may come back once more.
       this.persistSession({ sid: id, pid: socket.pid, rooms: [...socket.rooms], data: socket.data });
     }
+    this.replay.leaveAll(id);
     super.delAll(id);
+    this.joins.removeAll(id);
     this.recovery?.returning.delete(id);
     this.native?.setClients(this.sids.size);
     this.node.lastGone = performance.now();
@@ -189,32 +200,33 @@ export class RoomcastAdapter extends ServingAdapter {
 
   override broadcast(packet: any, opts: BroadcastOptions): void {
     checkName(packet.data[0]);
-    if (packet.id !== undefined) {
-      // Socket.IO asks only a socket of this server for an acknowledgement in this way. Such a message is never sent again.
-      return super.broadcast({ ...packet, data: this.missed.mark(packet.data, false) }, opts);
-    }
-    const isLocal = !this.native || opts.flags?.local || this.isOwn(opts);
-    const isKept = !opts.flags?.volatile;
-    // A message that is kept for clients that come back ends with its name: a mark for `keepMissed`, an offset for Socket.IO's recovery.
-    const data = this.missed.mark(packet.data, isKept && !isLocal);
+    const { data, id } = packet;
+    // Socket.IO asks only a socket of this server for an acknowledgement in this way. Such a message is never sent again.
+    const isAsking = id !== undefined;
+    const isLocal = isAsking || !this.native || opts.flags?.local || this.isOwn(opts);
+    const isKept = !isAsking && !opts.flags?.volatile;
     const recovery = isKept ? this.recovery : undefined;
     // Clients would take a text at the end of a volatile message for its offset.
-    const end = this.recovery && typeof packet.data.at(-1) === "string" ? null : undefined;
-    if (isLocal && !recovery) {
+    const end = this.recovery && !isAsking && typeof data.at(-1) === "string" ? null : undefined;
+    if (isLocal && !recovery && !this.replay.isAmbiguous(data)) {
       return super.broadcast({ ...packet, data: end === null ? [...data, end] : data }, opts);
     }
     const payload = this.packets.encode(data);
     const to = this.selection(opts, payload);
     const text = payload.attachments.length ? payload.body : (payload.text ?? payload.body);
     const goesOut = !isLocal && this.check("Deliver", [], to, text);
-    const message = { payload, rooms: to.rooms, except: to.except, isLocal: !goesOut, isOwn: true };
-    const offset = recovery?.keep(message) ?? (isKept && this.node.isEmitter ? this.node.nextOffset() : undefined);
-    super.broadcast(this.packets.event(payload, data, offset ?? end), goesOut && isKept ? this.missed.without(opts, to.rooms) : opts);
+    const number = goesOut && isKept && this.node.options.keepMissed ? this.native!.stamp() : undefined;
+    const event: LocalEvent = { payload, data, id, offset: number === undefined ? number : `${(this.origin ??= this.native!.origin())}.${number}`, trailer: end };
+    const message = recovery && { payload: this.replay.toRecoveryLog(event), rooms: to.rooms, except: to.except, isLocal: !goesOut, isOwn: true };
+    const offset = message ? recovery.keep(message) : isKept && this.node.isEmitter ? this.node.nextOffset() : undefined;
+    event.trailer = offset ?? end;
     if (goesOut) {
+      // Before the delivery here, in which a listener may emit the next message.
       const { kind, flags, rooms, except, attachments } = to;
-      const excepted = offset ? [...except, RECOVERY + offset] : except;
-      this.order({ emit: [kind, flags, rooms, excepted, attachments] }, text);
+      const head = [kind, flags, rooms, offset ? [...except, RECOVERY + offset] : except, attachments];
+      this.order(number === undefined ? { emit: head } : { publish: [number, head] }, text);
     }
+    this.replay.broadcast(event, opts);
   }
 
   override persistSession(session: any): void {
@@ -224,6 +236,10 @@ export class RoomcastAdapter extends ServingAdapter {
   override async restoreSession(pid: string, offset: string): Promise<any> {
     try {
       const session = await this.recovery?.restore(pid, offset);
+      if (session && this.node.options.keepMissed) {
+        // The socket keeps its id, and must not get the replay records that still wait for its last connection.
+        this.node.catchUp();
+      }
       return session && { ...session, missedPackets: [] };
     } catch (error) {
       // Socket.IO would leave it unhandled. The client starts anew.
@@ -239,20 +255,16 @@ export class RoomcastAdapter extends ServingAdapter {
     ack: (...args: any[]) => void,
   ): void {
     checkName(packet.data[0]);
-    const data = this.missed.mark(packet.data, false);
-    if (data !== packet.data) {
-      packet = { ...packet, data };
-    }
     // A socket from `fetchSockets()`: nobody else has to answer, not even a server that has just died.
     const isOne = (opts.flags as any)?.expectSingleResponse;
     const isLocal = !this.native || opts.flags?.local || (isOne && this.sids.has([...opts.rooms][0]));
     if (isLocal) {
-      super.broadcastWithAck(packet, opts, clientCountCallback, ack);
+      this.broadcastWithAckHere(packet, opts, clientCountCallback, ack);
       return this.expectCounts(1);
     }
-    const payload = this.packets.encode(packet.data);
+    const payload = this.packets.encode(isMark(packet.data.at(-1)) && this.escapesAcks() ? [...packet.data, ESCAPE] : packet.data);
     this.check("Deliver", [], this.selection(opts, payload), payload.body);
-    super.broadcastWithAck(packet, opts, clientCountCallback, ack);
+    this.broadcastWithAckHere(packet, opts, clientCountCallback, ack);
     let clients = 0;
     const end = (count: number) => {
       callUser(() => clientCountCallback(count));

@@ -1,11 +1,12 @@
 // A server that moves from another cluster: it is a member of both.
 
 import { createHash } from "node:crypto";
-import { Adapter, type BroadcastOptions } from "socket.io-adapter";
+import type { BroadcastOptions } from "socket.io-adapter";
 import { LONGEST_MS, RoomcastAdapter } from "./adapter";
 import { callUser } from "./node";
 import { OldCluster } from "./old-cluster";
 import { OLD } from "./recovery/log";
+import { Coverage } from "./replay/coverage";
 import { nameOf } from "./rooms";
 import { GRACE_MS } from "./serving";
 
@@ -23,6 +24,8 @@ export class AlongsideAdapter extends RoomcastAdapter {
   private old!: OldCluster;
   private looking: NodeJS.Timeout | undefined;
   private readonly names = new Names();
+  /** Set with `keepMissed`, if this adapter does not hear all rooms all the time. */
+  private coverage: Coverage | undefined;
 
   /** Joins the other cluster. */
   join(createAdapter: (nsp: any) => any): void {
@@ -32,7 +35,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
         nsp,
         rooms,
         sids,
-        wants: (room) => rooms.has(room) || rooms.has(+room as any) || !!this.recovery?.sessions.holds(room),
+        wants: (room) => node.options.keepMissed || rooms.has(room) || rooms.has(+room as any) || !!this.recovery?.sessions.holds(room),
         deliver: (packet, opts) => {
           try {
             this.hear(packet, opts);
@@ -46,6 +49,17 @@ export class AlongsideAdapter extends RoomcastAdapter {
       },
       createAdapter,
     );
+    const isDynamic = nsp.name !== "/" && nsp.server.parentNsps.size > 0;
+    const isSharded = this.old.member.listenerCount("create-room") > 0;
+    if (node.options.keepMissed && (isDynamic || isSharded)) {
+      this.coverage = new Coverage(
+        (room) => this.markUnkept([room]),
+        (room) => this.old.member.emit("delete-room", room),
+      );
+    }
+    if (isDynamic) {
+      this.markUnkept([]);
+    }
     if (nsp.name === "/") {
       this.look();
     }
@@ -53,6 +67,9 @@ export class AlongsideAdapter extends RoomcastAdapter {
 
   /** Delivers a message of an old server to the clients here. */
   private hear(packet: any, opts: BroadcastOptions): void {
+    if (!opts.flags?.volatile) {
+      this.markUnkept(opts.rooms);
+    }
     if (!this.recovery || opts.flags?.volatile) {
       return super.broadcast(packet, { ...opts, flags: { ...opts.flags, local: true } });
     }
@@ -60,9 +77,16 @@ export class AlongsideAdapter extends RoomcastAdapter {
     const [rooms, except] = [Array.from(opts.rooms, nameOf), Array.from(opts.except!, nameOf)];
     const { recovery } = this;
     const name = this.names.next(payload.body, rooms, except, (offset) => recovery.log.has(offset));
-    const offset = recovery.keep({ payload, rooms, except }, name);
+    const offset = recovery.keep({ payload: this.replay.toRecoveryLog({ payload, data: packet.data }), rooms, except }, name);
     recovery.sessions.whoHas(offset).forEach((id) => opts.except!.add(id));
-    Adapter.prototype.broadcast.call(this, this.packets.event(payload, packet.data, offset), opts);
+    this.replay.broadcast({ payload, data: packet.data, trailer: offset }, opts);
+  }
+
+  /** Makes replays of these rooms incomplete if their gap includes this moment. No rooms stand for a broadcast to everybody. */
+  private markUnkept(rooms: Iterable<unknown>): void {
+    if (this.node.options.keepMissed) {
+      this.native?.unkept(Array.from(rooms, nameOf));
+    }
   }
 
   /**
@@ -107,13 +131,18 @@ export class AlongsideAdapter extends RoomcastAdapter {
     clearTimeout(this.looking);
     this.looking = undefined;
     await super.end();
+    this.coverage?.close();
     await this.old.member.close();
   }
 
   /** With sharded Redis, each room has a channel: as long as clients are there, or may come back. */
   override emit(event: string | symbol, ...args: any[]): boolean {
-    if (event !== "delete-room" || !this.recovery?.sessions.holds(args[0])) {
+    if (event === "create-room") {
+      this.subscribe(args[0]);
+    } else if (event !== "delete-room") {
       this.old?.member.emit(event, ...args);
+    } else if (!this.recovery?.sessions.holds(args[0])) {
+      this.unsubscribe(args[0]);
     }
     return super.emit(event, ...args);
   }
@@ -122,14 +151,29 @@ export class AlongsideAdapter extends RoomcastAdapter {
     super.hold(room);
     // The room of a socket has none.
     if (room.length !== ID_LENGTH) {
-      this.old.member.emit("create-room", room);
+      this.subscribe(room);
     }
   }
 
   override release(room: string): void {
     super.release(room);
     if (room.length !== ID_LENGTH && !this.rooms.has(room)) {
-      this.old.member.emit("delete-room", room);
+      this.unsubscribe(room);
+    }
+  }
+
+  private subscribe(room: string): void {
+    if (!this.sids.has(room)) {
+      this.coverage?.add(room);
+    }
+    this.old?.member.emit("create-room", room);
+  }
+
+  private unsubscribe(room: string): void {
+    if (this.coverage && !this.isClosed && !this.sids.has(room)) {
+      this.coverage.release(room);
+    } else {
+      this.old?.member.emit("delete-room", room);
     }
   }
 

@@ -1,4 +1,9 @@
-// For clients, also in browsers: it needs nothing else of the package.
+// The entry point for clients, also in browsers. It only imports the files in `client/`; `bundle.mjs` joins them for use without a bundler.
+
+import { type SocketInternals, hookSocket } from "./client/hooks";
+
+/** @internal */
+export { isMark } from "./client/cursor";
 
 /** A socket of `socket.io-client`. */
 export interface ClientSocket {
@@ -49,123 +54,59 @@ export function listPresence<Value>(
   };
 }
 
-/** The text in the mark of a message: the run of the server that sent it, and its number there. A mark without a text means nothing. */
-const MARK = /^([\w-]{8})\.(\d{1,20})$|^$/;
-/** How many messages are remembered, so that none is shown twice. */
-const REMEMBERED = 16_384;
-/** After this time, a room that the client has not joined again is forgotten. */
-const RETURN_MS = 30_000;
-/** Servers forget their messages after 5 minutes at most. */
-const FORGET_MS = 600_000;
+/**
+ * Why a replay is incomplete. Later versions may add reasons.
+ *
+ * - `expired`: the client was away for longer than messages are kept.
+ * - `evicted`: messages were dropped at the memory limit.
+ * - `lost`: servers that held messages have been lost.
+ * - `unkept`: a source that keeps no messages may have emitted to the room.
+ * - `invalid`: the client had no valid ticket for the room.
+ */
+export type IncompleteReason = "expired" | "evicted" | "lost" | "unkept" | "invalid" | (string & {});
 
-/** @internal Whether the last argument of an event is a mark. */
-export function isMark(value: any): boolean {
-  return typeof value?.["~"] === "string" && MARK.test(value["~"]) && Object.keys(value).length === 1;
+/**
+ * A listener for the event `rejoined`.
+ *
+ * @param room the room, or `null` for broadcasts to the whole namespace
+ * @param ticket the proof of membership, or `null` if the client has left the room
+ * @param isComplete whether the client has received every kept message of the room
+ * @param reason why it has not; absent with 0.2.0 servers
+ */
+export type RejoinedListener = (room: string | null, ticket: string | null, isComplete: boolean, reason?: IncompleteReason) => void;
+
+/** Adds the event `rejoined` to a socket with typed events. */
+export interface RejoinedEvents {
+  // TypeScript would prefer a signature with a literal parameter to the socket's own, and so change the types of existing listeners. It compares
+  // overloaded methods without their type parameters, so the `never` overloads keep a plain socket assignable to the result of `keepUp`.
+  on<Name extends "rejoined">(event: Name, listener: RejoinedListener): this;
+  on(event: never, listener: never): this;
+  once<Name extends "rejoined">(event: Name, listener: RejoinedListener): this;
+  once(event: never, listener: never): this;
+  off<Name extends "rejoined">(event: Name, listener?: RejoinedListener): this;
+  off(event: never, listener: never): this;
 }
 
 /**
- * Lets a client get what it misses while it connects again, also from another server. On the server, rooms are joined with `rejoin`.
+ * Replays the messages that a client misses while it reconnects, also to another server. On the server, rooms are joined with `rejoin`.
  *
  * ```js
  * const socket = keepUp(io(url, { transports: ["websocket", "polling"], tryAllTransports: true }));
- * socket.on("rejoined", (room, ticket, isComplete) => isComplete || location.reload());
+ * socket.on("rejoined", (room, ticket, isComplete, reason) => isComplete || location.reload());
  * ```
  *
- * The event `rejoined` comes for each room, and with `null` for what is said to everybody. It says whether the client has everything. When the
- * client leaves a room, it comes without a ticket.
+ * The event `rejoined` says for each room whether the client has every message: see {@link RejoinedListener}. It also comes while the client is
+ * connected, if its server loses messages. `socket.auth` and the listeners are left alone, and a second call has no effect.
  *
- * What the application sets as `auth` stays, and can be changed at any time.
+ * Call it before the socket first connects. A socket that is already connected has no tickets, so the first `rejoined` of each room is
+ * incomplete. A namespace that is opened on an existing connection sends its CONNECT packet at once; `keepUp` then connects it again before
+ * `connect` is raised, and the server sees a short-lived extra socket. To avoid that, create it with `autoConnect: false` on the manager.
  *
  * @returns the same socket
  */
-export function keepUp<Socket extends ClientSocket>(socket: Socket): Socket {
-  const client = socket as any;
-  if (client.connected) {
-    console.warn("keepUp: call it before the client connects, as in `keepUp(io(url))`: what this client misses the next time may be lost");
-  }
-  /** The last message of each run of a server: its number, and when it came. */
-  const seen = new Map<string, { last: number; at: number }>();
-  /** The newest messages. */
-  const got = new Set<string>();
-  const tickets = new Map<string | null, string>();
-  /** The rooms that the client was in before, and has not joined again yet. */
-  const open = new Set<string | null>();
-  const was: string[] = [];
-  /** What the client had seen when it was last in all its rooms. */
-  let place = { seen: {} as Record<string, number>, at: Date.now() };
-  let heardAt = Date.now();
-  let connectedAt = 0;
-  /** How long the last connection was there. None if the client has not been connected since it last said what it has seen. */
-  let connectedMs: number | undefined;
-
-  const state = () => {
-    const now = Date.now();
-    // A client that is cut off while it returns begins again where it was, because other rooms may be ahead.
-    if (connectedMs !== undefined && (!open.size || connectedMs > RETURN_MS)) {
-      open.forEach((room) => tickets.delete(room));
-      seen.forEach(({ at }, run) => now - at > FORGET_MS && seen.delete(run));
-      place = { seen: Object.fromEntries([...seen].map(([run, { last }]) => [run, last])), at: heardAt };
-    }
-    connectedMs = undefined;
-    connectedAt = 0;
-    open.clear();
-    tickets.forEach((_, room) => open.add(room));
-    return { seen: place.seen, away: Math.max(0, now - place.at), was, tickets: [...tickets] };
-  };
-
-  let own = client.auth;
-  const auth = (send: (data: object) => void) => {
-    // An application may also write `socket.auth.token = ...`.
-    const add = (data: object) => send({ ...data, ...auth, roomcast: state() });
-    if (typeof own === "function") own(add);
-    else add(own);
-  };
-  Object.defineProperty(client, "auth", {
-    configurable: true,
-    enumerable: true,
-    get: () => auth,
-    set: (value) => {
-      own = value;
-      Object.keys(auth).forEach((key) => delete (auth as any)[key]);
-    },
-  });
-
-  socket.on("connect", () => {
-    connectedAt = heardAt = Date.now();
-    if (!was.includes(client.id) && was.push(client.id) > 16) was.shift();
-  });
-  // The event also comes when an attempt to connect has failed.
-  socket.on("disconnect", () => connectedAt && (connectedMs = Date.now() - connectedAt));
-  client.io?.on?.("ping", () => (heardAt = Date.now()));
-  socket.on("rejoined", (room: string | null, ticket: string | null) => {
-    if (ticket) tickets.set(room, ticket);
-    else tickets.delete(room);
-    open.delete(room);
-  });
-
-  /** Notes a message. Returns whether it is new. */
-  const note = (mark: string) => {
-    const [, run, number] = MARK.exec(mark) ?? [];
-    if (!run) return true;
-    const at = (heardAt = Date.now());
-    seen.set(run, { last: Math.max(+number, seen.get(run)?.last ?? 0), at });
-    if (got.has(mark)) return false;
-    if (got.add(mark).size > REMEMBERED) got.delete(got.values().next().value!);
-    return true;
-  };
-  /** Where the mark of a message is: at the end, or before what Socket.IO's connection state recovery adds. */
-  const placeOf = (data: any[]) => (client._pid && !isMark(data.at(-1)) ? -2 : -1) + data.length;
-  const { onevent } = client;
-  if (typeof onevent === "function") {
-    // Handlers see neither marks nor repeated messages.
-    client.onevent = (packet: { data: any[] }) => {
-      const { data } = packet;
-      const place = placeOf(data);
-      if (!isMark(data[place])) return onevent.call(client, packet);
-      if (note(data[place]["~"])) onevent.call(client, { ...packet, data: data.filter((_, index) => index !== place) });
-    };
-  } else {
-    client.onAny?.((...data: any[]) => isMark(data.at(-1)) && note(data.at(-1)["~"]));
-  }
+export function keepUp<Socket extends ClientSocket & { once: unknown; off: unknown; io: unknown }>(socket: Socket): Socket & RejoinedEvents;
+export function keepUp<Socket extends ClientSocket>(socket: Socket): Socket;
+export function keepUp(socket: ClientSocket): ClientSocket {
+  hookSocket(socket as unknown as SocketInternals);
   return socket;
 }

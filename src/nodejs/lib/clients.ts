@@ -3,11 +3,23 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { RoomcastAdapter } from "./adapter";
 import { clientsOf, detoursOf, endUpgrades, refuseClients } from "./any-server";
+import type { IncompleteReason } from "./client";
 import { callUser } from "./node";
 
 /** What chooses clients in Socket.IO: a server, a namespace, or what `io.to("room")` returns. */
 export interface Selection {
   in(rooms: string[]): unknown;
+}
+
+/** Why `rejoin` resolved with `false`: a reason that the page also gets, or `pending` if a server is slow to answer or the client has gone. */
+export type RejoinReason = IncompleteReason | "pending";
+
+/** The options of `rejoin`. */
+export interface RejoinOptions {
+  /** Nothing that was emitted before this time is replayed, whatever ticket the page has: a date, or Unix time in milliseconds. */
+  since?: Date | number | undefined;
+  /** Called with the reason before `rejoin` resolves with `false`. */
+  onIncomplete?: ((reason: RejoinReason) => void) | undefined;
 }
 
 /** How fast clients go. */
@@ -48,8 +60,8 @@ export async function countSockets(selection: Selection): Promise<number> {
  * Lets a client join rooms, as `socket.join` does. If it was in them a moment ago, on this server or another one, it first gets what it has missed
  * there, in order and before newer messages. Nobody gets anything from before they were first in a room.
  *
- * This needs the option `keepMissed`, and a page with `keepUp` of `roomcast/client`; otherwise it is a plain join. In a middleware, it resolves
- * at once, and the client gets everything when it is connected.
+ * This needs the option `keepMissed`, and a page with `keepUp` of `roomcast/client`; otherwise it is a plain join. The client is a member at
+ * once. In a middleware, it resolves with the verdict, and the client gets the messages when it is connected.
  *
  * @example
  * io.on("connection", async (socket) => {
@@ -59,10 +71,23 @@ export async function countSockets(selection: Selection): Promise<number> {
  *
  * @returns whether the client has everything. The event `rejoined` tells the page, too
  */
-export async function rejoin(socket: { join(rooms: any): unknown }, rooms: string | number | (string | number)[]): Promise<boolean> {
+export async function rejoin(
+  socket: { join(rooms: any): unknown },
+  rooms: string | number | (string | number)[],
+  options?: RejoinOptions,
+): Promise<boolean> {
+  const { since, onIncomplete } = options ?? {};
+  const sinceMs = since?.valueOf();
+  if (sinceMs !== undefined && !Number.isFinite(sinceMs)) {
+    throw new TypeError(`invalid since: expected a date or Unix time in milliseconds, not ${since}`);
+  }
   const { adapter } = (socket as any)?.nsp ?? {};
   if (adapter instanceof RoomcastAdapter) {
-    return adapter.missed.rejoin(socket, Array.isArray(rooms) ? rooms : [rooms]);
+    const reason = await adapter.replay.rejoin(socket as any, Array.isArray(rooms) ? rooms : [rooms], sinceMs);
+    if (reason !== undefined) {
+      onIncomplete?.(reason);
+    }
+    return reason === undefined;
   }
   if (typeof socket?.join !== "function") {
     throw new TypeError('expected a socket of Socket.IO: write `await rejoin(socket, "lobby")`');

@@ -53,8 +53,16 @@ export class Incoming {
   take(head: any, payload: Buffer): void {
     const { node } = this;
     if (Array.isArray(head)) {
-      const [receiver, kind, flags, rooms, except, socket, attachments, beforeUs] = head;
-      node.receivers.get(receiver)?.deliver({ kind, flags, rooms, except, socket, attachments }, payload, beforeUs);
+      const [receiver, kind, flags, rooms, except, socket, attachments, beforeUs, replay] = head;
+      if (replay === "direct") {
+        const session = node.receivers.get(receiver)?.replay.session(rooms[0]);
+        if (session) {
+          this.gather(session.socket.conn, false);
+          session.write([{ body: payload, attachments }]);
+        }
+      } else {
+        node.receivers.get(receiver)?.deliver({ kind, flags, rooms, except, socket, attachments }, payload, beforeUs, replay?.[0], replay?.[1]);
+      }
       return;
     }
     // All other records can call the user's code, which may take long.
@@ -66,6 +74,8 @@ export class Incoming {
       } else {
         node.questions.get(head.answerTo)?.answer?.(head, payload);
       }
+    } else if (head.opened) {
+      node.receivers.get(head.receiver)?.replay.session(head.client)?.open(head.opened);
     } else if (head.event) {
       node.happened(head);
     } else if (head.detour) {

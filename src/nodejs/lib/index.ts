@@ -5,7 +5,7 @@ import { closeInOrder } from "./closing";
 import { Node } from "./node";
 import type { RoomcastOptions } from "./options";
 
-export { closeInSlices, countSockets, rejoin, type Selection, type Slices } from "./clients";
+export { closeInSlices, countSockets, rejoin, type RejoinOptions, type RejoinReason, type Selection, type Slices } from "./clients";
 export { Emitter, type BroadcastOperator, type DefaultEventsMap } from "./emitter";
 export { type InformOptions, informPresence } from "./inform";
 export { Node };

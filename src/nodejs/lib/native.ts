@@ -14,15 +14,25 @@ export interface NativeNamespace {
   send(records: Buffer): string[];
   takeWatched(): string;
   watch(room: string, onlySize: boolean, number: number, timeoutMs: number): NativeWatch;
-  runName(): string;
-  back(id: string, said: string): NativeBack | null;
+  origin(): string;
+  stamp(): number;
+  session(id: string, handshake: string): NativeSession;
+  unkept(rooms: string[]): void;
+  needsEscape(): boolean;
   close(): void;
 }
 
-export interface NativeBack {
-  rejoin(number: number, rooms: (string | null)[]): (string | null)[];
+export interface NativeSession {
+  readonly version: 1 | 2;
+  gated(): boolean;
+  connected(): void;
+  join(rooms: string[], sinceUs?: number): void;
+  rejoin(request: number, rooms: string[], sinceMs?: number): string[];
+  joined(rooms: string[]): void;
   left(room: string): void;
-  rest(number: number): { head: string; payload: Buffer }[];
+  takeNewTickets(): { head: string; payload: Buffer } | null;
+  takeLocal(rooms: (string | null)[]): { head: string; payload: Buffer }[];
+  close(): void;
 }
 
 export interface NativeWatch {

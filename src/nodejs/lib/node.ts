@@ -96,7 +96,6 @@ export class Node extends EventEmitter {
   /** @internal Whether this server has met the others, or does not wait for them any more; of an emitter, whether it is linked to them. */
   isLinked: boolean;
   private lastOffset = 0;
-  private lastMark = 0;
   private readonly engine: NativeNode;
   /** @internal */
   readonly outgoing = new Outgoing(this);
@@ -273,11 +272,6 @@ export class Node extends EventEmitter {
   /** @internal Names a message. It has this name on every server, and clients remember the last one: for their recovery. */
   nextOffset(): string {
     return `${(++this.lastOffset).toString(36)}@${this.messageId}`;
-  }
-
-  /** @internal Numbers a message for clients that come back. They remember the highest number. It is the time, or a little more. */
-  nextMark(nowUs: number): number {
-    return (this.lastMark = Math.max(this.lastMark + 1, nowUs));
   }
 
   /** @internal The number of a question, which the answers have. */

@@ -60,14 +60,14 @@ export interface RoomcastOptions {
    */
   partialSockets?: boolean | undefined;
   /**
-   * Whether messages are kept for a minute, so that clients that come back get what they missed: see `rejoin`. All servers should do this, also
-   * those in Rust. Each message gets one more argument, which `keepUp` of `roomcast/client` removes.
+   * Whether broadcasts are kept for a minute and replayed to pages with `keepUp` that reconnect: see `rejoin`. Set it on all servers and emitters,
+   * also those in Rust. Clients without `keepUp` receive the same events as without it. Servers need a `secret`, which signs the tickets.
    * @default false
    */
   keepMissed?: boolean | undefined;
   /**
-   * The memory for what clients may have missed, in bytes, with `keepMissed` or `connectionStateRecovery`. When it is used up, the oldest messages of
-   * the busiest rooms are forgotten, and clients that need them start anew.
+   * The memory for the replay log of `keepMissed`, and as much for `connectionStateRecovery`, in bytes. At the limit, the oldest messages of the
+   * busiest rooms are evicted. A replay that needs them is incomplete, and a session that needs them is not recovered.
    * @default 67108864
    */
   recoveryBytes?: number | undefined;

@@ -19,7 +19,7 @@ export class Outgoing {
   add(from: ServingAdapter, record: Entry): void {
     const { node } = this;
     const [head, payload] = record;
-    if (node.hasLeft && ("emit" in head || "ask" in head)) {
+    if (node.hasLeft && ("emit" in head || "publish" in head || "ask" in head)) {
       node.warnings.warn("closed", `${node.isEmitter ? "the emitter is closed" : "this server has left the cluster"}, so what it emits may be lost`);
     }
     if (!node.isLinked) {

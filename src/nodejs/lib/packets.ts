@@ -108,8 +108,32 @@ export class Packets {
     return body.toString("latin1", end - 2, end) === '"]';
   }
 
+  /** Adds arguments at both ends: at most 15 at each, without binary data. */
+  extend(payload: Payload, before: unknown[], after: unknown[]): Payload {
+    const { attachments } = payload;
+    if (this.kind === "SocketIoText") {
+      const length = () => attachments.reduce((at, length) => at - length, payload.body.length);
+      const inner = (payload.text ?? payload.body.toString("utf8", 0, length())).trim().slice(1, -1);
+      const start = before.length > 0 ? `${JSON.stringify(before).slice(0, -1)},` : "[";
+      const text = start + inner + (after.length > 0 ? `,${JSON.stringify(after).slice(1)}` : "]");
+      return attachments.length > 0 ? { text, body: Buffer.concat([Buffer.from(text), payload.body.subarray(length())]), attachments } : new Text(text);
+    }
+    // The head of a list of MessagePack says how many there are: in 4 bits, 16 or 32.
+    const { body } = payload;
+    const [head] = body;
+    const start = head < 0xdc ? 1 : head === 0xdc ? 3 : 5;
+    const count = (head < 0xdc ? head & 15 : body.readUIntBE(1, start - 1)) + before.length + after.length;
+    const list = Buffer.from([0xdd, 0, 0, 0, 0]);
+    list.writeUInt32BE(count, 1);
+    const items = (values: unknown[]) => (values.length > 0 ? [this.encode(values).body.subarray(1)] : []);
+    return { body: Buffer.concat([list, ...items(before), body.subarray(start), ...items(after)]), attachments };
+  }
+
   /** Adds an argument: clients take the offset of a message from there. */
-  private append(payload: Payload, argument: string | null): Payload {
+  append(payload: Payload, argument: string | null | undefined): Payload {
+    if (argument === undefined) {
+      return payload;
+    }
     if (payload instanceof Text) {
       return new Text(`${payload.text.slice(0, -1)},${JSON.stringify(argument)}]`);
     }
@@ -118,15 +142,7 @@ export class Packets {
       text ??= body.toString("utf8", 0, attachments.reduce((at, length) => at - length, body.length));
       return { body, attachments, text: `${text.slice(0, -1)},${JSON.stringify(argument)}]` };
     }
-    // The head of a list of MessagePack says how many there are: in 4 bits, 16 or 32.
-    const [head] = body;
-    const start = head < 0xdc ? 1 : head === 0xdc ? 3 : 5;
-    const count = head < 0xdc ? head & 15 : body.readUIntBE(1, start - 1);
-    const list = Buffer.from([0xdd, 0, 0, 0, 0]);
-    list.writeUInt32BE(count + 1, 1);
-    const last = Buffer.from(argument ?? "");
-    const kind = argument === null ? [0xc0] : [0xd9, last.length];
-    return { body: Buffer.concat([list, body.subarray(start), Buffer.from(kind), last]), attachments };
+    return this.extend(payload, [], [argument]);
   }
 
   /** Reads arguments. */

@@ -90,11 +90,12 @@ export class Recovery {
     return { ...session, missed };
   }
 
-  connected(socket: any): void {
+  /** Sends a client what it missed. `convert` turns the logged events into the form for this client. */
+  connected(socket: any, convert: (events: unknown[][]) => unknown[][]): void {
     const missed = this.returning.get(socket.id);
     if (missed) {
       this.returning.delete(socket.id);
-      sendMissed(socket, missed);
+      sendMissed(socket, () => convert(missed()));
     }
   }
 

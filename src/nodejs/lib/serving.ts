@@ -1,12 +1,16 @@
 // What other servers send and ask: for the clients here.
 
 import { Adapter, type BroadcastOptions } from "socket.io-adapter";
+import { isMark } from "./client";
+import { RecentJoins } from "./joins";
 import type { NativeNamespace } from "./native";
 import { type Node, type Selected, callUser } from "./node";
 import { Packets, type Payload, Received } from "./packets";
 import { waitPatiently } from "./patience";
 import { encode, type Entry } from "./records";
 import type { Recovery } from "./recovery";
+import type { Replay } from "./replay";
+import { type LocalEvent, endsInMark } from "./replay/forms";
 import { meant, nameOf, textOf } from "./rooms";
 import { fromJson, toJson } from "./values";
 
@@ -34,12 +38,10 @@ const LONG_NAME = 170;
 const MANY_CHARACTERS = 20_000;
 const LONG_PAYLOAD = 1 << 20;
 
-/** How long the times of connections and joins are kept, in microseconds. Messages of other servers are hardly ever later than that. */
-const NEWEST_US = 30_000_000;
+/** The bytes that the engine adds to a kept message for its offset, at most. */
+const OFFSET_BYTES = 40;
 /** How much older than a join a message may seem and still reach the client, in microseconds: the times of another server are not always exact. */
 const JOIN_GRACE_US = 50_000;
-/** The most connections and joins that are kept. */
-const MOST_NEWEST = 1 << 16;
 
 /** What another server asks or orders. */
 interface IncomingRequest {
@@ -59,14 +61,14 @@ export abstract class ServingAdapter extends Adapter {
   number = 0;
   readonly packets: Packets;
   recovery: Recovery | undefined;
+  abstract readonly replay: Replay;
   /** None when the namespace was rejected, and is not in the cluster. */
   native: NativeNamespace | undefined;
   /** Since when joins count that another server has ordered. */
   protected sinceUs: number | undefined;
   /** Rooms whose name in the cluster is a digest, by that name. */
   protected readonly digests = new Map<string, string>();
-  /** The last clients that connected or joined a room, and when. The oldest comes first. */
-  private readonly newest: { id: string; room: any; us: number }[] = [];
+  protected readonly joins = new RecentJoins();
   /** The flags of the message that is delivered now, if it comes from another server. */
   private delivering: number | undefined;
 
@@ -127,20 +129,20 @@ export abstract class ServingAdapter extends Adapter {
     this.order({ end: [reply, failed] });
   }
 
-  /** Takes a message from another server to the clients here. */
-  deliver(head: Selected, body: Buffer, beforeUs: number): void {
+  /** Takes a message from another server to the clients here. A kept one has a replay offset, and the clients that the engine withholds it from. */
+  deliver(head: Selected, body: Buffer, beforeUs: number, replayOffset?: string, held?: string[] | true): void {
     const offset = head.except.find((room) => room.startsWith(RECOVERY))?.slice(RECOVERY.length);
-    const packet = this.received(head, body, this.recovery && ((payload) => {
-      if (head.flags & VOLATILE) {
-        return this.packets.endsInText(payload) ? null : undefined;
-      }
-      return this.recovery!.keep({ payload, rooms: head.rooms, except: head.except }, offset);
-    }));
+    const event: LocalEvent = { payload: this.received(head, body, !!this.recovery), offset: replayOffset, held, trailer: undefined };
+    if (this.recovery && head.flags & VOLATILE) {
+      event.trailer = this.packets.endsInText(event.payload) ? null : undefined;
+    } else if (this.recovery) {
+      event.trailer = this.recovery.keep({ payload: this.replay.toRecoveryLog(event), rooms: head.rooms, except: head.except }, offset);
+    }
     const opts = this.select(head);
     if (opts) {
       this.recovery?.sessions.whoHas(offset).forEach((id) => opts.except!.add(id));
-      this.exceptNewer(opts, beforeUs, JOIN_GRACE_US);
-      this.delivered(head, () => super.broadcast(packet, opts));
+      this.exceptNewer(opts, beforeUs, JOIN_GRACE_US, replayOffset !== undefined);
+      this.delivered(head, () => this.replay.broadcast(event, opts));
     }
   }
 
@@ -158,49 +160,29 @@ export abstract class ServingAdapter extends Adapter {
     }
   }
 
-  /** A client joins a room, at a time of the engine. When it connects, that is the room with its id. */
-  joins(id: string, room: any, us: number): void {
-    const { length } = this.newest;
-    const first = this.newest.findIndex((newer) => newer.us > us - NEWEST_US);
-    this.newest.splice(0, first < 0 ? length : Math.max(first, length < MOST_NEWEST ? 0 : length / 2));
-    let at = this.newest.length;
-    // A join that another server has ordered counts since then.
-    while (at > 0 && this.newest[at - 1].us > us) at--;
-    this.newest.splice(at, 0, { id, room, us });
-  }
-
-  /** Clients were in these rooms before, so late messages are for them, too. Forgets their joins since this time. */
-  wasIn(ids: ReadonlySet<string>, rooms: ReadonlySet<any>, sinceUs = -Infinity): void {
-    for (let at = this.newest.length - 1; at >= 0 && this.newest[at].us > sinceUs; at--) {
-      if (ids.has(this.newest[at].id) && rooms.has(this.newest[at].room)) {
-        this.newest.splice(at, 1);
-      }
-    }
-  }
-
   /**
-   * For each client, which of these rooms it has joined since a time. A new connection counts as a join to the room with the id of the
-   * client, except when the client came back to its old session.
+   * Leaves out the clients that connected, or joined the selected rooms, after a message was sent. A client that came back to its old session has
+   * not connected anew. It visits only the members of these rooms, so it costs less than the delivery.
    */
-  private joinedSince(us: number, rooms: ReadonlySet<any>, graceUs = 0): Map<string, Set<any>> {
-    const joined = new Map<string, Set<any>>();
-    for (let at = this.newest.length - 1; at >= 0 && this.newest[at].us > us; at--) {
-      const { id, room, us: joinedAt } = this.newest[at];
-      if (room === id ? !this.nsp.sockets.get(id)?.recovered : joinedAt > us + graceUs && rooms.has(room)) {
-        joined.set(id, (joined.get(id) ?? new Set()).add(room));
-      }
+  private exceptNewer({ rooms, except }: BroadcastOptions, beforeUs: number, graceUs = 0, isKept = false): void {
+    const { joins } = this;
+    if (!joins.isAnyAfter(beforeUs)) {
+      return;
     }
-    return joined;
-  }
-
-  /** Leaves out the clients that connected, or joined the selected rooms, after a message was sent. */
-  private exceptNewer({ rooms, except }: BroadcastOptions, beforeUs: number, graceUs = 0): void {
-    for (const [id, joined] of this.joinedSince(beforeUs, rooms, graceUs)) {
-      const isIn = (room: any) => this.sids.get(id)?.has(room) && !joined.has(room);
-      if (joined.has(id) || (rooms.size > 0 && ![...rooms].some(isIn))) {
-        except!.add(id);
-      }
+    const isNewer = (id: string, room: unknown) => {
+      const hasConnected = joins.isAfter(id, id, beforeUs) && !this.nsp.sockets.get(id)?.recovered;
+      const hasJoined = rooms.size > 0 && room !== id && joins.isAfter(id, room, beforeUs + graceUs);
+      return (hasConnected || hasJoined) && !(isKept && this.replay.isReplayed(id, rooms.size > 0 ? nameOf(room) : null));
+    };
+    if (rooms.size === 0) {
+      return this.sids.forEach((_, id) => isNewer(id, null) && except!.add(id));
     }
+    const newer = new Set<string>();
+    rooms.forEach((room) => this.rooms.get(room)?.forEach((id) => isNewer(id, room) && newer.add(id)));
+    if (rooms.size > 1 && newer.size > 0) {
+      rooms.forEach((room) => this.rooms.get(room)?.forEach((id) => newer.has(id) && !isNewer(id, room) && newer.delete(id)));
+    }
+    newer.forEach((id) => except!.add(id));
   }
 
   /** Does what another server asks or orders; returns whether it calls `finish` later. */
@@ -229,7 +211,7 @@ export abstract class ServingAdapter extends Adapter {
       case "Join": {
         const rooms = body.length > 0 ? JSON.parse(body.toString()) : names;
         // Two servers may order the same, and the later command may arrive first.
-        this.wasIn(new Set(found().map(({ id }) => id)), new Set(rooms), this.sinceUs);
+        found().forEach(({ id }) => rooms.forEach((room: unknown) => this.joins.backdate(id, room, this.sinceUs ?? -Infinity)));
         callUser(() => super.addSockets(opts, rooms));
         // Rooms that had members before, too: another server may have ordered the same later, and been faster.
         [...this.known(names)].filter((room) => this.rooms.has(room)).forEach((room) => this.native?.join(nameOf(room), this.sinceUs));
@@ -238,8 +220,7 @@ export abstract class ServingAdapter extends Adapter {
       case "Leave": {
         // A room may be known here by its number.
         const left = [...this.known(names, to.flags)];
-        const joined = this.joinedSince(asked.beforeUs, new Set(left));
-        const leave = (socket: any) => left.forEach((room) => joined.get(socket.id)?.has(room) || socket.leave(room));
+        const leave = (socket: any) => left.forEach((room) => this.joins.isAfter(socket.id, room, asked.beforeUs) || socket.leave(room));
         found().forEach((socket) => callUser(() => leave(socket)));
         break;
       }
@@ -308,10 +289,12 @@ export abstract class ServingAdapter extends Adapter {
     return true;
   }
 
-  private serveDeliver(asked: IncomingRequest, packet: Received, opts: BroadcastOptions, sockets: any[]): boolean {
+  private serveDeliver(asked: IncomingRequest, payload: Payload, opts: BroadcastOptions, sockets: any[]): boolean {
     if (sockets.length === 0) {
       return false;
     }
+    payload = this.unescaped(payload);
+    const packet = this.packets.event(payload);
     const waiting = new Set(sockets.map((socket) => socket.id));
     const answer = (socket: string, { body, attachments }: Payload) => {
       if (waiting.delete(socket)) {
@@ -342,18 +325,37 @@ export abstract class ServingAdapter extends Adapter {
         end();
       }
     };
-    this.delivered(asked.request.to, () => super.broadcastWithAck(packet, opts, () => {}, ack));
+    this.delivered(asked.request.to, () => this.broadcastWithAckHere(packet, opts, () => {}, ack, payload));
     return true;
   }
 
-  private received(head: Selected, body: Buffer, keep?: (payload: Payload) => string | null | undefined): Received {
+  /** Asks the clients here for an acknowledgement. `payload` is that of a packet from another server, which is not decoded without need. */
+  protected broadcastWithAckHere(packet: any, opts: BroadcastOptions, count: (clients: number) => void, ack: (...args: any[]) => void, payload?: Payload): void {
+    if ((payload && !endsInMark(this.packets, { payload })) || !this.replay.isAmbiguous(packet.data)) {
+      return super.broadcastWithAck(packet, opts, count, ack);
+    }
+    const { data } = packet;
+    packet.id = this.nsp._ids++;
+    count(this.replay.broadcastWithAck({ payload: payload ?? this.packets.encode(data), data, id: packet.id }, opts, ack));
+  }
+
+  /** Whether events with an acknowledgement are escaped between servers, as servers of 0.2.0 with `keepMissed` do and expect. */
+  protected escapesAcks(): boolean {
+    return this.node.options.keepMissed && !!this.native?.needsEscape();
+  }
+
+  private unescaped(payload: Payload): Payload {
+    const data: any[] = endsInMark(this.packets, { payload }) && this.escapesAcks() ? this.packets.decode(payload) : [];
+    return isMark(data.at(-2)) && data.at(-1)["~"] === "" ? this.packets.encode(data.slice(0, -1)) : payload;
+  }
+
+  private received(head: Selected, body: Buffer, isLogged = false): Payload {
     if (head.kind !== this.packets.kind) {
       throw new Error("the other server uses another Socket.IO parser, and all servers must use the same");
     }
     // A copy, where it is kept or waits to be sent: the memory of `body` is used again.
-    const stays = keep || head.attachments.length > 0;
-    const payload = { body: stays ? Buffer.from(body) : body, attachments: head.attachments };
-    return this.packets.event(payload, undefined, keep?.(payload));
+    const stays = isLogged || head.attachments.length > 0;
+    return { body: stays ? Buffer.from(body) : body, attachments: head.attachments };
   }
 
   /** The sockets that another server means; none when there are none here. */
@@ -393,8 +395,9 @@ export abstract class ServingAdapter extends Adapter {
     if (count <= MANY_NAMES && characters <= MANY_CHARACTERS && !isLarge) {
       return true;
     }
+    const bytes = Buffer.byteLength(payload) + (this.node.options.keepMissed && op === "Deliver" ? OFFSET_BYTES : 0);
     const ask = (names: string[], rooms: string[], except: string[]) =>
-      this.native?.check(JSON.stringify({ ask: [0, 0, op, names, { ...to, rooms, except }] }), Buffer.byteLength(payload));
+      this.native?.check(JSON.stringify({ ask: [0, 0, op, names, { ...to, rooms, except }] }), bytes);
     // With the offset, which may follow, and is never longer.
     const offset = this.recovery || this.node.isEmitter ? [RECOVERY.padEnd(50)] : [];
     if (isLarge) {

@@ -13,6 +13,7 @@ import { createClient } from "redis";
 import { Server } from "socket.io";
 import { Node, alongside, createAdapter } from "../dist/index.js";
 import { SECRET, startConnecting, until } from "./cluster.mjs";
+import { Page, rejoinRooms } from "./page.mjs";
 import { startRedis } from "./redis.mjs";
 
 const redis = await startRedis();
@@ -189,6 +190,36 @@ for (const [kind, createOld] of Object.entries(KINDS)) {
       assert.deepEqual(servers.map(({ client }) => client.connected), [true, false, true, false]);
     });
   }
+}
+
+for (const kind of ["@socket.io/redis-adapter", "@socket.io/redis-adapter, sharded"]) {
+  test(`${kind}: a gap with a message of an old server is incomplete`, { skip: !redis && "redis-server", timeout: 250_000 }, async (t) => {
+    const old = await start("old", await KINDS[kind]());
+    const adapter = alongside(createAdapter({ listen: "127.0.0.1:0", secret: SECRET, keepMissed: true }), await KINDS[kind]());
+    const both = await start("both", adapter, { cleanupEmptyChildNamespaces: true });
+    [both.io, both.io.of(/^\/tenant-/)].forEach((namespace) => namespace.on("connection", rejoinRooms));
+    /** Emits on the old server, and waits until the new one has heard what it can. */
+    const emitOld = async (path, room) => {
+      old.io.of(path).to(room).emit("said", "old");
+      await until("the new server has heard it", () => (old.io.emit("end"), both.got.includes("end")));
+      both.got.length = 0;
+    };
+
+    const page = await Page.open(t, both, ["lobby", "quiet"]);
+    // Until the page has a position, its gap includes the subscription.
+    await until("the rooms are live", () => page.live.has("quiet") && page.live.has("lobby"));
+    await page.drop(both);
+    await emitOld("/", "lobby");
+    both.io.to("quiet").emit("said", "new");
+    assert.deepEqual(await page.connect(both, ["lobby", "quiet"]), ["unkept", true]);
+    assert.deepEqual(page.texts, ["new"]);
+
+    const tenant = await Page.open(t, both, ["lobby"], { path: "/tenant-1" });
+    await tenant.drop(both);
+    await emitOld("/tenant-1", "lobby");
+    assert.deepEqual(await tenant.connect(both, ["lobby"]), ["unkept"]);
+    assert.equal(tenant.verdicts.get(null), "unkept");
+  });
 }
 
 test("new servers that have not found each other say so", { skip: !redis && "redis-server", timeout: 250_000 }, async () => {

@@ -115,8 +115,13 @@ describe("with a Rust server", { skip: !CHAT && "CHAT is not set", timeout: 250_
       assert.deepEqual(got.toSorted(), expected.toSorted());
     }
     assert.ok(rejoined.every(([, ticket]) => ticket));
-    // One server of the cluster keeps no messages. The client could have missed some of them.
-    assert.deepEqual(rejoined.map(([, , isComplete]) => isComplete), [true, true, true, ...Array(6).fill(false)]);
+    // One server of the cluster keeps no messages. That counts only when it emits during a gap.
+    assert.deepEqual(rejoined.map(([, , isComplete]) => isComplete), Array(9).fill(true));
+    await Promise.all([once(client, "disconnect"), client.io.engine.close()]);
+    server.io.to("cafe").emit("message", { text: "not kept" });
+    client.connect();
+    await until("it has its verdicts", () => rejoined.length === 11);
+    assert.deepEqual(rejoined.findLast(([room]) => room === "cafe").slice(2), [false, "unkept"]);
   });
 
   test("emitWithAck asks clients of Rust servers", async () => {

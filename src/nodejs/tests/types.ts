@@ -10,7 +10,7 @@ import {
   watchPresence,
   watchPresenceCount,
 } from "roomcast";
-import { listPresence } from "roomcast/client";
+import { keepUp, listPresence } from "roomcast/client";
 import { Server } from "socket.io";
 import type { Socket } from "socket.io-client";
 
@@ -62,3 +62,22 @@ const show = (people: Map<string, number>, room: string) => console.log(room, pe
 const end: () => void = listPresence(null as unknown as Socket<{ people: (...list: any[]) => void }, { join: (room: string) => void }>, "people", show);
 end();
 createAdapter({ presenceData: ({ data }) => ({ user: data.user }) });
+
+// `keepUp` adds `rejoined` to typed events, and the result remains interchangeable with the socket.
+declare const typedPage: Socket<Events, ServerSideEvents>;
+let kept = keepUp(typedPage)
+  .on("rejoined", (room, ticket, isComplete, reason) => console.log(room?.length, ticket?.length, isComplete satisfies boolean, reason?.length))
+  .on("news", (text) => text.length)
+  .once("rejoined", (room) => room satisfies string | null)
+  .off("rejoined");
+kept.emit("reload", ["prices"]);
+// @ts-expect-error: the room may be null
+kept.on("rejoined", (room) => room.length);
+// @ts-expect-error: there is no such event
+kept.on("olds", () => {});
+kept = typedPage;
+listPresence(kept, "people", () => {});
+declare const untypedPage: Socket;
+keepUp(untypedPage).on("rejoined", (room) => room.length);
+declare const ownRejoined: Socket<{ rejoined: (count: number) => void }>;
+keepUp(ownRejoined).on("rejoined", (count) => count.toFixed());

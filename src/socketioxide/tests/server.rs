@@ -222,7 +222,7 @@ async fn a_late_message_leaves_a_connecting_client_in_its_rooms() {
     both.wait().await;
     let late = everyone("/", PayloadKind::SocketIoText);
     let from = server.engine.router.id.clone();
-    server.engine.broadcast(&from, &late, &bytes::Bytes::from_static(br#"["said"]"#), Some(0));
+    server.engine.broadcast(&from, &late, &bytes::Bytes::from_static(br#"["said"]"#), Some(0), None);
     both.wait().await;
     assert_eq!(told.recv().await, Some(1));
 }

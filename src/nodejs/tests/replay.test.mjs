@@ -1,4 +1,4 @@
-// Clients that come back get what they missed: `keepMissed`, `rejoin` and `keepUp`.
+// Replay: `keepMissed`, `rejoin` and `keepUp`.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
@@ -13,6 +13,7 @@ import msgpack from "socket.io-msgpack-parser";
 import { keepUp } from "../dist/client.js";
 import { Emitter, createAdapter, rejoin } from "../dist/index.js";
 import { SECRET, listen, startCluster, startConnecting, startServer, until } from "./cluster.mjs";
+import { Page } from "./page.mjs";
 
 const parsers = { "the default parser": {}, "socket.io-msgpack-parser": { parser: msgpack } };
 
@@ -160,7 +161,7 @@ for (const [name, options] of Object.entries(parsers)) {
       assert.deepEqual(ann.got, [["secret"], ["more"]]);
     });
 
-    test("a middleware can join rooms, and a page without `keepUp` sees one more argument", async (t) => {
+    test("a middleware can join rooms, and a client without `keepUp` sees no additional argument", async (t) => {
       const [a, b] = servers;
       const { client, got } = await start(t, a, ["early"], { isEarly: true });
       const old = startConnecting(a.url, { ...options, auth: { rooms: ["early"] } });
@@ -169,8 +170,7 @@ for (const [name, options] of Object.entries(parsers)) {
       await once(old, "joined");
       a.io.to("early").emit("said", 1);
       await until("it has the message", () => got.length === 1 && seen.length === 1);
-      assert.match(seen[0][1]["~"], /^[\w-]{8}\.\d+$/);
-      assert.equal(seen[0].length, 2);
+      assert.deepEqual(seen, [[1]]);
       a.io.local.to("early").emit("said", "local");
       await until("it has this", () => seen.length === 2);
       a.io.volatile.to("early").emit("said", "volatile");
@@ -186,7 +186,7 @@ for (const [name, options] of Object.entries(parsers)) {
     test("what a user sends is never taken for a mark", async (t) => {
       const [a] = servers;
       const { client, got } = await start(t, a, ["room"]);
-      const old = startConnecting(a.url, { ...options, auth: { rooms: ["room"] } });
+      const old = startConnecting(a.url, { ...options, auth: { rooms: ["room"], roomcast: {} } });
       t.after(() => old.disconnect());
       const seen = listen(old, "said");
       await once(old, "joined");
@@ -250,7 +250,7 @@ test("it works beside connection state recovery, and says when something is miss
   }
   await move(b);
   assert.deepEqual(returns.at(-1), [false, false]);
-  assert.equal(rejoined.at(-1)[2], false, "the page knows");
+  assert.deepEqual(rejoined.findLast(([room]) => room === "lobby").slice(2), [false, "evicted"], "the page knows");
   assert.equal(new Set(numbers()).size, got.length, "nothing comes twice");
 });
 
@@ -263,7 +263,7 @@ async function startProcess(t, id, { node }, pauseUs = 1e12) {
   const server = spawn(process.execPath, [program], { env, stdio: ["ignore", "pipe", "inherit"] });
   t.after(() => server.kill("SIGKILL"));
   const [line] = await once(createInterface(server.stdout), "line");
-  return { server, url: `http://${/http=(\S+)/.exec(line)[1]}` };
+  return { server, url: `http://${/http=(\S+)/.exec(line)[1]}`, address: /listen=(\S+)/.exec(line)[1] };
 }
 
 test("a client that has left a room gets no late messages there", { timeout: 120_000 }, async (t) => {
@@ -316,6 +316,46 @@ test("after a crash, a client comes back to a server that has just started", { t
   stays.io.to("lobby").emit("other", 2);
   assert.equal(await connect(await start("new")), true);
   assert.deepEqual(got.map(([number]) => number), [1, 2]);
+});
+
+test("a connected client gets what an emitter said that has ended while its server was stalled", { timeout: 120_000 }, async (t) => {
+  const stays = await startServer([], { roomcast: { keepMissed: true } });
+  t.after(() => stays.io.close());
+  const stalls = await startProcess(t, "stalls", stays);
+  const client = keepUp(startConnecting(stalls.url, { autoConnect: false, auth: { rooms: ["lobby"] } }));
+  t.after(() => client.disconnect());
+  const got = listen(client, "other");
+  await once(client.connect(), "joined");
+  await until("the servers are linked", () => stays.node.members().length === 2);
+  stalls.server.kill("SIGSTOP");
+  const emitter = new Emitter({ seeds: [stays.node.address], secret: SECRET, keepMissed: true });
+  emitter.to("lobby").emit("other", 1);
+  // It may report the server that it has not reached.
+  await Promise.allSettled([emitter.close(), sleep(2500)]);
+  stalls.server.kill("SIGCONT");
+  await until("it has the message", () => got.length > 0);
+  assert.deepEqual(got, [[1]]);
+});
+
+test("a page is told if the only server with a message of an emitter crashes", { timeout: 120_000 }, async (t) => {
+  const alone = await startProcess(t, "alone", { node: { address: "" } });
+  const client = keepUp(startConnecting(alone.url, { autoConnect: false, auth: { rooms: ["lobby"] } }));
+  t.after(() => client.disconnect());
+  await once(client.connect(), "joined");
+  client.disconnect();
+  const emitter = new Emitter({ seeds: [alone.address], secret: SECRET, keepMissed: true });
+  emitter.to("lobby").emit("other", 1);
+  await emitter.close();
+  const next = await startProcess(t, "next", { node: alone });
+  // Once a room is live there, the new server has the ledger of the old one.
+  const witness = await Page.open(t, next, ["other"]);
+  await until("the room is live", () => witness.live.has("other"));
+  alone.server.kill("SIGKILL");
+  const verdicts = listen(client, "rejoined");
+  client.io.uri = next.url;
+  client.connect();
+  await until("it has its verdicts", () => verdicts.length === 2);
+  assert.deepEqual(verdicts.map(([, , , reason]) => reason), ["lost", "lost"]);
 });
 
 test("a client moves between two Socket.IO servers of one process", { timeout: 120_000 }, async (t) => {
@@ -393,19 +433,4 @@ test("without `keepMissed`, messages have no mark, and `rejoin` joins", { timeou
   await until("it has the message", () => seen.length === 1);
   assert.deepEqual(seen, [["said", 1]]);
   await assert.rejects(rejoin(undefined, "a"), /expected a socket of Socket.IO/);
-});
-
-test("a client that is cut off while it returns shows nothing twice, however much it has got", () => {
-  const listeners = {};
-  const shown = [];
-  const socket = keepUp({ on: (event, listener) => (listeners[event] = listener), onevent: ({ data }) => shown.push(data[0]) });
-  listeners.connect();
-  listeners.rejoined(null, "ticket");
-  for (let time = 0; time < 2; time += 1) {
-    listeners.disconnect();
-    socket.auth(() => {});
-    listeners.connect();
-    for (let number = 1; number <= 10_000; number += 1) socket.onevent({ data: [number, { "~": `abcdefgh.${number}` }] });
-  }
-  assert.equal(shown.length, 10_000);
 });

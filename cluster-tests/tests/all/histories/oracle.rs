@@ -1,0 +1,248 @@
+//! Judges every verdict of replay from the global history, which no server knows.
+//!
+//! "Complete" implies that the page has every message since it joined, or since it was last told otherwise. "Incomplete" implies that its
+//! reason holds. Beside that, no page gets a message twice, out of order, or from before its join.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use super::page::Room;
+use super::server::Source;
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+/// The test sees events up to one tick late, and a join has a grace of 50 ms.
+const MOMENT: Duration = Duration::from_millis(150);
+/// A crash is noticed, and pages have their next position, within this time.
+const NOTICED: Duration = Duration::from_secs(5);
+/// A server that does not answer for about this long is given up. Links need a moment to come back.
+const GIVEN_UP: Duration = Duration::from_secs(12);
+/// The room whose messages exceed the memory.
+pub(super) const BUSY: &str = "busy";
+
+/// A message. Its id is its index.
+#[derive(Debug)]
+pub(super) struct Said {
+    pub(super) room: Room,
+    /// The number of the process that emitted it.
+    pub(super) process: usize,
+    pub(super) source: Source,
+    pub(super) at: Duration,
+}
+
+/// What has happened to the cluster.
+#[derive(Default)]
+pub(super) struct History {
+    /// How long messages are kept.
+    pub(super) kept: Duration,
+    pub(super) said: Vec<Said>,
+    /// The processes that were killed, and when.
+    pub(super) crashes: BTreeMap<usize, Duration>,
+    /// The times in which a server drained.
+    pub(super) drains: Vec<Range<Duration>>,
+    /// The times in which a server was stalled or cut off.
+    pub(super) silences: Vec<Range<Duration>>,
+    /// The times in which at most one server ran.
+    pub(super) alone: Vec<Range<Duration>>,
+    pub(super) clock_jumps: Vec<Duration>,
+}
+
+/// What one page has got and was told.
+#[derive(Default)]
+pub(super) struct Witness {
+    /// When it got each message.
+    pub(super) got: BTreeMap<usize, Duration>,
+    newest: BTreeMap<(usize, Source, Room), usize>,
+    pub(super) rooms: BTreeMap<Room, Membership>,
+    /// When the application first let it into each room.
+    pub(super) admitted: BTreeMap<Room, Duration>,
+    /// When it got its first ticket for each room.
+    pub(super) joined: BTreeMap<Room, Duration>,
+    /// When its last connection ended.
+    pub(super) left: Duration,
+    verdicts: Vec<Verdict>,
+    pub(super) wrong: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Membership {
+    /// The page is owed the messages from this time on.
+    pub(super) owed_from: Duration,
+    /// When the room was last live on a connection that the page read.
+    pub(super) live_until: Duration,
+}
+
+#[derive(Debug)]
+struct Verdict {
+    room: Room,
+    membership: Membership,
+    /// When the page lost its connection, when it asked, and when it got the answer.
+    left: Duration,
+    asked: Duration,
+    at: Duration,
+    reason: Option<String>,
+}
+
+impl Witness {
+    pub(super) fn receive(&mut self, id: usize, history: &History, now: Duration) {
+        let said = &history.said[id];
+        if self.got.insert(id, now).is_some() {
+            self.wrong.push(format!("twice: {id} {said:?} at {now:?}"));
+        }
+        let newest = self.newest.entry((said.process, said.source, said.room.clone())).or_default();
+        // A message from the moment before a join can come behind newer ones.
+        let is_owed = self.joined.get(&said.room).is_some_and(|joined| *joined <= said.at);
+        if id < *newest && is_owed && !history.may_be_unsent(said) {
+            self.wrong.push(format!("order: {id} {said:?} after {newest}, at {now:?}"));
+        }
+        *newest = id.max(*newest);
+        let is_early = self.admitted.get(&said.room).is_none_or(|admitted| said.at + MOMENT < *admitted);
+        if is_early && !history.has_inexact_clocks(said.at..now) {
+            self.wrong.push(format!(
+                "rights: {id} {said:?} at {now:?}, admitted {:?}",
+                self.admitted.get(&said.room)
+            ));
+        }
+    }
+
+    /// The page is told about a room. After "incomplete" it loads the room anew.
+    pub(super) fn told(&mut self, room: &Room, reason: Option<&str>, asked: Duration, now: Duration) {
+        let Some(membership) = self.rooms.get_mut(room) else { return };
+        let (room, reason) = (room.clone(), reason.map(str::to_owned));
+        let is_incomplete = reason.is_some();
+        self.verdicts.push(Verdict {
+            room,
+            membership: *membership,
+            left: self.left,
+            asked,
+            at: now,
+            reason,
+        });
+        if is_incomplete {
+            membership.owed_from = now;
+        }
+    }
+
+    /// The reasons that the page was given.
+    pub(super) fn reasons(&self) -> Vec<&str> {
+        self.verdicts.iter().filter_map(|verdict| verdict.reason.as_deref()).collect()
+    }
+
+    pub(super) fn verdicts(&self) -> usize {
+        self.verdicts.len()
+    }
+
+    /// Describes each broken promise. A crash can excuse a message afterwards, so this waits for the end of the history.
+    pub(super) fn judge(&self, history: &History) -> Vec<String> {
+        let mut wrong = self.wrong.clone();
+        for verdict in &self.verdicts {
+            let Verdict { room, membership, left, asked, at, reason } = verdict;
+            let lacked = |owed: Range<Duration>, until: Duration| -> Vec<(usize, &Said)> {
+                let said = history
+                    .said
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, said)| said.room == *room && owed.contains(&said.at));
+                said.filter(|(id, _)| self.got.get(id).is_none_or(|got| *got > until)).collect()
+            };
+            let owed = membership.owed_from + MOMENT..asked.saturating_sub(MOMENT);
+            let Some(reason) = reason else {
+                let mut missing = lacked(owed, *at);
+                // A connected page is only owed kept messages.
+                let is_owed = |said: &Said| said.source != Source::Unkept || said.at > *left;
+                missing.retain(|(_, said)| is_owed(said) && !history.may_be_unsent(said));
+                if let Some(first) = missing.first() {
+                    wrong.push(format!(
+                        "wrongly complete: {verdict:?} lacks {} messages, first {first:?}",
+                        missing.len()
+                    ));
+                }
+                continue;
+            };
+            let gap = history.gap_start(membership.live_until)..*at;
+            // An idle page has a position that is up to a ping old.
+            let since_position = history.gap_start(gap.start.saturating_sub(25 * SECOND))..*at;
+            let to_room =
+                || history.said.iter().filter(|said| said.room == *room && since_position.contains(&said.at));
+            let holds = match reason.as_str() {
+                "expired" => {
+                    let is_expired =
+                        |said: &Said, after| said.at + history.kept + after < *at + history.jumped(&gap);
+                    let missed =
+                        lacked(membership.live_until.saturating_sub(*at - gap.start + SECOND)..*at, *asked);
+                    missed.iter().any(|(_, said)| is_expired(said, Duration::ZERO))
+                        || to_room().any(|said| is_expired(said, 35 * SECOND))
+                }
+                "evicted" => room.as_deref() == Some(BUSY),
+                "unkept" => to_room().any(|said| said.source == Source::Unkept),
+                "lost" => history.may_have_lost(&gap),
+                _ => false,
+            };
+            if !holds {
+                wrong.push(format!("no such reason: {verdict:?}"));
+            }
+        }
+        wrong
+    }
+}
+
+impl History {
+    /// Whether the message may have died with its server before another one had it. That is outside the promise.
+    fn may_be_unsent(&self, said: &Said) -> bool {
+        let is_cut_off =
+            self.silences.iter().any(|silence| overlaps(&(said.at..said.at + MOMENT), silence, NOTICED));
+        self.crashes
+            .get(&said.process)
+            .is_some_and(|crash| *crash < said.at + 100 * MS || is_cut_off || said.source == Source::Unkept)
+    }
+
+    fn has_inexact_clocks(&self, during: Range<Duration>) -> bool {
+        self.clock_jumps.iter().any(|jump| overlaps(&during, &(*jump..*jump), 30 * SECOND))
+            || self.silences.iter().any(|silence| overlaps(&during, silence, NOTICED))
+    }
+
+    /// A jump makes messages older on its server, by at most the longest pause that it does not notice.
+    fn jumped(&self, gap: &Range<Duration>) -> Duration {
+        SECOND * self.clock_jumps.iter().filter(|jump| **jump < gap.end).count() as u32
+    }
+
+    /// The time from which on an end counts as part of a gap. No page gets a position while a server does not answer.
+    fn gap_start(&self, live_until: Duration) -> Duration {
+        let crashes = self.crashes.values().map(|at| *at..*at);
+        let mut blocked: Vec<_> = crashes.chain(self.silences.iter().chain(&self.drains).cloned()).collect();
+        blocked.sort_by_key(|time| std::cmp::Reverse(time.end));
+        blocked.iter().fold(live_until.saturating_sub(SECOND), |start, time| {
+            if time.end + NOTICED >= start { start.min(time.start.saturating_sub(SECOND)) } else { start }
+        })
+    }
+
+    /// Whether a crash follows another end, a server was given up, a clock has jumped, or no server was left to take over.
+    fn may_have_lost(&self, gap: &Range<Duration>) -> bool {
+        let during = |times: &[Range<Duration>]| times.iter().any(|time| overlaps(gap, time, Duration::ZERO));
+        let crashes: BTreeSet<_> = self.crashes.iter().filter(|(_, at)| gap.contains(*at)).collect();
+        let has_single_copies = |crash: Duration| {
+            let before = gap.start..crash + NOTICED;
+            self.drains.iter().chain(&self.alone).any(|time| overlaps(&before, time, Duration::ZERO))
+        };
+        // The others cannot confirm a crash during a split, and give the server up like a silent one.
+        let is_unconfirmed = |crash: &Duration| {
+            self.silences.iter().any(|silence| overlaps(silence, &(*crash..*crash), NOTICED))
+                && overlaps(gap, &(*crash..*crash + GIVEN_UP + NOTICED), NOTICED)
+        };
+        crashes.len() > 1
+            || self.crashes.values().any(is_unconfirmed)
+            || crashes.iter().any(|(_, at)| has_single_copies(**at))
+            || self
+                .silences
+                .iter()
+                .any(|silence| silence.end - silence.start >= GIVEN_UP && overlaps(gap, silence, NOTICED))
+            || self.clock_jumps.iter().any(|jump| overlaps(gap, &(*jump..*jump), 30 * SECOND))
+            || (during(&self.alone) && during(&self.drains))
+    }
+}
+
+/// Whether `one` overlaps `other`, or the time `after` it.
+fn overlaps(one: &Range<Duration>, other: &Range<Duration>, after: Duration) -> bool {
+    one.start <= other.end.saturating_add(after) && other.start <= one.end
+}

@@ -1,0 +1,155 @@
+//! The page side of the client protocol, as `docs/replay.md` describes it. It passes the same vectors as `keepUp`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+/// `None` is the whole namespace.
+pub(super) type Room = Option<String>;
+
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Point {
+    position: Option<String>,
+    seen: BTreeMap<String, u64>,
+}
+
+impl Point {
+    fn raise(&mut self, origin: &str, number: u64) {
+        let last = self.seen.entry(origin.to_owned()).or_default();
+        *last = number.max(*last);
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Page {
+    live: Point,
+    /// The ticket of each room, and its state unless it is live.
+    rooms: BTreeMap<Room, (String, Option<Point>)>,
+    was: Vec<String>,
+    offsets: BTreeSet<String>,
+    /// How many messages it has dropped as duplicates.
+    pub(super) duplicates: usize,
+}
+
+impl Page {
+    /// The field `roomcast` of the next CONNECT packet. Each room is a group of its own.
+    pub(super) fn handshake(&mut self) -> Value {
+        let live = std::mem::take(&mut self.live);
+        let (mut tickets, mut groups) = (Vec::new(), Vec::new());
+        for (room, (ticket, frozen)) in &mut self.rooms {
+            let Point { position, seen } = frozen.get_or_insert_with(|| live.clone());
+            tickets.push(json!([room, ticket]));
+            groups.push(json!({ "rooms": 1, "position": position, "seen": seen }));
+        }
+        json!({ "v": 2, "was": self.was, "tickets": tickets, "groups": groups })
+    }
+
+    pub(super) fn connected(&mut self, id: &str) {
+        if !self.was.iter().any(|known| known == id) {
+            self.was.push(id.to_owned());
+        }
+        self.was.drain(..self.was.len().saturating_sub(16));
+    }
+
+    pub(super) fn has_ticket(&self, room: &Room) -> bool {
+        self.rooms.contains_key(room)
+    }
+
+    pub(super) fn is_live(&self, room: &Room) -> bool {
+        self.rooms.get(room).is_some_and(|(_, frozen)| frozen.is_none())
+    }
+
+    /// Returns the events that the application sees.
+    pub(super) fn receive(&mut self, event: &[Value]) -> Vec<Value> {
+        match event {
+            [name, Value::String(offset), event @ ..] if name == "~rc" => {
+                if !self.offsets.insert(offset.clone()) {
+                    self.duplicates += 1;
+                    return Vec::new();
+                }
+                let (origin, number) = offset.split_once('.').unwrap();
+                self.live.raise(origin, number.parse().unwrap());
+                vec![json!(event)]
+            }
+            [name, control, ..] if name == "~rc" => self.apply(control),
+            event => vec![json!(event)],
+        }
+    }
+
+    fn apply(&mut self, control: &Value) -> Vec<Value> {
+        let list = |field: &str| control[field].as_array().into_iter().flatten();
+        let room = |name: &Value| name.as_str().map(str::to_owned);
+        let mut events = Vec::new();
+        for pair in list("tickets") {
+            if let Some(ticket) = pair[1].as_str() {
+                self.rooms.insert(room(&pair[0]), (ticket.to_owned(), Some(Point::default())));
+            } else {
+                self.rooms.remove(&room(&pair[0]));
+                events.push(json!(["rejoined", pair[0], null, true]));
+            }
+        }
+        for pair in list("renewed") {
+            if let Some((ticket, _)) = self.rooms.get_mut(&room(&pair[0])) {
+                *ticket = pair[1].as_str().unwrap().to_owned();
+            }
+        }
+        for progress in list("progress") {
+            for name in progress["rooms"].as_array().unwrap() {
+                let Some((_, frozen)) = self.rooms.get_mut(&room(name)) else { continue };
+                let point = frozen.get_or_insert_with(|| self.live.clone());
+                for (origin, number) in progress["seen"].as_object().unwrap() {
+                    point.raise(origin, number.as_u64().unwrap());
+                }
+            }
+        }
+        for name in list("live") {
+            let frozen = self.rooms.get_mut(&room(name)).and_then(|(_, frozen)| frozen.take());
+            for (origin, number) in frozen.into_iter().flat_map(|point| point.seen) {
+                self.live.raise(&origin, number);
+            }
+        }
+        if let Some(position) = control["position"].as_str() {
+            self.live.position = Some(position.to_owned());
+        }
+        for pair in list("rejoined") {
+            let ticket = self.rooms.get(&room(&pair[0])).map(|(ticket, _)| ticket);
+            events.push(match &pair[1] {
+                Value::Null => json!(["rejoined", pair[0], ticket, true]),
+                reason => json!(["rejoined", pair[0], ticket, false, reason]),
+            });
+        }
+        events
+    }
+}
+
+/// The ticket, position and cursor of each room in a handshake. Their order and grouping are free.
+fn by_room(field: &Value) -> BTreeMap<String, Value> {
+    let mut tickets = field["tickets"].as_array().unwrap().iter();
+    let mut rooms = BTreeMap::new();
+    for group in field["groups"].as_array().unwrap() {
+        for pair in tickets.by_ref().take(group["rooms"].as_u64().unwrap() as usize) {
+            rooms.insert(pair[0].to_string(), json!([pair[1], group["position"], group["seen"]]));
+        }
+    }
+    rooms
+}
+
+#[test]
+fn the_simulated_page_passes_the_test_vectors() {
+    let cases: Vec<Value> = serde_json::from_str(include_str!("../../../replay-vectors.json")).unwrap();
+    assert!(cases.len() > 20);
+    for case in cases {
+        let (mut page, name) = (Page::default(), &case["name"]);
+        for step in case["steps"].as_array().unwrap() {
+            if let Some(expected) = step.get("connect") {
+                let field = page.handshake();
+                assert_eq!((&field["v"], &field["was"]), (&expected["v"], &expected["was"]), "{name}");
+                assert_eq!(by_room(&field), by_room(expected), "{name}");
+            } else if let Some(id) = step["id"].as_str() {
+                page.connected(id);
+            } else {
+                assert_eq!(json!(page.receive(step["receive"].as_array().unwrap())), step["raise"], "{name}");
+            }
+        }
+    }
+}

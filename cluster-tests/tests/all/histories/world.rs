@@ -1,0 +1,435 @@
+//! A simulated cluster with Socket.IO servers, steady messages, and pages that reconnect by themselves.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use roomcast_testing::simulation::trace;
+use roomcast_testing::{Cluster, Setup};
+use serde_json::{Value, json};
+use tokio::sync::{mpsc, watch};
+
+use super::oracle::{BUSY, History, Membership, Said, Witness};
+use super::page::{Page, Room};
+use super::server::{Command, Connection, Memberships, Source, serve};
+
+/// Half of the servers run at first. The others are for rolling updates.
+pub(super) const SERVERS: usize = 6;
+pub(super) const CLIENTS: usize = 5;
+/// How long messages are kept.
+pub(super) const KEPT: Duration = Duration::from_secs(20);
+pub(super) const LOBBY: &str = "lobby";
+/// Pages open this room by themselves, some time after they have connected.
+pub(super) const LATE: &str = "late";
+const TICK: Duration = Duration::from_millis(20);
+const FOREVER: Duration = Duration::from_secs(1 << 20);
+
+pub(super) struct World<'c> {
+    pub(super) cluster: &'c mut Cluster,
+    pub(super) history: History,
+    pub(super) clients: Vec<Client>,
+    /// Of a hundred ticks, so many have a message.
+    pub(super) rate: u64,
+    /// Whether [`BUSY`] gets more messages than the log holds.
+    pub(super) is_busy: bool,
+    servers: Vec<Option<Server>>,
+    processes: usize,
+    memberships: Memberships,
+    /// The buffer of each client, in messages.
+    buffer: usize,
+}
+
+struct Server {
+    process: usize,
+    commands: mpsc::UnboundedSender<Command>,
+    is_stalled: bool,
+    /// Set while it drains: whether that is over, and its place in the history.
+    draining: Option<(watch::Receiver<bool>, usize)>,
+}
+
+#[derive(Default)]
+pub(super) struct Client {
+    pub(super) page: Page,
+    pub(super) witness: Witness,
+    link: Option<Link>,
+    /// When it connects next, and to which server if that is not left to chance.
+    pub(super) back: (Duration, Option<usize>),
+    /// It reads nothing until then, like a suspended tab.
+    pub(super) asleep_until: Duration,
+}
+
+struct Link {
+    server: usize,
+    since: Duration,
+    send: mpsc::UnboundedSender<Value>,
+    packets: mpsc::Receiver<String>,
+    /// When the page opens [`LATE`].
+    opens: Option<Duration>,
+}
+
+/// Plays a test, and judges all that the pages were told.
+pub(super) fn play(seed: u64, test: impl AsyncFnOnce(&mut World<'_>)) {
+    let configure =
+        |config: &mut roomcast::Config| (config.missed.time, config.missed.memory_bytes) = (KEPT, 1 << 20);
+    Cluster::simulate(Setup { servers: SERVERS, seed, configure, ..Setup::default() }, async |cluster| {
+        let mut world = World::new(cluster).await;
+        test(&mut world).await;
+        world.finish().await;
+    });
+}
+
+impl<'c> World<'c> {
+    async fn new(cluster: &'c mut Cluster) -> Self {
+        let rooms = |user| {
+            [LOBBY.to_owned(), format!("user {user}")].into_iter().chain((user < 2).then(|| BUSY.to_owned()))
+        };
+        let memberships = (0..CLIENTS as u64).map(|user| (user, rooms(user).collect())).collect();
+        let mut world = Self {
+            history: History { kept: KEPT, ..History::default() },
+            clients: (0..CLIENTS).map(|_| Client::default()).collect(),
+            rate: 0,
+            is_busy: false,
+            servers: (0..SERVERS).map(|_| None).collect(),
+            processes: 0,
+            memberships: Arc::new(parking_lot::Mutex::new(memberships)),
+            buffer: if cluster.seed().is_multiple_of(2) { 4096 } else { 16 },
+            cluster,
+        };
+        for server in SERVERS / 2..SERVERS {
+            world.cluster.shut_down(server).await;
+        }
+        for server in 0..SERVERS / 2 {
+            world.serve(server).await;
+        }
+        world.rate = 40;
+        world.run_ms(1_500..2_000).await;
+        world
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.cluster.now()
+    }
+
+    pub(super) fn pick_ms(&mut self, ms: Range<u64>) -> Duration {
+        Duration::from_millis(self.cluster.pick(ms))
+    }
+
+    pub(super) fn pick<T: Clone>(&mut self, items: &[T]) -> T {
+        items[self.cluster.pick(0..items.len() as u64) as usize].clone()
+    }
+
+    /// The servers that accept clients.
+    pub(super) fn serving(&self) -> Vec<usize> {
+        let serves = |server: &usize| {
+            self.servers[*server].as_ref().is_some_and(|it| !it.is_stalled && it.draining.is_none())
+        };
+        (0..SERVERS).filter(serves).collect()
+    }
+
+    pub(super) fn unused(&self) -> Vec<usize> {
+        (0..SERVERS).filter(|server| self.servers[*server].is_none()).collect()
+    }
+
+    pub(super) async fn run_ms(&mut self, ms: Range<u64>) {
+        let time = self.pick_ms(ms);
+        self.run(time).await;
+    }
+
+    pub(super) async fn run(&mut self, time: Duration) {
+        let end = self.now() + time;
+        while self.now() < end {
+            self.tick().await;
+        }
+    }
+
+    /// Starts a server, with a wall clock that is wrong by this much.
+    pub(super) async fn start(&mut self, server: usize, skew_ms: i64) {
+        self.cluster.simulation().set_wall_clock(server, skew_ms);
+        self.cluster.restart(server).await;
+        self.serve(server).await;
+    }
+
+    pub(super) async fn kill(&mut self, server: usize) {
+        let process = self.servers[server].take().unwrap().process;
+        self.cluster.kill(server).await;
+        self.history.crashes.insert(process, self.now());
+        self.flee(server);
+    }
+
+    /// Closes the clients of a server, and begins to drain it. It still emits meanwhile.
+    pub(super) fn drain(&mut self, server: usize) {
+        self.cluster.note(format!("s{server} drains"));
+        self.flee(server);
+        let (is_over, receiver) = watch::channel(false);
+        self.command(server, Command::Drain(is_over));
+        self.servers[server].as_mut().unwrap().draining = Some((receiver, self.history.drains.len()));
+        self.history.drains.push(self.now()..FOREVER);
+    }
+
+    /// Runs until no server drains any more.
+    pub(super) async fn drained(&mut self) {
+        while self.servers.iter().flatten().any(|server| server.draining.is_some()) {
+            self.tick().await;
+        }
+    }
+
+    /// Stalls a server, whose clients go elsewhere. Returns what [`resume`](Self::resume) needs.
+    pub(super) async fn stall(&mut self, server: usize) -> usize {
+        self.cluster.freeze(server).await;
+        self.servers[server].as_mut().unwrap().is_stalled = true;
+        self.flee(server);
+        self.silence()
+    }
+
+    /// Cuts a server off from the others. Clients still reach it.
+    pub(super) async fn isolate(&mut self, server: usize) -> usize {
+        self.cluster.isolate(server).await;
+        self.silence()
+    }
+
+    /// Ends a stall or a split.
+    pub(super) async fn resume(&mut self, silence: usize) {
+        self.cluster.heal().await;
+        for server in 0..SERVERS {
+            if self.servers[server].as_mut().is_some_and(|server| std::mem::take(&mut server.is_stalled)) {
+                self.cluster.thaw(server).await;
+            }
+        }
+        self.history.silences[silence].end = self.now();
+    }
+
+    pub(super) fn jump_clock(&mut self, server: usize, by: Duration) {
+        self.cluster.note(format!("the clock of s{server} jumps by {by:?}"));
+        self.cluster.simulation().jump_clock(server, by);
+        self.history.clock_jumps.push(self.now());
+    }
+
+    /// Cuts the connection of a client. What it has not read is lost.
+    pub(super) fn disconnect(&mut self, client: usize, away: Duration) {
+        self.cluster.note(format!("client {client} is away for {away:?}"));
+        if self.clients[client].link.take().is_some() {
+            self.clients[client].witness.left = self.now();
+        }
+        self.clients[client].back = (self.now() + away, None);
+    }
+
+    pub(super) fn server_of(&self, client: usize) -> Option<usize> {
+        self.clients[client].link.as_ref().map(|link| link.server)
+    }
+
+    /// Adds a user to a room from any server, with `socketsJoin`.
+    pub(super) fn add(&mut self, client: usize, room: &str) {
+        self.cluster.note(format!("client {client} is added to {room}"));
+        let (user, server, now) = (client as u64, self.any_server(), self.now());
+        self.memberships.lock().get_mut(&user).unwrap().push(room.to_owned());
+        self.clients[client].witness.admitted.insert(Some(room.to_owned()), now);
+        self.command(server, Command::Add { user, room: room.to_owned() });
+    }
+
+    /// Removes a user from a room, with `socketsLeave`. It is owed nothing there any more.
+    pub(super) fn remove(&mut self, client: usize, room: &str) {
+        self.cluster.note(format!("client {client} is removed from {room}"));
+        let (user, server) = (client as u64, self.any_server());
+        self.memberships.lock().get_mut(&user).unwrap().retain(|other| other != room);
+        self.command(server, Command::Remove { user, room: room.to_owned() });
+    }
+
+    /// The rooms that the application has given a user.
+    pub(super) fn rooms_of(&self, client: usize) -> Vec<String> {
+        self.memberships.lock()[&(client as u64)].clone()
+    }
+
+    /// Emits a message, and returns its id.
+    pub(super) fn say(&mut self, server: usize, room: Option<&str>, source: Source) -> usize {
+        let (id, room) = (self.history.said.len(), room.map(str::to_owned));
+        let bytes = if room.as_deref() == Some(BUSY) { 10_000 } else { 0 };
+        let process = self.servers[server].as_ref().unwrap().process;
+        self.history.said.push(Said { room: room.clone(), process, source, at: self.now() });
+        self.command(server, Command::Say { room, id, bytes, source });
+        id
+    }
+
+    pub(super) fn any_server(&mut self) -> usize {
+        self.pick(&self.serving())
+    }
+
+    async fn serve(&mut self, server: usize) {
+        let (memberships, buffer) = (Arc::clone(&self.memberships), self.buffer);
+        let start = async move |node| tokio::spawn(serve(node, memberships, buffer));
+        let starting = self.cluster.on(server, start).await;
+        while !starting.is_finished() {
+            self.tick().await;
+        }
+        let commands = self.cluster.on(server, async |_| starting.await.unwrap()).await;
+        self.processes += 1;
+        self.servers[server] =
+            Some(Server { process: self.processes, commands, is_stalled: false, draining: None });
+    }
+
+    fn command(&self, server: usize, command: Command) {
+        assert!(self.servers[server].as_ref().unwrap().commands.send(command).is_ok());
+    }
+
+    fn silence(&mut self) -> usize {
+        self.history.silences.push(self.now()..FOREVER);
+        self.history.silences.len() - 1
+    }
+
+    /// The clients of a server reconnect, as the official client does.
+    fn flee(&mut self, server: usize) {
+        for client in 0..CLIENTS {
+            if self.server_of(client) == Some(server) {
+                let away = self.pick_ms(100..1_500);
+                self.disconnect(client, away);
+            }
+        }
+    }
+
+    async fn tick(&mut self) {
+        self.emit();
+        let began = self.now();
+        self.cluster.sleep(TICK).await;
+        for server in 0..SERVERS {
+            let draining = self.servers[server].as_ref().and_then(|server| server.draining.clone());
+            if let Some((_, drain)) = draining.filter(|(is_over, _)| *is_over.borrow()) {
+                self.servers[server] = None;
+                self.cluster.shut_down(server).await;
+                self.history.drains[drain].end = self.now();
+            }
+        }
+        if self.servers.iter().flatten().filter(|server| server.draining.is_none()).count() < 2 {
+            self.history.alone.push(began..self.now() + Duration::from_secs(1));
+        }
+        (0..CLIENTS).for_each(|client| self.act(client));
+    }
+
+    fn emit(&mut self) {
+        // In the last moment of a drain, no link takes messages any more.
+        let now = self.now();
+        let emits = |server: &Server| {
+            !server.is_stalled
+                && server
+                    .draining
+                    .as_ref()
+                    .is_none_or(|(_, drain)| now <= self.history.drains[*drain].start + TICK)
+        };
+        let servers: Vec<usize> =
+            (0..SERVERS).filter(|server| self.servers[*server].as_ref().is_some_and(emits)).collect();
+        if servers.is_empty() {
+            return;
+        }
+        if self.cluster.pick(0..100) < self.rate {
+            let client = self.cluster.pick(0..CLIENTS as u64) as usize;
+            let own = self.rooms_of(client).into_iter().filter(|room| room != BUSY).map(Some);
+            let room = self.pick(&own.chain([None, Some(LATE.to_owned())]).collect::<Vec<Room>>());
+            let (server, source) =
+                (self.pick(&servers), self.pick(&[Source::Adapter, Source::Adapter, Source::Event]));
+            self.say(server, room.as_deref(), source);
+        }
+        if self.is_busy {
+            let server = self.pick(&servers);
+            self.say(server, Some(BUSY), Source::Adapter);
+        }
+    }
+
+    /// A client connects, reads, and opens its late room.
+    fn act(&mut self, index: usize) {
+        let now = self.now();
+        if self.clients[index].link.is_none()
+            && now >= self.clients[index].back.0
+            && !self.serving().is_empty()
+        {
+            self.connect(index);
+        }
+        let Client { page, witness, link: Some(link), asleep_until, .. } = &mut self.clients[index] else {
+            return;
+        };
+        if now < *asleep_until {
+            return;
+        }
+        while let Ok(packet) = link.packets.try_recv() {
+            trace::line(format_args!("{now:?} client {index} gets {packet:.400}"));
+            let (kind, data) = packet.split_at(2);
+            let data: Value = serde_json::from_str(data).unwrap();
+            if kind == "40" {
+                page.connected(data["sid"].as_str().unwrap());
+                continue;
+            }
+            let events = page.receive(data.as_array().unwrap());
+            witness.rooms.retain(|room, _| page.has_ticket(room));
+            for room in witness.admitted.keys().filter(|room| page.has_ticket(room)) {
+                witness.joined.entry(room.clone()).or_insert(now);
+                witness.rooms.entry(room.clone()).or_insert(Membership { owed_from: now, live_until: now });
+            }
+            for event in events {
+                match event[0].as_str().unwrap() {
+                    "said" => witness.receive(event[1].as_u64().unwrap() as usize, &self.history, now),
+                    _ => witness.told(
+                        &event[1].as_str().map(str::to_owned),
+                        event[4].as_str(),
+                        link.since,
+                        now,
+                    ),
+                }
+            }
+        }
+        // After a sleep, the page is behind for a while.
+        if now >= *asleep_until + Duration::from_secs(3) || asleep_until.is_zero() {
+            witness
+                .rooms
+                .iter_mut()
+                .filter(|(room, _)| page.is_live(room))
+                .for_each(|(_, room)| room.live_until = now);
+        }
+        if link.opens.take_if(|opens| now >= *opens).is_some() {
+            witness.admitted.entry(Some(LATE.to_owned())).or_insert(now);
+            let _ = link.send.send(json!(["open", LATE]));
+        }
+    }
+
+    fn connect(&mut self, index: usize) {
+        let (now, any) = (self.now(), self.any_server());
+        let (opens, rooms) = (Some(now + self.pick_ms(100..4_000)), self.rooms_of(index));
+        let ((send, sent), (packets, received)) = (mpsc::unbounded_channel(), mpsc::channel(32));
+        let client = &mut self.clients[index];
+        let server = client.back.1.unwrap_or(any);
+        for room in rooms.into_iter().map(Some).chain([None]) {
+            client.witness.admitted.entry(room).or_insert(now);
+        }
+        client.link = Some(Link { server, since: now, send, packets: received, opens });
+        let auth = json!({ "user": index, "roomcast": client.page.handshake() });
+        trace::line(format_args!("{now:?} client {index} sends {auth}"));
+        self.cluster.note(format!("client {index} connects to s{server}"));
+        self.command(server, Command::Connect(Connection { auth, send: sent, packets }));
+    }
+
+    /// Lets every page reconnect once more, so that all it has got is judged.
+    async fn finish(mut self) {
+        (self.rate, self.is_busy) = (0, false);
+        self.run(Duration::from_millis(500)).await;
+        for client in 0..CLIENTS {
+            self.disconnect(client, TICK);
+            self.clients[client].asleep_until = Duration::ZERO;
+        }
+        let end = self.now() + Duration::from_secs(30);
+        while let Some(client) = (0..CLIENTS).find(|client| !self.is_live(*client)) {
+            assert!(self.now() < end, "client {client} gets no verdict");
+            self.tick().await;
+        }
+        for (index, client) in self.clients.iter().enumerate() {
+            let wrong = client.witness.judge(&self.history);
+            assert!(wrong.is_empty(), "client {index}:\n{}", wrong[..wrong.len().min(5)].join("\n"));
+            trace::line(format_args!(
+                "client {index} had {} verdicts: {:?}",
+                client.witness.verdicts(),
+                client.witness.reasons()
+            ));
+        }
+    }
+
+    /// Whether all rooms of a client are live.
+    pub(super) fn is_live(&self, client: usize) -> bool {
+        let mut rooms = self.rooms_of(client).into_iter().map(Some).chain([None, Some(LATE.to_owned())]);
+        self.server_of(client).is_some() && rooms.all(|room| self.clients[client].page.is_live(&room))
+    }
+}

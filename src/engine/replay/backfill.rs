@@ -1,0 +1,135 @@
+//! Backfills: rounds in which this server asks all others for the messages that its clients lack (pure).
+//!
+//! A backfill is also a barrier. Its request moves each server's clock past the stamp of the round, and the response is queued behind all
+//! that the server has sent here. So when every live server has answered, this server has got every message up to the *watermark*, which it
+//! gives to its clients as their position.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::SessionId;
+use super::ledger::Ledger;
+use super::verdict::{Cursor, Loss, ReplayRange};
+use crate::hash::HashSet;
+use crate::ids::{NamespaceId, RoomKey, RunId};
+use crate::rooms::RoomMap;
+
+/// How long clients wait for all servers. Then they get the messages of those that have answered.
+const PATIENCE_MS: u64 = 300;
+/// How long `rejoin` waits for the verdict. A crash is noticed within this time.
+const VERDICT_MS: u64 = 3_000;
+/// The pause between two reports of a backfill that waits for a server.
+const REPORT_MS: u64 = 1_000;
+
+/// The messages to a room that some clients lack.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Query {
+    pub(super) room: u64,
+    /// No message up to this stamp is needed, if its number is a stamp.
+    pub(super) position: u64,
+    /// No message before this stamp is needed.
+    pub(super) first_readable: u64,
+    /// Sorted by origin.
+    pub(super) cursor: Vec<(RunId, u64)>,
+}
+
+impl Query {
+    pub(super) fn new(room: RoomKey, range: &ReplayRange) -> Self {
+        let origins =
+            range.claimed.keys().chain(range.sent.keys().filter(|it| !range.claimed.contains_key(*it)));
+        let mut cursor: Vec<_> =
+            origins.filter_map(|origin| Some((*origin, range.cursor(*origin)?))).collect();
+        cursor.sort_unstable();
+        Self { room: room.0, position: range.position, first_readable: range.first_readable(), cursor }
+    }
+
+    /// Widens the query to the range of another client.
+    pub(super) fn include(&mut self, range: &ReplayRange) {
+        self.position = self.position.min(range.position);
+        self.first_readable = self.first_readable.min(range.first_readable());
+        self.cursor.retain_mut(|(origin, last)| {
+            range.cursor(*origin).map(|other| *last = other.min(*last)).is_some()
+        });
+    }
+
+    pub(super) fn cursor(&self) -> Cursor {
+        self.cursor.iter().copied().collect()
+    }
+}
+
+/// The queries of a backfill, each with its namespace.
+pub(super) type Queries = RoomMap<(NamespaceId, Query)>;
+
+/// What the rooms of a backfill may rely on.
+#[derive(Debug)]
+pub(super) struct Progress {
+    /// The origins whose messages have to wait: of servers that have not answered, and of ended ones, which any server may hold.
+    pub(super) waiting: Arc<HashSet<RunId>>,
+    pub(super) losses: RoomMap<Vec<Loss>>,
+    pub(super) is_complete: bool,
+    /// Whether a server has not answered for longer than a crash takes to be noticed.
+    pub(super) is_overdue: bool,
+}
+
+/// A change of a backfill that its sessions have to know.
+pub(super) enum Outcome {
+    Progress(Arc<Progress>),
+    /// The servers have changed, and the answers may not cover the messages of one. The rooms need another backfill.
+    Void,
+}
+
+pub(super) struct Backfill {
+    pub(super) began_ms: u64,
+    pub(super) queries: Arc<Queries>,
+    pub(super) sessions: Vec<SessionId>,
+    /// The servers that were alive at the start. They answer for their own messages; all answer for those of other origins.
+    pub(super) asked: Arc<[RunId]>,
+    pub(super) unanswered: HashSet<RunId>,
+    pub(super) watermark: u64,
+    pub(super) losses: RoomMap<Vec<Loss>>,
+    /// Whether all sessions get the position.
+    pub(super) is_checkpoint: bool,
+    /// [`Ledger::crashes`] at the start.
+    pub(super) crashes: u64,
+    /// When the sessions last got a report, and the number of servers that it waited for.
+    pub(super) reported: Option<(u64, usize)>,
+}
+
+impl Backfill {
+    /// Looks at the answers so far. `silent_ms` says for how long a server has not answered this backfill or an earlier one.
+    pub(super) fn poll(
+        &mut self,
+        ledger: &Ledger,
+        now: u64,
+        now_ms: u64,
+        silent_ms: impl Fn(RunId) -> u64,
+    ) -> Option<Outcome> {
+        let awaited: Vec<RunId> = self.unanswered.iter().copied().filter(|id| ledger.is_alive(*id)).collect();
+        if awaited.is_empty() {
+            let has_newcomer = ledger.alive().any(|id| self.asked.binary_search(&id).is_err());
+            if has_newcomer || !self.unanswered.is_empty() {
+                return Some(Outcome::Void);
+            }
+            let (waiting, losses) = (Arc::default(), std::mem::take(&mut self.losses));
+            return Some(Outcome::Progress(Arc::new(Progress {
+                waiting,
+                losses,
+                is_complete: true,
+                is_overdue: false,
+            })));
+        }
+        let is_news = |(at_ms, count)| now_ms >= at_ms + REPORT_MS || count != awaited.len();
+        if awaited.iter().any(|id| silent_ms(*id) < PATIENCE_MS) || !self.reported.is_none_or(is_news) {
+            return None;
+        }
+        self.reported = Some((now_ms, awaited.len()));
+        let servers = self.unanswered.iter().copied().chain(ledger.recently_ended(now));
+        Some(Outcome::Progress(Arc::new(Progress {
+            waiting: Arc::new(servers.flat_map(|id| [id, id.of_events()]).collect()),
+            losses: self.losses.clone(),
+            is_complete: false,
+            is_overdue: awaited.iter().any(|id| silent_ms(*id) >= VERDICT_MS),
+        })))
+    }
+}

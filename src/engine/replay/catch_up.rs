@@ -1,0 +1,316 @@
+//! Takes the rooms of a client from gated to live (pure).
+//!
+//! Each [`step`](SessionState::step) judges first, then sends a batch from the log, and opens the gates when nothing is left. The order
+//! matters: a cursor that passes a dropped message would hide the loss from the next replay.
+
+use std::sync::Arc;
+
+use socketioxide_core::Value;
+
+use super::Context;
+use super::log::{Entry, Message};
+use super::offset::Offset;
+use super::protocol::{RoomName, Version};
+use super::session::{Gate, Room, SessionState, Stage, Waiter};
+use super::ticket::Since;
+use super::verdict::{Incomplete, judge};
+use crate::ids::{RoomKey, RunId};
+
+/// The most messages that one step sends, because it holds the replay lock.
+const BATCH: usize = 256;
+/// After this many replayed messages, the page hears of the progress. If the replay breaks off, it has to recognize at most as many again.
+const REPORT_EVERY: usize = 1024;
+/// After the client has connected, broadcasts to everybody that except some rooms wait this long, while the application joins these rooms.
+const EXCEPT_GRACE_MS: u64 = 250;
+
+/// When a session needs its next step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Next {
+    /// When something has happened.
+    Idle,
+    Now,
+    /// In a moment, because the client's buffer is full.
+    Retry,
+}
+
+impl SessionState {
+    pub(super) fn step(&mut self, cx: &Context<'_>) -> Next {
+        self.expire_claims(cx.now_ms, cx);
+        let ready = self.judge(cx);
+        let next = if self.connected_ms.is_some() { self.advance(&ready, cx) } else { Next::Idle };
+        self.wake_waiters(cx);
+        next
+    }
+
+    /// Returns the messages of the adapter's local origin that it has published since the gates of these rooms opened. It delivers all later
+    /// ones itself.
+    pub(super) fn take_local(&mut self, names: &[RoomName], cx: &Context<'_>) -> Vec<Value> {
+        let awaits = |key: &RoomKey| self.rooms.get(key).is_some_and(awaits_local);
+        let keys: Vec<RoomKey> = names.iter().map(|name| self.key(name)).filter(awaits).collect();
+        // The log may have evicted some of them.
+        self.judge(cx);
+        let local = self.target.local_origin();
+        let backlog = self.backlog(&keys, usize::MAX, |_, origin| Some(origin) == local, cx);
+        let wanted =
+            backlog.iter().map(|entry| &entry.message).filter(|message| self.wants(&keys, message, cx));
+        let events = wanted.filter_map(|message| form(message, self.version)).collect();
+        for key in keys {
+            if let Some(catch_up) = self.rooms.get_mut(&key).and_then(|room| room.catch_up.as_mut()) {
+                catch_up.awaits_local = false;
+            }
+        }
+        events
+    }
+
+    /// Looks for reasons against the replays whose backfill has answers. Returns the rooms that can be sent messages.
+    fn judge(&mut self, cx: &Context<'_>) -> Vec<RoomKey> {
+        let (mut ready, local) = (Vec::new(), self.target.local_origin());
+        for (key, room) in &mut self.rooms {
+            let Some(progress) = room.progress.clone() else { continue };
+            room.follow_log(*key, cx.log, local);
+            let Some(catch_up) = &mut room.catch_up else { continue };
+            if let Some(ticket) = catch_up.unresolved {
+                let since = match (ticket.since, cx.epoch(ticket.issuer)) {
+                    (Since::IssuerClock(time_us), Some(epoch)) => {
+                        epoch.saturating_add(time_us).max(0).cast_unsigned()
+                    }
+                    _ if progress.is_complete => {
+                        catch_up.reason = Some(Incomplete::Lost);
+                        cx.now
+                    }
+                    _ => continue,
+                };
+                (room.range.since, catch_up.unresolved) = (room.range.since.max(since), None);
+            }
+            let losses = progress.losses.get(key).into_iter().flatten().copied().chain(cx.log.losses(*key));
+            let is_unknown =
+                || progress.is_complete && catch_up.issuer.is_some_and(|issuer| !cx.vouches_for(issuer));
+            let found = || {
+                judge(&room.range, &cx.ledger.horizon, losses).or(is_unknown().then_some(Incomplete::Lost))
+            };
+            catch_up.reason = catch_up.reason.or_else(found);
+            room.has_holes |= catch_up.reason.is_some();
+            if catch_up.reason.is_some() && !catch_up.is_reason_sent && self.version == Version::Current {
+                catch_up.is_reason_sent = true;
+                self.control.rejoined.insert(room.name.clone(), catch_up.reason);
+            }
+            ready.push(*key);
+        }
+        ready
+    }
+
+    fn advance(&mut self, ready: &[RoomKey], cx: &Context<'_>) -> Next {
+        if self.unreported >= REPORT_EVERY {
+            self.report_progress();
+        }
+        if !self.flush() {
+            return Next::Retry;
+        }
+        let is_next = |room: &Room, origin| {
+            !room.passes(origin)
+                && room.progress.as_ref().is_some_and(|progress| !progress.waiting.contains(&origin))
+        };
+        let backlog = self.backlog(ready, BATCH, is_next, cx);
+        if !backlog.iter().all(|entry| self.replay(ready, &entry.message, cx)) {
+            return Next::Retry;
+        }
+        if backlog.len() == BATCH {
+            return Next::Now;
+        }
+        self.open_gates(ready, cx);
+        self.go_live(cx);
+        self.report_progress();
+        if self.flush() { Next::Idle } else { Next::Retry }
+    }
+
+    /// The next `limit` messages to some rooms: exactly in the order of each origin, and otherwise in the order of their stamps.
+    fn backlog(
+        &self,
+        keys: &[RoomKey],
+        limit: usize,
+        is_next: impl Fn(&Room, RunId) -> bool,
+        cx: &Context<'_>,
+    ) -> Vec<Arc<Entry>> {
+        let mut found = Vec::new();
+        for (key, room) in keys.iter().filter_map(|key| Some((*key, self.rooms.get(key)?))) {
+            let floor = room.range.position.max(room.range.first_readable().saturating_sub(1));
+            for list in cx.log.lists(key).iter().filter(|list| is_next(room, list.origin)) {
+                found.extend(list.after(room.range.cursor(list.origin), floor).take(limit));
+            }
+        }
+        found.sort_unstable_by_key(|entry| entry.message.offset);
+        found.dedup_by_key(|entry| entry.message.offset);
+        // Estimated stamps need not grow with the numbers.
+        let mut last = (RunId::default(), 0);
+        let mut stamped: Vec<_> = (found.into_iter())
+            .map(|entry| {
+                let Message { offset, stamp, .. } = entry.message;
+                last = (offset.origin, if last.0 == offset.origin { stamp.max(last.1) } else { stamp });
+                (last.1, entry)
+            })
+            .collect();
+        stamped.sort_by_key(|(stamp, _)| *stamp);
+        stamped.into_iter().take(limit).map(|(_, entry)| Arc::clone(entry)).collect()
+    }
+
+    /// Sends a message from the log, if the client wants it. Returns false if it has to be tried again.
+    fn replay(&mut self, ready: &[RoomKey], message: &Message, cx: &Context<'_>) -> bool {
+        if self.wants(ready, message, cx) {
+            let is_early = self.connected_ms.is_some_and(|at_ms| cx.now_ms < at_ms + EXCEPT_GRACE_MS);
+            if is_early && !message.except.is_empty() && message.rooms[..] == [self.ns.everyone().0] {
+                return false;
+            }
+            if form(message, self.version).is_some_and(|event| !self.target.send(event, false)) {
+                return false;
+            }
+            self.unreported += 1;
+        }
+        for key in message.rooms().filter(|key| message.rooms.len() == 1 || ready.contains(key)) {
+            if let Some(room) = self.rooms.get_mut(&key) {
+                room.range.advance(message.offset);
+            }
+        }
+        true
+    }
+
+    fn wants(&self, ready: &[RoomKey], message: &Message, cx: &Context<'_>) -> bool {
+        let is_readable = |key: RoomKey| {
+            let room = self.rooms.get(&key).filter(|_| message.rooms.len() == 1 || ready.contains(&key));
+            room.is_some_and(|room| message.stamp >= room.range.first_readable())
+        };
+        message.rooms().any(is_readable)
+            && self.is_addressed(message)
+            && !self.has_through_any_room(message, cx)
+    }
+
+    /// Lets live messages pass, from all origins whose older messages are sent.
+    fn open_gates(&mut self, ready: &[RoomKey], cx: &Context<'_>) {
+        let (mut opened, local) = (Vec::new(), self.target.local_origin());
+        for key in ready {
+            let Some(room) = self.rooms.get_mut(key) else { continue };
+            let (Some(progress), Some(catch_up)) = (&room.progress, &mut room.catch_up) else { continue };
+            if matches!(room.gate, Gate::Closed) {
+                catch_up.awaits_local = local.is_some();
+                opened.push(room.name.clone());
+            }
+            room.gate = match &room.gate {
+                _ if progress.is_complete => Gate::Open,
+                Gate::Open => Gate::Open,
+                // A gate never closes for an origin that it has passed.
+                Gate::Partial(held) => {
+                    Gate::Partial(Arc::new(held.intersection(&progress.waiting).copied().collect()))
+                }
+                Gate::Closed => Gate::Partial(Arc::clone(&progress.waiting)),
+            };
+            room.follow_log(*key, cx.log, local);
+        }
+        if !opened.is_empty() {
+            self.target.opened(&opened);
+        }
+    }
+
+    /// Gives the verdict for the rooms whose backfill is complete, and the position for all live rooms.
+    fn go_live(&mut self, cx: &Context<'_>) {
+        let mut has_news = false;
+        let renews = std::mem::take(&mut self.wants_checkpoint);
+        for (key, room) in &mut self.rooms {
+            let is_done = room.progress.as_ref().is_some_and(|progress| progress.is_complete);
+            if !is_done || !matches!(room.gate, Gate::Open) || awaits_local(room) {
+                // A 0.2.0 server has joined, and needs tickets in its format.
+                if renews
+                    && cx.has_legacy_peer
+                    && room.has_ticket
+                    && room.stage == Stage::Live
+                    && self.version == Version::Current
+                {
+                    self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
+                }
+                continue;
+            }
+            (room.stage, room.progress, has_news) = (Stage::Live, None, true);
+            if let Some(catch_up) = room.catch_up.take() {
+                for waiter in self
+                    .waiters
+                    .iter_mut()
+                    .filter(|waiter| catch_up.reason.is_some() && waiter.rooms.contains(key))
+                {
+                    waiter.reason = catch_up.reason;
+                }
+                if catch_up.is_requested || catch_up.reason.is_some() {
+                    cx.count(catch_up.reason);
+                }
+                if room.has_ticket
+                    && !catch_up.is_reason_sent
+                    && (catch_up.is_requested || catch_up.reason.is_some())
+                {
+                    self.control.rejoined.insert(room.name.clone(), catch_up.reason);
+                }
+                self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
+                self.control.progress.insert(room.name.clone(), room.range.sent.clone());
+            }
+            self.control.live.push(room.name.clone());
+        }
+        if has_news || renews {
+            self.position = self.position.max(cx.settled);
+            self.control.position = Some(Offset { origin: cx.own, number: self.position });
+        }
+    }
+
+    /// Tells the page how far it is in the rooms that are not live.
+    fn report_progress(&mut self) {
+        self.unreported = 0;
+        for room in self.rooms.values().filter(|room| room.progress.is_some() && !room.range.sent.is_empty())
+        {
+            self.control.progress.insert(room.name.clone(), room.range.sent.clone());
+        }
+    }
+
+    /// Ends the calls of `rejoin` whose verdict is known, or takes too long. Before the client is connected, they do not wait for delivery.
+    pub(super) fn wake_waiters(&mut self, cx: &Context<'_>) {
+        let (rooms, is_connected) = (&self.rooms, self.connected_ms.is_some());
+        let verdict = |waiter: &Waiter| {
+            let mut verdict = waiter.reason.map_or(Ok(()), Err);
+            for room in waiter.rooms.iter().filter_map(|key| rooms.get(key)) {
+                let Some(catch_up) = &room.catch_up else { continue };
+                let progress = room.progress.as_ref()?;
+                let is_decided = progress.is_complete || progress.is_overdue || catch_up.reason.is_some();
+                if !is_decided
+                    || (is_connected && (progress.is_complete || matches!(room.gate, Gate::Closed)))
+                {
+                    return None;
+                }
+                match catch_up.reason {
+                    Some(reason) => verdict = Err(reason),
+                    None if !progress.is_complete => verdict = verdict.and(Err(Incomplete::Pending)),
+                    None => {}
+                }
+            }
+            Some(verdict)
+        };
+        for waiter in std::mem::take(&mut self.waiters) {
+            match verdict(&waiter) {
+                Some(verdict) => {
+                    if verdict == Err(Incomplete::Pending) {
+                        cx.count(verdict.err());
+                    }
+                    (waiter.end)(verdict);
+                }
+                None => self.waiters.push(waiter),
+            }
+        }
+    }
+}
+
+/// A message as a client with replay gets it.
+pub(super) fn form(message: &Message, version: Version) -> Option<Value> {
+    let encoded = message.encoded();
+    let payload = match version {
+        Version::Legacy => encoded.with_trailer(Some(message.offset)),
+        Version::Current => encoded.wrapped(message.offset),
+    };
+    encoded.value_of(&payload?)
+}
+
+fn awaits_local(room: &Room) -> bool {
+    room.catch_up.as_ref().is_some_and(|catch_up| catch_up.awaits_local)
+}

@@ -1,0 +1,213 @@
+//! The handle with which an adapter reports what a client with replay does.
+//!
+//! No lock of the adapter may be held during a call. A join takes two: [`join`](Session::join) or [`rejoin`](Session::rejoin) before the client
+//! can get a message of the room, and [`joined`](Session::joined) when the cluster has been told.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use super::protocol::{ResumeRequest, RoomName, Version};
+use super::session::{ReplayTarget, SessionState, Waiter};
+use super::verdict::Incomplete;
+use super::{Context, State};
+use crate::engine::Engine;
+use crate::ids::{NamespaceId, RoomKey};
+use crate::peers::peer::count;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SessionId(u64);
+
+/// A client whose page has sent the field `roomcast`. Dropping it ends the session.
+pub(crate) struct Session {
+    engine: Arc<Engine>,
+    pub(crate) id: SessionId,
+    pub(crate) version: Version,
+}
+
+impl Session {
+    /// Begins a session, and the replay of broadcasts to the whole namespace. Also returns whether these are gated.
+    pub(crate) fn open(
+        engine: &Arc<Engine>,
+        ns: &NamespaceId,
+        client: &str,
+        request: ResumeRequest,
+        target: Box<dyn ReplayTarget>,
+    ) -> (Self, bool) {
+        if request.is_malformed {
+            count(&engine.router.counters.replay_malformed, 1);
+            if engine.replay.malformed.is_due() {
+                tracing::warn!(node = %engine.router.id, %ns,
+                    "a client has sent a malformed `roomcast` field, and is told that its replay is incomplete; \
+                     the metric roomcast_replay_malformed_total counts further ones");
+            }
+        }
+        let version = request.version;
+        let id = engine.with_replay(|state, _| {
+            state.last_session += 1;
+            state.has_unsynced |= !state.is_synced;
+            let (id, session) = (
+                SessionId(state.last_session),
+                SessionState::new(ns, client, request, target, &engine.context(state)),
+            );
+            state.sessions.insert(id, session);
+            id
+        });
+        let session = Self { engine: Arc::clone(engine), id, version };
+        let is_gated = !session.rejoin(&[None], None, |_| ()).is_empty();
+        session.joined(&[None]);
+        (session, is_gated)
+    }
+
+    /// The client has got these messages as plain events, before the adapter saw its handshake. Call it before [`connected`](Self::connected).
+    #[cfg(feature = "socketioxide")]
+    pub(crate) fn skip(&self, early: Vec<super::offset::Offset>) {
+        self.change(&[], |session, _| session.early = early);
+    }
+
+    /// The client has got its CONNECT packet.
+    pub(crate) fn connected(&self) {
+        self.change(&[], |session, cx| session.connect(cx));
+        self.step();
+    }
+
+    /// The client joins rooms, now or since an earlier time on the monotonic clock of this server.
+    pub(crate) fn join(&self, rooms: &[RoomName], since_us: Option<u64>) {
+        self.change(rooms, |session, cx| {
+            let since = since_us.map_or(cx.now, |since_us| cx.now.min(cx.epoch.saturating_add(since_us)));
+            rooms.iter().for_each(|room| session.join(room, since, cx));
+        });
+    }
+
+    /// The client joins rooms and asks for what it has missed there, but for nothing before `since`. `end` gets the verdict, under the replay
+    /// lock. Returns the rooms that are gated from now on.
+    pub(crate) fn rejoin(
+        &self,
+        rooms: &[RoomName],
+        since: Option<SystemTime>,
+        end: impl FnOnce(Result<(), Incomplete>) + Send + 'static,
+    ) -> Vec<RoomName> {
+        let age = since.map(|since| wall_clock().duration_since(since).unwrap_or(Duration::ZERO));
+        let mut end = Some(Box::new(end));
+        let gated = self.change(rooms, |session, cx| {
+            let earliest = age
+                .map_or(0, |age| cx.now.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX)));
+            let (mut gated, mut reason) = (Vec::new(), None);
+            for room in rooms {
+                match session.rejoin(room, earliest, cx) {
+                    Ok(is_gated) => gated.extend(is_gated.then(|| room.clone())),
+                    Err(why) => {
+                        cx.count(Some(why));
+                        reason = Some(why);
+                    }
+                }
+            }
+            let rooms = rooms.iter().map(|room| session.key(room)).collect();
+            session.waiters.extend(end.take().map(|end| Waiter { rooms, reason, end }));
+            gated
+        });
+        if let Some(end) = end {
+            end(Err(Incomplete::Pending));
+        }
+        gated.unwrap_or_default()
+    }
+
+    /// The cluster has been told of a join.
+    pub(crate) fn joined(&self, rooms: &[RoomName]) {
+        self.change(&[], |session, cx| {
+            rooms.iter().for_each(|room| session.joined(room));
+            session.wake_waiters(cx);
+        });
+    }
+
+    /// The client leaves rooms, or would if it were a member.
+    pub(crate) fn leave(&self, rooms: &[RoomName]) {
+        self.change(rooms, |session, cx| {
+            session.pass_excepted(cx);
+            rooms.iter().for_each(|room| session.leave(room));
+            session.wake_waiters(cx);
+        });
+    }
+
+    /// The client leaves all rooms, also those that it has not rejoined yet.
+    pub(crate) fn leave_all(&self) {
+        let rooms = self.change(&[], |session, _| session.all_rooms());
+        self.leave(&rooms.unwrap_or_default());
+    }
+
+    /// The answer to [`ReplayTarget::opened`]: the messages of the local origin that the adapter has held back. It must have published all
+    /// that it has emitted.
+    #[cfg(feature = "nodejs")]
+    pub(crate) fn take_local(&self, rooms: &[RoomName]) -> Vec<socketioxide_core::Value> {
+        let events = self.change(&[], |session, cx| session.take_local(rooms, cx));
+        self.step();
+        events.unwrap_or_default()
+    }
+
+    /// See [`SessionState::take_new_tickets`].
+    #[cfg(feature = "nodejs")]
+    pub(crate) fn take_new_tickets(&self) -> Option<socketioxide_core::Value> {
+        self.change(&[], SessionState::take_new_tickets).flatten()
+    }
+
+    /// Ends the session. Further calls do nothing.
+    pub(crate) fn close(&self) {
+        // The session may hold the last reference to its adapter, so it is dropped without the lock.
+        let session = self.engine.replay.state.lock().remove_session(self.id);
+        drop(session);
+    }
+
+    fn step(&self) {
+        self.engine.replay.state.lock().schedule.step(self.id);
+        self.engine.replay.wake.notify_one();
+    }
+
+    /// Changes the session, sends the resulting control, and updates the index for `rooms`.
+    fn change<T>(
+        &self,
+        rooms: &[RoomName],
+        change: impl FnOnce(&mut SessionState, &Context<'_>) -> T,
+    ) -> Option<T> {
+        let mut state = self.engine.replay.state.lock();
+        let (result, memberships) = self.engine.with_session(&mut state, self.id, |session, cx| {
+            let result = change(session, cx);
+            session.flush();
+            let keys = rooms.iter().map(|room| session.key(room));
+            (result, keys.map(|key| (key, session.rooms.contains_key(&key))).collect::<Vec<_>>())
+        })?;
+        for (room, is_member) in memberships {
+            state.set_member(room, self.id, is_member);
+        }
+        Some(result)
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        // A delivery can drop the last reference to a socket while it holds the lock.
+        self.engine.replay.closed.lock().push(self.id);
+        self.engine.replay.wake.notify_one();
+    }
+}
+
+impl State {
+    pub(super) fn remove_session(&mut self, id: SessionId) -> Option<SessionState> {
+        let mut session = self.sessions.remove(&id)?;
+        session.rooms.keys().for_each(|room| self.set_member(*room, id, false));
+        session.waiters.drain(..).for_each(|waiter| (waiter.end)(Err(Incomplete::Pending)));
+        Some(session)
+    }
+
+    fn set_member(&mut self, room: RoomKey, id: SessionId, is_member: bool) {
+        if is_member {
+            self.members.entry(room).or_default().insert(id);
+        } else if self.members.get_mut(&room).is_some_and(|members| members.remove(&id) && members.is_empty())
+        {
+            self.members.remove(&room);
+        }
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the application gives `since` on the wall clock")]
+fn wall_clock() -> SystemTime {
+    SystemTime::now()
+}

@@ -1,0 +1,438 @@
+//! The ledger of server instances: which must answer a backfill, and what their ends mean for old messages (pure).
+//!
+//! Every kept message has a copy on its origin and on one more server, and a server that drains hands its log over. So one end is harmless.
+//! A crash after an earlier end may take the last copy of anything older than that end, and moves the [`Horizon`] there. A server that only
+//! stops answering may still accept messages, so it moves the horizon to the present.
+//!
+//! Servers exchange their ledgers in every backfill, which is how a new server inherits the history of the cluster.
+
+use serde::{Deserialize, Serialize};
+
+use super::verdict::Horizon;
+use crate::hash::{HashMap, HashSet};
+use crate::ids::RunId;
+
+/// The most instances. Above it, the oldest ends are forgotten, and pages with a position from these servers are told [`Lost`](super::Incomplete::Lost).
+const MAX_INSTANCES: usize = 4096;
+/// For this time after an end, in microseconds, logs may have messages of the instance.
+const RECENT_US: u64 = 400_000_000;
+/// For this time, in microseconds, an end without a farewell is no crash yet. A server that has just started can miss the farewell, and hears
+/// of the handover from the others.
+const FAREWELL_US: u64 = 600_000;
+
+/// How an instance has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum End {
+    /// Its process has ended without a handover.
+    Crashed,
+    /// `heir` has its log, except for the messages of servers that were alive at the stamp `began`.
+    HandedOver { heir: RunId, began: u64 },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Status {
+    Alive,
+    /// With the stamp at which this was noticed.
+    Ended(End, u64),
+    /// It did not answer until this stamp. Each server decides that for itself.
+    Lost(u64),
+}
+
+#[derive(Debug)]
+struct Instance {
+    status: Status,
+    /// An end that is known. It counts when the link has ended, because frames may still arrive until then.
+    reported: Option<End>,
+    /// The stamp from which on it counts as crashed, unless another end is reported.
+    crashed_from: Option<u64>,
+    /// Whether its farewell has arrived here, and with it all its messages for this server.
+    has_said_farewell: bool,
+    is_linked: bool,
+    /// Whether it has a log. `None` until it has said so.
+    keeps: Option<bool>,
+    /// The stamp at which its monotonic clock was 0, for tickets in the format of 0.2.0.
+    epoch: Option<i64>,
+    /// The version of the ledger at the last change.
+    version: u64,
+}
+
+/// An instance on the wire.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) id: RunId,
+    pub(super) ended: Option<(End, u64)>,
+    pub(super) keeps: Option<bool>,
+    pub(super) epoch: Option<i64>,
+}
+
+/// All other instances that this server knows of. Methods that take `now` take the current stamp.
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    instances: HashMap<RunId, Instance>,
+    pub(super) horizon: Horizon,
+    /// Counts the changes.
+    pub(super) version: u64,
+    /// Counts the ends after which messages of the instance may be missing on some servers.
+    pub(super) crashes: u64,
+    /// The stamp of the last end of a server with a log, as this server knows it.
+    last_end: u64,
+}
+
+impl Ledger {
+    /// Notes whether this server has a link to an instance.
+    pub(super) fn set_linked(&mut self, id: RunId, is_linked: bool, now: u64) {
+        if !is_linked && !self.instances.contains_key(&id) {
+            return;
+        }
+        let instance = self.instance(id);
+        if std::mem::replace(&mut instance.is_linked, is_linked) != is_linked {
+            self.touch(id);
+        }
+        let instance = self.instance(id);
+        if is_linked {
+            instance.crashed_from = None;
+        }
+        // After a handover, a late handshake can still succeed, but carries no messages.
+        if is_linked && !matches!(instance.status, Status::Alive | Status::Ended(End::HandedOver { .. }, _)) {
+            // Positions were given out without its messages.
+            (instance.status, instance.reported) = (Status::Alive, None);
+            self.horizon.lost_until = now;
+            tracing::debug!(?id, now, "an instance is back that had ended or was given up");
+            self.touch(id);
+        }
+        self.settle(id, now);
+    }
+
+    /// Notes that the process of an instance has ended. [`expire`](Self::expire) makes that a crash, unless a handover is reported.
+    pub(super) fn process_ended(&mut self, id: RunId, now: u64) {
+        if let Some(instance) = self.instances.get_mut(&id) {
+            instance.crashed_from.get_or_insert(now + FAREWELL_US);
+        }
+    }
+
+    /// Notes the end that an instance has announced to this server.
+    pub(super) fn farewell(&mut self, id: RunId, end: End, now: u64) {
+        if let Some(instance) = self.instances.get_mut(&id) {
+            instance.has_said_farewell = true;
+        }
+        self.report(id, end, now);
+    }
+
+    /// Takes ends for crashes whose farewell is overdue.
+    pub(super) fn expire(&mut self, now: u64) {
+        let is_due = |id: &RunId| self.instances[id].crashed_from.is_some_and(|from| from <= now);
+        for id in self.alive().filter(is_due).collect::<Vec<_>>() {
+            self.report(id, End::Crashed, now);
+        }
+    }
+
+    /// Whether a live instance has no link. Other servers may know more about it.
+    pub(super) fn has_unlinked(&self) -> bool {
+        self.instances.values().any(|instance| instance.status == Status::Alive && !instance.is_linked)
+    }
+
+    /// Notes the end of an instance. A handover replaces a crash.
+    fn report(&mut self, id: RunId, end: End, now: u64) {
+        let Some(instance) = self.instances.get_mut(&id) else { return };
+        if instance.reported.is_none_or(|before| before == End::Crashed) {
+            instance.reported = Some(end);
+        }
+        self.settle(id, now);
+    }
+
+    /// Gives up an instance that does not answer.
+    pub(super) fn lose(&mut self, id: RunId, now: u64) {
+        if self.is_alive(id) {
+            self.instance(id).status = Status::Lost(now);
+            (self.horizon.lost_until, self.horizon.last_end, self.last_end) = (now, now, now);
+            self.crashes += 1;
+            tracing::debug!(?id, now, "an instance is given up");
+            self.touch(id);
+        }
+    }
+
+    /// Notes what an instance has said about itself.
+    pub(super) fn describe(&mut self, id: RunId, keeps: Option<bool>, epoch: Option<i64>) {
+        let Some(instance) = self.instances.get_mut(&id) else { return };
+        let before = (instance.keeps, instance.epoch.is_some());
+        (instance.keeps, instance.epoch) = (instance.keeps.max(keeps), epoch.or(instance.epoch));
+        if (instance.keeps, instance.epoch.is_some()) != before {
+            self.touch(id);
+        }
+    }
+
+    /// Takes over a record from the ledger of another server. That server's horizon already reflects ends that this one has not witnessed.
+    pub(super) fn merge(&mut self, Record { id, ended, keeps, epoch }: Record, now: u64) {
+        let known = self.instances.get(&id);
+        let (is_new, epoch) = (known.is_none(), known.and_then(|known| known.epoch).or(epoch));
+        if is_new && !self.make_room() {
+            return;
+        }
+        self.instance(id);
+        self.describe(id, keeps, epoch);
+        match ended {
+            Some((end, stamp)) if is_new => {
+                self.instance(id).status = Status::Ended(end, stamp);
+                self.last_end = self.last_end.max(if keeps == Some(false) { 0 } else { stamp });
+            }
+            Some((end, _)) => self.report(id, end, now),
+            None => {}
+        }
+    }
+
+    /// The records that have changed after a version.
+    pub(super) fn records(&self, after: u64) -> impl Iterator<Item = Record> {
+        self.instances.iter().filter(move |(_, instance)| instance.version > after).filter_map(
+            |(id, instance)| {
+                let ended = match instance.status {
+                    Status::Alive => None,
+                    Status::Ended(end, stamp) => Some((end, stamp)),
+                    Status::Lost(_) => return None,
+                };
+                Some(Record { id: *id, ended, keeps: instance.keeps, epoch: instance.epoch })
+            },
+        )
+    }
+
+    pub(super) fn alive(&self) -> impl Iterator<Item = RunId> {
+        self.instances.iter().filter(|(_, instance)| instance.status == Status::Alive).map(|(id, _)| *id)
+    }
+
+    pub(super) fn lost(&self) -> impl Iterator<Item = RunId> {
+        self.instances
+            .iter()
+            .filter(|(_, instance)| matches!(instance.status, Status::Lost(_)))
+            .map(|(id, _)| *id)
+    }
+
+    /// The instances that are not alive, and whose messages other servers may still have.
+    pub(super) fn recently_ended(&self, now: u64) -> HashSet<RunId> {
+        let is_recent = |instance: &Instance| match instance.status {
+            Status::Alive => false,
+            Status::Ended(_, stamp) | Status::Lost(stamp) => stamp.saturating_add(RECENT_US) > now,
+        };
+        self.instances.iter().filter(|(_, instance)| is_recent(instance)).map(|(id, _)| *id).collect()
+    }
+
+    pub(super) fn is_alive(&self, id: RunId) -> bool {
+        self.instances.get(&id).is_some_and(|instance| instance.status == Status::Alive)
+    }
+
+    pub(super) fn is_linked(&self, id: RunId) -> bool {
+        self.instances.get(&id).is_some_and(|instance| instance.is_linked)
+    }
+
+    pub(super) fn contains(&self, id: RunId) -> bool {
+        self.instances.contains_key(&id)
+    }
+
+    /// Whether another server with a log is linked.
+    pub(super) fn has_replica(&self) -> bool {
+        self.instances.values().any(|instance| instance.is_linked && instance.keeps == Some(true))
+    }
+
+    pub(super) fn is_lost(&self, id: RunId) -> bool {
+        self.instances.get(&id).is_some_and(|instance| matches!(instance.status, Status::Lost(_)))
+    }
+
+    /// Whether the horizon covers everything that has happened since an instance gave out a position.
+    pub(super) fn vouches_for(&self, id: RunId) -> bool {
+        self.instances.contains_key(&id) && !self.is_lost(id)
+    }
+
+    pub(super) fn epoch(&self, id: RunId) -> Option<i64> {
+        self.instances.get(&id)?.epoch
+    }
+
+    /// A position before this stamp would not survive the next crash, or is too old already.
+    pub(super) fn safe_position(&self) -> u64 {
+        let Horizon { lost_until, unkept_until, single_copy_until, last_end, .. } = self.horizon;
+        last_end.max(lost_until).max(unkept_until).max(single_copy_until)
+    }
+
+    /// Applies a reported end.
+    fn settle(&mut self, id: RunId, now: u64) {
+        let instance = self.instance(id);
+        let (Status::Alive, false, Some(end)) = (instance.status, instance.is_linked, instance.reported)
+        else {
+            return;
+        };
+        let (keeps, has_said_farewell) = (instance.keeps, instance.has_said_farewell);
+        let is_handed_over = matches!(end, End::HandedOver { began, .. } if !self.has_crash_since(began));
+        match keeps {
+            _ if is_handed_over => {}
+            Some(true) => {
+                let previous_end = self.last_end.max(self.horizon.single_copy_until);
+                self.horizon.lost_until = self.horizon.lost_until.max(previous_end);
+            }
+            Some(false) => self.horizon.unkept_until = now,
+            None => self.horizon.lost_until = now,
+        }
+        tracing::debug!(?id, ?end, ?keeps, now, horizon = ?self.horizon, "an instance has ended");
+        self.instance(id).status = Status::Ended(end, now);
+        self.crashes += u64::from(!has_said_farewell);
+        if keeps != Some(false) {
+            (self.last_end, self.horizon.last_end) = (now, now);
+        }
+        self.touch(id);
+    }
+
+    fn has_crash_since(&self, began: u64) -> bool {
+        self.instances.values().any(|instance| match instance.status {
+            Status::Ended(End::Crashed, stamp) | Status::Lost(stamp) => stamp >= began,
+            Status::Alive | Status::Ended(End::HandedOver { .. }, _) => false,
+        })
+    }
+
+    /// Returns false if the ledger is full of live instances.
+    fn make_room(&mut self) -> bool {
+        if self.instances.len() < MAX_INSTANCES {
+            return true;
+        }
+        let ended = |(id, instance): (&RunId, &Instance)| match instance.status {
+            Status::Alive => None,
+            Status::Ended(_, stamp) | Status::Lost(stamp) => Some((stamp, *id)),
+        };
+        let oldest = self.instances.iter().filter_map(ended).min();
+        oldest.is_some_and(|(_, id)| self.instances.remove(&id).is_some())
+    }
+
+    fn instance(&mut self, id: RunId) -> &mut Instance {
+        if !self.instances.contains_key(&id) {
+            self.make_room();
+            self.version += 1;
+        }
+        let version = self.version;
+        let new = || Instance {
+            status: Status::Alive,
+            reported: None,
+            crashed_from: None,
+            has_said_farewell: false,
+            is_linked: false,
+            keeps: None,
+            epoch: None,
+            version,
+        };
+        self.instances.entry(id).or_insert_with(new)
+    }
+
+    fn touch(&mut self, id: RunId) {
+        self.version += 1;
+        self.instance(id).version = self.version;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: RunId = RunId([1; 6]);
+    const B: RunId = RunId([2; 6]);
+    const C: RunId = RunId([3; 6]);
+
+    fn ledger() -> Ledger {
+        let mut ledger = Ledger::default();
+        for id in [A, B, C] {
+            ledger.set_linked(id, true, 1);
+            ledger.describe(id, Some(true), None);
+        }
+        ledger
+    }
+
+    /// Returns the horizon of lost messages.
+    fn end(ledger: &mut Ledger, id: RunId, end: End, now: u64) -> u64 {
+        ledger.report(id, end, now);
+        assert!(ledger.is_alive(id), "its link is still up");
+        ledger.set_linked(id, false, now);
+        assert!(!ledger.is_alive(id) && ledger.vouches_for(id));
+        ledger.horizon.lost_until
+    }
+
+    fn handover(began: u64) -> End {
+        End::HandedOver { heir: C, began }
+    }
+
+    #[test]
+    fn handovers_and_a_single_crash_lose_nothing() {
+        let mut ledger = ledger();
+        assert_eq!(end(&mut ledger, A, End::Crashed, 10), 0);
+        assert_eq!([end(&mut ledger, B, handover(19), 20), end(&mut ledger, C, handover(19), 21)], [0; 2]);
+    }
+
+    #[test]
+    fn a_crash_loses_what_is_older_than_the_end_before_it() {
+        let mut ledger = ledger();
+        end(&mut ledger, A, handover(9), 10);
+        assert_eq!([end(&mut ledger, B, End::Crashed, 20), end(&mut ledger, C, End::Crashed, 30)], [10, 20]);
+        let mut alone = self::ledger();
+        alone.horizon.single_copy_until = 5;
+        assert_eq!(end(&mut alone, A, End::Crashed, 10), 5);
+    }
+
+    #[test]
+    fn a_handover_does_not_cover_a_server_that_crashed_meanwhile() {
+        let mut ledger = ledger();
+        end(&mut ledger, A, End::Crashed, 10);
+        assert_eq!(end(&mut ledger, B, handover(9), 11), 10);
+    }
+
+    #[test]
+    fn a_missed_farewell_is_no_crash_if_another_server_has_heard_it() {
+        let mut ledger = ledger();
+        for id in [A, B] {
+            ledger.set_linked(id, false, 10);
+            ledger.process_ended(id, 10);
+        }
+        ledger.expire(20);
+        assert!(ledger.has_unlinked() && ledger.alive().count() == 3);
+        ledger.merge(Record { id: A, ended: Some((handover(9), 10)), keeps: None, epoch: None }, 30);
+        ledger.set_linked(A, true, 40);
+        assert_eq!((ledger.is_alive(A), ledger.horizon.lost_until, ledger.crashes), (false, 0, 1));
+        ledger.expire(10 + FAREWELL_US);
+        assert_eq!((ledger.is_alive(B), ledger.horizon.lost_until), (false, 30));
+    }
+
+    #[test]
+    fn a_silent_server_moves_the_horizon_when_it_is_given_up_and_when_it_returns() {
+        let mut ledger = ledger();
+        ledger.set_linked(A, false, 5);
+        ledger.lose(A, 10);
+        assert!(ledger.horizon.lost_until == 10 && !ledger.vouches_for(A) && ledger.records(0).count() == 2);
+        ledger.set_linked(A, true, 20);
+        assert!(ledger.horizon.lost_until == 20 && ledger.is_alive(A));
+    }
+
+    #[test]
+    fn a_server_without_a_log_counts_as_a_source_that_keeps_nothing() {
+        let (mut ledger, id) = (ledger(), RunId([4; 6]));
+        ledger.set_linked(id, true, 1);
+        ledger.describe(id, Some(false), None);
+        assert_eq!((end(&mut ledger, id, End::Crashed, 10), ledger.horizon.unkept_until), (0, 10));
+        assert_eq!(end(&mut ledger, A, End::Crashed, 20), 0, "it had no copies");
+    }
+
+    #[test]
+    fn a_new_server_inherits_the_last_end() {
+        let (mut old, mut new) = (ledger(), Ledger::default());
+        end(&mut old, A, handover(9), 10);
+        old.records(0).for_each(|record| new.merge(record, 15));
+        assert!(new.vouches_for(A) && new.alive().count() == 2 && new.horizon.lost_until == 0);
+        assert_eq!(old.records(old.version).count(), 0);
+        new.report(B, End::Crashed, 20);
+        assert_eq!(new.horizon.lost_until, 10);
+    }
+
+    #[test]
+    fn the_oldest_ends_are_forgotten_at_the_limit() {
+        let mut ledger = ledger();
+        let id = |number: u64| RunId([9, 9, 9, 9, (number >> 8) as u8, number as u8]);
+        for number in 0..MAX_INSTANCES as u64 {
+            ledger.merge(
+                Record { id: id(number), ended: Some((End::Crashed, number)), keeps: None, epoch: None },
+                0,
+            );
+        }
+        assert!(ledger.instances.len() == MAX_INSTANCES && ledger.is_alive(A));
+        assert!(!ledger.vouches_for(id(2)) && ledger.vouches_for(id(3)));
+    }
+}

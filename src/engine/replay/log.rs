@@ -1,0 +1,425 @@
+//! The replay log: the recent messages of all namespaces, and a record of those that it has dropped (pure).
+//!
+//! Invariant: a message never leaves the log without a [`Loss`] that covers it. The loss is exact at first. Later it is folded into a fixed
+//! table by room hash, where a collision only costs a needless reload.
+
+use std::collections::{BinaryHeap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+
+use super::driver::CHECKPOINT_MS;
+use super::offset::{Encoded, Offset};
+use super::verdict::{Incomplete, Loss};
+use crate::ids::{RoomKey, RunId};
+use crate::rooms::RoomMap;
+use crate::wire::{PayloadKind, list};
+
+/// The size of the table of old losses. Cost: 16 bytes each.
+const BUCKETS: usize = 1 << 14;
+/// How long a loss stays exact after its message has expired. It covers the age of an idle page's position.
+const EXACT_LOSS_MS: i64 = 35_000;
+/// At the limit, this part of the memory is freed at once, because finding the largest rooms visits all of them.
+const EVICTED_PART: usize = 64;
+/// What the allocator adds to a block, on average.
+const MALLOC_BYTES: usize = 16;
+/// The memory of a message without its payload: the entry with its counters, and the block that shares the payload.
+const ENTRY_BYTES: usize = size_of::<Entry>() + 16 + 3 * MALLOC_BYTES;
+/// The memory of a message in a list, which is three quarters full on average.
+const SLOT_BYTES: usize = 12;
+/// The memory of a room with one list: its slot in a table that is about half full, and the smallest queue.
+const LIST_BYTES: usize = 7 * size_of::<(RoomKey, RoomLog)>() / 4 + 32 + MALLOC_BYTES;
+
+/// A kept broadcast.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Message {
+    pub(super) offset: Offset,
+    /// The number of the offset. If that is no stamp, an estimate by the server that received the message.
+    pub(super) stamp: u64,
+    /// The keys of the rooms, or of the namespace if the message is for all its clients.
+    #[serde(deserialize_with = "list::read")]
+    pub(super) rooms: SmallVec<[u64; 1]>,
+    #[serde(deserialize_with = "list::read")]
+    pub(super) except: SmallVec<[u64; 1]>,
+    /// A hash of the id of the client that has sent the message, and does not get it. 0 if there is none.
+    pub(super) sender: u64,
+    pub(super) kind: PayloadKind,
+    #[serde(deserialize_with = "list::read")]
+    pub(super) attachments: SmallVec<[u32; 4]>,
+    /// The event without its offset, in a buffer of exactly its size.
+    pub(super) payload: Bytes,
+}
+
+impl Message {
+    pub(super) fn encoded(&self) -> Encoded<'_> {
+        Encoded { kind: self.kind, attachments: &self.attachments, payload: &self.payload }
+    }
+
+    pub(super) fn rooms(&self) -> impl Iterator<Item = RoomKey> {
+        self.rooms.iter().map(|room| RoomKey(*room))
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        let spilled =
+            |keys: &SmallVec<[u64; 1]>| if keys.spilled() { 8 * keys.capacity() + MALLOC_BYTES } else { 0 };
+        ENTRY_BYTES + self.payload.len() + spilled(&self.rooms) + spilled(&self.except)
+    }
+
+    pub(super) fn loss(&self, reason: Incomplete) -> Loss {
+        Loss { stamp: self.stamp, offset: Some(self.offset), reason }
+    }
+}
+
+/// A message in the log.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) message: Message,
+    /// When it was emitted, on the monotonic clock of this server. Negative before the start of the server.
+    pub(super) at_ms: i64,
+    /// The number of rooms that still list it.
+    lists: AtomicU32,
+}
+
+impl Entry {
+    /// A message that some members do not get moves no cursor of theirs. It stays until their position has passed it, too.
+    fn expires_from_ms(&self) -> i64 {
+        let is_for_all = self.message.sender == 0 && self.message.except.is_empty();
+        self.at_ms + if is_for_all { 0 } else { CHECKPOINT_MS.cast_signed() }
+    }
+}
+
+/// The messages of one origin to one room, in the order of their numbers.
+#[derive(Debug)]
+pub(super) struct List {
+    pub(super) origin: RunId,
+    entries: VecDeque<Arc<Entry>>,
+    /// The newest message that was dropped, and its [`Entry::at_ms`].
+    dropped: Option<(Loss, i64)>,
+}
+
+impl List {
+    /// The messages after a cursor. Those with a stamp as their number must also be later than `floor`.
+    pub(super) fn after(&self, cursor: Option<u64>, floor: u64) -> impl Iterator<Item = &Arc<Entry>> {
+        let is_old = |entry: &Arc<Entry>| {
+            let offset = entry.message.offset;
+            Some(offset.number) <= cursor || offset.stamp().is_some_and(|stamp| stamp <= floor)
+        };
+        self.entries.range(self.entries.partition_point(is_old)..)
+    }
+
+    /// The newest message that the list has ever had.
+    pub(super) fn newest(&self) -> Option<Offset> {
+        self.entries.back().map(|entry| entry.message.offset).max(self.dropped_until())
+    }
+
+    fn dropped_until(&self) -> Option<Offset> {
+        self.dropped.and_then(|(loss, _)| loss.offset)
+    }
+
+    fn record(&mut self, loss: Loss, at_ms: i64) {
+        let stamp = self.dropped.map_or(0, |(before, _)| before.stamp).max(loss.stamp);
+        let offset = self.dropped_until().max(loss.offset);
+        self.dropped = Some((Loss { stamp, offset, ..loss }, at_ms));
+    }
+}
+
+#[derive(Debug, Default)]
+struct RoomLog {
+    lists: SmallVec<[List; 1]>,
+    /// The memory of its messages, each counted in full.
+    bytes: usize,
+}
+
+/// What is left of old losses: the newest stamp for each bucket of rooms, and its reason.
+#[derive(Debug, Default)]
+struct Buckets(Vec<(u64, Incomplete)>);
+
+impl Buckets {
+    fn add(&mut self, room: RoomKey, loss: Loss) {
+        self.0.resize(BUCKETS, (0, Incomplete::Expired));
+        let bucket = &mut self.0[room.0 as usize % BUCKETS];
+        if loss.stamp > bucket.0 {
+            *bucket = (loss.stamp, loss.reason);
+        }
+    }
+
+    fn get(&self, room: RoomKey) -> Option<Loss> {
+        let (stamp, reason) = *self.0.get(room.0 as usize % BUCKETS).filter(|(stamp, _)| *stamp > 0)?;
+        Some(Loss { stamp, offset: None, reason })
+    }
+}
+
+/// Inputs: [`add`](Self::add), [`add_loss`](Self::add_loss), and [`expire`](Self::expire) regularly. Outputs: [`lists`](Self::lists) and
+/// [`losses`](Self::losses) of a room.
+#[derive(Debug, Default)]
+pub(super) struct ReplayLog {
+    rooms: RoomMap<RoomLog>,
+    buckets: Buckets,
+    pub(super) bytes: usize,
+    pub(super) limit: usize,
+    /// The newest stamp of a message that excepts a room.
+    pub(super) last_except: u64,
+}
+
+impl ReplayLog {
+    pub(super) fn new(limit: usize) -> Self {
+        Self { limit, ..Self::default() }
+    }
+
+    /// Adds a message. Returns it, and whether it is new. The caller delivers it before the next [`evict`](Self::evict).
+    pub(super) fn add(&mut self, message: Message, at_ms: i64) -> (Arc<Entry>, bool) {
+        let (offset, bytes) = (message.offset, message.bytes());
+        if !message.except.is_empty() {
+            self.last_except = self.last_except.max(message.stamp);
+        }
+        let entry = Arc::new(Entry { message, at_ms, lists: AtomicU32::new(0) });
+        let (mut lists, mut is_known) = (0, false);
+        for room in entry.message.rooms() {
+            let (list, room_bytes) = self.list(room, offset.origin);
+            let place = if list.newest() < Some(offset) {
+                Err(list.entries.len())
+            } else {
+                list.entries.binary_search_by_key(&offset, |other| other.message.offset)
+            };
+            match place {
+                Ok(place) => is_known |= !Arc::ptr_eq(&list.entries[place], &entry),
+                Err(place) => {
+                    list.entries.insert(place, Arc::clone(&entry));
+                    *room_bytes += bytes;
+                    lists += 1;
+                }
+            }
+        }
+        entry.lists.store(lists, Ordering::Relaxed);
+        if lists > 0 {
+            self.bytes += bytes + lists as usize * SLOT_BYTES;
+        }
+        (entry, !is_known)
+    }
+
+    /// Whether the log has had a message, or a newer one of its origin, and has dropped it.
+    pub(super) fn has_dropped(&self, message: &Message) -> bool {
+        let is_past = |list: &List| {
+            list.origin == message.offset.origin && list.dropped_until() >= Some(message.offset)
+        };
+        message.rooms().all(|room| self.lists(room).iter().any(is_past))
+    }
+
+    /// Records a message that was never in this log.
+    pub(super) fn add_loss(&mut self, room: RoomKey, loss: Loss, at_ms: i64) {
+        match loss.offset {
+            Some(offset) => self.list(room, offset.origin).0.record(loss, at_ms),
+            None => self.buckets.add(room, loss),
+        }
+    }
+
+    pub(super) fn rooms(&self) -> impl Iterator<Item = RoomKey> {
+        self.rooms.keys().copied()
+    }
+
+    pub(super) fn lists(&self, room: RoomKey) -> &[List] {
+        self.rooms.get(&room).map_or(&[], |room| &room.lists)
+    }
+
+    pub(super) fn losses(&self, room: RoomKey) -> impl Iterator<Item = Loss> {
+        self.exact_losses(room).chain(self.buckets.get(room))
+    }
+
+    fn exact_losses(&self, room: RoomKey) -> impl Iterator<Item = Loss> {
+        self.lists(room).iter().filter_map(|list| Some(list.dropped?.0))
+    }
+
+    /// The table of old losses. Each has a key that falls into its bucket.
+    pub(super) fn old_losses(&self) -> impl Iterator<Item = (RoomKey, Loss)> {
+        (0..BUCKETS as u64).map(RoomKey).filter_map(|room| Some((room, self.buckets.get(room)?)))
+    }
+
+    /// Drops the messages that were emitted before a time.
+    pub(super) fn expire(&mut self, before_ms: i64) {
+        let Self { rooms, buckets, bytes, .. } = self;
+        rooms.retain(|key, room| {
+            for index in 0..room.lists.len() {
+                while room.lists[index]
+                    .entries
+                    .front()
+                    .is_some_and(|entry| entry.expires_from_ms() < before_ms)
+                {
+                    *bytes -= room.drop_first(index, Incomplete::Expired);
+                }
+            }
+            *bytes -= room.fold(*key, buckets, before_ms - EXACT_LOSS_MS);
+            !room.lists.is_empty()
+        });
+        if rooms.len() < rooms.capacity() / 4 {
+            rooms.shrink_to_fit();
+        }
+    }
+
+    /// Above the limit, drops the oldest messages of the rooms that hold the most.
+    pub(super) fn evict(&mut self) {
+        if self.bytes <= self.limit {
+            return;
+        }
+        let target = self.limit - self.limit / EVICTED_PART;
+        // Lists without messages go first if they take much of the memory, as with many rooms that have one message each.
+        let idle =
+            self.rooms.values().flat_map(|room| &room.lists).filter(|list| list.entries.is_empty()).count();
+        if idle * LIST_BYTES > self.limit / 8 {
+            let Self { rooms, buckets, bytes, .. } = self;
+            rooms.retain(|key, room| {
+                *bytes -= room.fold(*key, buckets, i64::MAX);
+                !room.lists.is_empty()
+            });
+        }
+        let mut largest: BinaryHeap<_> = self.rooms.iter().map(|(key, room)| (room.bytes, key.0)).collect();
+        while self.bytes > target
+            && let Some((1.., key)) = largest.pop()
+            && let Some(room) = self.rooms.get_mut(&RoomKey(key))
+        {
+            let first = |(index, list): (usize, &List)| Some((list.entries.front()?.at_ms, index));
+            let Some((_, oldest)) = room.lists.iter().enumerate().filter_map(first).min() else { continue };
+            self.bytes -= room.drop_first(oldest, Incomplete::Evicted);
+            largest.push((room.bytes, key));
+        }
+    }
+
+    /// The list, and the size of its room.
+    fn list(&mut self, room: RoomKey, origin: RunId) -> (&mut List, &mut usize) {
+        let RoomLog { lists, bytes } = self.rooms.entry(room).or_default();
+        let index = lists.iter().position(|list| list.origin == origin).unwrap_or_else(|| {
+            lists.push(List { origin, entries: VecDeque::new(), dropped: None });
+            self.bytes += LIST_BYTES;
+            lists.len() - 1
+        });
+        (&mut lists[index], bytes)
+    }
+}
+
+impl RoomLog {
+    /// Drops the oldest message of a list. Returns the memory that is freed.
+    fn drop_first(&mut self, index: usize, reason: Incomplete) -> usize {
+        let list = &mut self.lists[index];
+        let Some(entry) = list.entries.pop_front() else { return 0 };
+        if list.entries.len() <= list.entries.capacity() / 4 {
+            list.entries.shrink_to(2 * list.entries.len());
+        }
+        list.record(entry.message.loss(reason), entry.at_ms);
+        self.bytes -= entry.message.bytes();
+        let is_last = entry.lists.fetch_sub(1, Ordering::Relaxed) == 1;
+        SLOT_BYTES + if is_last { entry.message.bytes() } else { 0 }
+    }
+
+    /// Moves the losses of empty lists into the table, if they are from before a time. Returns the memory that is freed.
+    fn fold(&mut self, key: RoomKey, buckets: &mut Buckets, before_ms: i64) -> usize {
+        let before = self.lists.len();
+        self.lists.retain(|list| match list.dropped {
+            Some((loss, at_ms)) if list.entries.is_empty() && at_ms < before_ms => {
+                buckets.add(key, loss);
+                false
+            }
+            _ => true,
+        });
+        (before - self.lists.len()) * LIST_BYTES
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::tests::cases;
+
+    const ORIGINS: [RunId; 3] = [RunId([1; 6]), RunId([2; 6]), RunId([3; 6])];
+
+    pub(in crate::engine::replay) fn message(origin: RunId, number: u64, rooms: &[u64]) -> Message {
+        let (except, attachments) = Default::default();
+        let (offset, kind, payload) =
+            (Offset { origin, number }, PayloadKind::SocketIoText, Bytes::from_static(b"[1]"));
+        Message { offset, stamp: number, rooms: rooms.into(), except, sender: 0, kind, attachments, payload }
+    }
+
+    fn numbers(log: &ReplayLog, room: u64) -> Vec<u64> {
+        let entries = log.lists(RoomKey(room)).iter().flat_map(|list| list.after(None, 0));
+        entries.map(|entry| entry.message.offset.number).collect()
+    }
+
+    #[test]
+    fn a_message_is_listed_once_and_in_order_or_covered_by_a_loss() {
+        cases(500, |u| {
+            let mut log = ReplayLog { limit: u.int_in_range(0..=20_000)?, ..ReplayLog::default() };
+            let mut added = Vec::new();
+            for time in 1..u.int_in_range(1..=80_u64)? {
+                let number = if u.ratio(1, 4)? { u.int_in_range(1..=time)? } else { time };
+                let rooms = [&[1][..], &[2], &[1, 2, 1]][number as usize % 3];
+                added.push(message(*u.choose(&ORIGINS)?, number, rooms));
+                log.add(added[added.len() - 1].clone(), number.cast_signed() * 1_000);
+                log.evict();
+                if u.ratio(1, 10)? {
+                    log.expire(u.int_in_range(0..=time)?.cast_signed() * 1_000);
+                }
+            }
+            for (message, room) in added.iter().flat_map(|it| it.rooms().map(move |room| (it, room))) {
+                let lists = log.lists(room);
+                assert!(lists.iter().all(|list| {
+                    list.after(None, 0).is_sorted_by(|a, b| a.message.offset < b.message.offset)
+                }));
+                let is_listed =
+                    lists.iter().flat_map(|list| list.after(None, 0)).any(|it| it.message == *message);
+                let covers = |loss: Loss| {
+                    loss.stamp >= message.stamp
+                        && loss.offset.is_none_or(|it| it.origin == message.offset.origin)
+                };
+                assert!(is_listed || log.losses(room).any(covers), "{message:?}");
+            }
+            log.expire(i64::MAX);
+            assert!(log.rooms.is_empty() && log.bytes == 0);
+            Ok(())
+        });
+    }
+
+    #[test]
+    fn a_busy_room_evicts_only_its_own_messages() {
+        let mut log = ReplayLog { limit: 100_000, ..ReplayLog::default() };
+        log.add(message(ORIGINS[0], 1, &[1]), 0);
+        log.add(message(ORIGINS[0], 2, &[1, 2]), 0);
+        for number in 3..5_000 {
+            log.add(message(ORIGINS[0], number, &[2]), 0);
+            log.evict();
+            assert!(log.bytes <= log.limit);
+        }
+        assert_eq!((numbers(&log, 1), log.losses(RoomKey(1)).count()), (vec![1, 2], 0));
+        let [loss] = log.losses(RoomKey(2)).collect::<Vec<_>>()[..] else { panic!("one loss") };
+        assert_eq!((loss.reason, loss.stamp + 1), (Incomplete::Evicted, numbers(&log, 2)[0]));
+    }
+
+    #[test]
+    fn many_small_rooms_stay_within_the_limit() {
+        let mut log = ReplayLog { limit: 100_000, ..ReplayLog::default() };
+        for number in 1..5_000 {
+            log.add(message(ORIGINS[0], number, &[number]), 0);
+            log.evict();
+            assert!(log.bytes <= log.limit);
+        }
+        assert!(log.bytes > log.limit / 2);
+    }
+
+    #[test]
+    fn a_message_that_its_sender_does_not_get_outlasts_the_senders_position() {
+        let mut log = ReplayLog { limit: usize::MAX, ..ReplayLog::default() };
+        log.add(message(ORIGINS[0], 1, &[1]), 0);
+        log.add(Message { sender: 7, ..message(ORIGINS[0], 2, &[1]) }, 0);
+        log.expire(CHECKPOINT_MS.cast_signed());
+        assert_eq!(numbers(&log, 1), [2]);
+    }
+
+    #[test]
+    fn a_repeated_message_is_not_new() {
+        let mut log = ReplayLog { limit: usize::MAX, ..ReplayLog::default() };
+        assert_eq!(
+            [1, 2, 1].map(|number| log.add(message(ORIGINS[0], number, &[1, 1]), 0).1),
+            [true, true, false]
+        );
+    }
+}

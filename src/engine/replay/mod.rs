@@ -1,0 +1,378 @@
+//! Replay: a client that reconnects gets the broadcasts that it has missed, on any server, and is told whether they are complete.
+//!
+//! Invariant: "complete" is proven and never estimated. Every live server has answered, and nothing that the page lacks can have
+//! disappeared. `docs/replay.md` has the contract and the client protocol, and `docs/design/replay.md` the reasons.
+//!
+//! | file | job |
+//! |---|---|
+//! | [`publish`] | numbers, logs, delivers and sends a broadcast, and gives adapters the delivery [`Gate`] |
+//! | [`handle`], [`session`], [`catch_up`] | one client: its rooms, its gates and its replay |
+//! | [`backfill`], [`driver`], [`exchange`] | rounds that fetch messages from the other servers and give clients their position |
+//! | [`handover`] | passes the log on when a server drains |
+//! | [`verdict`], [`ledger`], [`log`], [`clock`] | the facts, and the decision |
+//! | [`protocol`], [`offset`], [`ticket`] | what pages see |
+//! | [`legacy`] | servers of 0.2.0 |
+//!
+//! One lock covers all of it, and comes before the locks of adapters and routes.
+
+mod backfill;
+mod catch_up;
+mod clock;
+mod driver;
+mod exchange;
+mod handle;
+mod handover;
+mod ledger;
+mod legacy;
+mod log;
+pub(crate) mod offset;
+mod protocol;
+mod publish;
+mod session;
+mod ticket;
+mod verdict;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use ring::hmac;
+use tokio::sync::Notify;
+use xxhash_rust::xxh3::xxh3_64;
+
+use self::backfill::Backfill;
+use self::clock::LogicalClock;
+use self::driver::Schedule;
+pub(super) use self::exchange::REQUEST;
+#[cfg(any(test, fuzzing))]
+pub(crate) use self::exchange::decode;
+pub(crate) use self::handle::{Session, SessionId};
+use self::ledger::{End, Ledger};
+pub(super) use self::legacy::LEGACY_REQUEST;
+use self::log::ReplayLog;
+pub(crate) use self::protocol::{ResumeRequest, RoomName, Version};
+pub(crate) use self::publish::{Gate, Source};
+pub(crate) use self::session::{Admission, ReplayTarget};
+use self::session::{Room, SessionState};
+use self::ticket::{Since, Ticket};
+pub use self::verdict::Incomplete;
+use super::Engine;
+use crate::hash::{HashMap, HashSet};
+use crate::ids::{NamespaceId, RunId};
+use crate::peers::peer::{Peer, count};
+use crate::rooms::RoomMap;
+use crate::router::counters::Warning;
+
+const NO_KEY: &str = "replay (`keep_missed`, `keepMissed`) needs a secret to sign its tickets, also with certificates from files: give \
+                      all servers the same one, as ROOMCAST_SECRET or with `secret`; `openssl rand -hex 32` makes one";
+
+/// The limits of the replay log. They apply only with `keep_missed`.
+#[doc(alias = "replay")]
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct MissedConfig {
+    /// How long a message is kept. Default is 60 s, and the most is 5 minutes.
+    pub time: Duration,
+    /// The most memory for the log, in bytes. Default is 64 MiB. At the limit, the rooms that hold the most lose their oldest messages, and
+    /// clients that would need them are told [`Evicted`](Incomplete::Evicted). Cost: the message and about 250 bytes, on each server that has
+    /// got it.
+    pub memory_bytes: usize,
+}
+
+impl MissedConfig {
+    /// Pages drop an origin from their cursor after ten minutes.
+    pub(crate) const LONGEST: Duration = Duration::from_secs(300);
+}
+
+impl Default for MissedConfig {
+    fn default() -> Self {
+        Self { time: Duration::from_secs(60), memory_bytes: 64 << 20 }
+    }
+}
+
+/// The replay state of a server.
+#[derive(Default)]
+pub(crate) struct Replay {
+    state: Mutex<State>,
+    /// The limits, and the keys for tickets. Set at the start of the server.
+    settings: OnceLock<(MissedConfig, Vec<hmac::Key>)>,
+    /// Whether this server has a log, or this emitter gives its events offsets.
+    keeps: AtomicBool,
+    /// Whether this server keeps messages, or another one has asked it for some. Until then, a broadcast takes no lock.
+    is_active: AtomicBool,
+    /// Whether this server has emitted an event before it was active.
+    has_unrecorded: AtomicBool,
+    /// Wakes the [`driver`].
+    wake: Notify,
+    /// Sessions that were dropped while the lock was taken.
+    closed: Mutex<Vec<SessionId>>,
+    malformed: Warning,
+}
+
+#[derive(Default)]
+struct State {
+    /// This instance.
+    own: RunId,
+    is_emitter: bool,
+    clock: LogicalClock,
+    log: ReplayLog,
+    ledger: Ledger,
+    sessions: BTreeMap<SessionId, SessionState>,
+    last_session: u64,
+    /// The sessions in each room.
+    members: RoomMap<BTreeSet<SessionId>>,
+    backfills: BTreeMap<u64, Backfill>,
+    schedule: Schedule,
+    /// The watermark of the last complete backfill.
+    settled: u64,
+    /// The first and the last stamp that Node.js has given to messages which it has not published yet.
+    unpublished: Option<(u64, u64)>,
+    /// The origins without stamps that send straight to this server: the last number of each, and when it arrived.
+    direct: HashMap<RunId, (u64, u64)>,
+    /// Those of these origins that may have emitted before they heard of this server.
+    elders: HashSet<RunId>,
+    /// The version of each server's ledger that this one has merged.
+    merged: HashMap<RunId, u64>,
+    /// The linked servers of 0.2.0 or older.
+    legacy_peers: HashSet<RunId>,
+    /// Whether this server has published or issued a ticket before it compared its clock with that of another one.
+    has_unsynced: bool,
+    is_synced: bool,
+    /// Set when the handover begins. From then on, this server accepts none, and sends its own messages to every other server.
+    is_draining: bool,
+    /// The servers whose log this one has taken over, directly or through another one.
+    predecessors: Vec<RunId>,
+}
+
+/// What a session reads while it changes.
+struct Context<'a> {
+    own: RunId,
+    /// The current stamp, and the clock for timeouts.
+    now: u64,
+    now_ms: u64,
+    /// The stamp at which the monotonic clock of this server was 0.
+    epoch: u64,
+    log: &'a ReplayLog,
+    ledger: &'a Ledger,
+    settled: u64,
+    has_legacy_peer: bool,
+    keys: &'a [hmac::Key],
+    verdicts: &'a [AtomicU64],
+}
+
+impl Context<'_> {
+    fn ticket(&self, version: Version, ns: &NamespaceId, room: &Room) -> String {
+        let since = if version == Version::Legacy || self.has_legacy_peer {
+            Since::IssuerClock(room.range.since.cast_signed() - self.epoch.cast_signed())
+        } else {
+            Since::Stamp(room.range.since)
+        };
+        Ticket { issuer: self.own, since }.sign(self.keys, ns.path(), room.name.as_deref())
+    }
+
+    fn epoch(&self, id: RunId) -> Option<i64> {
+        if id == self.own { Some(self.epoch.cast_signed()) } else { self.ledger.epoch(id) }
+    }
+
+    fn vouches_for(&self, id: RunId) -> bool {
+        id == self.own || self.ledger.vouches_for(id)
+    }
+
+    fn count(&self, reason: Option<Incomplete>) {
+        count(&self.verdicts[reason.map_or(0, |reason| reason as usize + 1)], 1);
+    }
+}
+
+impl Replay {
+    pub(super) fn new(own: RunId, wall_clock_us: u64) -> Self {
+        let log = ReplayLog::new(MissedConfig::default().memory_bytes);
+        let state = State { own, clock: LogicalClock::new(wall_clock_us), log, ..State::default() };
+        Self { state: Mutex::new(state), ..Self::default() }
+    }
+
+    /// Sets the limits, and the keys for tickets. An emitter takes no part in backfills, so its numbers are no stamps.
+    pub(crate) fn configure(&self, config: MissedConfig, keys: Vec<hmac::Key>, is_emitter: bool) {
+        let mut state = self.state.lock();
+        (state.log.limit, state.is_emitter) = (config.memory_bytes, is_emitter);
+        if is_emitter {
+            state.clock = LogicalClock::default();
+        }
+        let _ = self.settings.set((config, keys));
+    }
+
+    /// Switches replay on. Fails if the servers have no key for tickets; the error says what to set.
+    pub(crate) fn keep(&self) -> Result<(), &'static str> {
+        if self.settings.get().is_some_and(|(_, keys)| keys.is_empty()) && !self.state.lock().is_emitter {
+            return Err(NO_KEY);
+        }
+        if !self.keeps.swap(true, Ordering::AcqRel) {
+            self.wake.notify_one();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn keeps(&self) -> bool {
+        self.keeps.load(Ordering::Acquire)
+    }
+
+    /// The bytes that a broadcast has to leave for its offset.
+    pub(crate) fn offset_bytes(&self) -> usize {
+        if self.keeps() { offset::OFFSET_BYTES } else { 0 }
+    }
+
+    /// The origin of the messages of this server's adapters.
+    pub(crate) fn origin(&self) -> RunId {
+        self.state.lock().own
+    }
+
+    /// Whether a server of 0.2.0 or older is linked.
+    pub(crate) fn has_legacy_peer(&self) -> bool {
+        !self.state.lock().legacy_peers.is_empty()
+    }
+
+    /// The memory of the log, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.state.lock().log.bytes
+    }
+
+    fn time_ms(&self) -> i64 {
+        let time =
+            self.settings.get().map_or_else(|| MissedConfig::default().time, |(config, _)| config.time);
+        i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
+    }
+}
+
+impl State {
+    /// Moves the clock to a stamp of another server.
+    fn observe(&mut self, stamp: u64, now_us: u64) {
+        let is_first = !std::mem::replace(&mut self.is_synced, true);
+        if self.clock.observe(stamp, now_us) {
+            let now = self.clock.now(now_us);
+            if is_first && self.has_unsynced {
+                // Its messages so far may be older than positions that the cluster has given out.
+                self.ledger.horizon.lost_until = now;
+            } else if !is_first {
+                self.ledger.horizon.clock_jump = now;
+            }
+        }
+    }
+}
+
+impl Engine {
+    /// This server has another incarnation now. Pages may have tickets of the earlier one.
+    pub(crate) fn renew_replay_origin(&self, own: RunId) {
+        self.with_replay(|state, now| {
+            let id = std::mem::replace(&mut state.own, own);
+            if id != own {
+                let epoch = Some(state.clock.epoch.cast_signed());
+                state.ledger.merge(
+                    ledger::Record { id, ended: Some((End::Crashed, now)), keeps: Some(true), epoch },
+                    now,
+                );
+            }
+        });
+    }
+
+    /// The process of a peer has ended. Without a handover before, that is a crash.
+    pub(crate) fn peer_ended(&self, peer: &Peer) {
+        if self.replay.keeps() {
+            self.with_replay(|state, now| {
+                state.ledger.set_linked(instance_of(peer), is_linked(peer), now);
+                state.ledger.process_ended(instance_of(peer), now);
+            });
+            self.replay.wake.notify_one();
+        }
+    }
+
+    /// Messages from another server, or on the way to Node.js, were lost. Every page hears of it before it gets a later message.
+    pub(crate) fn replay_gap(&self) {
+        if self.replay.keeps() {
+            self.report_gap(&mut self.replay.state.lock());
+        }
+    }
+
+    /// Messages to another server were lost, so some may have no second copy.
+    pub(super) fn replay_copies_lost(&self) {
+        self.with_replay(|state, now| state.ledger.horizon.single_copy_until = now);
+    }
+
+    /// The clock of this server or of a peer has jumped.
+    pub(super) fn replay_clock_jumped(&self) {
+        self.with_replay(|state, now| {
+            state.ledger.horizon.clock_jump = now;
+            state.schedule.request(0);
+        });
+        self.replay.wake.notify_one();
+    }
+
+    /// Locks the state, and reads the current stamp.
+    fn with_replay<T>(&self, change: impl FnOnce(&mut State, u64) -> T) -> T {
+        let mut state = self.replay.state.lock();
+        let now = state.clock.now(self.router.rooms.now_us());
+        change(&mut state, now)
+    }
+
+    /// Changes a session, and schedules what it needs afterwards. `None` if it is closed.
+    fn with_session<T>(
+        &self,
+        state: &mut State,
+        id: SessionId,
+        change: impl FnOnce(&mut SessionState, &Context<'_>) -> T,
+    ) -> Option<T> {
+        let mut sessions = std::mem::take(&mut state.sessions);
+        let cx = self.context(state);
+        let changed = sessions.get_mut(&id).map(|session| {
+            (
+                change(session, &cx),
+                session.due.take(),
+                session.connected_ms.is_some() && !session.control.is_empty(),
+            )
+        });
+        let now_ms = cx.now_ms;
+        state.sessions = sessions;
+        let (result, due, is_blocked) = changed?;
+        if state.schedule.note(id, due, is_blocked, now_ms) {
+            self.replay.wake.notify_one();
+        }
+        Some(result)
+    }
+
+    fn context<'a>(&'a self, state: &'a mut State) -> Context<'a> {
+        Context {
+            own: state.own,
+            now: state.clock.now(self.router.rooms.now_us()),
+            now_ms: self.router.rooms.now_ms(),
+            epoch: state.clock.epoch,
+            log: &state.log,
+            ledger: &state.ledger,
+            settled: state.settled,
+            has_legacy_peer: !state.legacy_peers.is_empty(),
+            keys: self.replay.settings.get().map_or(&[], |(_, keys)| keys),
+            verdicts: &self.router.counters.replays,
+        }
+    }
+
+    /// Starts to record what this server emits. What it has emitted before counts as not kept.
+    fn activate(&self, state: &mut State) {
+        if !self.replay.is_active.swap(true, Ordering::SeqCst)
+            && self.replay.has_unrecorded.load(Ordering::SeqCst)
+        {
+            state.ledger.horizon.unkept_until = state.clock.next(self.router.rooms.now_us());
+        }
+    }
+}
+
+fn instance_of(peer: &Peer) -> RunId {
+    RunId::new(&peer.id, peer.incarnation)
+}
+
+fn is_linked(peer: &Peer) -> bool {
+    peer.link().is_some() && !peer.is_dead()
+}
+
+/// The hash of a client's id in a logged message.
+fn client_hash(id: &str) -> u64 {
+    xxh3_64(id.as_bytes()).max(1)
+}

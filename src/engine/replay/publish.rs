@@ -1,0 +1,315 @@
+//! The way of a Socket.IO broadcast through replay, from this server or from another one.
+//!
+//! Invariant: a message is numbered, logged, delivered and queued for other servers under one lock. So each client gets the messages of an
+//! origin in the order of their numbers, and gets each one either live or from the log.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use smallvec::smallvec;
+use socketioxide_core::Value;
+use socketioxide_core::adapter::BroadcastFlags;
+
+use super::catch_up::form;
+use super::log::{Entry, Message};
+use super::offset::{Encoded, Offset};
+use super::verdict::{Incomplete, Loss};
+use super::{Admission, SessionId, State, Version, client_hash};
+use crate::engine::Engine;
+use crate::ids::{NamespaceId, RoomKey};
+use crate::peers::peer::Peer;
+use crate::router::{Copies, Receipt, VOLATILE};
+use crate::wire::events::check_encoded;
+use crate::wire::extensions::Extension;
+use crate::wire::{BroadcastHead, PayloadKind};
+
+/// The bit in the flags of a broadcast whose last argument is an offset, or an empty one. Older servers ignore it.
+const HAS_TRAILER: u8 = 0x80;
+
+/// An emitter that starts this long after a server, in microseconds, knows that server before its first message.
+const MEETING_US: u64 = 10_000_000;
+/// The most entries in [`State::elders`]. Above it, they are forgotten, and cause another backfill each.
+const MAX_ELDERS: usize = 4096;
+
+/// What emits a broadcast.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Source {
+    /// An adapter with replay.
+    Adapter,
+    /// An emitter, HTTP or the native API. Its events are kept if this server keeps any.
+    Event,
+    /// An adapter in Node.js, which has numbered the message with [`Engine::reserve_stamp`].
+    Numbered(Offset),
+    /// An adapter without replay.
+    Unkept,
+}
+
+/// A kept message on its way to the clients of this server. It decides which clients with replay get it now, and in which form.
+pub(crate) struct Gate<'a> {
+    engine: &'a Engine,
+    state: &'a mut State,
+    entry: Arc<Entry>,
+    /// Whether a backfill has brought the message before. Then clients with replay have got it.
+    is_repeat: bool,
+    is_late: bool,
+    /// The message for each [`Version`].
+    forms: [Option<Value>; 2],
+}
+
+impl Gate<'_> {
+    pub(crate) fn offset(&self) -> Offset {
+        self.entry.message.offset
+    }
+
+    /// Sends the message to a client that the adapter has selected, if the gate admits it. `has_joined` says whether the client was here
+    /// when the message was emitted. The adapter sends the plain event if the result is [`Admission::Plain`].
+    pub(crate) fn deliver(&mut self, id: SessionId, has_joined: bool) -> Admission {
+        let message = &self.entry.message;
+        let Some(session) = self.state.sessions.get_mut(&id) else { return Admission::Plain };
+        let admission = session.admit(message, self.is_late);
+        if self.is_repeat
+            || !(admission == Admission::Always || (admission == Admission::IfJoined && has_joined))
+        {
+            return admission;
+        }
+        let event = &mut self.forms[usize::from(session.version == Version::Current)];
+        if event.is_none() {
+            *event = form(message, session.version);
+        }
+        if let Some(event) = event
+            && !session.send_live(event.clone())
+        {
+            self.engine.with_session(self.state, id, |session, cx| session.hold(message.offset, cx));
+        }
+        admission
+    }
+
+    /// For an adapter that delivers by itself: the ids of the clients with replay that must not get the message. `None` stands for all.
+    #[cfg(feature = "nodejs")]
+    pub(crate) fn held(&self) -> Option<Vec<&str>> {
+        let (State { sessions, members, .. }, message) = (&*self.state, &self.entry.message);
+        let selected =
+            message.rooms().filter_map(|room| members.get(&room)).flatten().filter_map(|id| sessions.get(id));
+        let held = selected.filter(|session| session.admit(message, self.is_late) == Admission::Held);
+        (!self.is_repeat).then(|| held.map(|session| &*session.id).collect())
+    }
+
+    /// The adapter has lost the message.
+    #[cfg(feature = "nodejs")]
+    pub(crate) fn lose(&mut self) {
+        self.engine.report_gap(self.state);
+    }
+}
+
+impl Engine {
+    /// Emits a Socket.IO event: logs it, calls `deliver` for the clients here, and sends it to the servers with members of `route`. `deliver`
+    /// gets a gate if the message is kept.
+    pub(crate) fn publish<T>(
+        &self,
+        source: Source,
+        ns: &NamespaceId,
+        route: &[RoomKey],
+        head: &BroadcastHead<'_>,
+        payload: &Bytes,
+        deliver: impl FnOnce(Option<&mut Gate<'_>>) -> T,
+    ) -> (T, Receipt) {
+        let encoded = Encoded { kind: head.kind, attachments: &head.attachments, payload };
+        let with_trailer = || BroadcastHead { flags: head.flags | HAS_TRAILER, ..head.clone() };
+        if is_replayable(head) && self.replay.keeps() && !matches!(source, Source::Unkept) {
+            let (mut state, now_us) = (self.replay.state.lock(), self.router.rooms.now_us());
+            let offset = match source {
+                Source::Numbered(offset) => offset,
+                Source::Event => Offset { origin: state.own.of_events(), number: state.clock.next(now_us) },
+                Source::Adapter | Source::Unkept => {
+                    Offset { origin: state.own, number: state.clock.next(now_us) }
+                }
+            };
+            if let Some(wire) = encoded.with_trailer(Some(offset)) {
+                let delivered = if state.is_emitter {
+                    deliver(None)
+                } else {
+                    let message = message(ns, offset, offset.number, head, Bytes::copy_from_slice(payload));
+                    self.log_and_deliver(&mut state, message, None, deliver)
+                };
+                let copies = if state.is_draining { Copies::Everywhere } else { Copies::Two };
+                let (receipt, has_replica) =
+                    self.router.emit_copies(ns, route, with_trailer(), &wire, copies);
+                if !has_replica {
+                    state.ledger.horizon.single_copy_until =
+                        offset.number.max(state.ledger.horizon.single_copy_until);
+                }
+                state.has_unsynced |= !state.is_synced;
+                return (delivered, receipt);
+            }
+        }
+        if is_replayable(head) {
+            self.record_unkept(ns, &head.rooms);
+        }
+        let delivered = deliver(None);
+        let receipt = match self.replay.keeps().then(|| encoded.escaped()).flatten() {
+            Some(escaped) => self.router.emit(ns, route, with_trailer(), &escaped),
+            None => self.router.emit(ns, route, head.clone(), payload),
+        };
+        (delivered, receipt)
+    }
+
+    /// Takes a broadcast of another server: logs it, and calls `deliver` with the event as clients without replay get it.
+    pub(in crate::engine) fn receive<T>(
+        &self,
+        from: &Peer,
+        head: &BroadcastHead<'_>,
+        payload: &Bytes,
+        late_us: Option<u64>,
+        deliver: impl FnOnce(&Bytes, Option<&mut Gate<'_>>) -> T,
+    ) -> T {
+        let keeps = self.replay.keeps();
+        if head.kind == PayloadKind::Native || !(keeps || head.flags & HAS_TRAILER != 0) {
+            return deliver(payload, None);
+        }
+        // 0.2.0 sets no flag.
+        let has_trailer = head.flags & HAS_TRAILER != 0 || from.lacks(Extension::Replay);
+        let encoded = Encoded { kind: head.kind, attachments: &head.attachments, payload };
+        let (offset, plain) =
+            has_trailer.then(|| encoded.without_trailer()).flatten().unwrap_or((None, payload.clone()));
+        let is_loggable = keeps && is_replayable(head) && check_encoded(head.kind, &plain).is_ok();
+        let Some(ns) = is_loggable.then(|| NamespaceId::new(head.ns).ok()).flatten() else {
+            return deliver(&plain, None);
+        };
+        let Some(offset) = offset else {
+            self.record_unkept(&ns, &head.rooms);
+            return deliver(&plain, None);
+        };
+        let (mut state, now_us) = (self.replay.state.lock(), self.router.rooms.now_us());
+        let stamp = if let Some(stamp) = offset.stamp() {
+            state.observe(stamp, now_us);
+            stamp
+        } else {
+            state.direct.insert(offset.origin, (offset.number, self.router.rooms.now_ms()));
+            if !state.ledger.has_replica() {
+                state.ledger.horizon.single_copy_until = state.clock.next(now_us);
+            }
+            // The number is the age of the emitter.
+            if offset.number + MEETING_US > now_us && !state.elders.contains(&offset.origin) {
+                if state.elders.len() == MAX_ELDERS {
+                    state.elders.clear();
+                }
+                state.elders.insert(offset.origin);
+                state.refetch();
+                self.replay.wake.notify_one();
+            }
+            state
+                .clock
+                .next(now_us)
+                .saturating_sub(late_us.map_or(0, |late_us| now_us.saturating_sub(late_us)))
+        };
+        let message = message(&ns, offset, stamp, head, plain.clone());
+        self.log_and_deliver(&mut state, message, late_us, |gate| deliver(&plain, gate))
+    }
+
+    /// Records a broadcast that no log has, so that a replay across it is [`Unkept`](Incomplete::Unkept). No rooms stands for everybody.
+    pub(crate) fn record_unkept(&self, ns: &NamespaceId, rooms: &[&str]) {
+        let replay = &self.replay;
+        if !replay.keeps() && !replay.is_active.load(Ordering::SeqCst) {
+            if !replay.has_unrecorded.load(Ordering::SeqCst) {
+                replay.has_unrecorded.store(true, Ordering::SeqCst);
+            }
+            // Otherwise a request has come in between, and may have missed the flag.
+            if !replay.is_active.load(Ordering::SeqCst) {
+                return;
+            }
+        }
+        let mut state = replay.state.lock();
+        let loss = Loss {
+            stamp: state.clock.next(self.router.rooms.now_us()),
+            offset: None,
+            reason: Incomplete::Unkept,
+        };
+        for room in room_keys(ns, rooms) {
+            state.log.add_loss(RoomKey(room), loss, 0);
+        }
+    }
+
+    /// The number for a message that Node.js delivers before it publishes it. No watermark passes it until it is
+    /// [released](Self::release_stamp).
+    #[cfg(feature = "nodejs")]
+    pub(crate) fn reserve_stamp(&self) -> u64 {
+        let mut state = self.replay.state.lock();
+        let stamp = state.clock.next(self.router.rooms.now_us());
+        state.unpublished = Some((state.unpublished.map_or(stamp, |(first, _)| first), stamp));
+        stamp
+    }
+
+    /// The messages up to a reserved stamp are published, or have failed.
+    #[cfg(feature = "nodejs")]
+    pub(crate) fn release_stamp(&self, stamp: u64) {
+        let mut state = self.replay.state.lock();
+        state.unpublished = state
+            .unpublished
+            .filter(|(_, last)| stamp < *last)
+            .map(|(first, last)| (first.max(stamp + 1), last));
+    }
+
+    fn log_and_deliver<T>(
+        &self,
+        state: &mut State,
+        message: Message,
+        late_us: Option<u64>,
+        deliver: impl FnOnce(Option<&mut Gate<'_>>) -> T,
+    ) -> T {
+        // From the arrival on, however late it is: a client may have left only now.
+        let (entry, is_new) = state.log.add(message, self.replay_time_ms());
+        let mut gate = Gate {
+            engine: self,
+            state,
+            entry,
+            is_repeat: !is_new,
+            is_late: late_us.is_some(),
+            forms: [None, None],
+        };
+        let delivered = deliver(Some(&mut gate));
+        state.log.evict();
+        delivered
+    }
+
+    /// The clock by which messages expire.
+    pub(super) fn replay_time_ms(&self) -> i64 {
+        self.router.rooms.now_ms().cast_signed()
+    }
+}
+
+/// Whether a client could ask for the message later. Volatile messages and those to one socket are not kept.
+fn is_replayable(head: &BroadcastHead<'_>) -> bool {
+    let is_to_one = head.rooms.is_empty() && head.flags & BroadcastFlags::Broadcast as u8 == 0;
+    head.flags & VOLATILE == 0 && head.server.is_none() && !is_to_one
+}
+
+fn room_keys(ns: &NamespaceId, rooms: &[&str]) -> smallvec::SmallVec<[u64; 1]> {
+    if rooms.is_empty() {
+        smallvec![ns.everyone().0]
+    } else {
+        rooms.iter().map(|room| ns.room(room).0).collect()
+    }
+}
+
+fn message(
+    ns: &NamespaceId,
+    offset: Offset,
+    stamp: u64,
+    head: &BroadcastHead<'_>,
+    payload: Bytes,
+) -> Message {
+    let is_broadcast = head.flags & BroadcastFlags::Broadcast as u8 != 0;
+    // Connection state recovery puts its offset among the excepted rooms.
+    let except = head.except.iter().filter(|room| !room.starts_with('\0'));
+    Message {
+        offset,
+        stamp,
+        rooms: room_keys(ns, &head.rooms),
+        except: except.map(|room| ns.room(room).0).collect(),
+        sender: head.socket.filter(|_| is_broadcast).map_or(0, client_hash),
+        kind: head.kind,
+        attachments: head.attachments.clone(),
+        payload,
+    }
+}

@@ -1,0 +1,576 @@
+//! The replay state of one client: its rooms, and the delivery gate of each (pure).
+//!
+//! Invariant: the page's cursor and position never pass a message that it has not been sent, unless it has been told why. So a room is gated
+//! while older messages are outstanding, and nothing is sent while a [`Control`] waits for space in the client's buffer.
+//! [`catch_up`](super::catch_up) opens the gates.
+
+use std::sync::Arc;
+
+use socketioxide_core::Value;
+
+use super::backfill::Progress;
+use super::log::{List, Message, ReplayLog};
+use super::offset::Offset;
+use super::protocol::{Control, ResumeRequest, RoomName, Version};
+use super::ticket::{Since, Ticket};
+use super::verdict::{Incomplete, ReplayRange};
+use super::{Context, client_hash};
+use crate::hash::HashSet;
+use crate::ids::{NamespaceId, RoomKey, RunId};
+use crate::rooms::RoomMap;
+use crate::wire::PayloadKind;
+
+/// After a plain join, `rejoin` can still ask for the replay for at least this time. A command from another server can overtake the
+/// application's handler.
+const REDEEM_MS: u64 = 10_000;
+/// A ticket still excepts its client from replayed messages if its position is at most this far behind the page's newest one, in
+/// microseconds. That covers the age of a position, a gap, and a connection on which the room did not become live.
+const RECENT_US: u64 = 100_000_000;
+/// How much earlier than its stopwatch says a page may have lost its connection, in microseconds: the handshake takes time, too.
+const STOPWATCH_SLACK_US: u64 = 500_000;
+
+/// The connection of a client, as its adapter provides it. The methods are called under the replay lock, and must not wait.
+pub(crate) trait ReplayTarget: Send + Sync + 'static {
+    /// The format of events, which the parser gives.
+    fn kind(&self) -> PayloadKind;
+
+    /// Sends an event. Returns false if the buffer is full.
+    fn send(&self, event: Value, is_control: bool) -> bool;
+
+    /// The origin whose messages the adapter delivers before the engine knows them.
+    fn local_origin(&self) -> Option<RunId> {
+        None
+    }
+
+    /// The gates of these rooms have opened. An adapter with a local origin answers with [`Session::take_local`](super::Session::take_local).
+    fn opened(&self, _rooms: &[RoomName]) {}
+}
+
+/// A call of `rejoin` that waits for its verdict.
+pub(super) struct Waiter {
+    pub(super) rooms: HashSet<RoomKey>,
+    /// The verdict of the rooms that are finished.
+    pub(super) reason: Option<Incomplete>,
+    pub(super) end: Box<dyn FnOnce(Result<(), Incomplete>) + Send>,
+}
+
+/// What to do with a live message for a client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Admission {
+    /// The client is in none of its rooms as far as replay knows, so it gets no offset.
+    Plain,
+    /// The client gets it with its offset, unless it joined after the message was emitted.
+    IfJoined,
+    /// The client gets it with its offset. It was a member before it connected here.
+    Always,
+    /// The client has the message, or gets it from the log later.
+    Held,
+}
+
+/// A valid ticket that the client has not redeemed yet, with the page's state in that room.
+struct Claim {
+    name: RoomName,
+    range: ReplayRange,
+    ticket: Ticket,
+    /// The server that gave the position, or else the ticket.
+    issuer: RunId,
+    /// Whether the page was in the room shortly before its gap.
+    is_recent: bool,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Gate {
+    Open,
+    /// Open except for these origins, whose servers have not answered.
+    Partial(Arc<HashSet<RunId>>),
+    Closed,
+}
+
+/// How far a room is from being live on the page. It needs a backfill that began after the cluster was told of the join.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// The adapter is registering the join.
+    Joining,
+    /// Waits for the next backfill.
+    Due,
+    Asked(u64),
+    Live,
+    /// Joined without `rejoin`, while the page still has a gap here. Until this time, the page keeps its old state.
+    Unredeemed(u64),
+}
+
+/// A replay that is not finished.
+#[derive(Debug, Default)]
+pub(super) struct CatchUp {
+    /// Set for a claim. The ledger must know its issuer.
+    pub(super) issuer: Option<RunId>,
+    /// A ticket whose time is not converted to a stamp yet.
+    pub(super) unresolved: Option<Ticket>,
+    /// Whether the page waits for a verdict. Otherwise it only hears of a loss.
+    pub(super) is_requested: bool,
+    pub(super) reason: Option<Incomplete>,
+    pub(super) is_reason_sent: bool,
+    /// Whether the adapter has yet to take the messages of its local origin.
+    pub(super) awaits_local: bool,
+}
+
+pub(super) struct Room {
+    pub(super) name: RoomName,
+    pub(super) range: ReplayRange,
+    pub(super) gate: Gate,
+    pub(super) stage: Stage,
+    pub(super) catch_up: Option<Box<CatchUp>>,
+    /// The state of its backfill.
+    pub(super) progress: Option<Arc<Progress>>,
+    /// Whether the membership began on an earlier connection.
+    is_resumed: bool,
+    /// Whether the page has a ticket. A page of 0.2.0 only gets one from `rejoin`.
+    pub(super) has_ticket: bool,
+    /// Set if the page's gap was given up after a plain join. A later `rejoin` reports it.
+    skipped: Option<Incomplete>,
+    /// Whether a replay on this connection was incomplete, so the cursor may have passed messages that the page lacks.
+    pub(super) has_holes: bool,
+}
+
+pub(super) struct SessionState {
+    pub(super) id: Arc<str>,
+    pub(super) ns: NamespaceId,
+    pub(super) version: Version,
+    pub(super) target: Box<dyn ReplayTarget>,
+    pub(super) rooms: RoomMap<Room>,
+    claims: RoomMap<Claim>,
+    /// The rooms for which the page has sent a ticket that is not valid.
+    forged: HashSet<RoomKey>,
+    is_partial: bool,
+    /// The hashes of the client's ids, as senders and as rooms.
+    own_ids: HashSet<u64>,
+    /// Messages that the client got as plain events before its session began.
+    pub(super) early: Vec<Offset>,
+    /// When the client was connected. Nothing can be sent before.
+    pub(super) connected_ms: Option<u64>,
+    /// The position of the live rooms.
+    pub(super) position: u64,
+    pub(super) control: Control,
+    /// For an adapter with a local origin: the new memberships since [`take_new_tickets`](Self::take_new_tickets).
+    new_rooms: Vec<RoomKey>,
+    pub(super) waiters: Vec<Waiter>,
+    pub(super) wants_checkpoint: bool,
+    /// The number of replayed messages since the page last heard of the progress.
+    pub(super) unreported: usize,
+    /// Whether a room is [`Due`](Stage::Due): `Some(true)` if it waits for a replay.
+    pub(super) due: Option<bool>,
+}
+
+impl Room {
+    fn new(name: RoomName, since: u64) -> Self {
+        let range = ReplayRange { since, ..ReplayRange::default() };
+        let (gate, stage) = (Gate::Open, Stage::Joining);
+        Self {
+            name,
+            range,
+            gate,
+            stage,
+            catch_up: None,
+            progress: None,
+            is_resumed: false,
+            has_ticket: false,
+            skipped: None,
+            has_holes: false,
+        }
+    }
+
+    pub(super) fn passes(&self, origin: RunId) -> bool {
+        match &self.gate {
+            Gate::Open => true,
+            Gate::Partial(held) => !held.contains(&origin),
+            Gate::Closed => false,
+        }
+    }
+
+    /// Moves the cursor to the end of the log for every origin that passes the gate: the client has got these messages as they arrived.
+    pub(super) fn follow_log(&mut self, key: RoomKey, log: &ReplayLog, local: Option<RunId>) {
+        let awaited = local.filter(|_| self.catch_up.as_ref().is_some_and(|it| it.awaits_local));
+        for list in log.lists(key) {
+            if let Some(newest) =
+                list.newest().filter(|_| self.passes(list.origin) && Some(list.origin) != awaited)
+            {
+                self.range.advance(newest);
+            }
+        }
+    }
+}
+
+impl SessionState {
+    pub(super) fn new(
+        ns: &NamespaceId,
+        id: &str,
+        request: ResumeRequest,
+        target: Box<dyn ReplayTarget>,
+        cx: &Context<'_>,
+    ) -> Self {
+        let ResumeRequest { version, was, groups, is_partial, .. } = request;
+        let (mut claims, mut forged) = (RoomMap::default(), HashSet::default());
+        for (index, group) in groups.into_iter().enumerate() {
+            let away_us = group.away_ms.map(|ms| ms.saturating_mul(1000).saturating_add(STOPWATCH_SLACK_US));
+            let range = ReplayRange {
+                position: group.position.map_or(0, |position| position.number),
+                estimate: away_us.map_or(0, |away_us| cx.now.saturating_sub(away_us)),
+                claimed: group.cursor,
+                ..ReplayRange::default()
+            };
+            for (room, text) in group.tickets {
+                let key = key_of(ns, room.as_deref());
+                let Some(ticket) = Ticket::read(cx.keys, &text, ns.path(), room.as_deref()) else {
+                    forged.insert(key);
+                    continue;
+                };
+                let issuer = group.position.map_or(ticket.issuer, |position| position.origin);
+                claims.insert(
+                    key,
+                    Claim {
+                        name: room.map(Arc::from),
+                        range: range.clone(),
+                        ticket,
+                        issuer,
+                        is_recent: index == 0,
+                    },
+                );
+            }
+        }
+        let last_known = |claim: &Claim| match claim.ticket.since {
+            Since::Stamp(since) => claim.range.position.max(since),
+            Since::IssuerClock(_) => claim.range.position,
+        };
+        let newest = claims.values().map(last_known).max().unwrap_or(0);
+        for claim in claims.values_mut() {
+            claim.is_recent |= newest - last_known(claim) < RECENT_US;
+        }
+        let ids = was.iter().map(String::as_str).chain([id]);
+        Self {
+            id: id.into(),
+            ns: ns.clone(),
+            version,
+            target,
+            rooms: RoomMap::default(),
+            claims,
+            forged,
+            is_partial,
+            own_ids: ids.flat_map(|id| [client_hash(id), ns.room(id).0]).collect(),
+            early: Vec::new(),
+            connected_ms: None,
+            position: 0,
+            control: Control { is_hello: true, ..Control::default() },
+            new_rooms: Vec::new(),
+            waiters: Vec::new(),
+            wants_checkpoint: false,
+            unreported: 0,
+            due: None,
+        }
+    }
+
+    pub(super) fn key(&self, name: &RoomName) -> RoomKey {
+        key_of(&self.ns, name.as_deref())
+    }
+
+    /// The client can get messages now. Memberships from a middleware begin now, because it has got nothing so far.
+    pub(super) fn connect(&mut self, cx: &Context<'_>) {
+        if self.connected_ms.replace(cx.now_ms).is_some() {
+            return;
+        }
+        let is_new = |(key, room): (&RoomKey, &Room)| (room.has_ticket && !room.is_resumed).then_some(*key);
+        for key in self.rooms.iter().filter_map(is_new).collect::<Vec<_>>() {
+            let Some(room) = self.rooms.get_mut(&key) else { continue };
+            room.range.since = cx.now;
+            let (name, ticket) = (room.name.clone(), cx.ticket(self.version, &self.ns, room));
+            self.control.renewed.insert(name.clone(), ticket.clone());
+            self.control.tickets.insert(name, Some(ticket));
+        }
+    }
+
+    /// The client joins a room without asking for a replay. It has been a member since the stamp `since`.
+    pub(super) fn join(&mut self, name: &RoomName, since: u64, cx: &Context<'_>) {
+        let key = self.key(name);
+        if self.rooms.contains_key(&key) {
+            return;
+        }
+        let mut room = Room::new(name.clone(), since);
+        if self.version == Version::Legacy {
+            room.stage = Stage::Live;
+        } else if self.claims.contains_key(&key) || self.forged.contains(&key) || self.is_partial {
+            room.stage = Stage::Unredeemed(cx.now_ms + REDEEM_MS);
+        } else {
+            room.has_ticket = true;
+            self.control.set_ticket(name, Some(cx.ticket(self.version, &self.ns, &room)));
+            self.new_rooms.extend(self.target.local_origin().map(|_| key));
+        }
+        self.rooms.insert(key, room);
+    }
+
+    /// The client joins a room and asks for what it has missed there since the stamp `earliest`. Returns whether the room is gated now, or the
+    /// reason why there is no replay.
+    pub(super) fn rejoin(
+        &mut self,
+        name: &RoomName,
+        earliest: u64,
+        cx: &Context<'_>,
+    ) -> Result<bool, Incomplete> {
+        let key = self.key(name);
+        let room = self.rooms.entry(key).or_insert_with(|| Room::new(name.clone(), cx.now));
+        if let Some(catch_up) = &mut room.catch_up {
+            catch_up.is_requested = true;
+            room.range.since = room.range.since.max(earliest);
+            return Ok(false);
+        }
+        if let Some(Claim { range, ticket, issuer, .. }) = self.claims.remove(&key) {
+            let (since, unresolved) = match ticket.since {
+                Since::Stamp(since) => (since, None),
+                Since::IssuerClock(_) => (0, Some(ticket)),
+            };
+            let catch_up =
+                CatchUp { issuer: Some(issuer), unresolved, is_requested: true, ..CatchUp::default() };
+            *room = Room {
+                range: ReplayRange { since: since.max(earliest), ..range },
+                gate: Gate::Closed,
+                catch_up: Some(Box::new(catch_up)),
+                is_resumed: true,
+                has_ticket: true,
+                ..Room::new(name.clone(), 0)
+            };
+            return Ok(true);
+        }
+        let is_new = !std::mem::replace(&mut room.has_ticket, true);
+        let reason = (is_new && (self.forged.remove(&key) || self.is_partial)).then_some(Incomplete::Invalid);
+        let reason = reason.or(room.skipped.take());
+        let ticket = cx.ticket(self.version, &self.ns, room);
+        if is_new {
+            room.stage = Stage::Joining;
+            self.control.set_ticket(name, Some(ticket.clone()));
+            // With a reason, the ticket must not arrive without the verdict.
+            self.new_rooms.extend(self.target.local_origin().filter(|_| reason.is_none()).map(|_| key));
+        }
+        if self.version == Version::Legacy {
+            self.control.renewed.insert(name.clone(), ticket);
+        }
+        let verdict = self.control.rejoined.entry(name.clone()).or_default();
+        *verdict = verdict.or(reason);
+        reason.map_or(Ok(false), Err)
+    }
+
+    /// A control with only the tickets of new memberships. An adapter that delivers by itself sends it ahead of the queued one: a page that
+    /// gets a message or an acknowledgement without its ticket would take its next reconnect for a first join.
+    #[cfg(feature = "nodejs")]
+    pub(super) fn take_new_tickets(&mut self, cx: &Context<'_>) -> Option<Value> {
+        self.connected_ms?;
+        let mut control = Control::default();
+        for room in std::mem::take(&mut self.new_rooms).iter().filter_map(|key| self.rooms.get(key)) {
+            control.tickets.insert(room.name.clone(), Some(cx.ticket(self.version, &self.ns, room)));
+        }
+        let event = std::cell::Cell::new(None);
+        if self.version == Version::Current {
+            control.flush(self.version, self.target.kind(), |sent| event.replace(Some(sent)).is_none());
+        }
+        event.into_inner()
+    }
+
+    /// The adapter has told the cluster of a join.
+    pub(super) fn joined(&mut self, name: &RoomName) {
+        let key = self.key(name);
+        if let Some(room) = self.rooms.get_mut(&key).filter(|room| room.stage == Stage::Joining) {
+            room.stage = Stage::Due;
+            self.due = self.due.max(Some(room.catch_up.is_some()));
+        }
+    }
+
+    /// The client leaves a room, or was to leave one that it has not rejoined yet. Either ends its right to read there.
+    pub(super) fn leave(&mut self, name: &RoomName) {
+        let key = self.key(name);
+        let had_ticket = self.rooms.remove(&key).is_some_and(|room| room.has_ticket);
+        if had_ticket | self.claims.remove(&key).is_some() | self.forged.remove(&key) | self.is_partial {
+            self.control.set_ticket(name, None);
+        }
+    }
+
+    /// Moves the page's cursor past the messages that have excepted it. Otherwise a replay after it has left a room would send them.
+    pub(super) fn pass_excepted(&mut self, cx: &Context<'_>) {
+        if cx.log.last_except <= self.position || self.version == Version::Legacy {
+            return;
+        }
+        let is_settled = |room: &Room| room.has_ticket && room.catch_up.is_none();
+        for (key, room) in self.rooms.iter_mut().filter(|(_, room)| is_settled(room)) {
+            let excepts = |list: &List| {
+                let after = list.after(room.range.cursor(list.origin), self.position.max(room.range.since));
+                after
+                    .filter(|entry| !entry.message.except.is_empty())
+                    .last()
+                    .map(|entry| entry.message.offset)
+            };
+            let passed: Vec<Offset> = cx.log.lists(*key).iter().filter_map(excepts).collect();
+            if !passed.is_empty() {
+                passed.into_iter().for_each(|offset| room.range.advance(offset));
+                self.control.progress.insert(room.name.clone(), room.range.sent.clone());
+                self.control.live.extend((room.stage == Stage::Live).then(|| room.name.clone()));
+            }
+        }
+    }
+
+    /// The rooms that the client is in, or has a ticket for.
+    pub(super) fn all_rooms(&self) -> Vec<RoomName> {
+        let names =
+            self.rooms.values().map(|room| &room.name).chain(self.claims.values().map(|claim| &claim.name));
+        names.filter(|name| name.is_some()).cloned().collect()
+    }
+
+    /// Begins a new membership in the rooms for which `rejoin` has not come before `now_ms`. The application has chosen to do without the replay.
+    pub(super) fn expire_claims(&mut self, now_ms: u64, cx: &Context<'_>) {
+        for (key, room) in &mut self.rooms {
+            if matches!(room.stage, Stage::Unredeemed(until_ms) if until_ms <= now_ms) {
+                self.forged.remove(key);
+                room.skipped =
+                    Some(self.claims.remove(key).map_or(Incomplete::Invalid, |_| Incomplete::Expired));
+                (room.stage, room.has_ticket) = (Stage::Due, true);
+                self.control.set_ticket(&room.name, Some(cx.ticket(self.version, &self.ns, room)));
+                self.due = self.due.max(Some(false));
+            }
+        }
+    }
+
+    /// Sends the control that waits. Returns whether none is left.
+    pub(super) fn flush(&mut self) -> bool {
+        let Self { control, target, version, .. } = self;
+        control.is_empty()
+            || (self.connected_ms.is_some()
+                && control.flush(*version, target.kind(), |event| target.send(event, true)))
+    }
+
+    /// Decides about a live message that the adapter has selected this client for. `is_late` says whether it may be older than a join.
+    pub(super) fn admit(&self, message: &Message, is_late: bool) -> Admission {
+        let mut admission = Admission::Plain;
+        for room in message.rooms().filter_map(|key| self.rooms.get(&key)) {
+            if room.range.is_claimed(message.offset) {
+                return Admission::Held;
+            }
+            let is_too_old = is_late && message.stamp < room.range.first_readable();
+            admission = match admission {
+                Admission::Always => Admission::Always,
+                _ if room.passes(message.offset.origin) && room.is_resumed && !is_too_old => {
+                    Admission::Always
+                }
+                _ if room.passes(message.offset.origin) && !room.is_resumed => Admission::IfJoined,
+                Admission::IfJoined => Admission::IfJoined,
+                Admission::Plain | Admission::Held => Admission::Held,
+            };
+        }
+        admission
+    }
+
+    /// Sends a live message. Returns false if the client's buffer is full: then the caller has to [`hold`](Self::hold).
+    pub(super) fn send_live(&mut self, event: Value) -> bool {
+        (self.connected_ms.is_none() || self.flush()) && self.target.send(event, false)
+    }
+
+    /// Whether the client should have got a message when it arrived, which a backfill has brought only now.
+    pub(super) fn lacks(&self, message: &Message) -> bool {
+        let is_lacking = |room: &Room| {
+            let is_checked =
+                room.stage == Stage::Live && message.offset.stamp().is_some_and(|it| it <= self.position);
+            let is_claimed = room.range.is_claimed(message.offset)
+                || message.offset.stamp().is_some_and(|stamp| stamp <= room.range.position);
+            room.passes(message.offset.origin)
+                && message.stamp >= room.range.first_readable()
+                && !is_checked
+                && !is_claimed
+        };
+        let mut rooms = message.rooms().filter_map(|key| self.rooms.get(&key));
+        self.connected_ms.is_some() && rooms.any(is_lacking) && self.is_addressed(message)
+    }
+
+    /// Whether a message from the log is for this client. A room that the page was in a moment ago still excepts it, because the application
+    /// may join that one later.
+    pub(super) fn is_addressed(&self, message: &Message) -> bool {
+        let excepts = |room: &u64| {
+            let key = RoomKey(*room);
+            self.own_ids.contains(room)
+                || self.rooms.contains_key(&key)
+                || self.claims.get(&key).is_some_and(|it| it.is_recent)
+        };
+        message.kind == self.target.kind()
+            && !self.early.contains(&message.offset)
+            && !self.own_ids.contains(&message.sender)
+            && !message.except.iter().any(excepts)
+    }
+
+    /// Whether the page has got a message to several rooms through one of them already.
+    pub(super) fn has_through_any_room(&self, message: &Message, cx: &Context<'_>) -> bool {
+        let local = self.target.local_origin().filter(|local| *local == message.offset.origin);
+        let has = |key: RoomKey| match (self.claims.get(&key), self.rooms.get(&key)) {
+            (Some(Claim { range, ticket, .. }), _) => {
+                matches!(ticket.since, Since::Stamp(since) if since <= message.stamp)
+                    && range.has(message.offset)
+            }
+            (None, Some(room)) => {
+                let awaits_local =
+                    local.is_some() && room.catch_up.as_ref().is_some_and(|it| it.awaits_local);
+                let was_passed = room.passes(message.offset.origin) && !awaits_local;
+                !room.has_holes
+                    && room.range.since <= message.stamp
+                    && (was_passed || room.range.has(message.offset))
+            }
+            (None, None) => false,
+        };
+        // In doubt the message is sent, and the page drops a repeat.
+        let is_intact = |key: &RoomKey| {
+            message.stamp > cx.ledger.horizon.lost_until
+                && cx.log.losses(*key).all(|loss| loss.stamp < message.stamp)
+        };
+        message.rooms.len() > 1 && message.rooms().filter(is_intact).any(has)
+    }
+
+    /// Tells the page that messages for all its rooms may have been lost on their way here.
+    pub(super) fn report_gap(&mut self, cx: &Context<'_>) {
+        self.expire_claims(u64::MAX, cx);
+        for room in self.rooms.values_mut().filter(|room| room.has_ticket) {
+            if let Some(catch_up) = &mut room.catch_up {
+                catch_up.reason.get_or_insert(Incomplete::Lost);
+                if self.version == Version::Legacy {
+                    // Such a page would take the event for the end of the replay.
+                    continue;
+                }
+                catch_up.is_reason_sent = true;
+            }
+            if self.version == Version::Legacy {
+                self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
+            }
+            self.control.rejoined.insert(room.name.clone(), Some(Incomplete::Lost));
+        }
+        self.flush();
+    }
+
+    /// Backpressure: gates all rooms from the message `first` on. The client catches up from the log when it reads again.
+    pub(super) fn hold(&mut self, first: Offset, cx: &Context<'_>) {
+        self.expire_claims(u64::MAX, cx);
+        let local = self.target.local_origin();
+        // The page must not take these rooms for live any more.
+        (self.control.live, self.control.position) = (Vec::new(), None);
+        for (key, room) in self.rooms.iter_mut().filter(|(_, room)| !matches!(room.gate, Gate::Closed)) {
+            let has_passed = room.passes(first.origin);
+            room.follow_log(*key, cx.log, local);
+            if let Some(last) = room.range.sent.get_mut(&first.origin).filter(|_| has_passed) {
+                *last = (*last).min(first.number.saturating_sub(1));
+            }
+            if room.stage == Stage::Live {
+                room.range.position = room.range.position.max(self.position);
+            }
+            if room.stage != Stage::Joining {
+                room.stage = Stage::Due;
+            }
+            (room.gate, room.progress) = (Gate::Closed, None);
+            room.catch_up.get_or_insert_default();
+            self.control.progress.entry(room.name.clone()).or_default();
+        }
+        self.due = Some(true);
+    }
+}
+
+fn key_of(ns: &NamespaceId, room: Option<&str>) -> RoomKey {
+    room.map_or(ns.everyone(), |room| ns.room(room))
+}

@@ -1,0 +1,196 @@
+//! Decides whether a replay is complete (pure).
+//!
+//! Once every live server has answered a backfill, the log has all that the cluster still holds. The replay is then complete unless something
+//! that the page lacks may have disappeared: a [`Loss`] in its room, or anything before the [`Horizon`].
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::offset::Offset;
+use crate::engine::JOIN_GRACE_US;
+use crate::hash::HashMap;
+use crate::ids::RunId;
+use crate::router::counters::REPLAY_VERDICTS;
+
+/// Why a replay may lack messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum Incomplete {
+    /// The client was away for longer than [`MissedConfig::time`](crate::config::MissedConfig::time).
+    #[error("messages were too old to be kept")]
+    Expired,
+    /// Messages of the room were evicted at the memory limit.
+    #[error("messages were evicted at the memory limit")]
+    Evicted,
+    /// Servers that may have had the only copies have crashed or cannot be reached, or messages between servers were lost.
+    #[error("servers that may have had messages were lost")]
+    Lost,
+    /// A server or an emitter without replay has emitted meanwhile.
+    #[error("a source of messages does not keep them")]
+    Unkept,
+    /// The page sent a malformed `roomcast` field or an invalid ticket, or had no room for all its tickets.
+    #[error("the page did not send a valid ticket")]
+    Invalid,
+    /// Not known yet, because a server is stalled or the client has gone. The page gets the verdict when there is one.
+    #[error("a server has not answered yet")]
+    Pending,
+}
+
+impl Incomplete {
+    /// The name in the event `rejoined` and in the metric `roomcast_replays_total`.
+    pub fn name(self) -> &'static str {
+        REPLAY_VERDICTS[self as usize + 1]
+    }
+}
+
+/// The highest number that a page has received from each origin: a version vector.
+pub(super) type Cursor = HashMap<RunId, u64>;
+
+/// The newest of some messages to a room that a server does not hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Loss {
+    pub(super) stamp: u64,
+    /// Set if all these messages have one origin.
+    pub(super) offset: Option<Offset>,
+    pub(super) reason: Incomplete,
+}
+
+/// The stamps up to which messages to any room may have disappeared without a record. Servers share it, and it only grows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Horizon {
+    /// Messages may have lost their last copy.
+    pub(super) lost_until: u64,
+    /// A server without replay may have emitted.
+    pub(super) unkept_until: u64,
+    /// Messages may have only one copy, because their origin was alone or could not send them. The next crash makes this `lost_until`.
+    pub(super) single_copy_until: u64,
+    /// A server has noticed the end of another one. The next crash may make this `lost_until` there.
+    pub(super) last_end: u64,
+    /// A clock has jumped, so a stamp may not be comparable with the time of a join.
+    pub(super) clock_jump: u64,
+}
+
+impl Horizon {
+    pub(super) fn merge(&mut self, other: Self) {
+        self.lost_until = self.lost_until.max(other.lost_until);
+        self.unkept_until = self.unkept_until.max(other.unkept_until);
+        self.single_copy_until = self.single_copy_until.max(other.single_copy_until);
+        self.last_end = self.last_end.max(other.last_end);
+        self.clock_jump = self.clock_jump.max(other.clock_jump);
+    }
+}
+
+/// The messages to a room that a client lacks and may read.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ReplayRange {
+    /// The stamp of the join, from the ticket.
+    pub(super) since: u64,
+    /// The page has every message up to this stamp. 0 if no server has given it a position.
+    pub(super) position: u64,
+    /// An estimate of the position from the page's stopwatch, where 0.2.0 is involved. It never makes a replay skip a message.
+    pub(super) estimate: u64,
+    /// The cursor that the page has sent. Rooms share it.
+    pub(super) claimed: Arc<Cursor>,
+    /// The cursor of this connection.
+    pub(super) sent: Cursor,
+}
+
+impl ReplayRange {
+    /// The highest number of an origin that the page has.
+    pub(super) fn cursor(&self, origin: RunId) -> Option<u64> {
+        self.claimed.get(&origin).max(self.sent.get(&origin)).copied()
+    }
+
+    pub(super) fn advance(&mut self, Offset { origin, number }: Offset) {
+        let sent = self.sent.entry(origin).or_default();
+        *sent = number.max(*sent);
+    }
+
+    /// Whether the page had a message when it connected, as its cursor says.
+    pub(super) fn is_claimed(&self, offset: Offset) -> bool {
+        self.claimed.get(&offset.origin).is_some_and(|last| offset.number <= *last)
+    }
+
+    pub(super) fn is_behind_cursor(&self, offset: Offset) -> bool {
+        self.cursor(offset.origin).is_some_and(|last| offset.number <= last)
+    }
+
+    /// Whether the page has a message already.
+    pub(super) fn has(&self, offset: Offset) -> bool {
+        self.is_behind_cursor(offset) || offset.stamp().is_some_and(|stamp| stamp <= self.position)
+    }
+
+    /// The first stamp that the client may read. The clock of another server can lag, and no message after the join may be left out.
+    pub(super) fn first_readable(&self) -> u64 {
+        self.since.saturating_sub(JOIN_GRACE_US)
+    }
+
+    /// The stamp up to which the page needs nothing.
+    fn floor(&self) -> u64 {
+        self.position.max(self.estimate).max(self.since)
+    }
+}
+
+/// Why a replay of `range` lacks messages, as far as these facts show. `None` if they show no reason.
+pub(super) fn judge(
+    range: &ReplayRange,
+    horizon: &Horizon,
+    losses: impl Iterator<Item = Loss>,
+) -> Option<Incomplete> {
+    let floor = range.floor();
+    let is_needed =
+        |loss: &Loss| loss.stamp > floor && loss.offset.is_none_or(|last| !range.is_behind_cursor(last));
+    // With a position after the join, no stamp has to be compared with the join any more.
+    let relies_on_clocks = range.position < range.since;
+    if let Some(loss) = losses.filter(is_needed).max_by_key(|loss| loss.stamp) {
+        Some(loss.reason)
+    } else if floor < horizon.unkept_until {
+        Some(Incomplete::Unkept)
+    } else if floor < horizon.lost_until || (relies_on_clocks && floor < horizon.clock_jump) {
+        Some(Incomplete::Lost)
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ORIGIN: RunId = RunId([1; 6]);
+
+    fn range() -> ReplayRange {
+        let claimed = Arc::new(Cursor::from_iter([(ORIGIN, 300)]));
+        ReplayRange { since: 100, position: 200, claimed, ..ReplayRange::default() }
+    }
+
+    #[test]
+    fn a_loss_counts_only_if_the_page_lacks_the_message() {
+        let verdict = |stamp, origin: Option<RunId>| {
+            let offset = origin.map(|origin| Offset { origin, number: stamp });
+            judge(
+                &range(),
+                &Horizon::default(),
+                [Loss { stamp, offset, reason: Incomplete::Evicted }].into_iter(),
+            )
+        };
+        assert_eq!([verdict(200, None), verdict(300, Some(ORIGIN))], [None; 2]);
+        let lacking = [verdict(201, None), verdict(301, Some(ORIGIN)), verdict(250, Some(RunId([2; 6])))];
+        assert_eq!(lacking, [Some(Incomplete::Evicted); 3]);
+    }
+
+    #[test]
+    fn the_position_must_not_be_before_the_horizon() {
+        let verdict = |range: ReplayRange, horizon| judge(&range, &horizon, std::iter::empty());
+        let none = Horizon::default();
+        assert_eq!(
+            verdict(range(), Horizon { lost_until: 200, single_copy_until: 900, clock_jump: 900, ..none }),
+            None
+        );
+        assert_eq!(verdict(range(), Horizon { lost_until: 201, ..none }), Some(Incomplete::Lost));
+        assert_eq!(verdict(range(), Horizon { unkept_until: 201, ..none }), Some(Incomplete::Unkept));
+        let just_joined = ReplayRange { position: 0, ..range() };
+        assert_eq!(verdict(just_joined, Horizon { clock_jump: 101, ..none }), Some(Incomplete::Lost));
+    }
+}

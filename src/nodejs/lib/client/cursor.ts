@@ -1,0 +1,101 @@
+// Offsets name messages, and cursors summarize the offsets that a client has received.
+
+/** An offset: the origin, which is the emitting server instance, and the number of the message there. */
+const OFFSET = /^([\w-]{8})\.(\d{1,20})$/;
+/** The number of origins that servers accept in a cursor. */
+const MAX_ORIGINS = 4096;
+/** The number of offsets that are remembered for deduplication. */
+const MAX_RECENT_OFFSETS = 16_384;
+/** Twice the longest time for which servers keep a message. */
+const RETENTION_MS = 600_000;
+
+/** Whether an event argument is a mark, in which 0.2.0 servers send an offset. An empty mark escapes user data that looks like a mark. */
+export function isMark(value: any): boolean {
+  const text = value?.["~"];
+  return typeof text === "string" && (text === "" || OFFSET.test(text)) && Object.keys(value).length === 1;
+}
+
+/** Splits an offset into origin and number. Positions have the same form. */
+export function parseOffset(text: string): [origin: string, number: number] | undefined {
+  const match = OFFSET.exec(text);
+  return match && Number.isSafeInteger(Number(match[2])) ? [match[1], Number(match[2])] : undefined;
+}
+
+interface CursorEntry {
+  readonly number: number;
+  /** The client's time at which the entry was raised. Only used for pruning with 0.2.0 servers. */
+  readonly raisedAtMs: number;
+  /** The stamp of the first position after the entry was raised. */
+  readonly stampUs?: number;
+}
+
+/** The highest message number received from each origin. */
+export class Cursor {
+  constructor(private readonly entries = new Map<string, CursorEntry>()) {}
+
+  copy(): Cursor {
+    return new Cursor(new Map(this.entries));
+  }
+
+  raise(origin: string, number: number, nowMs: number): void {
+    this.put(origin, { number, raisedAtMs: nowMs });
+  }
+
+  /** Raises this cursor to the maximum of both, for each origin. */
+  merge(other: Cursor): void {
+    other.entries.forEach((entry, origin) => this.put(origin, entry));
+  }
+
+  /** Lowers this cursor to the minimum of both, for each origin. An absent origin is the lowest value. */
+  intersect(other: Cursor): void {
+    for (const [origin, entry] of this.entries) {
+      const theirs = other.entries.get(origin);
+      if (!theirs) this.entries.delete(origin);
+      else if (theirs.number < entry.number) this.entries.set(origin, theirs);
+    }
+  }
+
+  /** Drops origins whose messages have expired on all servers, judged by the stamp of a new position. */
+  pruneByStamp(stampUs: number): void {
+    for (const [origin, entry] of this.entries) {
+      if (entry.stampUs === undefined) this.entries.set(origin, { ...entry, stampUs });
+      else if (stampUs - entry.stampUs > RETENTION_MS * 1000) this.entries.delete(origin);
+    }
+  }
+
+  /** Like `pruneByStamp`, for 0.2.0 servers, which send no positions. */
+  pruneByClock(nowMs: number): void {
+    for (const [origin, { raisedAtMs }] of this.entries) {
+      if (nowMs - raisedAtMs > RETENTION_MS) this.entries.delete(origin);
+    }
+  }
+
+  toJSON(): Record<string, number> {
+    return Object.fromEntries([...this.entries].map(([origin, { number }]) => [origin, number]));
+  }
+
+  private put(origin: string, entry: CursorEntry): void {
+    if (entry.number <= (this.entries.get(origin)?.number ?? -1)) return;
+    // The map is ordered by the last raise, so the limit evicts the origin that has been quiet for longest.
+    this.entries.delete(origin);
+    this.entries.set(origin, entry);
+    if (this.entries.size > MAX_ORIGINS) this.entries.delete(this.entries.keys().next().value!);
+  }
+}
+
+/** The newest offsets. A message that was sent to several rooms can be replayed for each of them. */
+export class RecentOffsets {
+  private readonly offsets = new Set<string>();
+  private readonly ring: string[] = [];
+  private next = 0;
+
+  /** Remembers an offset, and returns whether it is new. */
+  add(offset: string): boolean {
+    if (this.offsets.has(offset)) return false;
+    this.offsets.delete(this.ring[this.next]);
+    this.offsets.add(offset);
+    this.ring[this.next] = offset;
+    this.next = (this.next + 1) % MAX_RECENT_OFFSETS;
+    return true;
+  }
+}

@@ -1,0 +1,207 @@
+// Connects the replay state to a socket of socket.io-client, version 4.4 or later.
+//
+// The hooks replace methods of the socket, because applications remove listeners. They only use names without a leading underscore: the others
+// are mangled in socket.io.min.js.
+
+import { textBytes } from "./handshake";
+import { type EventData, REPLAY_EVENT, ReplayState } from "./state";
+
+/** Packet types of Socket.IO. */
+const CONNECT = 0;
+const DISCONNECT = 1;
+const EVENT = 2;
+/** The limit that is assumed if the server's is unknown: the default of socketioxide, a tenth of that of Socket.IO. */
+const DEFAULT_MAX_PAYLOAD = 100_000;
+/** Room for the framing of Engine.IO and the name of the field. */
+const FRAMING_BYTES = 64;
+/** The pause between DISCONNECT and CONNECT. A Node.js server that reads both in one tick closes the connection, and the client reconnects. */
+const RESTART_PAUSE_MS = 50;
+/** Marks hooked objects, also for other copies of this module. */
+const HOOKED = Symbol.for("roomcast.keepUp");
+/** The property of an engine that holds the `maxPayload` of its handshake. */
+const MAX_PAYLOAD = Symbol.for("roomcast.maxPayload");
+
+interface Packet {
+  type: number;
+  nsp?: string;
+  id?: number;
+  data?: any;
+}
+
+/** The connection of engine.io-client. */
+interface Engine {
+  readyState: string;
+  writeBuffer: unknown[];
+  [MAX_PAYLOAD]?: number;
+  on(event: string, listener: (data: any) => void): unknown;
+  off(event: string, listener: (data: any) => void): unknown;
+}
+
+interface Manager {
+  engine?: Engine;
+  encoder: { encode(packet: Packet): (string | { byteLength: number })[] };
+  open(...args: unknown[]): unknown;
+}
+
+/** The members of a socket that the hooks use. Some are private in the types of socket.io-client. */
+export interface SocketInternals {
+  id?: string;
+  nsp: string;
+  io: Manager;
+  active: boolean;
+  connected: boolean;
+  packet(packet: Packet): void;
+  onopen(): void;
+  onconnect(id: string, recoveryId?: string): void;
+  onevent(packet: Packet): void;
+}
+
+/** Installs the hooks, unless the socket has them. */
+export function hookSocket(socket: SocketInternals): void {
+  if (typeof socket.packet !== "function" || typeof socket.onevent !== "function") {
+    console.warn("keepUp: expected a socket of socket.io-client 4.4 or later; missed messages are not replayed");
+  } else if (markHooked(socket)) {
+    watchMaxPayload(socket.io);
+    new SocketHooks(socket).install();
+  }
+}
+
+class SocketHooks {
+  private readonly state = new ReplayState();
+  private readonly original: Pick<SocketInternals, "packet" | "onconnect" | "onevent">;
+  /** The connection that carried the last CONNECT packet with the field. */
+  private engine: Engine | undefined;
+  /** The connection on which a socket without the field was abandoned, until the next socket is heard. */
+  private abandonedOn: Engine | undefined;
+  /** The connection on which the application disconnected the socket, until the next socket is acknowledged. */
+  private disconnectedOn: Engine | undefined;
+  /** Whether the server uses connection state recovery. */
+  private hasRecovery = false;
+  /** The offset for connection state recovery: the last string at the end of an event from the server. */
+  private recoveryOffset: string | undefined;
+  /** The offset that Socket.IO holds instead. It sees no controls or duplicates, and mistakes the reason of `rejoined` for an offset. */
+  private apparentOffset: string | undefined;
+
+  constructor(private readonly socket: SocketInternals) {
+    this.original = { packet: socket.packet.bind(socket), onconnect: socket.onconnect.bind(socket), onevent: socket.onevent.bind(socket) };
+  }
+
+  install(): void {
+    const { socket, state } = this;
+    socket.packet = (packet) => this.send(packet);
+    socket.onconnect = (id, recoveryId) => this.acknowledged(id, recoveryId);
+    socket.onevent = (packet) => this.receive(packet);
+    if (socket.connected) {
+      console.warn("keepUp: call it before the client connects, as in `keepUp(io(url))`: the next reconnect is reported as incomplete");
+      state.connectedUntracked();
+      state.connected(socket.id!, Date.now());
+      // The acknowledgement has passed, so this is unknown until the next one.
+      this.hasRecovery = true;
+    }
+  }
+
+  private readonly onPing = (): void => {
+    // The connection outlives the socket if other namespaces use it.
+    if (this.socket.connected) this.state.heard(Date.now());
+  };
+
+  private send(packet: Packet): void {
+    const { engine } = this.socket.io;
+    if (packet.type === DISCONNECT && engine === this.engine) this.disconnectedOn = engine;
+    if (packet.type !== CONNECT) return this.original.packet(packet);
+
+    this.engine?.off("ping", this.onPing);
+    this.engine = engine;
+    engine?.on("ping", this.onPing);
+    // The payload may be the application's own `auth` object.
+    const data = { ...(typeof packet.data?.toJSON === "function" ? packet.data.toJSON() : packet.data) };
+    const isOffsetOfSocketIo = "pid" in data && "offset" in data && (data.offset === undefined || data.offset === this.apparentOffset);
+    if (isOffsetOfSocketIo && this.recoveryOffset !== undefined) data.offset = this.recoveryOffset;
+    data.roomcast = this.state.handshake(this.freeBytes(data), Date.now());
+    this.original.packet({ ...packet, data });
+  }
+
+  /** The space that a CONNECT packet with this payload leaves for the field. */
+  private freeBytes(data: object): number {
+    const { io, nsp } = this.socket;
+    const maxPayload = io.engine?.[MAX_PAYLOAD] ?? DEFAULT_MAX_PAYLOAD;
+    const [encoded] = io.encoder.encode({ type: CONNECT, nsp, data });
+    // Long-polling sends binary packets in base64.
+    const free = typeof encoded === "string" ? maxPayload - textBytes(encoded) : maxPayload * 0.75 - encoded.byteLength;
+    return free - FRAMING_BYTES;
+  }
+
+  private acknowledged(id: string, recoveryId?: string): void {
+    const { engine } = this.socket.io;
+    if (engine && !this.engine && !this.socket.connected) return this.restart(engine);
+    this.abandonedOn = this.disconnectedOn = undefined;
+    this.hasRecovery = Boolean(recoveryId);
+    this.state.connected(id, Date.now());
+    this.original.onconnect(id, recoveryId);
+  }
+
+  /**
+   * Replaces a socket whose CONNECT packet was written before the hooks were installed, as for a second namespace on an open connection. The
+   * application has not seen `connect` yet, and its events stay in the send buffer.
+   */
+  private restart(engine: Engine): void {
+    this.abandonedOn = engine;
+    this.original.packet({ type: DISCONNECT });
+    const queued = engine.writeBuffer[engine.writeBuffer.length - 1];
+    const connect = (): void => {
+      if (this.engine || !this.socket.active || engine.readyState !== "open") return;
+      if (engine.writeBuffer.includes(queued)) setTimeout(connect, RESTART_PAUSE_MS);
+      else this.socket.onopen();
+    };
+    setTimeout(connect, RESTART_PAUSE_MS);
+  }
+
+  private receive(packet: Packet): void {
+    const { engine } = this.socket.io;
+    const event: EventData = packet.data ?? [];
+    if (event[0] === REPLAY_EVENT) this.abandonedOn = undefined;
+    // The server greets the next socket again. Events of the abandoned one would be followed by a gap that nobody reports.
+    if (this.abandonedOn && this.abandonedOn === engine) return;
+
+    this.recoveryOffset = recoveryOffsetOf(event, packet.id) ?? this.recoveryOffset;
+    const mayBeStale = this.disconnectedOn !== undefined && this.disconnectedOn === engine;
+    const events = this.state.receive(event, { nowMs: Date.now(), hasRecovery: this.hasRecovery, mayBeStale });
+    // A listener that throws must not hide the verdicts for other rooms.
+    const errors: unknown[] = [];
+    for (const data of events) {
+      this.apparentOffset = recoveryOffsetOf(data, packet.id) ?? this.apparentOffset;
+      try {
+        this.original.onevent({ ...packet, type: EVENT, data });
+      } catch (error) {
+        errors.push(error);
+      }
+    }
+    if (errors.length > 0) throw errors[0];
+  }
+}
+
+/** The argument that Socket.IO takes for its offset. An event with an acknowledgement ends in a callback instead. */
+function recoveryOffsetOf(event: EventData, ackId: number | undefined): string | undefined {
+  const last = event[event.length - 1];
+  return typeof last === "string" && typeof ackId !== "number" ? last : undefined;
+}
+
+/** Records the `maxPayload` of each connection of a manager. Only the engine's `handshake` event has it under a stable name. */
+function watchMaxPayload(manager: Manager): void {
+  if (!markHooked(manager)) return;
+  const watch = (engine: Engine | undefined): void => {
+    if (engine && markHooked(engine)) engine.on("handshake", (handshake) => (engine[MAX_PAYLOAD] = handshake.maxPayload));
+  };
+  const open = manager.open.bind(manager);
+  manager.open = (...args) => {
+    const result = open(...args);
+    watch(manager.engine);
+    return result;
+  };
+  watch(manager.engine);
+}
+
+/** Marks an object, and returns whether it was unmarked. */
+function markHooked(target: object): boolean {
+  return !(HOOKED in target) && Reflect.defineProperty(target, HOOKED, { value: true });
+}

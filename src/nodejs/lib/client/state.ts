@@ -1,0 +1,256 @@
+// The client side of the replay protocol, as a state machine without a socket or a clock.
+
+import { Cursor, RecentOffsets, isMark, parseOffset } from "./cursor";
+import { type FrozenRoom, type Handshake, type HandshakeField, type ResumePoint, type Room, buildHandshake } from "./handshake";
+
+/** The reserved event name under which servers send messages with offsets, and controls. */
+export const REPLAY_EVENT = "~rc";
+/** The number of earlier socket ids that are sent, so that a replay excludes the client's own broadcasts. */
+const MAX_SOCKET_IDS = 16;
+
+/** An event name, followed by the arguments. */
+export type EventData = unknown[];
+
+/** The circumstances in which an event arrives. */
+export interface Arrival {
+  /** The client's time. It only affects what 0.2.0 servers are told, and rooms that were last live on one. */
+  nowMs: number;
+  /** Whether Socket.IO's connection state recovery may have appended its own offset. */
+  hasRecovery: boolean;
+  /** Whether the event may belong to the previous socket on the same connection. */
+  mayBeStale: boolean;
+}
+
+interface Membership {
+  ticket: string;
+  /** Absent while the room is live. */
+  frozen?: ResumePoint;
+}
+
+/**
+ * The tickets, cursors and positions of one socket.
+ *
+ * A room is *live* while the server delivers its messages as they are emitted; all live rooms share one cursor and position. Any other room is
+ * *frozen* at the point from which its replay resumes.
+ *
+ * For each connection, call `handshake`, and then `connected`, `receive` and `heard` as the packets arrive.
+ */
+export class ReplayState {
+  private readonly rooms = new Map<Room, Membership>();
+  private readonly recent = new RecentOffsets();
+  private readonly socketIds: string[] = [];
+  private position: string | null = null;
+  private seen = new Cursor();
+  private heardAtMs = 0;
+  private connectedAtMs = 0;
+  private recency = 0;
+  /** Whether the current server has not identified itself as version 2. */
+  private isLegacy = true;
+  /** The handshake of the current connection. */
+  private sent: Handshake | undefined;
+  /** Rooms that the client held no ticket for when it joined them on this connection, until their first verdict. */
+  private readonly firstJoins = new Set<Room>();
+  /** Rooms with a gap that no server knows of, until the application is told. */
+  private readonly unreportedGaps = new Set<Room>();
+  /** After a connection without a handshake field, any room may have a gap. These rooms have been reported since. */
+  private reportedSinceUntracked: Set<Room> | undefined;
+
+  /** Records that the socket is connected without a handshake field, and so has no tickets for its rooms. */
+  connectedUntracked(): void {
+    this.reportedSinceUntracked = new Set();
+  }
+
+  /** Freezes all live rooms, and returns the field for the next CONNECT packet. */
+  handshake(maxBytes: number, nowMs: number): HandshakeField {
+    if (this.isLegacy) this.seen.pruneByClock(nowMs);
+    const live = this.livePoint();
+    const rooms: FrozenRoom[] = [];
+    for (const [room, membership] of this.rooms) {
+      membership.frozen ??= live;
+      rooms.push({ room, ticket: membership.ticket, point: membership.frozen });
+    }
+    this.position = null;
+    this.seen = new Cursor();
+    this.heardAtMs = this.connectedAtMs = nowMs;
+    this.isLegacy = true;
+    this.firstJoins.clear();
+    this.sent = buildHandshake(rooms, this.socketIds, maxBytes, nowMs);
+    return this.sent.field;
+  }
+
+  /** Records the id that the server has given the socket. */
+  connected(socketId: string, nowMs: number): void {
+    this.heard(nowMs);
+    if (!this.socketIds.includes(socketId) && this.socketIds.push(socketId) > MAX_SOCKET_IDS) this.socketIds.shift();
+  }
+
+  /** Records a sign of life from the server. */
+  heard(nowMs: number): void {
+    this.heardAtMs = nowMs;
+  }
+
+  /** Processes an event from the server, and returns the events that the application sees instead. */
+  receive(event: EventData, arrival: Arrival): EventData[] {
+    if (event[0] !== REPLAY_EVENT) {
+      return this.isLegacy ? this.receiveLegacy(event, arrival) : [event];
+    }
+    this.isLegacy = false;
+    this.heard(arrival.nowMs);
+    const [, head] = event;
+    if (typeof head === "string") {
+      return event.length > 2 && this.accept(head, arrival.nowMs) ? [event.slice(2)] : [];
+    }
+    return this.applyControl(head ?? {}, arrival);
+  }
+
+  /** Records the offset of a message, and returns whether the message is new. */
+  private accept(offset: string, nowMs: number): boolean {
+    const parsed = parseOffset(offset);
+    if (!parsed) return true;
+    // A duplicate counts, too: a 0.2.0 server resends messages without reporting progress.
+    if (this.isLegacy) this.seen.raise(...parsed, nowMs);
+    if (!this.recent.add(offset)) return false;
+    this.seen.raise(...parsed, nowMs);
+    return true;
+  }
+
+  private applyControl(control: Record<string, any>, { nowMs, mayBeStale }: Arrival): EventData[] {
+    const events: EventData[] = [];
+    let start: ResumePoint | undefined;
+    for (const [room, ticket] of pairsOf(control.tickets)) {
+      if (ticket === null) {
+        events.push(this.leave(room));
+      } else {
+        start ??= { position: null, seen: new Cursor(), recency: ++this.recency, heardAtMs: this.connectedAtMs, isLegacy: false };
+        this.join(room, { ticket, frozen: start });
+      }
+    }
+    for (const [room, ticket] of pairsOf(control.renewed)) {
+      const membership = this.rooms.get(room);
+      if (membership && ticket !== null) membership.ticket = ticket;
+    }
+    for (const progress of listOf(control.progress)) {
+      this.applyProgress(listOf(progress?.rooms), progress?.seen ?? {}, nowMs);
+    }
+    // The previous socket may have discarded messages before this control. A room that stays frozen is replayed again, which loses nothing.
+    if (!mayBeStale) {
+      this.makeLive(listOf(control.live));
+      if (typeof control.position === "string") this.moveTo(control.position);
+    }
+    for (const [room, reason] of pairsOf(control.rejoined)) {
+      events.push(this.verdict(room, reason));
+    }
+    return events;
+  }
+
+  private applyProgress(rooms: Room[], seen: Record<string, unknown>, nowMs: number): void {
+    const progress = new Cursor();
+    for (const [origin, number] of Object.entries(seen)) {
+      if (Number.isSafeInteger(number)) progress.raise(origin, number as number, nowMs);
+    }
+    // Rooms that share a resume point, or are live, also share the raised one.
+    const raised = new Map<ResumePoint | undefined, ResumePoint>();
+    for (const room of rooms) {
+      const membership = this.rooms.get(room);
+      if (!membership) continue;
+      let point = raised.get(membership.frozen);
+      if (!point) {
+        const before = membership.frozen ?? this.livePoint();
+        point = { ...before, seen: before.seen.copy(), recency: ++this.recency };
+        point.seen.merge(progress);
+        raised.set(membership.frozen, point);
+      }
+      membership.frozen = point;
+    }
+  }
+
+  private makeLive(rooms: Room[]): void {
+    const points = new Set<ResumePoint>();
+    for (const room of rooms) {
+      const membership = this.rooms.get(room);
+      if (!membership?.frozen) continue;
+      points.add(membership.frozen);
+      membership.frozen = undefined;
+    }
+    points.forEach(({ seen }) => this.seen.merge(seen));
+  }
+
+  private moveTo(position: string): void {
+    this.position = position;
+    const parsed = parseOffset(position);
+    if (parsed) this.seen.pruneByStamp(parsed[1]);
+  }
+
+  private livePoint(): ResumePoint {
+    const { position, heardAtMs, isLegacy } = this;
+    return { position, seen: this.seen.copy(), recency: ++this.recency, heardAtMs, isLegacy };
+  }
+
+  private join(room: Room, membership: Membership): void {
+    if (!this.rooms.has(room)) this.firstJoins.add(room);
+    if (this.sent?.omitted.delete(room)) this.unreportedGaps.add(room);
+    this.rooms.set(room, membership);
+  }
+
+  private leave(room: Room): EventData {
+    this.rooms.delete(room);
+    this.firstJoins.delete(room);
+    this.unreportedGaps.delete(room);
+    this.sent?.omitted.delete(room);
+    this.sent?.uncovered.delete(room);
+    return ["rejoined", room, null, true];
+  }
+
+  /** Returns the `rejoined` event for a server's verdict, corrected by what only the client knows. */
+  private verdict(room: Room, serverReason: string | null): EventData {
+    const isFirstJoin = this.firstJoins.delete(room);
+    // The server cannot tell a first join from a ticket that was left out.
+    const isExcused = isFirstJoin && serverReason === "invalid" && this.sent?.field.more;
+    const hasGap = this.takeGap(room);
+    const reason = (isExcused ? null : serverReason) ?? (hasGap ? "invalid" : null);
+    const ticket = this.rooms.get(room)?.ticket ?? null;
+    return reason === null ? ["rejoined", room, ticket, true] : ["rejoined", room, ticket, false, reason];
+  }
+
+  /** Returns whether a room has a gap that the server does not know of, and counts it as reported. */
+  private takeGap(room: Room): boolean {
+    const isUntracked = this.reportedSinceUntracked?.has(room) === false;
+    this.reportedSinceUntracked?.add(room);
+    return this.unreportedGaps.delete(room) || isUntracked || this.sent?.omitted.has(room) === true;
+  }
+
+  /** A 0.2.0 server appends offsets as marks, and sends `rejoined` as an ordinary event. */
+  private receiveLegacy(marked: EventData, { nowMs, hasRecovery }: Arrival): EventData[] {
+    const last = marked.length - 1;
+    const markIndex = hasRecovery && typeof marked[last] === "string" ? last - 1 : last;
+    let event = marked;
+    if (isMark(marked[markIndex])) {
+      this.heard(nowMs);
+      if (!this.accept((marked[markIndex] as { "~": string })["~"], nowMs)) return [];
+      event = marked.filter((_, index) => index !== markIndex);
+    }
+    const [name, room, ticket, isComplete] = event;
+    if (name !== "rejoined" || !isTextOrNull(room) || !isTextOrNull(ticket) || typeof isComplete !== "boolean") return [event];
+    if (ticket === null) return [this.leave(room)];
+
+    const isUncovered = this.sent?.uncovered.delete(room);
+    this.makeLive([room]);
+    this.join(room, { ticket });
+    const verdict = this.verdict(room, isUncovered ? "expired" : null);
+    // These servers give no reason.
+    return [isComplete ? verdict : ["rejoined", room, ticket, false]];
+  }
+}
+
+function isTextOrNull(value: unknown): value is string | null {
+  return value === null || typeof value === "string";
+}
+
+function listOf(value: unknown): any[] {
+  return Array.isArray(value) ? value : [];
+}
+
+/** The well-formed entries of a list of rooms with tickets or reasons. */
+function pairsOf(value: unknown): [Room, string | null][] {
+  return listOf(value).filter((pair) => Array.isArray(pair) && isTextOrNull(pair[0]) && isTextOrNull(pair[1]));
+}

@@ -1,0 +1,53 @@
+// When clients connected and joined rooms. A message or command from another server must not reach clients that arrived after it was sent.
+
+/** How long the times are kept at least, in microseconds. Messages of other servers are hardly ever later than that. */
+const RETENTION_US = 30_000_000;
+
+/** Times are on the clock of the engine. A connection counts as a join to the room with the id of the socket. */
+export class RecentJoins {
+  /** The time of each join, by socket id and room. */
+  private readonly times = new Map<string, Map<unknown, number>>();
+  private latestUs = -Infinity;
+  private prunedUs = -Infinity;
+
+  add(id: string, room: unknown, us: number): void {
+    if (us > this.prunedUs + RETENTION_US) {
+      this.prune(us);
+    }
+    this.latestUs = Math.max(this.latestUs, us);
+    this.times.set(id, (this.times.get(id) ?? new Map()).set(room, us));
+  }
+
+  /** Moves a join back to an earlier time, at which another server has ordered the same join. */
+  backdate(id: string, room: unknown, us: number): void {
+    if (this.isAfter(id, room, us)) {
+      this.times.get(id)!.set(room, us);
+    }
+  }
+
+  remove(id: string, room: unknown): void {
+    this.times.get(id)?.delete(room);
+  }
+
+  removeAll(id: string): void {
+    this.times.delete(id);
+  }
+
+  isAfter(id: string, room: unknown, us: number): boolean {
+    return (this.times.get(id)?.get(room) ?? -Infinity) > us;
+  }
+
+  isAnyAfter(us: number): boolean {
+    return this.latestUs > us;
+  }
+
+  private prune(nowUs: number): void {
+    this.prunedUs = nowUs;
+    for (const [id, rooms] of this.times) {
+      rooms.forEach((us, room) => us < nowUs - RETENTION_US && rooms.delete(room));
+      if (rooms.size === 0) {
+        this.times.delete(id);
+      }
+    }
+  }
+}

@@ -1,0 +1,176 @@
+// The replay session of one socket: its handle in the engine, and its gate.
+
+import { isMark } from "../client";
+import type { NativeSession } from "../native";
+import type { Payload } from "../packets";
+import { nameOf } from "../rooms";
+import { ESCAPE, GREETING, endsInMark, fromDirect } from "./forms";
+import type { Host, Socket } from "./host";
+
+/** The type of the Socket.IO packet for an event. */
+const EVENT = 2;
+/** The index of the attachment lengths in the head of a record. */
+const ATTACHMENTS = 6;
+
+/** The name of a room in the cluster; `null` stands for the whole namespace. */
+export type RoomName = string | null;
+
+export class Session {
+  readonly version: 1 | 2;
+  stage: "connecting" | "connected" | "disconnecting" = "connecting";
+  /** Rooms whose kept messages reach the client through the replay only, until the engine opens the gate. */
+  private readonly gated = new Set<RoomName>();
+  /** Rooms that are or were gated. The engine decides which of their kept messages the client gets, whenever they were sent. */
+  private readonly replayed = new Set<RoomName>();
+
+  constructor(
+    private readonly host: Host,
+    readonly socket: Socket,
+    private readonly native: NativeSession,
+    /** The sessions of the namespace that have a gated room. This one adds and removes itself. */
+    private readonly catchingUp: Set<Session>,
+    /** Called if the connection ends during a middleware, which may never finish. */
+    private readonly onAbort: () => void,
+  ) {
+    socket.conn.once("close", onAbort);
+    this.version = native.version;
+    this.gate(native.gated() ? [null] : []);
+  }
+
+  /** The socket has passed the middlewares. */
+  willConnect(): void {
+    const { socket } = this;
+    this.stage = "connected";
+    socket.conn.off("close", this.onAbort);
+    // The adapter cannot tell a disconnect from `leaveAll`, and applications remove listeners.
+    const disconnect = socket._onclose.bind(socket);
+    socket._onclose = (...args) => {
+      this.stage = "disconnecting";
+      return disconnect(...args);
+    };
+  }
+
+  /** The CONNECT packet has been written. The engine sends no direct record before this. */
+  connected(): void {
+    const { socket } = this;
+    if (this.version === 2) {
+      socket.packet({ type: EVENT, data: GREETING });
+    } else {
+      escapeEmits(socket);
+    }
+    this.native.connected();
+    this.writeNewTickets();
+  }
+
+  /** The socket is about to be added to rooms. `joined` must follow. */
+  join(names: string[], sinceUs?: number): void {
+    this.native.join(names, sinceUs);
+    this.writeNewTickets();
+  }
+
+  /** Like `join`, and requests the replay. Resolves with the reason if it is incomplete. */
+  rejoin(names: string[], sinceMs?: number): Promise<string | undefined> {
+    let request = 0;
+    const verdict = new Promise<string | undefined>((resolve) => (request = this.host.request(([reason]) => resolve(reason))));
+    this.gate(this.native.rejoin(request, names, sinceMs));
+    this.writeNewTickets();
+    return verdict;
+  }
+
+  /** The rooms are registered with the engine. */
+  joined(names: string[]): void {
+    this.native.joined(names);
+  }
+
+  left(name: string): void {
+    this.ungate([name]);
+    this.replayed.delete(name);
+    // The engine moves the page's cursor past the messages that this room has excepted.
+    this.host.flush();
+    this.native.left(name);
+  }
+
+  /** Opens the gate of rooms, after the messages that this server has emitted to them during the replay. */
+  open(names: RoomName[]): void {
+    this.host.flush();
+    const records = this.native.takeLocal(names);
+    this.ungate(names);
+    const payloads = records.map(({ head, payload }) => ({ body: payload, attachments: JSON.parse(head)[ATTACHMENTS] }));
+    this.write(payloads);
+  }
+
+  close(): void {
+    this.socket.conn.off("close", this.onAbort);
+    this.catchingUp.delete(this);
+    this.native.close();
+  }
+
+  /** Whether a kept message to these rooms is withheld, because each of them that the socket is in is gated. */
+  isGated(rooms: ReadonlySet<unknown>): boolean {
+    if (this.gated.size === 0 || rooms.size === 0) {
+      return this.gated.has(null);
+    }
+    const own = this.socket.rooms;
+    for (const room of rooms) {
+      if (own.has(room) && !this.gated.has(nameOf(room))) {
+        return false;
+      }
+    }
+    return true;
+  }
+
+  isReplayed(name: RoomName): boolean {
+    return this.replayed.has(name);
+  }
+
+  /** Writes direct records: replayed messages and controls. The memory of their payloads may be reused after the call. */
+  write(payloads: Payload[]): void {
+    const { socket, host, version } = this;
+    const { packets } = host;
+    for (const { body, attachments } of payloads) {
+      const payload = { body: attachments.length > 0 ? Buffer.from(body) : body, attachments };
+      // A version-1 page removes the mark, which can leave a string at the end.
+      const needsTrailer = host.hasRecovery() && (packets.endsInText(payload) || (version === 1 && endsInMark(packets, { payload })));
+      socket.client.writeToEngine(packets.event(payload, undefined, needsTrailer ? null : undefined).encoded(), {});
+    }
+    // After the writes, so that a message that a listener emits overtakes none of them.
+    for (const payload of socket.listenersAnyOutgoing?.().length ? payloads : []) {
+      const data = fromDirect(packets.decode(payload), version);
+      if (data) {
+        socket.notifyOutgoingListeners?.({ data });
+      }
+    }
+  }
+
+  /** The page must have a ticket before it can tell that it has joined. The engine's own control only arrives in a later turn. */
+  private writeNewTickets(): void {
+    const record = this.native.takeNewTickets();
+    if (record) {
+      this.write([{ body: record.payload, attachments: [] }]);
+    }
+  }
+
+  private gate(names: RoomName[]): void {
+    for (const name of names) {
+      this.gated.add(name);
+      this.replayed.add(name);
+      this.catchingUp.add(this);
+    }
+  }
+
+  private ungate(names: RoomName[]): void {
+    names.forEach((name) => this.gated.delete(name));
+    if (this.gated.size === 0) {
+      this.catchingUp.delete(this);
+    }
+  }
+}
+
+/** Escapes the events of `socket.emit`, which do not pass the adapter, for a version-1 client. */
+function escapeEmits(socket: Socket): void {
+  const write = socket.packet.bind(socket);
+  socket.packet = (packet, options) => {
+    const isAmbiguous = packet.type === EVENT && isMark(packet.data.at(-1));
+    write(isAmbiguous ? { ...packet, data: [...packet.data, ESCAPE] } : packet, options);
+  };
+}

@@ -1,0 +1,490 @@
+// What replay guarantees: its verdicts are right in both directions, it respects memberships, and it changes nothing for the application.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { createRequire } from "node:module";
+import { dirname, join } from "node:path";
+import { describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Server as Oldest } from "socket.io-oldest";
+import msgpack from "socket.io-msgpack-parser";
+import { WebSocket } from "ws";
+import { Emitter, rejoin } from "../dist/index.js";
+import { SECRET, listen, startConnecting, startServer, until } from "./cluster.mjs";
+import { Page, rejoinRooms, startReplayCluster, tutorialPage } from "./page.mjs";
+
+const LIMIT = { timeout: 250_000 };
+const OFFSET = /^[\w-]{8}\.\d+$/;
+const PARSERS = { "the default parser": {}, "socket.io-msgpack-parser": { parser: msgpack } };
+
+/** Servers that rejoin the rooms which a client names. */
+async function start(t, count, options) {
+  const servers = await startReplayCluster(t, count, options);
+  servers.forEach(({ io }) => io.on("connection", rejoinRooms));
+  return servers;
+}
+
+/** One more such server, once it is linked to all of `others`. */
+async function add(t, others) {
+  const server = await startServer([others[0].node.address], { roomcast: { keepMissed: true } });
+  t.after(() => server.io.close());
+  server.io.on("connection", rejoinRooms);
+  const isLive = ({ node }, id) => node.members().some((member) => member.id === id && member.state === "live");
+  await until("the server is linked", () => !server.node.whyNotReady() && others.every((other) => isLive(server, other.node.id) && isLive(other, server.node.id)));
+  return server;
+}
+
+/** The socket of a page on its server. */
+function socketOf({ io }, { client }) {
+  return io.of(client.nsp).sockets.get(client.id);
+}
+
+/** Waits until a page has received everything that a server has emitted so far. */
+async function settle({ io }, { client }) {
+  const arrived = once(client, "settled");
+  io.to(client.id).emit("settled");
+  await arrived;
+}
+
+describe("a page that is told `complete` has every message", LIMIT, () => {
+  test("after servers are replaced one by one", async (t) => {
+    const [a, b, c] = await start(t, 3);
+    const page = await Page.open(t, c, ["user"]);
+    await page.drop(c);
+    [a, b, c].forEach(({ io }, index) => io.to("user").emit("said", index));
+    await a.io.close();
+    const d = await add(t, [b, c]);
+    await b.io.close();
+    await add(t, [c, d]);
+    assert.deepEqual(await page.connect(c, ["user"]), [true]);
+    assert.deepEqual(page.texts.toSorted(), [0, 1, 2]);
+  });
+
+  test("after all old servers drain at once", async (t) => {
+    const old = await start(t, 2);
+    const page = await Page.open(t, old[0], ["talk"]);
+    const fresh = await add(t, old);
+    await add(t, [...old, fresh]);
+    await page.drop(old[0]);
+    const rooms = Array.from({ length: 10 }, (_, index) => [`other ${index}`, "talk"]);
+    old.forEach(({ io }, from) => rooms.forEach((to, index) => io.to(to).emit("said", from * 10 + index)));
+    await Promise.all(old.map(({ io }) => io.close()));
+    assert.deepEqual(await page.connect(fresh, ["talk"]), [true]);
+    assert.deepEqual(page.texts.toSorted((a, b) => a - b), [...Array(20).keys()]);
+  });
+
+  test("in rooms that it has joined without `rejoin`", async (t) => {
+    const [a, b] = await start(t, 2);
+    const page = await Page.open(t, a, ["user"]);
+    socketOf(a, page).join("plain");
+    a.io.in("user").socketsJoin("near");
+    b.io.in("user").socketsJoin("far");
+    (await b.io.in("user").fetchSockets())[0].join("fetched");
+    const rooms = ["plain", "near", "far", "fetched"];
+    await until("it is in the rooms", () => rooms.every((room) => socketOf(a, page).rooms.has(room)));
+    await settle(b, page);
+    await page.drop(a);
+    rooms.forEach((room) => b.io.to(room).emit("said", room));
+    page.client.auth = { rooms };
+    assert.deepEqual(await page.connect(b, rooms), [true, true, true, true]);
+    assert.deepEqual(page.texts.toSorted(), rooms.toSorted());
+  });
+
+  test("although its connection ends in the turn of its first join", async (t) => {
+    const [server] = await start(t, 1);
+    const page = await Page.open(t, server, []);
+    const [socket, gone] = [socketOf(server, page), once(page.client, "disconnect")];
+    socket.join("news");
+    socket.emit("said", "joined");
+    socket.conn.close();
+    await gone;
+    server.io.to("news").emit("said", "missed");
+    page.client.auth = { rooms: ["news"] };
+    assert.deepEqual(await page.connect(server, ["news"]), [true]);
+    assert.deepEqual(page.texts, ["joined", "missed"]);
+  });
+
+  test("although another room of the message has evicted it", async (t) => {
+    const [server] = await start(t, 1, { roomcast: { recoveryBytes: 100_000 } });
+    const page = await Page.open(t, server, ["quiet", "busy"]);
+    await page.drop(server);
+    server.io.to(["busy", "quiet"]).emit("said", "to both");
+    for (let count = 0; count < 500; count++) server.io.to("busy").emit("noise", "x".repeat(1000));
+    page.client.auth = { rooms: ["busy"] };
+    assert.deepEqual(await page.connect(server, ["busy"]), ["evicted"]);
+    await rejoin(socketOf(server, page), "busy");
+    assert.equal(await rejoin(socketOf(server, page), "quiet"), true);
+    assert.deepEqual(await page.receives(1), ["to both"]);
+  });
+
+  test("in a dynamic namespace that closes with its last client", async (t) => {
+    const servers = await startReplayCluster(t, 2, { cleanupEmptyChildNamespaces: true });
+    servers.forEach(({ io }) => io.of(/^\/tenant-\d+$/).on("connection", rejoinRooms));
+    const [a, b] = servers;
+    const emitter = new Emitter({ listen: "127.0.0.1:0", seeds: [a.node.address], secret: SECRET, keepMissed: true });
+    const page = await Page.open(t, a, ["news"], { path: "/tenant-1" });
+    emitter.of("/tenant-1").to("news").emit("said", "before");
+    await page.receives(1);
+    await page.drop(a);
+    emitter.of("/tenant-1").to("news").emit("said", "in the gap");
+    await emitter.close();
+    assert.deepEqual(await page.connect(b, ["news"]), [true]);
+    assert.deepEqual(page.texts, ["before", "in the gap"]);
+  });
+
+  test("although it reads a message long after it was sent", async (t) => {
+    const [server] = await start(t, 1, { roomcast: { recoveryBytes: 20_000 } });
+    const page = await Page.open(t, server, ["room"]);
+    // As in a suspended tab: the message waits unread while the server gives up on the connection.
+    const { ws } = page.client.io.engine.transport;
+    ws.pause();
+    const socket = socketOf(server, page);
+    server.io.to("room").emit("said", "unread");
+    await Promise.all([once(socket, "disconnect"), socket.conn.close()]);
+    for (let count = 0; count < 100; count++) server.io.to("room").emit("said", "x".repeat(1000));
+    await sleep(50);
+    const gone = once(page.client, "disconnect");
+    ws.resume();
+    await gone;
+    assert.deepEqual(page.texts, ["unread"]);
+    assert.deepEqual(await page.connect(server, ["room"]), ["evicted"]);
+    await until("`rejoin` has resolved", () => socketOf(server, page).data.verdict);
+    assert.equal(socketOf(server, page).data.verdict, "evicted");
+  });
+
+  test("in a room that it only opens on a later connection", async (t) => {
+    const [server] = await start(t, 1);
+    const page = await Page.open(t, server, ["room", "other"]);
+    await page.drop(server);
+    server.io.to("room").emit("said", "in the gap");
+    page.client.auth = { rooms: ["other"] };
+    await page.connect(server, ["other"]);
+    server.io.to("other").emit("said", "newer");
+    await page.receives(1);
+    await page.drop(server);
+    await page.connect(server, ["other"]);
+    assert.equal(await rejoin(socketOf(server, page), "room"), true);
+    assert.deepEqual(await page.verdictsOf(["room"]), [true]);
+    assert.deepEqual(page.texts, ["newer", "in the gap"]);
+  });
+
+  test("in a namespace that it opens on an existing connection", async (t) => {
+    const [server] = await start(t, 1);
+    const chat = server.io.of("/chat").on("connection", rejoinRooms);
+    const first = await Page.open(t, server, []);
+    const create = () => {
+      const client = first.client.io.socket("/chat", { auth: { rooms: ["lobby"] } });
+      return client.connect();
+    };
+    const page = new Page(t, server, [], { create });
+    await page.verdictsOf([null, "lobby"]);
+    await page.drop(server);
+    chat.to("lobby").emit("said", "in the gap");
+    assert.deepEqual(await page.connect(server, ["lobby"]), [true]);
+    assert.deepEqual(page.texts, ["in the gap"]);
+  });
+
+  for (const [name, options] of Object.entries({ "the newest Socket.IO": {}, "the oldest Socket.IO": { Server: Oldest } })) {
+    test(`that is emitted during a middleware of ${name}`, async (t) => {
+      const [a, b] = await startReplayCluster(t, 2, options);
+      const verdicts = [];
+      a.io.use(async (socket, next) => {
+        verdicts.push(await rejoin(socket, "early"));
+        const round = verdicts.length;
+        [a, b].forEach(({ io }, from) => io.to("early").emit("said", `${from} in middleware ${round}`));
+        await sleep(50);
+        next(round === 2 ? new Error("rejected") : undefined);
+      });
+      const page = await Page.open(t, a, ["early"]);
+      await page.drop(a);
+      await once(page.client.connect(), "connect_error");
+      assert.deepEqual(await page.connect(a, ["early"]), [true]);
+      // A new membership begins when the client is connected, so the first round only reaches it if it is late.
+      const texts = page.texts.filter((text) => !text.endsWith(" 1"));
+      assert.deepEqual(texts.toSorted(), [0, 1].flatMap((from) => [2, 3].map((round) => `${from} in middleware ${round}`)));
+      assert.deepEqual(verdicts, [true, true, true]);
+    });
+  }
+});
+
+describe("a page that has lost nothing is told `complete`", LIMIT, () => {
+  test("after a rolling update without any message", async (t) => {
+    let servers = await start(t, 2);
+    const page = await Page.open(t, servers[0], ["talk"]);
+    for (let turn = 0; turn < 2; turn++) {
+      const fresh = await add(t, servers);
+      await Promise.all([once(page.client, "disconnect"), servers[0].io.close()]);
+      servers = [servers[1], fresh];
+      assert.deepEqual(await page.connect(servers[0], ["talk"]), [true]);
+      assert.equal(page.verdicts.get(null), true);
+    }
+  });
+
+  test("however long its own clock says that it was away", async (t) => {
+    const [server] = await start(t, 1);
+    const page = await Page.open(t, server, ["room"]);
+    await page.drop(server);
+    const { now } = Date;
+    t.mock.method(Date, "now", () => now() + 3_600_000);
+    assert.deepEqual(await page.connect(server, ["room"]), [true]);
+  });
+
+  test("in a quiet room while a busy one is evicted", async (t) => {
+    const [server] = await start(t, 1, { roomcast: { recoveryBytes: 100_000 } });
+    const page = await Page.open(t, server, ["quiet", "busy"]);
+    await page.drop(server);
+    server.io.to("quiet").emit("said", "quiet");
+    for (let count = 0; count < 500; count++) server.io.to("busy").emit("noise", "x".repeat(1000));
+    assert.deepEqual(await page.connect(server, ["quiet", "busy"]), [true, "evicted"]);
+    assert.deepEqual(page.texts, ["quiet"]);
+  });
+});
+
+describe("a client reads only what its memberships allow", LIMIT, () => {
+  const removals = {
+    "a leave of a room that it has not rejoined": async (server, page) => {
+      await page.drop(server);
+      page.client.auth = { rooms: ["user"] };
+      await page.connect(server, ["user"]);
+      server.io.in("user").socketsLeave("board");
+    },
+    "`leaveAll`": async (server, page) => {
+      socketOf(server, page).leaveAll();
+      socketOf(server, page).join(page.client.id);
+    },
+  };
+  for (const [name, remove] of Object.entries(removals)) {
+    test(`${name} ends the right to read it`, async (t) => {
+      const [server] = await start(t, 1);
+      const page = await Page.open(t, server, ["user", "board"]);
+      await remove(server, page);
+      server.io.to("board").emit("said", "about the removed user");
+      await rejoin(socketOf(server, page), "board");
+      server.io.to("board").emit("said", "welcome back");
+      assert.deepEqual(await page.receives(1), ["welcome back"]);
+    });
+  }
+
+  test("`since` limits what an old ticket gives", async (t) => {
+    const [server] = await start(t, 1);
+    const page = await Page.open(t, server, ["board"]);
+    await page.drop(server);
+    server.io.to("board").emit("said", "while removed");
+    // Longer than the allowance for the clocks of other servers.
+    await sleep(100);
+    const since = new Date();
+    server.io.to("board").emit("said", "after the new admission");
+    page.client.auth = {};
+    await page.connect(server);
+    await assert.rejects(rejoin(socketOf(server, page), "board", { since: new Date("never") }), /invalid since/);
+    assert.equal(await rejoin(socketOf(server, page), "board", { since }), true);
+    await page.verdictsOf(["board"]);
+    assert.deepEqual(page.texts, ["after the new admission"]);
+  });
+
+  test("a message that has excepted it is not replayed after it has left the excepted room", async (t) => {
+    const [server] = await start(t, 1);
+    const page = await Page.open(t, server, ["game", "guesser"]);
+    await until("the rooms are live", () => page.live.has("game") && page.live.has("guesser"));
+    server.io.to("game").except("guesser").emit("said", "the word is giraffe");
+    const left = once(page.client, "rejoined");
+    socketOf(server, page).leave("guesser");
+    await left;
+    await page.drop(server);
+    page.client.auth = { rooms: ["game"] };
+    assert.deepEqual([await page.connect(server, ["game"]), page.texts], [[true], []]);
+  });
+
+  test("a room still excepts it after a connection on which it was not rejoined", async (t) => {
+    const [server] = await start(t, 1);
+    const page = await Page.open(t, server, ["game", "guesser"]);
+    await page.drop(server);
+    page.client.auth = { rooms: ["game"] };
+    await page.connect(server, ["game"]);
+    await page.drop(server);
+    server.io.to("game").except("guesser").emit("said", "the word is giraffe");
+    server.io.to("game").emit("said", "guess");
+    assert.deepEqual([await page.connect(server, ["game"]), page.texts], [[true], ["guess"]]);
+  });
+
+  test("`except` follows the rooms that the server gives it, not its tickets", async (t) => {
+    const [server] = await start(t, 1);
+    const rooms = ["game", "guesser"];
+    const tickets = new Map();
+    const page = new Page(t, server, rooms, { prepare: tutorialPage });
+    page.client.on("rejoined", (room, ticket) => tickets.set(room, ticket));
+    await page.connect(server, rooms);
+    await page.drop(server);
+    server.io.to("game").except("guesser").emit("said", "the word is giraffe");
+    server.io.to("game").emit("said", "guess");
+    page.client.auth = { rooms, roomcast: { tickets: [["game", tickets.get("game")]] } };
+    await page.connect(server, rooms);
+    assert.deepEqual(page.texts, ["guess"]);
+  });
+
+  test("a malformed field gets the verdict `invalid`", async (t) => {
+    const [server] = await start(t, 1);
+    for (const roomcast of [1, "x", { tickets: 5 }, { v: 2, groups: "x" }]) {
+      const client = startConnecting(server.url, { auth: { rooms: ["room"], roomcast } });
+      t.after(() => client.disconnect());
+      const [socket] = await once(server.io, "connection");
+      await until("`rejoin` has resolved", () => socket.data.verdict);
+      assert.equal(socket.data.verdict, "invalid", JSON.stringify(roomcast));
+    }
+  });
+});
+
+describe("replay changes nothing for the application", LIMIT, () => {
+  const mark = { "~": "AAAAAAAA.9999999999999" };
+
+  for (const [name, options] of Object.entries(PARSERS)) {
+    test(`each client gets its own form of a message, with ${name}`, async (t) => {
+      const [a, b] = await start(t, 2, options);
+      const page = await Page.open(t, a, ["room"], options);
+      const tutorial = await Page.open(t, a, ["room"], { ...options, prepare: tutorialPage });
+      const plain = new Page(t, a, ["room"], { ...options, prepare: (client) => client });
+      const events = [];
+      plain.client.onAny((event) => events.push(event));
+      await once(plain.client.connect(), "connect");
+      const pages = [page, tutorial, plain];
+      const outgoing = pages.map(() => []);
+      pages.forEach((each, index) => socketOf(a, each).onAnyOutgoing((_, ...args) => outgoing[index].push(args)));
+      pages.forEach(({ client }) => client.on("said", (...args) => typeof args.at(-1) === "function" && args.at(-1)("ok")));
+
+      /** Emits to all three, and returns what the tutorial's page gets after the arguments. */
+      const check = async (args, emit) => {
+        const result = emit();
+        await Promise.all([result, ...pages.map((each) => each.receives(1))]);
+        const received = pages.map(({ got }) => got.splice(0).map((data) => data.filter((value) => typeof value !== "function")));
+        const normal = (data) => data.map((value) => (value?.byteLength === undefined ? value : Buffer.from(value)));
+        assert.deepEqual([received[0].map(normal), received[2].map(normal)], [[args], [args]]);
+        assert.deepEqual(outgoing.map((list) => list.splice(0).map(normal)), [[args], [args], [args]]);
+        assert.deepEqual(normal(received[1][0].slice(0, args.length)), args);
+        return received[1][0].slice(args.length);
+      };
+      for (const { io } of [a, b]) {
+        for (const args of [[], ["text"], [Buffer.from("bytes"), 1], [mark], Array.from({ length: 20 }, (_, index) => index)]) {
+          const [offset, ...more] = await check(args, () => io.to("room").emit("said", ...args));
+          assert.match(offset["~"], OFFSET);
+          assert.deepEqual(more, []);
+        }
+        assert.deepEqual(await check([1], () => io.volatile.emit("said", 1)), []);
+        assert.deepEqual(await check([mark], () => io.volatile.emit("said", mark)), [{ "~": "" }]);
+        const ask = async () => assert.deepEqual(await io.timeout(20_000).emitWithAck("said", mark), ["ok", "ok", "ok"]);
+        assert.deepEqual(await check([mark], ask), [{ "~": "" }]);
+      }
+      assert.deepEqual(await check([mark], () => a.io.local.emit("said", mark)), [{ "~": "" }]);
+      assert.deepEqual(await check([mark], () => pages.forEach((each) => socketOf(a, each).emit("said", mark))), [{ "~": "" }]);
+      assert.deepEqual([...new Set(events)], ["said"]);
+
+      await Promise.all([page.drop(a), tutorial.drop(a)]);
+      a.io.to("room").emit("said", "in the gap", Buffer.from("bytes"));
+      const replayed = [];
+      b.io.use((socket, next) => (socket.onAnyOutgoing((event, text, ...more) => replayed.push([event, text, more.length])), next()));
+      for (const each of [page, tutorial]) {
+        assert.deepEqual(await each.connect(b, ["room"]), [true]);
+        assert.deepEqual(each.got.map(([text, bytes]) => [text, String(Buffer.from(bytes))]), [["in the gap", "bytes"]]);
+      }
+      // If a room was not live yet, its replay also has earlier messages, which the page drops.
+      assert.deepEqual(replayed.filter(([event, text]) => event !== "said" || text === "in the gap"), Array(2).fill(["said", "in the gap", 1]));
+    });
+  }
+
+  test("connection state recovery gives each client its own form, and keeps its offset", async (t) => {
+    const [a, b] = await start(t, 2, { connectionStateRecovery: {} });
+    const require = createRequire(import.meta.url);
+    Object.assign(globalThis, { self: globalThis, WebSocket });
+    const minified = require(join(dirname(require.resolve("socket.io/package.json")), "client-dist/socket.io.min.js"));
+    const create = (url, options) => minified(url, { transports: ["websocket"], forceNew: true, reconnection: false, ...options });
+    const pages = [await Page.open(t, a, ["room"]), await Page.open(t, a, ["room"], { create }), await Page.open(t, a, ["room"], { transports: ["polling"] })];
+    const plain = new Page(t, a, ["room"], { prepare: (client) => client });
+    await once(plain.client.connect(), "connect");
+    const all = [...pages, plain];
+    const expected = ["first"];
+    a.io.to("room").emit("said", "first");
+    for (const [from, to] of [[a, b], [b, b], [b, a]]) {
+      await Promise.all(all.map((each) => each.receives(expected.length)));
+      await Promise.all(all.map((each) => each.drop(from)));
+      const missed = [`text ${expected.length}`, mark];
+      from.io.to("room").emit("said", missed[0]);
+      from.io.local.to("room").emit("said", missed[1]);
+      expected.push(...missed);
+      plain.client.io.uri = to.url;
+      await once(plain.client.connect(), "connect");
+      for (const page of pages) {
+        assert.deepEqual(await page.connect(to, ["room"]), [true]);
+      }
+      assert.deepEqual(all.map(({ client }) => client.recovered), [true, true, true, true]);
+    }
+    for (const each of all) {
+      await settle(a, each);
+      assert.deepEqual(each.texts, expected);
+      assert.deepEqual([...new Set(each.got.map((args) => args.length))], [2], "only recovery adds an argument");
+    }
+  });
+
+  test("a returning client is a member at once", async (t) => {
+    const [a, b] = await startReplayCluster(t, 2);
+    const memberships = [];
+    for (const { io } of [a, b]) {
+      io.on("connection", (socket) => {
+        void rejoin(socket, "lobby");
+        memberships.push(socket.rooms.has("lobby"));
+      });
+    }
+    const page = await Page.open(t, a, ["lobby"]);
+    await page.drop(a);
+    await page.connect(b, ["lobby"]);
+    assert.deepEqual(memberships, [true, true]);
+  });
+
+  test("a page keeps its `auth`, may remove all listeners, and may have its own event `rejoined`", async (t) => {
+    const [server] = await start(t, 1);
+    const page = await Page.open(t, server, ["room"]);
+    const { client } = page;
+    await page.drop(server);
+    client.off();
+    client.auth.token = "new";
+    assert.deepEqual(client.auth, { rooms: ["room"], token: "new" });
+    server.io.to("room").emit("said", "in the gap");
+    const [got, rejoined] = [listen(client, "said"), listen(client, "rejoined")];
+    client.connect();
+    await until("it has its verdicts", () => rejoined.length === 2);
+    assert.deepEqual(got, [["in the gap"]]);
+    assert.equal(socketOf(server, page).handshake.auth.token, "new");
+    socketOf(server, page).emit("rejoined", "room", null);
+    await settle(server, page);
+    assert.deepEqual(rejoined.at(-1), ["room", null]);
+    await page.drop(server);
+    server.io.to("room").emit("said", "in the next gap");
+    client.connect();
+    await until("it has the message", () => got.length === 2);
+  });
+
+  test("a long replay that breaks off repeats nothing", async (t) => {
+    const [server] = await start(t, 1);
+    const page = await Page.open(t, server, ["ticker"]);
+    await page.drop(server);
+    const count = 20_000;
+    for (let number = 0; number < count; number++) server.io.to("ticker").emit("said", number);
+    page.client.on("said", (number) => number === 17_000 && page.client.io.engine.close());
+    await once(page.client.connect(), "disconnect");
+    assert.deepEqual(await page.connect(server, ["ticker"]), [true]);
+    assert.equal(page.got.length, count);
+    assert.ok(page.texts.every((number, index) => number === index));
+  });
+
+  test("a page reconnects although its tickets exceed the packet limit", async (t) => {
+    const [server] = await startReplayCluster(t, 1, { maxHttpBufferSize: 10_000 });
+    const rooms = Array.from({ length: 200 }, () => randomUUID());
+    server.io.on("connection", (socket) => void rejoin(socket, rooms));
+    const page = new Page(t, server, []);
+    await page.connect(server, rooms);
+    await page.drop(server);
+    rooms.forEach((room) => server.io.to(room).emit("said", room));
+    const verdicts = await page.connect(server, rooms);
+    assert.deepEqual(verdicts, rooms.map((room) => page.texts.includes(room) || "invalid"));
+    assert.ok(verdicts.includes(true));
+  });
+});
