@@ -10,7 +10,9 @@ use super::packets::Packets;
 use crate::Outcome;
 
 /// What the server says to those who hear a message: the event, then the round and the number, then filler.
-const SAID: &str = r#"42["said",""#;
+const SAID: &str = r#""said",""#;
+/// Every client asks for replay. Where servers keep messages, an offset precedes each event.
+const CONNECT: &str = r#"40{"roomcast":{"v":2,"was":[],"tickets":[],"groups":[]}}"#;
 /// Hexadecimal digits of a round and of a number.
 const DIGITS: usize = 8;
 
@@ -85,7 +87,7 @@ pub(super) struct Client {
 impl Client {
     /// Connects to Socket.IO, and joins the room.
     pub(super) async fn join(mut packets: Packets, room: usize, counted: &Arc<Counted>) -> Outcome<Self> {
-        packets.to.send("40".to_owned())?;
+        packets.to.send(CONNECT.to_owned())?;
         expect(&mut packets, r#"42["ready""#).await?;
         packets.to.send(format!(r#"420["join","room-{room}"]"#))?;
         expect(&mut packets, "430").await?;
@@ -126,7 +128,9 @@ async fn expect(packets: &mut Packets, begin: &str) -> Outcome<()> {
 
 /// The round and the number of what was said.
 fn read(packet: &str) -> Option<(u64, u64)> {
-    let text = packet.strip_prefix(SAID)?;
+    let event = packet.strip_prefix("42[")?;
+    let event = event.strip_prefix(r#""~rc","#).map_or(Some(event), |rest| Some(rest.split_once(',')?.1))?;
+    let text = event.strip_prefix(SAID)?;
     let number = |from: usize| u64::from_str_radix(text.get(from..from + DIGITS)?, 16).ok();
     Some((number(0)?, number(DIGITS)?))
 }
@@ -138,6 +142,7 @@ mod tests {
     #[test]
     fn what_was_said_is_read_and_other_packets_are_not() {
         assert_eq!(read(r#"42["said","0000000a000000ffaaaa"]"#), Some((10, 255)));
+        assert_eq!(read(r#"42["~rc","AAAAAAAA.1","said","0000000a000000ff"]"#), Some((10, 255)));
         for other in ["", "2", r#"42["said"]"#, r#"42["said","0000000a"]"#, r#"42["say","0000000a000000ff"]"#]
         {
             assert_eq!(read(other), None);
