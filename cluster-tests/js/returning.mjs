@@ -36,6 +36,8 @@ class Client {
   own = 0;
   others = [];
   tickets = new Map();
+  // The rooms that have a verdict on this connection.
+  decided = new Set();
   // Messages whose data was changed on the way.
   broken = 0;
 
@@ -50,18 +52,25 @@ class Client {
       this.got.get(key).push(count);
       this.broken += more.length + (data.length ?? data.byteLength) !== (count % 3) * 10 && room !== "all";
     });
-    socket.on("rejoined", (room, ticket) => this.tickets.set(room, ticket));
+    socket.on("rejoined", (room, ticket, isComplete) => {
+      this.tickets.set(room, ticket);
+      this.decided.add(room);
+      incomplete += !isComplete;
+    });
     socket.on("other", (text) => {
       this.others.push(text);
       this.own += text.startsWith(`${number} `);
     });
-    socket.on("joined", (isWhole, us) => {
+    // The server's own result is also false while the verdict is pending.
+    socket.on("joined", (_isWhole, us) => {
       this.joined = true;
       returns += 1;
-      incomplete += !isWhole;
       waits.push(us / 1000);
     });
-    socket.on("disconnect", () => (this.joined = false));
+    socket.on("disconnect", () => {
+      this.joined = false;
+      this.decided.clear();
+    });
     socket.connect();
   }
 }
@@ -100,6 +109,9 @@ const operations = {
   },
   joined() {
     return clients.filter(({ joined }) => joined).length;
+  },
+  decided() {
+    return clients.filter(({ joined, decided, rooms }) => joined && [null, ...rooms].every((room) => decided.has(room))).length;
   },
   // `said` has the last message to each room, which perhaps nobody was there to get.
   begin({ said }) {
@@ -175,7 +187,8 @@ const operations = {
           (missedFrom[key] ??= []).push(`${count} (up to ${list.at(-1)})`);
         }
         ledger.twice += list.length - set.size;
-        const late = list.findIndex((count, place) => count < list[place - 1]);
+        // A message from just before the first join can come behind newer ones.
+        const late = list.findIndex((count, place) => count > (from.get(key) ?? -1) && count < list[place - 1]);
         if (late > 0) {
           ledger.disordered += 1;
           (missedFrom[key] ??= []).push(`${list.slice(Math.max(late - 3, 0), late + 3)} out of order`);

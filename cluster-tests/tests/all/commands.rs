@@ -341,7 +341,8 @@ async fn the_tutorial_works() {
         let bundle = block(page, "sh", "bundle.mjs").replace("~/hello-client/roomcast", &folder);
         let (is_success, printed) = sh(&format!("cd '{ROOT}'\n{}", bundle.split_once('\n').unwrap().1)).await;
         assert!(is_success, "{printed}");
-        let script = script.clone() + &block(page, "js", "keepUp").replace("./roomcast", &folder);
+        let added = block(page, "diff", "keepUp").replace("./roomcast", &folder);
+        let script = script.clone() + &added[1..].replace("\n+", "\n");
         let mut dora = client_of(&script, 3003);
         hear_each_other(&mut ann, &mut dora, "with replay").await;
         c.signal("INT").await;

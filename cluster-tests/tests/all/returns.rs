@@ -102,10 +102,20 @@ impl Returning {
         Some(cluster)
     }
 
+    /// Waits until `rejoin` has returned for all clients.
     async fn all_joined(&mut self, all: usize) {
+        self.all_have("joined", all).await;
+    }
+
+    /// Waits until all pages have their verdicts, too.
+    async fn all_decided(&mut self) {
+        self.all_have("decided", self.all).await;
+    }
+
+    async fn all_have(&mut self, what: &str, all: usize) {
         let end = Instant::now() + DEADLINE;
-        while self.clients.call("joined", json!({})).await != json!(all) {
-            assert!(Instant::now() < end, "not within {DEADLINE:?}: {all} clients have joined");
+        while self.clients.call(what, json!({})).await != json!(all) {
+            assert!(Instant::now() < end, "not within {DEADLINE:?}: {all} clients have {what}");
             sleep(Duration::from_millis(20)).await;
         }
     }
@@ -160,7 +170,7 @@ impl Returning {
         self.servers[server] = Server::of(&self.programs[server], id, [http, admin, listen], variables).await;
         Server::linked(&self.servers).await;
         self.without(None).await;
-        self.all_joined(self.all).await;
+        self.all_decided().await;
     }
 
     /// Records the number of the last message of a server to each room. Leaves out its `unsent` last messages.
@@ -175,7 +185,7 @@ impl Returning {
 
     /// Waits until everything has arrived that was said, and prints the result.
     async fn judge(mut self, scenario: &str) {
-        self.all_joined(self.all).await;
+        self.all_decided().await;
         let until = if self.is_alone {
             (0..3).for_each(|server| self.note(server, 0));
             json!(self.said)
@@ -254,7 +264,7 @@ async fn clients_of_a_server_that_stands_still_miss_nothing() {
         cluster.without(Some(server)).await;
         sleep(Duration::from_millis(300)).await;
         cluster.cut().await;
-        // Nobody waits for the server.
+        // `rejoin` returns without the server.
         cluster.all_joined(cluster.all).await;
         sleep(Duration::from_secs(3)).await;
         cluster.servers[server].process.signal("CONT").await;

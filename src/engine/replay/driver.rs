@@ -61,6 +61,8 @@ pub(super) struct Schedule {
     /// [`Ledger::version`](super::ledger::Ledger::version) at the last backfill, and `crashes` at the last complete one.
     version: u64,
     crashes: u64,
+    /// The `single_copy_until` that the last backfill has told the others.
+    single_copy_until: u64,
     /// `crashes` at the last call of [`State::refetch`].
     refetch: u64,
     /// The last stamp at which this server ran and had a link to every other one.
@@ -314,7 +316,9 @@ impl State {
     fn next_backfill_ms(&self) -> u64 {
         let schedule = &self.schedule;
         // Servers learn of new and ended ones through backfills, and only a backfill notices a silent one.
-        let news_ms = (self.ledger.version != schedule.version)
+        let has_single_copies =
+            self.ledger.horizon.single_copy_until > schedule.single_copy_until && self.ledger.has_replica();
+        let news_ms = (self.ledger.version != schedule.version || has_single_copies)
             .then(|| schedule.last_backfill_ms + 10 * schedule.servers);
         let due_ms =
             [schedule.backfill_ms, news_ms].into_iter().flatten().fold(self.next_checkpoint_ms(), u64::min);
@@ -327,6 +331,7 @@ impl State {
         let is_checkpoint = self.next_checkpoint_ms() <= now_ms;
         let schedule = &mut self.schedule;
         schedule.last_backfill += 1;
+        schedule.single_copy_until = self.ledger.horizon.single_copy_until;
         (schedule.backfill_ms, schedule.last_backfill_ms, schedule.version) =
             (None, now_ms, self.ledger.version);
         if is_checkpoint {

@@ -176,7 +176,7 @@ impl Engine {
         if self.replay.keeps() {
             state.ledger.set_linked(id, is_linked(from), now);
             state.ledger.describe(id, Some(keeps), None);
-            state.ledger.horizon.merge(horizon);
+            state.ledger.merge_horizon(id, horizon);
             self.replay.wake.notify_one();
         }
         match kind {
@@ -396,7 +396,7 @@ impl State {
     fn merge(&mut self, from: RunId, status: Status, mut records: Vec<Record>, now_us: u64) {
         self.observe(status.stamp, now_us);
         let now = self.clock.now(now_us);
-        self.ledger.horizon.merge(status.horizon);
+        self.ledger.merge_horizon(from, status.horizon);
         self.ledger.describe(from, Some(status.keeps), Some(status.epoch));
         self.merged.insert(from, status.version);
         // The rule for crashes depends on the order of the ends.

@@ -48,6 +48,8 @@ struct Instance {
     /// Whether its farewell has arrived here, and with it all its messages for this server.
     has_said_farewell: bool,
     is_linked: bool,
+    /// Its own [`Horizon::single_copy_until`].
+    single_copy_until: u64,
     /// Whether it has a log. `None` until it has said so.
     keeps: Option<bool>,
     /// The stamp at which its monotonic clock was 0, for tickets in the format of 0.2.0.
@@ -76,6 +78,8 @@ pub(super) struct Ledger {
     pub(super) crashes: u64,
     /// The stamp of the last end of a server with a log, as this server knows it.
     last_end: u64,
+    /// The latest [`Horizon::single_copy_until`] of any other instance.
+    last_single_copy: u64,
 }
 
 impl Ledger {
@@ -148,6 +152,15 @@ impl Ledger {
             self.crashes += 1;
             tracing::debug!(?id, now, "an instance is given up");
             self.touch(id);
+        }
+    }
+
+    /// Takes over the horizon that an instance has sent.
+    pub(super) fn merge_horizon(&mut self, from: RunId, horizon: Horizon) {
+        self.horizon.merge(horizon);
+        self.last_single_copy = self.last_single_copy.max(horizon.single_copy_until);
+        if let Some(instance) = self.instances.get_mut(&from) {
+            instance.single_copy_until = instance.single_copy_until.max(horizon.single_copy_until);
         }
     }
 
@@ -247,7 +260,7 @@ impl Ledger {
     /// A position before this stamp would not survive the next crash, or is too old already.
     pub(super) fn safe_position(&self) -> u64 {
         let Horizon { lost_until, unkept_until, single_copy_until, last_end, .. } = self.horizon;
-        last_end.max(lost_until).max(unkept_until).max(single_copy_until)
+        last_end.max(lost_until).max(unkept_until).max(single_copy_until).max(self.last_single_copy)
     }
 
     /// Applies a reported end.
@@ -257,12 +270,12 @@ impl Ledger {
         else {
             return;
         };
-        let (keeps, has_said_farewell) = (instance.keeps, instance.has_said_farewell);
+        let Instance { keeps, has_said_farewell, single_copy_until, .. } = *instance;
         let is_handed_over = matches!(end, End::HandedOver { began, .. } if !self.has_crash_since(began));
         match keeps {
             _ if is_handed_over => {}
             Some(true) => {
-                let previous_end = self.last_end.max(self.horizon.single_copy_until);
+                let previous_end = self.last_end.max(single_copy_until);
                 self.horizon.lost_until = self.horizon.lost_until.max(previous_end);
             }
             Some(false) => self.horizon.unkept_until = now,
@@ -309,6 +322,7 @@ impl Ledger {
             crashed_from: None,
             has_said_farewell: false,
             is_linked: false,
+            single_copy_until: 0,
             keeps: None,
             epoch: None,
             version,
@@ -364,9 +378,18 @@ mod tests {
         let mut ledger = ledger();
         end(&mut ledger, A, handover(9), 10);
         assert_eq!([end(&mut ledger, B, End::Crashed, 20), end(&mut ledger, C, End::Crashed, 30)], [10, 20]);
-        let mut alone = self::ledger();
-        alone.horizon.single_copy_until = 5;
-        assert_eq!(end(&mut alone, A, End::Crashed, 10), 5);
+    }
+
+    #[test]
+    fn single_copies_are_lost_only_with_their_server() {
+        for (crashed, lost_until) in [(A, 5), (B, 0)] {
+            let mut ledger = ledger();
+            ledger.merge_horizon(A, Horizon { single_copy_until: 5, ..Horizon::default() });
+            assert_eq!(
+                (ledger.safe_position(), end(&mut ledger, crashed, End::Crashed, 10)),
+                (5, lost_until)
+            );
+        }
     }
 
     #[test]

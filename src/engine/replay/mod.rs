@@ -6,7 +6,7 @@
 //! | file | job |
 //! |---|---|
 //! | [`publish`] | numbers, logs, delivers and sends a broadcast, and gives adapters the delivery [`Gate`] |
-//! | [`handle`], [`session`], [`catch_up`] | one client: its rooms, its gates and its replay |
+//! | [`handle`], [`session`], [`delivery`], [`catch_up`] | one client: its rooms, its gates and its replay |
 //! | [`backfill`], [`driver`], [`exchange`] | rounds that fetch messages from the other servers and give clients their position |
 //! | [`handover`] | passes the log on when a server drains |
 //! | [`verdict`], [`ledger`], [`log`], [`clock`] | the facts, and the decision |
@@ -18,6 +18,7 @@
 mod backfill;
 mod catch_up;
 mod clock;
+mod delivery;
 mod driver;
 mod exchange;
 mod handle;
@@ -44,6 +45,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::backfill::Backfill;
 use self::clock::LogicalClock;
+pub(crate) use self::delivery::Admission;
 use self::driver::Schedule;
 pub(super) use self::exchange::REQUEST;
 #[cfg(any(test, fuzzing))]
@@ -54,7 +56,7 @@ pub(super) use self::legacy::LEGACY_REQUEST;
 use self::log::ReplayLog;
 pub(crate) use self::protocol::{ResumeRequest, RoomName, Version};
 pub(crate) use self::publish::{Gate, Source};
-pub(crate) use self::session::{Admission, ReplayTarget};
+pub(crate) use self::session::ReplayTarget;
 use self::session::{Room, SessionState};
 use self::ticket::{Since, Ticket};
 pub use self::verdict::Incomplete;

@@ -2,14 +2,14 @@
 //!
 //! Invariant: the page's cursor and position never pass a message that it has not been sent, unless it has been told why. So a room is gated
 //! while older messages are outstanding, and nothing is sent while a [`Control`] waits for space in the client's buffer.
-//! [`catch_up`](super::catch_up) opens the gates.
+//! [`delivery`](super::delivery) applies the gates, and [`catch_up`](super::catch_up) opens them.
 
 use std::sync::Arc;
 
 use socketioxide_core::Value;
 
 use super::backfill::Progress;
-use super::log::{List, Message, ReplayLog};
+use super::log::ReplayLog;
 use super::offset::Offset;
 use super::protocol::{Control, ResumeRequest, RoomName, Version};
 use super::ticket::{Since, Ticket};
@@ -54,28 +54,15 @@ pub(super) struct Waiter {
     pub(super) end: Box<dyn FnOnce(Result<(), Incomplete>) + Send>,
 }
 
-/// What to do with a live message for a client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Admission {
-    /// The client is in none of its rooms as far as replay knows, so it gets no offset.
-    Plain,
-    /// The client gets it with its offset, unless it joined after the message was emitted.
-    IfJoined,
-    /// The client gets it with its offset. It was a member before it connected here.
-    Always,
-    /// The client has the message, or gets it from the log later.
-    Held,
-}
-
 /// A valid ticket that the client has not redeemed yet, with the page's state in that room.
-struct Claim {
+pub(super) struct Claim {
     name: RoomName,
-    range: ReplayRange,
-    ticket: Ticket,
+    pub(super) range: ReplayRange,
+    pub(super) ticket: Ticket,
     /// The server that gave the position, or else the ticket.
     issuer: RunId,
     /// Whether the page was in the room shortly before its gap.
-    is_recent: bool,
+    pub(super) is_recent: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -123,7 +110,7 @@ pub(super) struct Room {
     /// The state of its backfill.
     pub(super) progress: Option<Arc<Progress>>,
     /// Whether the membership began on an earlier connection.
-    is_resumed: bool,
+    pub(super) is_resumed: bool,
     /// Whether the page has a ticket. A page of 0.2.0 only gets one from `rejoin`.
     pub(super) has_ticket: bool,
     /// Set if the page's gap was given up after a plain join. A later `rejoin` reports it.
@@ -138,12 +125,12 @@ pub(super) struct SessionState {
     pub(super) version: Version,
     pub(super) target: Box<dyn ReplayTarget>,
     pub(super) rooms: RoomMap<Room>,
-    claims: RoomMap<Claim>,
+    pub(super) claims: RoomMap<Claim>,
     /// The rooms for which the page has sent a ticket that is not valid.
     forged: HashSet<RoomKey>,
     is_partial: bool,
     /// The hashes of the client's ids, as senders and as rooms.
-    own_ids: HashSet<u64>,
+    pub(super) own_ids: HashSet<u64>,
     /// Messages that the client got as plain events before its session began.
     pub(super) early: Vec<Offset>,
     /// When the client was connected. Nothing can be sent before.
@@ -390,29 +377,6 @@ impl SessionState {
         }
     }
 
-    /// Moves the page's cursor past the messages that have excepted it. Otherwise a replay after it has left a room would send them.
-    pub(super) fn pass_excepted(&mut self, cx: &Context<'_>) {
-        if cx.log.last_except <= self.position || self.version == Version::Legacy {
-            return;
-        }
-        let is_settled = |room: &Room| room.has_ticket && room.catch_up.is_none();
-        for (key, room) in self.rooms.iter_mut().filter(|(_, room)| is_settled(room)) {
-            let excepts = |list: &List| {
-                let after = list.after(room.range.cursor(list.origin), self.position.max(room.range.since));
-                after
-                    .filter(|entry| !entry.message.except.is_empty())
-                    .last()
-                    .map(|entry| entry.message.offset)
-            };
-            let passed: Vec<Offset> = cx.log.lists(*key).iter().filter_map(excepts).collect();
-            if !passed.is_empty() {
-                passed.into_iter().for_each(|offset| room.range.advance(offset));
-                self.control.progress.insert(room.name.clone(), room.range.sent.clone());
-                self.control.live.extend((room.stage == Stage::Live).then(|| room.name.clone()));
-            }
-        }
-    }
-
     /// The rooms that the client is in, or has a ticket for.
     pub(super) fn all_rooms(&self) -> Vec<RoomName> {
         let names =
@@ -440,134 +404,6 @@ impl SessionState {
         control.is_empty()
             || (self.connected_ms.is_some()
                 && control.flush(*version, target.kind(), |event| target.send(event, true)))
-    }
-
-    /// Decides about a live message that the adapter has selected this client for. `is_late` says whether it may be older than a join.
-    pub(super) fn admit(&self, message: &Message, is_late: bool) -> Admission {
-        let mut admission = Admission::Plain;
-        for room in message.rooms().filter_map(|key| self.rooms.get(&key)) {
-            if room.range.is_claimed(message.offset) {
-                return Admission::Held;
-            }
-            let is_too_old = is_late && message.stamp < room.range.first_readable();
-            admission = match admission {
-                Admission::Always => Admission::Always,
-                _ if room.passes(message.offset.origin) && room.is_resumed && !is_too_old => {
-                    Admission::Always
-                }
-                _ if room.passes(message.offset.origin) && !room.is_resumed => Admission::IfJoined,
-                Admission::IfJoined => Admission::IfJoined,
-                Admission::Plain | Admission::Held => Admission::Held,
-            };
-        }
-        admission
-    }
-
-    /// Sends a live message. Returns false if the client's buffer is full: then the caller has to [`hold`](Self::hold).
-    pub(super) fn send_live(&mut self, event: Value) -> bool {
-        (self.connected_ms.is_none() || self.flush()) && self.target.send(event, false)
-    }
-
-    /// Whether the client should have got a message when it arrived, which a backfill has brought only now.
-    pub(super) fn lacks(&self, message: &Message) -> bool {
-        let is_lacking = |room: &Room| {
-            let is_checked =
-                room.stage == Stage::Live && message.offset.stamp().is_some_and(|it| it <= self.position);
-            let is_claimed = room.range.is_claimed(message.offset)
-                || message.offset.stamp().is_some_and(|stamp| stamp <= room.range.position);
-            room.passes(message.offset.origin)
-                && message.stamp >= room.range.first_readable()
-                && !is_checked
-                && !is_claimed
-        };
-        let mut rooms = message.rooms().filter_map(|key| self.rooms.get(&key));
-        self.connected_ms.is_some() && rooms.any(is_lacking) && self.is_addressed(message)
-    }
-
-    /// Whether a message from the log is for this client. A room that the page was in a moment ago still excepts it, because the application
-    /// may join that one later.
-    pub(super) fn is_addressed(&self, message: &Message) -> bool {
-        let excepts = |room: &u64| {
-            let key = RoomKey(*room);
-            self.own_ids.contains(room)
-                || self.rooms.contains_key(&key)
-                || self.claims.get(&key).is_some_and(|it| it.is_recent)
-        };
-        message.kind == self.target.kind()
-            && !self.early.contains(&message.offset)
-            && !self.own_ids.contains(&message.sender)
-            && !message.except.iter().any(excepts)
-    }
-
-    /// Whether the page has got a message to several rooms through one of them already.
-    pub(super) fn has_through_any_room(&self, message: &Message, cx: &Context<'_>) -> bool {
-        let local = self.target.local_origin().filter(|local| *local == message.offset.origin);
-        let has = |key: RoomKey| match (self.claims.get(&key), self.rooms.get(&key)) {
-            (Some(Claim { range, ticket, .. }), _) => {
-                matches!(ticket.since, Since::Stamp(since) if since <= message.stamp)
-                    && range.has(message.offset)
-            }
-            (None, Some(room)) => {
-                let awaits_local =
-                    local.is_some() && room.catch_up.as_ref().is_some_and(|it| it.awaits_local);
-                let was_passed = room.passes(message.offset.origin) && !awaits_local;
-                !room.has_holes
-                    && room.range.since <= message.stamp
-                    && (was_passed || room.range.has(message.offset))
-            }
-            (None, None) => false,
-        };
-        // In doubt the message is sent, and the page drops a repeat.
-        let is_intact = |key: &RoomKey| {
-            message.stamp > cx.ledger.horizon.lost_until
-                && cx.log.losses(*key).all(|loss| loss.stamp < message.stamp)
-        };
-        message.rooms.len() > 1 && message.rooms().filter(is_intact).any(has)
-    }
-
-    /// Tells the page that messages for all its rooms may have been lost on their way here.
-    pub(super) fn report_gap(&mut self, cx: &Context<'_>) {
-        self.expire_claims(u64::MAX, cx);
-        for room in self.rooms.values_mut().filter(|room| room.has_ticket) {
-            if let Some(catch_up) = &mut room.catch_up {
-                catch_up.reason.get_or_insert(Incomplete::Lost);
-                if self.version == Version::Legacy {
-                    // Such a page would take the event for the end of the replay.
-                    continue;
-                }
-                catch_up.is_reason_sent = true;
-            }
-            if self.version == Version::Legacy {
-                self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
-            }
-            self.control.rejoined.insert(room.name.clone(), Some(Incomplete::Lost));
-        }
-        self.flush();
-    }
-
-    /// Backpressure: gates all rooms from the message `first` on. The client catches up from the log when it reads again.
-    pub(super) fn hold(&mut self, first: Offset, cx: &Context<'_>) {
-        self.expire_claims(u64::MAX, cx);
-        let local = self.target.local_origin();
-        // The page must not take these rooms for live any more.
-        (self.control.live, self.control.position) = (Vec::new(), None);
-        for (key, room) in self.rooms.iter_mut().filter(|(_, room)| !matches!(room.gate, Gate::Closed)) {
-            let has_passed = room.passes(first.origin);
-            room.follow_log(*key, cx.log, local);
-            if let Some(last) = room.range.sent.get_mut(&first.origin).filter(|_| has_passed) {
-                *last = (*last).min(first.number.saturating_sub(1));
-            }
-            if room.stage == Stage::Live {
-                room.range.position = room.range.position.max(self.position);
-            }
-            if room.stage != Stage::Joining {
-                room.stage = Stage::Due;
-            }
-            (room.gate, room.progress) = (Gate::Closed, None);
-            room.catch_up.get_or_insert_default();
-            self.control.progress.entry(room.name.clone()).or_default();
-        }
-        self.due = Some(true);
     }
 }
 

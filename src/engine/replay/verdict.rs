@@ -63,7 +63,8 @@ pub(super) struct Horizon {
     pub(super) lost_until: u64,
     /// A server without replay may have emitted.
     pub(super) unkept_until: u64,
-    /// Messages may have only one copy, because their origin was alone or could not send them. The next crash makes this `lost_until`.
+    /// This server may have the only copy of messages, because it was alone or could not send them. Its crash makes this `lost_until`.
+    /// Other servers note it for the instance, and do not merge it.
     pub(super) single_copy_until: u64,
     /// A server has noticed the end of another one. The next crash may make this `lost_until` there.
     pub(super) last_end: u64,
@@ -75,7 +76,6 @@ impl Horizon {
     pub(super) fn merge(&mut self, other: Self) {
         self.lost_until = self.lost_until.max(other.lost_until);
         self.unkept_until = self.unkept_until.max(other.unkept_until);
-        self.single_copy_until = self.single_copy_until.max(other.single_copy_until);
         self.last_end = self.last_end.max(other.last_end);
         self.clock_jump = self.clock_jump.max(other.clock_jump);
     }
