@@ -37,6 +37,10 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
+    pub(super) fn has(&self, sid: Sid) -> bool {
+        self.by_socket.contains_key(&sid)
+    }
+
     /// Forgets the sockets that have gone.
     pub(super) fn clean_up(&mut self, is_here: impl Fn(Sid) -> bool) {
         self.by_socket.retain(|_, (.., session)| session.strong_count() > 0);

@@ -18,7 +18,7 @@ pub(crate) enum Admission {
     Plain,
     /// The client gets it with its offset, unless it joined after the message was emitted.
     IfJoined,
-    /// The client gets it with its offset. It was a member before it connected here.
+    /// The client gets it with its offset. Its membership is older than the message.
     Always,
     /// The client has the message, or gets it from the log later.
     Held,
@@ -36,6 +36,10 @@ impl SessionState {
             admission = match admission {
                 Admission::Always => Admission::Always,
                 _ if room.passes(message.offset.origin) && room.is_resumed && !is_too_old => {
+                    Admission::Always
+                }
+                // Just after a jump of this server's clock, the adapter takes a message for older than it is.
+                _ if room.passes(message.offset.origin) && message.stamp >= room.range.since => {
                     Admission::Always
                 }
                 _ if room.passes(message.offset.origin) && !room.is_resumed => Admission::IfJoined,

@@ -28,6 +28,8 @@ use crate::wire::{ANSWER_BYTES, EndStatus, Op, PayloadKind, decode_body, encode_
 pub(in crate::engine) const REQUEST: &str = "\x01replay";
 /// The pause before a server is asked again that has no link, or whose response was lost.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long a fetched message of an emitter waits for earlier ones that come directly.
+const IN_FLIGHT_TIME: Duration = Duration::from_millis(100);
 /// About how many bytes of queries go into one request. Every server accepts a frame of 512 KiB.
 const QUERY_BYTES: usize = 256 << 10;
 /// How many fetched messages are logged while the lock is held.
@@ -202,6 +204,13 @@ impl Engine {
     /// Logs fetched messages, and sends them to the connected clients that have missed them.
     pub(super) async fn absorb(&self, mut messages: Vec<(Message, u32)>) {
         messages.sort_by_key(|(message, _)| message.offset);
+        // A message of an emitter could overtake earlier ones that are on their way here. But it may also have gone only to other servers.
+        let is_ahead = |state: &State, Message { offset, .. }: &Message| {
+            state.direct.get(&offset.origin).is_some_and(|(last, _)| offset.number > *last)
+        };
+        if self.with_replay(|state, _| messages.iter().any(|(message, _)| is_ahead(state, message))) {
+            sleep(IN_FLIGHT_TIME).await;
+        }
         let mut messages = messages.into_iter().peekable();
         while messages.peek().is_some() {
             self.with_replay(|state, _| {
@@ -216,9 +225,7 @@ impl Engine {
 
     fn absorb_one(&self, state: &mut State, message: Message, at_ms: i64) {
         let offset = message.offset;
-        // It would overtake earlier messages that are on their way from the same emitter.
-        let is_on_its_way = state.direct.get(&offset.origin).is_some_and(|(last, _)| offset.number > *last);
-        if is_on_its_way || state.log.has_dropped(&message) {
+        if state.log.has_dropped(&message) {
             return;
         }
         let (entry, true) = state.log.add(message, at_ms) else { return };

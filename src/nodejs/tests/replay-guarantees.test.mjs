@@ -118,6 +118,22 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
     assert.deepEqual(await page.receives(1), ["to both"]);
   });
 
+  test("of an emitter that has sent it only to other servers", async (t) => {
+    const [server, other] = await start(t, 2);
+    const emitter = new Emitter({ seeds: [server.node.address], secret: SECRET, keepMissed: true });
+    t.after(() => emitter.close());
+    const third = await add(t, [server, other]);
+    const [page, ...witnesses] = await Promise.all([server, other, third].map((at) => Page.open(t, at, ["news"])));
+    emitter.to("news").emit("said", 1);
+    await page.receives(1);
+    await page.drop(server);
+    // The emitter stops sending to a server without members.
+    await sleep(500);
+    emitter.to("news").emit("said", 2);
+    await Promise.all(witnesses.map((witness) => witness.receives(2)));
+    assert.deepEqual([await page.connect(server, ["news"]), page.texts], [[true], [1, 2]]);
+  });
+
   test("in a dynamic namespace that closes with its last client", async (t) => {
     const servers = await startReplayCluster(t, 2, { cleanupEmptyChildNamespaces: true });
     servers.forEach(({ io }) => io.of(/^\/tenant-\d+$/).on("connection", rejoinRooms));

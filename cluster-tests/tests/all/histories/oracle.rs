@@ -169,8 +169,11 @@ impl Witness {
                 "expired" => {
                     let is_expired =
                         |said: &Said, after| said.at + history.kept + after < *at + history.jumped(&gap);
-                    let missed =
-                        lacked(membership.live_until.saturating_sub(*at - gap.start + SECOND)..*at, *asked);
+                    // No server knows how much the page got of a replay that broke off.
+                    let missed = lacked(
+                        membership.live_until.saturating_sub(*at - gap.start + SECOND)..*at,
+                        membership.live_until,
+                    );
                     missed.iter().any(|(_, said)| is_expired(said, Duration::ZERO))
                         || to_room().any(|said| is_expired(said, 35 * SECOND))
                 }

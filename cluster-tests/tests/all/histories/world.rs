@@ -33,6 +33,8 @@ pub(super) struct World<'c> {
     /// Whether [`BUSY`] gets more messages than the log holds.
     pub(super) is_busy: bool,
     servers: Vec<Option<Server>>,
+    /// When each server was last started.
+    started: [Duration; SERVERS],
     processes: usize,
     memberships: Memberships,
     /// The buffer of each client, in messages.
@@ -90,6 +92,7 @@ impl<'c> World<'c> {
             rate: 0,
             is_busy: false,
             servers: (0..SERVERS).map(|_| None).collect(),
+            started: Default::default(),
             processes: 0,
             memberships: Arc::new(parking_lot::Mutex::new(memberships)),
             buffer: if cluster.seed().is_multiple_of(2) { 4096 } else { 16 },
@@ -144,6 +147,11 @@ impl<'c> World<'c> {
 
     /// Starts a server, with a wall clock that is wrong by this much.
     pub(super) async fn start(&mut self, server: usize, skew_ms: i64) {
+        // With an older incarnation than its predecessor, the cluster would refuse it for some seconds. Then it is no member, and its
+        // messages are outside the promise.
+        let earliest = self.started[server] + Duration::from_millis(skew_ms.min(0).unsigned_abs() + 100);
+        self.run(earliest.saturating_sub(self.now())).await;
+        self.started[server] = self.now();
         self.cluster.simulation().set_wall_clock(server, skew_ms);
         self.cluster.restart(server).await;
         self.serve(server).await;
