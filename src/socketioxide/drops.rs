@@ -28,17 +28,13 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         }
         // The sockets that were full before come first, because the message itself may have taken the last place in the buffer of another
         // one.
-        let (known, others, with_replay): (_, _, Vec<_>) = {
-            let (selected, members) = (self.local.sockets(opts), self.members.lock());
-            // Sockets with replay come last, because they get kept messages later.
-            let (with_replay, plain): (_, Vec<_>) =
-                selected.into_iter().partition(|sid| members.sessions.has(*sid));
-            let (known, others) = plain.into_iter().partition(|sid| members.full.contains_key(sid));
-            (known, others, with_replay)
-        };
-        let mut full = self.full(known, drops);
-        full.extend(self.full(others, drops - full.len()));
-        full.extend(self.full(with_replay, drops - full.len()));
+        // Sockets with replay come last, because they get kept messages later.
+        let mut selected = self.local.sockets(opts);
+        {
+            let members = self.members.lock();
+            selected.sort_by_key(|sid| (members.sessions.has(*sid), !members.full.contains_key(sid)));
+        }
+        let full = self.full(selected, drops);
         let Some(runtime) = self.runtime().filter(|_| !full.is_empty()) else {
             return self.ctr.count_drops(&self.ns, drops);
         };
@@ -78,6 +74,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let is_over = members.full.is_empty();
         drop(members);
         self.ctr.count_drops(&self.ns, missed);
+        reads.iter().filter_map(|(sid, _)| self.session(*sid)).for_each(|session| session.report_drop());
         is_over
     }
 

@@ -22,12 +22,10 @@ const BUFFER: usize = 32;
 /// How many messages are for one client alone.
 const ALONE: usize = 5;
 
-/// A client that has vanished misses nothing, and its buffer is as full as that of one that reads too slowly. A client with replay catches up.
+/// A client that has vanished misses nothing, and its buffer is as full as that of one that reads too slowly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_clients_that_read_again_have_missed_messages() {
-    let [Some(mut reads), Some(mut slow), Some(mut gone), Some(mut replays)] =
-        [(); 4].map(|()| Clients::start())
-    else {
+    let [Some(mut reads), Some(mut slow), Some(mut gone)] = [(); 3].map(|()| Clients::start()) else {
         return;
     };
     let (nodes, _) = cluster(2).await;
@@ -41,11 +39,10 @@ async fn only_clients_that_read_again_have_missed_messages() {
     let addr = listener.local_addr().unwrap();
     tokio::spawn(async move { axum::serve(listener, axum::Router::new().layer(layer)).await });
     for client in [&mut reads, &mut slow, &mut gone] {
-        client.connect("it", addr, json!({ "transport": "polling" })).await;
+        // As a page with `keepUp`.
+        let auth = json!({ "roomcast": {} });
+        client.connect("it", addr, json!({ "transport": "polling", "auth": auth })).await;
     }
-    // As a page with the `keepUp` of 0.2.0.
-    replays.connect("it", addr, json!({ "transport": "polling", "auth": { "roomcast": {} } })).await;
-    until("it has its ticket", || !replays.got("it", "rejoined").is_empty()).await;
     let (main, drops) =
         (nodes[0].namespace("/").unwrap(), || Report::collect(&nodes[1]).counters["client_drops"]);
     let say = async |numbers: std::ops::Range<usize>| {
@@ -62,9 +59,8 @@ async fn only_clients_that_read_again_have_missed_messages() {
 
     slow.gets("it", "said", [4 * BUFFER]).await;
     slow.0.signal("STOP").await;
-    replays.0.signal("STOP").await;
     say(4 * BUFFER + 1..9 * BUFFER + 1).await;
-    // Three clients have full buffers, and this is for one of them.
+    // Two clients have full buffers, and this is for one of them.
     let sockets = io.fetch_sockets().await.unwrap();
     let socket = sockets.iter().find(|socket| socket.data().id == ids.lock().unwrap()[1]).unwrap();
     for _ in 0..ALONE {
@@ -72,16 +68,16 @@ async fn only_clients_that_read_again_have_missed_messages() {
     }
     assert_eq!(drops(), 0, "it may have gone, too");
     slow.0.signal("CONT").await;
-    replays.0.signal("CONT").await;
     until("the drops are counted", || drops() > 0).await;
     main.all().emit_event("said", &"the end").unwrap();
     slow.gets("it", "said", ["the end"]).await;
     let missed = 9 * BUFFER + 2 + ALONE - slow.got("it", "said").len();
     assert!(missed > BUFFER);
-    replays.gets("it", "said", ["the end"]).await;
     assert_eq!(drops(), missed as u64);
-    assert_eq!(replays.got("it", "said").len(), 9 * BUFFER + 2);
-    assert!(replays.got("it", "rejoined").iter().all(|event| event[2] == true), "it has everything");
+    let told = |clients: &Clients| {
+        clients.got("it", "rejoined").iter().map(|event| event[2] == true).collect::<Vec<_>>()
+    };
+    assert_eq!([told(&reads), told(&slow)], [vec![true], vec![true, false]], "whether they have everything");
 }
 
 /// Servers end in three ways, while another one talks to all clients.

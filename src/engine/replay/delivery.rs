@@ -112,12 +112,12 @@ impl SessionState {
         message.rooms.len() > 1 && message.rooms().filter(is_intact).any(has)
     }
 
-    /// Tells the page that messages for all its rooms may have been lost on their way here.
-    pub(super) fn report_gap(&mut self, cx: &Context<'_>) {
+    /// Tells the page that messages for all its rooms may have been lost on their way to it.
+    pub(super) fn report_gap(&mut self, reason: Incomplete, cx: &Context<'_>) {
         self.expire_claims(u64::MAX, cx);
         for room in self.rooms.values_mut().filter(|room| room.has_ticket) {
             if let Some(catch_up) = &mut room.catch_up {
-                catch_up.reason.get_or_insert(Incomplete::Lost);
+                catch_up.reason.get_or_insert(reason);
                 if self.version == Version::Legacy {
                     // Such a page would take the event for the end of the replay.
                     continue;
@@ -127,7 +127,7 @@ impl SessionState {
             if self.version == Version::Legacy {
                 self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
             }
-            self.control.rejoined.insert(room.name.clone(), Some(Incomplete::Lost));
+            self.control.rejoined.insert(room.name.clone(), Some(reason));
         }
         self.flush();
     }

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::backfill::{Backfill, Outcome, Queries, Query};
 use super::catch_up::Next;
 use super::session::Stage;
-use super::verdict::ReplayRange;
+use super::verdict::{Incomplete, ReplayRange};
 use super::{SessionId, State, instance_of, is_linked};
 use crate::engine::Engine;
 use crate::hash::HashMap;
@@ -160,7 +160,7 @@ impl Engine {
         }
         schedule.gap_ms = Some(now_ms);
         for id in state.sessions.keys().copied().collect::<Vec<_>>() {
-            self.with_session(state, id, |session, cx| session.report_gap(cx));
+            self.with_session(state, id, |session, cx| session.report_gap(Incomplete::Lost, cx));
         }
     }
 

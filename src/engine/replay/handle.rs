@@ -64,6 +64,12 @@ impl Session {
         self.change(&[], |session, _| session.early = early);
     }
 
+    /// The client has missed a broadcast that is not kept, because its buffer was full.
+    #[cfg(feature = "socketioxide")]
+    pub(crate) fn report_drop(&self) {
+        self.change(&[], |session, cx| session.report_gap(Incomplete::Unkept, cx));
+    }
+
     /// The client has got its CONNECT packet.
     pub(crate) fn connected(&self) {
         self.change(&[], |session, cx| session.connect(cx));

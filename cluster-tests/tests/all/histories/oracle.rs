@@ -57,8 +57,6 @@ pub(super) struct Witness {
     pub(super) rooms: BTreeMap<Room, Membership>,
     /// When the application first let it into each room.
     pub(super) admitted: BTreeMap<Room, Duration>,
-    /// When it got its first ticket for each room.
-    pub(super) joined: BTreeMap<Room, Duration>,
     /// When its last connection ended.
     pub(super) left: Duration,
     verdicts: Vec<Verdict>,
@@ -91,8 +89,8 @@ impl Witness {
             self.wrong.push(format!("twice: {id} {said:?} at {now:?}"));
         }
         let newest = self.newest.entry((said.process, said.source, said.room.clone())).or_default();
-        // A message from the moment before a join can come behind newer ones.
-        let is_owed = self.joined.get(&said.room).is_some_and(|joined| *joined <= said.at);
+        // A message from the moment before a join, or from before an incomplete replay, can come behind newer ones.
+        let is_owed = self.rooms.get(&said.room).is_some_and(|room| room.owed_from <= said.at);
         if id < *newest && is_owed && !history.may_be_unsent(said) {
             self.wrong.push(format!("order: {id} {said:?} after {newest}, at {now:?}"));
         }

@@ -366,7 +366,6 @@ impl<'c> World<'c> {
             let events = page.receive(data.as_array().unwrap());
             witness.rooms.retain(|room, _| page.has_ticket(room));
             for room in witness.admitted.keys().filter(|room| page.has_ticket(room)) {
-                witness.joined.entry(room.clone()).or_insert(now);
                 witness.rooms.entry(room.clone()).or_insert(Membership { owed_from: now, live_until: now });
             }
             for event in events {
