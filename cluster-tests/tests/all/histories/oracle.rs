@@ -91,7 +91,15 @@ impl Witness {
         let newest = self.newest.entry((said.process, said.source, said.room.clone())).or_default();
         // A message from the moment before a join, or from before an incomplete replay, can come behind newer ones.
         let is_owed = self.rooms.get(&said.room).is_some_and(|room| room.owed_from <= said.at);
-        if id < *newest && is_owed && !history.may_be_unsent(said) {
+        // The messages of a server that was given up come from the others, and from itself if it returns.
+        let is_given_up = |silence: &Range<Duration>| {
+            silence.end - silence.start >= GIVEN_UP && overlaps(&(said.at..said.at), silence, NOTICED)
+        };
+        if id < *newest
+            && is_owed
+            && !history.silences.iter().any(is_given_up)
+            && !history.may_be_unsent(said)
+        {
             self.wrong.push(format!("order: {id} {said:?} after {newest}, at {now:?}"));
         }
         *newest = id.max(*newest);
