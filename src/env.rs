@@ -21,13 +21,14 @@ impl Node {
 }
 
 /// Variables that are read elsewhere: by the component for Kubernetes, the example `chat`, the build of the npm package, and the tests.
-const OTHERS: [&str; 6] = [
+const OTHERS: [&str; 7] = [
     "ROOMCAST_PEERS",
     "ROOMCAST_HTTP",
     "ROOMCAST_ADMIN",
     "ROOMCAST_BUILD",
     "ROOMCAST_CLIENTS",
     "ROOMCAST_REQUIRE_ALL",
+    "ROOMCAST_ALL_RELEASES",
 ];
 
 impl NodeBuilder {

@@ -328,6 +328,8 @@ async fn clients_that_move_to_a_server_of_0_1_0_get_nothing_twice() {
         let say = |text: &str| json!({ "room": room, "text": text });
         clients.emit("ann", "join", &room).await;
         clients.ask("ann", "message", say("before")).await;
+        // A client may get messages from some milliseconds before its join.
+        sleep(Duration::from_millis(50)).await;
         clients.connect(&moved, older.http, json!({})).await;
         // The other server hears of the join some milliseconds later.
         clients.emit(&moved, "join", &room).await;
