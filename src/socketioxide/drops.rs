@@ -62,7 +62,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         full.map(|(sid, _)| sid).take(most).collect()
     }
 
-    /// Counts the drops of sockets that read again, and forgets the drops of sockets that have gone. Returns whether there
+    /// Counts the drops of sockets that read again, tells their pages, and forgets the drops of sockets that have gone. Returns whether there
     /// are no others.
     fn count_missed(&self) -> bool {
         let full = self.members.lock().full.keys().copied().collect();
