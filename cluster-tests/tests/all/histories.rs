@@ -197,6 +197,20 @@ fn a_gap_survives_one_crash_but_not_a_second_one() {
     });
 }
 
+/// The successor hears of the first crash last, and must not take that for the time of the crash.
+#[test]
+fn a_gap_that_begins_right_after_a_restart_survives_the_next_crash() {
+    directed(async |world| {
+        go_away(world).await;
+        world.kill(0).await;
+        world.start(0, 0).await;
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
+        world.disconnect(0, 1_000 * SECOND);
+        world.kill(1).await;
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
+    });
+}
+
 #[test]
 fn an_idle_page_has_the_whole_time_and_no_more() {
     directed(async |world| {

@@ -132,7 +132,6 @@ impl Returning {
     }
 
     /// Cuts off all clients, and waits until they have rejoined their rooms on this server.
-    #[cfg(unix)]
     async fn move_to(&mut self, server: usize) {
         let before = self.returns().await;
         self.clients.call("servers", json!({ "list": [self.servers[server].http] })).await;
@@ -145,7 +144,6 @@ impl Returning {
     }
 
     /// How often clients have reconnected and rejoined their rooms.
-    #[cfg(unix)]
     async fn returns(&mut self) -> usize {
         let ledger = self.clients.call("ledger", json!({ "until": {} })).await;
         serde_json::from_value::<Ledger>(ledger).unwrap().returns
@@ -278,6 +276,9 @@ async fn clients_of_a_server_that_stands_still_miss_nothing() {
 async fn a_client_alone_in_its_room_misses_nothing_of_a_killed_server() {
     let Some(mut cluster) = Returning::start(true, "json").await else { return };
     cluster.restart(0, "KILL").await;
+    // A gap survives a crash only if the page has a position from after the previous end.
+    cluster.move_to(1).await;
+    cluster.all_decided().await;
     cluster.restart(1, "KILL").await;
     cluster.judge("alone").await;
 }

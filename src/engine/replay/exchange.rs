@@ -421,7 +421,7 @@ impl State {
         if let End::HandedOver { heir, .. } = end
             && heir != self.own
         {
-            self.ledger.merge(Record { id: heir, ended: None, keeps: Some(true), epoch: None }, now);
+            self.ledger.merge(Record { id: heir, ended: None, gone: 0, keeps: Some(true), epoch: None }, now);
         }
         self.ledger.farewell(id, end, now);
     }

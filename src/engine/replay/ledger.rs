@@ -45,6 +45,8 @@ struct Instance {
     reported: Option<End>,
     /// The stamp from which on it counts as crashed, unless another end is reported.
     crashed_from: Option<u64>,
+    /// The stamp by which it was gone: its link here had ended, and its end was first noticed. The wait for a farewell does not count.
+    gone: u64,
     /// Whether its farewell has arrived here, and with it all its messages for this server.
     has_said_farewell: bool,
     is_linked: bool,
@@ -63,6 +65,8 @@ struct Instance {
 pub(super) struct Record {
     pub(super) id: RunId,
     pub(super) ended: Option<(End, u64)>,
+    /// For an instance that has ended: the stamp by which it was gone.
+    pub(super) gone: u64,
     pub(super) keeps: Option<bool>,
     pub(super) epoch: Option<i64>,
 }
@@ -90,6 +94,7 @@ impl Ledger {
         }
         let instance = self.instance(id);
         if std::mem::replace(&mut instance.is_linked, is_linked) != is_linked {
+            instance.gone = now;
             self.touch(id);
         }
         let instance = self.instance(id);
@@ -109,15 +114,15 @@ impl Ledger {
 
     /// Notes that the process of an instance has ended. [`expire`](Self::expire) makes that a crash, unless a handover is reported.
     pub(super) fn process_ended(&mut self, id: RunId, now: u64) {
-        if let Some(instance) = self.instances.get_mut(&id) {
-            instance.crashed_from.get_or_insert(now + FAREWELL_US);
+        if let Some(instance) = self.instances.get_mut(&id).filter(|it| it.crashed_from.is_none()) {
+            (instance.crashed_from, instance.gone) = (Some(now + FAREWELL_US), now);
         }
     }
 
     /// Notes the end that an instance has announced to this server.
     pub(super) fn farewell(&mut self, id: RunId, end: End, now: u64) {
         if let Some(instance) = self.instances.get_mut(&id) {
-            instance.has_said_farewell = true;
+            (instance.has_said_farewell, instance.gone) = (true, now);
         }
         self.report(id, end, now);
     }
@@ -175,18 +180,21 @@ impl Ledger {
     }
 
     /// Takes over a record from the ledger of another server. That server's horizon already reflects ends that this one has not witnessed.
-    pub(super) fn merge(&mut self, Record { id, ended, keeps, epoch }: Record, now: u64) {
+    pub(super) fn merge(&mut self, Record { id, ended, gone, keeps, epoch }: Record, now: u64) {
         let known = self.instances.get(&id);
         let (is_new, epoch) = (known.is_none(), known.and_then(|known| known.epoch).or(epoch));
         if is_new && !self.make_room() {
             return;
         }
-        self.instance(id);
+        let instance = self.instance(id);
+        if ended.is_some() && instance.status == Status::Alive {
+            instance.gone = instance.gone.max(gone);
+        }
         self.describe(id, keeps, epoch);
         match ended {
             Some((end, stamp)) if is_new => {
                 self.instance(id).status = Status::Ended(end, stamp);
-                self.last_end = self.last_end.max(if keeps == Some(false) { 0 } else { stamp });
+                self.last_end = self.last_end.max(if keeps == Some(false) { 0 } else { gone });
             }
             Some((end, _)) => self.report(id, end, now),
             None => {}
@@ -202,7 +210,13 @@ impl Ledger {
                     Status::Ended(end, stamp) => Some((end, stamp)),
                     Status::Lost(_) => return None,
                 };
-                Some(Record { id: *id, ended, keeps: instance.keeps, epoch: instance.epoch })
+                Some(Record {
+                    id: *id,
+                    ended,
+                    gone: instance.gone,
+                    keeps: instance.keeps,
+                    epoch: instance.epoch,
+                })
             },
         )
     }
@@ -270,7 +284,7 @@ impl Ledger {
         else {
             return;
         };
-        let Instance { keeps, has_said_farewell, single_copy_until, .. } = *instance;
+        let Instance { keeps, has_said_farewell, single_copy_until, gone, .. } = *instance;
         let is_handed_over = matches!(end, End::HandedOver { began, .. } if !self.has_crash_since(began));
         match keeps {
             _ if is_handed_over => {}
@@ -285,7 +299,8 @@ impl Ledger {
         self.instance(id).status = Status::Ended(end, now);
         self.crashes += u64::from(!has_said_farewell);
         if keeps != Some(false) {
-            (self.last_end, self.horizon.last_end) = (now, now);
+            self.last_end = self.last_end.max(gone);
+            self.horizon.last_end = self.horizon.last_end.max(gone);
         }
         self.touch(id);
     }
@@ -320,6 +335,7 @@ impl Ledger {
             status: Status::Alive,
             reported: None,
             crashed_from: None,
+            gone: 0,
             has_said_farewell: false,
             is_linked: false,
             single_copy_until: 0,
@@ -408,11 +424,29 @@ mod tests {
         }
         ledger.expire(20);
         assert!(ledger.has_unlinked() && ledger.alive().count() == 3);
-        ledger.merge(Record { id: A, ended: Some((handover(9), 10)), keeps: None, epoch: None }, 30);
+        ledger
+            .merge(Record { id: A, ended: Some((handover(9), 10)), gone: 12, keeps: None, epoch: None }, 30);
         ledger.set_linked(A, true, 40);
         assert_eq!((ledger.is_alive(A), ledger.horizon.lost_until, ledger.crashes), (false, 0, 1));
         ledger.expire(10 + FAREWELL_US);
-        assert_eq!((ledger.is_alive(B), ledger.horizon.lost_until), (false, 30));
+        assert_eq!((ledger.is_alive(B), ledger.horizon.lost_until), (false, 12));
+    }
+
+    #[test]
+    fn an_end_counts_from_when_it_was_noticed_also_on_a_server_that_hears_of_it_later() {
+        let (mut old, mut new) = (ledger(), Ledger::default());
+        old.records(0).for_each(|record| new.merge(record, 5));
+        old.set_linked(A, false, 10);
+        old.process_ended(A, 11);
+        old.expire(11 + FAREWELL_US);
+        old.records(0).for_each(|record| new.merge(record, 2 * FAREWELL_US));
+        for mut ledger in [old, new] {
+            ledger.set_linked(B, true, 2 * FAREWELL_US);
+            assert_eq!(
+                (ledger.safe_position(), end(&mut ledger, B, End::Crashed, 3 * FAREWELL_US)),
+                (11, 11)
+            );
+        }
     }
 
     #[test]
@@ -451,7 +485,13 @@ mod tests {
         let id = |number: u64| RunId([9, 9, 9, 9, (number >> 8) as u8, number as u8]);
         for number in 0..MAX_INSTANCES as u64 {
             ledger.merge(
-                Record { id: id(number), ended: Some((End::Crashed, number)), keeps: None, epoch: None },
+                Record {
+                    id: id(number),
+                    ended: Some((End::Crashed, number)),
+                    gone: number,
+                    keeps: None,
+                    epoch: None,
+                },
                 0,
             );
         }

@@ -231,9 +231,16 @@ impl Engine {
                 || state.ledger.contains(id)
                 || peers.iter().any(|peer| instance_of(peer) == id);
             if !is_known {
-                let ended = Some((End::Crashed, to_stamp(known_us, epoch).min(now)));
+                let gone = to_stamp(known_us, epoch).min(now);
+                let ended = Some((End::Crashed, gone));
                 state.ledger.merge(
-                    Record { id, ended, keeps: Some(true), epoch: Some(epoch.saturating_sub(ahead_us)) },
+                    Record {
+                        id,
+                        ended,
+                        gone,
+                        keeps: Some(true),
+                        epoch: Some(epoch.saturating_sub(ahead_us)),
+                    },
                     now,
                 );
             }

@@ -270,7 +270,13 @@ impl Engine {
             if id != own {
                 let epoch = Some(state.clock.epoch.cast_signed());
                 state.ledger.merge(
-                    ledger::Record { id, ended: Some((End::Crashed, now)), keeps: Some(true), epoch },
+                    ledger::Record {
+                        id,
+                        ended: Some((End::Crashed, now)),
+                        gone: now,
+                        keeps: Some(true),
+                        epoch,
+                    },
                     now,
                 );
             }
