@@ -5,7 +5,7 @@ cd "$(dirname "$0")/.."
 # A test that lacks a tool fails.
 export ROOMCAST_REQUIRE_ALL=1
 # The mixed-version tests run against every release, not only the newest.
-export ROOMCAST_ALL_RELEASES=1
+export ROOMCAST_SLOW=1
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 

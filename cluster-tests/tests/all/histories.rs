@@ -12,18 +12,19 @@ use std::time::Duration;
 use self::oracle::BUSY;
 use self::server::Source;
 use self::world::{CLIENTS, KEPT, LOBBY, World};
-use crate::seeded;
+use crate::{program, seeded};
 
 const SECOND: Duration = Duration::from_secs(1);
 const FAULTS: usize = 9;
 
 #[test]
 fn every_verdict_is_right_whatever_happens() {
-    seeded::play([2, 3], anything);
+    seeded::play(2..=if program::runs_slow_tests() { 5 } else { 2 }, anything);
 }
 
 #[test]
 fn a_seed_repeats_what_clients_get() {
+    let Some(()) = program::slow() else { return };
     seeded::play_twice(1, anything);
 }
 

@@ -524,6 +524,19 @@ pub(crate) fn skip(what: &str, install: &str) {
     }
 }
 
+/// Whether `ROOMCAST_SLOW=1` is set, as in CI.
+pub(crate) fn runs_slow_tests() -> bool {
+    env::var("ROOMCAST_SLOW").as_deref() == Ok("1")
+}
+
+/// Marks a slow test; none when it is to be skipped. `ROOMCAST_REQUIRE_ALL=1` does not require these.
+pub(crate) fn slow() -> Option<()> {
+    if !runs_slow_tests() {
+        skip("ROOMCAST_SLOW=1", "set it to run the slow tests, too");
+    }
+    runs_slow_tests().then_some(())
+}
+
 /// Prints a line. `eprintln` would not do: what that prints is shown for tests that fail only.
 fn tell(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");

@@ -1,6 +1,6 @@
 //! The released versions: their servers and today's are one cluster, and their programs compile with today's library.
 //!
-//! Only the newest release is built by default. `ROOMCAST_ALL_RELEASES=1` builds and tests all of them, as CI does.
+//! Only the newest release is built by default. `ROOMCAST_SLOW=1` builds and tests all of them, as CI does.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -83,9 +83,7 @@ impl Release {
     /// Builds the programs of this release once; none when the test is to be skipped.
     pub(crate) fn build(self) -> Option<&'static Released> {
         if !self.is_enabled() {
-            // Not `require`: with `ROOMCAST_REQUIRE_ALL=1` alone, the older releases stay optional.
-            program::skip("ROOMCAST_ALL_RELEASES=1", "set it to build the older releases, too");
-            return None;
+            program::slow()?;
         }
         Some(self.build_from(self.source()?))
     }
@@ -108,7 +106,7 @@ impl Release {
     }
 
     fn is_enabled(self) -> bool {
-        self == Self::NEWEST || env::var("ROOMCAST_ALL_RELEASES").as_deref() == Ok("1")
+        self == Self::NEWEST || program::runs_slow_tests()
     }
 
     /// The folder with the source of this release; none when the test is to be skipped.

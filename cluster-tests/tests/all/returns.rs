@@ -288,6 +288,7 @@ async fn a_client_alone_in_its_room_misses_nothing_of_a_killed_server() {
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_of_0_2_0_and_today_miss_nothing_in_a_rolling_update() {
+    let Some(()) = program::slow() else { return };
     let Some(released) = crate::released::Release::V0_2_0.build() else { return };
     let Some(node) = crate::nodejs::node().await else { return };
     let old_rust = released.returns.as_deref().expect("0.2.0 has a replay server");

@@ -1,4 +1,4 @@
-//! Every scenario with simulated servers, played twice to check that its seed repeats it, and directed tests. More seeds: `just sim`.
+//! Every scenario with simulated servers, and directed tests. More seeds: `just sim`.
 
 use std::cell::RefCell;
 use std::io::Write;
@@ -17,7 +17,7 @@ use roomcast_testing::scenarios::{ALL, Scenario};
 use roomcast_testing::simulation::Simulation;
 use roomcast_testing::{Cluster, Rule, Setup};
 
-use crate::seeded;
+use crate::{program, seeded};
 
 macro_rules! simulated {
     ($($name:ident),* $(,)?) => {
@@ -70,13 +70,19 @@ simulated!(
     chaos,
 );
 
+/// Plays a scenario. A second process checks that the seed repeats it: for two short scenarios, and with the slow tests for all.
 fn passes_and_repeats(scenario: &Scenario, servers: usize, seed: u64) {
     let command = |seed: u64| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_scenario"));
         command.args([scenario.name, &seed.to_string(), &servers.to_string()]);
         command
     };
-    seeded::assert_repeats(command, seed, &scenario.repeat(servers, seed));
+    let repeat = scenario.repeat(servers, seed);
+    if program::runs_slow_tests() || ["split", "clock_back"].contains(&scenario.name) {
+        seeded::assert_repeats(command, seed, &repeat);
+    } else {
+        seeded::assert_passes(&mut command(seed), &repeat);
+    }
 }
 
 /// Large clusters run on several threads.

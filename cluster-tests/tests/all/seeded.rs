@@ -44,9 +44,8 @@ pub(crate) fn play_twice(seed: u64, play: impl Fn(u64) + Sync) {
 /// Checks that a play succeeds, that it has the same trace in a second process, and that the next seed has another one. `repeat` is the
 /// command for a user.
 pub(crate) fn assert_repeats(command: impl Fn(u64) -> Command, seed: u64, repeat: &str) {
-    let first = command(seed).env(trace::VARIABLE, "1").output().unwrap();
-    assert!(first.status.success(), "{}\nthe same again: {repeat}", String::from_utf8_lossy(&first.stderr));
-    let expected: Vec<String> = trace_lines(&first.stdout[..]).collect();
+    let first = assert_passes(command(seed).env(trace::VARIABLE, "1"), repeat);
+    let expected: Vec<String> = trace_lines(&first[..]).collect();
     assert!(expected.iter().any(|line| line.contains("packet")), "the trace has no packets");
     if !cfg!(all(target_os = "linux", target_env = "gnu")) {
         return;
@@ -55,6 +54,13 @@ pub(crate) fn assert_repeats(command: impl Fn(u64) -> Command, seed: u64, repeat
         panic!("seed {seed} has two histories; {difference}\nthe trace: {}=1 {repeat}", trace::VARIABLE);
     }
     assert!(first_difference(&expected, command(seed + 1)).is_some(), "another seed has the same history");
+}
+
+/// Checks that a play succeeds, and returns its standard output.
+pub(crate) fn assert_passes(command: &mut Command, repeat: &str) -> Vec<u8> {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}\nthe same again: {repeat}", String::from_utf8_lossy(&output.stderr));
+    output.stdout
 }
 
 /// The command that repeats the running test with one seed.
