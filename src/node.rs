@@ -172,6 +172,7 @@ impl Node {
             Progress::Met => None,
             Progress::Unanswered(reason) => Some(reason),
             Progress::Looking => Some("it has not found the other servers yet".to_owned()),
+            Progress::Unlisted => Some(Progress::UNLISTED.to_owned()),
             Progress::Meeting => Some("it is not linked to all the other servers yet".to_owned()),
             Progress::Refused(reason) => Some(StartError::Refused(reason).to_string()),
         }
@@ -218,7 +219,8 @@ impl Node {
     pub(crate) async fn meet(&self) -> Result<(), StartError> {
         let mut progress = self.inner.progress.clone();
         let age = Duration::from_millis(self.engine().router.rooms.now_ms());
-        let found = progress.wait_for(|now| !matches!(now, Progress::Looking | Progress::Refused(_)));
+        let found = progress
+            .wait_for(|now| !matches!(now, Progress::Looking | Progress::Unlisted | Progress::Refused(_)));
         if timeout(LOOKING_TIME.saturating_sub(age), found).await.is_ok() {
             let _ = timeout(MEETING_TIME, progress.wait_for(|now| *now != Progress::Meeting)).await;
         }

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::ids::NodeId;
 use crate::tasks;
@@ -28,6 +29,18 @@ const LOOKUP_TIME: Duration = Duration::from_secs(30);
 const SLOW_TIME: Duration = Duration::from_secs(5);
 /// How often [`Discovery::first_addresses`] checks the lookups.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
+/// Prefixes for the name of a headless service, each with the age of a pod from which on it is tried.
+///
+/// A pod starts a second or two before Kubernetes publishes its address, and CoreDNS then repeats its first answer for 30 s, also that there
+/// is no such name. It gives the same addresses under the name of the service's port, in any of these spellings, and caches each by itself.
+const FRESH_NAMES: [(Duration, &str); 4] = [
+    (Duration::from_secs(2), "_roomcast._udp."),
+    (Duration::from_secs(4), "roomcast.udp."),
+    (Duration::from_secs(7), "_roomcast.udp."),
+    (Duration::from_secs(12), "roomcast._udp."),
+];
+/// The age of a pod at which the DNS has dropped every answer from before its start.
+pub(super) const CACHED_TIME: Duration = Duration::from_secs(40);
 /// Why a server that listens on an IPv4 address cannot dial an IPv6 address.
 const ONLY_IPV6: &str = "it has only IPv6 addresses, and this server listens on IPv4 only: listen on [::]";
 /// Why a server that listens on one IPv6 address cannot dial an IPv4 address.
@@ -185,6 +198,7 @@ pub(crate) struct Discovery {
     listen: IpAddr,
     /// Whether the names of the seeds should resolve to this server, too, as the headless service of a pod does.
     pub(super) lists_own: bool,
+    started: Instant,
     seeds: Mutex<Vec<Seed>>,
 }
 
@@ -201,7 +215,14 @@ impl Discovery {
             let addresses = std::mem::take(&mut seed.addresses).into_iter().collect();
             seed.take(Ok(addresses), &node, listen);
         }
-        Arc::new(Self { node, resolver, listen, lists_own, seeds: Mutex::new(seeds) })
+        Arc::new(Self {
+            node,
+            resolver,
+            listen,
+            lists_own,
+            started: Instant::now(),
+            seeds: Mutex::new(seeds),
+        })
     }
 
     /// Adds addresses at which to look for other servers. They replace those of the last call with the same `source`, which names their
@@ -220,8 +241,9 @@ impl Discovery {
         why_not_dialled(self.listen, addr)
     }
 
-    /// Starts a lookup of each name, unless its last lookup is still under way. So a slow name does not delay the others.
-    pub(crate) fn look_up(self: &Arc<Self>, runtime: &Handle) {
+    /// Starts a lookup of each name, unless its last lookup is still under way. So a slow name does not delay the others. A pod that
+    /// still looks for its cluster passes its address as `unlisted`, and gets around cached answers that lack it.
+    pub(crate) fn look_up(self: &Arc<Self>, runtime: &Handle, unlisted: Option<IpAddr>) {
         for (index, seed) in self.seeds.lock().iter_mut().enumerate() {
             let is_idle = seed.lookup.as_ref().is_none_or(AbortHandle::is_finished);
             let Some((host, port)) = seed.name.clone().filter(|_| is_idle) else { continue };
@@ -229,7 +251,7 @@ impl Discovery {
             let lookup = tasks::spawn_on(runtime, async move {
                 let take = |found| own.seeds.lock()[index].take(found, &own.node, own.listen);
                 let late = |time| Err(io::Error::other(format!("no answer within {time:?}")));
-                let mut looking = own.resolver.resolve(&host, port);
+                let mut looking = pin!(own.resolve(&host, port, unlisted));
                 let mut found = timeout(SLOW_TIME, &mut looking).await;
                 if found.is_err() {
                     // With addresses from before, a slow answer is no news.
@@ -244,9 +266,26 @@ impl Discovery {
         }
     }
 
+    /// Looks a name up. If the answer lacks the address `own`, and one of the [`FRESH_NAMES`] has it, that one is newer.
+    async fn resolve(&self, host: &str, port: u16, own: Option<IpAddr>) -> io::Result<Vec<SocketAddr>> {
+        let found = self.resolver.resolve(host, port).await;
+        let Some(own) = own.filter(|_| self.lists_own) else { return found };
+        let is_stale = |found: &io::Result<Vec<SocketAddr>>| match found {
+            Ok(addresses) => addresses.iter().all(|addr| addr.ip() != own),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        let age = self.started.elapsed();
+        let prefix = FRESH_NAMES.iter().rfind(|(from, _)| (*from..CACHED_TIME).contains(&age));
+        let Some((_, prefix)) = prefix.filter(|_| is_stale(&found)) else { return found };
+        match timeout(SLOW_TIME / 2, self.resolver.resolve(&format!("{prefix}{host}"), port)).await {
+            Ok(fresh @ Ok(_)) if !is_stale(&fresh) => fresh,
+            _ => found,
+        }
+    }
+
     /// Waits until a seed has an address or all lookups have ended, at most for `limit`. Returns the addresses.
     pub(crate) async fn first_addresses(self: &Arc<Self>, limit: Duration) -> Vec<SocketAddr> {
-        self.look_up(&Handle::current());
+        self.look_up(&Handle::current(), None);
         let is_idle = |seed: &Seed| seed.lookup.as_ref().is_none_or(AbortHandle::is_finished);
         let first = async {
             while self.addresses().is_empty() && !self.seeds.lock().iter().all(is_idle) {
@@ -274,6 +313,11 @@ impl Discovery {
         let names = || seeds.iter().filter(|seed| seed.name.is_some());
         let is_listed = names().flat_map(|seed| &seed.addresses).any(|addr| addr.ip() == own);
         self.lists_own && names().next().is_some() && !is_listed
+    }
+
+    /// Whether the DNS has answered for every seed, if only that there is no such name.
+    pub(crate) fn has_answers(&self) -> bool {
+        self.seeds.lock().iter().all(|seed| seed.answer != Answer::None)
     }
 
     /// Whether the seeds lead to no other server: each is an address of this server, or its last lookup gave no other address.
@@ -358,7 +402,7 @@ mod tests {
 
     /// Starts the lookups, and waits for a second.
     async fn round(discovery: &Arc<Discovery>) -> Vec<SocketAddr> {
-        discovery.look_up(&Handle::current());
+        discovery.look_up(&Handle::current(), None);
         tokio::time::sleep(Duration::from_secs(1)).await;
         discovery.addresses()
     }
@@ -377,6 +421,39 @@ mod tests {
         assert_eq!(discovery.seeds()[1].last_error.as_deref(), Some("no answer within 5s"));
         tokio::time::sleep(LOOKUP_TIME).await;
         assert_eq!(discovery.seeds()[1].last_error.as_deref(), Some("no answer within 30s"));
+    }
+
+    /// The first answer is from before the pods were published: no such name, or the addresses of pods that have gone.
+    #[tokio::test(start_paused = true)]
+    async fn a_new_pod_gets_around_a_cached_answer() {
+        /// Publishes two pods after 3 s, and keeps the first answer for each name.
+        struct Caching(Instant, Option<SocketAddr>, Mutex<HashMap<String, Vec<SocketAddr>>>);
+
+        #[async_trait]
+        impl Resolver for Caching {
+            async fn resolve(&self, host: &str, _: u16) -> io::Result<Vec<SocketAddr>> {
+                let is_published = self.0.elapsed() >= Duration::from_secs(3);
+                let now = if is_published { vec![pod(1), pod(2)] } else { Vec::from_iter(self.1) };
+                let found = self.2.lock().entry(host.to_owned()).or_insert(now).clone();
+                if found.is_empty() { Err(io::ErrorKind::NotFound.into()) } else { Ok(found) }
+            }
+        }
+
+        fn pod(number: u8) -> SocketAddr {
+            SocketAddr::from(([10, 0, 0, number], 1))
+        }
+
+        for (before, is_pod) in [(None, true), (Some(pod(9)), true), (None, false)] {
+            let resolver = Arc::new(Caching(Instant::now(), before, Mutex::default()));
+            let (node, seeds) = (NodeId::new("own").unwrap(), vec![Seed::parse("peers:1").unwrap()]);
+            let discovery = Discovery::new(node, resolver, seeds, [0; 4].into(), is_pod);
+            for _ in 0..5 {
+                assert!(!discovery.addresses().contains(&pod(1)));
+                discovery.look_up(&Handle::current(), Some(pod(1).ip()));
+                sleep(Duration::from_secs(1)).await;
+            }
+            assert_eq!(discovery.addresses(), if is_pod { vec![pod(1), pod(2)] } else { vec![] });
+        }
     }
 
     /// The system asks its second name server after 5 s.

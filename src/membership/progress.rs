@@ -5,7 +5,7 @@ pub(super) const REACHING_MS: u64 = 200;
 /// After this time, a server that finds no other is ready.
 const LONELY_MS: u64 = 10_000;
 /// The limit that applies instead while the DNS gives [old answers](crate::membership::discovery::Discovery::is_behind).
-const UNLISTED_MS: u64 = 40_000;
+pub(super) const UNLISTED_MS: u64 = super::discovery::CACHED_TIME.as_secs() * 1000;
 /// The limit while others may run and do not answer, because a firewall drops packets or a machine has gone. During a rolling update, each
 /// new server would otherwise become a cluster of its own.
 const SILENCE_MS: u64 = 120_000;
@@ -18,6 +18,8 @@ pub(crate) enum Progress {
     /// It has found no other server yet.
     #[default]
     Looking,
+    /// It is a pod, and waits until the DNS lists it.
+    Unlisted,
     /// Others may run, and do not answer. The sentence says what to do.
     Unanswered(String),
     /// It has found servers, and waits until it has met all that these have named.
@@ -43,6 +45,9 @@ pub(crate) enum Alone {
 }
 
 impl Progress {
+    /// What [`Unlisted`](Self::Unlisted) means to an operator.
+    pub(crate) const UNLISTED: &str = "the DNS does not list this pod yet, so it may lack other new pods, too; it can repeat an old answer for 30 s";
+
     /// Returns the next stage of the start. `has_met` says whether it has met all others that were named. `alone` is called
     /// if no other server has a link to this one. In a pod, it waits longer for an answer.
     ///
@@ -66,7 +71,7 @@ impl Progress {
             Some(Alone::Refused(reason)) => Self::Refused(reason),
             Some(_) if is_emitter => Self::Looking,
             Some(Alone::First) => Self::Met,
-            Some(Alone::Unlisted) if now_ms < UNLISTED_MS => Self::Looking,
+            Some(Alone::Unlisted) if now_ms < UNLISTED_MS => Self::Unlisted,
             Some(_) if now_ms < LONELY_MS => Self::Looking,
             Some(Alone::Unanswered(tried)) if now_ms < silence_ms => Self::Unanswered(format!(
                 "other servers may run, but none answers: {tried}; let UDP and DNS through, or remove seeds without a server; alone, this \
@@ -90,7 +95,7 @@ mod tests {
         assert_eq!(decide(false, 0, Alone::First), Progress::Met);
         assert_eq!(decide(false, LONELY_MS - 1, Alone::Looking), Progress::Looking);
         assert_eq!(decide(false, LONELY_MS, Alone::Looking), Progress::Met);
-        assert_eq!(decide(false, UNLISTED_MS - 1, Alone::Unlisted), Progress::Looking);
+        assert_eq!(decide(false, UNLISTED_MS - 1, Alone::Unlisted), Progress::Unlisted);
         assert_eq!(decide(false, UNLISTED_MS, Alone::Unlisted), Progress::Met);
         assert_eq!(decide(true, 0, Alone::First), Progress::Looking);
         assert_eq!(decide(true, LONELY_MS, Alone::Looking), Progress::Looking);

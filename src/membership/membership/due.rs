@@ -72,7 +72,8 @@ impl Membership {
         self.router().log_lost(now_ms, |id| self.why_no_link(id));
         let lookup_ticks = if self.peers.is_alone() { LOOKUP_TICKS_ALONE } else { LOOKUP_TICKS };
         if self.ticks.is_multiple_of(lookup_ticks) {
-            self.parts.discovery.look_up(&self.parts.runtime);
+            let unlisted = self.peers.is_alone().then(|| self.parts.card.advertise.ip());
+            self.parts.discovery.look_up(&self.parts.runtime, unlisted);
         }
         self.router().counters.emitters.store(self.peers.emitters.len() as u64, Ordering::Relaxed);
         if !is_calm || self.ticks.is_multiple_of(CALM_TICKS) {

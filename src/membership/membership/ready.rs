@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use actix::Context;
 
 use super::{Membership, Parts, Stage};
-use crate::membership::progress::{Alone, Progress, REACHING_MS};
+use crate::membership::progress::{Alone, Progress, REACHING_MS, UNLISTED_MS};
 use crate::membership::servers::Input;
 use crate::peers::LinkError;
 use crate::peers::peer::LinkState;
@@ -23,14 +23,19 @@ impl Membership {
         let own = parts.card.advertise;
         let alone = || {
             let seeds = parts.discovery.seeds();
+            let is_unlisted = parts.discovery.is_behind(own.ip());
             let strangers = dialer.strangers(&seeds, own).map(LinkError::to_string);
             match strangers.or_else(|| parts.hidden()) {
                 Some(reason) => Alone::Refused(reason),
                 None if parts.discovery.only_own(|addr| *addr == own || dialer.is_own(addr)) => Alone::First,
+                // The addresses in an old answer are silent if their pods have gone, which says nothing about a firewall.
+                None if is_unlisted && parts.discovery.has_answers() && now_ms < UNLISTED_MS => {
+                    Alone::Unlisted
+                }
                 None if dialer.is_silence(&seeds, own) => {
                     Alone::Unanswered(dialer.tried(&seeds, own).unwrap_or_default())
                 }
-                None if parts.discovery.is_behind(own.ip()) => Alone::Unlisted,
+                None if is_unlisted => Alone::Unlisted,
                 None => Alone::Looking,
             }
         };
@@ -47,6 +52,7 @@ impl Membership {
                 (Progress::Unanswered(reason), Progress::Met) if is_alone => {
                     tracing::error!(%node, reason, "starts alone: its clients and those of other servers may miss each other's messages");
                 }
+                (_, Progress::Unlisted) => tracing::info!(%node, "not ready: {}", Progress::UNLISTED),
                 _ => {}
             }
             if progress == Progress::Met {
@@ -76,7 +82,8 @@ impl Membership {
     fn warn_if_alone(&mut self, now_ms: u64) {
         let progress = self.parts.progress.borrow().clone();
         let own = self.parts.card.advertise;
-        let waits_for_dns = progress == Progress::Looking && self.parts.discovery.is_behind(own.ip());
+        let waits_for_dns = progress == Progress::Unlisted
+            || progress == Progress::Looking && self.parts.discovery.is_behind(own.ip());
         if !self.peers.is_alone() || waits_for_dns {
             self.warn_ms = now_ms + ALONE_MS;
         }
