@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use rand::RngExt;
 
 use super::{Now, Output, Servers};
+use crate::event::MemberState;
 use crate::ids::{Incarnation, NodeId};
 use crate::membership::members::Conflict;
 
@@ -87,8 +88,31 @@ impl Servers {
         let new = Incarnation(known.0 + self.rng.random_range(1..=STEP_US));
         (self.own.incarnation, self.conflict) = (new, None);
         self.end_meeting();
-        (now.peers)().iter().for_each(|run| self.must_meet(run, false, now));
+        let mut peers = (now.peers)();
+        peers.iter().for_each(|run| self.must_meet(run, false, now));
         self.out.push(Output::Renumber { known, new });
+        // Members get new queues at once. Otherwise they would miss the broadcasts until their next link.
+        peers.retain(|run| self.get(&run.id).is_some_and(|member| member.state != MemberState::Dead));
+        self.out.extend(peers.into_iter().map(Output::Expect));
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::membership::servers::Input;
+    use crate::membership::servers::tests::{at, run, servers, up};
+
+    #[test]
+    fn members_have_a_queue_again_right_after_a_new_incarnation() {
+        let mut servers = servers();
+        up(&mut servers, "a", 1, 1, 0);
+        let peers = || vec![run("a", 1, 1), run("unlisted", 1, 2)];
+        let now = Now { ms: 1, addr: at(0), is_linked: &|_| true, peers: &peers, can_dial: &|_| true };
+        let outputs = servers.handle(Input::Rival(Incarnation(1_000_000), None), &now);
+        assert!(
+            matches!(&outputs[..], [Output::Renumber { .. }, Output::Expect(run)] if run.id.as_str() == "a")
+        );
     }
 }
