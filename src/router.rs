@@ -292,7 +292,7 @@ impl Router {
                     "messages from another server were lost: clients of this server did not get them");
             } else {
                 ::tracing::warn!(%node, %peer, messages, no_link = no_link(&peer),
-                    "messages to another server were lost: its clients did not get them");
+                    "messages to another server were lost: its clients have missed them, unless they reconnect with replay or connection state recovery");
             }
         }
     }
