@@ -26,6 +26,11 @@ pub struct Config {
     /// queues lose their oldest messages, which is reported. The memory is used when other servers are slow or away. A message to
     /// several servers counts once. Recent broadcasts, which are kept for clients that are just joining a room, use up to a quarter.
     pub memory_bytes: usize,
+    /// The most memory for messages that wait for slow clients, for all clients together, in bytes. Default is 64 MiB. At the limit, the
+    /// client with the longest backlog is disconnected, and reconnects by itself. A message to several clients counts once. In Rust, this
+    /// needs the layer `any_server`, a listener of `Connections::of`, and roomcast's `SocketRef` in the connect handler or a middleware.
+    #[doc(alias = "backlog")]
+    pub client_memory_bytes: usize,
     /// The most rooms of another server that are stored here. Default is 2,000,000. A server with more rooms gets every broadcast.
     /// Cost: about 32 bytes for each room of another server.
     pub max_rooms_per_peer: usize,
@@ -62,6 +67,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             memory_bytes: 64 << 20,
+            client_memory_bytes: 64 << 20,
             max_rooms_per_peer: 2_000_000,
             max_namespaces: 16_384,
             event_buffer: 4096,

@@ -27,8 +27,8 @@ pub use self::detours::{Asker, Detour, ask, ask_upgrade};
 use self::mirror::Mirror;
 pub use self::replay::ReplaySession;
 pub use self::server::{
-    ask_event_loop, config, count_unreadable, flushed, has_older, linked, meet, memory, start_emitter,
-    start_replay, told,
+    ask_event_loop, config, count_unreadable, displaced, flushed, has_older, linked, meet, memory,
+    report_backlog, start_emitter, start_replay, told,
 };
 pub use self::sockets::Connection;
 pub use self::watch::DoorWatch;

@@ -2,6 +2,11 @@
 
 mod adapter;
 mod adapters;
+#[cfg_attr(
+    not(all(feature = "socketioxide", feature = "status")),
+    expect(dead_code, reason = "adapters charge, and listeners credit")
+)]
+pub(crate) mod backlog;
 pub(crate) mod cluster_rooms;
 mod links;
 mod open_request;
@@ -22,11 +27,12 @@ use std::sync::{Arc, OnceLock, Weak};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 pub(crate) use self::adapter::{Adapter, Attachment, Gate, JOIN_GRACE_US, Request};
 use self::adapters::Adapters;
+use self::backlog::Backlogs;
 pub(crate) use self::open_request::OpenRequest;
 pub use self::open_request::{Missing, MissingReason, TooManyRequests};
 use self::presence::{Subscriptions, Watches};
@@ -62,6 +68,9 @@ pub(crate) struct Engine {
     pub(crate) config: RequestsConfig,
     link: LinkConfig,
     pub(crate) adapters: Adapters,
+    pub(crate) backlogs: Arc<Backlogs>,
+    /// Whether the cluster has replaced this process with a newer one of the same id. Then it serves no clients.
+    pub(crate) is_displaced: watch::Sender<bool>,
     requests: Requests,
     /// Limits the parts of lists that wait to be sent: see [`reply::MAX_PARTS`].
     list_parts: Arc<Semaphore>,
@@ -108,6 +117,8 @@ impl Engine {
         let replay =
             replay::Replay::new(crate::ids::RunId::new(&router.id, router.incarnation), router.incarnation.0);
         Arc::new_cyclic(|me| Self {
+            backlogs: Backlogs::new(&router),
+            is_displaced: watch::Sender::new(false),
             me: me.clone(),
             #[cfg(feature = "events")]
             replay,

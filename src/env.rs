@@ -3,6 +3,7 @@
 use std::sync::Once;
 
 use crate::error::StartError;
+use crate::ids::NodeId;
 use crate::node::{Node, NodeBuilder};
 use crate::settings::{bytes, closest, list, plain};
 use crate::transport::tls::{ClusterSecret, PemFiles};
@@ -20,6 +21,9 @@ impl Node {
     }
 }
 
+/// How many characters of `ROOMCAST_POD_UID` go into the id.
+const POD_UID_CHARS: usize = 6;
+
 /// Variables that are read elsewhere: by the component for Kubernetes, the example `chat`, the build of the npm package, and the tests.
 const OTHERS: [&str; 7] = [
     "ROOMCAST_PEERS",
@@ -28,7 +32,7 @@ const OTHERS: [&str; 7] = [
     "ROOMCAST_BUILD",
     "ROOMCAST_CLIENTS",
     "ROOMCAST_REQUIRE_ALL",
-    "ROOMCAST_ALL_RELEASES",
+    "ROOMCAST_SLOW",
 ];
 
 impl NodeBuilder {
@@ -57,7 +61,7 @@ impl NodeBuilder {
             Some(plain(&value).to_owned()).filter(|value| !value.is_empty())
         };
         let mut builder = Self::new();
-        builder.id = get("ROOMCAST_ID").or_else(|| get("POD_NAME"));
+        builder.id = get("ROOMCAST_ID").or_else(|| Some(pod_id(get("POD_NAME")?, get("ROOMCAST_POD_UID"))));
         builder.has_env_id = builder.id.is_some();
         builder.advertise = get("ROOMCAST_ADVERTISE").or_else(|| get("POD_IP"));
         builder.is_pod = get("POD_IP").is_some();
@@ -93,10 +97,15 @@ impl NodeBuilder {
                 })
             }));
         }
-        if let Some(text) = get("ROOMCAST_MEMORY_BYTES") {
-            builder.config.memory_bytes = bytes(&text).ok_or_else(|| {
+        let sizes = [
+            ("ROOMCAST_MEMORY_BYTES", &mut builder.config.memory_bytes),
+            ("ROOMCAST_CLIENT_MEMORY_BYTES", &mut builder.config.client_memory_bytes),
+        ];
+        for (name, size) in sizes {
+            let Some(text) = get(name) else { continue };
+            *size = bytes(&text).ok_or_else(|| {
                 StartError::Config(format!(
-                    "invalid ROOMCAST_MEMORY_BYTES={text:?}: expected a number of bytes, like 67108864 or 64MiB"
+                    "invalid {name}={text:?}: expected a number of bytes, like 67108864 or 64MiB"
                 ))
             })?;
         }
@@ -119,6 +128,14 @@ impl NodeBuilder {
             }
         };
         Ok(builder)
+    }
+}
+
+/// The id of a pod. With the start of its UID, a pod of a StatefulSet differs from the one that it replaces, so both can be members.
+fn pod_id(name: String, uid: Option<String>) -> String {
+    match uid {
+        Some(uid) => format!("{name:.*}.{uid:.POD_UID_CHARS$}", NodeId::MAX_LEN - POD_UID_CHARS - 1),
+        None => name,
     }
 }
 
@@ -166,6 +183,15 @@ mod tests {
     }
 
     const SECRET: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
+
+    #[test]
+    fn the_uid_of_a_pod_makes_its_id_unique() {
+        let uid = ("ROOMCAST_POD_UID", "3f2a9c41-7b1e-4c55-9d0a-1b2c3d4e5f60");
+        let id = |first| from(&[first, uid]).unwrap().id.unwrap();
+        assert_eq!([id(("POD_NAME", "chat-0")), id(("ROOMCAST_ID", "own"))], ["chat-0.3f2a9c", "own"]);
+        let long = id(("POD_NAME", &"x".repeat(63)));
+        assert!(long.ends_with("x.3f2a9c") && NodeId::new(long).is_ok());
+    }
 
     #[tokio::test]
     async fn a_pod_is_described_by_its_environment() {

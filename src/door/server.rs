@@ -2,9 +2,10 @@
 
 use std::result::Result;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::config::Config;
 use crate::emitter::{ConnectError, Emitter};
@@ -72,6 +73,18 @@ pub fn memory(node: &Node) -> impl Fn() -> Option<usize> + Send + use<> {
 /// Counts an unreadable message as one that the clients of this server missed.
 pub fn count_unreadable(node: &Node) {
     count(&node.engine().router.counters.client_drops, u64::from(node.engine().clients() > 0));
+}
+
+/// Notes the memory of the messages that wait for clients, and the backlogs of the clients that JavaScript has disconnected.
+pub fn report_backlog(node: &Node, bytes: usize, evicted: impl Iterator<Item = usize>) {
+    let backlogs = &node.engine().backlogs;
+    backlogs.bytes.store(bytes, Ordering::Relaxed);
+    evicted.for_each(|bytes| backlogs.count_eviction(bytes));
+}
+
+/// Says whether the cluster has replaced this process with a newer one of the same id.
+pub fn displaced(node: &Node) -> watch::Receiver<bool> {
+    node.engine().is_displaced.subscribe()
 }
 
 /// Whether a server of version 0.1.0 is linked, or was a moment ago.

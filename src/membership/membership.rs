@@ -238,6 +238,12 @@ impl Membership {
                 tracing::info!(node = %router.id, "no newer process uses the id of this server any more")
             }
         }
+        // A server without peers has no cluster whose messages its clients could miss.
+        let has_peers = !self.peers.servers.is_empty();
+        self.parts.engine.is_displaced.send_if_modified(|is_displaced| {
+            let now = members[0].conflict.is_some() && (*is_displaced || has_peers);
+            std::mem::replace(is_displaced, now) != now
+        });
         self.set_directory();
         self.parts.published.send_replace(Arc::new(members));
     }

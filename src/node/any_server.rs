@@ -1,5 +1,6 @@
 //! Lets any server take any request. A request whose session is on another server is passed on to that server.
 
+mod backlogs;
 mod polls;
 
 use std::net::SocketAddr;
@@ -12,15 +13,16 @@ use axum::http::header::{ACCEPT_ENCODING, CONTENT_LENGTH};
 use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::{FromFn, Next, from_fn_with_state};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use hyper::upgrade::{OnUpgrade, on as upgrade_of};
 use hyper_util::rt::TokioIo;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 use tower_layer::Layer;
 
+use self::backlogs::{Sessions, close_request};
 use self::polls::Polls;
-use crate::detours::{CLOSE, Detours, STALL_TIME, carry, count_stuck};
+use crate::detours::{Detours, STALL_TIME, carry, count_stuck};
 use crate::ids::RunId;
 use crate::node::Node;
 use crate::router::Router;
@@ -48,8 +50,16 @@ const MAX_HANDSHAKE_BYTES: u64 = 4096;
 /// If the server of a session is gone, the client gets the error for an unknown session, and connects again. Clients of version 2 of
 /// Socket.IO (`EIO=3`) still need sticky sessions: their session id is also the id of their socket, so it cannot name the server. All
 /// clients need sticky sessions while a server of the cluster has no such layer.
+///
+/// The layer also measures the backlog of each client for [`Config::client_memory_bytes`](crate::Config::client_memory_bytes), and answers
+/// Socket.IO requests with 503 while a newer process has taken the id of this server.
 pub fn any_server(node: &Node) -> AnyServer {
-    AnyServer { detours: Arc::clone(node.detours()), polls: Arc::default() }
+    AnyServer {
+        detours: Arc::clone(node.detours()),
+        polls: Arc::default(),
+        sessions: Arc::new(Sessions::new(Arc::clone(&node.engine().backlogs))),
+        is_displaced: node.engine().is_displaced.subscribe(),
+    }
 }
 
 /// The layer of [`any_server`].
@@ -57,6 +67,8 @@ pub fn any_server(node: &Node) -> AnyServer {
 pub struct AnyServer {
     detours: Arc<Detours>,
     polls: Arc<Polls>,
+    sessions: Arc<Sessions>,
+    is_displaced: watch::Receiver<bool>,
 }
 
 type Answer = Pin<Box<dyn Future<Output = Response> + Send>>;
@@ -84,35 +96,27 @@ impl AnyServer {
         if parameter(query, "EIO").is_none() {
             return next.run(request).await;
         }
-        let Some(id) = parameter(query, "sid") else {
-            let is_polling = parameter(query, "transport") == Some("polling");
-            let text = parameter(query, "t").unwrap_or_default().to_owned();
-            if is_polling {
-                // The answer has to be readable here, also with a layer that compresses between this one and that of socketioxide.
-                request.headers_mut().remove(ACCEPT_ENCODING);
-            }
-            let response = next.run(request).await;
-            return if is_polling { self.name_session(response, &text).await } else { response };
-        };
+        if *self.is_displaced.borrow() {
+            return (StatusCode::SERVICE_UNAVAILABLE, "a newer process has the id of this server")
+                .into_response();
+        }
+        let Some(id) = parameter(query, "sid") else { return self.handshake(request, next).await };
         match self.detours.ids.read(id) {
             // Other servers only send requests that name this one, so no request is passed on twice.
             Some((session, owner)) if owner == self.detours.owner() => {
-                let is_poll =
-                    request.method() == Method::GET && parameter(query, "transport") == Some("polling");
+                let is_poll = is_poll(&request);
                 let text = parameter(query, "t").filter(|_| is_poll);
                 let is_repeated = text.is_some_and(|text| self.polls.is_repeated(session, text));
-                if let Some(uri) = with_session(request.uri(), id, session) {
+                let session = session.to_owned();
+                if let Some(uri) = with_session(request.uri(), id, &session) {
                     *request.uri_mut() = uri;
                 }
                 if !is_repeated {
-                    return next.run(request).await;
+                    return self.sessions.serve(session, is_poll, request, next).await;
                 }
                 // The client has to notice that it misses messages, so its session is closed, as by itself.
                 let (head, body) = request.into_parts();
-                let mut close = Request::from_parts(head.clone(), Body::from(CLOSE));
-                *close.method_mut() = Method::POST;
-                close.headers_mut().remove(CONTENT_LENGTH);
-                next.clone().run(close).await;
+                next.clone().run(close_request(head.clone())).await;
                 next.run(Request::from_parts(head, body)).await
             }
             Some((_, owner)) => {
@@ -130,7 +134,8 @@ impl AnyServer {
                 }
             }
             None => {
-                let response = next.run(request).await;
+                let (id, is_poll) = (id.to_owned(), is_poll(&request));
+                let response = self.sessions.serve(id, is_poll, request, next).await;
                 if response.status() == StatusCode::BAD_REQUEST {
                     self.detours.unknown();
                 }
@@ -139,8 +144,33 @@ impl AnyServer {
         }
     }
 
-    /// Adds the name of this server to the session id in the answer to a handshake, `0{"sid":"...",...}`.
-    async fn name_session(&self, response: Response, text: &str) -> Response {
+    /// Begins a session. The adapter finds its backlog in the extensions of the request.
+    async fn handshake(&self, request: Request, next: Next) -> Response {
+        let is_polling = is_poll(&request);
+        let (mut head, body) = request.into_parts();
+        let backlog = self.sessions.all.open();
+        if !is_polling {
+            head.extensions.insert(Arc::clone(&backlog));
+            let response = next.run(Request::from_parts(head, body)).await;
+            if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                self.sessions.all.offer_upgrade(&backlog);
+            }
+            return response;
+        }
+        // The answer has to be readable here, also with a layer that compresses between this one and that of socketioxide.
+        head.headers.remove(ACCEPT_ENCODING);
+        let mut request = Request::from_parts(head.clone(), body);
+        request.extensions_mut().insert(Arc::clone(&backlog));
+        let response = next.clone().run(request).await;
+        let begin = |id: &str| {
+            self.polls.begin(id, parameter(head.uri.query().unwrap_or_default(), "t").unwrap_or_default());
+            self.sessions.begin_polling(id, &backlog, head, next);
+        };
+        self.name_session(response, begin).await
+    }
+
+    /// Adds the name of this server to the session id in the answer to a handshake, `0{"sid":"...",...}`. `begin` gets the plain id.
+    async fn name_session(&self, response: Response, begin: impl FnOnce(&str)) -> Response {
         let length: Option<u64> =
             response.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
         if response.status() != StatusCode::OK || length.is_none_or(|length| length > MAX_HANDSHAKE_BYTES) {
@@ -152,7 +182,7 @@ impl AnyServer {
         };
         let named = std::str::from_utf8(&body).ok().and_then(|body| {
             let (id, rest) = body.strip_prefix(r#"0{"sid":""#)?.split_once('"')?;
-            self.polls.begin(id, text);
+            begin(id);
             Some(format!(r#"0{{"sid":"{}"{rest}"#, self.detours.name(id)))
         });
         if let Some(named) = named {
@@ -192,6 +222,12 @@ async fn detached(
         _ = tell.send(answer);
     });
     answered.await.unwrap_or_else(|_| Err("this server ends".into()))
+}
+
+/// Whether a request begins a session with long-polling, or asks for its messages.
+fn is_poll(request: &Request) -> bool {
+    let query = request.uri().query().unwrap_or_default();
+    request.method() == Method::GET && parameter(query, "transport") == Some("polling")
 }
 
 /// The value of a query parameter, read as in engineioxide.

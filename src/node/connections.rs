@@ -41,6 +41,7 @@ use tokio_util::either::Either;
 pub use self::halves::{Connection, Reader, Writer};
 pub use self::listener::Tracked;
 use crate::detours::{Detours, Stream};
+use crate::engine::Engine;
 use crate::node::Node;
 use crate::peers::peer::count;
 use crate::router::Router;
@@ -65,6 +66,8 @@ pub struct Connections {
     router: Weak<Router>,
     /// Receives the connections that other servers pass on.
     detours: Weak<Detours>,
+    /// Has the backlogs of the clients, and says when this server is displaced.
+    engine: Weak<Engine>,
 }
 
 /// The open connections, the oldest first.
@@ -85,6 +88,7 @@ impl Default for Connections {
             write_timeout: WRITE_TIMEOUT,
             router: Weak::new(),
             detours: Weak::new(),
+            engine: Weak::new(),
         }
     }
 }
@@ -96,10 +100,16 @@ impl Connections {
     }
 
     /// Starts without connections. Clients that read nothing are in the log, and in the metric `roomcast_stuck_clients_total` of
-    /// `node`.
+    /// `node`. The connections also end if a newer process takes the id of `node`, and with [`any_server`](crate::any_server) at
+    /// [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
     pub fn of(node: &Node) -> Self {
         let (router, detours) = (&node.engine().router, node.detours());
-        Self { router: Arc::downgrade(router), detours: Arc::downgrade(detours), ..Self::default() }
+        Self {
+            router: Arc::downgrade(router),
+            detours: Arc::downgrade(detours),
+            engine: Arc::downgrade(node.engine()),
+            ..Self::default()
+        }
     }
 
     /// How long a client may read nothing of what is written to it. Then its connection ends, and the memory of its messages
@@ -114,7 +124,7 @@ impl Connections {
         Self { write_timeout: write_timeout.max(LEAST_TIMEOUT), ..self }
     }
 
-    /// A listener whose connections are tracked here. Cost: about 250 bytes for each connection.
+    /// A listener whose connections are tracked here. Cost: about 270 bytes for each connection.
     ///
     /// If the app uses `ConnectInfo`, add `.tap_io(|_| {})` of `axum::serve::ListenerExt`: axum knows the addresses of its own listeners
     /// only.

@@ -81,6 +81,7 @@ impl NodeBuilder {
         let (engine, gossip, named) = self.engine(&card);
         let _ = engine.load.set(Load::new(Arc::clone(&self.platform)));
         let config = self.config;
+        engine.backlogs.limit.store(config.client_memory_bytes, std::sync::atomic::Ordering::Relaxed);
         if config.memory_bytes < 1 << 20 {
             tracing::warn!(node = %card.id, bytes = config.memory_bytes, "there is very little memory for messages to other servers: see ROOMCAST_MEMORY_BYTES");
         }

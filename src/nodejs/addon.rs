@@ -23,7 +23,7 @@ use roomcast::{ClusterSecret, Emitter, Node, NodeBuilder, cli, settings};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::runtime::Runtime;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
@@ -138,6 +138,7 @@ struct Options {
     secret: Option<String>,
     also_accept: Option<Vec<String>>,
     memory_bytes: Option<usize>,
+    client_memory_bytes: Option<usize>,
     max_namespaces: Option<usize>,
     /// Whether replay is on.
     #[serde(default)]
@@ -170,6 +171,7 @@ fn prepare(options: Options, wake: &Function<'_, (), ()>) -> Result<(NodeBuilder
         ("ROOMCAST_SECRET_FILE", options.secret.is_some()),
         ("ROOMCAST_ALSO_ACCEPT", options.also_accept.is_some()),
         ("ROOMCAST_MEMORY_BYTES", options.memory_bytes.is_some()),
+        ("ROOMCAST_CLIENT_MEMORY_BYTES", options.client_memory_bytes.is_some()),
     ];
     let replaced = replaced.into_iter().filter_map(|(name, is_replaced)| is_replaced.then_some(name));
     let mut builder = NodeBuilder::from_env_without(&replaced.collect::<Vec<_>>()).map_err(failed)?;
@@ -195,6 +197,7 @@ fn prepare(options: Options, wake: &Function<'_, (), ()>) -> Result<(NodeBuilder
     }
     let config = door::config(&mut builder);
     config.memory_bytes = options.memory_bytes.unwrap_or(config.memory_bytes);
+    config.client_memory_bytes = options.client_memory_bytes.unwrap_or(config.client_memory_bytes);
     config.max_namespaces = options.max_namespaces.unwrap_or(config.max_namespaces);
     config.missed.memory_bytes = options.missed_bytes.unwrap_or(config.missed.memory_bytes);
     let wake = wake.build_threadsafe_function::<()>().weak::<true>().build()?;
@@ -260,6 +263,7 @@ impl NativeNode {
         door::ask_event_loop(&node, move || event_loop.ask());
         runtime()?.spawn(give_back(door::memory(&node)));
         runtime()?.spawn(tell_events(node.clone(), Arc::clone(&queue)));
+        runtime()?.spawn(report_displacement(door::displaced(&node), Arc::clone(&queue)));
         if !is_emitter {
             runtime()?.block_on(door::meet(&node)).map_err(failed)?;
         }
@@ -312,6 +316,20 @@ impl NativeNode {
     #[napi]
     pub fn count_unreadable(&self) {
         self.node().iter().for_each(|node| door::count_unreadable(node));
+    }
+
+    /// The most memory for messages that wait for clients, in bytes.
+    #[napi]
+    pub fn backlog_limit(&self) -> Result<f64> {
+        Ok(self.node()?.config().client_memory_bytes as f64)
+    }
+
+    /// Reports the memory of these messages, and the backlog of each client that was disconnected at the limit.
+    #[napi]
+    pub fn report_backlog(&self, bytes: f64, evicted: Vec<f64>) {
+        if let Ok(node) = self.node() {
+            door::report_backlog(node, bytes as usize, evicted.into_iter().map(|bytes| bytes as usize));
+        }
     }
 
     /// Whether a server of version 0.1.0 is there.
@@ -776,5 +794,12 @@ async fn tell_events(node: Node, queue: Arc<Queue>) {
         if let Some((told, is_owed)) = door::told(&id, &event) {
             queue.put(&told.to_string(), &[], is_owed);
         }
+    }
+}
+
+/// Tells JavaScript when a newer process takes the id of this server, and when it gives it up.
+async fn report_displacement(mut is_displaced: watch::Receiver<bool>, queue: Arc<Queue>) {
+    while is_displaced.changed().await.is_ok() {
+        queue.put(&json!({ "displaced": *is_displaced.borrow_and_update() }).to_string(), &[], true);
     }
 }

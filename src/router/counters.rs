@@ -40,6 +40,8 @@ pub(crate) struct Counters {
     pub(crate) client_drops: AtomicU64,
     /// Connections that were closed because their clients did not read.
     pub(crate) stuck_clients: AtomicU64,
+    /// Clients that were disconnected because the messages that wait for clients exceeded their limit.
+    pub(crate) slow_clients: AtomicU64,
     /// Requests of clients that were passed on to the server with their session.
     pub(crate) detours: AtomicU64,
     /// Requests of clients that could not be passed on.

@@ -21,6 +21,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::acks::AckStream;
+use super::backlog::SocketBacklogs;
 use super::members::RoomMembers;
 use super::replay::room_names;
 use super::{InitRes, RoomcastAdapterCtr};
@@ -59,6 +60,7 @@ pub struct RoomcastAdapter<E> {
     pub(super) kind: PayloadKind,
     /// Locked while a socket joins or leaves rooms, so that it changes together with `local`. The replay lock comes before it.
     pub(super) members: Mutex<RoomMembers>,
+    pub(super) backlogs: SocketBacklogs,
     me: OnceLock<Weak<Self>>,
     /// Why the namespace cannot be opened.
     rejected: Option<IdError>,
@@ -239,6 +241,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             }
             tokio::task::yield_now().await;
         }
+        self.backlogs.clean_up();
         let mut members = self.members.lock();
         members.data.retain(|_, data| data.strong_count() > 0);
         members.known.retain(|_, (socket, _)| socket.strong_count() > 0);
@@ -289,6 +292,7 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
             ctr: state.clone(),
             ns,
             kind,
+            backlogs: SocketBacklogs::default(),
             me: OnceLock::new(),
             rejected,
             runtime: Handle::try_current().ok(),

@@ -31,6 +31,7 @@
 mod acks;
 mod adapter;
 mod aliases;
+mod backlog;
 mod drops;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;

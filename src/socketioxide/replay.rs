@@ -66,10 +66,13 @@ impl<E: SocketEmitter> ReplayTarget for Target<E> {
         self.kind
     }
 
-    fn send(&self, event: Value, _: bool) -> bool {
+    fn send(&self, event: Value, is_control: bool) -> bool {
         let Some(adapter) = self.adapter.upgrade() else { return true };
+        if !is_control && !adapter.backlogs.has_room(self.sid) {
+            return false;
+        }
         let packet = Packet::event(adapter.local.path().clone(), event);
-        let sent = adapter.local.broadcast(packet, BroadcastOptions::new(self.sid));
+        let sent = adapter.enqueue(packet, BroadcastOptions::new(self.sid));
         !sent
             .is_err_and(|errors| errors.iter().any(|error| matches!(error, SocketError::InternalChannelFull)))
     }
@@ -135,7 +138,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
                 self.deliver_escaped(&packet, &escaped, opts)
             });
         }
-        self.there_before(late_us, JOIN_GRACE_US, opts, |opts| self.local.broadcast(packet, opts))
+        self.there_before(late_us, JOIN_GRACE_US, opts, |opts| self.enqueue(packet, opts))
     }
 
     /// The event for pages of 0.2.0, if one is here and would take its last argument for an offset.
@@ -186,18 +189,14 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             selected.iter().map(session).collect()
         };
         if newer.is_empty() && !opts.rooms.is_empty() && sessions.iter().all(Option::is_none) {
-            return self.local.broadcast(packet.clone(), opts);
+            return self.enqueue(packet.clone(), opts);
         }
         let mut errors = Vec::new();
         for (sid, session) in selected.into_iter().zip(sessions) {
             let has_joined = !newer.contains(&sid);
             if session.is_none_or(|id| gate.deliver(id, has_joined) == Admission::Plain) && has_joined {
                 errors.extend(
-                    self.local
-                        .broadcast(packet.clone(), BroadcastOptions::new(sid))
-                        .err()
-                        .into_iter()
-                        .flatten(),
+                    self.enqueue(packet.clone(), BroadcastOptions::new(sid)).err().into_iter().flatten(),
                 );
             }
         }
@@ -218,8 +217,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
                 only.add_flag(BroadcastFlags::Volatile);
             }
             errors.extend(
-                self.local
-                    .broadcast(if is_legacy { escaped } else { plain }.clone(), only)
+                self.enqueue(if is_legacy { escaped } else { plain }.clone(), only)
                     .err()
                     .into_iter()
                     .flatten(),

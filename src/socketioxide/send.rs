@@ -107,8 +107,13 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let message = self.message(for_servers.as_ref().unwrap_or(&packet), opts)?;
         let packet = self.escaped_for_legacy(&packet).unwrap_or(packet);
         let mut acks = None;
-        let emit_here =
-            || acks = self.here(opts).map(|here| self.local.broadcast_with_ack(packet, here, timeout).0);
+        let emit_here = || {
+            acks = self.here(opts).map(|here| {
+                self.enqueue_with_ack(packet, here, |packet, here| {
+                    self.local.broadcast_with_ack(packet, here, timeout).0
+                })
+            })
+        };
         let asked = if let Some((ask, payload)) = message {
             let timeout = timeout.unwrap_or_else(|| self.local.ack_timeout());
             Some(self.ctr.engine.ask_after(emit_here, ask, Some(timeout), &payload)?)

@@ -221,7 +221,9 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
                     self.escaped_for_legacy(&packet).filter(|_| !self.ctr.engine.replay.has_legacy_peer());
                 let packet = escaped.unwrap_or(packet);
                 // The packet is sent at once, in order with broadcasts. A task collects the acknowledgements.
-                let (acks, _) = self.local.broadcast_with_ack(packet, opts, head.timeout());
+                let (acks, _) = self.enqueue_with_ack(packet, opts, |packet, opts| {
+                    self.local.broadcast_with_ack(packet, opts, head.timeout())
+                });
                 reply.spawn(answer_all(AfterPause::new(acks, self.ctr.run_time()), reply.clone()));
             }
             Op::Join => self.join_selected(opts, &names(), request.since_us),

@@ -16,7 +16,9 @@ use ::socketioxide::{ParserError, SendError, SocketError};
 use bytes::Bytes;
 use serde::Serialize;
 use socketioxide_core::Value;
-use socketioxide_core::adapter::{Room, RoomParam};
+use socketioxide_core::adapter::{BroadcastOptions, Room, RoomParam};
+use socketioxide_core::packet::Packet;
+use socketioxide_core::parser::Parse;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -24,6 +26,7 @@ use super::adapter::adapter_behind;
 use super::members::Connection;
 use super::replay::room_names;
 use crate::engine::DataError;
+use crate::engine::backlog::Backlog;
 use crate::engine::replay::{Incomplete, Session};
 use crate::native::EmitError;
 use crate::tasks;
@@ -52,7 +55,15 @@ impl<A: Adapter> SocketRef<A> {
     /// `timeout(..)`, socketioxide emits the event itself, and does not check the name.
     pub fn emit<T: ?Sized + Serialize>(&self, event: impl AsRef<str>, data: &T) -> Result<(), SendError> {
         check_name(event.as_ref())?;
-        self.socket.emit(event, data)
+        let is_charged = self.connected() && self.backlog().is_some();
+        let Some(adapter) = is_charged.then(|| self.adapter()).flatten() else {
+            return self.socket.emit(event, data);
+        };
+        // Only the encoded event has a size.
+        let event = adapter.local.parser().encode_value(data, Some(event.as_ref()))?;
+        let queued = adapter
+            .enqueue(Packet::event(adapter.local.path().clone(), event), BroadcastOptions::new(self.id));
+        queued.err().and_then(|mut errors| errors.pop()).map_or(Ok(()), |error| Err(SendError::Socket(error)))
     }
 
     /// Emits an event to the client, which acknowledges it.
@@ -213,6 +224,10 @@ impl<A: Adapter> SocketRef<A> {
     /// disconnects. Replaces the entries of an earlier socket with the same id.
     fn seen_connecting(&self, socket: &Arc<Socket<A>>, auth: Option<&Value>) {
         let Some(adapter) = self.adapter() else { return };
+        if let Some(backlog) = self.backlog() {
+            let socket: Weak<Socket<A>> = Arc::downgrade(socket);
+            adapter.backlogs.add(self.id, backlog, socket);
+        }
         self.begin_replay(&adapter, socket, auth);
         let now_us = adapter.ctr.engine.router.rooms.now_us();
         let mut members = adapter.members.lock();
@@ -269,6 +284,11 @@ impl<A: Adapter> SocketRef<A> {
         let own = ptr::from_ref::<Socket<A>>(&self.socket);
         let is_other = |(newest, _): &(Weak<dyn Connection>, bool)| !ptr::addr_eq(newest.as_ptr(), own);
         !self.connected() && adapter.members.lock().known.get(&self.id).is_some_and(is_other)
+    }
+
+    /// The backlog that the layer `any_server` has given the session.
+    fn backlog(&self) -> Option<&Arc<Backlog>> {
+        self.req_parts().extensions.get()
     }
 
     /// The adapter. `None` if it is another type of adapter, or if the namespace is closed.

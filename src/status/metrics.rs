@@ -26,6 +26,8 @@ const SERVER: &[Plain<Report>] = &[
     ("outbox_memory_bytes", "The memory that messages for other servers take, each counted once", |r| r.memory.used as f64),
     ("recent_bytes", "The part of this memory that is kept for clients whose join is still on its way", |r| r.memory.recent as f64),
     ("missed_bytes", "Bytes held in the replay log", |r| r.memory.missed as f64),
+    ("client_backlog_bytes", "Bytes of messages that wait for slow clients, each counted once", |r| r.memory.clients as f64),
+    ("client_backlog_limit_bytes", "The limit of this backlog, at which the slowest client is disconnected", |r| r.memory.clients_limit as f64),
     ("gossip_digest_nodes", "Incarnations of servers that each gossip message lists", |r| r.gossip_nodes as f64),
 ];
 

@@ -166,6 +166,12 @@ pub struct MemoryReport {
     /// The memory of messages for clients that come back: [`Config::missed`](crate::Config). It does not count for `used`.
     #[serde(default)]
     pub missed: u64,
+    /// The memory of messages that wait for slow clients. It does not count for `used`.
+    #[serde(default)]
+    pub clients: u64,
+    /// The upper limit of `clients`: [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
+    #[serde(default)]
+    pub clients_limit: u64,
 }
 
 /// A counter: its name in the report, its help text in the metric `roomcast_NAME_total`, and its value.
@@ -177,6 +183,7 @@ pub(super) const COUNTERS: &[Counter] = &[
     ("delivered", "Messages of other servers that were delivered to clients here", |c| get(&c.delivered)),
     ("client_drops", "Messages that clients here did not get, because their buffers were full or Node.js was too slow", |c| get(&c.client_drops)),
     ("stuck_clients", "Connections that were closed because the client did not read what was sent to it", |c| get(&c.stuck_clients)),
+    ("slow_clients", "Clients that were disconnected because the backlog of all clients exceeded its limit", |c| get(&c.slow_clients)),
     ("redis_orders", "Messages of emitters for Redis that were passed to the cluster", |c| get(&c.orders)),
     ("redis_orders_refused", "Messages of emitters for Redis that no client got, because they could not be read or a server was not ready", |c| get(&c.orders_refused)),
     ("detours", "Requests of clients that were passed on to the server that has their session; a WebSocket counts once", |c| get(&c.detours)),
@@ -235,6 +242,8 @@ impl Report {
                 missed: node.engine().replay.bytes() as u64,
                 #[cfg(not(feature = "events"))]
                 missed: 0,
+                clients: node.engine().backlogs.bytes.load(Ordering::Relaxed) as u64,
+                clients_limit: node.config().client_memory_bytes as u64,
             },
             requests_asked: asked as u64,
             requests_answering: answering as u64,

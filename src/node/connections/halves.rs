@@ -2,6 +2,7 @@
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf, ReadHalf, WriteHalf};
@@ -11,6 +12,7 @@ use tokio_util::either::Either;
 
 use super::Connections;
 use crate::detours::Stream;
+use crate::engine::backlog::Backlog;
 
 /// The timeout consists of this many parts. A part does not count if this process was paused in it.
 const PARTS: u32 = 4;
@@ -27,8 +29,14 @@ pub(super) fn split<I: AsyncRead + AsyncWrite>(
 ) -> Connection<I> {
     let (reader, writer) = tokio::io::split(io);
     let reader = Reader { io: reader, closing: Some(closing), number, connections: connections.clone() };
-    let writer =
-        Writer { io: writer, waiting: None, is_over: false, number, connections: connections.clone() };
+    let writer = Writer {
+        io: writer,
+        waiting: None,
+        is_over: false,
+        backlog: None,
+        number,
+        connections: connections.clone(),
+    };
     tokio::io::join(reader, writer)
 }
 
@@ -74,6 +82,8 @@ pub struct Writer<I> {
     waiting: Option<(Pin<Box<Sleep>>, u32)>,
     /// Whether a call has failed.
     is_over: bool,
+    /// The session, if this connection is its WebSocket.
+    backlog: Option<Arc<Backlog>>,
     number: u64,
     connections: Connections,
 }
@@ -92,10 +102,22 @@ impl<I: AsyncWrite> Writer<I> {
         if self.is_over {
             return Poll::Ready(Ok(discarded));
         }
+        if self.backlog.as_ref().is_some_and(|backlog| backlog.is_evicted()) {
+            self.is_over = true;
+            // Dropping the closer wakes the reader, which then ends.
+            self.connections.open.lock().closers.remove(&self.number);
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         if let Poll::Ready(result) = poll(Pin::new(&mut self.io), cx) {
             self.waiting = None;
             self.is_over = result.is_err();
+            if let Some(backlog) = &self.backlog {
+                backlog.set_ready();
+            }
             return Poll::Ready(result);
+        }
+        if let Some(backlog) = &self.backlog {
+            backlog.set_behind(Some(cx.waker()));
         }
         let part = self.connections.write_timeout / PARTS;
         let (timer, parts) = self.waiting.get_or_insert_with(|| (Box::pin(sleep(part)), 0));
@@ -112,11 +134,24 @@ impl<I: AsyncWrite> Writer<I> {
         }
         Poll::Pending
     }
+
+    /// Credits written bytes to the backlog of the session. `start` is the beginning of what was to be written.
+    fn credit(&mut self, start: &[u8], written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        match (&self.backlog, &written) {
+            (Some(backlog), Poll::Ready(Ok(bytes))) => backlog.credit(*bytes),
+            (None, _) if start.starts_with(b"HTTP/1.1 101") => {
+                self.backlog = self.connections.engine.upgrade().and_then(|it| it.backlogs.take_upgrade());
+            }
+            _ => {}
+        }
+        written
+    }
 }
 
 impl<I: AsyncWrite> AsyncWrite for Writer<I> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.call(cx, buf.len(), |io, cx| io.poll_write(cx, buf))
+        let written = self.call(cx, buf.len(), |io, cx| io.poll_write(cx, buf));
+        self.credit(buf, written)
     }
 
     fn poll_write_vectored(
@@ -125,7 +160,8 @@ impl<I: AsyncWrite> AsyncWrite for Writer<I> {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let len = bufs.iter().map(|buf| buf.len()).sum();
-        self.call(cx, len, |io, cx| io.poll_write_vectored(cx, bufs))
+        let written = self.call(cx, len, |io, cx| io.poll_write_vectored(cx, bufs));
+        self.credit(bufs.first().map_or(&[], |first| first), written)
     }
 
     fn is_write_vectored(&self) -> bool {

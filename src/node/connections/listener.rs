@@ -27,6 +27,7 @@ pub struct Tracked<L> {
     /// Connections that other servers pass on, with the addresses of the clients.
     detours: Option<mpsc::Receiver<(Stream, SocketAddr)>>,
     closed: watch::Receiver<bool>,
+    is_displaced: Option<watch::Receiver<bool>>,
     connections: Connections,
 }
 
@@ -36,6 +37,7 @@ impl<L> Tracked<L> {
             listener: Some(listener),
             detours: connections.detours.upgrade().map(|detours| detours.listen()),
             closed: connections.closed.subscribe(),
+            is_displaced: connections.engine.upgrade().map(|engine| engine.is_displaced.subscribe()),
             connections: connections.clone(),
         }
     }
@@ -48,7 +50,15 @@ impl<L: Listener> Listener for Tracked<L> {
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
         loop {
             let (listener, detours, closed) = (&mut self.listener, &mut self.detours, &mut self.closed);
+            let displaced = async {
+                let is_displaced = self.is_displaced.as_mut()?;
+                is_displaced.changed().await.ok()?;
+                Some(*is_displaced.borrow())
+            };
             tokio::select! {
+                Some(is_displaced) = displaced => {
+                    self.connections.close(if is_displaced { usize::MAX } else { 0 });
+                }
                 () = async { drop(closed.wait_for(|closed| *closed).await) }, if listener.is_some() => {
                     self.listener = None;
                 }

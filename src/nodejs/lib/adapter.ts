@@ -106,6 +106,7 @@ export class RoomcastAdapter extends ServingAdapter {
         this.node.warnings.warn("closed", `clients of ${this.nsp.name} get nothing from other servers: this namespace was closed`);
       }
       joinWrites(this.nsp.server.engine);
+      this.node.backlogs.watch(this.nsp.server.engine);
       this.joins.add(id, id, this.native?.setClients(this.sids.size) ?? 0);
       const socket = this.socket(id);
       if (socket) {

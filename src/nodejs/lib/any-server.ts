@@ -352,13 +352,13 @@ class Entrance {
   }
 }
 
-/** Makes a Socket.IO server refuse new clients, until its HTTP server listens again. */
-export function refuseClients({ engine, httpServer }: any): void {
+/** Makes a Socket.IO server refuse new clients, until its HTTP server listens again or the result is called. */
+export function refuseClients({ engine, httpServer }: any): () => void {
   const { allowRequest } = engine.opts;
   // First, so that the original function is restored last if this is called twice.
   httpServer?.prependOnceListener("listening", () => (engine.opts.allowRequest = allowRequest));
   const reason = "the server is closing";
-  engine.opts.allowRequest = (req: any, answer: unknown) => {
+  const refuse = (req: any, answer: unknown): unknown => {
     if (typeof answer !== "function") {
       // `@socket.io/bun-engine` also asks about the requests of open sessions, and waits for a promise.
       return new URL(req.url).searchParams.has("sid") ? Promise.resolve() : Promise.reject(reason);
@@ -379,6 +379,13 @@ export function refuseClients({ engine, httpServer }: any): void {
     }
     // As engine.io does.
     engine.emit("connection_error", { req, code: 4, message: "Forbidden", context: { message: reason } });
+  };
+  engine.opts.allowRequest = refuse;
+  return () => {
+    // Otherwise a later call refuses clients for its own reason.
+    if (engine.opts.allowRequest === refuse) {
+      engine.opts.allowRequest = allowRequest;
+    }
   };
 }
 

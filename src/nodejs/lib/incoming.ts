@@ -78,6 +78,8 @@ export class Incoming {
       node.receivers.get(head.receiver)?.replay.session(head.client)?.open(head.opened);
     } else if (head.event) {
       node.happened(head);
+    } else if (head.displaced !== undefined) {
+      node.displacement.set(head.displaced, Array.from(node.receivers.values(), ({ nsp }) => nsp.server));
     } else if (head.detour) {
       node.anyServer?.detours.open.get(head.detour)?.(head, payload);
     } else if (head.socket !== undefined) {

@@ -59,6 +59,8 @@ export interface NativeNode {
   takeRequests(): void;
   take(memory: Buffer): number;
   countUnreadable(): void;
+  backlogLimit(): number;
+  reportBacklog(bytes: number, evicted: number[]): void;
   hasOlder(): boolean;
   open(namespace: string, server: string, receiver: number, isBinary: boolean, keeps: boolean): NativeNamespace;
   whyNotReady(): string | null;

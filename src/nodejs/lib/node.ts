@@ -5,6 +5,8 @@ import { EventEmitter } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import debugModule from "debug";
 import { AnyServer } from "./any-server";
+import { Backlogs } from "./backlog";
+import { Displacement } from "./displacement";
 import { Incoming } from "./incoming";
 import { start, type NativeNode, type NativeNamespace } from "./native";
 import { type OwnOptions, type RoomcastOptions, readOptions } from "./options";
@@ -119,6 +121,10 @@ export class Node extends EventEmitter {
   hasLeft = false;
   /** @internal None when it is switched off. */
   readonly anyServer: AnyServer | undefined;
+  /** @internal */
+  readonly backlogs: Backlogs;
+  /** @internal */
+  readonly displacement = new Displacement(callUser);
 
   /**
    * Starts it, and waits until it has met the other servers: some milliseconds, or half a second where none answers. Throws when it cannot
@@ -145,6 +151,7 @@ export class Node extends EventEmitter {
       watchPauses();
     }
     this.anyServer = anyServer && !isEmitter ? new AnyServer(this.engine) : undefined;
+    this.backlogs = new Backlogs(this.engine, callUser);
     this.id = this.engine.id();
     this.firstAddress = this.engine.address();
     debug("%s listens on %s", this.id, this.firstAddress);

@@ -43,6 +43,12 @@ export interface RoomcastOptions {
    */
   memoryBytes?: number | undefined;
   /**
+   * The memory for messages that wait for slow clients, for all clients together, in bytes. At the limit, the client with the longest backlog
+   * is disconnected, and reconnects by itself. `ROOMCAST_CLIENT_MEMORY_BYTES`
+   * @default 67108864
+   */
+  clientMemoryBytes?: number | undefined;
+  /**
    * The memory for messages from other servers that wait for the event loop, in bytes. What comes when it is used up is lost,
    * and reported.
    * @default 67108864
@@ -124,6 +130,7 @@ const OPTIONS: Record<keyof RoomcastOptions, Kind> = {
   secret: TEXT,
   alsoAccept: TEXTS,
   memoryBytes: BYTES,
+  clientMemoryBytes: BYTES,
   queueBytes: BYTES,
   requestsTimeout: NUMBER,
   partialSockets: BOOLEAN,

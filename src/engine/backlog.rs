@@ -1,0 +1,405 @@
+//! Bounds the memory of messages that wait for slow clients.
+//!
+//! socketioxide limits the number of messages in a client's queue, and does not show the queue. So each session has a [`Backlog`] that
+//! mirrors it: the adapter charges a message before it queues it, and the transport credits the bytes that it has written. A message to
+//! several clients has one [`Lease`], so it counts once, until the last of them has got it.
+//!
+//! Invariant: a message is never charged with more bytes than its transport credits. Uncounted packets and framing therefore only make a
+//! backlog look shorter, and a client that reads everything always returns to zero.
+
+use std::collections::VecDeque;
+use std::hash::Hash;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::task::Waker;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task;
+use tokio::time::Instant;
+
+use crate::hash::HashMap;
+use crate::peers::peer::count;
+use crate::router::Router;
+use crate::router::counters::Warning;
+
+/// The memory of a queued message beside its payload, in bytes.
+const OVERHEAD_BYTES: usize = 128;
+/// While no client is behind, smaller messages are not charged. That keeps the accounting out of most broadcasts.
+const SMALL_BYTES: usize = 1024;
+/// A transport that has waited for messages this long has an empty queue, whatever was charged.
+const IDLE_TIME: Duration = Duration::from_secs(1);
+
+/// The backlogs of all clients of this server.
+pub(crate) struct Backlogs {
+    router: Weak<Router>,
+    /// [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
+    pub(crate) limit: AtomicUsize,
+    /// The bytes of all leases.
+    pub(crate) bytes: AtomicUsize,
+    /// The number of transports that cannot take a message now.
+    behind: AtomicUsize,
+    all: Mutex<WeakMap<usize>>,
+    /// The sessions whose WebSocket a task is about to accept.
+    upgrades: Mutex<WeakMap<task::Id>>,
+    warning: Warning,
+}
+
+/// The memory of one message, for all its recipients.
+pub(crate) struct Lease {
+    all: Arc<Backlogs>,
+    bytes: usize,
+}
+
+/// The messages that wait for the client of one Engine.IO session.
+pub(crate) struct Backlog {
+    all: Arc<Backlogs>,
+    queue: Mutex<Queue>,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// The unwritten bytes of each message. The first message of an idle client has no lease: it goes straight to the transport.
+    messages: VecDeque<(usize, Option<Arc<Lease>>)>,
+    bytes: usize,
+    /// Since when the transport waits for messages. `None` while it is behind.
+    ready_since: Option<Instant>,
+    /// Whether the transport credits what it writes. Otherwise nothing is charged.
+    is_observed: bool,
+    is_evicted: bool,
+    /// The writer of a WebSocket, which closes its connection after an eviction.
+    writer: Option<Waker>,
+    /// Closes a session with long-polling.
+    close: Option<Box<dyn FnOnce() + Send>>,
+}
+
+/// Backlogs by a key. Those of ended sessions are removed whenever the map has doubled.
+pub(crate) struct WeakMap<K> {
+    entries: HashMap<K, Weak<Backlog>>,
+    pruned_len: usize,
+}
+
+impl Backlogs {
+    pub(super) fn new(router: &Arc<Router>) -> Arc<Self> {
+        let (bytes, behind, all, upgrades, warning) = Default::default();
+        let (router, limit) = (Arc::downgrade(router), AtomicUsize::new(usize::MAX));
+        Arc::new(Self { router, limit, bytes, behind, all, upgrades, warning })
+    }
+
+    /// The backlog of a new session. It counts once its transport is [observed](Backlog::set_observed).
+    pub(crate) fn open(self: &Arc<Self>) -> Arc<Backlog> {
+        let queue = Mutex::new(Queue { ready_since: Some(Instant::now()), ..Queue::default() });
+        let backlog = Arc::new(Backlog { all: Arc::clone(self), queue });
+        self.all.lock().insert(Arc::as_ptr(&backlog).addr(), &backlog);
+        backlog
+    }
+
+    /// The current task has accepted a WebSocket for a session. hyper writes the response in the same task, which is how the writer of
+    /// the connection [finds](Self::take_upgrade) the session.
+    pub(crate) fn offer_upgrade(&self, backlog: &Arc<Backlog>) {
+        backlog.set_observed(false);
+        if let Some(task) = task::try_id() {
+            self.upgrades.lock().insert(task, backlog);
+        }
+    }
+
+    pub(crate) fn take_upgrade(&self) -> Option<Arc<Backlog>> {
+        let backlog = self.upgrades.lock().entries.remove(&task::try_id()?)?.upgrade()?;
+        backlog.set_observed(true);
+        Some(backlog)
+    }
+
+    /// The lease for a message with this payload. `None` if it need not be charged.
+    pub(crate) fn lease(self: &Arc<Self>, bytes: usize) -> Option<Arc<Lease>> {
+        if bytes < SMALL_BYTES && self.behind.load(Ordering::Relaxed) == 0 {
+            return None;
+        }
+        self.bytes.fetch_add(bytes + OVERHEAD_BYTES, Ordering::Relaxed);
+        Some(Arc::new(Lease { all: Arc::clone(self), bytes }))
+    }
+
+    /// Above the limit, disconnects the clients that are behind, the longest backlog first, until the rest fits.
+    pub(crate) fn enforce(&self) {
+        let is_over = || self.bytes.load(Ordering::Relaxed) > self.limit.load(Ordering::Relaxed);
+        if !is_over() {
+            return;
+        }
+        let all: Vec<_> = self.all.lock().entries.values().filter_map(Weak::upgrade).collect();
+        let mut behind: Vec<_> = all.iter().filter_map(|it| Some((it.bytes_behind()?, it))).collect();
+        behind.sort_unstable_by_key(|(bytes, _)| *bytes);
+        while let Some((bytes, worst)) = behind.pop().filter(|_| is_over()) {
+            if worst.evict() {
+                self.count_eviction(bytes);
+            }
+        }
+    }
+
+    /// Counts and logs a client that was disconnected with a backlog of `bytes`.
+    pub(crate) fn count_eviction(&self, bytes: usize) {
+        let Some(router) = self.router.upgrade() else { return };
+        count(&router.counters.slow_clients, 1);
+        if self.warning.is_due() {
+            tracing::warn!(node = %router.id, bytes, limit = self.limit.load(Ordering::Relaxed),
+                "disconnected the client with the longest backlog: the messages that wait for clients exceed ROOMCAST_CLIENT_MEMORY_BYTES");
+        }
+    }
+}
+
+impl Backlog {
+    /// Adds a message that is about to be queued for the client.
+    pub(crate) fn charge(&self, lease: &Arc<Lease>) {
+        let mut queue = self.queue.lock();
+        if !queue.is_observed || queue.is_evicted {
+            return;
+        }
+        queue.clear_if_idle();
+        let is_next = queue.messages.is_empty() && queue.ready_since.is_some();
+        if is_next {
+            queue.ready_since = Some(Instant::now());
+        }
+        queue.bytes += lease.bytes;
+        queue.messages.push_back((lease.bytes, (!is_next).then(|| Arc::clone(lease))));
+    }
+
+    /// Takes back a charge, because the queue of the client was full.
+    pub(crate) fn refund(&self, lease: &Arc<Lease>) {
+        let mut queue = self.queue.lock();
+        let is_it = |(_, other): &(_, Option<_>)| other.as_ref().is_some_and(|it| Arc::ptr_eq(it, lease));
+        if let Some((bytes, _)) =
+            queue.messages.iter().rposition(is_it).and_then(|at| queue.messages.remove(at))
+        {
+            queue.bytes -= bytes;
+        }
+    }
+
+    /// Credits bytes that the transport has written.
+    pub(crate) fn credit(&self, mut bytes: usize) {
+        let mut queue = self.queue.lock();
+        queue.bytes = queue.bytes.saturating_sub(bytes);
+        while let Some((rest, _)) = queue.messages.front_mut() {
+            if *rest > bytes {
+                *rest -= bytes;
+                return;
+            }
+            bytes -= *rest;
+            queue.messages.pop_front();
+        }
+        queue.messages.shrink_to(4);
+    }
+
+    /// Whether a message that can also wait in the replay log may be queued now. Replay never takes the server beyond half of the limit, so
+    /// it slows its clients down instead of having them disconnected.
+    pub(crate) fn has_room(&self) -> bool {
+        let (mut queue, limit) = (self.queue.lock(), self.all.limit.load(Ordering::Relaxed));
+        queue.clear_if_idle();
+        queue.messages.is_empty()
+            || (queue.bytes < limit / 4 && self.all.bytes.load(Ordering::Relaxed) < limit / 2)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue.lock().messages.is_empty()
+    }
+
+    pub(crate) fn is_evicted(&self) -> bool {
+        self.queue.lock().is_evicted
+    }
+
+    pub(crate) fn set_observed(&self, is_observed: bool) {
+        let mut queue = self.queue.lock();
+        queue.is_observed = is_observed;
+        queue.clear();
+    }
+
+    /// The transport can take a message: its last write has succeeded, or a poll waits.
+    pub(crate) fn set_ready(&self) {
+        if self.queue.lock().ready_since.replace(Instant::now()).is_none() {
+            self.all.behind.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// The transport cannot take a message. An eviction wakes the `writer`.
+    pub(crate) fn set_behind(&self, writer: Option<&Waker>) {
+        let mut queue = self.queue.lock();
+        if let Some(writer) = writer {
+            queue.writer = Some(writer.clone());
+        }
+        if queue.ready_since.take().is_some() {
+            self.all.behind.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Sets how an eviction closes a session with long-polling. `close` must not wait.
+    pub(crate) fn on_eviction(&self, close: impl FnOnce() + Send + 'static) {
+        self.queue.lock().close = Some(Box::new(close));
+    }
+
+    /// The length of the backlog, if the client is behind and holds a lease.
+    fn bytes_behind(&self) -> Option<usize> {
+        let mut queue = self.queue.lock();
+        queue.clear_if_idle();
+        let has_lease = queue.messages.back().is_some_and(|(_, lease)| lease.is_some());
+        (queue.ready_since.is_none() && has_lease).then_some(queue.bytes)
+    }
+
+    /// Returns false if another thread was first.
+    fn evict(&self) -> bool {
+        let mut queue = self.queue.lock();
+        let is_first = !std::mem::replace(&mut queue.is_evicted, true);
+        queue.clear();
+        let (writer, close) = (queue.writer.take(), queue.close.take());
+        drop(queue);
+        if let Some(writer) = writer {
+            writer.wake();
+        }
+        if let Some(close) = close {
+            close();
+        }
+        is_first
+    }
+}
+
+impl Queue {
+    fn clear(&mut self) {
+        (self.messages, self.bytes) = (VecDeque::new(), 0);
+    }
+
+    /// Drops charges for messages that never reached the queue, for example because the client left the room in that moment.
+    fn clear_if_idle(&mut self) {
+        if !self.messages.is_empty() && self.ready_since.is_some_and(|since| since.elapsed() > IDLE_TIME) {
+            self.clear();
+        }
+    }
+}
+
+impl Drop for Backlog {
+    fn drop(&mut self) {
+        self.set_ready();
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.all.bytes.fetch_sub(self.bytes + OVERHEAD_BYTES, Ordering::Relaxed);
+    }
+}
+
+impl std::fmt::Debug for Backlog {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Backlog").finish_non_exhaustive()
+    }
+}
+
+impl<K> Default for WeakMap<K> {
+    fn default() -> Self {
+        Self { entries: HashMap::default(), pruned_len: 0 }
+    }
+}
+
+impl<K: Hash + Eq> WeakMap<K> {
+    pub(crate) fn insert(&mut self, key: K, backlog: &Arc<Backlog>) {
+        if self.entries.len() > 2 * self.pruned_len + 16 {
+            self.entries.retain(|_, backlog| backlog.strong_count() > 0);
+            self.pruned_len = self.entries.len();
+        }
+        self.entries.insert(key, Arc::downgrade(backlog));
+    }
+
+    pub(crate) fn get(&self, key: &K) -> Option<Arc<Backlog>> {
+        self.entries.get(key)?.upgrade()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::Engine;
+
+    const MESSAGE: usize = 10_000;
+
+    /// A server with room for ten messages.
+    fn server() -> Arc<Engine> {
+        let engine = crate::engine::tests::server("a", 100, 100);
+        engine.backlogs.limit.store(10 * (MESSAGE + OVERHEAD_BYTES), Ordering::Relaxed);
+        engine
+    }
+
+    fn client(all: &Arc<Backlogs>, is_behind: bool) -> Arc<Backlog> {
+        let backlog = all.open();
+        backlog.set_observed(true);
+        if is_behind {
+            backlog.set_behind(None);
+        }
+        backlog
+    }
+
+    fn send(times: usize, clients: &[&Arc<Backlog>]) {
+        let all = &clients[0].all;
+        for _ in 0..times {
+            let lease = all.lease(MESSAGE).unwrap();
+            clients.iter().for_each(|client| client.charge(&lease));
+            drop(lease);
+            all.enforce();
+        }
+    }
+
+    fn held(all: &Backlogs) -> usize {
+        all.bytes.load(Ordering::Relaxed) / (MESSAGE + OVERHEAD_BYTES)
+    }
+
+    #[tokio::test]
+    async fn a_message_counts_once_until_its_last_recipient_has_it() {
+        let all = &server().backlogs;
+        let [a, b] = [(); 2].map(|()| client(all, true));
+        send(10, &[&a, &b]);
+        a.credit(20 * MESSAGE);
+        b.credit(3 * MESSAGE - 1);
+        assert_eq!((held(all), a.is_empty(), b.is_evicted()), (8, true, false));
+        drop(b);
+        assert_eq!((held(all), all.behind.load(Ordering::Relaxed)), (0, 1));
+    }
+
+    #[tokio::test]
+    async fn the_limit_is_for_all_clients_and_evicts_the_longest_backlog() {
+        let engine = server();
+        let all = &engine.backlogs;
+        let [short, long, newest] = [(); 3].map(|()| client(all, true));
+        send(3, &[&short]);
+        send(6, &[&long]);
+        send(2, &[&newest]);
+        assert_eq!([&short, &long, &newest].map(|it| it.is_evicted()), [false, true, false]);
+        assert_eq!((held(all), engine.router.counters.slow_clients.load(Ordering::Relaxed)), (5, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_keeps_up_is_not_evicted_and_stale_charges_expire() {
+        let all = &server().backlogs;
+        let (ready, unobserved) = (client(all, false), all.open());
+        unobserved.set_behind(None);
+        send(20, &[&ready, &unobserved]);
+        assert!(!ready.is_evicted() && !unobserved.is_evicted() && !ready.has_room());
+        tokio::time::advance(2 * IDLE_TIME).await;
+        assert!(ready.has_room() && held(all) == 0);
+    }
+
+    #[tokio::test]
+    async fn replay_waits_below_the_limit_but_never_for_other_clients_alone() {
+        let all = &server().backlogs;
+        let [paused, slow, idle] = [true, true, false].map(|is_behind| client(all, is_behind));
+        send(1, &[&slow]);
+        assert!(slow.has_room());
+        send(8, &[&paused]);
+        assert_eq!([&paused, &slow, &idle].map(|it| it.has_room()), [false, false, true]);
+    }
+
+    #[tokio::test]
+    async fn a_refund_frees_the_message_and_small_ones_count_only_while_a_client_is_behind() {
+        let all = &server().backlogs;
+        assert!(all.lease(100).is_none());
+        let full = client(all, true);
+        let lease = all.lease(100).unwrap();
+        full.charge(&lease);
+        full.refund(&lease);
+        drop(lease);
+        assert!(full.is_empty() && all.bytes.load(Ordering::Relaxed) == 0);
+    }
+}

@@ -1,0 +1,154 @@
+// Bounds the memory of messages that wait for slow clients: at the limit, the client with the longest backlog is disconnected.
+//
+// engine.io keeps what a transport cannot take in `writeBuffer`, without a limit. A transport can only fall behind after a flush, so only
+// the connections that have flushed recently are measured, and a message costs nothing but one entry in a map.
+
+import type { NativeNode } from "./native";
+
+/** The shortest pause between two measurements, in milliseconds. */
+const PAUSE_MS = 50;
+/** A pause is at least this many times as long as the measurement before it. */
+const PAUSE_FACTOR = 20;
+/** The memory of a queued packet beside its data, in bytes. */
+const PACKET_BYTES = 96;
+
+/** A packet of engine.io. All recipients of a broadcast share its `options`, and its data if that is binary. */
+interface Packet {
+  data?: string | ArrayBufferView | ArrayBuffer;
+  options?: { wsPreEncodedFrame?: object };
+}
+
+/** A socket of engine.io. */
+interface Connection {
+  readyState: string;
+  writeBuffer: Packet[];
+  transport: { name: string; writable: boolean; socket?: { terminate?(): void } };
+  close(discard: boolean): unknown;
+}
+
+interface Engine {
+  on(event: "flush", listener: (connection: Connection, packets: Packet[]) => void): unknown;
+}
+
+/** The messages that wait for one client. */
+interface Backlog extends Size {
+  connection: Connection;
+  /** Whether the same flush was unfinished at the previous measurement. Otherwise the client may only be busy with a burst. */
+  isStalled: boolean;
+}
+
+interface Size {
+  /** All bytes, and those that no other client shares. */
+  bytes: number;
+  ownBytes: number;
+  shared: Shared[];
+}
+
+/** Data that may wait for several clients. */
+interface Shared {
+  bytes: number;
+  holders: number;
+}
+
+export class Backlogs {
+  private readonly engines = new WeakSet<Engine>();
+  /** The connections that may be behind, each with the packets of its last flush. */
+  private readonly flushed = new Map<Connection, Packet[]>();
+  /** The flushes that a measurement has found unfinished. */
+  private readonly unfinished = new WeakSet<Packet[]>();
+  private readonly limit: number;
+  private isScheduled = false;
+
+  constructor(
+    private readonly native: NativeNode,
+    /** Runs code that can call listeners of the application. */
+    private readonly callUser: (code: () => void) => void,
+  ) {
+    this.limit = native.backlogLimit();
+  }
+
+  /** Adds the clients of a server of engine.io. */
+  watch(engine: Engine | undefined): void {
+    if (!engine || this.engines.has(engine)) {
+      return;
+    }
+    this.engines.add(engine);
+    engine.on("flush", (connection, packets) => {
+      this.flushed.set(connection, packets);
+      this.schedule(PAUSE_MS);
+    });
+  }
+
+  private schedule(pauseMs: number): void {
+    if (!this.isScheduled) {
+      this.isScheduled = true;
+      setTimeout(() => this.enforce(), pauseMs).unref();
+    }
+  }
+
+  private enforce(): void {
+    const began = performance.now();
+    const shared = new Map<object, Shared>();
+    const backlogs: Backlog[] = [];
+    for (const [connection, sent] of this.flushed) {
+      if (connection.readyState === "closed" || connection.transport.writable) {
+        this.flushed.delete(connection);
+      } else {
+        backlogs.push({ ...measure(connection, sent, shared), connection, isStalled: this.unfinished.has(sent) });
+        this.unfinished.add(sent);
+      }
+    }
+    let total = backlogs.reduce((sum, { ownBytes }) => sum + ownBytes, 0);
+    shared.forEach(({ bytes }) => (total += bytes));
+    const evicted: number[] = [];
+    for (const backlog of total > this.limit ? backlogs.filter(({ isStalled }) => isStalled).sort((a, b) => b.bytes - a.bytes) : []) {
+      if (total <= this.limit) {
+        break;
+      }
+      total -= backlog.shared.reduce((freed, part) => freed + (--part.holders === 0 ? part.bytes : 0), backlog.ownBytes);
+      evicted.push(backlog.bytes);
+      this.evict(backlog.connection);
+    }
+    this.native.reportBacklog(total, evicted);
+    this.isScheduled = false;
+    if (this.flushed.size > 0) {
+      this.schedule(Math.max(PAUSE_MS, PAUSE_FACTOR * (performance.now() - began)));
+    }
+  }
+
+  /** For the client, this looks like a network error, so it reconnects by itself. */
+  private evict(connection: Connection): void {
+    this.flushed.delete(connection);
+    const { socket } = connection.transport;
+    // Older versions of engine.io would wait until the buffer is written, and `ws` until the client has read it.
+    connection.writeBuffer.length = 0;
+    this.callUser(() => {
+      connection.close(true);
+      socket?.terminate?.();
+    });
+  }
+}
+
+/** `sent` is the last flush, which a WebSocket holds until all of it is written. Its first message is what any client may be reading. */
+function measure(connection: Connection, sent: Packet[], shared: Map<object, Shared>): Size {
+  const backlog: Size = { bytes: 0, ownBytes: 0, shared: [] };
+  const add = ({ data, options }: Packet): void => {
+    const frame = options?.wsPreEncodedFrame;
+    // A pre-encoded frame is a second copy of the text.
+    const bytes = typeof data === "object" ? data.byteLength : (data?.length ?? 0) * (frame ? 2 : 1);
+    const key = typeof data === "object" ? data : frame;
+    backlog.bytes += bytes + PACKET_BYTES;
+    backlog.ownBytes += (key ? 0 : bytes) + PACKET_BYTES;
+    if (key) {
+      const part = shared.get(key) ?? { bytes, holders: 0 };
+      part.holders += 1;
+      shared.set(key, part);
+      backlog.shared.push(part);
+    }
+  };
+  if (connection.transport.name !== "polling") {
+    sent.filter(({ options }) => options !== sent[0].options).forEach(add);
+  }
+  connection.writeBuffer.forEach(add);
+  return backlog;
+}

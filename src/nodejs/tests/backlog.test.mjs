@@ -1,0 +1,127 @@
+// Clients that stop reading cannot hold more than the limit for all backlogs, on servers in Node.js and in Rust.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { describe, test } from "node:test";
+import { WebSocket } from "ws";
+import { keepUp } from "../dist/client.js";
+import { rejoin } from "../dist/index.js";
+import { CHAT, startChat } from "./chat.mjs";
+import { listen, metrics, startConnecting, startServer, until } from "./cluster.mjs";
+import { begin, poll, upgrade } from "./polling.mjs";
+
+const LIMIT_BYTES = 4 << 20;
+const DATA = Buffer.alloc(256 << 10, 7);
+/** The kernel buffers some megabytes for each connection. */
+const MOST_MESSAGES = 200;
+const JOIN = '421["join","lobby"]';
+
+/** Both servers have the events `join` and `message` of the chat. */
+const SERVERS = {
+  "Node.js": async (t) => {
+    const { io, node, url } = await startServer([], { roomcast: { clientMemoryBytes: LIMIT_BYTES, keepMissed: true } });
+    t.after(() => io.close());
+    io.on("connection", (socket) => {
+      socket.on("join", (room, ack) => rejoin(socket, room).then(ack));
+      socket.on("message", ({ room, text, data }, ack) => ack(io.to(room).emit("message", { text, data: Buffer.from(data) })));
+    });
+    return { url, status: node.serveStatus("127.0.0.1:0") };
+  },
+  Rust: (t) => startChat(t, { ROOMCAST_CLIENT_MEMORY_BYTES: String(LIMIT_BYTES) }),
+};
+
+/** Each joins the lobby and stops reading. It returns a function that reads again, and resolves when the session turns out to be closed. */
+const PAUSED = {
+  "a WebSocket": async (url) => {
+    const socket = new WebSocket(`${url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket`);
+    await once(socket, "message");
+    return pauseWebSocket(socket);
+  },
+  "an upgraded WebSocket": async (url) => pauseWebSocket(await upgrade(url, await begin(url))),
+  "long-polling": async (url) => {
+    const id = await begin(url);
+    for (const [request, answer] of [["40", "40"], [JOIN, "431"]]) {
+      await poll(url, id, request);
+      await until(`the answer to ${request}`, async () => (await (await poll(url, id)).text()).split("\x1e").some((packet) => packet.startsWith(answer)));
+    }
+    return () => until("the session is unknown", async () => (await poll(url, id)).status === 400);
+  },
+};
+
+async function pauseWebSocket(socket) {
+  const got = [];
+  socket.on("message", (packet) => got.push(String(packet).slice(0, 3))).on("error", () => {});
+  for (const [request, answer] of [["40", "40{"], [JOIN, "431"]]) {
+    socket.send(request);
+    await until(`the answer to ${request}`, () => got.includes(answer));
+  }
+  socket.pause();
+  return () => {
+    socket.resume();
+    return until("the connection has ended", () => socket.readyState === WebSocket.CLOSED);
+  };
+}
+
+async function metric({ status }, name) {
+  return Number(new RegExp(`^roomcast_${name} (\\S+)`, "m").exec(await metrics(status))[1]);
+}
+
+/** A member of the lobby that reads everything. `say` returns when it has got its own message. */
+async function startReader(t, { url }, transport, prepare = (socket) => socket) {
+  const client = prepare(startConnecting(url, { transports: [transport], autoConnect: false })).connect();
+  t.after(() => client.disconnect());
+  const got = listen(client, "message");
+  await client.emitWithAck("join", "lobby");
+  const say = async () => {
+    const text = String(got.length);
+    await client.emitWithAck("message", { room: "lobby", text, data: DATA });
+    await until(`the reader has message ${text}`, () => got.length > Number(text));
+  };
+  return { client, got, say };
+}
+
+for (const [language, start] of Object.entries(SERVERS)) {
+  describe(`a server in ${language}`, { skip: language === "Rust" && !CHAT && "CHAT is not set", timeout: 250_000 }, () => {
+    for (const [transport, pause] of Object.entries(PAUSED)) {
+      test(`disconnects a client that stops reading ${transport}, and no other`, async (t) => {
+        const server = await start(t);
+        const [reader, isClosed] = [await startReader(t, server, "websocket"), await pause(server.url)];
+        while ((await metric(server, "slow_clients_total")) === 0) {
+          assert.ok(reader.got.length < MOST_MESSAGES, "the paused client is still connected");
+          await reader.say();
+        }
+        await isClosed();
+        await reader.say();
+        await until("the memory is free", async () => (await metric(server, "client_backlog_bytes")) < DATA.length);
+        assert.deepEqual([await metric(server, "slow_clients_total"), reader.client.connected], [1, true]);
+        assert.ok(reader.got.length * DATA.length >= LIMIT_BYTES, "it was disconnected below the limit");
+      });
+    }
+
+    test("keeps a polling client that reads more than the limit in all, and counts a message to many clients once", async (t) => {
+      const server = await start(t);
+      const [reader, polling] = [await startReader(t, server, "websocket"), await startReader(t, server, "polling")];
+      while (reader.got.length * DATA.length < 1.25 * LIMIT_BYTES) {
+        await reader.say();
+        await until("the polling client has it", () => polling.got.length === reader.got.length);
+      }
+      for (let count = 0; count < 8; count++) await PAUSED["long-polling"](server.url);
+      for (let count = 0; count < 8; count++) await reader.say();
+      await until("the backlog is measured", async () => (await metric(server, "client_backlog_bytes")) >= 6 * DATA.length);
+      assert.equal(await metric(server, "slow_clients_total"), 0);
+    });
+  });
+}
+
+test("in Rust, a page with replay waits below the limit, and catches up", { skip: !CHAT && "CHAT is not set", timeout: 250_000 }, async (t) => {
+  const server = await SERVERS.Rust(t);
+  const [reader, page] = [await startReader(t, server, "websocket"), await startReader(t, server, "websocket", keepUp)];
+  const { ws } = page.client.io.engine.transport;
+  ws.pause();
+  while (reader.got.length * DATA.length < 5 * LIMIT_BYTES) await reader.say();
+  assert.ok((await metric(server, "client_backlog_bytes")) <= LIMIT_BYTES / 2);
+  ws.resume();
+  await until("the page has caught up", () => page.got.length >= reader.got.length);
+  assert.deepEqual(page.got.map(([{ text }]) => text), reader.got.map(([{ text }]) => text));
+  assert.equal(await metric(server, "slow_clients_total"), 0);
+});
