@@ -166,6 +166,8 @@ impl Engine {
     /// the peer `has_left` by itself, because then it has no clients any more. Returns whether the peer still waited for answers of this
     /// server.
     pub(crate) fn gone(&self, peer: &Arc<Peer>, has_left: bool) -> bool {
+        #[cfg(feature = "events")]
+        self.replay_queue_dropped(peer);
         let gap = peer.close();
         if has_left {
             self.peer_ended(peer);

@@ -312,7 +312,9 @@ impl Router {
             peers.push(None);
         }
         let slot = PeerSlot(u16::try_from(index).unwrap_or(u16::MAX));
-        let peer = Arc::new(make(slot));
+        let mut peer = make(slot);
+        peer.added_us = self.rooms.now_us();
+        let peer = Arc::new(peer);
         peers[index] = Some(Arc::clone(&peer));
         // Queue before route: every slot in the route table then has a queue.
         self.set_peers(peers);

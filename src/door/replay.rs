@@ -118,9 +118,9 @@ impl ReplaySession {
         self.session.joined(&names(rooms));
     }
 
-    /// The client leaves a room, or would if it were a member.
-    pub fn left(&self, room: String) {
-        self.session.leave(&[Some(room.into())]);
+    /// The client leaves a room, or would if it were a member. Returns whether the page has to give up a ticket.
+    pub fn left(&self, room: String) -> bool {
+        self.session.leave(&[Some(room.into())])
     }
 
     /// The broadcasts of JavaScript that the client has missed since these rooms opened, as records. `None` is the whole namespace.

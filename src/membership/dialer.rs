@@ -172,6 +172,13 @@ impl Dialer {
         }
     }
 
+    /// A new server is at this address, so earlier failures say nothing about it.
+    pub(crate) fn reset_backoff(&mut self, addr: SocketAddr) {
+        if let Some(address) = self.addresses.get_mut(&addr) {
+            address.backoff = Backoff::default();
+        }
+    }
+
     /// Forgets an address because its server has left on purpose.
     pub(crate) fn left(&mut self, addr: SocketAddr) {
         self.addresses.remove(&addr);

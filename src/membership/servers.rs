@@ -375,6 +375,10 @@ impl Servers {
     /// The entry of this incarnation, which is created if it is new. `None` if a newer incarnation is known.
     fn server(&mut self, &Run { ref id, incarnation, addr }: &Run, now_ms: u64) -> Option<&mut Server> {
         let new = || Server::new(incarnation, addr, now_ms);
+        // Nobody dials an emitter, and the address may be a seed that has refused it for long.
+        if self.own.is_emitter && self.servers.get(id).is_none_or(|known| known.incarnation < incarnation) {
+            self.dialer.reset_backoff(addr);
+        }
         let server = self.servers.entry(id.clone()).or_insert_with(new);
         if incarnation > server.incarnation {
             // The old member stays listed until `settle`.

@@ -743,8 +743,8 @@ impl Session {
 
     /// The client leaves a room.
     #[napi]
-    pub fn left(&self, room: String) {
-        self.session.left(room);
+    pub fn left(&self, room: String) -> bool {
+        self.session.left(room)
     }
 
     /// Takes what JavaScript has emitted since these rooms opened.

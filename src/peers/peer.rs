@@ -46,6 +46,8 @@ pub(crate) struct Peer {
     /// Whether the peer has a replay log, and whether it has begun to hand that over.
     has_log: AtomicBool,
     is_handing_over: AtomicBool,
+    /// Since when broadcasts are queued for the peer, in microseconds on the clock of this server.
+    pub(crate) added_us: u64,
     /// The last frame of the peer that this server has applied.
     pub(crate) applied: AtomicU64,
     /// When data last arrived from the peer, in milliseconds on the clock of this server.
@@ -116,6 +118,7 @@ impl Peer {
             link: ArcSwapOption::empty(),
             has_log: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
+            added_us: 0,
             applied: AtomicU64::new(0),
             heard_ms: AtomicU64::new(0),
             difference_us: AtomicI64::new(i64::MAX),

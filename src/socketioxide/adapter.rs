@@ -133,7 +133,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
 
     pub(super) fn leave(&self, sid: Sid, rooms: Vec<Room>) {
         // First, because the page's cursor must not pass messages of a room that it still counts as its own.
-        self.session(sid).inspect(|session| session.leave(&room_names(&rooms)));
+        self.session(sid).inspect(|session| _ = session.leave(&room_names(&rooms)));
         let mut members = self.members.lock();
         self.local.del(sid, rooms.clone());
         let left: HashSet<&str> = rooms.iter().map(AsRef::as_ref).collect();

@@ -40,6 +40,8 @@ pub(super) struct Request {
     stamp: u64,
     horizon: Horizon,
     keeps: bool,
+    /// See [`State::was_apart_from`].
+    was_apart: bool,
     kind: Kind,
 }
 
@@ -53,6 +55,8 @@ pub(super) enum Kind {
     TakeOver { predecessors: Vec<RunId> },
     /// Says that the sender has handed its log over. It has no response.
     Farewell(End),
+    /// Says that the sender, an emitter, has lost messages that no server has. It has no response.
+    Stranded,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -158,8 +162,13 @@ impl Engine {
     /// Sends a request to one server.
     pub(super) fn ask_replay(self: &Arc<Self>, peer: &Arc<Peer>, kind: Kind) -> Option<OpenRequest> {
         let (keeps, ns) = (self.replay.keeps(), servers());
-        let request =
-            self.with_replay(|state, stamp| Request { stamp, horizon: state.ledger.horizon, keeps, kind });
+        let request = self.with_replay(|state, stamp| Request {
+            stamp,
+            horizon: state.ledger.horizon,
+            keeps,
+            was_apart: state.was_apart_from(peer),
+            kind,
+        });
         let (names, to) = (smallvec![REQUEST], everyone(ns.path(), PayloadKind::Native));
         let ask = Ask { op: Op::ServerEvent, names, to, targets: Targets::Run(peer), here: false };
         self.ask(ask, Some(self.link.resume_window), &encode_body(&request).ok()?).ok()
@@ -167,11 +176,15 @@ impl Engine {
 
     /// Responds to a request of another server.
     pub(in crate::engine) fn serve_replay(self: &Arc<Self>, from: &Arc<Peer>, payload: &[u8], reply: &Reply) {
-        let Ok(Request { stamp, horizon, keeps, kind }) = decode_body(payload) else {
+        let Ok(Request { stamp, horizon, keeps, was_apart, kind }) = decode_body(payload) else {
             return reply.end_as(EndStatus::Failed);
         };
         let (mut state, now_us, id) =
             (self.replay.state.lock(), self.router.rooms.now_us(), instance_of(from));
+        if matches!(kind, Kind::Stranded) {
+            state.ledger.horizon.lost_until = state.clock.next(now_us);
+            return self.report_gap(&mut state);
+        }
         state.observe(stamp, now_us);
         self.activate(&mut state);
         let now = state.clock.now(now_us);
@@ -179,6 +192,9 @@ impl Engine {
             state.ledger.set_linked(id, is_linked(from), now);
             state.ledger.describe(id, Some(keeps), None);
             state.ledger.merge_horizon(id, horizon);
+            if was_apart && state.was_apart_from(from) && state.ledger.diverge(id, now) {
+                self.report_gap(&mut state);
+            }
             self.replay.wake.notify_one();
         }
         match kind {
@@ -198,6 +214,7 @@ impl Engine {
                 from.end_replica();
                 state.report_end(id, end, now);
             }
+            Kind::Stranded => {}
         }
     }
 

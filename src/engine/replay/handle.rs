@@ -44,7 +44,7 @@ impl Session {
         let version = request.version;
         let id = engine.with_replay(|state, _| {
             state.last_session += 1;
-            state.has_unsynced |= !state.is_synced;
+            state.note_activity(engine.router.rooms.now_us());
             let (id, session) = (
                 SessionId(state.last_session),
                 SessionState::new(ns, client, request, target, &engine.context(state)),
@@ -125,13 +125,15 @@ impl Session {
         });
     }
 
-    /// The client leaves rooms, or would if it were a member.
-    pub(crate) fn leave(&self, rooms: &[RoomName]) {
-        self.change(rooms, |session, cx| {
+    /// The client leaves rooms, or would if it were a member. Returns whether the page has to give up a ticket.
+    pub(crate) fn leave(&self, rooms: &[RoomName]) -> bool {
+        let had_ticket = self.change(rooms, |session, cx| {
             session.pass_excepted(cx);
-            rooms.iter().for_each(|room| session.leave(room));
+            let tickets = rooms.iter().filter(|room| session.leave(room)).count();
             session.wake_waiters(cx);
+            tickets > 0
         });
+        had_ticket.unwrap_or(false)
     }
 
     /// The client leaves all rooms, also those that it has not rejoined yet.

@@ -49,6 +49,8 @@ struct Instance {
     gone: u64,
     /// Whether its farewell has arrived here, and with it all its messages for this server.
     has_said_farewell: bool,
+    /// See [`Ledger::diverge`].
+    has_diverged: bool,
     is_linked: bool,
     /// Its own [`Horizon::single_copy_until`].
     single_copy_until: u64,
@@ -158,6 +160,17 @@ impl Ledger {
             tracing::debug!(?id, now, "an instance is given up");
             self.touch(id);
         }
+    }
+
+    /// Notes that an instance has accepted messages or clients apart from this server: before they met, or after a newer process took its
+    /// id. Returns whether that is news.
+    pub(super) fn diverge(&mut self, id: RunId, now: u64) -> bool {
+        let Some(instance) = self.instances.get_mut(&id) else { return false };
+        let is_news = !instance.has_said_farewell && !std::mem::replace(&mut instance.has_diverged, true);
+        if is_news {
+            self.horizon.lost_until = now;
+        }
+        is_news
     }
 
     /// Takes over the horizon that an instance has sent.
@@ -337,6 +350,7 @@ impl Ledger {
             crashed_from: None,
             gone: 0,
             has_said_farewell: false,
+            has_diverged: false,
             is_linked: false,
             single_copy_until: 0,
             keeps: None,

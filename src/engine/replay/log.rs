@@ -160,7 +160,7 @@ pub(super) struct ReplayLog {
     buckets: Buckets,
     pub(super) bytes: usize,
     pub(super) limit: usize,
-    /// The newest stamp of a message that excepts a room.
+    /// A page with a position from this stamp on gets no replay of a message that excepts a room.
     pub(super) last_except: u64,
 }
 
@@ -173,7 +173,13 @@ impl ReplayLog {
     pub(super) fn add(&mut self, message: Message, at_ms: i64) -> (Arc<Entry>, bool) {
         let (offset, bytes) = (message.offset, message.bytes());
         if !message.except.is_empty() {
-            self.last_except = self.last_except.max(message.stamp);
+            // Positions do not cover the messages of emitters.
+            let kept_us = if offset.stamp().is_some() {
+                0
+            } else {
+                2 * super::MissedConfig::LONGEST.as_secs() * 1_000_000
+            };
+            self.last_except = self.last_except.max(message.stamp.saturating_add(kept_us));
         }
         let entry = Arc::new(Entry { message, at_ms, lists: AtomicU32::new(0) });
         let (mut lists, mut is_known) = (0, false);

@@ -34,8 +34,8 @@ mod ticket;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -106,6 +106,8 @@ pub(crate) struct Replay {
     is_active: AtomicBool,
     /// Whether this server has emitted an event before it was active.
     has_unrecorded: AtomicBool,
+    /// Whether this emitter has lost messages that no server has, and has not told one yet.
+    has_stranded: AtomicBool,
     /// Wakes the [`driver`].
     wake: Notify,
     /// Sessions that were dropped while the lock was taken.
@@ -142,6 +144,8 @@ struct State {
     /// Whether this server has published or issued a ticket before it compared its clock with that of another one.
     has_unsynced: bool,
     is_synced: bool,
+    /// When this server first published or issued a ticket, on its monotonic clock.
+    active_since_us: Option<u64>,
     /// Set when the handover begins. From then on, this server accepts none, and sends its own messages to every other server.
     is_draining: bool,
     /// The servers whose log this one has taken over, directly or through another one.
@@ -247,6 +251,17 @@ impl Replay {
 }
 
 impl State {
+    /// This server publishes, or issues a ticket.
+    fn note_activity(&mut self, now_us: u64) {
+        self.has_unsynced |= !self.is_synced;
+        self.active_since_us.get_or_insert(now_us);
+    }
+
+    /// Whether this server was active before it knew of a peer. If both were, each side's pages lack the messages of the other.
+    fn was_apart_from(&self, peer: &Peer) -> bool {
+        self.active_since_us.is_some_and(|since_us| since_us < peer.added_us)
+    }
+
     /// Moves the clock to a stamp of another server.
     fn observe(&mut self, stamp: u64, now_us: u64) {
         let is_first = !std::mem::replace(&mut self.is_synced, true);
@@ -298,6 +313,40 @@ impl Engine {
     pub(crate) fn replay_gap(&self) {
         if self.replay.keeps() {
             self.report_gap(&mut self.replay.state.lock());
+        }
+    }
+
+    /// An instance that a newer one has replaced still runs. It may have accepted messages that it can no longer send.
+    pub(crate) fn replay_displaced(&self, id: RunId) {
+        self.with_replay(|state, now| {
+            if state.ledger.diverge(id, now) {
+                self.report_gap(state);
+            }
+        });
+    }
+
+    /// The oldest frames for a peer are about to be dropped. An emitter keeps no log, and sends every message to every server. So
+    /// those from before it knew of any of the remaining servers are lost.
+    pub(crate) fn replay_queue_dropped(&self, peer: &Arc<Peer>) {
+        let Some(oldest_ms) = peer.depth().2.filter(|_| self.replay.keeps()) else { return };
+        let has_copies = |other: &Arc<Peer>| {
+            !Arc::ptr_eq(other, peer)
+                && !other.is_dead()
+                && self.router.rooms.to_ms(other.added_us) <= oldest_ms
+        };
+        if self.replay.state.lock().is_emitter && !self.router.peers().iter().any(has_copies) {
+            self.replay.has_stranded.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Tells the linked servers of such a loss. To be called regularly.
+    pub(crate) fn report_stranded(self: &Arc<Self>) {
+        if !self.replay.has_stranded.load(Ordering::Relaxed) {
+            return;
+        }
+        for peer in self.router.peers().iter().filter(|peer| is_linked(peer)) {
+            self.replay.has_stranded.store(false, Ordering::Relaxed);
+            drop(self.ask_replay(peer, exchange::Kind::Stranded));
         }
     }
 

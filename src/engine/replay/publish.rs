@@ -135,11 +135,14 @@ impl Engine {
                 let copies = if state.is_draining { Copies::Everywhere } else { Copies::Two };
                 let (receipt, has_replica) =
                     self.router.emit_copies(ns, route, with_trailer(), &wire, copies);
+                if state.is_emitter && receipt.queued == 0 {
+                    self.replay.has_stranded.store(true, Ordering::Relaxed);
+                }
                 if !has_replica {
                     state.ledger.horizon.single_copy_until =
                         offset.number.max(state.ledger.horizon.single_copy_until);
                 }
-                state.has_unsynced |= !state.is_synced;
+                state.note_activity(now_us);
                 return (delivered, receipt);
             }
         }

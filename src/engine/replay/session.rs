@@ -109,7 +109,7 @@ pub(super) struct Room {
     pub(super) catch_up: Option<Box<CatchUp>>,
     /// The state of its backfill.
     pub(super) progress: Option<Arc<Progress>>,
-    /// Whether the membership began on an earlier connection.
+    /// Whether the membership began before the client was connected.
     pub(super) is_resumed: bool,
     /// Whether the page has a ticket. A page of 0.2.0 only gets one from `rejoin`.
     pub(super) has_ticket: bool,
@@ -259,7 +259,7 @@ impl SessionState {
         key_of(&self.ns, name.as_deref())
     }
 
-    /// The client can get messages now. Memberships from a middleware begin now, because it has got nothing so far.
+    /// The client can get messages now. Plain joins from a middleware begin now, because it has got nothing so far.
     pub(super) fn connect(&mut self, cx: &Context<'_>) {
         if self.connected_ms.replace(cx.now_ms).is_some() {
             return;
@@ -302,6 +302,7 @@ impl SessionState {
         cx: &Context<'_>,
     ) -> Result<bool, Incomplete> {
         let key = self.key(name);
+        let is_member = self.rooms.contains_key(&key);
         let room = self.rooms.entry(key).or_insert_with(|| Room::new(name.clone(), cx.now));
         if let Some(catch_up) = &mut room.catch_up {
             catch_up.is_requested = true;
@@ -337,6 +338,11 @@ impl SessionState {
         }
         if self.version == Version::Legacy {
             self.control.renewed.insert(name.clone(), ticket);
+        } else if self.connected_ms.is_none() && name.is_some() && !is_member && reason.is_none() {
+            // A client in a middleware gets no broadcasts, so it catches up when it is connected.
+            room.catch_up = Some(Box::new(CatchUp { is_requested: true, ..CatchUp::default() }));
+            (room.gate, room.is_resumed) = (Gate::Closed, true);
+            return Ok(true);
         }
         let verdict = self.control.rejoined.entry(name.clone()).or_default();
         *verdict = verdict.or(reason);
@@ -368,13 +374,17 @@ impl SessionState {
         }
     }
 
-    /// The client leaves a room, or was to leave one that it has not rejoined yet. Either ends its right to read there.
-    pub(super) fn leave(&mut self, name: &RoomName) {
+    /// The client leaves a room, or was to leave one that it has not rejoined yet. Either ends its right to read there. Returns whether the
+    /// page is told.
+    pub(super) fn leave(&mut self, name: &RoomName) -> bool {
         let key = self.key(name);
         let had_ticket = self.rooms.remove(&key).is_some_and(|room| room.has_ticket);
-        if had_ticket | self.claims.remove(&key).is_some() | self.forged.remove(&key) | self.is_partial {
+        let is_told =
+            had_ticket | self.claims.remove(&key).is_some() | self.forged.remove(&key) | self.is_partial;
+        if is_told {
             self.control.set_ticket(name, None);
         }
+        is_told
     }
 
     /// The rooms that the client is in, or has a ticket for.

@@ -69,6 +69,8 @@ impl Membership {
             }
         }
         self.expire(now_ms);
+        #[cfg(feature = "events")]
+        self.parts.engine.report_stranded();
         self.router().log_lost(now_ms, |id| self.why_no_link(id));
         let lookup_ticks = if self.peers.is_alone() { LOOKUP_TICKS_ALONE } else { LOOKUP_TICKS };
         if self.ticks.is_multiple_of(lookup_ticks) {
@@ -171,7 +173,13 @@ impl Membership {
                 if entry.has_crashed(peer.incarnation) || self.servers.has_run_ended(&entry.run()) {
                     self.parts.engine.peer_ended(peer);
                 }
-                let gap = peer.expire(now_ms, window_ms);
+                #[cfg(feature = "events")]
+                if peer.depth().2.is_some_and(|oldest_ms| now_ms.saturating_sub(oldest_ms) >= window_ms) {
+                    self.parts.engine.replay_queue_dropped(peer);
+                }
+                // The cluster takes nothing more from a displaced process, which may be killed soon: its losses are reported at once.
+                let is_displaced = *self.parts.engine.is_displaced.borrow();
+                let gap = peer.expire(now_ms, if is_displaced { 0 } else { window_ms });
                 self.parts.engine.router.lost(peer, &gap, None);
             }
             let is_member = || {

@@ -29,7 +29,7 @@ export interface NativeSession {
   join(rooms: string[], sinceUs?: number): void;
   rejoin(request: number, rooms: string[], sinceMs?: number): string[];
   joined(rooms: string[]): void;
-  left(room: string): void;
+  left(room: string): boolean;
   takeNewTickets(): { head: string; payload: Buffer } | null;
   takeLocal(rooms: (string | null)[]): { head: string; payload: Buffer }[];
   close(): void;

@@ -127,8 +127,6 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
     emitter.to("news").emit("said", 1);
     await page.receives(1);
     await page.drop(server);
-    // The emitter stops sending to a server without members.
-    await sleep(500);
     emitter.to("news").emit("said", 2);
     await Promise.all(witnesses.map((witness) => witness.receives(2)));
     assert.deepEqual([await page.connect(server, ["news"]), page.texts], [[true], [1, 2]]);
@@ -216,12 +214,49 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
       await page.drop(a);
       await once(page.client.connect(), "connect_error");
       assert.deepEqual(await page.connect(a, ["early"]), [true]);
-      // A new membership begins when the client is connected, so the first round only reaches it if it is late.
-      const texts = page.texts.filter((text) => !text.endsWith(" 1"));
-      assert.deepEqual(texts.toSorted(), [0, 1].flatMap((from) => [2, 3].map((round) => `${from} in middleware ${round}`)));
+      assert.deepEqual(page.texts.toSorted(), [0, 1].flatMap((from) => [1, 2, 3].map((round) => `${from} in middleware ${round}`)));
       assert.deepEqual(verdicts, [true, true, true]);
     });
   }
+});
+
+describe("a page is told `lost`", LIMIT, () => {
+  test("if its server and another one have served clients before they met", async (t) => {
+    const servers = [...(await start(t, 1)), ...(await start(t, 1))];
+    const pages = await Promise.all(servers.map((server) => Page.open(t, server, ["lobby"])));
+    servers.forEach(({ io }, index) => io.to("lobby").emit("said", index));
+    await Promise.all(pages.map((page) => page.receives(1)));
+    servers[0].node.lookAt("test", [servers[1].node.address]);
+    await until("both pages are told", () => pages.every((page) => page.verdicts.get("lobby") === "lost"));
+  });
+
+  test("if an emitter had no server for a message", async (t) => {
+    const [[first], [second]] = [await start(t, 1), await start(t, 1)];
+    const emitter = new Emitter({ seeds: [first.node.address], secret: SECRET, keepMissed: true });
+    t.after(() => emitter.close());
+    const page = await Page.open(t, second, ["news"]);
+    await until("the emitter is linked", () => emitter.node.isLinked);
+    await first.io.close();
+    await until("the emitter is alone", () => emitter.node.members().length === 1);
+    emitter.to("news").emit("said", "to nobody");
+    await sleep(0);
+    emitter.node.lookAt("test", [second.node.address]);
+    await until("the page is told", () => page.verdicts.get("news") === "lost");
+  });
+});
+
+test("a `rejoin` that comes after the gap was given up is `expired`", LIMIT, async (t) => {
+  const [server] = await start(t, 1);
+  const page = await Page.open(t, server, ["board"]);
+  await page.drop(server);
+  server.io.to("board").emit("said", "in the gap");
+  page.client.auth = {};
+  await page.connect(server);
+  page.live.clear();
+  socketOf(server, page).join("board");
+  await until("the gap is given up", () => page.live.has("board"));
+  assert.equal(await rejoin(socketOf(server, page), "board"), false);
+  assert.deepEqual([await page.verdictsOf(["board"]), page.texts], [["expired"], []]);
 });
 
 describe("a page that has lost nothing is told `complete`", LIMIT, () => {
@@ -265,6 +300,14 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
       await page.connect(server, ["user"]);
       server.io.in("user").socketsLeave("board");
     },
+    "a leave right before `disconnect`": async (server, page) => {
+      const gone = once(page.client, "disconnect");
+      server.io.in("user").socketsLeave("board");
+      server.io.in("user").disconnectSockets(true);
+      await gone;
+      page.client.auth = { rooms: ["user"] };
+      await page.connect(server, ["user"]);
+    },
     "`leaveAll`": async (server, page) => {
       socketOf(server, page).leaveAll();
       socketOf(server, page).join(page.client.id);
@@ -304,6 +347,24 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     const page = await Page.open(t, server, ["game", "guesser"]);
     await until("the rooms are live", () => page.live.has("game") && page.live.has("guesser"));
     server.io.to("game").except("guesser").emit("said", "the word is giraffe");
+    const left = once(page.client, "rejoined");
+    socketOf(server, page).leave("guesser");
+    await left;
+    await page.drop(server);
+    page.client.auth = { rooms: ["game"] };
+    assert.deepEqual([await page.connect(server, ["game"]), page.texts], [[true], []]);
+  });
+
+  test("neither is such a message of an emitter, which no position covers", async (t) => {
+    const [server] = await start(t, 1);
+    const emitter = new Emitter({ seeds: [server.node.address], secret: SECRET, keepMissed: true });
+    t.after(() => emitter.close());
+    const page = await Page.open(t, server, ["game", "guesser"]);
+    emitter.to("game").except("guesser").emit("said", "the word is giraffe");
+    emitter.to(page.client.id).emit("settled");
+    await once(page.client, "settled");
+    socketOf(server, page).join("other");
+    await until("the page has a new position", () => page.live.has("other"));
     const left = once(page.client, "rejoined");
     socketOf(server, page).leave("guesser");
     await left;

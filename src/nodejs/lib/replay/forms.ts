@@ -7,7 +7,7 @@ import { type Packets, type Payload, Received } from "../packets";
 export type Version = 0 | 1 | 2;
 
 /** The reserved event name of version 2. */
-const REPLAY_EVENT = "~rc";
+export const REPLAY_EVENT = "~rc";
 /** The empty control, which tells a version-2 page that its server speaks this version. */
 export const GREETING = [REPLAY_EVENT, {}];
 /** Follows user data that looks like a mark, so that a version-1 page removes this argument instead. */

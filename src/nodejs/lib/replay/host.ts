@@ -16,6 +16,7 @@ export interface Socket {
   conn: { readyState: string; once(event: string, listener: () => void): unknown; off(event: string, listener: () => void): unknown };
   client: { writeToEngine(parts: unknown[], options: object): void };
   join(rooms: unknown[]): unknown;
+  disconnect(close?: boolean): unknown;
   packet(packet: { type: number; data?: any }, options?: object): void;
   _onclose(...args: unknown[]): unknown;
   listenersAnyOutgoing?(): unknown[];

@@ -4,7 +4,7 @@ import { isMark } from "../client";
 import type { NativeSession } from "../native";
 import type { Payload } from "../packets";
 import { nameOf } from "../rooms";
-import { ESCAPE, GREETING, endsInMark, fromDirect } from "./forms";
+import { ESCAPE, GREETING, REPLAY_EVENT, endsInMark, fromDirect } from "./forms";
 import type { Host, Socket } from "./host";
 
 /** The type of the Socket.IO packet for an event. */
@@ -22,6 +22,8 @@ export class Session {
   private readonly gated = new Set<RoomName>();
   /** Rooms that are or were gated. The engine decides which of their kept messages the client gets, whenever they were sent. */
   private readonly replayed = new Set<RoomName>();
+  /** Rooms that were left, while the control that ends their tickets is still in the queue of the engine. */
+  private readonly revoked = new Set<string>();
 
   constructor(
     private readonly host: Host,
@@ -47,6 +49,11 @@ export class Session {
     socket._onclose = (...args) => {
       this.stage = "disconnecting";
       return disconnect(...args);
+    };
+    const kick = socket.disconnect.bind(socket);
+    socket.disconnect = (close) => {
+      this.writeRevoked();
+      return kick(close);
     };
   }
 
@@ -79,6 +86,7 @@ export class Session {
 
   /** The rooms are registered with the engine. */
   joined(names: string[]): void {
+    names.forEach((name) => this.revoked.delete(name));
     this.native.joined(names);
   }
 
@@ -87,7 +95,9 @@ export class Session {
     this.replayed.delete(name);
     // The engine moves the page's cursor past the messages that this room has excepted.
     this.host.flush();
-    this.native.left(name);
+    if (this.native.left(name) && this.version === 2) {
+      this.revoked.add(name);
+    }
   }
 
   /** Opens the gate of rooms, after the messages that this server has emitted to them during the replay. */
@@ -128,6 +138,10 @@ export class Session {
     const { socket, host, version } = this;
     const { packets } = host;
     for (const { body, attachments } of payloads) {
+      if (this.revoked.size > 0) {
+        const [, control] = packets.decode({ body, attachments }) as [string, { tickets?: [string, string | null][] }];
+        control?.tickets?.forEach(([name, ticket]) => ticket === null && this.revoked.delete(name));
+      }
       const payload = { body: attachments.length > 0 ? Buffer.from(body) : body, attachments };
       // A version-1 page removes the mark, which can leave a string at the end.
       const needsTrailer = host.hasRecovery() && (packets.endsInText(payload) || (version === 1 && endsInMark(packets, { payload })));
@@ -147,6 +161,14 @@ export class Session {
     const record = this.native.takeNewTickets();
     if (record) {
       this.write([{ body: record.payload, attachments: [] }]);
+    }
+  }
+
+  /** An application that removes a client disconnects it before the engine's control can arrive. */
+  private writeRevoked(): void {
+    if (this.revoked.size > 0 && this.stage === "connected") {
+      this.socket.packet({ type: EVENT, data: [REPLAY_EVENT, { tickets: Array.from(this.revoked, (name) => [name, null]) }] });
+      this.revoked.clear();
     }
   }
 

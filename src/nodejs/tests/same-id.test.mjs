@@ -1,0 +1,69 @@
+// A second process starts while the first one with its name still serves clients, as after `kubectl delete pod --force` in a StatefulSet.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { describe, test } from "node:test";
+import { CHAT, startChat } from "./chat.mjs";
+import { listen, metrics, startConnecting, startServer, until } from "./cluster.mjs";
+import { Page, rejoinRooms, startReplayCluster } from "./page.mjs";
+import { poll } from "./polling.mjs";
+
+const LIMIT = { timeout: 250_000 };
+const RUST = { ...LIMIT, skip: !CHAT && "CHAT is not set" };
+
+const SERVERS = {
+  "Node.js": async (t, seed) => {
+    const { io, node, url } = await startServer([seed], { roomcast: { id: "chat-0", keepMissed: true } });
+    t.after(() => io.close());
+    return { url, status: node.serveStatus("127.0.0.1:0") };
+  },
+  Rust: (t, seed) => startChat(t, { ROOMCAST_ID: "chat-0", ROOMCAST_SEEDS: seed }),
+};
+
+/** A server that stays, with a page in the lobby. */
+async function startWitness(t) {
+  const [server] = await startReplayCluster(t, 1);
+  server.io.on("connection", rejoinRooms);
+  return { ...server, page: await Page.open(t, server, ["lobby"]) };
+}
+
+async function startClient(t, { url }, transport) {
+  const client = startConnecting(url, { transports: [transport] });
+  t.after(() => client.disconnect());
+  await once(client, "connect");
+  return client;
+}
+
+for (const [language, start] of Object.entries(SERVERS)) {
+  describe(`a server in ${language} whose id is taken`, language === "Rust" ? RUST : LIMIT, () => {
+    test("releases its clients and refuses new ones, and the pages of other servers are told", async (t) => {
+      const witness = await startWitness(t);
+      const old = await start(t, witness.node.address);
+      const clients = [await startClient(t, old, "websocket"), await startClient(t, old, "polling")];
+      const ends = clients.map((client) => once(client, "disconnect"));
+      const newer = await start(t, witness.node.address);
+      for (const [reason] of await Promise.all(ends)) {
+        assert.match(reason, /^transport /, "only then does a client reconnect by itself");
+      }
+      assert.equal((await poll(old.url)).status, 503);
+      assert.match(await metrics(old.status), /^roomcast_conflict 1/m);
+      assert.match(await (await fetch(`http://${old.status}/readyz`)).text(), /another process uses the server id chat-0/);
+      await until("the page is told", () => witness.page.verdicts.get("lobby") === "lost");
+      await startClient(t, newer, "websocket");
+    });
+  });
+}
+
+test("two pods with one name and their own UIDs are both members, and lose nothing", RUST, async (t) => {
+  const witness = await startWitness(t);
+  const startPod = (uid) => startChat(t, { POD_NAME: "chat-0", ROOMCAST_POD_UID: uid, ROOMCAST_SEEDS: witness.node.address });
+  const old = await startPod("aaaaaaaa-1111");
+  const client = await startClient(t, old, "websocket");
+  await startPod("bbbbbbbb-2222");
+  const live = () => witness.node.members().filter(({ state }) => state === "live").map(({ id }) => id);
+  await until("both are members", () => live().includes("chat-0.aaaaaa") && live().includes("chat-0.bbbbbb"));
+  const got = listen(witness.page.client, "message");
+  await client.emitWithAck("message", { room: "lobby", text: "from the old pod" });
+  await until("the message has arrived", () => got.length === 1);
+  assert.deepEqual([witness.page.verdicts.get("lobby"), old.log], [true, []]);
+});
