@@ -29,6 +29,13 @@ if has kubectl "the manifests"; then
     python3 -m venv "$out/venv"
     "$out/venv/bin/python" -m pip install --quiet --no-compile --disable-pip-version-check kubernetes-validate==1.37.0
     validate "$out/chat.yaml"
+    kubectl kustomize examples/nodejs/kubernetes >"$out/nodejs.yaml"
+    validate "$out/nodejs.yaml"
+
+    echo "the plain YAML has what the component adds"
+    validate examples/kubernetes/plain.yaml
+    rm -rf "$out/plain" && mkdir "$out/plain" && cp -r examples/kubernetes/components "$out/plain/"
+    "$out/venv/bin/python" cluster-tests/kubernetes/plain.py examples/kubernetes/plain.yaml "$out/plain"
 fi
 
 # The block of docs/kubernetes.md in which a text stands.

@@ -28,7 +28,7 @@ for kind, name in [("Deployment", "eu-own-a"), ("StatefulSet", "eu-full-a")]:
     server = found[kind, name]["spec"]
     pod, labels = server["template"]["spec"], server["template"]["metadata"]["labels"]
     container = pod["containers"][0]
-    assert container["readinessProbe"] == {"httpGet": {"path": "/readyz", "port": 9001}, "periodSeconds": 2}
+    assert container["readinessProbe"] == {"httpGet": {"path": "/readyz", "port": 9001}, "periodSeconds": 2, "timeoutSeconds": 6}
 
     # The longest pause that the page asks for, and up to 26 s in which a server ends.
     assert container["lifecycle"]["preStop"] == {"sleep": {"seconds": min(pauses)}}

@@ -40,11 +40,10 @@ spec:
             requests:
               cpu: 100m
               memory: 128Mi
-            # No limit of CPU: a server that is throttled misses heartbeats and loses its links.
+            # No CPU limit: it delays the messages of all clients once it is reached.
             limits:
-              # Messages that wait for other servers take up to 64 MiB (ROOMCAST_MEMORY_BYTES). The rest is for clients, rooms
-              # and the buffers of links. If you raise the one, raise the other.
-              memory: 256Mi
+              # For 1,000 clients, by the formula in docs/kubernetes.md.
+              memory: 320Mi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

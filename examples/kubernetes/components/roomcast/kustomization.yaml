@@ -45,6 +45,11 @@ replacements:
     targets: [{ <<: *to, fieldPaths: ["spec.template.spec.containers.0.env.[name=POD_NAME]"] }]
   - source: { <<: *from, fieldPath: "template.spec.containers.0.env.[name=POD_IP]" }
     targets: [{ <<: *to, fieldPaths: ["spec.template.spec.containers.0.env.[name=POD_IP]"] }]
+  - source: { <<: *from, fieldPath: "template.spec.containers.0.env.[name=ROOMCAST_POD_UID]" }
+    targets:
+      - <<: *to
+        select: { group: apps, kind: StatefulSet, labelSelector: roomcast=server }
+        fieldPaths: ["spec.template.spec.containers.0.env.[name=ROOMCAST_POD_UID]"]
   - source: { <<: *from, fieldPath: "template.spec.containers.0.env.[name=ROOMCAST_LISTEN]" }
     targets: [{ <<: *to, fieldPaths: ["spec.template.spec.containers.0.env.[name=ROOMCAST_LISTEN]"] }]
   - source: { <<: *from, fieldPath: "template.spec.containers.0.env.[name=ROOMCAST_PEERS]" }

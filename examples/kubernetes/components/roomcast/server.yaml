@@ -25,6 +25,11 @@ template:
             valueFrom:
               fieldRef:
                 fieldPath: status.podIP
+          # Only for a StatefulSet, where a pod can start while its predecessor of the same name still runs.
+          - name: ROOMCAST_POD_UID
+            valueFrom:
+              fieldRef:
+                fieldPath: metadata.uid
           # For pods with IPv6 addresses: [::]:7946.
           - name: ROOMCAST_LISTEN
             value: 0.0.0.0:7946
@@ -48,7 +53,7 @@ template:
                 optional: true
         lifecycle:
           preStop:
-            # New clients are still sent here until the load balancer knows that the pod ends. docs/kubernetes.md says how long yours takes.
+            # New clients are still sent here until the load balancer knows that the pod ends. docs/load-balancers.md says how long yours takes.
             sleep:
               seconds: 40
         startupProbe:
@@ -56,6 +61,7 @@ template:
             path: /startupz
             port: 9001
           periodSeconds: 1
+          timeoutSeconds: 6
           failureThreshold: 60
         # Does not depend on other servers: a split must not make Kubernetes restart pods.
         livenessProbe:
@@ -71,3 +77,5 @@ template:
             path: /readyz
             port: 9001
           periodSeconds: 2
+          # The answer waits for the event loop of Node.js. With the default of 1 s, a busy pod would leave its clients to the others.
+          timeoutSeconds: 6

@@ -12,6 +12,7 @@ spec:
   selector:
     roomcast: server
   ports:
+    # New pods use this name to get around cached DNS answers.
     - name: roomcast
       port: 7946
       protocol: UDP

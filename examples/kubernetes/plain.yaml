@@ -1,0 +1,103 @@
+# What the component `roomcast` does, as plain YAML for a Helm chart or for manifests without Kustomize. Copy the Service, and merge the rest
+# into your Deployment. Two releases in one namespace each need their own name for the Service and their own value for the label `roomcast`.
+apiVersion: v1
+kind: Service
+metadata:
+  name: roomcast-peers
+  labels:
+    roomcast: peers
+spec:
+  clusterIP: None
+  # A server is ready when it has found the others, so they have to be listed before they are ready.
+  publishNotReadyAddresses: true
+  selector:
+    roomcast: server
+  ports:
+    # New pods use this name to get around cached DNS answers.
+    - name: roomcast
+      port: 7946
+      protocol: UDP
+    - name: status
+      port: 9001
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: my-server
+spec:
+  replicas: 3
+  selector:
+    matchLabels:
+      app: my-server
+  # All new pods start before the old ones end, so that most clients move once. Leave it out in a StatefulSet.
+  strategy:
+    type: RollingUpdate
+    rollingUpdate:
+      maxSurge: 100%
+      maxUnavailable: 0
+  template:
+    metadata:
+      labels:
+        app: my-server
+        roomcast: server
+    spec:
+      # The pause below, at most 120 s, and up to 26 s in which the server drains.
+      terminationGracePeriodSeconds: 150
+      containers:
+        - name: server
+          image: my-server
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: POD_IP
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.podIP
+            # In a StatefulSet, where a pod can start while its predecessor of the same name still runs:
+            #- name: ROOMCAST_POD_UID
+            #  valueFrom:
+            #    fieldRef:
+            #      fieldPath: metadata.uid
+            - name: ROOMCAST_LISTEN
+              value: 0.0.0.0:7946
+            - name: ROOMCAST_SEEDS
+              value: roomcast-peers:7946
+            - name: ROOMCAST_SECRET
+              valueFrom:
+                secretKeyRef:
+                  name: roomcast
+                  key: secret
+            # Only set while the secret is changed.
+            - name: ROOMCAST_ALSO_ACCEPT
+              valueFrom:
+                secretKeyRef:
+                  name: roomcast
+                  key: also-accept
+                  optional: true
+          lifecycle:
+            preStop:
+              # New clients are still sent here until the load balancer knows that the pod ends.
+              sleep:
+                seconds: 40
+          # Your server serves its status on this port, for example with ROOMCAST_STATUS=0.0.0.0:9001.
+          startupProbe:
+            httpGet:
+              path: /startupz
+              port: 9001
+            periodSeconds: 1
+            timeoutSeconds: 6
+            failureThreshold: 60
+          livenessProbe:
+            httpGet:
+              path: /livez
+              port: 9001
+            timeoutSeconds: 6
+            terminationGracePeriodSeconds: 10
+          readinessProbe:
+            httpGet:
+              path: /readyz
+              port: 9001
+            periodSeconds: 2
+            timeoutSeconds: 6
