@@ -80,6 +80,10 @@ picture:
 kubernetes:
     cluster-tests/kubernetes/check.sh
 
+# The examples on a real Kubernetes, with official clients: rollouts, crashes and more; `--short`, or the names of scenes. Needs root.
+kubernetes-e2e *OPTIONS:
+    cluster-tests/kubernetes/e2e.sh "$@"
+
 # A minute of fuzzing for every decoder that bytes from the network reach; needs the nightly toolchain and cargo-fuzz.
 fuzz:
     cd cluster-tests && cargo +nightly fuzz run decoders -- -max_total_time=60 -max_len=4096

@@ -1,0 +1,104 @@
+// Official clients with `keepUp` that send each other numbered messages through the service, and the check of what they got.
+
+import { io } from "socket.io-client";
+import { keepUp } from "../../../src/nodejs/dist/client.js";
+import { until } from "./site.mjs";
+
+const TRANSPORTS = [["websocket"], ["polling"], ["polling", "websocket"]];
+const CLIENTS = 12;
+/** The pause between two messages of a client, in milliseconds. */
+const PAUSE_MS = 600;
+/** A server that is killed may not have sent what it has acknowledged within this time before, in milliseconds. */
+const UNSENT_MS = 300;
+
+/** The events of the two examples. */
+const PROTOCOLS = {
+  rust: {
+    join: (socket) => socket.emit("join", "lobby"),
+    say: (socket, text, ack) => socket.emit("message", { room: "lobby", text }, ack),
+    listen: (socket, hear) => socket.on("message", ({ text }) => hear(text)),
+  },
+  nodejs: {
+    join: () => {},
+    say: (socket, text, ack) => socket.emit("say", text, ack),
+    listen: (socket, hear) => socket.on("said", hear),
+  },
+};
+
+export class Audience {
+  #clients = [];
+  /** The messages that a server has acknowledged, and that are not judged yet. */
+  #accepted = [];
+  #faults = [];
+  #reconnects = 0;
+  #longestDelayMs = 0;
+
+  static async start(language, url) {
+    const audience = new Audience();
+    audience.#clients = Array.from({ length: CLIENTS }, (_, number) => audience.#connect(number, PROTOCOLS[language], url));
+    await audience.#allLive();
+    audience.#clients.forEach((client, number) => setTimeout(() => (client.timer = setInterval(client.say, PAUSE_MS)), (number * PAUSE_MS) / CLIENTS));
+    return audience;
+  }
+
+  #connect(number, protocol, url) {
+    const transports = TRANSPORTS[number % TRANSPORTS.length];
+    const socket = keepUp(io(url, { transports, forceNew: true, autoConnect: false, reconnectionDelayMax: 2000, timeout: 5000 }));
+    const name = `client ${number} (${transports})`;
+    const client = { name, socket, got: new Set(), isLive: false, connection: 0, ends: [] };
+    /** The highest number from each connection of each sender: only the messages of one server have an order. */
+    const newest = new Map();
+    let count = 0;
+    client.say = () => {
+      const { connection } = client;
+      const text = `${number}.${connection} ${count++} ${Date.now()}`;
+      if (client.isLive) protocol.say(socket, text, () => this.#accepted.push({ text, at: Date.now(), client, connection }));
+    };
+    protocol.listen(socket, (text) => {
+      const [sender, sequence, sentAt] = text.split(" ");
+      if (client.got.has(text)) this.#faults.push(`${name} got "${text}" twice`);
+      else if (Number(sequence) < newest.get(sender)) this.#faults.push(`${name} got "${text}" out of order`);
+      client.got.add(text);
+      newest.set(sender, Number(sequence));
+      this.#longestDelayMs = Math.max(this.#longestDelayMs, Date.now() - sentAt);
+    });
+    socket.on("connect", () => protocol.join(socket));
+    socket.on("rejoined", (room, _ticket, isComplete, reason) => {
+      client.isLive ||= room === "lobby";
+      if (!isComplete) this.#faults.push(`${name} was told to reload ${room} at ${new Date().toISOString()}: ${reason}`);
+    });
+    socket.on("disconnect", () => {
+      client.isLive = false;
+      client.ends[client.connection++] = Date.now();
+      this.#reconnects += 1;
+    });
+    socket.connect();
+    return client;
+  }
+
+  #allLive() {
+    return until("all clients are in the lobby", () => this.#clients.every(({ isLive }) => isLive), 100, 90_000);
+  }
+
+  /** Waits for every acknowledged message, and returns the faults and figures since the last call. `killedAt` is the time of a crash. */
+  async judge(killedAt) {
+    await this.#allLive();
+    // So that a round of messages has passed the servers that are left.
+    const before = this.#accepted.length;
+    await until("the clients go on talking", () => this.#accepted.length >= before + CLIENTS);
+    const mayBeUnsent = ({ at, client, connection }) => at > killedAt - UNSENT_MS && at < killedAt + UNSENT_MS && connection in client.ends;
+    const owed = this.#accepted.splice(0).filter((message) => !mayBeUnsent(message));
+    const missed = () => this.#clients.flatMap(({ name, got }) => owed.filter(({ text }) => !got.has(text)).map(({ text }) => `${name} missed "${text}"`));
+    await until("all messages have arrived", () => missed().length === 0, 200, 30_000).catch(() => {});
+    const figures = `${owed.length * CLIENTS} deliveries, ${this.#reconnects} reconnects, longest delay ${(this.#longestDelayMs / 1000).toFixed(1)} s`;
+    [this.#reconnects, this.#longestDelayMs] = [0, 0];
+    return { faults: [...this.#faults.splice(0), ...missed()], figures };
+  }
+
+  stop() {
+    for (const { socket, timer } of this.#clients) {
+      clearInterval(timer);
+      socket.disconnect();
+    }
+  }
+}

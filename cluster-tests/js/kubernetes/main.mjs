@@ -1,0 +1,50 @@
+// Plays the scenes for each example, and prints a line for each. `kubernetes/e2e.sh` runs it inside its cluster.
+
+import { parseArgs } from "node:util";
+import { Audience } from "./audience.mjs";
+import { SCENES, firstStart } from "./scenes.mjs";
+import { Site } from "./site.mjs";
+
+/** How many faults of a scene are printed. */
+const SHOWN = 12;
+
+const { values, positionals } = parseArgs({
+  allowPositionals: true,
+  options: { short: { type: "boolean" }, rollouts: { type: "string" }, language: { type: "string", multiple: true, default: ["rust", "nodejs"] } },
+});
+const unknown = positionals.find((name) => !(name in SCENES));
+if (unknown) {
+  console.error(`there is no scene ${unknown}; expected one of ${Object.keys(SCENES).join(", ")}`);
+  process.exit(2);
+}
+const isSelected = ([name, { isShort }]) => (positionals.length > 0 ? positionals.includes(name) : isShort || !values.short);
+const scenes = Object.entries(SCENES).filter(isSelected);
+const options = { isShort: !scenes.some(([name]) => name === "shipped-rollout"), rollouts: Number(values.rollouts ?? (values.short ? 2 : 20)) };
+
+function report(site, name, faults, ...notes) {
+  console.log(`${faults.length > 0 ? "FAILED" : "ok    "} ${site.language.padEnd(6)} ${name.padEnd(22)} ${notes.filter(Boolean).join("; ")}`);
+  faults.slice(0, SHOWN).forEach((fault) => console.log(`         ${fault}`));
+  if (faults.length > SHOWN) console.log(`         and ${faults.length - SHOWN} more`);
+  if (faults.length > 0) process.exitCode = 1;
+}
+
+for (const language of values.language) {
+  const site = new Site(language);
+  await site.create();
+  const { note } = await firstStart(site, options);
+  report(site, "first-start", site.takeWarnings(), note);
+  const audience = await Audience.start(language, await site.url());
+  // A warning can come after the end of its scene: a loss is reported when the link has been down for 15 s.
+  const expected = [];
+  for (const [name, { play, warnings = [] }] of scenes.filter(([, { languages }]) => languages?.includes(language) ?? true)) {
+    const { note, killedAt } = (await play(site, options)) ?? {};
+    const { faults, figures } = await audience.judge(killedAt);
+    expected.push(...warnings.map((pattern) => ({ pattern, until: Date.now() + 20_000 })));
+    const isExpected = (line) => expected.some(({ pattern, until }) => pattern.test(line) && Date.parse(line.split(" ")[1]) < until);
+    const restarts = (await site.pods()).reduce((sum, { status }) => sum + Number(status.containerStatuses[0].lastState.terminated?.reason === "OOMKilled"), 0);
+    report(site, name, [...faults, ...site.takeWarnings().filter((line) => !isExpected(line)), ...(restarts > 0 ? ["a pod ran out of memory"] : [])], figures, note);
+  }
+  audience.stop();
+  await site.kubectl("delete", site.workload, "--wait=false");
+}
+process.exit();

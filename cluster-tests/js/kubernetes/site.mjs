@@ -1,0 +1,154 @@
+// One example in a namespace of its own: its manifests, its pods and their logs.
+
+import { execFile } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { appendFileSync, mkdirSync, openSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
+import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
+
+const OUT = "target/kubernetes-e2e";
+/** Where the kubelet keeps the logs, until it removes a pod. */
+const LOGS = "/var/log/pods";
+const MANIFESTS = { rust: "examples/kubernetes", nodejs: "examples/nodejs/kubernetes" };
+/** The `preStop` pause in most scenes, in seconds. kube-proxy is the only load balancer here. */
+export const SHORT_PAUSE = 3;
+
+export async function run(program, args, options = {}) {
+  return (await promisify(execFile)(program, args, { timeout: 600_000, maxBuffer: 1 << 26, ...options })).stdout.trim();
+}
+
+export async function until(what, holds, pauseMs = 100, limitMs = 180_000) {
+  for (const end = Date.now() + limitMs; !(await holds()); await sleep(pauseMs)) {
+    if (Date.now() > end) throw new Error(`not within ${limitMs / 1000} s: ${what}`);
+  }
+}
+
+export class Site {
+  /** The open log files, which can still be read after their pods are gone. */
+  #logs = new Map();
+  #warnings = [];
+
+  constructor(language) {
+    this.language = this.namespace = language;
+    this.folder = `${OUT}/${language}`;
+    this.kind = "Deployment";
+    mkdirSync(this.folder, { recursive: true });
+    setInterval(() => this.#readLogs(), 300).unref();
+  }
+
+  kubectl(...args) {
+    return run("kubectl", ["--namespace", this.namespace, ...args]);
+  }
+
+  async create() {
+    await this.kubectl("create", "namespace", this.namespace);
+    await this.kubectl("create", "secret", "generic", "roomcast", `--from-literal=secret=${randomBytes(32).toString("hex")}`);
+    await until("the namespace can have pods", () => this.kubectl("get", "serviceaccount", "default").catch(() => false));
+  }
+
+  /** Applies the shipped manifests, with another `pause` and other `limits` if given. */
+  async apply({ pause, limits, kind = this.kind } = {}) {
+    const container = "/spec/template/spec/containers/0";
+    const changes = Object.entries(limits ?? {}).map(([name, value]) => ({ op: "add", path: `${container}/resources/limits/${name}`, value }));
+    if (limits?.cpu) changes.push({ op: "add", path: `${container}/resources/requests/cpu`, value: limits.cpu });
+    if (pause !== undefined) changes.push({ op: "replace", path: `${container}/lifecycle/preStop/sleep/seconds`, value: pause });
+    let resources = [`../../../${MANIFESTS[this.language]}`];
+    if (kind === "StatefulSet") resources = [await this.#asStatefulSet(resources[0].slice(9))];
+    const patches = changes.length > 0 ? [{ target: { kind }, patch: JSON.stringify(changes) }] : [];
+    writeFileSync(`${this.folder}/kustomization.yaml`, JSON.stringify({ resources, patches }));
+    this.kind = kind;
+    await this.kubectl("apply", "--kustomize", this.folder);
+  }
+
+  /** The same server as a StatefulSet, to which the component is applied. */
+  async #asStatefulSet(manifests) {
+    const folder = `${this.folder}/stateful`;
+    const { items } = JSON.parse(await this.kubectl("apply", "--kustomize", manifests, "--dry-run=client", "--output", "json"));
+    const { replicas, selector, template } = items.find(({ kind }) => kind === "Deployment").spec;
+    const spec = { replicas, selector, template, serviceName: "roomcast-peers" };
+    const set = { apiVersion: "apps/v1", kind: "StatefulSet", metadata: { name: "chat", labels: { roomcast: "server" } }, spec };
+    mkdirSync(folder, { recursive: true });
+    writeFileSync(`${folder}/set.yaml`, JSON.stringify(set));
+    writeFileSync(`${folder}/kustomization.yaml`, JSON.stringify({ resources: ["set.yaml"], components: ["../../../../examples/kubernetes/components/roomcast"] }));
+    return "stateful";
+  }
+
+  get workload() {
+    return `${this.kind.toLowerCase()}/chat`;
+  }
+
+  async pods() {
+    return JSON.parse(await this.kubectl("get", "pods", "--output", "json")).items;
+  }
+
+  /** The ids of the containers of servers that run, also of pods that were deleted by force. */
+  async containers() {
+    const ctr = (...args) => run("ctr", ["--namespace", "k8s.io", ...args]);
+    const filter = `labels."io.kubernetes.pod.namespace"==${this.namespace},labels."io.kubernetes.container.name"==chat`;
+    const [own, tasks] = await Promise.all([ctr("containers", "list", "--quiet", filter), ctr("tasks", "list")]);
+    return own.split("\n").filter((id) => id && new RegExp(`^${id} .*RUNNING`, "m").test(tasks));
+  }
+
+  /** Waits until exactly so many servers run, and all are ready and up to date. */
+  async settled(count = 3) {
+    await this.kubectl("rollout", "status", this.workload, "--timeout=400s");
+    const isReady = ({ metadata, status }) => !metadata.deletionTimestamp && status.containerStatuses?.[0].ready;
+    const holds = async () => {
+      const pods = await this.pods();
+      return pods.length === count && pods.every(isReady) && (await this.containers()).length === count;
+    };
+    await until(`${count} pods are ready, and the others have ended`, holds, 700);
+  }
+
+  async rollOut() {
+    await this.kubectl("rollout", "restart", this.workload);
+    await this.settled();
+  }
+
+  async url() {
+    return `http://${await this.kubectl("get", "service", "chat", "--output", "jsonpath={.spec.clusterIP}")}`;
+  }
+
+  /** The value of a metric on each pod. */
+  async metric(name) {
+    const read = async ({ status }) => (await fetch(`http://${status.podIP}:9001/metrics`)).text();
+    return (await Promise.all((await this.pods()).map(read))).map((text) => Number(new RegExp(`^roomcast_${name} (\\S+)`, "m").exec(text)[1]));
+  }
+
+  /** The most resident memory that one of the running servers has had, in MiB. */
+  async peakMemory() {
+    const [ids, tasks] = [await this.containers(), await run("ctr", ["--namespace", "k8s.io", "tasks", "list"])];
+    const peak = (id) => /VmHWM:\s*(\d+)/.exec(readFileSync(`/proc/${new RegExp(`^${id}\\s+(\\d+)`, "m").exec(tasks)[1]}/status`, "utf8"))[1] >> 10;
+    return Math.max(...ids.map(peak));
+  }
+
+  /** The warnings and errors of all pods since the last call. */
+  takeWarnings() {
+    this.#readLogs();
+    return this.#warnings.splice(0);
+  }
+
+  #readLogs() {
+    for (const pod of listed(LOGS).filter((name) => name.startsWith(`${this.namespace}_`))) {
+      for (const path of listed(`${LOGS}/${pod}/chat`).map((file) => `${LOGS}/${pod}/chat/${file}`)) {
+        if (!this.#logs.has(path)) this.#logs.set(path, { name: pod.split("_")[1], file: openSync(path), rest: "" });
+      }
+    }
+    for (const log of this.#logs.values()) {
+      const lines = (log.rest + readFileSync(log.file, "utf8")).split("\n");
+      log.rest = lines.pop();
+      const named = lines.map((line) => `${log.name} ${line}`);
+      appendFileSync(`${this.folder}/pods.log`, named.map((line) => `${line}\n`).join(""));
+      this.#warnings.push(...named.filter((line) => /WARN|ERROR|Warning:|Error|panicked/.test(line)));
+    }
+  }
+}
+
+/** The kubelet can remove a folder at any time. */
+function listed(folder) {
+  try {
+    return readdirSync(folder);
+  } catch {
+    return [];
+  }
+}

@@ -1,0 +1,257 @@
+#!/usr/bin/env bash
+# A real Kubernetes of one machine, in namespaces and cgroups of its own, without a route to the outside. Needs root and cgroup v1.
+#
+#   cluster.sh check                                         fails with the reason if this machine cannot run it
+#   cluster.sh up
+#   cluster.sh load-image NAME UID PROGRAM [FILE:PLACE]...   PROGRAM is the entry point, with $ARGUMENT if set; its libraries are added
+#   cluster.sh exec COMMAND...                               inside: kubectl works, services and pods can be reached
+#   cluster.sh down
+#
+# It needs, in PATH:
+#   apt-get install --no-install-recommends containerd runc containernetworking-plugins iptables conntrack iproute2 openssl procps
+#   micromamba create -y -p DIR -c conda-forge kubernetes-server=1.34 kubernetes-client=1.34 etcd coredns
+# Not as in production: nobody is authorized (everything is allowed), and nothing enforces network policies.
+set -euo pipefail
+
+export STATE=${STATE:-${TMPDIR:-/tmp}/roomcast-cluster} CNI=${CNI:-/usr/lib/cni}
+export KUBECONFIG=$STATE/kubeconfig KUBECACHEDIR=$STATE/cache
+SELF=$(realpath "$0") NODE=10.244.0.1 PODS=10.244.0.0/24 SERVICES=10.96.0.0/24 DNS=10.96.0.10
+
+fail() { echo "cluster.sh: $*" >&2; exit 1; }
+until_ok() { for _ in $(seq 240); do "$@" &>/dev/null && return; sleep 0.5; done; fail "never succeeded: $* (see $STATE/log)"; }
+
+# The first process inside. When it ends, the kernel ends all others.
+first() {
+  local pid
+  pid=$(cat "$STATE/pid" 2>/dev/null) && grep -qsa "$STATE" "/proc/$pid/cmdline" && pgrep -P "$pid"
+}
+
+inside() {
+  local pid
+  pid=$(first) || fail "not up"
+  nsenter --target "$pid" --net --mount --pid --uts --ipc --wdns="$PWD" env no_proxy='*' NO_PROXY='*' "$@"
+}
+
+check() {
+  [ "$(id -u)" = 0 ] || fail "needs root"
+  [ -d /sys/fs/cgroup/memory ] || fail "needs cgroup v1"
+  [ -w /sys/fs/cgroup/memory ] || fail "cannot make cgroups"
+  for tool in etcd kube-apiserver kubelet kubectl coredns containerd runc iptables conntrack ip openssl pgrep "$CNI/bridge"; do
+    command -v "$tool" >/dev/null || fail "$tool is missing: the head of this script says how to install it"
+  done
+  unshare --net --mount --pid --cgroup --fork true 2>/dev/null || fail "cannot make namespaces"
+}
+
+up() {
+  check
+  [ ! -e "$STATE" ] || fail "$STATE exists: run down first"
+  mkdir -p "$STATE"/{log,lib,cni}
+  (
+    # Below the cgroups of the caller, so that its limits go on to hold.
+    while IFS=: read -r _ name path; do
+      name=${name#name=}
+      group=/sys/fs/cgroup/${name:-unified}${path%/}/cluster-$$
+      [ -d "${group%/*}" ] || continue
+      mkdir "$group" && echo "$group" >>"$STATE/cgroups"
+      if [ "$name" = cpuset ]; then for file in cpuset.cpus cpuset.mems; do cat "$group/../$file" >"$group/$file"; done; fi
+      echo $BASHPID >"$group/cgroup.procs"
+    done <<<"$(cat /proc/self/cgroup)"
+    echo $BASHPID >"$STATE/pid"
+    exec setsid env -i PATH="$PATH" STATE="$STATE" CNI="$CNI" \
+      unshare --net --mount --pid --uts --ipc --cgroup --fork --kill-child --mount-proc "$SELF" boot "$STATE"
+  ) </dev/null &>"$STATE/log/boot" &
+  until_ok test -e "$STATE/booted"
+  ARGUMENT=infinity load_image pause 65535 "$(command -v sleep)"
+  load_image coredns 65534 "$(command -v coredns)"
+  until_ok inside kubectl -n kube-system get serviceaccount default
+  dns | inside kubectl -n kube-system apply -f - >/dev/null
+  inside kubectl -n kube-system rollout status deployment/coredns --timeout=120s >/dev/null
+}
+
+# Runs inside.
+boot() {
+  cd "$STATE"
+  isolate
+  configure
+  start() { "$@" &>"log/$1" & }
+  start containerd --config containerd.toml
+  start etcd --data-dir /run/etcd --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379
+  start kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address $NODE --service-cluster-ip-range $SERVICES \
+    --tls-cert-file cert --tls-private-key-file key --token-auth-file tokens --authorization-mode AlwaysAllow \
+    --service-account-key-file key --service-account-signing-key-file key --service-account-issuer kubernetes \
+    --kubelet-preferred-address-types InternalIP
+  until_ok kubectl get --raw /readyz
+  start kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 --root-ca-file cert \
+    --service-account-private-key-file key --flex-volume-plugin-dir /run/flex
+  start kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0
+  start kubelet --kubeconfig kubeconfig --config kubelet.yaml --node-ip $NODE
+  # The size of the table of connections belongs to the machine.
+  start kube-proxy --kubeconfig kubeconfig --cluster-cidr $PODS --conntrack-max-per-core 0 --oom-score-adj 0
+  touch booted
+  wait
+}
+
+isolate() {
+  hostname node
+  mount -t tmpfs none /run
+  mount --bind lib /var/lib
+  mount --bind log /var/log
+  # Shows the own network devices, and the own cgroups as the root.
+  mount -t sysfs -o ro none /sys
+  mount -t tmpfs none /sys/fs/cgroup
+  while IFS=: read -r _ name _; do
+    [ -n "$name" ] || continue
+    mkdir "/sys/fs/cgroup/${name#name=}"
+    mount -t cgroup -o "${name/#name=/none,name=}" cgroup "/sys/fs/cgroup/${name#name=}"
+  done </proc/self/cgroup
+  # Only /proc/sys/net can be written. The kubelet insists on six values of the whole machine, and reads them from plain files.
+  mount --bind /proc/sys/net /proc/sys/net
+  mount --rbind /proc/sys /proc/sys
+  mount -o remount,bind,ro /proc/sys
+  for key in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
+    kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
+    file=$(mktemp -p /run) && echo "${key#*=}" >"$file"
+    mount --bind -o ro "$file" "/proc/sys/${key%=*}"
+  done
+  mount --make-rshared /
+  ip link set lo up
+  ip link add cni0 address 02:00:00:00:00:01 up type bridge
+  ip address add $NODE/24 dev cni0
+  ip route add $SERVICES dev cni0
+}
+
+configure() {
+  local token
+  token=$(openssl rand -hex 16)
+  echo "$token,admin,admin,system:masters" >tokens
+  openssl req -x509 -newkey rsa:2048 -nodes -keyout key -out cert -subj /CN=kubernetes \
+    -addext "subjectAltName=IP:$NODE,IP:${SERVICES%0/*}1" 2>/dev/null
+  cat >kubeconfig <<END
+{ apiVersion: v1, kind: Config, current-context: it, contexts: [{ name: it, context: { cluster: it, user: it } }],
+  clusters: [{ name: it, cluster: { server: "https://$NODE:6443", certificate-authority: cert } }],
+  users: [{ name: it, user: { token: "$token" } }] }
+END
+  sed -i '1i ---' kubeconfig
+  cat >containerd.toml <<END
+version = 2
+disabled_plugins = ["io.containerd.internal.v1.opt"]
+[plugins."io.containerd.grpc.v1.cri"]
+sandbox_image = "pause"
+restrict_oom_score_adj = true # works without CAP_SYS_RESOURCE
+disable_apparmor = true
+cni = { bin_dir = "$CNI", conf_dir = "$STATE/cni" }
+END
+  cat >cni/pods.conflist <<END
+{ "cniVersion": "1.0.0", "name": "pods", "plugins": [{ "type": "bridge", "bridge": "cni0", "isDefaultGateway": true,
+  "hairpinMode": true, "ipam": { "type": "host-local", "subnet": "$PODS" } }] }
+END
+  cat >kubelet.yaml <<END
+apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+authentication: { anonymous: { enabled: true }, webhook: { enabled: false } }
+authorization: { mode: AlwaysAllow }
+containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
+clusterDNS: [$DNS]
+clusterDomain: cluster.local
+resolvConf: ""
+volumePluginDir: /run/flex
+oomScoreAdj: 0
+failSwapOn: false
+failCgroupV1: false
+# An image that is removed cannot be pulled again.
+imageGCHighThresholdPercent: 100
+evictionHard: { memory.available: 100Mi }
+END
+}
+
+# Caches for 30 s, also that a name does not exist. Forwards nowhere: other names do not exist.
+dns() {
+  cat <<END
+apiVersion: v1
+kind: List
+items:
+  - apiVersion: v1
+    kind: ConfigMap
+    metadata: { name: coredns }
+    data:
+      Corefile: |
+        cluster.local {
+          errors
+          ready
+          kubernetes {
+            ttl 30
+          }
+          cache 30
+          loadbalance
+        }
+        . {
+          template ANY ANY {
+            rcode NXDOMAIN
+          }
+        }
+  - apiVersion: v1
+    kind: Service
+    metadata: { name: kube-dns }
+    spec:
+      clusterIP: $DNS
+      selector: { k8s-app: kube-dns }
+      ports: [{ name: udp, port: 53, protocol: UDP }, { name: tcp, port: 53 }]
+  - apiVersion: apps/v1
+    kind: Deployment
+    metadata: { name: coredns }
+    spec:
+      selector: { matchLabels: { k8s-app: kube-dns } }
+      template:
+        metadata: { labels: { k8s-app: kube-dns } }
+        spec:
+          dnsPolicy: Default
+          securityContext: { runAsUser: 0 }
+          volumes: [{ name: config, configMap: { name: coredns } }]
+          containers:
+            - name: coredns
+              image: coredns
+              imagePullPolicy: Never
+              args: [-conf, /etc/coredns/Corefile]
+              volumeMounts: [{ name: config, mountPath: /etc/coredns }]
+              readinessProbe: { httpGet: { path: /ready, port: 8181 }, periodSeconds: 1 }
+END
+}
+
+load_image() {
+  local name=$1 user=$2 program=$3 work entry file
+  shift 3
+  work=$(mktemp -d -p "$STATE") entry="\"/usr/local/bin/${program##*/}\""
+  [ -z "${ARGUMENT:-}" ] || entry+=", \"$ARGUMENT\""
+  for file in "$program:/usr/local/bin/${program##*/}" "$@"; do
+    mkdir -p "$(dirname "$work/root${file#*:}")"
+    cp -rL "${file%%:*}" "$work/root${file#*:}"
+  done
+  for file in $( (find "$work/root" -name '*.node' -exec ldd {} \; ; ldd "$program" || true) 2>/dev/null | grep -o '/[^ ]*' | sort -u); do
+    install -D "$file" "$work/root$file"
+  done
+  tar -cf "$work/layer.tar" -C "$work/root" --mode a+rX .
+  cat >"$work/config.json" <<END
+{ "os": "linux", "architecture": "$(dpkg --print-architecture)", "config": { "User": "$user:$user", "Entrypoint": [$entry] },
+  "rootfs": { "type": "layers", "diff_ids": ["sha256:$(sha256sum <"$work/layer.tar" | cut -c-64)"] } }
+END
+  echo "[{ \"Config\": \"config.json\", \"RepoTags\": [\"$name:latest\"], \"Layers\": [\"layer.tar\"] }]" >"$work/manifest.json"
+  tar -cC "$work" manifest.json config.json layer.tar | inside ctr -n k8s.io images import - >/dev/null
+  rm -r "$work"
+}
+
+down() {
+  local pid group
+  [ -e "$STATE/cgroups" ] || return 0
+  if pid=$(first); then kill -KILL "$pid"; fi
+  while read -r group; do
+    [ ! -d "$group" ] || until_ok find "$group" -depth -type d -delete
+  done <"$STATE/cgroups"
+  rm -rf --one-file-system "$STATE"
+}
+
+case ${1:-} in
+  check | up | down | boot) "$1" ;;
+  load-image) load_image "${@:2}" ;;
+  exec) inside "${@:2}" ;;
+  *) sed -n '2,/^set/s/^# \?//p' "$SELF"; exit 2 ;;
+esac
