@@ -15,7 +15,8 @@
 //! socketioxide keeps `max_buffer_size` messages for a slow client, and drops further ones. Its default of 128 is too small for
 //! what arrives at once after a short failure between two servers, so set it to 4,096, as in the example. It uses memory only while
 //! messages wait. Dropped messages are logged and counted (`roomcast_client_drops_total`). Accept connections with
-//! `roomcast::connections`, which closes the connection of a client that reads nothing.
+//! `roomcast::connections`, which closes the connection of a client that reads nothing. With the layer `any_server`, it also bounds the bytes
+//! that wait for all clients: [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
 //!
 //! socketioxide connects a client before your connect handler runs, so the first events of the client can come too early. Join rooms and
 //! set handlers in a middleware, as in the example. It runs asynchronous handlers as tasks, which can overtake each other: put [`in_order`]
