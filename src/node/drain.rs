@@ -78,14 +78,16 @@ impl Node {
         for peer in &peers {
             let _ = timeout_at(deadline, peer.unlinked()).await;
         }
+        let lacks_frames = |peer: &Arc<Peer>| {
+            owed.iter().any(|(last, other)| Arc::ptr_eq(peer, other) && !peer.has_confirmed(*last))
+        };
         let is_late = |peer: &&Arc<Peer>| {
-            let misses =
-                |(last, other): &(Seq, Arc<Peer>)| Arc::ptr_eq(peer, other) && !peer.has_confirmed(*last);
-            peer.state() != LinkState::Gone && (peer.link().is_some() || owed.iter().any(misses))
+            peer.state() != LinkState::Gone && (peer.link().is_some() || lacks_frames(peer))
         };
         let late: Vec<_> = peers.iter().filter(is_late).collect();
-        if !late.is_empty() {
-            let servers = late.len();
+        // One slow server can use up the time in which the links to all others would have closed.
+        let servers = late.iter().filter(|peer| lacks_frames(peer)).count();
+        if servers > 0 {
             tracing::warn!(node = %self.id(), servers, "left before these servers had acknowledged everything");
         }
         for peer in late {

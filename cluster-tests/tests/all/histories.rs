@@ -183,6 +183,22 @@ fn a_gap_survives_all_servers_draining_at_once() {
 }
 
 #[test]
+fn a_handover_waits_for_heirs_that_are_all_slow() {
+    directed(async |world| {
+        go_away(world).await;
+        world.drain(0);
+        world.drained().await;
+        world.start(0, 0).await;
+        world.run(SECOND).await;
+        world.cluster.delay([1], [0, 2], Duration::from_millis(400)).await;
+        world.drain(1);
+        world.drained().await;
+        world.cluster.heal().await;
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
+    });
+}
+
+#[test]
 fn a_gap_survives_one_crash_but_not_a_second_one() {
     directed(async |world| {
         go_away(world).await;

@@ -4,9 +4,10 @@
 //! with its own. Only a server that has told the others of its heir does not count as crashed.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::exchange::{Kind, Part, send_batch};
@@ -18,7 +19,7 @@ use crate::peers::peer::Peer;
 use crate::wire::decode_body;
 use crate::wire::extensions::Extension;
 
-/// How long a server may take to accept, before the next one is asked.
+/// How long a server may take to accept, before the next one is asked, too.
 const ACCEPT_TIME: Duration = Duration::from_millis(700);
 /// How long to look for an heir among servers that have just linked, and have not switched replay on yet.
 const SEARCH_TIME: Duration = Duration::from_secs(1);
@@ -67,8 +68,10 @@ impl Engine {
         }
     }
 
+    /// Offers the log to one server after the other, until one accepts. Earlier offers stay open, because all servers may be slow.
     async fn find_heir(self: &Arc<Self>, is_leaving: impl Fn(&NodeId) -> bool) -> Option<End> {
-        let (until, mut asked) = (Instant::now() + SEARCH_TIME, Vec::new());
+        let (until, mut asked, mut offers) = (Instant::now() + SEARCH_TIME, Vec::new(), JoinSet::new());
+        let accepted = Arc::new(AtomicUsize::new(0));
         loop {
             let mut peers = self.router.peers();
             peers.retain(|peer| {
@@ -76,28 +79,38 @@ impl Engine {
             });
             // The newest server is the last to go in a rolling update.
             let rank = |peer: &&Arc<Peer>| (!is_leaving(&peer.id), peer.incarnation);
-            let Some(heir) = peers.iter().filter(|peer| peer.is_replica()).max_by_key(rank) else {
-                if Instant::now() >= until || peers.iter().all(|peer| is_leaving(&peer.id)) {
-                    return None;
-                }
-                sleep(SEARCH_PAUSE).await;
-                continue;
+            let heir = peers.iter().filter(|peer| peer.is_replica()).max_by_key(rank);
+            let pause = if let Some(heir) = heir.filter(|_| accepted.load(Ordering::Relaxed) == 0) {
+                asked.push(instance_of(heir));
+                offers.spawn(Arc::clone(self).offer_log(Arc::clone(heir), Arc::clone(&accepted)));
+                ACCEPT_TIME
+            } else if offers.is_empty()
+                && (Instant::now() >= until || peers.iter().all(|peer| is_leaving(&peer.id)))
+            {
+                return None;
+            } else {
+                SEARCH_PAUSE
             };
-            asked.push(instance_of(heir));
-            if let Some(began) = self.offer_log(heir).await {
-                return Some(End::HandedOver { heir: instance_of(heir), began });
+            tokio::select! {
+                Some(end) = offers.join_next() => if let Ok(Some(end)) = end {
+                    return Some(end);
+                },
+                () = sleep(pause) => {}
             }
         }
     }
 
-    /// Returns the stamp at which a server began to take over, if it has got everything.
-    async fn offer_log(self: &Arc<Self>, heir: &Arc<Peer>) -> Option<u64> {
+    /// Returns the end of this server, if the heir has got everything. `accepted` counts the heirs that are fetching the log.
+    async fn offer_log(self: Arc<Self>, heir: Arc<Peer>, accepted: Arc<AtomicUsize>) -> Option<End> {
         let predecessors = self.replay.state.lock().predecessors.clone();
-        let mut request = self.ask_replay(heir, Kind::TakeOver { predecessors })?;
+        let mut request = self.ask_replay(&heir, Kind::TakeOver { predecessors })?;
         let read = |body: &bytes::Bytes| decode_body::<Vec<Part>>(body);
-        timeout_at(Instant::now() + ACCEPT_TIME, request.next(read)).await.ok()??;
-        match request.next(read).await?.1[..] {
-            [Part::TakenOver(began)] => Some(began),
+        request.next(read).await?;
+        accepted.fetch_add(1, Ordering::Relaxed);
+        let parts = request.next(read).await.map(|(_, parts)| parts);
+        accepted.fetch_sub(1, Ordering::Relaxed);
+        match parts?[..] {
+            [Part::TakenOver(began)] => Some(End::HandedOver { heir: instance_of(&heir), began }),
             _ => None,
         }
     }
