@@ -5,6 +5,7 @@
 //! then [takes](ReplaySession::take_local) those that the log has meanwhile.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -20,6 +21,9 @@ use crate::wire::events::encode_value;
 
 /// Later than any client has connected: JavaScript drops messages from before that. The largest exact integer there.
 const ALWAYS_US: u64 = (1 << 53) - 1;
+/// The most bytes of a replay that JavaScript may hold for a client beside what its transport is writing. `lib/replay/session.ts` credits
+/// them in halves.
+const WINDOW_BYTES: usize = 128 << 10;
 
 /// The session of a socket in Node.js.
 pub struct ReplaySession {
@@ -37,6 +41,8 @@ struct Target {
     kind: PayloadKind,
     origin: RunId,
     id: Arc<str>,
+    /// The bytes that were sent, and that JavaScript has not credited yet.
+    unwritten: Arc<AtomicUsize>,
 }
 
 impl Door {
@@ -66,7 +72,14 @@ impl Door {
     pub fn session(&self, id: &str, field: &str) -> ReplaySession {
         let request = ResumeRequest::read(&serde_json::from_str(field).unwrap_or_default());
         let (mailbox, receiver) = (Arc::clone(&self.mailbox), self.receiver);
-        let target = Target { mailbox, receiver, kind: self.kind, origin: self.origin(), id: id.into() };
+        let target = Target {
+            mailbox,
+            receiver,
+            kind: self.kind,
+            origin: self.origin(),
+            id: id.into(),
+            unwritten: Arc::default(),
+        };
         let (session, is_gated) =
             Session::open(&self.place.engine, &self.place.ns, id, request, Box::new(target.clone()));
         ReplaySession { session, target, is_gated }
@@ -134,6 +147,12 @@ impl ReplaySession {
         self.session.take_new_tickets().map(|event| self.target.record(event))
     }
 
+    /// So many bytes of direct records have reached the transport.
+    pub fn written(&self, bytes: usize) {
+        let rest = |unwritten: usize| Some(unwritten.saturating_sub(bytes));
+        let _ = self.target.unwritten.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest);
+    }
+
     /// The socket has gone.
     pub fn close(&self) {
         self.session.close();
@@ -156,10 +175,11 @@ impl ReplayTarget for Target {
     }
 
     fn send(&self, event: Value, is_control: bool) -> bool {
-        if !is_control && self.mailbox.is_full() {
+        if !is_control && (self.unwritten.load(Ordering::Relaxed) >= WINDOW_BYTES || self.mailbox.is_full()) {
             return false;
         }
         let (head, payload) = self.record(event);
+        self.unwritten.fetch_add(payload.len(), Ordering::Relaxed);
         self.mailbox.put(&head, &payload, true)
     }
 

@@ -747,6 +747,12 @@ impl Session {
         self.session.left(room)
     }
 
+    /// So many bytes of direct records have reached the transport.
+    #[napi]
+    pub fn written(&self, bytes: f64) {
+        self.session.written(bytes as usize);
+    }
+
     /// Takes what JavaScript has emitted since these rooms opened.
     #[napi]
     pub fn take_local(&self, rooms: Vec<Option<String>>) -> Vec<DirectRecord> {

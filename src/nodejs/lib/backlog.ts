@@ -22,8 +22,23 @@ interface Packet {
 interface Connection {
   readyState: string;
   writeBuffer: Packet[];
-  transport: { name: string; writable: boolean; socket?: { terminate?(): void } };
+  transport: { name: string; writable: boolean; socket?: { terminate?(): void }; res?: Response };
   close(discard: boolean): unknown;
+}
+
+/** The response to a poll. It holds its own copy of the packets until the client has read them. */
+interface Response {
+  writableFinished?: boolean;
+  destroyed?: boolean;
+  destroy?(): void;
+}
+
+/** The packets that a transport has taken last. */
+interface Flush {
+  packets: Packet[];
+  response: Response | undefined;
+  /** Whether a measurement has found it unfinished. */
+  isSeen: boolean;
 }
 
 interface Engine {
@@ -52,10 +67,10 @@ interface Shared {
 
 export class Backlogs {
   private readonly engines = new WeakSet<Engine>();
-  /** The connections that may be behind, each with the packets of its last flush. */
-  private readonly flushed = new Map<Connection, Packet[]>();
-  /** The flushes that a measurement has found unfinished. */
-  private readonly unfinished = new WeakSet<Packet[]>();
+  /** The connections that may be behind, each with its last flush. */
+  private readonly flushed = new Map<Connection, Flush>();
+  /** The bytes that responses to polls have copied since the last measurement. */
+  private copiedBytes = 0;
   private readonly limit: number;
   private isScheduled = false;
 
@@ -74,28 +89,39 @@ export class Backlogs {
     }
     this.engines.add(engine);
     engine.on("flush", (connection, packets) => {
-      this.flushed.set(connection, packets);
+      const response = connection.transport.name === "polling" ? connection.transport.res : undefined;
+      this.flushed.set(connection, { packets, response, isSeen: false });
       this.schedule(PAUSE_MS);
+      // Many polls in one turn of the event loop would copy far more than the limit before the timer runs.
+      this.copiedBytes += response ? unread(packets).reduce((bytes, { data }) => bytes + sizeOf(data), 0) : 0;
+      if (this.copiedBytes > this.limit / 8) {
+        this.copiedBytes = 0;
+        process.nextTick(() => this.enforce());
+      }
     });
   }
 
   private schedule(pauseMs: number): void {
     if (!this.isScheduled) {
       this.isScheduled = true;
-      setTimeout(() => this.enforce(), pauseMs).unref();
+      setTimeout(() => {
+        this.isScheduled = false;
+        this.enforce();
+      }, pauseMs).unref();
     }
   }
 
   private enforce(): void {
+    this.copiedBytes = 0;
     const began = performance.now();
     const shared = new Map<object, Shared>();
     const backlogs: Backlog[] = [];
-    for (const [connection, sent] of this.flushed) {
+    for (const [connection, flush] of this.flushed) {
       if (connection.readyState === "closed" || connection.transport.writable) {
         this.flushed.delete(connection);
       } else {
-        backlogs.push({ ...measure(connection, sent, shared), connection, isStalled: this.unfinished.has(sent) });
-        this.unfinished.add(sent);
+        backlogs.push({ ...measure(connection, flush, shared), connection, isStalled: flush.isSeen });
+        flush.isSeen = true;
       }
     }
     let total = backlogs.reduce((sum, { ownBytes }) => sum + ownBytes, 0);
@@ -110,7 +136,6 @@ export class Backlogs {
       this.evict(backlog.connection);
     }
     this.native.reportBacklog(total, evicted);
-    this.isScheduled = false;
     if (this.flushed.size > 0) {
       this.schedule(Math.max(PAUSE_MS, PAUSE_FACTOR * (performance.now() - began)));
     }
@@ -118,6 +143,7 @@ export class Backlogs {
 
   /** For the client, this looks like a network error, so it reconnects by itself. */
   private evict(connection: Connection): void {
+    const response = this.flushed.get(connection)?.response;
     this.flushed.delete(connection);
     const { socket } = connection.transport;
     // Older versions of engine.io would wait until the buffer is written, and `ws` until the client has read it.
@@ -125,17 +151,20 @@ export class Backlogs {
     this.callUser(() => {
       connection.close(true);
       socket?.terminate?.();
+      if (isOpen(response)) {
+        response.destroy?.();
+      }
     });
   }
 }
 
-/** `sent` is the last flush, which a WebSocket holds until all of it is written. Its first message is what any client may be reading. */
-function measure(connection: Connection, sent: Packet[], shared: Map<object, Shared>): Size {
+/** A transport holds its last flush until all of it is written. */
+function measure(connection: Connection, { packets, response }: Flush, shared: Map<object, Shared>): Size {
   const backlog: Size = { bytes: 0, ownBytes: 0, shared: [] };
   const add = ({ data, options }: Packet): void => {
     const frame = options?.wsPreEncodedFrame;
     // A pre-encoded frame is a second copy of the text.
-    const bytes = typeof data === "object" ? data.byteLength : (data?.length ?? 0) * (frame ? 2 : 1);
+    const bytes = sizeOf(data) * (frame ? 2 : 1);
     const key = typeof data === "object" ? data : frame;
     backlog.bytes += bytes + PACKET_BYTES;
     backlog.ownBytes += (key ? 0 : bytes) + PACKET_BYTES;
@@ -147,8 +176,26 @@ function measure(connection: Connection, sent: Packet[], shared: Map<object, Sha
     }
   };
   if (connection.transport.name !== "polling") {
-    sent.filter(({ options }) => options !== sent[0].options).forEach(add);
+    unread(packets).forEach(add);
+  } else if (isOpen(response)) {
+    // The text of the response, and its encoded form.
+    const bytes = 2 * unread(packets).reduce((sum, { data }) => sum + sizeOf(data), 0);
+    backlog.bytes += bytes;
+    backlog.ownBytes += bytes;
   }
   connection.writeBuffer.forEach(add);
   return backlog;
+}
+
+/** A flush without its first message, which any client may be reading. */
+function unread(packets: Packet[]): Packet[] {
+  return packets.filter(({ options }) => options !== packets[0].options);
+}
+
+function sizeOf(data: Packet["data"]): number {
+  return typeof data === "object" ? data.byteLength : (data?.length ?? 0);
+}
+
+function isOpen(response: Response | undefined): response is Response {
+  return response?.writableFinished === false && !response.destroyed;
 }

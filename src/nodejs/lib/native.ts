@@ -30,6 +30,7 @@ export interface NativeSession {
   rejoin(request: number, rooms: string[], sinceMs?: number): string[];
   joined(rooms: string[]): void;
   left(room: string): boolean;
+  written(bytes: number): void;
   takeNewTickets(): { head: string; payload: Buffer } | null;
   takeLocal(rooms: (string | null)[]): { head: string; payload: Buffer }[];
   close(): void;

@@ -2,12 +2,14 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { get } from "node:http";
 import { describe, test } from "node:test";
 import { WebSocket } from "ws";
 import { keepUp } from "../dist/client.js";
 import { rejoin } from "../dist/index.js";
 import { CHAT, startChat } from "./chat.mjs";
 import { listen, metrics, startConnecting, startServer, until } from "./cluster.mjs";
+import { Page, rejoinRooms, startReplayCluster } from "./page.mjs";
 import { begin, poll, upgrade } from "./polling.mjs";
 
 const LIMIT_BYTES = 4 << 20;
@@ -124,4 +126,35 @@ test("in Rust, a page with replay waits below the limit, and catches up", { skip
   await until("the page has caught up", () => page.got.length >= reader.got.length);
   assert.deepEqual(page.got.map(([{ text }]) => text), reader.got.map(([{ text }]) => text));
   assert.equal(await metric(server, "slow_clients_total"), 0);
+});
+
+test("in Node.js, the copy in the response to a poll counts", { timeout: 250_000 }, async (t) => {
+  const { io, node, url } = await startServer([], { roomcast: { clientMemoryBytes: 6 * LIMIT_BYTES } });
+  t.after(() => io.close());
+  const [server, ids] = [{ status: node.serveStatus("127.0.0.1:0") }, [await begin(url), await begin(url)]];
+  for (const id of ids) {
+    await poll(url, id, "40");
+    await (await poll(url, id)).text();
+  }
+  // More than the kernel takes for a connection, and within the limit as long as both share it.
+  for (let count = 0; count < 40; count++) io.emit("said", DATA);
+  for (const id of ids) {
+    const request = get(`${url}/socket.io/?EIO=4&transport=polling&sid=${id}`, (response) => response.pause().on("error", () => {})).on("error", () => {});
+    t.after(() => request.destroy());
+  }
+  await until("a client is disconnected", async () => (await metric(server, "slow_clients_total")) > 0);
+});
+
+test("in Node.js, a long replay waits for its page", { timeout: 250_000 }, async (t) => {
+  const [server] = await startReplayCluster(t, 1, { roomcast: { clientMemoryBytes: LIMIT_BYTES } });
+  server.status = server.node.serveStatus("127.0.0.1:0");
+  server.io.on("connection", rejoinRooms);
+  for (const transport of ["websocket", "polling"]) {
+    const page = await Page.open(t, server, [transport], { transports: [transport] });
+    await page.drop(server);
+    const numbers = Array.from({ length: 60 }, (_, number) => number);
+    numbers.forEach((number) => server.io.to(transport).emit("said", number, DATA));
+    assert.deepEqual([await page.connect(server, [transport]), page.texts], [[true], numbers]);
+    assert.equal(await metric(server, "slow_clients_total"), 0);
+  }
 });

@@ -13,7 +13,12 @@ export interface Socket {
   rooms: Set<unknown>;
   handshake: { auth?: { roomcast?: unknown } };
   acks: Map<number, unknown>;
-  conn: { readyState: string; once(event: string, listener: () => void): unknown; off(event: string, listener: () => void): unknown };
+  conn: {
+    readyState: string;
+    writeBuffer: unknown[];
+    once(event: string, listener: () => void): unknown;
+    off(event: string, listener: () => void): unknown;
+  };
   client: { writeToEngine(parts: unknown[], options: object): void };
   join(rooms: unknown[]): unknown;
   disconnect(close?: boolean): unknown;

@@ -11,6 +11,8 @@ import type { Host, Socket } from "./host";
 const EVENT = 2;
 /** The index of the attachment lengths in the head of a record. */
 const ATTACHMENTS = 6;
+/** Half of the engine's window for a replay, in bytes. Smaller replays need no credit. */
+const CREDIT_BYTES = 64 << 10;
 
 /** The name of a room in the cluster; `null` stands for the whole namespace. */
 export type RoomName = string | null;
@@ -24,6 +26,9 @@ export class Session {
   private readonly replayed = new Set<RoomName>();
   /** Rooms that were left, while the control that ends their tickets is still in the queue of the engine. */
   private readonly revoked = new Set<string>();
+  /** The bytes of direct records that are not credited yet, and whether they wait for the next flush. */
+  private uncredited = 0;
+  private awaitsFlush = false;
 
   constructor(
     private readonly host: Host,
@@ -147,6 +152,8 @@ export class Session {
       const needsTrailer = host.hasRecovery() && (packets.endsInText(payload) || (version === 1 && endsInMark(packets, { payload })));
       socket.client.writeToEngine(packets.event(payload, undefined, needsTrailer ? null : undefined).encoded(), {});
     }
+    this.uncredited += payloads.reduce((bytes, { body }) => bytes + body.length, 0);
+    this.credit();
     // After the writes, so that a message that a listener emits overtakes none of them.
     for (const payload of socket.listenersAnyOutgoing?.().length ? payloads : []) {
       const data = fromDirect(packets.decode(payload), version);
@@ -162,6 +169,24 @@ export class Session {
     if (record) {
       this.write([{ body: record.payload, attachments: [] }]);
     }
+  }
+
+  /** Backpressure: the engine sends more of a replay when the transport has taken what waits. */
+  private credit(): void {
+    const { conn } = this.socket;
+    if (this.uncredited < CREDIT_BYTES || this.awaitsFlush) {
+      return;
+    }
+    if (conn.writeBuffer.length === 0) {
+      this.native.written(this.uncredited);
+      this.uncredited = 0;
+      return;
+    }
+    this.awaitsFlush = true;
+    conn.once("drain", () => {
+      this.native.written(this.uncredited);
+      [this.uncredited, this.awaitsFlush] = [0, false];
+    });
   }
 
   /** An application that removes a client disconnects it before the engine's control can arrive. */
