@@ -238,12 +238,11 @@ impl Membership {
                 tracing::info!(node = %router.id, "no newer process uses the id of this server any more")
             }
         }
-        // A server without peers has no cluster whose messages its clients could miss.
-        let has_peers = !self.peers.servers.is_empty();
-        self.parts.engine.is_displaced.send_if_modified(|is_displaced| {
-            let now = members[0].conflict.is_some() && (*is_displaced || has_peers);
-            std::mem::replace(is_displaced, now) != now
-        });
+        let is_displaced = members[0].conflict.is_some();
+        self.parts
+            .engine
+            .is_displaced
+            .send_if_modified(|was| std::mem::replace(was, is_displaced) != is_displaced);
         self.set_directory();
         self.parts.published.send_replace(Arc::new(members));
     }

@@ -17,6 +17,8 @@ const STEP_US: u64 = 1_000;
 /// A server that knows a newer incarnation of this one closes the link at once. So when a link has lasted for this long since the
 /// last notice of a newer incarnation, the newer one has ended.
 const ACCEPTED_MS: u64 = 5_000;
+/// Without other servers, a conflict is over when no dial in either direction has confirmed it for this long.
+const UNCONFIRMED_MS: u64 = 60_000;
 
 /// This run of this server.
 pub(crate) struct Own {
@@ -53,7 +55,8 @@ impl Servers {
 
     /// Ends a conflict if the other servers accept this one, and outnumbers an earlier run that gossip lists.
     pub(super) fn check_rivals(&mut self, newest: Option<Incarnation>, links_ms: &[u64], now: &Now<'_>) {
-        if links_ms.iter().any(|&up_ms| up_ms > self.own.conflict_seen_ms && now.ms >= up_ms + ACCEPTED_MS) {
+        let is_accepted = |&up_ms: &u64| up_ms > self.own.conflict_seen_ms && now.ms >= up_ms + ACCEPTED_MS;
+        if links_ms.iter().any(is_accepted) || now.ms >= self.own.conflict_seen_ms + UNCONFIRMED_MS {
             // If the other process is still in gossip, the conflict is noted again at once.
             self.conflict = None;
         }
@@ -103,6 +106,22 @@ mod tests {
     use super::*;
     use crate::membership::servers::Input;
     use crate::membership::servers::tests::{at, run, servers, up};
+
+    #[test]
+    fn a_conflict_without_witnesses_ends_when_the_other_process_stays_silent() {
+        let mut servers = servers();
+        let mut has_conflict_after = |input, ms| {
+            servers.handle(
+                input,
+                &Now { ms, addr: at(0), is_linked: &|_| false, peers: &Vec::new, can_dial: &|_| true },
+            );
+            servers.conflict().is_some()
+        };
+        let look = || Input::OwnRun { newest: None, links_ms: Vec::new() };
+        assert!(has_conflict_after(Input::Rival(Incarnation(6), None), 1_000));
+        assert!(has_conflict_after(look(), 999 + UNCONFIRMED_MS));
+        assert!(!has_conflict_after(look(), 1_000 + UNCONFIRMED_MS));
+    }
 
     #[test]
     fn members_have_a_queue_again_right_after_a_new_incarnation() {

@@ -13,9 +13,9 @@ const RUST = { ...LIMIT, skip: !CHAT && "CHAT is not set" };
 
 const SERVERS = {
   "Node.js": async (t, seed) => {
-    const { io, node, url } = await startServer([seed], { roomcast: { id: "chat-0", keepMissed: true } });
+    const { io, node, url } = await startServer(seed ? [seed] : [], { roomcast: { id: "chat-0", keepMissed: true } });
     t.after(() => io.close());
-    return { url, status: node.serveStatus("127.0.0.1:0") };
+    return { url, address: node.address, status: node.serveStatus("127.0.0.1:0") };
   },
   Rust: (t, seed) => startChat(t, { ROOMCAST_ID: "chat-0", ROOMCAST_SEEDS: seed }),
 };
@@ -50,6 +50,13 @@ for (const [language, start] of Object.entries(SERVERS)) {
       assert.match(await (await fetch(`http://${old.status}/readyz`)).text(), /another process uses the server id chat-0/);
       await until("the page is told", () => witness.page.verdicts.get("lobby") === "lost");
       await startClient(t, newer, "websocket");
+    });
+
+    test("does so without a third server, too", async (t) => {
+      const old = await start(t);
+      const end = once(await startClient(t, old, "websocket"), "disconnect");
+      await start(t, old.address);
+      await end;
     });
   });
 }
