@@ -1,5 +1,6 @@
 # What the component `roomcast` does, as plain YAML for a Helm chart or for manifests without Kustomize. Copy the Service, and merge the rest
-# into your Deployment. Two releases in one namespace each need their own name for the Service and their own value for the label `roomcast`.
+# into your Deployment. Each release needs its own secret or its own ROOMCAST_CLUSTER, because pods reuse each other's addresses. In one
+# namespace, each also needs its own name for the Service and its own value for the label `roomcast`.
 apiVersion: v1
 kind: Service
 metadata:

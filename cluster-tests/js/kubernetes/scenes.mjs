@@ -60,6 +60,8 @@ export const SCENES = {
       for (const replicas of [6, 1, 3]) {
         await site.kubectl("scale", site.workload, `--replicas=${replicas}`);
         await site.settled(replicas);
+        // Long enough for a false warning that the pod is alone, while the DNS still lists the others.
+        if (replicas === 1) await sleep(15_000);
       }
     },
   },

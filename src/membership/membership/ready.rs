@@ -26,12 +26,10 @@ impl Membership {
             let is_unlisted = parts.discovery.is_behind(own.ip());
             let strangers = dialer.strangers(&seeds, own).map(LinkError::to_string);
             match strangers.or_else(|| parts.hidden()) {
+                // The addresses in an old answer may be silent by now, or belong to pods of another cluster.
+                _ if is_unlisted && parts.discovery.has_answers() && now_ms < UNLISTED_MS => Alone::Unlisted,
                 Some(reason) => Alone::Refused(reason),
                 None if parts.discovery.only_own(|addr| *addr == own || dialer.is_own(addr)) => Alone::First,
-                // The addresses in an old answer are silent if their pods have gone, which says nothing about a firewall.
-                None if is_unlisted && parts.discovery.has_answers() && now_ms < UNLISTED_MS => {
-                    Alone::Unlisted
-                }
                 None if dialer.is_silence(&seeds, own) => {
                     Alone::Unanswered(dialer.tried(&seeds, own).unwrap_or_default())
                 }
@@ -84,7 +82,10 @@ impl Membership {
         let own = self.parts.card.advertise;
         let waits_for_dns = progress == Progress::Unlisted
             || progress == Progress::Looking && self.parts.discovery.is_behind(own.ip());
-        if !self.peers.is_alone() || waits_for_dns {
+        if !self.peers.is_alone() && self.parts.discovery.lists_own {
+            // After the others have left, the DNS lists them for a while.
+            self.warn_ms = now_ms + UNLISTED_MS;
+        } else if !self.peers.is_alone() || waits_for_dns {
             self.warn_ms = now_ms + ALONE_MS;
         }
         if now_ms < self.warn_ms || self.stage() != Stage::Running || self.servers.conflict().is_some() {
