@@ -9,9 +9,9 @@ use super::Platform;
 use crate::transport::own_address::connect;
 
 /// The pause between two probes, and their number. One is enough on the same machine. To another one, Linux refuses only about one packet
-/// a second. More probes would fill the buffer of a server that is only stalled.
+/// a second, which a retransmission of QUIC can use up. More probes would fill the buffer of a server that is only stalled.
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
-const PROBES: usize = 20;
+const PROBES: usize = 30;
 
 /// A socket that is connected to the probed port. Only a connected socket receives ICMP errors, and the QUIC socket is not connected.
 pub trait ProbeSocket: Send {
@@ -28,7 +28,7 @@ pub enum Refusal {
     Firewall,
 }
 
-/// Whether the machine refuses packets to the port, because nobody listens there. Gives up after 2 s, or when `is_over` says so. A machine
+/// Whether the machine refuses packets to the port, because nobody listens there. Gives up after 3 s, or when `is_over` says so. A machine
 /// that has gone refuses nothing, and neither does a firewall that drops packets.
 pub(crate) async fn is_refused(
     platform: &dyn Platform,

@@ -116,7 +116,9 @@ impl Ledger {
 
     /// Notes that the process of an instance has ended. [`expire`](Self::expire) makes that a crash, unless a handover is reported.
     pub(super) fn process_ended(&mut self, id: RunId, now: u64) {
-        if let Some(instance) = self.instances.get_mut(&id).filter(|it| it.crashed_from.is_none()) {
+        if let Some(instance) =
+            self.instances.get_mut(&id).filter(|it| it.status == Status::Alive && it.crashed_from.is_none())
+        {
             (instance.crashed_from, instance.gone) = (Some(now + FAREWELL_US), now);
         }
     }
@@ -454,6 +456,9 @@ mod tests {
         old.process_ended(A, 11);
         old.expire(11 + FAREWELL_US);
         old.records(0).for_each(|record| new.merge(record, 2 * FAREWELL_US));
+        // Its successor links.
+        new.process_ended(A, 2 * FAREWELL_US);
+        assert!(new.records(0).any(|record| record.id == A && record.gone == 11));
         for mut ledger in [old, new] {
             ledger.set_linked(B, true, 2 * FAREWELL_US);
             assert_eq!(

@@ -184,7 +184,16 @@ impl Witness {
                         || to_room().any(|said| is_expired(said, 35 * SECOND))
                 }
                 "evicted" => room.as_deref() == Some(BUSY),
-                "unkept" => to_room().any(|said| said.source == Source::Unkept),
+                "unkept" => {
+                    // A server does not know the room of a broadcast that it has dropped at the full buffer of a connected page.
+                    let is_dropped = |(id, said): (usize, &Said)| {
+                        let is_owed =
+                            self.admitted.contains_key(&said.room) && (*asked..*at).contains(&said.at);
+                        said.source == Source::Unkept && is_owed && !self.got.contains_key(&id)
+                    };
+                    to_room().any(|said| said.source == Source::Unkept)
+                        || history.said.iter().enumerate().any(is_dropped)
+                }
                 "lost" => history.may_have_lost(&gap),
                 _ => false,
             };
