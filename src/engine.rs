@@ -92,6 +92,8 @@ pub(crate) struct Engine {
     /// How busy this server is. Set before the first link.
     pub(crate) load: OnceLock<Load>,
     is_leaving: AtomicBool,
+    /// The peers of the emitters that have linked to this server.
+    emitters: Mutex<Vec<Weak<Peer>>>,
     /// When a Socket.IO server has closed last. Its disconnect handlers may still emit then.
     pub(crate) closed: Mutex<Option<Instant>>,
 }
@@ -119,6 +121,7 @@ impl Engine {
         Arc::new_cyclic(|me| Self {
             backlogs: Backlogs::new(&router),
             is_displaced: watch::Sender::new(false),
+            emitters: Mutex::default(),
             me: me.clone(),
             #[cfg(feature = "events")]
             replay,
@@ -167,7 +170,9 @@ impl Engine {
     /// server.
     pub(crate) fn gone(&self, peer: &Arc<Peer>, has_left: bool) -> bool {
         #[cfg(feature = "events")]
-        self.replay_queue_dropped(peer);
+        if !peer.is_dead() {
+            self.check_stranded(peer);
+        }
         let gap = peer.close();
         if has_left {
             self.peer_ended(peer);

@@ -22,6 +22,17 @@ impl Engine {
     pub(crate) fn leave(&self) {
         self.is_leaving.store(true, Ordering::Release);
         self.router.wake_links();
+        self.emitters().iter().for_each(|emitter| emitter.wake.notify_one());
+    }
+
+    pub(crate) fn add_emitter(&self, emitter: &Arc<Peer>) {
+        let mut emitters = self.emitters.lock();
+        emitters.retain(|emitter| emitter.strong_count() > 0);
+        emitters.push(Arc::downgrade(emitter));
+    }
+
+    pub(crate) fn emitters(&self) -> Vec<Arc<Peer>> {
+        self.emitters.lock().iter().filter_map(std::sync::Weak::upgrade).collect()
     }
 
     /// Sets the list of members that emitters get. New servers also get those that are `away`.

@@ -172,10 +172,11 @@ impl Dialer {
         }
     }
 
-    /// A new server is at this address, so earlier failures say nothing about it.
-    pub(crate) fn reset_backoff(&mut self, addr: SocketAddr) {
+    /// A new server is at this address, so earlier failures say nothing about it. A dial from before it listened may not retry for seconds, so
+    /// another one can begin beside it.
+    pub(crate) fn start_anew(&mut self, addr: SocketAddr) {
         if let Some(address) = self.addresses.get_mut(&addr) {
-            address.backoff = Backoff::default();
+            (address.backoff, address.dialled_ms) = (Backoff::default(), None);
         }
     }
 
@@ -283,6 +284,20 @@ mod tests {
     use std::collections::VecDeque;
 
     use super::*;
+
+    #[test]
+    fn a_new_server_is_dialled_at_once_whatever_its_address_did_before() {
+        let (mut dialer, [own, addr]) =
+            (Dialer::default(), [1, 2].map(|port| SocketAddr::from(([10, 0, 0, 1], port))));
+        assert_eq!(dialer.begin(vec![addr], 0, own), [addr]);
+        assert_eq!(dialer.begin(vec![addr], 1, own), [], "a dial is under way");
+        dialer.start_anew(addr);
+        assert_eq!(dialer.begin(vec![addr], 1, own), [addr]);
+        (0..2).for_each(|_| _ = dialer.ended(addr, Err(LinkError::Deserted), 2, 0.0));
+        assert_eq!((dialer.dials, dialer.begin(vec![addr], 3, own)), (0, vec![]));
+        dialer.start_anew(addr);
+        assert_eq!(dialer.begin(vec![addr], 3, own), [addr]);
+    }
 
     fn addr(port: u16) -> SocketAddr {
         SocketAddr::from(([10, 0, 0, 1], port))

@@ -377,7 +377,7 @@ impl Servers {
         let new = || Server::new(incarnation, addr, now_ms);
         // Nobody dials an emitter, and the address may be a seed that has refused it for long.
         if self.own.is_emitter && self.servers.get(id).is_none_or(|known| known.incarnation < incarnation) {
-            self.dialer.reset_backoff(addr);
+            self.dialer.start_anew(addr);
         }
         let server = self.servers.entry(id.clone()).or_insert_with(new);
         if incarnation > server.incarnation {

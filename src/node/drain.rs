@@ -78,6 +78,11 @@ impl Node {
         for peer in &peers {
             let _ = timeout_at(deadline, peer.unlinked()).await;
         }
+        // The goodbye acknowledges an emitter's last messages, which it would otherwise take for lost.
+        let closed = deadline.min(Instant::now() + CLOSING_TIME);
+        for emitter in engine.emitters() {
+            let _ = timeout_at(closed, emitter.unlinked()).await;
+        }
         let lacks_frames = |peer: &Arc<Peer>| {
             owed.iter().any(|(last, other)| Arc::ptr_eq(peer, other) && !peer.has_confirmed(*last))
         };

@@ -325,9 +325,9 @@ impl Engine {
         });
     }
 
-    /// The oldest frames for a peer are about to be dropped. An emitter keeps no log, and sends every message to every server. So
+    /// A peer has died or left, and will not get the frames in its queue. An emitter keeps no log, and sends every message to every server. So
     /// those from before it knew of any of the remaining servers are lost.
-    pub(crate) fn replay_queue_dropped(&self, peer: &Arc<Peer>) {
+    pub(crate) fn check_stranded(&self, peer: &Arc<Peer>) {
         let Some(oldest_ms) = peer.depth().2.filter(|_| self.replay.keeps()) else { return };
         let has_copies = |other: &Arc<Peer>| {
             !Arc::ptr_eq(other, peer)
@@ -335,6 +335,7 @@ impl Engine {
                 && self.router.rooms.to_ms(other.added_us) <= oldest_ms
         };
         if self.replay.state.lock().is_emitter && !self.router.peers().iter().any(has_copies) {
+            tracing::debug!(peer = %peer.id, oldest_ms, now_ms = self.router.rooms.now_ms(), "no other server has the messages for this one");
             self.replay.has_stranded.store(true, Ordering::Relaxed);
         }
     }

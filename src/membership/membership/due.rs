@@ -173,10 +173,6 @@ impl Membership {
                 if entry.has_crashed(peer.incarnation) || self.servers.has_run_ended(&entry.run()) {
                     self.parts.engine.peer_ended(peer);
                 }
-                #[cfg(feature = "events")]
-                if peer.depth().2.is_some_and(|oldest_ms| now_ms.saturating_sub(oldest_ms) >= window_ms) {
-                    self.parts.engine.replay_queue_dropped(peer);
-                }
                 // The cluster takes nothing more from a displaced process, which may be killed soon: its losses are reported at once.
                 let is_displaced = *self.parts.engine.is_displaced.borrow();
                 let gap = peer.expire(now_ms, if is_displaced { 0 } else { window_ms });

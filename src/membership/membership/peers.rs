@@ -91,6 +91,10 @@ impl Peers {
             let is_dead = state == LinkState::Dead;
             let reason = if is_dead { MissingReason::Left } else { MissingReason::Unreachable };
             self.engine.no_answers(peer, reason);
+            #[cfg(feature = "events")]
+            if is_dead {
+                self.engine.check_stranded(peer);
+            }
         }
     }
 
@@ -111,6 +115,7 @@ impl Peers {
         let epoch = self.rng.random::<u64>() | 1;
         let peer = Peer::new(run.id, run.incarnation, PeerSlot::EMITTER, run.addr, epoch);
         let entry = self.entry(Arc::new(peer), ctx);
+        self.engine.add_emitter(&entry.peer);
         Ok(self.emitters.entry(key).or_insert(entry).actor.clone())
     }
 

@@ -272,6 +272,26 @@ describe("a page that has lost nothing is told `complete`", LIMIT, () => {
     }
   });
 
+  test("while an emitter sends through quick replacements of the only server", async (t) => {
+    let [server] = await start(t, 1);
+    const emitter = new Emitter({ seeds: [server.node.address], secret: SECRET, keepMissed: true });
+    t.after(() => emitter.close());
+    const page = await Page.open(t, server, ["news"]);
+    let count = 0;
+    const timer = setInterval(() => emitter.to("news").emit("said", count++), 10);
+    t.after(() => clearInterval(timer));
+    await page.receives(1);
+    for (let round = 0; round < 3; round++) {
+      const next = await add(t, [server]);
+      await page.drop(server);
+      await server.io.close();
+      assert.deepEqual(await page.connect((server = next), ["news"]), [true]);
+      await page.receives(count + 30);
+    }
+    clearInterval(timer);
+    assert.deepEqual([await page.receives(count), page.verdicts.get("news")], [Array.from({ length: count }, (_, number) => number), true]);
+  });
+
   test("however long its own clock says that it was away", async (t) => {
     const [server] = await start(t, 1);
     const page = await Page.open(t, server, ["room"]);
