@@ -149,6 +149,7 @@ async fn two_data_centres() {
 /// sends each new client the list of all clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backlog_for_a_large_room() {
+    let Some(()) = program::slow() else { return };
     let Some(mut cluster) = Talking::of(program::server(), &[]).await else { return };
     cluster.call("quiet", json!({})).await;
     for _ in 0..LISTENERS / WAVE {

@@ -234,7 +234,7 @@ fn seed() -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_are_cut_off_miss_nothing() {
-    for parser in ["json", "msgpack"] {
+    for parser in ["json"].into_iter().chain(program::slow().map(|()| "msgpack")) {
         let Some(mut cluster) = Returning::start(false, parser).await else { return };
         for pause in [700, 1500, 300, 2000] {
             cluster.cut().await;
@@ -256,6 +256,7 @@ async fn clients_of_servers_that_are_killed_and_ended_miss_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_of_a_server_that_stands_still_miss_nothing() {
+    let Some(()) = program::slow() else { return };
     let Some(mut cluster) = Returning::start(false, "json").await else { return };
     for server in 0..2 {
         cluster.servers[server].process.signal("STOP").await;

@@ -37,7 +37,9 @@ async fn clients_come_back_while_servers_are_killed_frozen_and_updated() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_of_servers_in_node_js_come_back_too() {
     if nodejs::node().await.is_some() {
-        come_back([Path::new(NODE_JS); 3], "Node.js").await;
+        if program::slow().is_some() {
+            come_back([Path::new(NODE_JS); 3], "Node.js").await;
+        }
         come_back([Path::new(NODE_JS), program::chat(), Path::new(NODE_JS)], "Rust and Node.js").await;
     }
 }

@@ -19,6 +19,9 @@ use roomcast_testing::{Cluster, Rule, Setup};
 
 use crate::{program, seeded};
 
+/// The scenarios that belong to the slow tests.
+const LONG: [&str; 3] = ["fleet", "many_restarts", "minutes"];
+
 macro_rules! simulated {
     ($($name:ident),* $(,)?) => {
         $(#[test]
@@ -77,6 +80,9 @@ fn passes_and_repeats(scenario: &Scenario, servers: usize, seed: u64) {
         command.args([scenario.name, &seed.to_string(), &servers.to_string()]);
         command
     };
+    if LONG.contains(&scenario.name) && program::slow().is_none() {
+        return;
+    }
     let repeat = scenario.repeat(servers, seed);
     if program::runs_slow_tests() || ["split", "clock_back"].contains(&scenario.name) {
         seeded::assert_repeats(command, seed, &repeat);
