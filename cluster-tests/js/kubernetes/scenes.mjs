@@ -6,8 +6,11 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { io } from "socket.io-client";
 import { SHORT_PAUSE, run, until } from "./site.mjs";
 
-/** The warnings after a crash. */
-const CRASH = [/another server is dead.*its process has ended/, /messages to another server were lost: its clients have missed them, unless/];
+/** The warnings after a crash. The kubelet can restart a container before the others find its port closed. */
+const CRASH = [
+  /another server is dead.*its process (has ended|is stalled or was restarted)/,
+  /messages to another server were lost: its clients have missed them, unless/,
+];
 /** After the end of a server, pages get their next position within this time, in milliseconds. A crash before that is rightly `lost`. */
 const POSITION_MS = 2000;
 

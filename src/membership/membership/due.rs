@@ -211,7 +211,8 @@ impl Membership {
         } else if self.servers.has_ended(id) {
             "its process has ended without leaving the cluster"
         } else {
-            "it does not answer: its process stands still, or its machine or network has failed"
+            // A process that is restarted at once binds the port again before a probe finds it closed.
+            "it does not answer: its process is stalled or was restarted, or its machine or network has failed"
         }
     }
 }
