@@ -212,6 +212,12 @@ export class Node extends EventEmitter {
     watchProcess();
   }
 
+  /** @internal Stops without sending what is queued, as a crash would. For `roomcast/testing`. */
+  abort(): void {
+    this.lastGone = -Infinity;
+    this.engine.stopNow(0);
+  }
+
   /** @internal The process ends: the other servers get what was emitted, also without `close()`. */
   exit(): void {
     if (!this.isLinked && !this.outgoing.isEmpty()) {

@@ -12,6 +12,7 @@ const PAGES = ["README.md", "src/nodejs/README.md", ...readdirSync(join(REPOSITO
 const AROUND = `
   declare const { Server }: typeof import("socket.io");
   declare const { createAdapter }: typeof import("roomcast");
+  declare const { createServer }: typeof import("node:http");
   declare const io: import("socket.io").Server;
   declare const node: import("roomcast").Node;
   declare function createClient(options: object): any;

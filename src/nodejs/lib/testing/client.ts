@@ -1,0 +1,67 @@
+// A client of a test: the official one, with its events kept until the test asks for them.
+
+/** The parts of a socket of `socket.io-client` that the cluster uses. */
+export interface ClientSocket {
+  connected: boolean;
+  emit(event: string, ...data: any[]): unknown;
+  emitWithAck(event: string, ...data: any[]): Promise<any>;
+  on(event: string, listener: (...data: any[]) => void): unknown;
+  onAny(listener: (event: string, ...data: any[]) => void): unknown;
+  connect(): unknown;
+  disconnect(): unknown;
+}
+
+/** Waits until a condition holds, or fails with the description and the trace of the cluster. */
+export type Wait = (condition: () => boolean, describe: () => string) => Promise<void>;
+
+/** The most events that a client keeps. Beyond it, `next` fails, because a test would otherwise miss that some are gone. */
+const MAX_EVENTS = 100_000;
+
+export class TestClient {
+  private readonly events: [event: string, ...data: unknown[]][] = [];
+  private isFull = false;
+
+  /** @internal */
+  constructor(
+    /** The socket of `socket.io-client`. */
+    readonly socket: ClientSocket,
+    private readonly name: string,
+    private readonly wait: Wait,
+  ) {
+    socket.onAny((...event) => {
+      this.isFull ||= this.events.length === MAX_EVENTS;
+      if (!this.isFull) {
+        this.events.push(event);
+      }
+    });
+  }
+
+  emit(event: string, ...data: unknown[]): void {
+    this.socket.emit(event, ...data);
+  }
+
+  /** Emits an event, and resolves with its acknowledgement. */
+  async emitWithAck(event: string, ...data: unknown[]): Promise<any> {
+    let answer: unknown[] | undefined;
+    this.socket.emit(event, ...data, (...given: unknown[]) => (answer = given));
+    await this.wait(() => answer !== undefined, () => `${this.name} got no acknowledgement of ${JSON.stringify(event)}`);
+    return answer?.[0];
+  }
+
+  /** Takes the oldest event of this name, or waits for one. Resolves with its argument, or with an array if it has several. */
+  async next(event: string): Promise<any> {
+    const find = (): number => this.events.findIndex(([name]) => name === event);
+    const others = (): string => [...new Set(this.events.map(([name]) => JSON.stringify(name)))].join(", ") || "none";
+    await this.wait(() => this.isFull || find() >= 0, () => `no event ${JSON.stringify(event)} came to ${this.name}; other events: ${others()}`);
+    if (this.isFull) {
+      throw new Error(`${this.name} has got more than ${MAX_EVENTS} events that the test has not taken`);
+    }
+    const [[, ...data]] = this.events.splice(find(), 1);
+    return data.length > 1 ? data : data[0];
+  }
+
+  /** How many events of this name have come that `next` has not taken. */
+  count(event: string): number {
+    return this.events.filter(([name]) => name === event).length;
+  }
+}

@@ -1,0 +1,289 @@
+// `roomcast/testing`: runs several servers of a user in the process of a test, and breaks the network between them.
+
+import { randomBytes } from "node:crypto";
+import { setTimeout as sleep } from "node:timers/promises";
+import { closeInSlices } from "../clients";
+import type { RoomcastOptions } from "../options";
+import { type ClientSocket, TestClient } from "./client";
+import { Host, type Served } from "./host";
+import { Relay, type Rule } from "./relay";
+import { Trace } from "./trace";
+
+export type { ClientSocket, TestClient } from "./client";
+export type { Served, SocketIoServer } from "./host";
+export type { Rule } from "./relay";
+
+/** Starts one server: it passes `options` to `createAdapter`, and listens on a free port. */
+export type Serve<T extends Served> = (options: RoomcastOptions) => T | Promise<T>;
+
+export interface ClusterOptions {
+  /**
+   * How long the cluster and its clients wait for anything, in milliseconds. Keep it below the timeout of your test runner, whose failure has no trace.
+   * @default 10000
+   */
+  timeoutMs?: number | undefined;
+}
+
+/** The options of `socket.io-client`, such as `auth`, and these. */
+export interface ClientOptions extends Record<string, unknown> {
+  /** @default "/" */
+  namespace?: string | undefined;
+  /** Gets the socket before it connects, as `keepUp` needs it. */
+  prepare?: ((socket: any) => unknown) | undefined;
+}
+
+const POLL_MS = 5;
+const TRACE_TITLE = "What happened, in seconds:";
+
+/** The servers of a test, numbered from 0, with the ids `s0`, `s1` and so on. */
+export class Cluster<T extends Served = Served> {
+  private readonly hosts: (Host<T> | undefined)[];
+  /** The UDP address at which the others reach each running server. */
+  private readonly addresses = new Map<number, string>();
+  private readonly clients: TestClient[] = [];
+  private readonly events = new Trace();
+  private readonly relay = new Relay();
+  private readonly secret = randomBytes(32).toString("hex");
+  private closing: Promise<void> | undefined;
+
+  private constructor(
+    count: number,
+    private readonly serve: Serve<T>,
+    private readonly timeoutMs: number,
+  ) {
+    this.hosts = Array.from({ length: count }, () => undefined);
+  }
+
+  /** Starts the servers, and waits until they are linked. Call `close()` at the end, or use `run`. */
+  static async start<T extends Served>(count: number, serve: Serve<T>, { timeoutMs = 10_000 }: ClusterOptions = {}): Promise<Cluster<T>> {
+    if (!Number.isInteger(count) || count < 1 || typeof serve !== "function") {
+      throw new TypeError("expected a number of servers, and a function that starts one: Cluster.start(3, serve)");
+    }
+    const cluster = new Cluster(count, serve, timeoutMs);
+    try {
+      for (let server = 0; server < count; server++) {
+        await cluster.launch(server);
+      }
+      await cluster.converged();
+    } catch (error) {
+      await cluster.close();
+      throw error;
+    }
+    return cluster;
+  }
+
+  /** Starts a cluster for a test, and closes it afterwards. Any error of the test gets the trace of the cluster. */
+  static async run<T extends Served>(count: number, serve: Serve<T>, test: (cluster: Cluster<T>) => unknown, options?: ClusterOptions): Promise<void> {
+    const cluster = await Cluster.start(count, serve, options);
+    try {
+      await test(cluster);
+    } catch (error) {
+      throw cluster.withTrace(error);
+    } finally {
+      await cluster.close();
+    }
+  }
+
+  /** What the function has returned for a running server. */
+  server(server: number): T {
+    return this.host(server).served;
+  }
+
+  /** The URL of a running server for clients. It changes with a restart. */
+  url(server: number): string {
+    return this.host(server).url!;
+  }
+
+  /** Connects an official client to a server. If that server has ended, the client reconnects to the next one that runs. */
+  async client(server: number, { namespace = "/", prepare, ...options }: ClientOptions = {}): Promise<TestClient> {
+    const name = `client ${this.clients.length}`;
+    const defaults = { transports: ["websocket"], reconnectionDelay: 50, reconnectionDelayMax: 200 };
+    const socket = loadClient()(this.url(server) + namespace, { ...defaults, ...options, forceNew: true, autoConnect: false });
+    prepare?.(socket);
+    const client = new TestClient(socket, name, (condition, describe) => this.wait(condition, describe));
+    this.clients.push(client);
+    let refusal = "";
+    socket.on("connect", () => this.events.add(`s${server}`, `${name} has connected`));
+    socket.on("disconnect", (reason: string) => this.events.add(`s${server}`, `${name} has disconnected: ${reason}`));
+    socket.on("connect_error", (error: Error) => (refusal = `: ${error.message}`));
+    socket.io.on("reconnect_attempt", () => {
+      server = this.hosts.map((_, step) => (server + step) % this.hosts.length).find((next) => this.hosts[next]) ?? server;
+      socket.io.uri = this.hosts[server]?.url ?? socket.io.uri;
+    });
+    socket.connect();
+    await this.wait(() => socket.connected, () => `${name} did not connect to s${server}${refusal}`);
+    return client;
+  }
+
+  /** Drops all packets between the servers in `one` and those in `other`, until `heal()`. */
+  partition(one: number[], other: number[]): Promise<void> {
+    return this.between(one, other, { cut: true }, "all packets are lost");
+  }
+
+  /** Drops all packets from and to a server, until `heal()`. Its clients still reach it. */
+  isolate(server: number): Promise<void> {
+    return this.partition([server], [...this.hosts.keys()].filter((other) => other !== server));
+  }
+
+  /** Delays all packets between the servers in `one` and those in `other`, in each direction, until `heal()`. */
+  delay(one: number[], other: number[], delayMs: number): Promise<void> {
+    return this.between(one, other, { delayMs }, `packets take ${delayMs} ms longer`);
+  }
+
+  /** Sets what happens to the packets in one direction, until `heal()`. It replaces the earlier rule. */
+  async disturb(from: number, to: number, rule: Rule): Promise<void> {
+    this.check(from, to);
+    this.events.add("*", `from s${from} to s${to}: ${JSON.stringify(rule)}`);
+    await this.relay.execute({ type: "rule", paths: [[from, to]], rule });
+  }
+
+  /** Removes all disturbances of the network. */
+  async heal(): Promise<void> {
+    this.events.add("*", "the network is healed");
+    await this.relay.execute({ type: "heal" });
+  }
+
+  /** Ends a server as a crash does: its connections break, and nothing more reaches the others. Its disconnect handlers still run. */
+  async kill(server: number): Promise<void> {
+    const host = this.take(server, "is killed");
+    await this.relay.execute({ type: "close", server });
+    await host.kill();
+  }
+
+  /** Ends a server in order, as in a rolling update. */
+  async shutDown(server: number): Promise<void> {
+    const host = this.take(server, "shuts down");
+    await closeInSlices(host.io as unknown as Parameters<typeof closeInSlices>[0]);
+    await host.io.close();
+    await host.node?.drain();
+    await this.relay.execute({ type: "close", server });
+  }
+
+  /** Starts a server again under its id. One that still runs is killed first. */
+  async restart(server: number): Promise<void> {
+    this.check(server);
+    if (this.hosts[server]) {
+      await this.kill(server);
+    }
+    await this.launch(server);
+  }
+
+  /** Waits until all running servers are ready, and list exactly each other as live. */
+  converged(): Promise<void> {
+    const live = ({ node }: Host<T>): string => String(node?.members().filter(({ state }) => state === "live").map(({ id }) => id).sort());
+    const lagging = (): Host<T> | undefined => {
+      const hosts = this.hosts.filter((host): host is Host<T> => host?.node !== undefined);
+      return hosts.find((host) => live(host) !== String(hosts.map(({ id }) => id).sort()) || host.node?.whyNotReady());
+    };
+    const describe = (host = lagging()): string =>
+      `the servers have not converged${host ? `: ${host.id} lists ${live(host)} as live` : ""}. Does the function pass its options to createAdapter?`;
+    return this.wait(() => !lagging(), describe);
+  }
+
+  /** Waits until a condition holds. */
+  eventually(condition: () => unknown, what = String(condition)): Promise<void> {
+    return this.wait(condition, () => `this did not become true: ${what}`);
+  }
+
+  sleep(ms: number): Promise<void> {
+    return sleep(ms);
+  }
+
+  /** What has happened to the network, the servers and the clients so far. */
+  trace(): string {
+    return String(this.events);
+  }
+
+  /** Disconnects the clients, and ends the servers and the relay. No handle stays open. */
+  close(): Promise<void> {
+    return (this.closing ??= this.end());
+  }
+
+  private async end(): Promise<void> {
+    this.clients.forEach(({ socket }) => socket.disconnect());
+    try {
+      // Servers that cannot drain would warn about messages that only wait for their acknowledgement.
+      await this.relay.execute({ type: "heal" });
+    } finally {
+      await Promise.all(this.hosts.splice(0).map((host) => host?.close())).finally(() => this.relay.close());
+    }
+  }
+
+  private async launch(server: number): Promise<void> {
+    const { inside, outside } = await this.relay.execute({ type: "open", server });
+    const [id, advertise] = [`s${server}`, `127.0.0.1:${outside}`];
+    const options = { id, cluster: "test", secret: this.secret, listen: `127.0.0.1:${inside}`, advertise, seeds: [advertise, ...this.addresses.values()] };
+    const host = new Host(id, await this.serve(options), this.events);
+    this.hosts[server] = host;
+    this.addresses.set(server, advertise);
+    await this.wait(() => host.url, () => `${id} does not listen: the function has to call listen(0)`);
+  }
+
+  private take(server: number, what: string): Host<T> {
+    const host = this.host(server);
+    this.hosts[server] = undefined;
+    this.addresses.delete(server);
+    this.events.add(host.id, what);
+    return host;
+  }
+
+  private async between(one: number[], other: number[], rule: Rule, what: string): Promise<void> {
+    this.check(...one, ...other);
+    this.events.add("*", `between [${one}] and [${other}]: ${what}`);
+    const paths = one.flatMap((a) => other.flatMap((b): [number, number][] => (a === b ? [] : [[a, b], [b, a]])));
+    await this.relay.execute({ type: "rule", paths, rule });
+  }
+
+  private host(server: number): Host<T> {
+    this.check(server);
+    const host = this.hosts[server];
+    if (!host) {
+      throw new Error(`s${server} does not run: restart it first`);
+    }
+    return host;
+  }
+
+  private check(...servers: number[]): void {
+    if (this.closing) {
+      throw new Error("the cluster is closed");
+    }
+    for (const server of servers.filter((server) => !(Number.isInteger(server) && server in this.hosts))) {
+      throw new RangeError(`there is no server ${server}: expected a number from 0 to ${this.hosts.length - 1}`);
+    }
+  }
+
+  private async wait(condition: () => unknown, describe: () => string): Promise<void> {
+    for (const end = performance.now() + this.timeoutMs; !(await condition()); await sleep(POLL_MS)) {
+      if (performance.now() > end || this.closing) {
+        throw this.withTrace(new Error(`${describe()} (${this.closing ? "the cluster is closed" : `waited ${this.timeoutMs} ms`})`));
+      }
+    }
+  }
+
+  private withTrace(error: any): unknown {
+    // Jest makes the errors of Node.js in another realm, where `instanceof` fails.
+    if (typeof error?.message !== "string" || error.message.includes(TRACE_TITLE)) {
+      return error;
+    }
+    const trace = `\n\n${TRACE_TITLE}\n${this.events}\n`;
+    // Test runners print the one or the other.
+    const { message, stack } = error;
+    Reflect.set(error, "message", message + trace);
+    Reflect.set(error, "stack", stack?.includes(message) ? stack.replace(message, () => message + trace) : stack + trace);
+    // Jest prints this instead.
+    Reflect.set(error.matcherResult ?? {}, "message", message + trace);
+    return error;
+  }
+}
+
+type Connect = (url: string, options: object) => ClientSocket & { io: { uri: string; on(event: string, listener: () => void): unknown } };
+
+/** The client is the user's dependency, and only needed for `Cluster.client`. */
+function loadClient(): Connect {
+  try {
+    // eslint-disable-next-line @typescript-eslint/no-require-imports -- a static import would make the package necessary for all tests
+    return require(require.resolve("socket.io-client", { paths: [process.cwd(), __dirname] })).io;
+  } catch (cause) {
+    throw new Error("`cluster.client` needs the official client: run `npm install --save-dev socket.io-client`", { cause });
+  }
+}

@@ -1,0 +1,70 @@
+// Carries the packets between the servers of a test, which know each other by the ports here.
+//
+// It has a thread of its own, because `createAdapter` blocks the event loop while its server meets the others.
+
+import { type Socket, createSocket } from "node:dgram";
+import { once } from "node:events";
+import { parentPort } from "node:worker_threads";
+import type { Command, Ports, Rule } from "./relay";
+
+const HOST = "127.0.0.1";
+
+/** A running server: the socket at which the others reach it, and the port on which it listens. */
+const hosts = new Map<number, { outside: Socket; inside: number }>();
+/** By `"from to"`. */
+const rules = new Map<string, Rule>();
+
+async function bind(): Promise<Socket> {
+  const socket = createSocket({ type: "udp4", recvBufferSize: 1 << 20 }).bind(0, HOST);
+  await once(socket, "listening");
+  // What cannot be sent is lost, as in any network.
+  return socket.on("error", () => {});
+}
+
+function carry(packet: Buffer, fromPort: number, to: number): void {
+  const [from, source] = [...hosts].find(([, { inside }]) => inside === fromPort) ?? [];
+  const { cut = false, loss = 0, delayMs = 0 } = rules.get(`${from} ${to}`) ?? {};
+  if (from === undefined || cut || Math.random() < loss) {
+    return;
+  }
+  const send = (): void => {
+    const target = hosts.get(to);
+    if (source && target && hosts.get(from) === source) {
+      source.outside.send(packet, target.inside, HOST);
+    }
+  };
+  if (delayMs > 0) {
+    setTimeout(send, delayMs);
+  } else {
+    send();
+  }
+}
+
+async function execute(command: Command): Promise<Ports | undefined> {
+  switch (command.type) {
+    case "open": {
+      const [outside, free] = [await bind(), await bind()];
+      const inside = free.address().port;
+      await new Promise<void>((resolve) => free.close(resolve));
+      hosts.set(command.server, { outside, inside });
+      outside.on("message", (packet, { port }) => carry(packet, port, command.server));
+      return { inside, outside: outside.address().port };
+    }
+    case "close":
+      // The closed port is how the others learn that the process has ended.
+      hosts.get(command.server)?.outside.close();
+      hosts.delete(command.server);
+      return undefined;
+    case "rule":
+      command.paths.forEach(([from, to]) => rules.set(`${from} ${to}`, command.rule));
+      return undefined;
+    case "heal":
+      rules.clear();
+      return undefined;
+  }
+}
+
+let last: Promise<unknown> = Promise.resolve();
+parentPort?.on("message", (command: Command) => {
+  last = last.then(async () => parentPort?.postMessage(await execute(command)));
+});

@@ -1,0 +1,57 @@
+// The handle of the thread that carries the packets between the servers of a test.
+
+import { join } from "node:path";
+import { Worker } from "node:worker_threads";
+
+/** What happens to the packets from one server to another. */
+export interface Rule {
+  /** None arrives. */
+  cut?: boolean | undefined;
+  /** The part that is lost, from 0 to 1. */
+  loss?: number | undefined;
+  /** How much longer each takes, in milliseconds. */
+  delayMs?: number | undefined;
+}
+
+/** The port on which a server listens, and the one at which the others reach it. */
+export interface Ports {
+  inside: number;
+  outside: number;
+}
+
+export type Command =
+  | { type: "open" | "close"; server: number }
+  | { type: "rule"; paths: [from: number, to: number][]; rule: Rule }
+  | { type: "heal" };
+
+export class Relay {
+  // The options of the test runner are not for this thread.
+  private readonly thread = new Worker(join(__dirname, "relay-thread.js"), { execArgv: [] });
+  /** The thread answers in the order of the commands. */
+  private readonly waiting: { resolve(ports: Ports): void; reject(error: Error): void }[] = [];
+  private failure: Error | undefined;
+
+  constructor() {
+    this.thread.on("message", (ports: Ports) => this.waiting.shift()?.resolve(ports));
+    this.thread.on("error", (error: Error) => this.fail(error));
+    this.thread.on("exit", () => this.fail(new Error("the cluster is closed")));
+  }
+
+  /** Resolves when the command is in effect. Only `open` has a result. */
+  execute(command: Command): Promise<Ports> {
+    if (this.failure) {
+      return Promise.reject(this.failure);
+    }
+    this.thread.postMessage(command);
+    return new Promise((resolve, reject) => this.waiting.push({ resolve, reject }));
+  }
+
+  async close(): Promise<void> {
+    await this.thread.terminate();
+  }
+
+  private fail(error: Error): void {
+    this.failure ??= error;
+    this.waiting.splice(0).forEach(({ reject }) => reject(error));
+  }
+}

@@ -1,0 +1,23 @@
+// What has happened to each server of a test, for the message of a failure.
+
+/** The most entries. Beyond it, the oldest are dropped. */
+const MAX_ENTRIES = 500;
+
+export class Trace {
+  private readonly began = performance.now();
+  private readonly entries: string[] = [];
+  private dropped = 0;
+
+  /** `who` is the id of a server, or `*` for the test. */
+  add(who: string, what: string): void {
+    const seconds = ((performance.now() - this.began) / 1000).toFixed(3);
+    if (this.entries.push(`${seconds.padStart(9)}  ${who.padEnd(3)} ${what}`) > MAX_ENTRIES) {
+      this.entries.shift();
+      this.dropped += 1;
+    }
+  }
+
+  toString(): string {
+    return [...(this.dropped > 0 ? [`(${this.dropped} earlier entries are left out)`] : []), ...this.entries].join("\n");
+  }
+}
