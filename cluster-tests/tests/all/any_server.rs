@@ -107,6 +107,9 @@ async fn clients_need_no_sticky_sessions() {
     let b = serve("b", &secret, Some(&a.0)).await;
     let c = serve("c", &secret, Some(&a.0)).await;
     tokio::join!(a.0.ready(), b.0.ready(), c.0.ready());
+    let servers = [&a.0, &b.0, &c.0].map(Node::local_addr);
+    // Otherwise, a client's TCP port can have the number of a server's UDP port.
+    let _reserved = servers.map(std::net::TcpListener::bind);
     let balancer = Balancer::start(vec![a.1, b.1, c.1]).await.addr;
 
     let both = json!(["polling", "websocket"]);
@@ -140,12 +143,11 @@ async fn clients_need_no_sticky_sessions() {
         assert_eq!(clients.got(name, "connect").len(), 1, "{name} connects once");
         assert_eq!(clients.got(name, "disconnect").len(), 0);
     }
-    let servers = [&a.0, &b.0, &c.0].map(Node::local_addr);
     for (node, _, _, seen) in [&a, &b, &c] {
         let seen = seen.lock().unwrap();
         assert!(
             !seen.is_empty() && servers.iter().all(|server| !seen.contains(server)),
-            "no address is a server's"
+            "no address is a server's: {seen:?}, {servers:?}"
         );
         let counters = Report::collect(node).counters;
         assert!(counters["detours"] > 0, "{counters:?}");

@@ -345,7 +345,8 @@ async fn the_tutorial_works() {
         let script = script.clone() + &added[1..].replace("\n+", "\n");
         let mut dora = client_of(&script, 3003);
         hear_each_other(&mut ann, &mut dora, "with replay").await;
-        c.signal("INT").await;
+        // The example does not handle Ctrl-C, so it ends at once. SIGINT itself is ignored if the tests run as a background job.
+        c.signal("KILL").await;
         c.end().await;
         ann.write("while away").await;
         carl.line("> while away").await;

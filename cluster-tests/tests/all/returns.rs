@@ -74,9 +74,11 @@ impl Returning {
         let mut clients = Answering::start("returning.mjs")?;
         let all = std::env::var("ROOMCAST_CLIENTS").map_or(CLIENTS, |number| number.parse().unwrap());
         let rooms = if is_alone { all } else { ROOMS };
+        // 0.2.0 decides by elapsed time, so its replay fails once the servers fall seconds behind on a busy machine.
+        let pause_us = if packages.len() > 1 { 8 * PAUSE_US } else { PAUSE_US };
         let variables = vec![
             ("ROOMS", rooms.to_string()),
-            ("PAUSE_US", (PAUSE_US * all).to_string()),
+            ("PAUSE_US", (pause_us * all).to_string()),
             ("PARSER", parser.into()),
         ];
         let given: Vec<_> = variables.iter().map(|(name, value)| (*name, value.as_str())).collect();
