@@ -85,7 +85,11 @@ struct Verdict {
 impl Witness {
     pub(super) fn receive(&mut self, id: usize, history: &History, now: Duration) {
         let said = &history.said[id];
-        if self.got.insert(id, now).is_some() {
+        // After a clock jump, a new connection can get a message from just before its join. Without an offset, nobody sees the repeat.
+        let may_repeat = said.source == Source::Unkept
+            && now < said.at + 2 * SECOND
+            && history.clock_jumps.iter().any(|jump| overlaps(&(said.at..now), &(*jump..*jump), NOTICED));
+        if self.got.insert(id, now).is_some() && !may_repeat {
             self.wrong.push(format!("twice: {id} {said:?} at {now:?}"));
         }
         let newest = self.newest.entry((said.process, said.source, said.room.clone())).or_default();
