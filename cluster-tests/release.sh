@@ -4,7 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # A test that lacks a tool fails.
 export ROOMCAST_REQUIRE_ALL=1
-# The mixed-version tests run against every release, not only the newest.
+# Adds the slow tests, and mixed versions with every release.
 export ROOMCAST_SLOW=1
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

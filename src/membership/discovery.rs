@@ -31,8 +31,8 @@ const SLOW_TIME: Duration = Duration::from_secs(5);
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 /// Prefixes for the name of a headless service, each with the age of a pod from which on it is tried.
 ///
-/// A pod starts a second or two before Kubernetes publishes its address, and CoreDNS then repeats its first answer for 30 s, also that there
-/// is no such name. It gives the same addresses under the name of the service's port, in any of these spellings, and caches each by itself.
+/// A pod starts a second or two before Kubernetes publishes its address, and CoreDNS then caches its first answer for 30 s, including
+/// NXDOMAIN. It serves the same addresses under the name of the service's port, in any of these spellings, each with its own cache entry.
 const FRESH_NAMES: [(Duration, &str); 4] = [
     (Duration::from_secs(2), "_roomcast._udp."),
     (Duration::from_secs(4), "roomcast.udp."),
@@ -315,7 +315,7 @@ impl Discovery {
         self.lists_own && names().next().is_some() && !is_listed
     }
 
-    /// Whether the DNS has answered for every seed, if only that there is no such name.
+    /// Whether the DNS has answered for every seed. NXDOMAIN counts as an answer.
     pub(crate) fn has_answers(&self) -> bool {
         self.seeds.lock().iter().all(|seed| seed.answer != Answer::None)
     }

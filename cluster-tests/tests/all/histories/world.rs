@@ -147,8 +147,8 @@ impl<'c> World<'c> {
 
     /// Starts a server, with a wall clock that is wrong by this much.
     pub(super) async fn start(&mut self, server: usize, skew_ms: i64) {
-        // With an older incarnation than its predecessor, the cluster would refuse it for some seconds. Then it is no member, and its
-        // messages are outside the promise.
+        // Waits until the new incarnation is higher than the last one. Otherwise the cluster refuses the server for some seconds, and
+        // the contract does not cover its messages.
         let earliest = self.started[server] + Duration::from_millis(skew_ms.min(0).unsigned_abs() + 100);
         self.run(earliest.saturating_sub(self.now())).await;
         self.started[server] = self.now();
