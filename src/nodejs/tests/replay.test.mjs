@@ -228,9 +228,9 @@ test("it works beside connection state recovery, and says when something is miss
   const move = async (to) => {
     client.io.uri = to.url;
     client.connect();
-    const { length } = rejoined;
-    // One event is for what is said to everybody.
-    await until("it is back", () => rejoined.length === length + 2);
+    const [verdicts, connections] = [rejoined.length, returns.length];
+    // One verdict is for broadcasts to the whole namespace. The page can have both before `rejoin` resolves.
+    await until("it is back", () => rejoined.length === verdicts + 2 && returns.length === connections + 1);
   };
 
   const leave = async () => {
