@@ -86,6 +86,8 @@ pub(crate) struct Engine {
     pub(crate) opening: Mutex<()>,
     /// Receives gossip messages, with the address of the sender. Set before the first link.
     pub(crate) gossip: OnceLock<mpsc::Sender<(SocketAddr, Bytes)>>,
+    /// Receives the messages of surveys, with the peer whose link has brought them.
+    pub(crate) surveys: OnceLock<mpsc::Sender<(Arc<Peer>, Bytes)>>,
     directory: ArcSwap<Directory>,
     /// Receives the members that another server has sent, with the id of that server. Set before the first link.
     pub(crate) told_members: OnceLock<mpsc::Sender<(NodeId, Vec<MemberRecord>)>>,
@@ -136,6 +138,7 @@ impl Engine {
             presence_events: Default::default(),
             opening: Mutex::default(),
             gossip: OnceLock::new(),
+            surveys: OnceLock::new(),
             directory: ArcSwap::default(),
             told_members: OnceLock::new(),
             load: OnceLock::new(),

@@ -11,6 +11,8 @@ pub(crate) mod files;
 mod found;
 pub(crate) mod slices;
 mod start;
+#[cfg(feature = "status")]
+pub(crate) mod survey;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -69,6 +71,8 @@ pub(crate) struct Inner {
     pub(crate) emit_token: Option<String>,
     /// Asks whether the event loop of Node.js runs. Only set in Node.js.
     pub(crate) event_loop: OnceLock<EventLoop>,
+    #[cfg(feature = "status")]
+    surveys: survey::Surveys,
     /// Whether this server has [drained](Node::drain). Locked while it does.
     has_drained: Mutex<bool>,
     local: SocketAddr,

@@ -3,6 +3,7 @@
 pub(crate) mod counters;
 pub(crate) mod registry;
 pub(crate) mod room_events;
+pub(crate) mod samples;
 mod tracing;
 
 use std::cell::{Cell, RefCell};

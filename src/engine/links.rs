@@ -133,6 +133,12 @@ impl LinkHost for Engine {
         }
     }
 
+    fn survey(&self, from: &Arc<Peer>, message: Bytes) {
+        if self.surveys.get().is_none_or(|surveys| surveys.try_send((Arc::clone(from), message)).is_err()) {
+            count(&self.router.counters.survey_drops, 1);
+        }
+    }
+
     fn interest(&self, from: &Peer, part: RoomsPart, rooms: Update) {
         let (router, limit) = (&self.router, self.router.config.max_rooms_per_peer);
         let (complete, has_too_many) =

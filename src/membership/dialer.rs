@@ -1,5 +1,6 @@
 //! Decides which addresses to dial, and when (pure).
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use crate::hash::HashMap;
@@ -67,6 +68,22 @@ struct Address {
     down_ms: Option<u64>,
     /// Why the last dial failed. `None` if it succeeded.
     failed: Option<LinkError>,
+    /// When the first of the dials ended that have failed in a row.
+    failing_ms: u64,
+    /// Whether the seeds have ever listed the address.
+    was_seed: bool,
+    /// Whether the server that was last found here is known to have ended.
+    has_ended: bool,
+}
+
+/// What is known of an address without a link.
+pub(crate) struct Vacancy<'a> {
+    /// The server that was last linked there, and when that link ended.
+    pub(crate) last: Option<(&'a NodeId, u64)>,
+    /// Why the last dial has failed, and since when dials fail.
+    pub(crate) failed: Option<(&'a LinkError, u64)>,
+    pub(crate) was_seed: bool,
+    pub(crate) has_ended: bool,
 }
 
 impl Dialer {
@@ -138,6 +155,9 @@ impl Dialer {
                     // Dialled again later: a load balancer may lead to another server then.
                     address.backoff.next_ms = now_ms + OWN_PAUSE_MS;
                 }
+                if address.failed.is_none() {
+                    address.failing_ms = now_ms;
+                }
                 let kind = std::mem::discriminant(&error);
                 let is_new = address.failed.as_ref().is_none_or(|last| std::mem::discriminant(last) != kind);
                 // To another machine, the system refuses only about one packet a second, so many dials of an empty port have no answer.
@@ -159,7 +179,31 @@ impl Dialer {
     pub(crate) fn link_up(&mut self, addr: SocketAddr, id: &NodeId, now_ms: u64) {
         let address = self.at(addr);
         (address.up_ms, address.down_ms, address.reached) = (now_ms, None, Some(id.clone()));
-        address.failed = None;
+        (address.failed, address.has_ended) = (None, false);
+    }
+
+    /// Notes that the server at this address has crashed, or was leaving when its link ended.
+    pub(crate) fn server_ended(&mut self, addr: SocketAddr) {
+        self.addresses.get_mut(&addr).into_iter().for_each(|address| address.has_ended = true);
+    }
+
+    /// Notes the addresses that the seeds list now.
+    pub(crate) fn seeds(&mut self, seeds: &[SocketAddr]) {
+        for addr in seeds {
+            self.addresses.get_mut(addr).into_iter().for_each(|address| address.was_seed = true);
+        }
+    }
+
+    /// The addresses whose link has ended, or whose last dial has failed.
+    pub(crate) fn vacancies(&self) -> BTreeMap<SocketAddr, Vacancy<'_>> {
+        let vacant = self.addresses.iter().filter(|(_, it)| it.down_ms.is_some() || it.failed.is_some());
+        vacant
+            .map(|(addr, address)| {
+                let last = address.reached.as_ref().zip(address.down_ms);
+                let failed = address.failed.as_ref().map(|error| (error, address.failing_ms));
+                (*addr, Vacancy { last, failed, was_seed: address.was_seed, has_ended: address.has_ended })
+            })
+            .collect()
     }
 
     /// Notes that the link to this address has ended. The next dial may begin at once if the link was useful or lived for

@@ -8,4 +8,4 @@ pub(crate) mod members;
 #[expect(clippy::module_inception, reason = "the actor has the name of what it does")]
 pub(crate) mod membership;
 pub(crate) mod progress;
-mod servers;
+pub(crate) mod servers;

@@ -6,6 +6,7 @@ mod dials;
 mod meeting;
 mod rival;
 mod server;
+mod unlinked;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,6 +16,7 @@ use rand::rngs::StdRng;
 
 pub(crate) use self::rival::Own;
 use self::server::{Detector, End, LinkSignal, Server};
+pub(crate) use self::unlinked::{Absence, Unlinked};
 use crate::event::{Event, MemberState};
 use crate::ids::{Incarnation, NodeId};
 use crate::membership::dialer::Dialer;
@@ -193,6 +195,9 @@ impl Servers {
             Input::LinkUp(run) => self.link_up(&run, now.ms),
             Input::LinkDown { run, error, was_useful, has_crashed } => {
                 self.dialer.link_down(run.addr, was_useful, now.ms);
+                if has_crashed || self.known(&run).is_some_and(|server| server.leaving) {
+                    self.dialer.server_ended(run.addr);
+                }
                 let mut end = has_crashed.then_some(End::Crash);
                 if error == LinkError::Left {
                     end = Some(End::Goodbye);

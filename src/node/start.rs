@@ -152,12 +152,17 @@ impl NodeBuilder {
             discovery,
             emit_token: self.emit_token,
             event_loop: Default::default(),
+            #[cfg(feature = "status")]
+            surveys: Default::default(),
             has_drained: Default::default(),
             local,
             stage,
             tasks: running,
         };
-        Ok(Node { inner: Arc::new(inner) })
+        let node = Node { inner: Arc::new(inner) };
+        #[cfg(feature = "status")]
+        node.serve_surveys();
+        Ok(node)
     }
 
     /// Checks the seeds and the name of the cluster.
@@ -425,8 +430,8 @@ async fn keep_gossiping(
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "incarnations and certificates need the wall clock")]
-fn wall_clock() -> SystemTime {
+#[expect(clippy::disallowed_methods, reason = "incarnations, certificates and reports need the wall clock")]
+pub(super) fn wall_clock() -> SystemTime {
     SystemTime::now()
 }
 

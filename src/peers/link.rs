@@ -49,6 +49,8 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     fn deliver(&self, from: &Arc<Peer>, head: &Head<'_>, payload: Bytes, late_us: Option<u64>) -> bool;
     /// Handles a gossip message. Must not wait.
     fn gossip(&self, from: &Peer, message: Bytes);
+    /// Handles a message of a survey. Must not wait.
+    fn survey(&self, _from: &Arc<Peer>, _message: Bytes) {}
     /// Handles a message of a peer about its rooms: see [`Routes::interest`](crate::rooms::routes::Routes::interest).
     fn interest(&self, from: &Peer, part: RoomsPart, rooms: Update);
     /// Called when the rooms of a peer are known.

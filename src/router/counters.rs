@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::mem::Discriminant;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::samples::{Sample, Samples};
 use crate::event::{Event, MemberState};
 use crate::ids::NodeId;
 use crate::peers::LinkError;
@@ -73,6 +74,9 @@ pub(crate) struct Counters {
     /// Changes of member states, by [`MemberState`]. The last three are for members that joined, restarted and left.
     pub(crate) members: [AtomicU64; MemberState::ALL.len() + 3],
     pub(crate) gossip_drops: AtomicU64,
+    /// Messages of surveys that were dropped at a limit, or could not be read or sent.
+    pub(crate) survey_drops: AtomicU64,
+    pub(crate) samples: Mutex<Samples>,
     /// The number of emitters with a link. It is updated a moment after a link has ended.
     pub(crate) emitters: AtomicU64,
     /// The number of rooms with clients on this server.
@@ -82,6 +86,16 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
+    pub(crate) fn sample(&self, at_ms: u64) -> Sample {
+        let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        Sample {
+            at_ms,
+            emits: get(&self.ordinary) + get(&self.volatile),
+            delivered: get(&self.delivered),
+            lost: self.lost.iter().map(get).sum(),
+        }
+    }
+
     pub(crate) fn count_event(&self, event: &Event) {
         let members = MemberState::ALL.len();
         match event {

@@ -2,8 +2,9 @@
 //!
 //! | path | answer |
 //! |---|---|
-//! | `/` | a page that shows the cluster as this server sees it |
-//! | `/status` | the same as JSON: a [`Report`] |
+//! | `/` | a page that shows the whole cluster |
+//! | `/cluster` | the status of all servers and their problems, as JSON: a [`ClusterReport`] |
+//! | `/status` | this server and its links in detail, as JSON: a [`Report`] |
 //! | `/metrics` | counts and sizes for Prometheus |
 //! | `/startupz` | 200 once the server listens |
 //! | `/livez` | 200 while the server is alive; otherwise 503 and the reason. Then restart the process |
@@ -37,6 +38,7 @@ use tokio::task::JoinHandle;
 use self::accept::accept;
 pub use self::report::{LinkReport, MemberReport, MemoryReport, Report, SeedReport, Traffic};
 use crate::node::Node;
+pub use crate::node::survey::{BrokenLink, ClusterReport, Problem, ServerMetrics, ServerReport};
 use crate::settings::bind;
 use crate::tasks;
 
@@ -110,6 +112,7 @@ pub fn router(node: &Node) -> Router {
     let router = Router::new()
         .route("/", get(page))
         .route("/status", get(async |State(node): State<Node>| Json(Report::collect(&node))))
+        .route("/cluster", get(cluster))
         .route("/metrics", get(metrics))
         .route("/startupz", on(PROBE, async || "ok"))
         .route("/livez", on(PROBE, async |State(node): State<Node>| probe(node.check_live().await.err())))
@@ -131,6 +134,10 @@ fn probe(problem: Option<String>) -> Response {
         None => "ok".into_response(),
         Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, problem).into_response(),
     }
+}
+
+async fn cluster(State(node): State<Node>) -> Response {
+    Json(&*ClusterReport::collect(&node).await).into_response()
 }
 
 async fn metrics(State(node): State<Node>) -> impl IntoResponse {

@@ -199,6 +199,7 @@ pub(super) const COUNTERS: &[Counter] = &[
     ("connections_rejected", "Incoming connections that were rejected", |c| get(&c.rejected)),
     ("violations", "Links that ended because the other side broke the protocol", |c| get(&c.violations)),
     ("gossip_drops", "Gossip messages that were dropped because too many were waiting", |c| get(&c.gossip_drops)),
+    ("survey_drops", "Messages for `/cluster` that were dropped at a limit, or could not be read or sent", |c| get(&c.survey_drops)),
 ];
 
 impl Report {

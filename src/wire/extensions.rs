@@ -29,6 +29,8 @@ pub(crate) enum Extension {
     Missed = 8,
     /// The server answers the backfills of replay with a logical clock and a ledger, and flags the broadcasts that end with an offset.
     Replay = 9,
+    /// The server answers and relays surveys of the cluster's status, which have streams of their own.
+    Survey = 10,
 }
 
 /// The bytes of [`Extension::Detours`] on a connection for detours.
@@ -71,6 +73,8 @@ pub(crate) fn encode(is_for_detours: bool) -> Vec<u8> {
         (Extension::Placed, b""),
         (Extension::Missed, b""),
         (Extension::Replay, b""),
+        #[cfg(feature = "status")]
+        (Extension::Survey, b""),
     ] {
         if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
             out.extend_from_slice(&encoded);

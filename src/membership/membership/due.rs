@@ -77,6 +77,7 @@ impl Membership {
             let unlisted = self.peers.is_alone().then(|| self.parts.card.advertise.ip());
             self.parts.discovery.look_up(&self.parts.runtime, unlisted);
         }
+        self.router().counters.samples.lock().add(self.router().counters.sample(now_ms));
         self.router().counters.emitters.store(self.peers.emitters.len() as u64, Ordering::Relaxed);
         if !is_calm || self.ticks.is_multiple_of(CALM_TICKS) {
             self.look(ctx);

@@ -2,12 +2,13 @@
 
 use actix::{Addr, AsyncContext, Context, Handler, Message};
 
+use super::entry::Entry;
 use super::peers::end_detours;
 use super::{Membership, NEWS, Stage};
 use crate::event::Event;
 use crate::ids::{NodeId, PeerSlot};
 use crate::membership::progress::Progress;
-use crate::membership::servers::{Gossiped, Input, Run};
+use crate::membership::servers::{Gossiped, Input, Run, Unlinked};
 use crate::peers::LinkError;
 use crate::peers::actor::{Change, LinkChange, PeerActor};
 use crate::peers::handshake::{Card, CloseCode};
@@ -152,6 +153,27 @@ impl Handler<Tried> for Membership {
 
     fn handle(&mut self, _: Tried, _: &mut Self::Context) -> Self::Result {
         self.servers.dialer().tried(&self.parts.discovery.seeds(), self.parts.card.advertise)
+    }
+}
+
+/// Asks for the servers without a working link.
+pub(crate) struct ListUnlinked;
+
+impl Message for ListUnlinked {
+    type Result = Vec<Unlinked>;
+}
+
+impl Handler<ListUnlinked> for Membership {
+    type Result = Vec<Unlinked>;
+
+    fn handle(&mut self, _: ListUnlinked, _: &mut Self::Context) -> Self::Result {
+        let is_linked = |id: &NodeId| self.peers.servers.get(id).is_some_and(Entry::is_linked);
+        self.servers.unlinked(
+            &self.parts.discovery.addresses(),
+            self.parts.card.advertise,
+            &is_linked,
+            self.now_ms(),
+        )
     }
 }
 

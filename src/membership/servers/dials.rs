@@ -26,6 +26,7 @@ impl Servers {
         let mut wanted: Vec<_> =
             servers.filter(|(id, _)| !(now.is_linked)(id)).map(|(_, addr)| addr).collect();
         if let Some((seeds, linked)) = seeds {
+            self.dialer.seeds(&seeds);
             // Another server can answer at the own address, if both were given the same one by mistake.
             let is_own =
                 |addr: &SocketAddr| *addr == now.addr && (!linked.is_empty() || self.dialer.is_own(addr));

@@ -1,5 +1,5 @@
-//! Volatile messages and gossip. They do not use the stream of the link: small volatile messages are datagrams, and all others have a
-//! stream for each message. Messages that cannot be sent at once are dropped.
+//! Volatile messages, gossip and surveys. They do not use the stream of the link: small volatile messages are datagrams, and all others have
+//! a stream for each message. Volatile messages and gossip that cannot be sent at once are dropped.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -29,14 +29,16 @@ use crate::wire::{Head, LENGTH_BYTES, decode_head, frame_len};
 
 /// The largest gossip message, in bytes. chitchat keeps its messages below 64 KiB.
 const MAX_GOSSIP_BYTES: usize = 80 * 1024;
-/// The most streams of each kind at the same time. Both together are below the limit of QUIC.
+/// The largest message of a survey, in bytes. It can list every server.
+const MAX_SURVEY_BYTES: usize = 256 * 1024;
+/// The most streams of each kind at the same time. All together are below the limit of QUIC.
 const MAX_STREAMS: usize = 16;
 /// The most bytes of messages that are being written on the streams of one kind. A single message may be larger.
 const MAX_BYTES: usize = 32 << 20;
 /// The most bytes of volatile messages in flight. QUIC counts them for the receive window of the whole connection, which the peer extends
 /// in steps of an eighth. Both windows here and such a step fit into [`SIDE_BYTES`], so the stream of the link always has its share.
 const VOLATILE_WINDOW: usize = SIDE_BYTES as usize / 4;
-/// The most bytes of gossip in flight.
+/// The most bytes of gossip and surveys in flight.
 const GOSSIP_WINDOW: usize = SIDE_BYTES as usize / 8;
 /// The most bytes in one write.
 const STEP_BYTES: usize = 32 * 1024;
@@ -50,12 +52,15 @@ const LONGEST_WAIT_US: u64 = 1_000_000;
 const GOSSIP: u8 = 1;
 /// The first byte of a stream with a volatile message.
 const VOLATILE: u8 = 2;
+/// The first byte of a stream with a message of a survey: see [`Extension::Survey`].
+const SURVEY: u8 = 3;
 
 /// The streams that are being written.
 #[derive(Debug)]
 pub(super) struct Streams {
     volatile: Arc<Lane>,
     gossip: Arc<Lane>,
+    survey: Arc<Lane>,
     /// The runtime for the tasks that write. Users may emit from threads without a runtime.
     runtime: Handle,
     peer: Weak<Peer>,
@@ -77,9 +82,8 @@ struct Lane {
 }
 
 impl Lane {
-    fn new(kind: &'static [u8; 1], priority: i32, window: usize) -> Arc<Self> {
-        let [window, streams, bytes] =
-            [window, MAX_STREAMS, MAX_BYTES].map(|permits| Arc::new(Semaphore::new(permits)));
+    fn new(kind: &'static [u8; 1], priority: i32, window: Arc<Semaphore>) -> Arc<Self> {
+        let [streams, bytes] = [MAX_STREAMS, MAX_BYTES].map(|permits| Arc::new(Semaphore::new(permits)));
         Arc::new(Self { kind, priority, window, streams, bytes })
     }
 
@@ -93,9 +97,11 @@ impl Lane {
 
 impl Streams {
     pub(super) fn new(peer: &Arc<Peer>, runtime: Handle) -> Self {
+        let gossip_window = Arc::new(Semaphore::new(GOSSIP_WINDOW));
         Self {
-            volatile: Lane::new(&[VOLATILE], -1, VOLATILE_WINDOW),
-            gossip: Lane::new(&[GOSSIP], 1, GOSSIP_WINDOW),
+            volatile: Lane::new(&[VOLATILE], -1, Arc::new(Semaphore::new(VOLATILE_WINDOW))),
+            gossip: Lane::new(&[GOSSIP], 1, Arc::clone(&gossip_window)),
+            survey: Lane::new(&[SURVEY], 1, gossip_window),
             runtime,
             peer: Arc::downgrade(peer),
         }
@@ -138,6 +144,17 @@ impl Link {
             return Err(DropReason::NotWritable);
         }
         self.send_alone(&self.streams.gossip, message, || {})
+    }
+
+    /// Sends a message of a survey, and waits for a free stream. Returns none if the message was not written to the end.
+    pub(crate) async fn send_survey(&self, message: Bytes) -> Option<()> {
+        if self.is_paused() || message.len() > MAX_SURVEY_BYTES {
+            return None;
+        }
+        let lane = &self.streams.survey;
+        let open = async { Some((lane.streams.acquire().await.ok()?, self.conn.open_uni().await.ok()?)) };
+        let (_place, stream) = timeout(STILL_TIME, open).await.ok()??;
+        write(stream.into(), lane, message).await
     }
 
     /// Sends a message on a new stream, if a stream can be opened at once. Calls `given_up` if the message cannot be written to the end.
@@ -269,6 +286,7 @@ async fn read_stream(mut stream: RecvStream, ends: &Ends) -> Result<(), LinkErro
     first.map_err(|error| LinkError::Lost(error.to_string()))?;
     let limit = match kind[0] {
         GOSSIP => MAX_GOSSIP_BYTES,
+        SURVEY => MAX_SURVEY_BYTES,
         VOLATILE => ends.host.limits().max_frame_bytes + LENGTH_BYTES,
         other => return Err(LinkError::Violation(format!("a stream of unknown kind {other}"))),
     };
@@ -292,6 +310,10 @@ async fn read_stream(mut stream: RecvStream, ends: &Ends) -> Result<(), LinkErro
     }
     if kind[0] == GOSSIP {
         ends.host.gossip(&ends.peer, message.freeze());
+        return Ok(());
+    }
+    if kind[0] == SURVEY {
+        ends.host.survey(&ends.peer, message.freeze());
         return Ok(());
     }
     if frame_len(&message, &ends.host.limits())?.is_none_or(|length| length + LENGTH_BYTES > message.len()) {

@@ -1,0 +1,226 @@
+//! Makes one report of the answers to a survey (pure).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use super::problems;
+use super::report::{BrokenLink, ClusterReport, ServerReport};
+use super::summary::{Linked, Phase, Summary};
+use crate::membership::servers::{Absence, Unlinked};
+
+/// How long a new server may take to link to all others.
+const STARTING_MS: u64 = 10_000;
+
+pub(super) struct Response {
+    pub(super) summary: Summary,
+    pub(super) relayed_by: Option<String>,
+}
+
+/// The answers to a survey. They include that of the asker, with its list of linked servers.
+pub(super) struct Answers {
+    pub(super) asker: String,
+    pub(super) by_server: BTreeMap<String, Response>,
+}
+
+/// The values of [`ServerReport::state`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    Ready,
+    NotReady,
+    Starting,
+    Leaving,
+    TooOld,
+    NoAnswer,
+    Unreachable,
+    Ended,
+}
+
+impl State {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::NotReady => "not_ready",
+            Self::Starting => "starting",
+            Self::Leaving => "leaving",
+            Self::TooOld => "too_old",
+            Self::NoAnswer => "no_answer",
+            Self::Unreachable => "unreachable",
+            Self::Ended => "ended",
+        }
+    }
+
+    /// Whether the server runs, and should be linked to all others that do.
+    pub(super) fn is_serving(self) -> bool {
+        matches!(self, Self::Ready | Self::NotReady | Self::TooOld)
+    }
+}
+
+/// All that the answers say about one server.
+#[derive(Default)]
+pub(super) struct Evidence<'a> {
+    pub(super) response: Option<&'a Response>,
+    /// What a server with a working link to it says.
+    pub(super) linked: Option<&'a Linked>,
+    /// What the servers without one say.
+    pub(super) unlinked: Vec<&'a Unlinked>,
+}
+
+impl Evidence<'_> {
+    fn state(&self, is_asker: bool) -> State {
+        let any = |absence| self.unlinked.iter().any(|it| it.absence == absence);
+        match (self.response.map(|response| &response.summary), self.linked) {
+            (Some(summary), _) => match summary.phase {
+                Phase::Leaving | Phase::Draining => State::Leaving,
+                _ if summary.not_ready.is_none() => State::Ready,
+                // An asker that has not met all others cannot speak for them.
+                Phase::Starting if !is_asker && summary.metrics.uptime_ms < STARTING_MS => State::Starting,
+                Phase::Starting | Phase::Running => State::NotReady,
+            },
+            (None, Some(linked)) if linked.is_leaving => State::Leaving,
+            (None, Some(linked)) if linked.can_answer => State::NoAnswer,
+            (None, Some(_)) => State::TooOld,
+            (None, None) if any(Absence::Connecting) && !any(Absence::Down) => State::Starting,
+            (None, None) if any(Absence::Leaving) => State::Leaving,
+            (None, None) if any(Absence::Ended) => State::Ended,
+            (None, None) => State::Unreachable,
+        }
+    }
+
+    /// How long the server is known to have been running.
+    fn age_ms(&self) -> u64 {
+        let uptime = self.response.map(|response| response.summary.metrics.uptime_ms);
+        uptime.or(self.linked.map(|linked| linked.age_ms)).unwrap_or(0)
+    }
+}
+
+pub(super) struct Server<'a> {
+    pub(super) state: State,
+    pub(super) evidence: Evidence<'a>,
+    pub(super) links: Vec<BrokenLink>,
+}
+
+impl Answers {
+    /// The servers that have a working link to one that has answered, and that one itself.
+    fn linked<'a>(&'a self, response: &'a Response) -> &'a [Linked] {
+        let of_asker = || self.by_server.get(&self.asker)?.summary.linked.as_deref();
+        response.summary.linked.as_deref().or_else(of_asker).unwrap_or_default()
+    }
+
+    /// The servers without an answer that are not `asked` through another one yet, each with a server that can relay.
+    pub(super) fn relays(&self, asked: &BTreeSet<String>) -> Vec<(String, String)> {
+        let mut relays: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
+        for (id, response) in
+            self.by_server.iter().filter(|(id, it)| **id != self.asker && it.relayed_by.is_none())
+        {
+            for linked in self.linked(response).iter().filter(|linked| linked.can_answer) {
+                if !self.by_server.contains_key(&linked.id) && !asked.contains(&linked.id) {
+                    relays.entry(&linked.id).or_default().push(id);
+                }
+            }
+        }
+        // In turns, so that no single server relays for half of the cluster.
+        let choose = |(turn, (target, relays)): (usize, (&String, Vec<&String>))| {
+            (target.clone(), relays[turn % relays.len()].clone())
+        };
+        relays.into_iter().enumerate().map(choose).collect()
+    }
+
+    fn servers(&self) -> BTreeMap<&str, Server<'_>> {
+        let mut all: BTreeMap<&str, Evidence<'_>> = BTreeMap::new();
+        for (id, response) in &self.by_server {
+            all.entry(id).or_default().response = Some(response);
+            for linked in response.summary.linked.iter().flatten() {
+                all.entry(&linked.id).or_default().linked.get_or_insert(linked);
+            }
+            // A server that drains has ended its links itself.
+            for unlinked in
+                response.summary.unlinked.iter().filter(|_| response.summary.phase != Phase::Draining)
+            {
+                if let Some(id) = &unlinked.id {
+                    all.entry(id).or_default().unlinked.push(unlinked);
+                }
+            }
+        }
+        let mut servers = BTreeMap::new();
+        for (id, evidence) in all {
+            servers
+                .insert(id, Server { state: evidence.state(id == self.asker), evidence, links: Vec::new() });
+        }
+        servers
+    }
+
+    fn broken_links(
+        &self,
+        server: &Server<'_>,
+        all: &BTreeMap<&str, Server<'_>>,
+        now_ms: u64,
+    ) -> Vec<BrokenLink> {
+        let Some(response) = server.evidence.response.filter(|it| it.summary.phase != Phase::Draining) else {
+            return Vec::new();
+        };
+        let link = |peer: &str, state: &str, age_ms, error| BrokenLink {
+            peer: peer.to_owned(),
+            state: state.to_owned(),
+            since_unix_ms: now_ms.saturating_sub(age_ms),
+            error,
+        };
+        let mut known: BTreeSet<&str> =
+            self.linked(response).iter().map(|linked| linked.id.as_str()).collect();
+        let mut links = Vec::new();
+        for unlinked in &response.summary.unlinked {
+            let Some(peer) = unlinked.id.as_deref().filter(|peer| known.insert(peer)) else { continue };
+            let state = match unlinked.absence {
+                Absence::Connecting => "connecting",
+                Absence::Silent => "silent",
+                Absence::Leaving | Absence::Ended | Absence::Down => "down",
+            };
+            links.push(link(peer, state, unlinked.age_ms, unlinked.error.clone()));
+        }
+        for (peer, other) in
+            all.iter().filter(|(peer, other)| other.state.is_serving() && !known.contains(*peer))
+        {
+            let age_ms = server.evidence.age_ms().min(other.evidence.age_ms());
+            links.push(link(peer, if age_ms < STARTING_MS { "connecting" } else { "unknown" }, age_ms, None));
+        }
+        links.sort_by(|a, b| a.peer.cmp(&b.peer));
+        links
+    }
+}
+
+pub(super) fn assemble(cluster: &str, answers: &Answers, now_ms: u64) -> ClusterReport {
+    let mut servers = answers.servers();
+    let links: Vec<_> = servers.values().map(|it| answers.broken_links(it, &servers, now_ms)).collect();
+    servers.values_mut().zip(links).for_each(|(server, links)| server.links = links);
+    let problems = problems::find(&answers.asker, &servers, now_ms);
+    ClusterReport {
+        cluster: cluster.to_owned(),
+        node: answers.asker.clone(),
+        time_unix_ms: now_ms,
+        healthy: problems.is_empty(),
+        problems,
+        servers: servers.into_iter().map(|(id, server)| server_report(id, server)).collect(),
+    }
+}
+
+fn server_report(id: &str, Server { state, evidence, links }: Server<'_>) -> ServerReport {
+    let (summary, linked) = (evidence.response.map(|response| &response.summary), evidence.linked);
+    let address = (summary.map(|it| it.address))
+        .or(linked.map(|it| it.address))
+        .or(evidence.unlinked.first().map(|it| it.address));
+    let (clients, rooms) = summary
+        .map(|it| (it.clients, it.rooms))
+        .or(linked.map(|it| (it.clients, it.rooms)))
+        .unwrap_or_default();
+    ServerReport {
+        id: id.to_owned(),
+        address: address.as_ref().map(SocketAddr::to_string).unwrap_or_default(),
+        state: state.name().to_owned(),
+        version: summary.map(|it| &it.version).or(linked.map(|it| &it.version)).cloned(),
+        why_not_ready: summary.and_then(|it| it.not_ready.clone()).map(|(why, _)| why),
+        relayed_by: evidence.response.and_then(|response| response.relayed_by.clone()),
+        clients,
+        rooms,
+        metrics: summary.map(|it| it.metrics),
+        links,
+    }
+}

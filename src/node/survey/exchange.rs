@@ -1,0 +1,206 @@
+//! Sends, relays and answers the messages of surveys.
+//!
+//! Invariant: a message is relayed at most once, because only a message that comes from its author is passed on.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::Instant;
+
+use super::assemble::Response;
+use super::summary::{Summary, digest};
+use crate::engine::Engine;
+use crate::node::Node;
+use crate::peers::peer::{Peer, count};
+use crate::tasks;
+use crate::wire::extensions::Extension;
+
+/// The most messages in each queue: arrived, waiting for the summary, waiting for a stream, and answers. Further ones are dropped and counted,
+/// and the report then lacks an answer. One survey of the largest cluster fits.
+const MAX_MESSAGES: usize = 1024;
+/// How long a summary serves all askers.
+const SUMMARY_TIME: Duration = Duration::from_millis(250);
+
+/// Sent as JSON.
+#[derive(Serialize, Deserialize)]
+struct Message {
+    /// The number of the survey at the asker.
+    survey: u64,
+    from: String,
+    to: String,
+    /// In a query: the [`digest`] of the asker.
+    digest: Option<u64>,
+    /// In an answer. A relay does not decode it.
+    summary: Option<serde_json::Value>,
+}
+
+type Answer = (String, Response);
+
+pub(super) struct Exchange {
+    /// The number of the last survey of this server, and where its answers go.
+    number: AtomicU64,
+    answers: Mutex<Option<mpsc::Sender<Answer>>>,
+    /// One permit for each message that may wait for a stream.
+    sending: Arc<Semaphore>,
+}
+
+impl Default for Exchange {
+    fn default() -> Self {
+        let (number, answers) = Default::default();
+        Self { number, answers, sending: Arc::new(Semaphore::new(MAX_MESSAGES)) }
+    }
+}
+
+/// A survey of this server that takes answers.
+pub(super) struct Query<'a> {
+    exchange: &'a Exchange,
+    engine: &'a Arc<Engine>,
+    survey: u64,
+    digest: u64,
+    answers: mpsc::Receiver<Answer>,
+}
+
+impl Query<'_> {
+    /// Asks the server `to` over the link to `via`.
+    pub(super) fn ask(&self, to: &str, via: &str) {
+        let (from, to) = (self.engine.router.id.to_string(), to.to_owned());
+        let query = Message { survey: self.survey, from, to, digest: Some(self.digest), summary: None };
+        self.exchange.send(self.engine, linked_peer(self.engine, via), &query);
+    }
+
+    /// Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Answer> {
+        self.answers.recv().await
+    }
+}
+
+impl Exchange {
+    /// Begins a survey. Answers to earlier ones are ignored from now on.
+    pub(super) fn begin<'a>(&'a self, engine: &'a Arc<Engine>, digest: u64) -> Query<'a> {
+        let survey = self.number.fetch_add(1, Ordering::Relaxed) + 1;
+        let (sender, answers) = mpsc::channel(MAX_MESSAGES);
+        *self.answers.lock() = Some(sender);
+        Query { exchange: self, engine, survey, digest, answers }
+    }
+
+    fn send(&self, engine: &Arc<Engine>, peer: Option<Arc<Peer>>, message: &Message) {
+        let link = peer.filter(|peer| peer.knows(Extension::Survey)).and_then(|peer| peer.link());
+        let (Some(link), Ok(bytes), Ok(permit)) =
+            (link, serde_json::to_vec(message), Arc::clone(&self.sending).try_acquire_owned())
+        else {
+            return count_drop(engine);
+        };
+        let engine = Arc::clone(engine);
+        tasks::spawn(async move {
+            if link.send_survey(bytes.into()).await.is_none() {
+                count_drop(&engine);
+            }
+            drop(permit);
+        });
+    }
+
+    /// Relays a message or takes an answer. Returns a query for this server.
+    fn receive(&self, engine: &Arc<Engine>, peer: &Peer, bytes: &[u8]) -> Option<Message> {
+        let message: Message = serde_json::from_slice(bytes).inspect_err(|_| count_drop(engine)).ok()?;
+        let is_direct = message.from == peer.id.as_str();
+        if message.to != engine.router.id.as_str() {
+            self.send(engine, linked_peer(engine, &message.to).filter(|_| is_direct), &message);
+            return None;
+        }
+        let Some(summary) = message.summary else { return Some(message) };
+        let answers = self.answers.lock().clone().filter(|answers| !answers.is_closed())?;
+        if message.survey == self.number.load(Ordering::Relaxed) {
+            let relayed_by = (!is_direct).then(|| peer.id.to_string());
+            let answer = serde_json::from_value(summary).map(|summary| Response { summary, relayed_by });
+            if !answer.is_ok_and(|answer| answers.try_send((message.from, answer)).is_ok()) {
+                count_drop(engine);
+            }
+        }
+        None
+    }
+}
+
+impl Node {
+    /// Takes part in the surveys of all servers, until this one stops.
+    pub(in crate::node) fn serve_surveys(&self) {
+        let (sender, mut arrived) = mpsc::channel::<(Arc<Peer>, Bytes)>(MAX_MESSAGES);
+        let _ = self.engine().surveys.set(sender);
+        let (waiting, mut queries) = mpsc::channel(MAX_MESSAGES);
+        let get_node = self.downgrade();
+        self.run_until_stopped(async move {
+            while let (Some((peer, bytes)), Some(node)) = (arrived.recv().await, get_node()) {
+                let query = node.inner.surveys.exchange.receive(node.engine(), &peer, &bytes);
+                if query.is_some_and(|query| waiting.try_send((peer, query)).is_err()) {
+                    count_drop(node.engine());
+                }
+            }
+        });
+        // A task of its own, because a summary can take a second.
+        let get_node = self.downgrade();
+        self.run_until_stopped(async move {
+            let mut last: Option<(Instant, Summary)> = None;
+            while let (Some((peer, query)), Some(node)) = (queries.recv().await, get_node()) {
+                let (at, summary) = match last.take().filter(|(at, _)| at.elapsed() < SUMMARY_TIME) {
+                    Some(last) => last,
+                    None => {
+                        let summary = node.summary().await;
+                        (Instant::now(), summary)
+                    }
+                };
+                node.inner.surveys.exchange.send(node.engine(), Some(peer), &answer(query, summary.clone()));
+                last = Some((at, summary));
+            }
+        });
+    }
+}
+
+fn answer(query: Message, mut summary: Summary) -> Message {
+    summary.linked.take_if(|linked| Some(digest(linked)) == query.digest);
+    let summary = Some(serde_json::to_value(summary).unwrap_or_default());
+    Message { survey: query.survey, from: query.to, to: query.from, digest: None, summary }
+}
+
+fn linked_peer(engine: &Engine, id: &str) -> Option<Arc<Peer>> {
+    engine.router.peers().into_iter().find(|peer| peer.id.as_str() == id && peer.link().is_some())
+}
+
+fn count_drop(engine: &Engine) {
+    count(&engine.router.counters.survey_drops, 1);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::survey::ClusterReport;
+    use crate::transport::tls::ClusterSecret;
+
+    #[tokio::test]
+    async fn malformed_messages_and_those_over_the_limit_are_counted_and_end_no_link() {
+        let secret = ClusterSecret::generate().unwrap();
+        let builder = |id: &str| Node::builder().id(id).listen("127.0.0.1:0").secret(secret.clone());
+        let a = builder("a").start().await.unwrap();
+        let b = builder("b").seeds([a.local_addr()]).start().await.unwrap();
+        b.ready().await;
+        let drops = |node: &Node| node.engine().router.counters.survey_drops.load(Ordering::Relaxed);
+        let peer = linked_peer(b.engine(), "a").unwrap();
+        let relayed_twice = r#"{"survey":1,"from":"c","to":"b","digest":1}"#;
+        for bytes in ["no JSON", relayed_twice] {
+            assert!(a.inner.surveys.exchange.receive(a.engine(), &peer, bytes.as_bytes()).is_none());
+        }
+        assert_eq!(drops(&a), 2);
+        assert_eq!(peer.link().unwrap().send_survey(vec![b' '; 1 << 20].into()).await, None);
+
+        // No task runs meanwhile, so all of them wait for a stream.
+        let query = b.inner.surveys.exchange.begin(b.engine(), 0);
+        (0..MAX_MESSAGES + 5).for_each(|_| query.ask("a", "a"));
+        assert_eq!(drops(&b), 5);
+        while !ClusterReport::collect(&b).await.healthy {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Surveys: one server asks all others for their status, and makes a [`ClusterReport`] of the answers.
+//!
+//! The messages bypass the queues of links. So a server with a backlog can answer, and a survey never counts as a lost message. A server without a
+//! direct link is asked through one that has a link to it.
+
+mod assemble;
+mod exchange;
+mod problems;
+mod report;
+mod summary;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use self::assemble::{Answers, Response, assemble};
+use self::exchange::Exchange;
+pub use self::report::{BrokenLink, ClusterReport, Problem, ServerMetrics, ServerReport};
+use self::summary::Summary;
+use super::Node;
+use super::start::wall_clock;
+use crate::tasks;
+
+/// How long a report is used again.
+const CACHE_TIME: Duration = Duration::from_secs(1);
+/// While a survey runs, further callers get the last report if it is younger than this. So they hold no connections of the status port.
+const STALE_TIME: Duration = Duration::from_secs(5);
+/// How long a server may take before it is asked through another one, too.
+const DIRECT_TIME: Duration = Duration::from_millis(1_250);
+/// How long a survey waits for answers.
+const SURVEY_TIME: Duration = Duration::from_millis(2_500);
+/// A problem of two reports that are less than this apart is taken for one problem.
+const CONTINUED_MS: u64 = 30_000;
+
+/// The state of the surveys of one server.
+#[derive(Default)]
+pub(crate) struct Surveys {
+    exchange: Exchange,
+    /// Held while a survey runs.
+    running: Arc<Mutex<()>>,
+    last: parking_lot::Mutex<Option<(Instant, Arc<ClusterReport>)>>,
+}
+
+impl Surveys {
+    fn cached(&self, max_age: Duration) -> Option<Arc<ClusterReport>> {
+        let last = self.last.lock();
+        last.as_ref().filter(|(at, _)| at.elapsed() < max_age).map(|(_, report)| Arc::clone(report))
+    }
+}
+
+impl ClusterReport {
+    /// Asks all servers for their status. Takes one round trip, or up to 2.5 s while a server is silent. The result is used again for 1 s, so any
+    /// number of callers cause at most one survey a second. Cancel safe.
+    pub async fn collect(node: &Node) -> Arc<Self> {
+        let surveys = &node.inner.surveys;
+        loop {
+            let running = Arc::clone(&surveys.running).try_lock_owned();
+            if let Some(report) = surveys.cached(if running.is_ok() { CACHE_TIME } else { STALE_TIME }) {
+                return report;
+            }
+            if let Ok(running) = running {
+                // In a task, because callers that give up would otherwise begin one survey after the other.
+                let node = node.clone();
+                tasks::spawn(async move {
+                    node.renew_report().await;
+                    drop(running);
+                });
+            }
+            drop(surveys.running.lock().await);
+        }
+    }
+}
+
+impl Node {
+    async fn renew_report(&self) {
+        let answers = self.survey().await;
+        let now_ms = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let mut report = assemble(self.cluster(), &answers, now_ms);
+        let mut last = self.inner.surveys.last.lock();
+        if let Some((_, before)) = last.as_ref().filter(|(_, it)| now_ms < it.time_unix_ms + CONTINUED_MS) {
+            problems::keep_beginnings(&mut report.problems, &before.problems);
+        }
+        *last = Some((Instant::now(), Arc::new(report)));
+    }
+
+    async fn survey(&self) -> Answers {
+        let router = &self.engine().router;
+        let sleep = |time| Arc::clone(&router.rooms.run_time).sleep(time);
+        let (mut direct_time, mut survey_time) = (pin!(sleep(DIRECT_TIME)), pin!(sleep(SURVEY_TIME)));
+        let linked = self.linked();
+        let mut query = self.inner.surveys.exchange.begin(self.engine(), summary::digest(&linked));
+        let mut direct: BTreeSet<String> =
+            linked.iter().skip(1).filter(|it| it.can_answer).map(|it| it.id.clone()).collect();
+        direct.iter().for_each(|id| query.ask(id, id));
+        let own = Summary { linked: Some(linked), ..self.summary().await };
+        let own = Response { summary: own, relayed_by: None };
+        let mut answers = Answers { asker: self.id().to_string(), by_server: BTreeMap::new() };
+        answers.by_server.insert(answers.asker.clone(), own);
+        let (mut relayed, mut is_late) = (BTreeSet::new(), false);
+        loop {
+            if is_late || direct.is_empty() {
+                for (target, relay) in answers.relays(&relayed) {
+                    query.ask(&target, &relay);
+                    relayed.insert(target);
+                }
+            }
+            if direct.iter().chain(&relayed).all(|id| answers.by_server.contains_key(id)) {
+                return answers;
+            }
+            tokio::select! {
+                biased;
+                Some((id, response)) = query.next() => {
+                    if direct.remove(&id) || relayed.contains(&id) {
+                        answers.by_server.entry(id).or_insert(response);
+                    }
+                }
+                () = &mut direct_time, if !is_late => is_late = true,
+                () = &mut survey_time => return answers,
+            }
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! What one server says about itself in a survey.
+
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::ServerMetrics;
+use crate::event::MemberState;
+use crate::membership::members::Member;
+use crate::membership::membership::{ListUnlinked, Stage, own_facts};
+use crate::membership::progress::Progress;
+use crate::membership::servers::Unlinked;
+use crate::node::Node;
+use crate::wire::extensions::Extension;
+
+/// A part of this server that does not answer within this time counts as blocked.
+const BLOCKED_TIME: Duration = Duration::from_secs(1);
+
+/// Sent as JSON, so later versions can add fields.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Summary {
+    pub(super) address: SocketAddr,
+    pub(super) version: String,
+    pub(super) phase: Phase,
+    /// Why it is not ready, and for how many milliseconds.
+    pub(super) not_ready: Option<(String, u64)>,
+    pub(super) clients: u64,
+    pub(super) rooms: u64,
+    pub(super) metrics: ServerMetrics,
+    /// The frames that it has lost recently, and how many milliseconds ago that began.
+    pub(super) losses: Option<(u64, u64)>,
+    /// The linked server with the oldest unacknowledged frame, and its age in milliseconds.
+    pub(super) slowest: Option<(String, u64)>,
+    pub(super) unlinked: Vec<Unlinked>,
+    /// The server itself, and those with a working link. Left out if they are the same as those of the asker, so that a survey of a healthy
+    /// cluster has a linear size.
+    pub(super) linked: Option<Vec<Linked>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Phase {
+    /// It has not met all other servers yet.
+    Starting,
+    Leaving,
+    /// It ends its links.
+    Draining,
+    #[serde(other)]
+    Running,
+}
+
+/// A server with a working link.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Linked {
+    pub(super) id: String,
+    pub(super) address: SocketAddr,
+    pub(super) version: String,
+    pub(super) can_answer: bool,
+    pub(super) is_leaving: bool,
+    /// How long the link has been up, and how long nothing has arrived over it.
+    pub(super) age_ms: u64,
+    pub(super) silence_ms: u64,
+    pub(super) clients: u64,
+    pub(super) rooms: u64,
+}
+
+/// A hash of the names of these servers, in any order.
+pub(super) fn digest(linked: &[Linked]) -> u64 {
+    linked.iter().map(|it| xxhash_rust::xxh3::xxh3_64(it.id.as_bytes())).fold(0, u64::wrapping_add)
+}
+
+impl Node {
+    /// This server, and then those with a working link.
+    pub(super) fn linked(&self) -> Vec<Linked> {
+        let router = &self.engine().router;
+        let (peers, now_ms) = (router.peers(), router.rooms.now_ms());
+        let linked = |member: Member| {
+            let mut linked = Linked {
+                id: member.id.to_string(),
+                address: member.addr,
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                can_answer: true,
+                is_leaving: member.state == MemberState::Leaving,
+                age_ms: now_ms,
+                silence_ms: 0,
+                clients: member.facts.clients,
+                rooms: member.facts.rooms,
+            };
+            if member.id != router.id {
+                let peer =
+                    peers.iter().find(|it| it.id == member.id && it.incarnation == member.incarnation)?;
+                // 0.1.0 does not say its version.
+                linked.version = peer.extensions()?.version.clone().unwrap_or_else(|| "0.1.0".to_owned());
+                linked.can_answer = peer.knows(Extension::Survey);
+                linked.age_ms = peer.link().map_or(0, |link| now_ms.saturating_sub(link.since_ms));
+                linked.silence_ms = now_ms.saturating_sub(peer.heard_ms());
+            }
+            Some(linked)
+        };
+        let works = |member: &Member| member.linked && member.state != MemberState::Suspect;
+        self.members().into_iter().filter(works).filter_map(linked).collect()
+    }
+
+    pub(super) async fn summary(&self) -> Summary {
+        let (unlinked, event_loop) = tokio::join!(
+            timeout(BLOCKED_TIME, self.inner.actors.membership.send(ListUnlinked)),
+            timeout(BLOCKED_TIME, self.check_event_loop()),
+        );
+        let (unlinked, router) = (unlinked.ok().and_then(Result::ok), &self.engine().router);
+        let now_ms = router.rooms.now_ms();
+        let phase = match (*self.inner.stage.borrow(), self.progress()) {
+            (Stage::Running, Progress::Met) => Phase::Running,
+            (Stage::Running, _) => Phase::Starting,
+            (Stage::Leaving, _) => Phase::Leaving,
+            (Stage::Draining | Stage::Stopped, _) => Phase::Draining,
+        };
+        let blocked = |part: &str| (format!("its {part} is blocked"), BLOCKED_TIME.as_millis() as u64);
+        let not_ready =
+            (self.why_not_ready().map(|why| (why, if phase == Phase::Starting { now_ms } else { 0 })))
+                .or_else(|| unlinked.is_none().then(|| blocked("membership actor")))
+                .or_else(|| event_loop.is_err().then(|| blocked("Node.js event loop")));
+
+        let now = router.counters.sample(now_ms);
+        let ([emits_per_second, delivered_per_second], losses) = {
+            let mut samples = router.counters.samples.lock();
+            samples.add(now);
+            (samples.rates(now), samples.losses())
+        };
+        let mut metrics = ServerMetrics {
+            uptime_ms: now_ms,
+            emits_per_second,
+            delivered_per_second,
+            lost: now.lost,
+            dropped: [&router.counters.drops, &router.counters.client_drops]
+                .map(|counter| counter.load(Ordering::Relaxed))
+                .iter()
+                .sum(),
+            memory_bytes: router.budget.used() as u64,
+            memory_limit_bytes: router.budget.limit as u64,
+            resident_bytes: resident_bytes(),
+            ..ServerMetrics::default()
+        };
+        let mut slowest: Option<(String, u64)> = None;
+        for peer in router.peers() {
+            let (frames, bytes, oldest_ms) = peer.depth();
+            let age_ms = oldest_ms.map_or(0, |oldest_ms| now_ms.saturating_sub(oldest_ms));
+            metrics.backlog_frames += frames as u64;
+            metrics.backlog_bytes += bytes as u64;
+            metrics.backlog_age_ms = metrics.backlog_age_ms.max(age_ms);
+            if peer.state().is_linked() && age_ms > slowest.as_ref().map_or(0, |(_, age_ms)| *age_ms) {
+                slowest = Some((peer.id.to_string(), age_ms));
+            }
+        }
+        let facts = own_facts(self.engine());
+        Summary {
+            address: self.advertise_addr(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            phase,
+            not_ready,
+            clients: facts.clients,
+            rooms: facts.rooms,
+            metrics,
+            losses: losses.map(|losses| (losses.frames, now_ms.saturating_sub(losses.first_ms))),
+            slowest,
+            unlinked: unlinked.unwrap_or_default(),
+            linked: Some(self.linked()),
+        }
+    }
+}
+
+fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
+}

@@ -1,0 +1,91 @@
+//! The recent values of some counters, for message rates and for recent losses (pure).
+
+use std::collections::VecDeque;
+
+/// The time between two samples.
+const SAMPLE_MS: u64 = 1_000;
+/// Rates are averages over this time.
+const RATE_MS: u64 = 5_000;
+/// A server counts as losing messages until it has lost none for this long.
+const LOSING_MS: u64 = 10_000;
+
+/// The counts since the start of the server, at one time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Sample {
+    pub(crate) at_ms: u64,
+    pub(crate) emits: u64,
+    pub(crate) delivered: u64,
+    pub(crate) lost: u64,
+}
+
+/// A series of losses with pauses of less than [`LOSING_MS`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Losses {
+    pub(crate) first_ms: u64,
+    last_ms: u64,
+    pub(crate) frames: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Samples {
+    /// The oldest first. Only that one can be older than [`RATE_MS`].
+    kept: VecDeque<Sample>,
+    lost: u64,
+    losses: Option<Losses>,
+}
+
+impl Samples {
+    /// Takes the current counts. Called regularly, and before the getters.
+    pub(crate) fn add(&mut self, now: Sample) {
+        self.losses = self.losses.filter(|losses| now.at_ms < losses.last_ms + LOSING_MS);
+        if now.lost > self.lost {
+            let losses = self.losses.get_or_insert(Losses { first_ms: now.at_ms, last_ms: 0, frames: 0 });
+            (losses.last_ms, losses.frames) = (now.at_ms, losses.frames + now.lost - self.lost);
+            self.lost = now.lost;
+        }
+        if self.kept.back().is_none_or(|last| now.at_ms >= last.at_ms + SAMPLE_MS) {
+            self.kept.push_back(now);
+        }
+        while self.kept.get(1).is_some_and(|second| second.at_ms + RATE_MS <= now.at_ms) {
+            self.kept.pop_front();
+        }
+    }
+
+    /// The emits and the deliveries a second, up to `now`.
+    pub(crate) fn rates(&self, now: Sample) -> [f64; 2] {
+        let first = self.kept.front().copied().unwrap_or_default();
+        let seconds = now.at_ms.saturating_sub(first.at_ms).max(SAMPLE_MS) as f64 / 1000.0;
+        [now.emits.saturating_sub(first.emits), now.delivered.saturating_sub(first.delivered)]
+            .map(|count| (count as f64 / seconds * 10.0).round() / 10.0)
+    }
+
+    pub(crate) fn losses(&self) -> Option<Losses> {
+        self.losses
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rates_cover_the_last_seconds_and_losses_end_after_a_pause() {
+        let mut samples = Samples::default();
+        let at = |at_ms: u64| {
+            let lost =
+                [(20_000, 3), (25_000, 4)].iter().filter(|(when, _)| at_ms >= *when).map(|it| it.1).sum();
+            Sample { at_ms, emits: at_ms.min(20_000) / 10, delivered: at_ms / 100, lost }
+        };
+        for at_ms in (0..40_000).step_by(200) {
+            samples.add(at(at_ms));
+            assert!(samples.kept.len() <= 7);
+            let losses = samples.losses().map(|losses| (losses.first_ms, losses.frames));
+            match at_ms {
+                19_000 => assert_eq!((samples.rates(at(at_ms)), losses), ([100.0, 10.0], None)),
+                34_800 => assert_eq!((samples.rates(at(at_ms)), losses), ([0.0, 10.0], Some((20_000, 7)))),
+                35_000 => assert_eq!(losses, None),
+                _ => {}
+            }
+        }
+    }
+}
