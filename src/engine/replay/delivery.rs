@@ -1,5 +1,7 @@
 //! Decides which messages a client with replay gets, and what happens when it cannot take them (pure).
 
+use std::sync::Arc;
+
 use socketioxide_core::Value;
 
 use super::Context;
@@ -9,7 +11,8 @@ use super::protocol::Version;
 use super::session::{Claim, Gate, Room, SessionState, Stage};
 use super::ticket::Since;
 use super::verdict::Incomplete;
-use crate::ids::RoomKey;
+use crate::hash::HashSet;
+use crate::ids::{RoomKey, RunId};
 
 /// What to do with a live message for a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -135,14 +138,43 @@ impl SessionState {
     /// Backpressure: gates all rooms from the message `first` on. The client catches up from the log when it reads again.
     pub(super) fn hold(&mut self, first: Offset, cx: &Context<'_>) {
         self.expire_claims(u64::MAX, cx);
+        self.suspend(cx, |room| {
+            if matches!(room.gate, Gate::Closed) {
+                return false;
+            }
+            let has_passed = room.passes(first.origin);
+            if let Some(last) = room.range.sent.get_mut(&first.origin).filter(|_| has_passed) {
+                *last = (*last).min(first.number.saturating_sub(1));
+            }
+            room.gate = Gate::Closed;
+            true
+        });
+    }
+
+    /// Gates all rooms for one origin, until a backfill has brought its earlier messages.
+    pub(super) fn hold_origin(&mut self, origin: RunId, cx: &Context<'_>) {
+        self.suspend(cx, |room| {
+            if matches!(room.stage, Stage::Unredeemed(_)) {
+                return false;
+            }
+            match &mut room.gate {
+                Gate::Open => room.gate = Gate::Partial(Arc::new(HashSet::from_iter([origin]))),
+                Gate::Partial(held) => _ = Arc::make_mut(held).insert(origin),
+                Gate::Closed => {}
+            }
+            true
+        });
+    }
+
+    /// Begins a catch-up in the rooms for which `gate` returns true.
+    fn suspend(&mut self, cx: &Context<'_>, gate: impl Fn(&mut Room) -> bool) {
         let local = self.target.local_origin();
         // The page must not take these rooms for live any more.
         (self.control.live, self.control.position) = (Vec::new(), None);
-        for (key, room) in self.rooms.iter_mut().filter(|(_, room)| !matches!(room.gate, Gate::Closed)) {
-            let has_passed = room.passes(first.origin);
+        for (key, room) in &mut self.rooms {
             room.follow_log(*key, cx.log, local);
-            if let Some(last) = room.range.sent.get_mut(&first.origin).filter(|_| has_passed) {
-                *last = (*last).min(first.number.saturating_sub(1));
+            if !gate(room) {
+                continue;
             }
             if room.stage == Stage::Live {
                 room.range.position = room.range.position.max(self.position);
@@ -150,7 +182,7 @@ impl SessionState {
             if room.stage != Stage::Joining {
                 room.stage = Stage::Due;
             }
-            (room.gate, room.progress) = (Gate::Closed, None);
+            room.progress = None;
             room.catch_up.get_or_insert_default();
             self.control.progress.entry(room.name.clone()).or_default();
         }

@@ -289,7 +289,7 @@ impl Engine {
 
 impl State {
     /// Fetches the messages of emitters anew for all connected clients. An emitter may have sent some only to other servers, because it had
-    /// not heard of this one yet, or could not reach it.
+    /// not heard of this one, or could not reach it.
     pub(super) fn refetch(&mut self) {
         self.ledger.crashes += 1;
         self.schedule.refetch = self.ledger.crashes;

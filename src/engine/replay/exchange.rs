@@ -42,6 +42,8 @@ pub(super) struct Request {
     keeps: bool,
     /// See [`State::was_apart_from`].
     was_apart: bool,
+    /// Whether the sender has messages of emitters from before it knew of the receiver: see [`State::strays_since_us`].
+    has_strays: bool,
     kind: Kind,
 }
 
@@ -166,7 +168,8 @@ impl Engine {
             stamp,
             horizon: state.ledger.horizon,
             keeps,
-            was_apart: state.was_apart_from(peer),
+            was_apart: state.was_apart_from(peer, self.replay.time_ms()),
+            has_strays: state.strays_since_us.is_some_and(|since_us| since_us < peer.added_us),
             kind,
         });
         let (names, to) = (smallvec![REQUEST], everyone(ns.path(), PayloadKind::Native));
@@ -176,7 +179,7 @@ impl Engine {
 
     /// Responds to a request of another server.
     pub(in crate::engine) fn serve_replay(self: &Arc<Self>, from: &Arc<Peer>, payload: &[u8], reply: &Reply) {
-        let Ok(Request { stamp, horizon, keeps, was_apart, kind }) = decode_body(payload) else {
+        let Ok(Request { stamp, horizon, keeps, was_apart, has_strays, kind }) = decode_body(payload) else {
             return reply.end_as(EndStatus::Failed);
         };
         let (mut state, now_us, id) =
@@ -192,7 +195,11 @@ impl Engine {
             state.ledger.set_linked(id, is_linked(from), now);
             state.ledger.describe(id, Some(keeps), None);
             state.ledger.merge_horizon(id, horizon);
-            if was_apart && state.was_apart_from(from) && state.ledger.diverge(id, now) {
+            if has_strays && state.meet(id) {
+                state.refetch();
+            }
+            if was_apart && state.was_apart_from(from, self.replay.time_ms()) && state.ledger.diverge(id, now)
+            {
                 self.report_gap(&mut state);
             }
             self.replay.wake.notify_one();

@@ -70,6 +70,9 @@ use crate::router::counters::Warning;
 const NO_KEY: &str = "replay (`keep_missed`, `keepMissed`) needs a secret to sign its tickets, also with certificates from files: give \
                       all servers the same one, as ROOMCAST_SECRET or with `secret`; `openssl rand -hex 32` makes one";
 
+/// The most entries in [`State::met`].
+const MAX_MET: usize = 4096;
+
 /// The limits of the replay log. They apply only with `keep_missed`.
 #[doc(alias = "replay")]
 #[derive(Debug, Clone)]
@@ -135,8 +138,11 @@ struct State {
     unpublished: Option<(u64, u64)>,
     /// The origins without stamps that send straight to this server: the last number of each, and when it arrived.
     direct: HashMap<RunId, (u64, u64)>,
-    /// Those of these origins that may have emitted before they heard of this server.
-    elders: HashSet<RunId>,
+    /// The origins and servers that this one has [met](Self::meet).
+    met: HashSet<RunId>,
+    /// When this server first got a message of an emitter while it knew no other server, on its monotonic clock. Such an emitter may have known
+    /// none either.
+    strays_since_us: Option<u64>,
     /// The version of each server's ledger that this one has merged.
     merged: HashMap<RunId, u64>,
     /// The linked servers of 0.2.0 or older.
@@ -257,9 +263,19 @@ impl State {
         self.active_since_us.get_or_insert(now_us);
     }
 
-    /// Whether this server was active before it knew of a peer. If both were, each side's pages lack the messages of the other.
-    fn was_apart_from(&self, peer: &Peer) -> bool {
-        self.active_since_us.is_some_and(|since_us| since_us < peer.added_us)
+    /// Whether this server was active before it knew of a peer. If both were, each side's pages lack the messages of the other. The peer can
+    /// fetch those of emitters, unless they have spent half of `kept_ms` in the log.
+    fn was_apart_from(&self, peer: &Peer, kept_ms: i64) -> bool {
+        let expired_us = self.strays_since_us.map(|since_us| since_us + kept_ms.cast_unsigned() * 1000 / 2);
+        [self.active_since_us, expired_us].into_iter().flatten().any(|since_us| since_us < peer.added_us)
+    }
+
+    /// Returns whether this is the first call for an origin or a server. Above [`MAX_MET`] all are forgotten, which costs a backfill for each.
+    fn meet(&mut self, id: RunId) -> bool {
+        if self.met.len() == MAX_MET {
+            self.met.clear();
+        }
+        self.met.insert(id)
     }
 
     /// Moves the clock to a stamp of another server.

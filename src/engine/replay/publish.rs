@@ -26,11 +26,8 @@ use crate::wire::{BroadcastHead, PayloadKind};
 
 /// The bit in the flags of a broadcast whose last argument is an offset, or an empty one. Older servers ignore it.
 const HAS_TRAILER: u8 = 0x80;
-
-/// An emitter that starts this long after a server, in microseconds, knows that server before its first message.
-const MEETING_US: u64 = 10_000_000;
-/// The most entries in [`State::elders`]. Above it, they are forgotten, and cause another backfill each.
-const MAX_ELDERS: usize = 4096;
+/// The bit in the flags of an emitter's first kept message. A server that gets another one first has missed some.
+const IS_FIRST: u8 = 0x40;
 
 /// What emits a broadcast.
 #[derive(Debug, Clone, Copy)]
@@ -133,8 +130,11 @@ impl Engine {
                     self.log_and_deliver(&mut state, message, None, deliver)
                 };
                 let copies = if state.is_draining { Copies::Everywhere } else { Copies::Two };
-                let (receipt, has_replica) =
-                    self.router.emit_copies(ns, route, with_trailer(), &wire, copies);
+                let mut head = with_trailer();
+                if state.is_emitter && state.meet(offset.origin) {
+                    head.flags |= IS_FIRST;
+                }
+                let (receipt, has_replica) = self.router.emit_copies(ns, route, head, &wire, copies);
                 if state.is_emitter && receipt.queued == 0 {
                     self.replay.has_stranded.store(true, Ordering::Relaxed);
                 }
@@ -192,14 +192,14 @@ impl Engine {
             if !state.ledger.has_replica() {
                 state.ledger.horizon.single_copy_until = state.clock.next(now_us);
             }
-            // The number is the age of the emitter.
-            if offset.number + MEETING_US > now_us && !state.elders.contains(&offset.origin) {
-                if state.elders.len() == MAX_ELDERS {
-                    state.elders.clear();
+            if state.strays_since_us.is_none() && state.ledger.alive().next().is_none() {
+                state.strays_since_us = Some(now_us);
+            }
+            if state.meet(offset.origin) && head.flags & IS_FIRST == 0 {
+                // The earlier messages have to come first. Otherwise a page that reconnects meanwhile has a cursor beyond them.
+                for id in state.sessions.keys().copied().collect::<Vec<_>>() {
+                    self.with_session(&mut state, id, |session, cx| session.hold_origin(offset.origin, cx));
                 }
-                state.elders.insert(offset.origin);
-                state.refetch();
-                self.replay.wake.notify_one();
             }
             state
                 .clock

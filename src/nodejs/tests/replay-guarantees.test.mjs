@@ -132,6 +132,42 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
     assert.deepEqual([await page.connect(server, ["news"]), page.texts], [[true], [1, 2]]);
   });
 
+  for (const count of [1, 40]) {
+    test(`of an emitter that has sent ${count} to a server that was alone, also if it reconnects at the first one`, async (t) => {
+      const [[alone], [server]] = [await start(t, 1), await start(t, 1)];
+      const page = await Page.open(t, server, ["news"]);
+      const emitter = new Emitter({ seeds: [alone.node.address], secret: SECRET, keepMissed: true });
+      t.after(() => emitter.close());
+      const sent = Array.from({ length: count }, (_, number) => number);
+      sent.forEach((number) => emitter.to("news").emit("said", number));
+      await emitter.flush();
+      server.node.lookAt("test", [alone.node.address]);
+      if (count > 1) {
+        const timer = setInterval(() => emitter.to("news").emit("said", sent.push(sent.length) - 1), 5);
+        t.after(() => clearInterval(timer));
+        await page.receives(1);
+        await page.drop(server);
+        await until("the servers are linked", () => [alone, server].every(({ node }) => node.members().length === 2 && !node.whyNotReady()));
+        assert.deepEqual(await page.connect(server, ["news"]), [true]);
+        clearInterval(timer);
+      }
+      await page.receives(sent.length);
+      assert.deepEqual(page.texts, sent);
+    });
+  }
+
+  test("although a middleware replaces `auth`", async (t) => {
+    const [server] = await start(t, 1);
+    server.io.use((socket, next) => {
+      socket.handshake.auth = { rooms: socket.handshake.auth.rooms };
+      next();
+    });
+    const page = await Page.open(t, server, ["news"]);
+    await page.drop(server);
+    server.io.to("news").emit("said", "in the gap");
+    assert.deepEqual([await page.connect(server, ["news"]), page.texts], [[true], ["in the gap"]]);
+  });
+
   test("in a dynamic namespace that closes with its last client", async (t) => {
     const servers = await startReplayCluster(t, 2, { cleanupEmptyChildNamespaces: true });
     servers.forEach(({ io }) => io.of(/^\/tenant-\d+$/).on("connection", rejoinRooms));

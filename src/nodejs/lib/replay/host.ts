@@ -37,6 +37,8 @@ export interface Host {
   /** A socket of the namespace, also one in a middleware. */
   socket(id: string): Socket | undefined;
   /** The number of connected sockets. */
+  /** The field `roomcast` of the socket's `auth`, as the client has sent it. */
+  handshake(socket: Socket): unknown;
   connectedSockets(): number;
   /** Opens a session in the engine; `undefined` if the namespace is not in the cluster. */
   openSession(id: string, handshake: string): NativeSession | undefined;
@@ -57,11 +59,13 @@ export function hostOf(adapter: RoomcastAdapter): Host {
   const { nsp, node, packets } = adapter;
   const isEnabled = node.options.keepMissed;
   const connecting = isEnabled && nsp.run && !nsp._preConnectSockets ? trackMiddlewares(adapter) : undefined;
+  const handshakes = isEnabled && nsp.run ? keepHandshakes(adapter) : undefined;
   return {
     packets,
     isEnabled,
     hasRecovery: () => adapter.recovery !== undefined,
     socket: (id) => adapter.socket(id) ?? connecting?.get(id),
+    handshake: (socket) => (handshakes?.has(socket) ? handshakes.get(socket) : socket.handshake.auth?.roomcast),
     connectedSockets: () => nsp.sockets.size,
     openSession: (id, handshake) => (adapter.isClosed ? undefined : adapter.native?.session(id, handshake)),
     request: (end) => node.ask({ end }),
@@ -75,6 +79,20 @@ export function hostOf(adapter: RoomcastAdapter): Host {
     },
     warn: (kind, text) => node.warnings.warn(kind, text),
   };
+}
+
+/** Keeps the field `roomcast` of each socket from before the middlewares, which may replace `auth` with a validated copy. */
+function keepHandshakes({ nsp }: RoomcastAdapter): WeakMap<Socket, unknown> {
+  const handshakes = new WeakMap<Socket, unknown>();
+  const run = nsp.run.bind(nsp);
+  nsp.run = (socket: Socket, done: (error?: Error) => void): void => {
+    const handshake = socket.handshake.auth?.roomcast;
+    if (handshake !== undefined) {
+      handshakes.set(socket, handshake);
+    }
+    run(socket, done);
+  };
+  return handshakes;
 }
 
 /** Lists the sockets that are in a middleware. Older versions of Socket.IO have no such list, and do not tell the adapter of a rejection. */

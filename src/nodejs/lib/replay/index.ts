@@ -204,7 +204,7 @@ export class Replay {
 
   private open(socket: Socket): Session | undefined {
     const { id, conn } = socket;
-    const handshake = socket.handshake.auth?.roomcast;
+    const handshake = this.host.handshake(socket);
     if (!this.host.isEnabled || handshake === undefined || this.ended.has(socket)) {
       return undefined;
     }
