@@ -17,6 +17,7 @@ mod reply;
 mod requests;
 mod runs;
 pub(crate) mod server_events;
+pub(crate) mod tap;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -80,6 +81,7 @@ pub(crate) struct Engine {
     /// The rooms that users of this server watch, with their clients on all servers.
     pub(crate) watches: Watches,
     pub(crate) presence_events: presence::PresenceEvents,
+    pub(crate) taps: tap::Taps,
     #[cfg(feature = "events")]
     pub(crate) replay: replay::Replay,
     /// Held while the native API opens a namespace.
@@ -136,6 +138,7 @@ impl Engine {
             subscriptions: Subscriptions::default(),
             watches: Watches::default(),
             presence_events: Default::default(),
+            taps: Default::default(),
             opening: Mutex::default(),
             gossip: OnceLock::new(),
             surveys: OnceLock::new(),

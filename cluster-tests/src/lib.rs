@@ -37,7 +37,8 @@ mod local;
 pub mod network;
 mod news;
 mod programs;
-mod relay;
+#[doc(hidden)]
+pub mod relay;
 mod runtime;
 #[doc(hidden)]
 pub mod scenarios;

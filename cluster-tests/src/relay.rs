@@ -16,7 +16,8 @@ use crate::runtime::Background;
 /// The largest UDP payload, in bytes.
 const MAX_PACKET: usize = 65_507;
 
-pub(crate) struct Relay {
+/// The network between some servers.
+pub struct Relay {
     shared: Arc<Shared>,
     runtime: Background,
 }
@@ -39,7 +40,7 @@ struct Place {
 
 impl Relay {
     /// Sockets for so many servers. What is lost by chance comes from `seed`.
-    pub(crate) fn new(servers: usize, seed: u64) -> Self {
+    pub fn new(servers: usize, seed: u64) -> Self {
         let inner = Inner { places: Vec::new(), rules: HashMap::new(), random: StdRng::seed_from_u64(seed) };
         let relay = Self { shared: Arc::new(Shared(Mutex::new(inner))), runtime: Background::new() };
         for server in 0..servers {
@@ -50,7 +51,7 @@ impl Relay {
     }
 
     /// Where the others reach a server.
-    pub(crate) fn address(&self, server: usize) -> SocketAddr {
+    pub fn address(&self, server: usize) -> SocketAddr {
         self.shared.0.lock().places[server].outside.local_addr().expect("it is bound")
     }
 
@@ -58,8 +59,13 @@ impl Relay {
     pub(crate) fn listen(&self, server: usize) -> SocketAddr {
         let addr = std::net::UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
         let addr = addr.expect("loopback has a free port");
-        self.shared.0.lock().places[server].inside = Some(addr);
+        self.attach(server, addr);
         addr
+    }
+
+    /// Carries the packets of a server that listens at this address.
+    pub fn attach(&self, server: usize, inside: SocketAddr) {
+        self.shared.0.lock().places[server].inside = Some(inside);
     }
 
     /// The run of a server has ended: its last words are not heard.
@@ -73,7 +79,8 @@ impl Relay {
         self.shared.0.lock().places[server].outside = outside;
     }
 
-    pub(crate) fn rule(&self, from: usize, to: usize, rule: Rule) {
+    /// Sets what happens to the packets from one server to another.
+    pub fn rule(&self, from: usize, to: usize, rule: Rule) {
         self.shared.0.lock().rules.insert((from, to), rule);
     }
 

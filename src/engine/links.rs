@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{Directory, Engine, Gate};
 use crate::event::Event;
-use crate::ids::{NodeId, Seq};
+use crate::ids::{NodeId, PeerSlot, Seq};
 use crate::peers::config::LinkConfig;
 use crate::peers::link::{LinkHost, Load};
 use crate::peers::outbox::Gap;
@@ -99,14 +99,18 @@ impl LinkHost for Engine {
 
     fn deliver(&self, from: &Arc<Peer>, head: &Head<'_>, payload: Bytes, late_us: Option<u64>) -> bool {
         match head {
-            #[cfg(feature = "events")]
             Head::Broadcast(head) => {
-                return self.receive(from, head, &payload, late_us, |payload, gate| {
+                let deliver = |payload: &Bytes, gate: Option<&mut Gate<'_>>| {
+                    if from.slot == PeerSlot::EMITTER {
+                        self.taps.copy(Some(&from.id), head, payload);
+                    }
                     self.broadcast(&from.id, head, payload, late_us, gate)
-                });
+                };
+                #[cfg(feature = "events")]
+                return self.receive(from, head, &payload, late_us, deliver);
+                #[cfg(not(feature = "events"))]
+                return deliver(&payload, None);
             }
-            #[cfg(not(feature = "events"))]
-            Head::Broadcast(head) => return self.broadcast(&from.id, head, &payload, late_us, None),
             Head::Request(head) => {
                 if let Some(me) = self.me.upgrade() {
                     me.request(Some(from), head, &payload, late_us);

@@ -154,6 +154,9 @@ impl Engine {
         let head = RequestHead { id: asked.id, op, timeout_ms, credit, at_us, names, to };
         // This server first, because it does not depend on the others.
         first();
+        if op == Op::Deliver && !matches!(targets, Targets::Nobody) {
+            self.taps.copy(None, &head.to, payload);
+        }
         if here {
             self.request(None, &head, payload, None);
         }
@@ -385,9 +388,14 @@ impl Engine {
             let request = Request { from: &self.router.id, head, payload, since_us: None, late_us: None };
             return self.serve(&request, &reply);
         };
-        #[cfg(feature = "events")]
         match (head.op, &head.names[..]) {
+            (Op::ServerEvent, [super::tap::REQUEST]) => return self.serve_tap(&head.to, &reply),
+            (Op::Deliver, _) if peer.slot == PeerSlot::EMITTER => {
+                self.taps.copy(Some(&peer.id), &head.to, payload)
+            }
+            #[cfg(feature = "events")]
             (Op::ServerEvent, [super::replay::REQUEST]) => return self.serve_replay(peer, payload, &reply),
+            #[cfg(feature = "events")]
             (Op::ServerEvent, [super::replay::LEGACY_REQUEST]) => return self.serve_legacy(payload, &reply),
             _ => {}
         }

@@ -267,6 +267,7 @@ impl<'a> Selection<'a> {
         }
         let (ns, mut rooms) = (self.inner.ns(), SmallVec::<[RoomKey; 4]>::new());
         self.rooms.iter().for_each(|room| rooms.push(ns.room(room)));
+        self.inner.engine().taps.copy(None, &head, message);
         Ok(self.inner.router().emit(ns, &rooms, head, message))
     }
 

@@ -423,6 +423,7 @@ impl Peer {
             self.state.store(LinkState::Syncing as u8, Ordering::Release);
         }
         self.link.store(Some(link));
+        self.changed.notify_waiters();
     }
 
     /// Removes the link after its tasks have ended.
@@ -467,6 +468,11 @@ impl Peer {
     /// Waits until the frames up to `seq` are acknowledged or given up. Cancel safe.
     pub(crate) async fn confirmed(&self, seq: Seq) {
         self.until(|| self.has_confirmed(seq)).await;
+    }
+
+    /// Waits until there is a link. Cancel safe.
+    pub(crate) async fn linked(&self) {
+        self.until(|| self.link.load().is_some()).await;
     }
 
     /// Waits until there is no link. Cancel safe.

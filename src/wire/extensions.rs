@@ -31,6 +31,8 @@ pub(crate) enum Extension {
     Replay = 9,
     /// The server answers and relays surveys of the cluster's status, which have streams of their own.
     Survey = 10,
+    /// The server answers requests for copies of the events of a room.
+    Tap = 11,
 }
 
 /// The bytes of [`Extension::Detours`] on a connection for detours.
@@ -75,6 +77,7 @@ pub(crate) fn encode(is_for_detours: bool) -> Vec<u8> {
         (Extension::Replay, b""),
         #[cfg(feature = "status")]
         (Extension::Survey, b""),
+        (Extension::Tap, b""),
     ] {
         if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
             out.extend_from_slice(&encoded);

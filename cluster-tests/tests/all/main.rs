@@ -27,3 +27,4 @@ mod returns;
 mod roaming;
 mod scenarios;
 mod seeded;
+mod status;

@@ -111,6 +111,7 @@ impl Engine {
         payload: &Bytes,
         deliver: impl FnOnce(Option<&mut Gate<'_>>) -> T,
     ) -> (T, Receipt) {
+        self.taps.copy(None, head, payload);
         let encoded = Encoded { kind: head.kind, attachments: &head.attachments, payload };
         let with_trailer = || BroadcastHead { flags: head.flags | HAS_TRAILER, ..head.clone() };
         if is_replayable(head) && self.replay.keeps() && !matches!(source, Source::Unkept) {

@@ -1,29 +1,19 @@
 //! The command line `roomcast`, for the program of this name and for the npm package.
 
+mod status;
+mod table;
+mod watch;
+
 use std::error::Error;
 use std::ffi::OsString;
 use std::io::{self, Write};
-use std::net::Ipv4Addr;
-use std::time::Duration;
 
-use axum::body::{Body, Bytes, to_bytes};
-use axum::http::header::HOST;
-use axum::http::{Request, Uri};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
-use tokio::time::timeout;
 
 use crate::order::{Action, Order, Value};
-use crate::settings::own_addresses;
-use crate::status::{LinkReport, Report};
 use crate::{ClusterSecret, Emitter, Missing, Namespace, Node, NodeBuilder, SocketIoParser, StartError};
-
-/// How long to wait for the status of a server.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Joins Socket.IO servers into one cluster without a broker.
 #[derive(Debug, Parser)]
@@ -40,10 +30,25 @@ struct Cli {
 enum Command {
     /// Print a new secret for a cluster
     Keygen,
-    /// Show the cluster as one server sees it
+    /// Show all servers of the cluster, and its problems
     Status {
-        /// Where the status endpoint of that server listens, also as the URL of the dashboard [default: ROOMCAST_STATUS, or 127.0.0.1:9001]
+        /// Where the status endpoint of any server listens, also as the URL of the dashboard [default: ROOMCAST_STATUS, or 127.0.0.1:9001]
         addr: Option<String>,
+        /// Exit with 1 unless the cluster is healthy
+        #[arg(long)]
+        check: bool,
+        /// Print the answer of /cluster
+        #[arg(long)]
+        json: bool,
+    },
+    /// Print the events of a room from all servers, until interrupted
+    Watch {
+        room: String,
+        /// The namespace of the room
+        #[arg(long, default_value = "/", value_name = "PATH")]
+        namespace: String,
+        #[command(flatten)]
+        cluster: Cluster,
     },
     #[command(flatten)]
     Cluster(ClusterCommand),
@@ -106,9 +111,9 @@ enum ClusterCommand {
     },
 }
 
-/// The cluster, and the selected clients.
+/// How to reach the cluster.
 #[derive(Debug, Args)]
-struct Target {
+struct Cluster {
     /// The address of a server, or a name that resolves to servers; can be repeated [default: ROOMCAST_SEEDS]
     #[arg(long, value_name = "HOST:PORT", value_parser = |seeds: &str| checked(seeds, Node::builder().seeds([seeds])))]
     seed: Vec<String>,
@@ -118,6 +123,13 @@ struct Target {
     /// A file with the secret of the cluster [default: ROOMCAST_SECRET, ROOMCAST_SECRET_FILE, or the certificates of a server]
     #[arg(long, value_name = "FILE", value_parser = PathBufValueParser::new().try_map(ClusterSecret::from_file))]
     secret_file: Option<ClusterSecret>,
+}
+
+/// The cluster, and the selected clients.
+#[derive(Debug, Args)]
+struct Target {
+    #[command(flatten)]
+    cluster: Cluster,
     /// The namespace of the clients
     #[arg(long, default_value = "/", value_name = "PATH")]
     namespace: String,
@@ -163,21 +175,22 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> u8 {
 async fn carry_out(command: Command) -> Result<Vec<Missing>, Box<dyn Error>> {
     match command {
         Command::Keygen => print(io::stdout(), &format!("{}\n", ClusterSecret::generate()?.to_text()))?,
-        Command::Status { addr } => {
-            let set = std::env::var("ROOMCAST_STATUS").unwrap_or_default();
-            let url = status_url(&addr.unwrap_or_else(|| status_of(&set)))?;
-            let late = |_| Err(format!("no answer within {STATUS_TIMEOUT:?}").into());
-            let answer = timeout(STATUS_TIMEOUT, get(&url)).await.unwrap_or_else(late);
-            let answer = answer.map_err(|error| {
-                format!("{url} does not answer: {error}. Is ROOMCAST_STATUS set on that server?")
-            })?;
-            let report = serde_json::from_slice(&answer);
-            let report = report.map_err(|error| format!("{url} is not the status of a server: {error}"))?;
-            print(io::stdout(), &table(&report))?;
+        Command::Status { addr, check, json } => status::run(addr, check, json).await?,
+        Command::Watch { room, namespace, cluster } => {
+            watch::run(&cluster.connect().await?, &namespace, &room).await?
         }
         Command::Cluster(command) => return command.run().await,
     }
     Ok(Vec::new())
+}
+
+/// Escapes control characters, and those that reorder or break a line, so that a text cannot act on the terminal.
+fn escape(text: &str) -> String {
+    let is_special = |c: char| {
+        c.is_control()
+            || matches!(c, '\u{61c}' | '\u{200e}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    text.chars().map(|c| if is_special(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() }).collect()
 }
 
 /// Writes a text. It is no error if nobody reads all of it, as with `| head`.
@@ -197,44 +210,6 @@ fn checked(text: &str, builder: NodeBuilder) -> Result<String, StartError> {
     builder.check().map(|()| text.to_owned())
 }
 
-/// The address to ask where a server listens on the addresses `set`, or by default.
-fn status_of(set: &str) -> String {
-    let Some(mut addr) = own_addresses(set).first().copied() else { return "127.0.0.1:9001".into() };
-    if addr.ip().is_unspecified() {
-        addr.set_ip(Ipv4Addr::LOCALHOST.into());
-    }
-    addr.to_string()
-}
-
-/// The URL of the status at an address, or at the URL of the dashboard.
-fn status_url(addr: &str) -> Result<String, String> {
-    if addr.starts_with("https:") {
-        return Err(format!(
-            "{addr} has TLS, which this command cannot use: give the address of the server itself"
-        ));
-    }
-    let addr = addr.strip_prefix("http://").unwrap_or(addr).trim_end_matches('/').trim_end_matches("/status");
-    // The system would take a number alone for an IPv4 address.
-    let port = addr.strip_prefix(':').unwrap_or(addr);
-    let host = if port.parse::<u16>().is_ok() { format!("127.0.0.1:{port}") } else { addr.to_owned() };
-    Ok(format!("http://{host}/status"))
-}
-
-/// The answer to a GET request.
-async fn get(url: &str) -> Result<Bytes, Box<dyn Error>> {
-    let url: Uri = url.parse()?;
-    let host = url.authority().ok_or("no address is given")?.as_str();
-    let addr = if url.port().is_some() { host.to_owned() } else { format!("{host}:80") };
-    let (mut sender, connection) = http1::handshake(TokioIo::new(TcpStream::connect(addr).await?)).await?;
-    let request = Request::get(url.path()).header(HOST, host).body(Body::empty())?;
-    let answer = async move {
-        let answer = sender.send_request(request).await?;
-        Ok(to_bytes(Body::new(answer.into_body()), usize::MAX).await?)
-    };
-    // The connection ends after the answer, because `sender` is dropped.
-    tokio::join!(answer, connection).0
-}
-
 fn open(emitter: &Emitter, path: &str) -> Result<Namespace, String> {
     emitter.of(path).map_err(|error| format!("--namespace: {error}"))
 }
@@ -247,7 +222,7 @@ impl ClusterCommand {
         | Self::Disconnect { target, .. }
         | Self::Sockets { target }
         | Self::Rooms { target }) = self;
-        let emitter = target.connect().await?;
+        let emitter = target.cluster.connect().await?;
         // A script may pass a variable that is not set.
         let namespace = if target.namespace.is_empty() { "/" } else { &target.namespace };
         let missing = match self.action() {
@@ -302,7 +277,7 @@ impl ClusterCommand {
     }
 }
 
-impl Target {
+impl Cluster {
     /// Connects with the settings of the environment, as a server would, unless an option replaces them.
     async fn connect(&self) -> Result<Emitter, Box<dyn Error>> {
         NodeBuilder::unknown_variables().iter().for_each(|unknown| eprintln!("roomcast: {unknown}"));
@@ -327,76 +302,11 @@ impl Target {
     }
 }
 
-/// The status as a table for the terminal: the servers of the cluster, and the links to them.
-fn table(report: &Report) -> String {
-    let ready = report.why_not_ready.as_ref().map_or("ready".to_owned(), |why| format!("not ready: {why}"));
-    let mut text =
-        format!("{} in cluster {}, version {}: {ready}\n\n", report.node, report.cluster, report.version);
-    let width = report.members.iter().map(|member| member.id.len()).max().unwrap_or(0).max(6);
-    let mut row = |cells: [&str; 9]| {
-        let [id, state, address, clients, rooms, link, queued, lost, version] = cells;
-        text += &format!(
-            "{id:width$}  {state:11}  {address:21}  {clients:>8}  {rooms:>8}  {link:10}  {queued:>8}  {lost:>8}  {version}\n"
-        );
-    };
-    row(["SERVER", "STATE", "ADDRESS", "CLIENTS", "ROOMS", "LINK", "QUEUED", "LOST", "VERSION"]);
-    for member in &report.members {
-        let is_of_member =
-            |link: &&LinkReport| (&link.peer, link.incarnation) == (&member.id, member.incarnation);
-        let link = report.links.iter().find(is_of_member);
-        let own = Some(&report.version).filter(|_| member.id == report.node);
-        let version = own.or_else(|| link?.version.as_ref());
-        let of_link = |get: fn(&LinkReport) -> u64| link.map_or("-".to_owned(), |link| get(link).to_string());
-        row([
-            &member.id,
-            &member.state,
-            &member.address,
-            &member.clients.to_string(),
-            &member.rooms.to_string(),
-            link.map_or("-", |link| &link.state),
-            &of_link(|link| link.queue_frames),
-            &of_link(|link| link.lost_sent + link.lost_received),
-            version.map_or("-", String::as_str),
-        ]);
-    }
-    for seed in &report.seeds {
-        if let Some(error) = &seed.last_error {
-            text += &format!("\nthe seed {} is not found: {error}\n", seed.source);
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
 
     use super::*;
-
-    #[test]
-    fn the_status_is_found_by_an_address_or_the_url_of_the_dashboard() {
-        for addr in
-            ["127.0.0.1:9001", ":9001", "9001", "http://127.0.0.1:9001/", "http://127.0.0.1:9001/status"]
-        {
-            assert_eq!(status_url(addr).unwrap(), "http://127.0.0.1:9001/status");
-        }
-        assert!(status_url("https://127.0.0.1:9001").unwrap_err().contains("has TLS"));
-        let set = ["", "0.0.0.0:9101", "127.0.0.1:9101-9108"].map(status_of);
-        assert_eq!(set, ["127.0.0.1:9001", "127.0.0.1:9101", "127.0.0.1:9101"]);
-    }
-
-    #[tokio::test]
-    async fn the_status_is_found_at_names_and_at_ipv6_addresses() {
-        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
-        for listen in ["127.0.0.1:0", "[::1]:0"] {
-            // Not every machine has IPv6.
-            let Ok(server) = crate::status::serve(&node, listen).await else { continue };
-            let addr = server.local_addr();
-            let host = if addr.is_ipv4() { "localhost".to_owned() } else { "[::1]".to_owned() };
-            let answer = get(&status_url(&format!("{host}:{}", addr.port())).unwrap()).await.unwrap();
-            assert_eq!(serde_json::from_slice::<Report>(&answer).unwrap().node, node.id().as_str());
-        }
-    }
 
     #[test]
     fn a_reader_that_has_seen_enough_is_no_error() {
@@ -437,20 +347,5 @@ mod tests {
         for (flag, value) in [("--seed", "a:1; udp://b:2"), ("--cluster", "Chat")] {
             run(flag, value).unwrap();
         }
-    }
-
-    #[test]
-    fn servers_of_other_versions_are_shown() {
-        let versions = |status: &str| {
-            let text = table(&serde_json::from_str(status).unwrap());
-            text.lines().skip(3).map(|line| line.split("  ").last().unwrap().to_owned()).collect::<Vec<_>>()
-        };
-        // What a server of the first release has answered.
-        let released = include_str!("tests/status.json");
-        assert_eq!(versions(released), ["0.1.0", "-"]);
-        let newer = released
-            .replace(r#""peer": "b""#, r#""peer": "b", "version": "0.3.0", "mood": {"good": [1]}"#)
-            .replace(r#""node": "a", "version": "0.1.0""#, r#""node": "a", "version": "0.2.0", "moods": 7"#);
-        assert_eq!(versions(&newer), ["0.2.0", "0.3.0"]);
     }
 }

@@ -1,0 +1,139 @@
+//! `roomcast status`: asks the status endpoint of a server.
+
+use std::error::Error;
+use std::io;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes, to_bytes};
+use axum::http::header::HOST;
+use axum::http::{Request, StatusCode, Uri};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use serde::de::DeserializeOwned;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::table::{cluster_table, own_table};
+use super::{escape, print};
+use crate::settings::own_addresses;
+use crate::status::{ClusterReport, Report};
+
+/// How long to wait for an answer of a server.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The largest answer, in bytes.
+const MAX_BYTES: usize = 256 << 20;
+
+/// With `check`, a cluster that is not known to be healthy is an error.
+pub(super) async fn run(addr: Option<String>, check: bool, json: bool) -> Result<(), Box<dyn Error>> {
+    let set = std::env::var("ROOMCAST_STATUS").unwrap_or_default();
+    let url = status_url(&addr.unwrap_or_else(|| status_of(&set)))?;
+    let cluster = fetch::<ClusterReport>(&url, "cluster").await?;
+    if let (Some((_, answer)), true) = (&cluster, json) {
+        print(io::stdout(), &format!("{}\n", escape(String::from_utf8_lossy(answer).trim_end())))?;
+    } else {
+        let own = fetch::<Report>(&url, "status").await?;
+        let (own, _) =
+            own.ok_or_else(|| format!("{url}/status is not the status of a server: it is not found"))?;
+        if !json {
+            let all = cluster.as_ref().map(|(cluster, _)| cluster_table(cluster)).unwrap_or_default();
+            print(io::stdout(), &(own_table(&own) + &all))?;
+        }
+    }
+    match cluster {
+        None if check || json => {
+            Err(format!("the server at {url} is too old to answer for the cluster: ask another one").into())
+        }
+        Some((cluster, _)) if check && !cluster.healthy => Err("the cluster is not healthy".into()),
+        _ => Ok(()),
+    }
+}
+
+/// The answer at a path, decoded and as it came. `None` if there is no such path.
+async fn fetch<T: DeserializeOwned>(url: &str, path: &str) -> Result<Option<(T, Bytes)>, Box<dyn Error>> {
+    let url = format!("{url}/{path}");
+    let late = |_| Err(format!("no answer within {STATUS_TIMEOUT:?}").into());
+    let answer = timeout(STATUS_TIMEOUT, get(&url)).await.unwrap_or_else(late);
+    let answer = answer
+        .map_err(|error| format!("{url} does not answer: {error}. Is ROOMCAST_STATUS set on that server?"))?;
+    let Some(answer) = answer else { return Ok(None) };
+    let decoded = serde_json::from_slice(&answer)
+        .map_err(|error| format!("{url} is not the status of a server: {error}"))?;
+    Ok(Some((decoded, answer)))
+}
+
+/// The address to ask where a server listens on the addresses `set`, or by default.
+fn status_of(set: &str) -> String {
+    let Some(mut addr) = own_addresses(set).first().copied() else { return "127.0.0.1:9001".into() };
+    if addr.ip().is_unspecified() {
+        addr.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    addr.to_string()
+}
+
+/// The URL of the status endpoint at an address, or at the URL of the dashboard.
+fn status_url(addr: &str) -> Result<String, String> {
+    if addr.starts_with("https:") {
+        return Err(format!(
+            "{addr} has TLS, which this command cannot use: give the address of the server itself"
+        ));
+    }
+    let addr = addr
+        .strip_prefix("http://")
+        .unwrap_or(addr)
+        .trim_end_matches('/')
+        .trim_end_matches("/status")
+        .trim_end_matches("/cluster");
+    // The system would take a number alone for an IPv4 address.
+    let port = addr.strip_prefix(':').unwrap_or(addr);
+    let host = if port.parse::<u16>().is_ok() { format!("127.0.0.1:{port}") } else { addr.to_owned() };
+    Ok(format!("http://{host}"))
+}
+
+/// The answer to a GET request. `None` if there is no such path.
+async fn get(url: &str) -> Result<Option<Bytes>, Box<dyn Error>> {
+    let url: Uri = url.parse()?;
+    let host = url.authority().ok_or("no address is given")?.as_str();
+    let addr = if url.port().is_some() { host.to_owned() } else { format!("{host}:80") };
+    let (mut sender, connection) = http1::handshake(TokioIo::new(TcpStream::connect(addr).await?)).await?;
+    let request = Request::get(url.path()).header(HOST, host).body(Body::empty())?;
+    let answer = async move {
+        let answer = sender.send_request(request).await?;
+        let is_found = answer.status() != StatusCode::NOT_FOUND;
+        Ok(Some(to_bytes(Body::new(answer.into_body()), MAX_BYTES).await?).filter(|_| is_found))
+    };
+    // The connection ends after the answer, because `sender` is dropped.
+    tokio::join!(answer, connection).0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Node;
+
+    #[test]
+    fn the_status_is_found_by_an_address_or_the_url_of_the_dashboard() {
+        for addr in
+            ["127.0.0.1:9001", ":9001", "9001", "http://127.0.0.1:9001/", "http://127.0.0.1:9001/status"]
+        {
+            assert_eq!(status_url(addr).unwrap(), "http://127.0.0.1:9001");
+        }
+        assert!(status_url("https://127.0.0.1:9001").unwrap_err().contains("has TLS"));
+        let set = ["", "0.0.0.0:9101", "127.0.0.1:9101-9108"].map(status_of);
+        assert_eq!(set, ["127.0.0.1:9001", "127.0.0.1:9101", "127.0.0.1:9101"]);
+    }
+
+    #[tokio::test]
+    async fn the_status_is_found_at_names_and_at_ipv6_addresses() {
+        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        for listen in ["127.0.0.1:0", "[::1]:0"] {
+            // Not every machine has IPv6.
+            let Ok(server) = crate::status::serve(&node, listen).await else { continue };
+            let addr = server.local_addr();
+            let host = if addr.is_ipv4() { "localhost".to_owned() } else { "[::1]".to_owned() };
+            let url = status_url(&format!("{host}:{}", addr.port())).unwrap();
+            let (report, _) = fetch::<Report>(&url, "status").await.unwrap().unwrap();
+            assert_eq!(report.node, node.id().as_str());
+        }
+    }
+}

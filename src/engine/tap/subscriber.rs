@@ -1,0 +1,138 @@
+//! Keeps a tap open on every server, and merges their events.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use smallvec::smallvec;
+use tokio::sync::mpsc;
+
+use super::{Batch, REQUEST, TappedEvent};
+use crate::engine::runs::{Followed, Follower, Runs, follow_all};
+use crate::engine::{Ask, Engine, MissingReason, Targets, everyone};
+use crate::hash::HashMap;
+use crate::ids::NodeId;
+use crate::rooms::open_rooms::ServerKey;
+use crate::wire::extensions::Extension;
+use crate::wire::{BroadcastHead, Op, PayloadKind, decode_body};
+
+/// The most emitters whose reporter is remembered. Above it, all are forgotten, and an event on its way may show twice.
+const MAX_EMITTERS: usize = 65_536;
+
+/// What the tap on a server has brought.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Tapped {
+    /// The tap is in place.
+    Opened,
+    Event(TappedEvent),
+    /// This many events were left out, because the subscriber was too slow.
+    LeftOut(u64),
+    /// The tap has ended, or cannot be placed. The subscriber tries again while the server runs.
+    Closed(MissingReason),
+    /// The server is too old for taps.
+    TooOld,
+}
+
+/// Taps a room on all servers, until the future is dropped.
+pub(crate) async fn subscribe(
+    engine: &Arc<Engine>,
+    ns: &str,
+    room: &str,
+    output: mpsc::Sender<(NodeId, Tapped)>,
+) {
+    let (engine, ns, room) = (Arc::clone(engine), ns.to_owned(), room.to_owned());
+    let (runs, reporters) = Default::default();
+    follow_all(&Arc::new(Subscriber { engine, ns, room, output, runs, reporters })).await;
+}
+
+struct Subscriber {
+    engine: Arc<Engine>,
+    ns: String,
+    room: String,
+    output: mpsc::Sender<(NodeId, Tapped)>,
+    /// For each server: whether the output has said that its events are missing.
+    runs: Runs<AtomicBool>,
+    /// Every server gets the events of an emitter. They are taken from the first one that reports any, until its tap ends.
+    reporters: Mutex<HashMap<String, ServerKey>>,
+}
+
+impl Subscriber {
+    async fn send(&self, run: &Followed<AtomicBool>, tapped: Tapped) {
+        // Fails if nobody listens any more. Then the caller drops this future.
+        let _ = self.output.send((run.id.clone(), tapped)).await;
+    }
+
+    async fn report_missing(&self, run: &Followed<AtomicBool>, tapped: Tapped) {
+        if !run.own.swap(true, Ordering::Relaxed) {
+            self.send(run, tapped).await;
+        }
+    }
+
+    fn is_reporter(&self, server: ServerKey, emitter: &str) -> bool {
+        let mut reporters = self.reporters.lock();
+        if reporters.len() >= MAX_EMITTERS {
+            reporters.clear();
+        }
+        *reporters.entry_ref(emitter).or_insert(server) == server
+    }
+}
+
+impl Follower for Subscriber {
+    type Own = AtomicBool;
+
+    fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
+    fn runs(&self) -> &Runs<AtomicBool> {
+        &self.runs
+    }
+
+    async fn ask(self: &Arc<Self>, run: &Followed<AtomicBool>) {
+        let Some(peer) = &run.peer else { return };
+        // An older server would pass the request on to the application, and the extensions are known only with the first link.
+        tokio::select! {
+            () = peer.linked() => {}
+            () = tokio::time::sleep(self.engine.config.timeout) => {}
+        }
+        if peer.lacks(Extension::Tap) {
+            return self.report_missing(run, Tapped::TooOld).await;
+        } else if !peer.knows(Extension::Tap) {
+            return self.report_missing(run, Tapped::Closed(MissingReason::Unreachable)).await;
+        }
+        let to =
+            BroadcastHead { rooms: smallvec![self.room.as_str()], ..everyone(&self.ns, PayloadKind::Native) };
+        let ask = Ask {
+            op: Op::ServerEvent,
+            names: smallvec![REQUEST],
+            to,
+            targets: Targets::Run(peer),
+            here: false,
+        };
+        let Ok(mut request) = self.engine.ask(ask, None, &Bytes::new()) else { return };
+        while let Some((_, Batch { events, left_out })) =
+            request.next(|body| decode_body::<Batch>(body)).await
+        {
+            if events.is_empty() {
+                run.own.store(false, Ordering::Relaxed);
+                self.send(run, Tapped::Opened).await;
+            }
+            for event in events {
+                if event.emitter.as_deref().is_none_or(|emitter| self.is_reporter(run.key, emitter)) {
+                    self.send(run, Tapped::Event(event)).await;
+                }
+            }
+            if left_out > 0 {
+                self.send(run, Tapped::LeftOut(left_out)).await;
+            }
+        }
+        self.reporters.lock().retain(|_, server| *server != run.key);
+        let reason = request.missing.first().map_or(MissingReason::Left, |missing| missing.reason);
+        self.report_missing(run, Tapped::Closed(reason)).await;
+    }
+
+    async fn gone(&self, run: &Followed<AtomicBool>) {
+        self.runs.remove(run.key);
+    }
+}
