@@ -44,18 +44,37 @@ const EVENT_TIME: Duration = Duration::from_secs(1);
 /// The most messages that one error names.
 const NAMED: usize = 10;
 
+/// A broken promise.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Violation {
+    /// The server at which it shows: the receiver of a message, or the sender of a request. `None` if it is not known.
+    pub server: Option<usize>,
+    /// When a wrong message was delivered, the first missing one was emitted, a loss was reported, or a request ended.
+    pub at: Duration,
+    /// The description.
+    pub text: String,
+}
+
+impl Violation {
+    fn new((server, _): Run, at: Duration, text: String) -> Self {
+        Self { server: Some(server), at, text }
+    }
+}
+
 /// Returns a description of each broken promise. With `lossless`, a reported loss is also an error.
 pub fn check(history: &[Entry], lossless: bool) -> Vec<String> {
+    violations(history, lossless).into_iter().map(|violation| violation.text).collect()
+}
+
+/// Like [`check`], with the server and the time of each broken promise.
+pub fn violations(history: &[Entry], lossless: bool) -> Vec<Violation> {
     let runs = Runs::read(history);
     let mut wrong = runs.strange.clone();
     for (to, receiver) in &runs.runs {
-        wrong.extend(
-            receiver
-                .got
-                .keys()
-                .filter(|from| !runs.runs.contains_key(from))
-                .map(|from| format!("invented: {to:?} got messages of {from:?}, which never ran")),
-        );
+        for (from, got) in receiver.got.iter().filter(|(from, _)| !runs.runs.contains_key(from)) {
+            let text = format!("invented: {to:?} got messages of {from:?}, which never ran");
+            wrong.push(Violation::new(*to, got.first().map_or(Duration::ZERO, |(_, came)| *came), text));
+        }
         for (from, sender) in &runs.runs {
             let pair = Pair { from: *from, sender, to: *to, receiver };
             wrong.extend(pair.once_and_in_order());
@@ -64,8 +83,9 @@ pub fn check(history: &[Entry], lossless: bool) -> Vec<String> {
             wrong.extend(pair.nothing_untold());
             wrong.extend(pair.named_in_answers());
         }
-        if lossless && !receiver.gaps.is_empty() {
-            wrong.push(format!("loss: {to:?} reported gaps: {:?}", receiver.gaps));
+        if lossless && let Some(first) = receiver.gaps.first() {
+            let text = format!("loss: {to:?} reported gaps: {:?}", receiver.gaps);
+            wrong.push(Violation::new(*to, first.at, text));
         }
     }
     wrong
@@ -125,24 +145,25 @@ impl Pair<'_> {
         self.receiver.got.get(&self.from).map_or(&[], Vec::as_slice)
     }
 
-    fn once_and_in_order(&self) -> Vec<String> {
+    fn once_and_in_order(&self) -> Vec<Violation> {
         let Self { from, sender, to, receiver } = self;
         let (mut wrong, mut seen, mut newest) = (Vec::new(), BTreeSet::new(), 0);
         let mut newest_in_room: HashMap<&str, u64> = HashMap::new();
         for (number, came) in self.got() {
+            let mut report = |text| wrong.push(Violation::new(*to, *came, text));
             let Some(emit) = sender.emits.get(number) else {
                 // The last entries of a killed process may be missing in the history.
                 if sender.end.is_none()
                     || sender.emits.last_key_value().is_some_and(|(last, _)| last > number)
                 {
-                    wrong.push(format!(
+                    report(format!(
                         "invented: {to:?} got message {number} of {from:?}, which never emitted it"
                     ));
                 }
                 continue;
             };
             let Some(windows) = receiver.rooms.get(&emit.room) else {
-                wrong.push(format!(
+                report(format!(
                     "invented: {to:?} got message {number} of {from:?} to {:?}, without a join",
                     emit.room
                 ));
@@ -154,10 +175,10 @@ impl Pair<'_> {
                 windows.iter().any(|window| emit.at < sender.hears(window.joined.0) + moment)
             };
             if !seen.insert(*number) {
-                wrong.push(format!("twice: {to:?} got message {number} of {from:?} again"));
+                report(format!("twice: {to:?} got message {number} of {from:?} again"));
             } else if number < newest_here || (*number < newest && !is_new()) {
                 let (room, at) = (&emit.room, emit.at);
-                wrong.push(format!(
+                report(format!(
                     "order: {to:?} got message {number} of {from:?} ({room:?}, {at:.3?}) after {newest}"
                 ));
             }
@@ -178,7 +199,7 @@ impl Pair<'_> {
         self.got().iter().any(is_delayed)
     }
 
-    fn nothing_before(&self, runs: &Runs) -> Option<String> {
+    fn nothing_before(&self, runs: &Runs) -> Option<Violation> {
         let Self { from, sender, to, receiver } = self;
         for (number, came) in self.got() {
             let Some(emit) = sender.emits.get(number) else { continue };
@@ -189,9 +210,10 @@ impl Pair<'_> {
             let joined = orders.chain([&window.joined]).min().map_or(Duration::ZERO, |(at, _)| *at);
             if emit.at + BEFORE < joined && emit.at + BEFORE + self.clock_error(*came) < joined {
                 let (room, at) = (&emit.room, emit.at);
-                return Some(format!(
+                let text = format!(
                     "before: {to:?} got message {number} of {from:?} ({room:?}, {at:.3?}), and joined at {joined:.3?}"
-                ));
+                );
+                return Some(Violation::new(*to, *came, text));
             }
         }
         None
@@ -221,28 +243,29 @@ impl Pair<'_> {
         }
     }
 
-    fn nothing_missing(&self) -> Option<String> {
+    fn nothing_missing(&self) -> Option<Violation> {
         let missing = self.missing(|emit| self.is_reported(emit));
         let (Self { from, to, sender, .. }, count) = (self, missing.len());
         let first = missing.iter().take(NAMED).map(|number| &sender.emits[number]);
         let first: Vec<_> = first.map(|emit| (emit.number, &emit.room, emit.at)).collect();
-        (count > 0).then(|| {
-            format!(
-                "miss: the client of s{} did not get {count} messages of s{}, and neither server reported that: {first:.3?}",
-                to.0, from.0
-            )
-        })
+        let (.., at) = *first.first()?;
+        let text = format!(
+            "miss: the client of s{} did not get {count} messages of s{}, and neither server reported that: {first:.3?}",
+            to.0, from.0
+        );
+        Some(Violation::new(*to, at, text))
     }
 
     /// Checks that the receiver has reported its missing messages, because only the client's own server can tell the client.
-    fn nothing_untold(&self) -> Option<String> {
+    fn nothing_untold(&self) -> Option<Violation> {
         let untold = self.missing(|emit| !self.is_reported(emit) || self.is_told(emit));
         let (Self { from, to, sender, .. }, first) = (self, untold.first()?);
         let (count, at) = (untold.len(), sender.emits[first].at);
-        Some(format!(
+        let text = format!(
             "untold: s{} reported nothing of {count} messages of s{} that its client did not get: the first was {first}, at {at:.3?}",
             to.0, from.0
-        ))
+        );
+        Some(Violation::new(*to, at, text))
     }
 
     /// The numbers of the messages that the receiver should have got and did not get.
@@ -278,7 +301,7 @@ impl Pair<'_> {
     }
 
     /// Checks that the answers to requests for the clients in the lobby name the receiver, if it was there all the time.
-    fn named_in_answers(&self) -> Option<String> {
+    fn named_in_answers(&self) -> Option<Violation> {
         let Self { from, sender, to, receiver } = self;
         let (joined, _) = receiver.rooms.get(LOBBY)?.first()?.joined;
         let is_wrong = |answer: &&Answered| {
@@ -289,7 +312,8 @@ impl Pair<'_> {
                 && !answer.settled.contains(&to.0)
         };
         let wrong = sender.answered.iter().find(is_wrong)?;
-        Some(format!("question: {from:?} asked at {:.3?} and was told nothing of {to:?}", wrong.asked))
+        let text = format!("question: {from:?} asked at {:.3?} and was told nothing of {to:?}", wrong.asked);
+        Some(Violation::new(*from, wrong.at, text))
     }
 
     /// Whether the message may be missing because one of the runs ended soon, or the client left the room soon.

@@ -1,6 +1,7 @@
 //! A cluster of servers for tests, which can disturb the network, and freeze, kill and restart servers.
 
 mod finish;
+mod postmortem;
 mod scenario;
 
 use std::collections::{BTreeSet, HashMap};
@@ -15,9 +16,10 @@ use roomcast::Node;
 use serde::Serialize;
 use serde_json::Value;
 
+pub use self::postmortem::{Failure, Postmortem};
 use crate::agent::Ask;
 use crate::backend::{Backend, Configure};
-use crate::checker;
+use crate::checker::{self, Violation};
 use crate::history::{Entry, Run, What, story};
 use crate::local::Local;
 use crate::network::Rule;
@@ -72,6 +74,10 @@ pub struct Cluster {
     newest: HashMap<(Run, Run), u64>,
     /// Runs that got another incarnation, each with the run as it is called since then.
     became: HashMap<Run, Run>,
+    /// The findings of the check at the end of a scenario.
+    violations: Vec<Violation>,
+    /// Receives the history if the cluster is dropped by a panic.
+    postmortem: Postmortem,
 }
 
 /// The state that the test has given to a server.
@@ -116,6 +122,8 @@ impl Cluster {
             history: Vec::new(),
             newest: HashMap::new(),
             became: HashMap::new(),
+            violations: Vec::new(),
+            postmortem: Postmortem::default(),
             setup,
         }
     }
@@ -363,6 +371,7 @@ impl Cluster {
     }
 
     /// Adds a note to the history.
+    // `timeline/notes.rs` parses the notes that the methods above write.
     pub fn note(&mut self, words: impl Into<String>) {
         self.read();
         self.history.push(Entry { at: self.now(), run: (0, 0), what: What::Did(words.into()) });
@@ -437,6 +446,9 @@ impl Drop for Cluster {
                 self.setup.seed,
                 self.setup.repeat
             );
+            let (history, violations) =
+                (std::mem::take(&mut self.history), std::mem::take(&mut self.violations));
+            self.postmortem.store(Failure { history, at: self.now(), violations });
         }
     }
 }

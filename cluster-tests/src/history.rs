@@ -119,6 +119,12 @@ pub struct Queued {
     pub numbers: Range<u64>,
 }
 
+/// The servers that a text names by their ids, such as `s3`, in the order of the text.
+pub(crate) fn named_servers(text: &str) -> impl Iterator<Item = usize> {
+    text.split(|letter: char| !letter.is_alphanumeric())
+        .filter_map(|word| word.strip_prefix('s')?.parse().ok())
+}
+
 /// The history as text for readers, with one line for each event. Messages are only counted, for each run. Of entries that say the same
 /// about a member, only the first is shown.
 pub fn story(history: &[Entry]) -> String {

@@ -46,6 +46,8 @@ pub mod scenarios;
 pub mod simulation;
 #[doc(hidden)]
 pub mod socketio;
+#[doc(hidden)]
+pub mod timeline;
 
 #[doc(inline)]
 pub use cluster::Cluster;

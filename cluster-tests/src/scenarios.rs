@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::agent::LOBBY;
 use crate::backend::Configure;
-use crate::cluster::{Cluster, Setup};
+use crate::cluster::{Cluster, Postmortem, Setup};
 use crate::history::{Entry, What};
 use crate::programs::Programs;
 
@@ -89,9 +89,17 @@ impl Scenario {
     /// # Panics
     /// As [`Cluster::simulate`].
     pub fn simulate_with(&self, servers: usize, seed: u64) -> Vec<Entry> {
+        self.simulate_recorded(servers, seed, &Postmortem::default())
+    }
+
+    /// The same, and leaves the history in `postmortem` if it panics.
+    ///
+    /// # Panics
+    /// As [`Cluster::simulate`].
+    pub fn simulate_recorded(&self, servers: usize, seed: u64, postmortem: &Postmortem) -> Vec<Entry> {
         let repeat = self.repeat(servers, seed);
         let setup = Setup { servers, repeat, ..self.setup(seed) };
-        Cluster::simulate(setup, async |cluster: &mut Cluster| self.play(cluster).await)
+        Cluster::simulate_recorded(setup, postmortem, async |cluster: &mut Cluster| self.play(cluster).await)
     }
 
     /// The command that plays it with so many simulated servers.
@@ -111,6 +119,17 @@ impl Scenario {
 
     /// The same with clients that log in with `auth`, unless that is null.
     pub async fn play_program_with(&self, command: &str, auth: Value, seed: u64) -> Vec<Entry> {
+        self.play_program_recorded(command, auth, seed, &Postmortem::default()).await
+    }
+
+    /// The same, and leaves the history in `postmortem` if it panics.
+    pub async fn play_program_recorded(
+        &self,
+        command: &str,
+        auth: Value,
+        seed: u64,
+        postmortem: &Postmortem,
+    ) -> Vec<Entry> {
         assert!(!self.simulated, "only simulated servers can play {}", self.name);
         let mut config = Config::default();
         (self.configure)(&mut config);
@@ -118,7 +137,8 @@ impl Scenario {
         let repeat = format!("just partition --run '{command}' {login}{} {seed}", self.name);
         let setup = Setup { repeat, ..self.setup(seed) };
         let programs = Programs::new(command, auth, self.servers, &config, seed);
-        Cluster::play(setup, Box::new(programs), async |cluster: &mut Cluster| self.play(cluster).await).await
+        let play = async |cluster: &mut Cluster| self.play(cluster).await;
+        Cluster::play(setup, Box::new(programs), postmortem, play).await
     }
 
     fn setup(&self, seed: u64) -> Setup {

@@ -4,6 +4,7 @@
 //! scenario                       # lists them
 //! scenario split 7               # plays one with the seed 7, and prints its story
 //! scenario split 7 50            # the same with 50 servers
+//! scenario split 7 --timeline split.svg # also draws the play, whether it passes or fails; works with --run, too
 //! scenario --run COMMAND split 7 # the same with a program of yours: a line for the shell that starts one server
 //! scenario --run COMMAND --auth '{"token": "secret"}' split 7 # the same if its clients have to log in
 //! scenario --all 20 1            # plays all with 20 seeds, from 1 on, and prints what failed
@@ -13,19 +14,25 @@
 //! With `HISTORY=1` a failure prints every single message. `ROOMCAST_TRACE=1` prints every event and packet, and
 //! `RUST_LOG=roomcast=debug` what the servers log.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::process::{Command, ExitCode, Stdio};
 use std::str::FromStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use roomcast_testing::checker::missed;
+use roomcast_testing::cluster::Postmortem;
 use roomcast_testing::history::{Entry, story};
 use roomcast_testing::scenarios::{ALL, Scenario};
 use roomcast_testing::simulation::entropy::with_seed;
+use roomcast_testing::timeline::{self, Play};
 use serde_json::Value;
 use tracing_subscriber::EnvFilter;
 
 roomcast_testing::seeded_getrandom!();
+
+/// The history of a play that passed, or the panic of one that failed.
+type Outcome = std::thread::Result<Vec<Entry>>;
 
 fn main() -> ExitCode {
     // With RUST_LOG, what the servers log is shown.
@@ -34,8 +41,19 @@ fn main() -> ExitCode {
         .with_writer(std::io::stderr)
         .init();
     let words: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    dispatch(words.iter().map(String::as_str).collect()).unwrap_or_else(|error| {
+        eprintln!("{error}");
+        ExitCode::from(2)
+    })
+}
+
+/// Executes a command line. The error is about the arguments or the timeline's file, not about the play.
+fn dispatch(mut words: Vec<&str>) -> Result<ExitCode, String> {
+    let timeline = take_timeline(&mut words)?;
     match words[..] {
+        ["--all", ..] if timeline.is_some() => {
+            return Err("--timeline draws one play, so it cannot be combined with --all".into());
+        }
         ["--all", ref words @ ..] if words.len() <= 3 => {
             let is_chosen = |scenario: &&Scenario| words.get(2).is_none_or(|name| *name == scenario.name);
             let chosen: Vec<_> = ALL.iter().filter(is_chosen).collect();
@@ -48,7 +66,7 @@ fn main() -> ExitCode {
                     .flat_map(|seed| chosen.iter().map(move |scenario| (*scenario, scenario.servers, seed)));
                 // The large clusters take long, so there is one play of each.
                 let large = chosen.iter().filter_map(|scenario| Some((*scenario, scenario.many?, first)));
-                return all(&small.chain(large).collect::<Vec<_>>());
+                return Ok(all(&small.chain(large).collect::<Vec<_>>()));
             }
         }
         ["--run", command, ref play @ ..] => {
@@ -57,14 +75,15 @@ fn main() -> ExitCode {
                 _ => ("null", play),
             };
             let Ok(auth) = serde_json::from_str(auth) else {
-                eprintln!("--auth needs JSON in quotes, such as '{{\"token\": \"secret\"}}', and not {auth}");
-                return ExitCode::from(2);
+                return Err(format!(
+                    "--auth needs JSON in quotes, such as '{{\"token\": \"secret\"}}', and not {auth}"
+                ));
             };
             if let [name, ref seed @ ..] = *play
                 && seed.len() <= 1
                 && let (Some(scenario), Some(seed)) = (Scenario::find(name), number(seed.first(), 1))
             {
-                return run(scenario, command, auth, seed);
+                return run(scenario, command, auth, seed, timeline);
             }
         }
         [name, ref numbers @ ..] if numbers.len() <= 2 => {
@@ -73,17 +92,31 @@ fn main() -> ExitCode {
                 (Scenario::find(name), number(numbers.first(), 1), number(numbers.get(1), least))
                 && servers >= least
             {
-                return tell(&with_seed(seed, || scenario.simulate_with(servers, seed)));
+                return simulate(scenario, servers, seed, timeline);
             }
         }
         _ => {}
     }
     eprintln!(
         "scenario NAME [SEED=1 [SERVERS]], scenario --run COMMAND [--auth JSON] NAME [SEED=1], or scenario --all [SEEDS=20 [FIRST=1 [NAME]]].\n\
+         With --timeline FILE, a single play is also drawn as an SVG file, whether it passes or fails.\n\
          A scenario can be played with more servers than it has by itself. The scenarios are:"
     );
     ALL.iter().for_each(|scenario| eprintln!("  {:<18} {}", scenario.name, scenario.about));
-    ExitCode::from(2)
+    Ok(ExitCode::from(2))
+}
+
+/// Removes `--timeline FILE` from any position in the arguments, and returns the file.
+fn take_timeline<'w>(words: &mut Vec<&'w str>) -> Result<Option<&'w str>, String> {
+    let Some(index) = words.iter().position(|word| *word == "--timeline") else { return Ok(None) };
+    let Some(&file) = words.get(index + 1).filter(|file| !file.is_empty() && !file.starts_with("--")) else {
+        return Err("--timeline needs a file name, as in --timeline play.svg".into());
+    };
+    words.drain(index..index + 2);
+    if words.contains(&"--timeline") {
+        return Err("--timeline can be given only once".into());
+    }
+    Ok(Some(file))
 }
 
 fn number<T: FromStr>(word: Option<&&str>, default: T) -> Option<T> {
@@ -101,19 +134,82 @@ fn tell(history: &[Entry]) -> ExitCode {
     ExitCode::SUCCESS
 }
 
+/// Plays with simulated servers. A failure remains a panic, whose message [`play_in_process`] reads.
+fn simulate(
+    scenario: &Scenario,
+    servers: usize,
+    seed: u64,
+    timeline: Option<&str>,
+) -> Result<ExitCode, String> {
+    let title = format!("{}, seed {seed}, {servers} simulated servers", scenario.name);
+    let play =
+        |postmortem: &Postmortem| with_seed(seed, || scenario.simulate_recorded(servers, seed, postmortem));
+    let blank = Play { title: &title, servers, is_polled: false, history: &[], violations: &[] };
+    record(timeline, blank, play, |outcome| match outcome {
+        Ok(history) => tell(&history),
+        Err(panic) => resume_unwind(panic),
+    })
+}
+
 /// Plays with a program. What went wrong comes last, after the story, and without a line of our code.
-fn run(scenario: &'static Scenario, command: &str, auth: Value, seed: u64) -> ExitCode {
+fn run(
+    scenario: &'static Scenario,
+    command: &str,
+    auth: Value,
+    seed: u64,
+    timeline: Option<&str>,
+) -> Result<ExitCode, String> {
     std::panic::set_hook(Box::new(|_| {}));
     let runtime = tokio::runtime::Runtime::new().expect("the system lets us have a runtime");
-    match catch_unwind(AssertUnwindSafe(|| runtime.block_on(scenario.play_program_with(command, auth, seed))))
-    {
+    // The title has neither the command nor the login, which may contain secrets.
+    let title = format!("{}, seed {seed}, {} processes", scenario.name, scenario.servers);
+    let play = |postmortem: &Postmortem| {
+        runtime.block_on(scenario.play_program_recorded(command, auth, seed, postmortem))
+    };
+    let blank =
+        Play { title: &title, servers: scenario.servers, is_polled: true, history: &[], violations: &[] };
+    record(timeline, blank, play, |outcome| match outcome {
         Ok(history) => tell(&history),
         Err(panic) => {
-            let words = panic.downcast_ref::<String>().map(String::as_str);
-            eprintln!("\n{}", words.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default());
+            eprintln!("\n{}", message(&*panic));
             ExitCode::FAILURE
         }
-    }
+    })
+}
+
+/// Calls `play`, draws its outcome into the file `timeline`, if there is one, and then calls `report`. `blank` lacks only the outcome.
+fn record(
+    timeline: Option<&str>,
+    blank: Play<'_>,
+    play: impl FnOnce(&Postmortem) -> Vec<Entry>,
+    report: impl FnOnce(Outcome) -> ExitCode,
+) -> Result<ExitCode, String> {
+    let postmortem = Postmortem::default();
+    let play = || catch_unwind(AssertUnwindSafe(|| play(&postmortem)));
+    let Some(path) = timeline else { return Ok(report(play())) };
+    let write = |svg: &str| {
+        std::fs::write(path, svg).map_err(|error| format!("cannot write the timeline to {path}: {error}"))
+    };
+    // A play can take minutes, so an unwritable file is reported first.
+    write("")?;
+    let outcome = play();
+    let svg = match &outcome {
+        Ok(history) => timeline::render(&Play { history, ..blank }),
+        Err(panic) => {
+            let failure = postmortem.take();
+            let violations = &failure.explain(message(&**panic));
+            timeline::render(&Play { history: &failure.history, violations, ..blank })
+        }
+    };
+    // The error is printed at once, because `report` may resume a panic.
+    let written = write(&svg).inspect_err(|error| eprintln!("{error}"));
+    let code = report(outcome);
+    Ok(if written.is_ok() { code } else { ExitCode::from(2) })
+}
+
+fn message(panic: &(dyn Any + Send)) -> &str {
+    let words = panic.downcast_ref::<String>().map(String::as_str);
+    words.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default()
 }
 
 /// Plays on all processors. Each play has its own process, so its command repeats it exactly.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::time::Duration;
 
+use super::Violation;
 use crate::history::{Entry, Queued, Run, What};
 
 /// A server of which nothing is heard for so long stood still.
@@ -13,7 +14,7 @@ const STOOD: Duration = Duration::from_secs(1);
 pub(super) struct Runs {
     pub(super) runs: BTreeMap<Run, RunLog>,
     /// What clients got that no client emitted.
-    pub(super) strange: Vec<String>,
+    pub(super) strange: Vec<Violation>,
 }
 
 /// What one run did, got and knew.
@@ -108,7 +109,8 @@ impl Runs {
                 _ => *run,
             };
             if let What::Strange(message) = what {
-                runs.strange.push(format!("invented: {run:?} got a message of nobody: {message}"));
+                let text = format!("invented: {run:?} got a message of nobody: {message}");
+                runs.strange.push(Violation::new(run, *at, text));
             }
             runs.runs.entry(run).or_default().add((*at, place), what);
         }

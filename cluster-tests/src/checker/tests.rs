@@ -90,6 +90,31 @@ fn messages_arrive_once_in_order_and_from_somebody() {
 }
 
 #[test]
+fn a_violation_has_the_server_and_the_time_at_which_it_shows() {
+    let place = |writer: &Writer, lossless| {
+        let [violation] = &violations(&writer.0, lossless)[..] else { panic!("expected one violation") };
+        (violation.server, violation.at)
+    };
+    let time = |writer: &Writer, is_it: fn(&What) -> bool| {
+        writer.0.iter().rfind(|entry| is_it(&entry.what)).unwrap().at
+    };
+
+    let mut twice = Writer::new();
+    twice.emit(1..4).deliver(B, [1, 2, 2, 3]);
+    let came = time(&twice, |what| matches!(what, What::Delivered { number: 2, .. }));
+    assert_eq!(place(&twice, false), (Some(B.0), came));
+
+    let mut missing = Writer::new();
+    missing.emit(1..5).deliver(B, [1, 4]);
+    let emitted = time(&missing, |what| matches!(what, What::Emitted { number: 2, .. }));
+    assert_eq!(place(&missing, false), (Some(B.0), emitted));
+
+    let mut loss = Writer::new();
+    loss.gap(1..2);
+    assert_eq!(place(&loss, true), (Some(A.0), time(&loss, |what| matches!(what, What::Gap { .. }))));
+}
+
+#[test]
 fn nothing_arrives_from_before_a_join() {
     let join_after = |time| {
         let mut writer = Writer::new();

@@ -36,7 +36,8 @@ impl Cluster {
         self.routed().await;
         self.delivered().await;
         self.eventually(SETTLE, |cluster| checker::questions(&cluster.history)).await;
-        let wrong = checker::check(&self.history, self.setup.lossless);
+        self.violations = checker::violations(&self.history, self.setup.lossless);
+        let wrong: Vec<&str> = self.violations.iter().map(|violation| violation.text.as_str()).collect();
         assert!(wrong.is_empty(), "promises were broken:\n{}", wrong.join("\n"));
         std::mem::take(&mut self.history)
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rand::RngExt;
 use roomcast::Node;
 
-use super::{Cluster, MESSAGE_BYTES, Server, Setup};
+use super::{Cluster, MESSAGE_BYTES, Postmortem, Server, Setup};
 use crate::agent::{Answer, Ask, LOBBY, Listed, WATCHED};
 use crate::backend::Backend;
 use crate::history::Entry;
@@ -35,10 +35,19 @@ impl Cluster {
     /// # Panics
     /// When the scenario does, when the servers do not become one cluster, or when a promise was broken. The story is printed.
     pub fn simulate(setup: Setup, scenario: impl AsyncFnOnce(&mut Self)) -> Vec<Entry> {
+        Self::simulate_recorded(setup, &Postmortem::default(), scenario)
+    }
+
+    /// The same, and leaves the history in `postmortem` if it panics.
+    pub(crate) fn simulate_recorded(
+        setup: Setup,
+        postmortem: &Postmortem,
+        scenario: impl AsyncFnOnce(&mut Self),
+    ) -> Vec<Entry> {
         let is_large = setup.servers >= LARGE;
         let threads = if is_large { LARGE_THREADS } else { 1 };
         let simulation = Simulation::with_threads(setup.seed, setup.configure, threads);
-        let play = pin!(Self::play(setup, Box::new(simulation), scenario));
+        let play = pin!(Self::play(setup, Box::new(simulation), postmortem, scenario));
         match play.poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(history) => history,
             Poll::Pending => panic!("a simulated scenario waits for nothing but the cluster"),
@@ -49,9 +58,11 @@ impl Cluster {
     pub(crate) async fn play(
         setup: Setup,
         backend: Box<dyn Backend>,
+        postmortem: &Postmortem,
         scenario: impl AsyncFnOnce(&mut Self),
     ) -> Vec<Entry> {
         let mut cluster = Self::new(setup, backend);
+        cluster.postmortem = postmortem.clone();
         cluster.begin().await;
         scenario(&mut cluster).await;
         cluster.finish().await

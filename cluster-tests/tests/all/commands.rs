@@ -213,8 +213,14 @@ async fn a_scenario_is_played_with_any_program() {
         (while sleep 1; do order leave; sleep 0.3; order join; done) &
         {moved}"#
     );
-    let (code, printed) = play(&command, &["--auth", r#"{"name": "ann"}"#]).await;
+    let folder = crate::pages::folder("broken-promise");
+    let timeline = folder.join("play.svg");
+    let options = ["--auth", r#"{"name": "ann"}"#, "--timeline", timeline.to_str().unwrap()];
+    let (code, printed) = play(&command, &options).await;
     assert!(code == Some(1) && printed.contains("miss: the client of s"), "{printed}");
+    let svg = fs::read_to_string(timeline).unwrap();
+    assert!(svg.contains(" s: miss: the client of s") && svg.contains(r#"class="culprit""#), "{svg}");
+    fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]

@@ -28,3 +28,4 @@ mod roaming;
 mod scenarios;
 mod seeded;
 mod status;
+mod timeline;
