@@ -35,9 +35,9 @@ newest-packages:
 newest-crates:
     mkdir -p target/newest-crates && cp Cargo.toml Cargo.lock target/newest-crates && ln -sfn "$PWD"/src "$PWD"/examples "$PWD"/cluster-tests target/newest-crates && cd target/newest-crates && cargo update && cargo check --workspace --lib --all-features
 
-# New JavaScript and TypeScript has no errors that ESLint finds; needs the recipe `client`.
+# New JavaScript and TypeScript has no errors that ESLint finds, and new scripts of the dashboard have no type errors; needs the recipe `client`.
 lint:
-    cluster-tests/js/node_modules/.bin/eslint --config cluster-tests/js/eslint.config.mjs .
+    cluster-tests/js/node_modules/.bin/eslint --config cluster-tests/js/eslint.config.mjs . && src/nodejs/node_modules/.bin/tsc --project cluster-tests/js
 
 # Every test; those that lack a tool are skipped with a reason, unless ROOMCAST_REQUIRE_ALL=1.
 test:

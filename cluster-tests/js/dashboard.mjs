@@ -1,6 +1,7 @@
 // The dashboard of server `a` of three, whose address is `a`. When this prints "shown", the test kills server `b`.
 import assert from "node:assert/strict";
 import { accessible, end, open, options } from "./browser.mjs";
+import { checkClusterViews } from "./dashboard-cluster.mjs";
 
 const LARGE = { width: 1280, height: 1000 };
 const PHONE = { width: 360, height: 760 };
@@ -15,7 +16,7 @@ const tile = (page, name, value) => page.waitForFunction(([name, value]) => {
 }, [name, value]);
 
 // Another version of the page's server answers from now on.
-const answer = (page, change) => page.route("**/status", async (route) => {
+const answer = (page, change, path = "status") => page.route(`**/${path}`, async (route) => {
   const response = await route.fetch();
   const report = await response.json();
   change(report);
@@ -25,11 +26,12 @@ const { version } = await (await fetch(`${options.a}status`)).json();
 
 async function overview(page) {
   await tile(page, "Live servers", "3 of 3");
-  await tile(page, "Links up", "2 of 2");
+  await tile(page, "Links up", "3 of 3");
+  await page.getByTestId("banner").getByText("Healthy", { exact: true }).waitFor();
   for (const id of ["a", "b", "c"]) {
-    await shows(page, "members", id, "State", "live");
+    await shows(page, "members", id, "State", "ready");
     await shows(page, "members", id, "Version", version);
-    await drawn(page, id, "live");
+    await drawn(page, id, "ready");
   }
   for (const id of ["b", "c"]) await shows(page, "links", id, "Round trip", "ms");
 }
@@ -46,7 +48,7 @@ for (const view of [{ viewport: LARGE, colorScheme: "light" }, { viewport: PHONE
 
 const page = await open(options.a, { viewport: LARGE });
 await overview(page);
-await answer(page, ({ links }) => links.forEach((link) => delete link.version));
+await answer(page, ({ servers }) => servers.forEach((server) => (server.version = null)), "cluster");
 await shows(page, "members", "b", "Version", "\u2013");
 await page.unrouteAll({ behavior: "wait" });
 await answer(page, (report) => {
@@ -54,6 +56,10 @@ await answer(page, (report) => {
   report.links.forEach((link) => Object.assign(link, { version: "7.2.0", state: link.peer === "c" ? "resting" : link.state }));
   report.members.forEach((member) => member.id === "c" && (member.state = "resting"));
 });
+await answer(page, (report) => {
+  report.moods = 7;
+  report.servers.forEach((server) => Object.assign(server, { version: server.id === "a" ? "7.1.0" : "7.2.0", state: server.id === "c" ? "resting" : server.state }));
+}, "cluster");
 await shows(page, "members", "a", "Version", "7.1.0");
 await shows(page, "members", "b", "Version", "7.2.0");
 await shows(page, "members", "c", "State", "resting");
@@ -65,8 +71,9 @@ await answer(page, ({ members, links }) => {
   members.forEach((member) => member.id === "c" && (member.id = long));
   links.forEach((link) => link.peer === "c" && (link.peer = long));
 });
+await answer(page, ({ servers }) => servers.forEach((server) => server.id === "c" && (server.id = long)), "cluster");
 await shows(page, "links", long, "State", "up");
-await drawn(page, long, "live");
+await drawn(page, long, "ready");
 assert.deepEqual(await page.evaluate(() => {
   const tables = [...document.querySelectorAll(".scroll")].filter((table) => table.scrollWidth > table.clientWidth);
   const { left, right } = document.querySelector("#picture svg").getBoundingClientRect();
@@ -81,8 +88,10 @@ await overview(page);
 assert.equal(await page.getByTestId("self").textContent(), "a");
 console.log("shown");
 await happened(page, "link to b is down");
-await shows(page, "members", "b", "State", "dead");
-await drawn(page, "b", "dead");
-await tile(page, "Live servers", "2 of 3");
+await shows(page, "members", "b", "State", "ended");
+await drawn(page, "b", "ended");
+await tile(page, "Live servers", "2 of 2");
 await happened(page, "b is dead");
+await page.context().close();
+await checkClusterViews((view) => open(options.a, view), accessible);
 await end();

@@ -20,10 +20,10 @@ const talk = setInterval(() => {
   clients[at].emit("message", { room: ROOMS[at % ROOMS.length], text: "hello" });
 }, 10);
 
-const page = await open("http://127.0.0.1:9001/", { viewport: { width: 1280, height: 800 }, colorScheme: "light" });
+const page = await open("http://127.0.0.1:9001/", { viewport: { width: 1280, height: 900 }, colorScheme: "light" });
 await page.waitForFunction((clients) => document.querySelector("#tiles")?.textContent.includes(`Clients${clients}`), CLIENTS);
-// Some more rounds, for the rates.
-await page.waitForTimeout(3000);
+// The charts fill.
+await page.waitForTimeout(57_000);
 // The overview, without the tables below.
 const { y, height } = await page.locator("#picture-part").boundingBox();
 await page.screenshot({ path: `${ROOT}/docs/dashboard.png`, clip: { x: 0, y: 0, width: 1280, height: y + height + 16 } });

@@ -48,6 +48,18 @@ const SCRIPT: &str = concat!(
     include_str!("page/words.js"),
     include_str!("page/picture.js"),
     include_str!("page/tables.js"),
+    include_str!("page/topology.js"),
+    include_str!("page/sticky.js"),
+    include_str!("page/feed.js"),
+    include_str!("page/banner.js"),
+    include_str!("page/problems.js"),
+    include_str!("page/tiles.js"),
+    include_str!("page/mesh.js"),
+    include_str!("page/labels.js"),
+    include_str!("page/sides.js"),
+    include_str!("page/servers.js"),
+    include_str!("page/charts.js"),
+    include_str!("page/overview.js"),
     include_str!("page/page.js")
 );
 

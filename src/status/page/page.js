@@ -5,7 +5,7 @@ const ANSWER_MS = 4000;
 const KEPT_EVENTS = 200;
 
 const base = location.pathname.replace(/\/?$/, "/");
-const picture = new Picture($("picture")), members = memberTable(), links = linkTable();
+const overview = new Overview(`${base}cluster`), links = linkTable();
 let polling = null, paused = false, lastGood = null, before = null;
 
 function freshness(state, text) {
@@ -20,10 +20,15 @@ async function poll() {
   try {
     const answer = await fetch(`${base}status`, { cache: "no-store", signal: AbortSignal.timeout(ANSWER_MS) });
     if (!answer.ok) throw new Error(answer.status);
-    show(await answer.json());
+    const report = await answer.json();
+    if (paused) return;
+    if (!before || before.node === report.node || performance.now() - before.at > STICKY_MS) show(report);
+    overview.setStatus(before);
     lastGood = Date.now();
     freshness("live", "live");
   } catch {
+    if (paused) return;
+    overview.setStatus(null);
     freshness("stale", lastGood ? `stale since ${clock(lastGood)}: the server does not answer` : "the server does not answer");
   }
   clearTimeout(polling);
@@ -32,23 +37,15 @@ async function poll() {
 
 function show(report) {
   const { cluster, node, version, draining, why_not_ready } = report;
-  const link = ({ id, incarnation }) => report.links.find(link => link.peer === id && link.incarnation === incarnation);
-  const servers = report.members.map(member => {
-    const own = member.id === node;
-    return { ...member, own, link: link(member), version: own ? version : link(member)?.version };
-  });
   write($("cluster"), cluster);
   write($("self"), node);
   write($("version"), `\u2013 version ${version}, ${draining ? "leaving" : why_not_ready ? "not ready" : "ready for clients"}`);
-  document.title = `${cluster} as ${node} sees it \u2013 roomcast`;
+  document.title = `${cluster} \u2013 roomcast`;
   notices(report);
   report.at = performance.now();
-  tiles(report, servers);
-  picture.show(servers);
-  members.show(servers.map(server => [server.id, server]));
+  write($("links-title"), `Links of ${node}`);
   links.show(report.links.map(link => [link.peer, link]));
-  // Another run of the server counts from 0.
-  const known = before?.started_unix_ms === report.started_unix_ms ? before : { members: [], links: [] };
+  const known = baseline(before, report);
   changes(known, report).forEach(happened);
   before = report;
 }
@@ -59,39 +56,6 @@ function notices({ why_not_ready, seeds }) {
   if (list.join("\n") === notices.shown) return;
   notices.shown = list.join("\n");
   $("notices").replaceChildren(...list.map(text => element("p", { className: "notice" }, text)));
-}
-
-function tiles(report, servers) {
-  const { counters, links } = report;
-  const live = servers.filter(server => server.state === "live").length;
-  const up = links.filter(link => link.state === "up").length;
-  const there = servers.filter(server => server.state !== "dead");
-  const lost = counters.lost_sent + counters.lost_received;
-  const shown = [
-    ["Live servers", `${live} of ${servers.length}`, "", live < servers.length],
-    ["Links up", `${up} of ${links.length}`, "of this server", up < links.length],
-    ["Clients", number(sum(there.map(server => server.clients))), "on all servers"],
-    ["Rooms", number(sum(there.map(server => server.rooms))), "sum over servers"],
-    ["In queues", bytes(sum(links.map(link => link.queue_bytes))), count(sum(links.map(link => link.queue_frames)), "frame")],
-    ["Dropped", number(counters.drops + counters.client_drops), "since start", counters.drops + counters.client_drops > 0],
-    ["Lost in gaps", number(lost), "since start", lost > 0],
-    ["Messages out / in", `${rate(report, "emits")} / ${rate(report, "delivered")}`, "a second"],
-  ];
-  const list = $("tiles");
-  if (!list.children.length) {
-    list.append(...shown.map(() => element("div", {}, element("dt"), element("dd"), element("dd", { className: "note" }))));
-  }
-  shown.forEach(([name, value, note, bad], at) => {
-    const tile = list.children[at];
-    tile.className = bad ? "bad" : "";
-    [name, value, note].forEach((text, part) => write(tile.children[part], text));
-  });
-}
-
-// How much a counter grew in a second.
-function rate({ counters, at }, name) {
-  const grown = before ? (counters[name] - before.counters[name]) * 1000 / (at - before.at) : 0;
-  return number(Math.max(0, Math.round(grown)));
 }
 
 // What has changed between two reports, oldest first: when, how bad it is, the sentence, and more about it.
@@ -128,8 +92,11 @@ $("pause").onclick = () => {
   paused = !paused;
   $("pause").setAttribute("aria-pressed", paused);
   if (paused) freshness("paused", "paused");
+  overview.setPaused(paused);
   poll();
 };
 
 document.addEventListener("visibilitychange", poll);
+document.addEventListener("visibilitychange", () => overview.setPaused(paused));
+overview.setPaused(paused);
 poll();

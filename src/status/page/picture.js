@@ -1,4 +1,4 @@
-// The picture: the servers on a circle, in the order of their names, and the links of this one.
+// The picture: the servers on a circle, in the order of their names, and the links between them.
 const SVG = "http://www.w3.org/2000/svg";
 // From so many servers on, names stand along the radius.
 const MANY = 17;
@@ -18,9 +18,12 @@ function shortNames(ids, limit) {
   for (const id of ids) while (!id.startsWith(prefix)) prefix = prefix.slice(0, -1);
   prefix = /^.*[-._]/.exec(prefix)?.[0] ?? "";
   if (prefix.length < 4) prefix = "";
-  return ids.map(id => {
+  const ends = ids.map(id => id.slice(id.lastIndexOf("-") + 1));
+  const endsDiffer = new Set(ends).size === ids.length;
+  return ids.map((id, at) => {
     const rest = id.slice(prefix.length);
     const cut = rest.length > limit;
+    if (cut && endsDiffer && ends[at].length >= 4 && ends[at].length < limit) return `\u2026${ends[at]}`;
     return (prefix || cut ? "\u2026" : "") + (cut ? rest.slice(1 - limit) : rest);
   });
 }
@@ -31,12 +34,15 @@ function fit(label, width) {
   while (label.textContent.length > 4 && isOutside(label.getBBox())) label.textContent = `\u2026${label.textContent.slice(2)}`;
 }
 
-function shape(state, x, y, r) {
+function shape({ state, outdated }, x, y, r) {
+  const diamond = `M${x} ${y - 1.3 * r}l${1.3 * r} ${1.3 * r}l${-1.3 * r} ${1.3 * r}l${-1.3 * r} ${-1.3 * r}z`;
   switch (state) {
-    case "suspect": return svg("path", { class: "node suspect", d: `M${x} ${y - 1.25 * r}l${1.2 * r} ${2.2 * r}h${-2.4 * r}z` });
+    case "ready": case "live": return outdated ? svg("path", { class: "node outdated", d: diamond }) : svg("circle", { class: "node live", cx: x, cy: y, r });
+    case "too_old": return svg("path", { class: "node too-old", d: diamond });
+    case "starting": case "unreachable": return svg("circle", { class: `node ${state}`, cx: x, cy: y, r: r - 1 });
     case "leaving": return svg("path", { class: "node leaving", d: `M${x - r} ${y - r}h${2 * r}v${2 * r}h${-2 * r}z` });
-    case "dead": return svg("path", { class: "node dead", d: `M${x - r} ${y - r}l${2 * r} ${2 * r}m0 ${-2 * r}l${-2 * r} ${2 * r}` });
-    default: return svg("circle", { class: `node ${state}`, cx: x, cy: y, r });
+    case "ended": return svg("path", { class: "node ended", d: `M${x - r} ${y - r}l${2 * r} ${2 * r}m0 ${-2 * r}l${-2 * r} ${2 * r}` });
+    default: return svg("path", { class: "node suspect", d: `M${x} ${y - 1.25 * r}l${1.2 * r} ${2.2 * r}h${-2.4 * r}z` });
   }
 }
 
@@ -59,52 +65,43 @@ class Picture {
     new ResizeObserver(() => this.draw()).observe(box);
   }
 
-  show(servers) {
-    this.servers = servers;
+  show({ servers, links }, ids, split) {
+    Object.assign(this, { servers, links, ids, split });
     this.draw();
   }
 
   draw() {
-    const { servers, box } = this;
+    const { servers, links, ids, split, box } = this;
     const width = Math.round(box.clientWidth);
-    if (!servers || !width) return;
-    const many = servers.length >= MANY;
-    const narrow = width < 480;
-    const height = Math.round(many ? Math.min(width, 700) : Math.min(Math.max(width * .62, 300), 460));
-    const space = many ? (narrow ? 74 : 118) : 52;
-    const side = many ? Math.min(width, height) / 2 - space : Math.min(width / 2 - (narrow ? 88 : 150), height);
-    const names = shortNames(servers.map(server => server.id), many ? (narrow ? 9 : 12) : narrow ? 12 : 20);
+    if (!servers?.length || !width) return box.replaceChildren();
+    const narrow = width < 560;
+    const many = servers.length >= MANY || (narrow && servers.length > 6);
+    const timed = !narrow && servers.length <= 40;
+    const tallest = servers.length === 1 ? 130 : servers.length === 2 && split ? 160 : 460;
+    const height = Math.round(many ? Math.min(width, servers.length > 60 ? 600 : 520) : Math.min(Math.max(width * .62, 300), tallest));
+    const space = many ? (narrow ? 68 : timed ? 118 : 90) : 56;
+    const side = many ? Math.min(width, height) / 2 - space : Math.min(width / 2 - (narrow ? 104 : 170), height * .6);
+    const short = shortNames(ids, many ? (narrow ? 9 : 12) : narrow ? 12 : 20);
+    const names = servers.map(server => short[ids.indexOf(server.id)]);
     const places = circle(servers.length, width, height, side, many ? side : height / 2 - space);
-    const root = svg("svg", { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": describe(servers), class: many ? "many" : undefined });
-    const own = places[servers.findIndex(server => server.own)];
-    servers.forEach((server, at) => { if (server.link) root.append(...this.link(server.link, own, places[at])); });
-    servers.forEach((server, at) => root.append(this.server(server, places[at], names[at], many, narrow, width)));
+    const root = svg("svg", { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": describe(servers, links), class: many ? "many" : undefined });
+    const labelled = many ? labelledServers(servers, side) : new Set(servers);
+    const r = many ? Math.max(2.5, Math.min(6, 2.6 * side / servers.length)) : 10;
+    root.append(...drawMesh({ servers, links }, places, !many && servers.length <= (narrow ? 4 : FEW)));
+    servers.forEach((server, at) => root.append(this.server(server, places[at], labelled.has(server) ? names[at] : "", many, narrow, width, r, timed)));
     box.replaceChildren(root);
     if (!many) root.querySelectorAll("[data-node] text:not(.sub)").forEach(label => fit(label, width));
   }
 
-  // A line, and in its middle the round trip, or a cross.
-  link({ peer, state, round_trip_us }, from, to) {
-    const [x, y] = [(from.x + to.x) / 2, (from.y + to.y) / 2];
-    const line = svg("path", { class: `link ${state}`, d: `M${from.x} ${from.y}L${to.x} ${to.y}`, "data-link": peer });
-    if (state === "down") return [line, svg("path", { class: "cut", d: `M${x - 5} ${y - 5}l10 10m0 -10l-10 10` })];
-    if (this.servers.length > FEW) return [line];
-    const time = roundTrip(round_trip_us);
-    const half = 4 + 3.4 * time.length;
-    return [line, svg("rect", { class: "plate", x: x - half, y: y - 9, width: 2 * half, height: 18, rx: 4 }),
-      svg("text", { class: "time", x, y: y + 4, "text-anchor": "middle" }, time)];
-  }
-
-  server(server, { x, y, angle }, name, many, narrow, width) {
-    const r = many ? 5 : 10;
-    const group = svg("g", { "data-node": server.id, "data-state": server.state });
+  server(server, { x, y, angle }, name, many, narrow, width, r, timed) {
+    const group = svg("g", { "data-node": server.id, "data-state": server.state, class: server.cutFrom.length ? "cut-off" : undefined }, svg("title", {}, server.id));
     if (server.own) group.append(svg("circle", { class: "ring", cx: x, cy: y, r: r + (many ? 4 : 6) }));
     const label = svg("text", { class: `${server.own ? "own" : ""}${many ? " small" : ""}` }, name);
-    group.append(shape(server.state, x, y, r), label);
+    group.append(shape(server, x, y, r), label);
     if (many) {
       const left = Math.cos(angle) < -1e-9;
       const turn = angle * 180 / Math.PI + (left ? 180 : 0);
-      if (!narrow) label.append(svg("tspan", { class: "sub", dx: 5, fill: "var(--soft)" }, roundTrip(server.link?.round_trip_us)));
+      if (timed) label.append(svg("tspan", { class: "sub", dx: 5, fill: "var(--soft)" }, roundTrip(server.link?.round_trip_us)));
       label.setAttribute("transform", `translate(${x.toFixed(1)} ${y.toFixed(1)}) rotate(${turn.toFixed(2)})`);
       label.setAttribute("x", left ? -13 : 13);
       label.setAttribute("y", 4);
@@ -115,9 +112,9 @@ class Picture {
     const side = Math.abs(cos) < .35 ? "middle" : cos < 0 ? "end" : "start";
     const tx = side === "middle" ? x : x + Math.sign(cos) * 22;
     const ty = side === "middle" ? (sin < 0 ? y - 38 : y + 32) : y - 2;
-    const state = server.state === "live" ? count(server.clients, "client") : server.state;
+    const state = GRADES[server.state] === "good" ? count(server.clients, "client") : stateName(server.state);
     // A phone has no space for both.
-    const sub = [server.own ? "this server" : "", server.own && narrow ? "" : state];
+    const sub = [server.own ? "this server" : "", server.own && narrow ? "" : state, server.outdated && !narrow ? server.version : ""];
     label.setAttribute("x", Math.min(Math.max(tx, 4), width - 4));
     label.setAttribute("y", ty);
     label.setAttribute("text-anchor", side);
@@ -127,8 +124,7 @@ class Picture {
 }
 
 // The picture in words.
-function describe(servers) {
+function describe(servers, links) {
   const by = states => [...new Set(states)].map(name => `${states.filter(state => state === name).length} ${name}`).join(", ");
-  const links = servers.flatMap(server => server.link?.state ?? []);
-  return `${count(servers.length, "server")}: ${by(servers.map(server => server.state))}. Links: ${by(links) || "none"}.`;
+  return `${count(servers.length, "server")}: ${by(servers.map(server => stateName(server.state)))}. Links: ${by(links.map(link => link.state)) || "none"}.`;
 }

@@ -56,17 +56,6 @@ function trouble(cell, value, text = number(value)) {
   return text;
 }
 
-function memberTable() {
-  return new Table($("members"), "Clients and rooms as each server says; the rest as this server sees it", [
-    { name: "Server", head: true, cell: row => [row.id, row.own ? "this server" : ""] },
-    { name: "State", cell: row => [stateOf(row.state), `for ${duration(row.since_ms_ago)}`] },
-    { name: "Version", cell: row => row.version ?? none },
-    { name: "Incarnation", wide: true, cell: row => [`${row.incarnation}`, row.address] },
-    { name: "Clients", number: true, cell: row => number(row.clients) },
-    { name: "Rooms", number: true, cell: row => number(row.rooms) },
-  ]);
-}
-
 function drops(link) {
   const reasons = Object.entries(link.drops).filter(([, value]) => value > 0);
   return reasons.map(([reason, value]) => `${reason.replaceAll("_", " ")} ${number(value)}`).join(", ");

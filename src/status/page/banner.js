@@ -1,0 +1,90 @@
+// The banner: the health of the cluster in one line, and its problems.
+
+// Further problems are collapsed.
+const SHOWN_PROBLEMS = 3;
+const SEVERE_PROBLEMS = ["unreachable", "link_down", "losses"];
+
+/** @param {Problem} problem @returns {Grade} */
+const gradeOf = problem => SEVERE_PROBLEMS.includes(problem.kind) ? "bad" : "warn";
+
+/**
+ * Shows a current report.
+ * @param {ClusterReport} report
+ * @param {Topology} topology
+ */
+function showHealth(report, topology) {
+  const { healthy, problems } = report;
+  if (healthy && !problems.length) {
+    showBanner("good", "Healthy", rolloutSummary(topology.servers) || "No problems.", null);
+    return;
+  }
+  const grade = problems.some(problem => gradeOf(problem) === "bad") ? "bad" : "warn";
+  showBanner(grade, headline(problems, topology), rolloutSummary(topology.servers), report);
+}
+
+/**
+ * @param {Grade} grade
+ * @param {string} title
+ * @param {string} detail
+ * @param {ClusterReport | null} report The source of the listed problems.
+ */
+function showBanner(grade, title, detail, report) {
+  $("banner").dataset.grade = grade;
+  write($("banner-sign"), SIGNS[grade]);
+  write($("banner-title"), title);
+  write($("banner-detail"), detail);
+  const problems = report?.problems ?? [], now = report?.time_unix_ms ?? 0;
+  const collapsed = problems.slice(SHOWN_PROBLEMS);
+  const names = abbreviations(report?.servers ?? []);
+  listProblems($("problems"), problems.slice(0, SHOWN_PROBLEMS), now, names);
+  listProblems($("more-problems"), collapsed, now, names);
+  write($("more-title"), count(collapsed.length, "more problem"));
+  $("more").hidden = !collapsed.length;
+}
+
+/**
+ * @param {Problem[]} problems
+ * @param {Topology} topology
+ */
+function headline(problems, { servers, links }) {
+  const unreachable = servers.filter(isUnreachable).length;
+  if (unreachable) {
+    // From one side, a split cannot be told from servers that have all stalled or lost power.
+    const share = `${unreachable} of ${count(servers.filter(isRunning).length, "server")} unreachable`;
+    return unreachable > 1 ? `Split or outage: ${share}` : share;
+  }
+  const down = links.filter(link => link.state === "down").length;
+  if (down && problems.some(problem => problem.kind === "link_down")) return `Partial partition: ${count(down, "link")} down`;
+  return problems.length ? count(problems.length, "problem") : "Not healthy";
+}
+
+/**
+ * Mixed versions and servers in transition; empty if there are none.
+ * @param {Server[]} servers
+ */
+function rolloutSummary(servers) {
+  const versions = versionsOf(servers);
+  const states = tally(servers.map(server => server.state).filter(state => GRADES[state] === "neutral").sort());
+  const mix = versions.map(([version, servers]) => `${version} on ${count(servers, "server")}`).join(", ");
+  const changes = states.map(([state, servers]) => `${servers} ${state === "too_old" ? "too old to report" : state}`).join(", ");
+  return [versions.length > 1 ? `Mixed versions: ${mix}.` : "", changes && `Servers: ${changes}.`].join(" ").trim();
+}
+
+/**
+ * Updates the items in place, so that selected text stays selected.
+ * @param {HTMLElement} list
+ * @param {Problem[]} problems
+ * @param {number} now On the clock of the reporting server.
+ * @param {Map<string, string>} names Replacements for the server names in the messages.
+ */
+function listProblems(list, problems, now, names) {
+  while (list.children.length > problems.length) list.lastElementChild?.remove();
+  while (list.children.length < problems.length) list.append(element("li", {}, element("span"), " ", element("span", { className: "soft" })));
+  problems.forEach(({ message, since_unix_ms }, at) => {
+    const [text, age] = list.children[at].children;
+    write(text, message.replace(/[\w.-]*\w/g, word => names.get(word) ?? word));
+    text.setAttribute("title", message);
+    write(age, `for ${duration(Math.max(0, now - since_unix_ms))}`);
+  });
+  list.hidden = !problems.length;
+}

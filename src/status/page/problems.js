@@ -1,0 +1,27 @@
+// Adds the start and the end of each problem to the event log.
+
+// A problem is resolved once this many consecutive reports lack it: servers behind a load balancer notice it at different times.
+const RESOLVED_AFTER_REPORTS = 3;
+
+class ProblemLog {
+  /** @type {Map<string, Problem & { absences: number }>} */
+  #open = new Map();
+
+  /** @param {ClusterReport} report */
+  add({ problems }) {
+    for (const problem of this.#open.values()) problem.absences += 1;
+    // The most serious one ends up on top.
+    for (const problem of [...problems].reverse()) {
+      const key = JSON.stringify([problem.kind, [...problem.servers].sort()]);
+      if (!this.#open.has(key)) happened([Date.now(), gradeOf(problem), problem.message]);
+      this.#open.set(key, { ...problem, absences: 0 });
+    }
+    for (const [key, ended] of this.#open) {
+      if (ended.absences < RESOLVED_AFTER_REPORTS) continue;
+      this.#open.delete(key);
+      // A problem that has spread to other servers, or has only partly cleared, is not resolved.
+      const persists = problems.some(({ kind, servers }) => kind === ended.kind && servers.some(id => ended.servers.includes(id)));
+      if (!persists) happened([Date.now(), "good", "no longer reported", ended.message]);
+    }
+  }
+}

@@ -1,0 +1,62 @@
+// The table of all servers, each with the figures that it reports about itself.
+
+// A cell names this many peers, and counts the rest.
+const NAMED_PEERS = 2;
+
+class ServerTable {
+  /** @type {Map<string, string>} */
+  #shortNames = new Map();
+  /** @type {Table<Server>} */
+  #table = new Table($("members"), "As each server reports itself; servers with problems first", [
+    { name: "Server", head: true, cell: server => [server.id, server.own ? "this server" : ""] },
+    { name: "State", cell: server => [stateOf(server.state), this.#stateNote(server)] },
+    { name: "Version", cell: server => server.version ?? none },
+    { name: "Links down", cell: (server, cell) => this.#linksDown(server, cell) },
+    { name: "Clients", number: true, cell: server => [number(server.clients), count(server.rooms, "room")] },
+    metricColumn("Out / in", metrics => [`${compact(metrics.emits_per_second)} / ${compact(metrics.delivered_per_second)}`, "a second"]),
+    metricColumn("Backlog", metrics => [bytes(metrics.backlog_bytes), metrics.backlog_age_ms < 1000 ? "" : `${duration(metrics.backlog_age_ms)} old`]),
+    metricColumn("Lost / dropped", ({ lost, dropped }, cell) => [trouble(cell, lost + dropped, `${number(lost)} / ${number(dropped)}`)]),
+    metricColumn("Message memory", ({ memory_bytes, memory_limit_bytes, resident_bytes }) =>
+      [`${bytes(memory_bytes)} of ${bytes(memory_limit_bytes)}`, resident_bytes ? `process: ${bytes(resident_bytes)}` : ""]),
+    { name: "Incarnation", wide: true, cell: server => [`${server.member?.incarnation ?? none}`, server.address] },
+  ]);
+
+  /** @param {Topology} topology */
+  show({ servers }) {
+    this.#shortNames = abbreviations(servers);
+    /** @param {Server} server */
+    const rank = server => isUnreachable(server) ? 0 : !isRunning(server) ? 3 : isTroubled(server) ? 1 : 2;
+    this.#table.show([...servers].sort((a, b) => rank(a) - rank(b)).map(server => [server.id, server]));
+  }
+
+  /** @param {Server} server */
+  #stateNote({ state, why_not_ready, relayed_by, metrics, member }) {
+    if (why_not_ready) return why_not_ready;
+    if (relayed_by) return `answers via ${this.#shortNames.get(relayed_by) ?? relayed_by}`;
+    if (metrics) return `up ${duration(metrics.uptime_ms)}`;
+    return member ? `${member.state === state ? "" : `${member.state} `}for ${duration(member.since_ms_ago)}` : "";
+  }
+
+  /**
+   * @param {Server} server
+   * @param {HTMLElement} cell
+   */
+  #linksDown({ cutFrom, links, metrics }, cell) {
+    const text = trouble(cell, cutFrom.length);
+    if (!cutFrom.length) return metrics ? text : none;
+    const named = cutFrom.slice(0, NAMED_PEERS).map(id => this.#shortNames.get(id)).join(", ");
+    const rest = cutFrom.length > NAMED_PEERS ? ` and ${cutFrom.length - NAMED_PEERS} more` : "";
+    const error = links.find(link => link.error && cutFrom.includes(link.peer))?.error;
+    return [text, `to ${named}${rest}${error ? `: ${error}` : ""}`];
+  }
+}
+
+/**
+ * A column that is empty for servers that have not answered.
+ * @param {string} name
+ * @param {(metrics: ServerMetrics, cell: HTMLElement) => string[]} content
+ * @returns {Column<Server>}
+ */
+function metricColumn(name, content) {
+  return { name, number: true, cell: ({ metrics }, cell) => metrics ? content(metrics, cell) : trouble(cell, 0, none) };
+}

@@ -1,0 +1,114 @@
+// Derives the state of every server and every link from the reports.
+
+/**
+ * @param {Pick<ClusterReport, "node" | "servers">} report
+ * @param {StatusReport | null} status Adds round trips and incarnations.
+ * @returns {Topology}
+ */
+function topologyOf(report, status) {
+  const newest = versionsOf(report.servers)[0]?.[0];
+  // Behind a load balancer, the two reports can come from different sides of a split.
+  const local = report.servers.some(server => server.id === status?.node && isUnreachable(server)) ? null : status;
+  const servers = report.servers.map(server => {
+    const member = local?.members.find(({ id }) => id === server.id);
+    const link = local?.links.find(({ peer, incarnation }) => peer === server.id && incarnation === member?.incarnation);
+    const outdated = server.version !== null && server.version !== newest;
+    return { ...server, own: server.id === local?.node, outdated, member, link, cutFrom: /** @type {string[]} */ ([]) };
+  });
+  const running = servers.filter(isRunning);
+  const listed = new Map(running.map(server => [server, new Map(server.links.map(link => [link.peer, link.state]))]));
+  /** @type {Link[]} */
+  const links = [];
+  running.forEach((from, at) => {
+    for (const to of running.slice(at + 1)) {
+      const reported = [listed.get(from)?.get(to.id), listed.get(to)?.get(from.id)].flatMap(state => state ?? []);
+      const isKnown = [from, to].some(end => end.metrics || end.id === report.node);
+      const state = linkState([from.state, to.state], reported, isKnown);
+      if (state) links.push({ from, to, state });
+      if (state !== "down") continue;
+      from.cutFrom.push(to.id);
+      to.cutFrom.push(from.id);
+    }
+  });
+  return { servers, links };
+}
+
+/**
+ * @param {string[]} ends The states of the two servers.
+ * @param {string[]} reported The states that the ends report for the link. They report none for a link that is up.
+ * @param {boolean} isKnown Whether either end has answered.
+ * @returns {Link["state"] | null} `null` for a link that a leaving server has closed.
+ */
+function linkState(ends, reported, isKnown) {
+  if (!isKnown) return "unknown";
+  if (ends.includes("unreachable")) return "down";
+  if (!reported.length) return "up";
+  if (ends.includes("leaving")) return null;
+  return ends.includes("starting") || reported.every(state => state === "connecting") ? "connecting" : "down";
+}
+
+/**
+ * The cluster as one server sees it: the fallback while `/cluster` does not answer.
+ * @param {StatusReport} status
+ * @returns {Pick<ClusterReport, "node" | "servers">}
+ */
+function localReport({ node, version, members, links }) {
+  const notUp = links
+    .filter(link => link.state !== "up" && members.some(({ id, incarnation }) => id === link.peer && incarnation === link.incarnation))
+    .map(({ peer, state }) => ({ peer, state: state === "syncing" ? "connecting" : state, error: null }));
+  const servers = members.map(({ id, address, state, clients, rooms }) => ({
+    id, address, clients, rooms,
+    state: state === "dead" ? "ended" : state,
+    version: id === node ? version : links.find(link => link.peer === id)?.version ?? null,
+    why_not_ready: null,
+    relayed_by: null,
+    metrics: null,
+    links: id === node ? notUp : [],
+  }));
+  return { node, servers };
+}
+
+/**
+ * The versions in use, newest first, each with its number of servers.
+ * @param {ServerReport[]} servers
+ */
+function versionsOf(servers) {
+  const versions = servers.filter(isRunning).flatMap(server => server.version ?? []);
+  return tally(versions).sort(([a], [b]) => b.localeCompare(a, "en", { numeric: true }));
+}
+
+/**
+ * Each distinct value, with the number of its occurrences.
+ * @param {string[]} values
+ * @returns {[string, number][]}
+ */
+function tally(values) {
+  const counts = new Map();
+  for (const value of values) counts.set(value, (counts.get(value) ?? 0) + 1);
+  return [...counts];
+}
+
+/**
+ * The sum of a metric over the servers that have answered.
+ * @param {ServerReport[]} servers
+ * @param {keyof ServerMetrics} metric
+ */
+const total = (servers, metric) => sum(servers.map(server => server.metrics?.[metric] ?? 0));
+
+/** @param {ServerReport[]} servers */
+const clientsOf = servers => sum(servers.map(server => server.clients));
+
+/** @param {ServerReport} server */
+const isRunning = server => server.state !== "ended";
+
+/** @param {ServerReport} server */
+const isUnreachable = server => server.state === "unreachable";
+
+/** @param {ServerReport} server */
+const isReachable = server => isRunning(server) && !isUnreachable(server);
+
+/** @param {string} state */
+const stateName = state => state.replaceAll("_", " ");
+
+/** @param {number} value */
+const perSecond = value => number(value < 10 ? Math.round(value * 10) / 10 : Math.round(value));
