@@ -80,7 +80,7 @@ async function markupIsShownAsText(page) {
 async function aStaleReportIsNotHealthy(page) {
   await serve(page, [cluster(IDS)]);
   await banner(page, "good", "Healthy");
-  await event(page, "no longer reported: n4 has no link to n2").first().waitFor();
+  await event(page, `no longer reported: n1 has no link to ${MARKUP}`).first().waitFor();
   await page.getByTestId("pause").click();
   await banner(page, "neutral", "Paused");
   await page.getByTestId("pause").click();

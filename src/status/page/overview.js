@@ -49,7 +49,8 @@ class Overview {
     if (this.#isPaused) return;
     const { report, error, receivedAt } = this.#feed;
     // One failed request is no outage: behind a load balancer, it can hit a server that is too old or has just ended.
-    const fresh = this.#feed.isFresh && !(error && this.#hasStatusFailed) ? report : null;
+    const isOutage = this.#hasStatusFailed && (error || Date.now() - receivedAt > 2 * CLUSTER_POLL_MS);
+    const fresh = this.#feed.isFresh && !isOutage ? report : null;
     const local = !fresh && this.#status && !(this.#hasStatusFailed && report) ? localReport(this.#status) : null;
     const source = local ?? report;
     this.#wasFresh = fresh !== null;

@@ -34,7 +34,7 @@ class ServerTable {
     if (why_not_ready) return why_not_ready;
     if (relayed_by) return `answers via ${this.#shortNames.get(relayed_by) ?? relayed_by}`;
     if (metrics) return `up ${duration(metrics.uptime_ms)}`;
-    return member ? `${member.state === state ? "" : `${member.state} `}for ${duration(member.since_ms_ago)}` : "";
+    return member ? `${[state, "dead"].includes(member.state) ? "" : `${member.state} `}for ${duration(member.since_ms_ago)}` : "";
   }
 
   /**

@@ -15,7 +15,9 @@ class Sides {
     for (const id of ["near-title", "divide", "far"]) $(id).hidden = !isSplit;
     const reachable = servers.filter(isReachable);
     write($("near-title"), `Reachable: ${count(reachable.length, "server")}, ${count(clientsOf(reachable), "client")}`);
-    write($("far-title"), `Unreachable: ${count(far.servers.length, "server")}, about ${count(clientsOf(far.servers), "client")}`);
+    // The last figure from gossip, or 0 if there is none.
+    const farClients = clientsOf(far.servers);
+    write($("far-title"), `Unreachable: ${count(far.servers.length, "server")}${farClients ? `, about ${count(farClients, "client")}` : ""}`);
     const ids = drawn.map(server => server.id);
     this.#near.show(near, ids, isSplit);
     this.#far.show(far, ids, isSplit);
