@@ -1,5 +1,6 @@
 // The dashboard in situations that the real servers of `dashboard.mjs` do not produce. Fixtures answer `/cluster` and `/status`.
 import assert from "node:assert/strict";
+import { accessible, end, open, options } from "./browser.mjs";
 
 /** @typedef {import("playwright-core").Page} Page */
 /** @typedef {Omit<ClusterReport, "time_unix_ms">} Fixture */
@@ -7,24 +8,19 @@ import assert from "node:assert/strict";
 const IDS = ["n1", "n2", "n3", "n4", "n5"];
 const MARKUP = "<img src=x onerror=alert(1)><b>n6</b>";
 
-/**
- * @param {(view: import("playwright-core").BrowserContextOptions) => Promise<Page>} open Opens the dashboard.
- * @param {(page: Page) => Promise<void>} accessible
- */
-export async function checkClusterViews(open, accessible) {
+/** Prints a line after each check, so that each has the whole deadline of the test. */
+async function checkClusterViews() {
   // axe needs `bypassCSP`. It also means that only the page's own escaping keeps markup out.
-  const page = await open({ viewport: { width: 1280, height: 1000 }, bypassCSP: true });
+  const page = await open(options.a, { viewport: { width: 1280, height: 1000 }, bypassCSP: true });
   // The clock keeps running, but the checks can skip the page's own timeouts.
   await page.clock.install();
   await serve(page, [cluster(IDS)]);
   await page.reload();
-  await aLinkBetweenOtherServersIsShownAsBroken(page);
-  await aSplitHasTwoSides(page);
-  await accessible(page);
-  await aRolloutIsHealthy(page);
-  await markupIsShownAsText(page);
-  await aStaleReportIsNotHealthy(page);
-  await alternatingServersRepeatNoEvents(page);
+  const checks = [aLinkBetweenOtherServersIsShownAsBroken, aSplitHasTwoSides, accessible, aRolloutIsHealthy, markupIsShownAsText, aStaleReportIsNotHealthy, alternatingServersRepeatNoEvents];
+  for (const [index, check] of checks.entries()) {
+    await check(page);
+    console.log(`passed ${index}`);
+  }
   await page.context().close();
 }
 
@@ -171,3 +167,6 @@ const event = (page, text) => page.getByTestId("events").getByRole("listitem").f
  * @param {import("playwright-core").Locator} part
  */
 const drawn = (part) => part.waitFor({ state: "attached" });
+
+await checkClusterViews();
+await end();

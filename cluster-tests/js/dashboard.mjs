@@ -1,7 +1,6 @@
 // The dashboard of server `a` of three, whose address is `a`. When this prints "shown", the test kills server `b`.
 import assert from "node:assert/strict";
 import { accessible, end, open, options } from "./browser.mjs";
-import { checkClusterViews } from "./dashboard-cluster.mjs";
 
 const LARGE = { width: 1280, height: 1000 };
 const PHONE = { width: 360, height: 760 };
@@ -44,6 +43,7 @@ for (const view of [{ viewport: LARGE, colorScheme: "light" }, { viewport: PHONE
   const { scrollWidth, innerWidth } = await page.evaluate(() => ({ scrollWidth: document.documentElement.scrollWidth, innerWidth }));
   assert(scrollWidth <= innerWidth, `${scrollWidth} px on a screen of ${innerWidth} px`);
   await page.context().close();
+  console.log(view.colorScheme);
 }
 
 const page = await open(options.a, { viewport: LARGE });
@@ -92,6 +92,4 @@ await shows(page, "members", "b", "State", "ended");
 await drawn(page, "b", "ended");
 await tile(page, "Live servers", "2 of 2");
 await happened(page, "b is dead");
-await page.context().close();
-await checkClusterViews((view) => open(options.a, view), accessible);
 await end();

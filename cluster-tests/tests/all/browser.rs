@@ -36,8 +36,22 @@ async fn the_dashboard_shows_that_a_server_is_killed() {
     let Some(script) = script("dashboard.mjs") else { return };
     let [a, b, _c] = Server::cluster(&[]).await;
     let mut script = script(&[("a", a.admin)]);
-    script.line("shown").await;
+    for step in ["light", "dark", "shown"] {
+        script.line(step).await;
+    }
     b.process.signal("KILL").await;
+    let status = script.end().await;
+    assert!(status.success(), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_dashboard_shows_partitions_splits_and_rollouts() {
+    let Some(script) = program::slow().and_then(|()| script("dashboard-cluster.mjs")) else { return };
+    let [a] = Server::cluster(&[]).await;
+    let mut script = script(&[("a", a.admin)]);
+    for check in 0..7 {
+        script.line(&format!("passed {check}")).await;
+    }
     let status = script.end().await;
     assert!(status.success(), "{status}");
 }

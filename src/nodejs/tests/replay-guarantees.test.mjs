@@ -139,8 +139,13 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
       const emitter = new Emitter({ seeds: [alone.node.address], secret: SECRET, keepMissed: true });
       t.after(() => emitter.close());
       const sent = Array.from({ length: count }, (_, number) => number);
+      // A client without `keepUp`, because a server that has issued tickets on its own makes the verdict `lost`.
+      const witness = startConnecting(alone.url, { auth: { rooms: ["news"] } });
+      t.after(() => witness.disconnect());
+      const witnessed = listen(witness, "said");
+      await until("the witness has joined", () => alone.io.of("/").adapter.rooms.has("news"));
       sent.forEach((number) => emitter.to("news").emit("said", number));
-      await emitter.flush();
+      await until("the server has the messages", () => witnessed.length === count);
       server.node.lookAt("test", [alone.node.address]);
       if (count > 1) {
         const timer = setInterval(() => emitter.to("news").emit("said", sent.push(sent.length) - 1), 5);
