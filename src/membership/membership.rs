@@ -15,7 +15,9 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use self::entry::Entry;
-pub(crate) use self::messages::{ListUnlinked, NamedMembers, Offer, Tried};
+#[cfg(feature = "status")]
+pub(crate) use self::messages::ListUnlinked;
+pub(crate) use self::messages::{NamedMembers, Offer, Tried};
 use self::peers::Peers;
 use self::ready::ALONE_MS;
 use crate::engine::Engine;

@@ -16,7 +16,9 @@ use rand::rngs::StdRng;
 
 pub(crate) use self::rival::Own;
 use self::server::{Detector, End, LinkSignal, Server};
-pub(crate) use self::unlinked::{Absence, Unlinked};
+#[cfg(feature = "status")]
+pub(crate) use self::unlinked::Absence;
+pub(crate) use self::unlinked::Unlinked;
 use crate::event::{Event, MemberState};
 use crate::ids::{Incarnation, NodeId};
 use crate::membership::dialer::Dialer;
