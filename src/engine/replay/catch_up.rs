@@ -13,7 +13,7 @@ use super::offset::Offset;
 use super::protocol::{RoomName, Version};
 use super::session::{Gate, Room, SessionState, Stage, Waiter};
 use super::ticket::Since;
-use super::verdict::{Incomplete, judge};
+use super::verdict::{Horizon, Incomplete, judge};
 use crate::ids::{RoomKey, RunId};
 
 /// The most messages that one step sends, because it holds the replay lock.
@@ -83,11 +83,13 @@ impl SessionState {
                 (room.range.since, catch_up.unresolved) = (room.range.since.max(since), None);
             }
             let losses = progress.losses.get(key).into_iter().flatten().copied().chain(cx.log.losses(*key));
+            let is_for_emitters = catch_up.is_for_emitters;
+            let losses =
+                losses.filter(|loss| !is_for_emitters || loss.offset.is_some_and(|it| it.stamp().is_none()));
+            let horizon = if is_for_emitters { Horizon::default() } else { cx.ledger.horizon };
             let is_unknown =
                 || progress.is_complete && catch_up.issuer.is_some_and(|issuer| !cx.vouches_for(issuer));
-            let found = || {
-                judge(&room.range, &cx.ledger.horizon, losses).or(is_unknown().then_some(Incomplete::Lost))
-            };
+            let found = || judge(&room.range, &horizon, losses).or(is_unknown().then_some(Incomplete::Lost));
             catch_up.reason = catch_up.reason.or_else(found);
             room.has_holes |= catch_up.reason.is_some();
             if catch_up.reason.is_some() && !catch_up.is_reason_sent && self.version == Version::Current {

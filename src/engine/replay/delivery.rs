@@ -8,7 +8,7 @@ use super::Context;
 use super::log::{List, Message};
 use super::offset::Offset;
 use super::protocol::Version;
-use super::session::{Claim, Gate, Room, SessionState, Stage};
+use super::session::{CatchUp, Claim, Gate, Room, SessionState, Stage};
 use super::ticket::Since;
 use super::verdict::Incomplete;
 use crate::hash::HashSet;
@@ -147,6 +147,7 @@ impl SessionState {
                 *last = (*last).min(first.number.saturating_sub(1));
             }
             room.gate = Gate::Closed;
+            room.catch_up.get_or_insert_default().is_for_emitters = false;
             true
         });
     }
@@ -162,11 +163,13 @@ impl SessionState {
                 Gate::Partial(held) => _ = Arc::make_mut(held).insert(origin),
                 Gate::Closed => {}
             }
+            room.catch_up
+                .get_or_insert_with(|| Box::new(CatchUp { is_for_emitters: true, ..CatchUp::default() }));
             true
         });
     }
 
-    /// Begins a catch-up in the rooms for which `gate` returns true.
+    /// Asks for a backfill for the rooms in which `gate` has begun a catch-up, and returned true.
     fn suspend(&mut self, cx: &Context<'_>, gate: impl Fn(&mut Room) -> bool) {
         let local = self.target.local_origin();
         // The page must not take these rooms for live any more.
@@ -183,7 +186,6 @@ impl SessionState {
                 room.stage = Stage::Due;
             }
             room.progress = None;
-            room.catch_up.get_or_insert_default();
             self.control.progress.entry(room.name.clone()).or_default();
         }
         self.due = Some(true);

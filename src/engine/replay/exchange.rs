@@ -42,7 +42,7 @@ pub(super) struct Request {
     keeps: bool,
     /// See [`State::was_apart_from`].
     was_apart: bool,
-    /// Whether the sender has messages of emitters from before it knew of the receiver: see [`State::strays_since_us`].
+    /// Whether the sender has messages of emitters from before it knew of the receiver: see [`State::first_direct_us`].
     has_strays: bool,
     kind: Kind,
 }
@@ -59,6 +59,8 @@ pub(super) enum Kind {
     Farewell(End),
     /// Says that the sender, an emitter, has lost messages that no server has. It has no response.
     Stranded,
+    /// Says that the sender, an emitter, has sent messages of this origin before it knew of the receiver. It has no response.
+    Earlier(RunId),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -169,7 +171,7 @@ impl Engine {
             horizon: state.ledger.horizon,
             keeps,
             was_apart: state.was_apart_from(peer, self.replay.time_ms()),
-            has_strays: state.strays_since_us.is_some_and(|since_us| since_us < peer.added_us),
+            has_strays: state.first_direct_us.is_some_and(|since_us| since_us < peer.added_us),
             kind,
         });
         let (names, to) = (smallvec![REQUEST], everyone(ns.path(), PayloadKind::Native));
@@ -187,6 +189,9 @@ impl Engine {
         if matches!(kind, Kind::Stranded) {
             state.ledger.horizon.lost_until = state.clock.next(now_us);
             return self.report_gap(&mut state);
+        }
+        if let Kind::Earlier(origin) = kind {
+            return self.fetch_earlier(&mut state, origin);
         }
         state.observe(stamp, now_us);
         self.activate(&mut state);
@@ -221,7 +226,7 @@ impl Engine {
                 from.end_replica();
                 state.report_end(id, end, now);
             }
-            Kind::Stranded => {}
+            Kind::Stranded | Kind::Earlier(_) => {}
         }
     }
 

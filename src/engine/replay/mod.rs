@@ -66,6 +66,7 @@ use crate::ids::{NamespaceId, RunId};
 use crate::peers::peer::{Peer, count};
 use crate::rooms::RoomMap;
 use crate::router::counters::Warning;
+use crate::wire::extensions::Extension;
 
 const NO_KEY: &str = "replay (`keep_missed`, `keepMissed`) needs a secret to sign its tickets, also with certificates from files: give \
                       all servers the same one, as ROOMCAST_SECRET or with `secret`; `openssl rand -hex 32` makes one";
@@ -140,9 +141,12 @@ struct State {
     direct: HashMap<RunId, (u64, u64)>,
     /// The origins and servers that this one has [met](Self::meet).
     met: HashSet<RunId>,
-    /// When this server first got a message of an emitter while it knew no other server, on its monotonic clock. Such an emitter may have known
-    /// none either.
+    /// When this server first got a message of an emitter, on its monotonic clock. Servers that it has met later may lack such messages.
+    first_direct_us: Option<u64>,
+    /// The same, while it knew no other server. Then the emitter may have known none either.
     strays_since_us: Option<u64>,
+    /// In an emitter: the origins of its messages, each with the time of the first one.
+    emitted: Vec<(RunId, u64)>,
     /// The version of each server's ledger that this one has merged.
     merged: HashMap<RunId, u64>,
     /// The linked servers of 0.2.0 or older.
@@ -356,7 +360,34 @@ impl Engine {
         }
     }
 
-    /// Tells the linked servers of such a loss. To be called regularly.
+    /// Tells each server that this emitter has met only after its first message. To be called regularly.
+    pub(crate) fn report_earlier(self: &Arc<Self>) {
+        let Some(emitted) = self.replay.keeps().then(|| self.replay.state.lock().emitted.clone()) else {
+            return;
+        };
+        for (origin, first_us) in emitted {
+            for peer in self.router.peers().iter().filter(|peer| is_linked(peer) && first_us <= peer.added_us)
+            {
+                // One entry for each pair of server and origin.
+                let pair = RunId(std::array::from_fn(|at| instance_of(peer).0[at] ^ origin.0[at]));
+                if peer.knows(Extension::Replay) && self.replay.state.lock().meet(pair) {
+                    drop(self.ask_replay(peer, exchange::Kind::Earlier(origin)));
+                }
+            }
+        }
+    }
+
+    /// Fetches the messages of an emitter from before it knew of this server, once. They have to come before its next ones. Otherwise a page that
+    /// reconnects meanwhile has a cursor beyond them.
+    fn fetch_earlier(&self, state: &mut State, origin: RunId) {
+        if state.meet(origin) {
+            for id in state.sessions.keys().copied().collect::<Vec<_>>() {
+                self.with_session(state, id, |session, cx| session.hold_origin(origin, cx));
+            }
+        }
+    }
+
+    /// Tells the linked servers of messages that no server has. To be called regularly.
     pub(crate) fn report_stranded(self: &Arc<Self>) {
         if !self.replay.has_stranded.load(Ordering::Relaxed) {
             return;

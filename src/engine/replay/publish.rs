@@ -132,7 +132,8 @@ impl Engine {
                 };
                 let copies = if state.is_draining { Copies::Everywhere } else { Copies::Two };
                 let mut head = with_trailer();
-                if state.is_emitter && state.meet(offset.origin) {
+                if state.is_emitter && state.emitted.iter().all(|(origin, _)| *origin != offset.origin) {
+                    state.emitted.push((offset.origin, now_us));
                     head.flags |= IS_FIRST;
                 }
                 let (receipt, has_replica) = self.router.emit_copies(ns, route, head, &wire, copies);
@@ -196,11 +197,11 @@ impl Engine {
             if state.strays_since_us.is_none() && state.ledger.alive().next().is_none() {
                 state.strays_since_us = Some(now_us);
             }
-            if state.meet(offset.origin) && head.flags & IS_FIRST == 0 {
-                // The earlier messages have to come first. Otherwise a page that reconnects meanwhile has a cursor beyond them.
-                for id in state.sessions.keys().copied().collect::<Vec<_>>() {
-                    self.with_session(&mut state, id, |session, cx| session.hold_origin(offset.origin, cx));
-                }
+            state.first_direct_us.get_or_insert(now_us);
+            if head.flags & IS_FIRST == 0 {
+                self.fetch_earlier(&mut state, offset.origin);
+            } else {
+                state.meet(offset.origin);
             }
             state
                 .clock

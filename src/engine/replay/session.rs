@@ -97,6 +97,8 @@ pub(super) struct CatchUp {
     pub(super) is_requested: bool,
     pub(super) reason: Option<Incomplete>,
     pub(super) is_reason_sent: bool,
+    /// Whether the client has got everything live, except for earlier messages of emitters. Then only their losses count.
+    pub(super) is_for_emitters: bool,
     /// Whether the adapter has yet to take the messages of its local origin.
     pub(super) awaits_local: bool,
 }

@@ -71,6 +71,8 @@ impl Membership {
         self.expire(now_ms);
         #[cfg(feature = "events")]
         self.parts.engine.report_stranded();
+        #[cfg(feature = "events")]
+        self.parts.engine.report_earlier();
         self.router().log_lost(now_ms, |id| self.why_no_link(id));
         let lookup_ticks = if self.peers.is_alone() { LOOKUP_TICKS_ALONE } else { LOOKUP_TICKS };
         if self.ticks.is_multiple_of(lookup_ticks) {

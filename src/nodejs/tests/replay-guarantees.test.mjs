@@ -132,9 +132,9 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
     assert.deepEqual([await page.connect(server, ["news"]), page.texts], [[true], [1, 2]]);
   });
 
-  for (const count of [1, 40]) {
-    test(`of an emitter that has sent ${count} to a server that was alone, also if it reconnects at the first one`, async (t) => {
-      const [[alone], [server]] = [await start(t, 1), await start(t, 1)];
+  for (const [count, apart] of [[1, 1], [1, 2], [40, 1]]) {
+    test(`of an emitter that has sent ${count} while ${apart} of the servers were apart, also if it reconnects at the first one`, async (t) => {
+      const [[alone], [server]] = [await start(t, apart), await start(t, 1)];
       const page = await Page.open(t, server, ["news"]);
       const emitter = new Emitter({ seeds: [alone.node.address], secret: SECRET, keepMissed: true });
       t.after(() => emitter.close());
