@@ -47,6 +47,27 @@ test("a partition cuts only its paths, and a delay slows them", LIMIT, () =>
     assert.ok(performance.now() - began >= 290);
   }, PATIENT));
 
+test("a delay keeps a partition, and wrong arguments are errors", LIMIT, () =>
+  Cluster.run(2, serve, async (cluster) => {
+    await cluster.partition([0], [1]);
+    await cluster.delay([0], [1], 1);
+    await cluster.eventually(() => stateOf(cluster, 0, "s1") === "dead");
+    await assert.rejects(cluster.disturb(0, 1, { delay: 500 }), /invalid rule/);
+    await assert.rejects(cluster.delay([0], [1], { delayMs: 500 }), /invalid rule/);
+    assert.throws(() => cluster.eventually(() => true, { timeoutMs: 1 }), /option of `Cluster.run`/);
+  }, PATIENT));
+
+test("a condition that never settles and a server that does not close end with an error", LIMIT, () =>
+  Cluster.run(1, serve, async (cluster) => {
+    cluster.timeoutMs = 100;
+    await assert.rejects(cluster.eventually(() => new Promise(() => {}), "never"), /did not become true: never/);
+    const { httpServer } = cluster.server(0).io;
+    httpServer.on("request", (_, response) => response.writeHead(200).write("open"));
+    const response = await fetch(`${cluster.url(0)}/events`);
+    await assert.rejects(cluster.shutDown(0), /s0 did not close/);
+    await assert.rejects(response.text());
+  }, PATIENT));
+
 test("a killed server sends nothing more, and its clients move on with replay", LIMIT, () =>
   Cluster.run(3, serve, async (cluster) => {
     const verdicts = [];

@@ -133,8 +133,9 @@ export class Cluster<T extends Served = Served> {
   /** Sets what happens to the packets in one direction, until `heal()`. It replaces the earlier rule. */
   async disturb(from: number, to: number, rule: Rule): Promise<void> {
     this.check(from, to);
+    checkRule(rule);
     this.events.add("*", `from s${from} to s${to}: ${JSON.stringify(rule)}`);
-    await this.relay.execute({ type: "rule", paths: [[from, to]], rule });
+    await this.relay.execute({ type: "rule", paths: [[from, to]], rule, adds: false });
   }
 
   /** Removes all disturbances of the network. */
@@ -154,9 +155,16 @@ export class Cluster<T extends Served = Served> {
   async shutDown(server: number): Promise<void> {
     const host = this.take(server, "shuts down");
     await closeInSlices(host.io as unknown as Parameters<typeof closeInSlices>[0]);
-    await host.io.close();
-    await host.node?.drain();
-    await this.relay.execute({ type: "close", server });
+    try {
+      const closed = Promise.resolve(host.io.close()).then(() => true);
+      await this.wait(() => closed, () => `${host.id} did not close: is an HTTP response still open?`);
+      await host.node?.drain();
+    } catch (error) {
+      await host.kill();
+      throw error;
+    } finally {
+      await this.relay.execute({ type: "close", server });
+    }
   }
 
   /** Starts a server again under its id. One that still runs is killed first. */
@@ -182,6 +190,9 @@ export class Cluster<T extends Served = Served> {
 
   /** Waits until a condition holds. */
   eventually(condition: () => unknown, what = String(condition)): Promise<void> {
+    if (typeof condition !== "function" || typeof what !== "string") {
+      throw new TypeError("expected a function, and perhaps a text: `timeoutMs` is an option of `Cluster.run` and `Cluster.start`");
+    }
     return this.wait(condition, () => `this did not become true: ${what}`);
   }
 
@@ -229,9 +240,10 @@ export class Cluster<T extends Served = Served> {
 
   private async between(one: number[], other: number[], rule: Rule, what: string): Promise<void> {
     this.check(...one, ...other);
+    checkRule(rule);
     this.events.add("*", `between [${one}] and [${other}]: ${what}`);
     const paths = one.flatMap((a) => other.flatMap((b): [number, number][] => (a === b ? [] : [[a, b], [b, a]])));
-    await this.relay.execute({ type: "rule", paths, rule });
+    await this.relay.execute({ type: "rule", paths, rule, adds: true });
   }
 
   private host(server: number): Host<T> {
@@ -253,10 +265,18 @@ export class Cluster<T extends Served = Served> {
   }
 
   private async wait(condition: () => unknown, describe: () => string): Promise<void> {
-    for (const end = performance.now() + this.timeoutMs; !(await condition()); await sleep(POLL_MS)) {
-      if (performance.now() > end || this.closing) {
-        throw this.withTrace(new Error(`${describe()} (${this.closing ? "the cluster is closed" : `waited ${this.timeoutMs} ms`})`));
+    const end = performance.now() + this.timeoutMs;
+    let timer: NodeJS.Timeout | undefined;
+    // The condition may return a promise that never settles.
+    const late = new Promise<false>((resolve) => (timer = setTimeout(resolve, this.timeoutMs + POLL_MS, false)));
+    try {
+      for (; !(await Promise.race([condition(), late])); await sleep(POLL_MS)) {
+        if (performance.now() > end || this.closing) {
+          throw this.withTrace(new Error(`${describe()} (${this.closing ? "the cluster is closed" : `waited ${this.timeoutMs} ms`})`));
+        }
       }
+    } finally {
+      clearTimeout(timer);
     }
   }
 
@@ -273,6 +293,15 @@ export class Cluster<T extends Served = Served> {
     // Jest prints this instead.
     Reflect.set(error.matcherResult ?? {}, "message", message + trace);
     return error;
+  }
+}
+
+function checkRule(rule: Rule): void {
+  const types: Record<string, string> = { cut: "boolean", loss: "number", delayMs: "number" };
+  for (const [name, value] of Object.entries(rule)) {
+    if (!(name in types) || (value !== undefined && typeof value !== types[name])) {
+      throw new TypeError(`invalid rule ${JSON.stringify(rule)}: expected { cut: boolean, loss: number, delayMs: number }, or some of these`);
+    }
   }
 }
 

@@ -56,7 +56,7 @@ async function execute(command: Command): Promise<Ports | undefined> {
       hosts.delete(command.server);
       return undefined;
     case "rule":
-      command.paths.forEach(([from, to]) => rules.set(`${from} ${to}`, command.rule));
+      command.paths.forEach(([from, to]) => rules.set(`${from} ${to}`, { ...(command.adds && rules.get(`${from} ${to}`)), ...command.rule }));
       return undefined;
     case "heal":
       rules.clear();

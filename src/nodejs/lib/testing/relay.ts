@@ -21,7 +21,7 @@ export interface Ports {
 
 export type Command =
   | { type: "open" | "close"; server: number }
-  | { type: "rule"; paths: [from: number, to: number][]; rule: Rule }
+  | { type: "rule"; paths: [from: number, to: number][]; rule: Rule; adds: boolean }
   | { type: "heal" };
 
 export class Relay {
