@@ -28,17 +28,15 @@ const MAX_BYTES: usize = 256 << 20;
 pub(super) async fn run(addr: Option<String>, check: bool, json: bool) -> Result<(), Box<dyn Error>> {
     let set = std::env::var("ROOMCAST_STATUS").unwrap_or_default();
     let url = status_url(&addr.unwrap_or_else(|| status_of(&set)))?;
+    let own = fetch::<Report>(&url, "status").await?;
+    let (own, _) =
+        own.ok_or_else(|| format!("{url}/status is not the status of a server: it is not found"))?;
     let cluster = fetch::<ClusterReport>(&url, "cluster").await?;
     if let (Some((_, answer)), true) = (&cluster, json) {
         print(io::stdout(), &format!("{}\n", escape(String::from_utf8_lossy(answer).trim_end())))?;
-    } else {
-        let own = fetch::<Report>(&url, "status").await?;
-        let (own, _) =
-            own.ok_or_else(|| format!("{url}/status is not the status of a server: it is not found"))?;
-        if !json {
-            let all = cluster.as_ref().map(|(cluster, _)| cluster_table(cluster)).unwrap_or_default();
-            print(io::stdout(), &(own_table(&own) + &all))?;
-        }
+    } else if !json {
+        let all = cluster.as_ref().map(|(cluster, _)| cluster_table(cluster)).unwrap_or_default();
+        print(io::stdout(), &(own_table(&own) + &all))?;
     }
     match cluster {
         None if check || json => {

@@ -117,6 +117,11 @@ pub(crate) struct Seed {
 }
 
 impl Seed {
+    /// Whether the seed is an address, and no name.
+    pub(crate) fn is_fixed(&self) -> bool {
+        self.name.is_none() && self.source.parse::<SocketAddr>().is_ok()
+    }
+
     /// Reads `10.0.0.7:7946`, `[fd00::7]:7946` or `peers.example.:7946`. Returns `None` for any other text.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let source = text.trim().to_owned();

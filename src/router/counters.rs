@@ -93,6 +93,7 @@ impl Counters {
             emits: get(&self.ordinary) + get(&self.volatile),
             delivered: get(&self.delivered),
             lost: self.lost.iter().map(get).sum(),
+            dropped: get(&self.drops) + get(&self.client_drops),
         }
     }
 

@@ -15,7 +15,10 @@ pub(crate) struct Sample {
     pub(crate) at_ms: u64,
     pub(crate) emits: u64,
     pub(crate) delivered: u64,
+    /// Frames that were lost between servers.
     pub(crate) lost: u64,
+    /// Messages that were dropped on the way to clients.
+    pub(crate) dropped: u64,
 }
 
 /// A series of losses with pauses of less than [`LOSING_MS`].
@@ -30,18 +33,20 @@ pub(crate) struct Losses {
 pub(crate) struct Samples {
     /// The oldest first. Only that one can be older than [`RATE_MS`].
     kept: VecDeque<Sample>,
-    lost: u64,
-    losses: Option<Losses>,
+    /// For lost and for dropped messages: the last count, and the current series.
+    losses: [(u64, Option<Losses>); 2],
 }
 
 impl Samples {
     /// Takes the current counts. Called regularly, and before the getters.
     pub(crate) fn add(&mut self, now: Sample) {
-        self.losses = self.losses.filter(|losses| now.at_ms < losses.last_ms + LOSING_MS);
-        if now.lost > self.lost {
-            let losses = self.losses.get_or_insert(Losses { first_ms: now.at_ms, last_ms: 0, frames: 0 });
-            (losses.last_ms, losses.frames) = (now.at_ms, losses.frames + now.lost - self.lost);
-            self.lost = now.lost;
+        for ((before, series), count) in self.losses.iter_mut().zip([now.lost, now.dropped]) {
+            *series = series.filter(|losses| now.at_ms < losses.last_ms + LOSING_MS);
+            if count > *before {
+                let losses = series.get_or_insert(Losses { first_ms: now.at_ms, last_ms: 0, frames: 0 });
+                (losses.last_ms, losses.frames) = (now.at_ms, losses.frames + count - *before);
+                *before = count;
+            }
         }
         if self.kept.back().is_none_or(|last| now.at_ms >= last.at_ms + SAMPLE_MS) {
             self.kept.push_back(now);
@@ -59,8 +64,9 @@ impl Samples {
             .map(|count| (count as f64 / seconds * 10.0).round() / 10.0)
     }
 
-    pub(crate) fn losses(&self) -> Option<Losses> {
-        self.losses
+    /// The current series of lost messages, and that of dropped ones.
+    pub(crate) fn losses(&self) -> [Option<Losses>; 2] {
+        self.losses.map(|(_, series)| series)
     }
 }
 
@@ -74,12 +80,12 @@ mod tests {
         let at = |at_ms: u64| {
             let lost =
                 [(20_000, 3), (25_000, 4)].iter().filter(|(when, _)| at_ms >= *when).map(|it| it.1).sum();
-            Sample { at_ms, emits: at_ms.min(20_000) / 10, delivered: at_ms / 100, lost }
+            Sample { at_ms, emits: at_ms.min(20_000) / 10, delivered: at_ms / 100, lost, dropped: 0 }
         };
         for at_ms in (0..40_000).step_by(200) {
             samples.add(at(at_ms));
             assert!(samples.kept.len() <= 7);
-            let losses = samples.losses().map(|losses| (losses.first_ms, losses.frames));
+            let losses = samples.losses()[0].map(|losses| (losses.first_ms, losses.frames));
             match at_ms {
                 19_000 => assert_eq!((samples.rates(at(at_ms)), losses), ([100.0, 10.0], None)),
                 34_800 => assert_eq!((samples.rates(at(at_ms)), losses), ([0.0, 10.0], Some((20_000, 7)))),

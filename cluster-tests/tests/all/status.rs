@@ -121,6 +121,28 @@ async fn every_server_reports_a_partial_partition_a_split_and_a_stall() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_server_reports_a_stalled_seed_on_its_own_machine() {
+    let [stalled] = Server::cluster(&[]).await;
+    stalled.process.signal("STOP").await;
+    let seeds = [("ROOMCAST_SEEDS", stalled.listen.to_string())];
+    let new = Server::of(program::chat(), "new", [SocketAddr::new(stalled.listen.ip(), 0); 3], seeds).await;
+    report_of(&new, |report| has(report, "seed new")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dropped_messages_are_a_problem() {
+    let Some(mut clients) = Clients::start() else { return };
+    let [a] = Server::cluster(&[]).await;
+    clients.connect("ann", a.http, json!({})).await;
+    let emit = format!("roomcast emit --seed {} --msgpack said 1", a.listen);
+    let end = Instant::now() + DEADLINE;
+    while !has(&report_of(&a, |_| true).await, "drops a") {
+        assert!(Instant::now() < end, "no drops within {DEADLINE:?}");
+        succeeds(&emit).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_of_0_2_0_is_listed_as_too_old_and_is_no_problem() {
     let Some(released) = Release::V0_2_0.build() else { return };
     let [a, old] = Server::cluster_of([program::chat(), &released.server], &[]).await;

@@ -4,6 +4,8 @@
 //! room, so it changes no route, and it also shows events that no client gets.
 
 #[cfg(any(feature = "cli", feature = "nodejs"))]
+mod copies;
+#[cfg(any(feature = "cli", feature = "nodejs"))]
 pub(crate) mod subscriber;
 
 use std::sync::Arc;

@@ -7,18 +7,16 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use smallvec::smallvec;
 use tokio::sync::mpsc;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::copies::Copies;
 use super::{Batch, REQUEST, TappedEvent};
 use crate::engine::runs::{Followed, Follower, Runs, follow_all};
 use crate::engine::{Ask, Engine, MissingReason, Targets, everyone};
-use crate::hash::HashMap;
 use crate::ids::NodeId;
 use crate::rooms::open_rooms::ServerKey;
 use crate::wire::extensions::Extension;
 use crate::wire::{BroadcastHead, Op, PayloadKind, decode_body};
-
-/// The most emitters whose reporter is remembered. Above it, all are forgotten, and an event on its way may show twice.
-const MAX_EMITTERS: usize = 65_536;
 
 /// What the tap on a server has brought.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,8 +40,8 @@ pub(crate) async fn subscribe(
     output: mpsc::Sender<(NodeId, Tapped)>,
 ) {
     let (engine, ns, room) = (Arc::clone(engine), ns.to_owned(), room.to_owned());
-    let (runs, reporters) = Default::default();
-    follow_all(&Arc::new(Subscriber { engine, ns, room, output, runs, reporters })).await;
+    let (runs, copies) = Default::default();
+    follow_all(&Arc::new(Subscriber { engine, ns, room, output, runs, copies })).await;
 }
 
 struct Subscriber {
@@ -53,8 +51,7 @@ struct Subscriber {
     output: mpsc::Sender<(NodeId, Tapped)>,
     /// For each server: whether the output has said that its events are missing.
     runs: Runs<AtomicBool>,
-    /// Every server gets the events of an emitter. They are taken from the first one that reports any, until its tap ends.
-    reporters: Mutex<HashMap<String, ServerKey>>,
+    copies: Mutex<Copies>,
 }
 
 impl Subscriber {
@@ -69,12 +66,9 @@ impl Subscriber {
         }
     }
 
-    fn is_reporter(&self, server: ServerKey, emitter: &str) -> bool {
-        let mut reporters = self.reporters.lock();
-        if reporters.len() >= MAX_EMITTERS {
-            reporters.clear();
-        }
-        *reporters.entry_ref(emitter).or_insert(server) == server
+    fn is_new(&self, server: ServerKey, event: &TappedEvent) -> bool {
+        let hash = || xxh3_64_with_seed(&event.start, event.bytes);
+        event.emitter.as_deref().is_none_or(|emitter| self.copies.lock().is_new(server, emitter, hash()))
     }
 }
 
@@ -116,10 +110,11 @@ impl Follower for Subscriber {
         {
             if events.is_empty() {
                 run.own.store(false, Ordering::Relaxed);
+                self.copies.lock().opened(run.key);
                 self.send(run, Tapped::Opened).await;
             }
             for event in events {
-                if event.emitter.as_deref().is_none_or(|emitter| self.is_reporter(run.key, emitter)) {
+                if self.is_new(run.key, &event) {
                     self.send(run, Tapped::Event(event)).await;
                 }
             }
@@ -127,7 +122,7 @@ impl Follower for Subscriber {
                 self.send(run, Tapped::LeftOut(left_out)).await;
             }
         }
-        self.reporters.lock().retain(|_, server| *server != run.key);
+        self.copies.lock().closed(run.key);
         let reason = request.missing.first().map_or(MissingReason::Left, |missing| missing.reason);
         self.report_missing(run, Tapped::Closed(reason)).await;
     }

@@ -169,7 +169,7 @@ impl Handler<ListUnlinked> for Membership {
     fn handle(&mut self, _: ListUnlinked, _: &mut Self::Context) -> Self::Result {
         let is_linked = |id: &NodeId| self.peers.servers.get(id).is_some_and(Entry::is_linked);
         self.servers.unlinked(
-            &self.parts.discovery.addresses(),
+            &self.parts.discovery.seeds(),
             self.parts.card.advertise,
             &is_linked,
             self.now_ms(),

@@ -10,12 +10,13 @@ use super::{LinkSignal, Server, Servers};
 use crate::event::MemberState;
 use crate::ids::NodeId;
 use crate::membership::dialer::Vacancy;
+use crate::membership::discovery::Seed;
 use crate::peers::LinkError;
 
 /// How long a server that has fallen silent is expected back, if no seed lists its address. It may have been switched off for good.
 const EXPECTED_MS: u64 = 15 * 60_000;
-/// How long a seed may fail before it counts. The DNS can list the address of a pod for 30 s after its end.
-const STALE_SEED_MS: u64 = 60_000;
+/// How long an address from the DNS may fail before it counts. The DNS can list that of a pod for 30 s after its end.
+const STALE_SEED_MS: u64 = 45_000;
 
 /// Why a server has no working link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,19 +48,22 @@ pub(crate) struct Unlinked {
 }
 
 impl Servers {
-    /// `seeds` are the addresses that the seeds list now, and `own` is that of this server.
+    /// `own` is the address of this server.
     pub(crate) fn unlinked(
         &self,
-        seeds: &[SocketAddr],
+        seeds: &[Seed],
         own: SocketAddr,
         is_linked: &dyn Fn(&NodeId) -> bool,
         now_ms: u64,
     ) -> Vec<Unlinked> {
         let mut vacancies = self.dialer.vacancies();
+        let is_listed = |addr: &SocketAddr| seeds.iter().any(|seed| seed.addresses.contains(addr));
+        let is_fixed =
+            |addr: &SocketAddr| seeds.iter().any(|seed| seed.is_fixed() && seed.addresses.contains(addr));
         let has_ended = |addr: &SocketAddr, vacancy: &Vacancy<'_>| {
             vacancy.has_ended
                 || matches!(vacancy.failed, Some((LinkError::Deserted | LinkError::Own, _)))
-                || vacancy.was_seed && !seeds.contains(addr)
+                || vacancy.was_seed && !is_listed(addr)
         };
         let entry =
             |id: Option<&NodeId>, address, absence, since_ms, vacancy: Option<&Vacancy<'_>>| Unlinked {
@@ -80,10 +84,10 @@ impl Servers {
             }
         }
         let is_reachable = |ip: IpAddr| {
-            ip == own.ip() || self.servers.values().any(|it| it.link == LinkSignal::Up && it.addr.ip() == ip)
+            ip != own.ip() && self.servers.values().any(|it| it.link == LinkSignal::Up && it.addr.ip() == ip)
         };
         for (addr, vacancy) in vacancies.iter().filter(|(addr, it)| **addr != own && !has_ended(addr, it)) {
-            let is_seed = seeds.contains(addr);
+            let is_seed = is_listed(addr);
             match (vacancy.last, vacancy.failed) {
                 // The server has another address now.
                 (Some((id, _)), _) if self.get(id).is_some() || *id == self.own.id => {}
@@ -91,9 +95,11 @@ impl Servers {
                     unlinked.push(entry(Some(id), *addr, Absence::Down, down_ms, Some(vacancy)));
                 }
                 (None, Some((LinkError::Duplicate, _))) => {}
-                // An unused port of a range, on a machine that can be reached.
+                // Perhaps an unused port of a range, whose refusal is filtered. The servers on that machine know better.
                 (None, Some((LinkError::Lost(_), _))) if is_reachable(addr.ip()) => {}
-                (None, Some((_, since_ms))) if is_seed && now_ms >= since_ms + STALE_SEED_MS => {
+                (None, Some((_, since_ms)))
+                    if is_fixed(addr) || is_seed && now_ms >= since_ms + STALE_SEED_MS =>
+                {
                     unlinked.push(entry(None, *addr, Absence::Down, since_ms, Some(vacancy)));
                 }
                 _ => {}

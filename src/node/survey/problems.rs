@@ -151,15 +151,25 @@ fn seeds(answered: &[(&str, &Summary)], found: &mut Found) {
 }
 
 fn losses(answered: &[(&str, &Summary)], found: &mut Found) {
-    let losing: Vec<_> = answered.iter().filter_map(|(id, summary)| Some((*id, summary.losses?))).collect();
-    if let Some(age_ms) = losing.iter().map(|(_, (_, age_ms))| *age_ms).max() {
-        let ids: Vec<&str> = losing.iter().map(|(id, _)| *id).collect();
+    let affected = |series: fn(&Summary) -> Option<(u64, u64)>| {
+        let (ids, ages): (Vec<&str>, Vec<u64>) =
+            answered.iter().filter_map(|(id, summary)| Some((*id, series(summary)?.1))).unzip();
+        Some((ages.into_iter().max()?, ids))
+    };
+    if let Some((age_ms, ids)) = affected(|summary| summary.losses) {
         found.add(
             "losses",
             &ids,
             age_ms,
             format!("messages to or from {} were lost in the last seconds", list(&ids)),
         );
+    }
+    if let Some((age_ms, ids)) = affected(|summary| summary.drops) {
+        let message = format!(
+            "{} dropped messages in the last seconds: they were too large or had another parser, or a client or Node.js was too slow",
+            list(&ids)
+        );
+        found.add("drops", &ids, age_ms, message);
     }
 }
 

@@ -26,7 +26,7 @@ pub struct ClusterReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Problem {
-    /// `unreachable`, `link_down`, `no_answer`, `seed`, `not_ready`, `losses`, `backlog` or `memory`.
+    /// `unreachable`, `link_down`, `no_answer`, `seed`, `not_ready`, `losses`, `drops`, `backlog` or `memory`.
     pub kind: String,
     /// The servers concerned. For `link_down`, the first one has no link to the others.
     pub servers: Vec<String>,
@@ -88,7 +88,7 @@ pub struct ServerMetrics {
     pub backlog_age_ms: u64,
     /// Frames to and from other servers that were lost since its start.
     pub lost: u64,
-    /// Messages since its start that were too large for another server, or did not fit into the buffer of a client.
+    /// Messages since its start that were too large, could not be decoded, or did not fit into the buffer of a client or of Node.js.
     pub dropped: u64,
     /// The memory of messages for other servers.
     pub memory_bytes: u64,

@@ -1,7 +1,6 @@
 //! What one server says about itself in a survey.
 
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -32,6 +31,8 @@ pub(super) struct Summary {
     pub(super) metrics: ServerMetrics,
     /// The frames that it has lost recently, and how many milliseconds ago that began.
     pub(super) losses: Option<(u64, u64)>,
+    /// The same for dropped messages.
+    pub(super) drops: Option<(u64, u64)>,
     /// The linked server with the oldest unacknowledged frame, and its age in milliseconds.
     pub(super) slowest: Option<(String, u64)>,
     pub(super) unlinked: Vec<Unlinked>,
@@ -134,10 +135,7 @@ impl Node {
             emits_per_second,
             delivered_per_second,
             lost: now.lost,
-            dropped: [&router.counters.drops, &router.counters.client_drops]
-                .map(|counter| counter.load(Ordering::Relaxed))
-                .iter()
-                .sum(),
+            dropped: now.dropped,
             memory_bytes: router.budget.used() as u64,
             memory_limit_bytes: router.budget.limit as u64,
             resident_bytes: resident_bytes(),
@@ -154,6 +152,8 @@ impl Node {
                 slowest = Some((peer.id.to_string(), age_ms));
             }
         }
+        let [losses, drops] =
+            losses.map(|series| series.map(|it| (it.frames, now_ms.saturating_sub(it.first_ms))));
         let facts = own_facts(self.engine());
         Summary {
             address: self.advertise_addr(),
@@ -163,7 +163,8 @@ impl Node {
             clients: facts.clients,
             rooms: facts.rooms,
             metrics,
-            losses: losses.map(|losses| (losses.frames, now_ms.saturating_sub(losses.first_ms))),
+            losses,
+            drops,
             slowest,
             unlinked: unlinked.unwrap_or_default(),
             linked: Some(self.linked()),
