@@ -101,7 +101,7 @@ mod tests {
             line(PayloadKind::SocketIoText, text.as_bytes(), 0),
             r#"a ["é","\u009b2J\u202e\u007f"]\u000a"#
         );
-        assert_eq!(line(PayloadKind::SocketIoBytes, b"\x92\xa2hi\xa1\x1b", 0), r#"a ["hi", "\u001b"]"#);
+        assert_eq!(line(PayloadKind::SocketIoBytes, b"\x92\xa2hi\xa1\x1b", 0), r#"a ["hi", "\u{1b}"]"#);
         assert_eq!(line(PayloadKind::SocketIoBytes, b"\x92\xa2hi", 5000), r"a \x92\xa2hi... (5000 bytes)");
         assert_eq!(line(PayloadKind::Native, b"\xff\x1b", 0), r"a \xff\x1b");
     }
