@@ -59,6 +59,14 @@ impl Node {
         for (last, peer) in owed() {
             let _ = timeout_at(restored, peer.confirmed(last)).await;
         }
+        #[cfg(feature = "events")]
+        if is_emitter {
+            // It may have heard of a new server only with these confirmations.
+            engine.report_earlier();
+            for (last, peer) in owed() {
+                let _ = timeout_at(restored, peer.confirmed(last)).await;
+            }
+        }
         self.inner.enter(Stage::Draining);
         let owed = owed();
         engine.router.rooms.routes.leave(&Pushes::new(&engine.router));

@@ -191,6 +191,11 @@ impl Engine {
             return self.report_gap(&mut state);
         }
         if let Kind::Earlier(origin) = kind {
+            if state.met.contains(&origin) {
+                // A later message has come first, and the backfill for it may have overtaken earlier ones on their way to other servers.
+                state.refetch();
+                self.replay.wake.notify_one();
+            }
             return self.fetch_earlier(&mut state, origin);
         }
         state.observe(stamp, now_us);

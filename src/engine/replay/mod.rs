@@ -360,17 +360,25 @@ impl Engine {
         }
     }
 
-    /// Tells each server that this emitter has met only after its first message. To be called regularly.
+    /// Tells each server that this emitter has met only after its first message, once the other servers have confirmed what they got until then.
+    /// To be called regularly, and before the links end.
     pub(crate) fn report_earlier(self: &Arc<Self>) {
         let Some(emitted) = self.replay.keeps().then(|| self.replay.state.lock().emitted.clone()) else {
             return;
         };
         for (origin, first_us) in emitted {
-            for peer in self.router.peers().iter().filter(|peer| is_linked(peer) && first_us <= peer.added_us)
-            {
+            let peers = self.router.peers();
+            for peer in peers.iter().filter(|peer| first_us <= peer.added_us && !peer.is_dead()) {
+                let added_ms = self.router.rooms.to_ms(peer.added_us);
+                let has_confirmed = |other: &Arc<Peer>| {
+                    Arc::ptr_eq(other, peer)
+                        || other.is_dead()
+                        || other.depth().2.is_none_or(|oldest_ms| oldest_ms > added_ms)
+                };
                 // One entry for each pair of server and origin.
                 let pair = RunId(std::array::from_fn(|at| instance_of(peer).0[at] ^ origin.0[at]));
-                if peer.knows(Extension::Replay) && self.replay.state.lock().meet(pair) {
+                let is_due = !peer.lacks(Extension::Replay) && !self.replay.state.lock().met.contains(&pair);
+                if is_due && peers.iter().all(has_confirmed) && self.replay.state.lock().meet(pair) {
                     drop(self.ask_replay(peer, exchange::Kind::Earlier(origin)));
                 }
             }
