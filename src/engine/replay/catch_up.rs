@@ -69,6 +69,10 @@ impl SessionState {
             let Some(progress) = room.progress.clone() else { continue };
             room.follow_log(*key, cx.log, local);
             let Some(catch_up) = &mut room.catch_up else { continue };
+            if catch_up.is_for_emitters && !progress.is_complete {
+                // The server that has not answered may be the one with the earlier messages.
+                continue;
+            }
             if let Some(ticket) = catch_up.unresolved {
                 let since = match (ticket.since, cx.epoch(ticket.issuer)) {
                     (Since::IssuerClock(time_us), Some(epoch)) => {
