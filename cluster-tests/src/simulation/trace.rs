@@ -17,8 +17,8 @@ static OUT: LazyLock<Option<Mutex<BufWriter<Stdout>>>> =
 /// Adds a line to the trace, if that is switched on.
 pub fn line(text: Arguments<'_>) {
     if let Some(out) = &*OUT {
-        // The reader may have seen enough.
-        let _ = writeln!(out.lock(), "{PREFIX}{text}");
+        // In one piece, because the test runner writes lines of its own in between. The reader may have seen enough.
+        let _ = out.lock().write_all(format!("{PREFIX}{text}\n").as_bytes());
     }
 }
 

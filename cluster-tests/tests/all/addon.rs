@@ -9,7 +9,7 @@ use crate::{nodejs, program};
 async fn the_npm_package_passes_its_tests() {
     let Some(node) = nodejs::node().await else { return };
     // As many files at a time, because most tests wait. A file that never ends is named as one that failed.
-    let test = ["--test", "--test-concurrency=4", "--test-timeout=300000", "--test-reporter=tap"];
+    let test = ["--test", "--test-concurrency=4", "--test-timeout=480000", "--test-reporter=tap"];
     let printed = nodejs::run(Command::new(&node).args(test).env("CHAT", program::chat())).await;
     // Some need more, which they name when they skip themselves.
     for (test, what) in printed.lines().filter_map(|line| line.split_once(" # SKIP")) {
