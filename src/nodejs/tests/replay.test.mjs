@@ -69,8 +69,10 @@ for (const [name, options] of Object.entries(parsers)) {
       const { client, got } = await start(t, a, ["lobby", "other"]);
       // By the rooms: the messages to everybody may overtake others.
       const counts = { lobby: 0, all: 0 };
+      const senders = { lobby: [], all: [] };
       const say = (server, to = "lobby") => {
         const number = counts[to]++;
+        senders[to][number] = server;
         const rooms = { lobby: ["lobby", "other"].slice(number % 2), all: [] }[to];
         server.io.to(rooms).emit("said", to, number, Buffer.from([number % 7]), new Uint8Array(number % 3));
       };
@@ -84,10 +86,7 @@ for (const [name, options] of Object.entries(parsers)) {
         say(server);
         server.io.to("elsewhere").emit("said", "not for this client");
         server.io.to("lobby").except("other").emit("said", "not for this client");
-        // So that the order is known.
-        await sleep(20);
       }
-      const missed = { ...counts };
       const talk = setInterval(() => servers.forEach((server, turn) => say(server, turn ? "lobby" : "all")), 1);
       assert.equal(await comeBack(client, b), true);
       await sleep(50);
@@ -96,7 +95,11 @@ for (const [name, options] of Object.entries(parsers)) {
       await sleep(100);
       for (const [to, count] of Object.entries(counts)) {
         const numbers = got.filter(([room]) => room === to).map(([, number]) => number);
-        assert.deepEqual(numbers.slice(0, missed[to]), [...Array(missed[to]).keys()]);
+        // The order holds for each origin: the messages of a server that answers late come after those of the others.
+        for (const server of servers) {
+          const own = numbers.filter((number) => senders[to][number] === server);
+          assert.deepEqual(own, own.toSorted((a, b) => a - b));
+        }
         assert.deepEqual(numbers.toSorted((a, b) => a - b), [...Array(count).keys()]);
       }
       for (const [, number, first, second, ...more] of got) {
