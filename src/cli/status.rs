@@ -47,7 +47,7 @@ pub(super) async fn run(addr: Option<String>, check: bool, json: bool) -> Result
     }
 }
 
-/// The answer at a path, decoded and as it came. `None` if there is no such path.
+/// Returns the decoded response and its raw body, or `None` for status 404.
 async fn fetch<T: DeserializeOwned>(url: &str, path: &str) -> Result<Option<(T, Bytes)>, Box<dyn Error>> {
     let url = format!("{url}/{path}");
     let late = |_| Err(format!("no answer within {STATUS_TIMEOUT:?}").into());
@@ -88,7 +88,7 @@ fn status_url(addr: &str) -> Result<String, String> {
     Ok(format!("http://{host}"))
 }
 
-/// The answer to a GET request. `None` if there is no such path.
+/// Returns the body of a GET response, or `None` for status 404.
 async fn get(url: &str) -> Result<Option<Bytes>, Box<dyn Error>> {
     let url: Uri = url.parse()?;
     let host = url.authority().ok_or("no address is given")?.as_str();

@@ -1,6 +1,6 @@
 //! Taps: copies of the events of a room, for `roomcast watch`.
 //!
-//! A tap is a request that stays open. Each server copies the events that it emits, and those that emitters send to it. A tap is no member of the
+//! A tap is a request that stays open. Each server copies the events that it emits, and those that emitters send to it. A tap does not join the
 //! room, so it changes no route, and it also shows events that no client gets.
 
 #[cfg(any(feature = "cli", feature = "nodejs"))]

@@ -14,7 +14,7 @@ pub struct ClusterReport {
     pub node: String,
     /// When the report was made, in milliseconds since the Unix epoch.
     pub time_unix_ms: u64,
-    /// Whether there are no problems.
+    /// True if `problems` is empty.
     pub healthy: bool,
     /// What is wrong, the most serious first.
     pub problems: Vec<Problem>,
