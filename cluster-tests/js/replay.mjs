@@ -38,6 +38,10 @@ const operations = {
     socket.io.engine.close();
     await gone;
   },
+  // Stops reading from the connection, or goes on.
+  pause({ page, isPaused }) {
+    pages.get(page).socket.io.engine.transport.ws[isPaused ? "pause" : "resume"]();
+  },
   state({ page }) {
     const { socket, state } = pages.get(page);
     return { ...state, isConnected: socket.connected };

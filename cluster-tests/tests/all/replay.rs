@@ -278,6 +278,28 @@ async fn except_follows_the_rooms_that_the_server_gives() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_room_that_a_slow_page_has_not_rejoined_does_not_except_it_from_new_messages() {
+    let Some(mut pages) = Pages::start().await else { return };
+    let [a] = Server::cluster(|_| ()).await;
+    pages.open("ann", &a, &["news", "muted"]).await;
+    pages.drop("ann").await;
+    pages.connect("ann", &a, json!({ "rooms": ["news"] })).await;
+    pages.assert_has("ann", "news", "complete", json!([])).await;
+    pages.0.call("pause", json!({ "page": "ann", "isPaused": true })).await;
+    sleep(2 * MOMENT).await;
+    // More than the buffers take, so that the next messages come from the log.
+    let noise = "x".repeat(2_000);
+    for _ in 0..10_000 {
+        a.io.to("news").emit("noise", &noise).await.unwrap();
+    }
+    a.io.to("news").except("muted").emit("said", "not for muted").await.unwrap();
+    a.say("news", "for all").await;
+    pages.0.call("pause", json!({ "page": "ann", "isPaused": false })).await;
+    let has_last = |state: &Value| state["got"].as_array().unwrap().contains(&json!("for all"));
+    assert_eq!(pages.state("ann", has_last).await["got"], json!(["not for muted", "for all"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn arguments_arrive_unchanged_with_and_without_keep_up() {
     let Some(mut pages) = Pages::start().await else { return };
     let [a, b] = Server::cluster(|_| ()).await;

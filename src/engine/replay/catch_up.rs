@@ -13,7 +13,7 @@ use super::offset::Offset;
 use super::protocol::{RoomName, Version};
 use super::session::{Gate, Room, SessionState, Stage, Waiter};
 use super::ticket::Since;
-use super::verdict::{Horizon, Incomplete, judge};
+use super::verdict::{Horizon, Incomplete, judge, judge_again};
 use crate::ids::{RoomKey, RunId};
 
 /// The most messages that one step sends, because it holds the replay lock.
@@ -21,7 +21,7 @@ const BATCH: usize = 256;
 /// After this many replayed messages, the page hears of the progress. If the replay breaks off, it has to recognize at most as many again.
 const REPORT_EVERY: usize = 1024;
 /// After the client has connected, broadcasts to everybody that except some rooms wait this long, while the application joins these rooms.
-const EXCEPT_GRACE_MS: u64 = 250;
+pub(super) const EXCEPT_GRACE_MS: u64 = 250;
 
 /// When a session needs its next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,12 +93,22 @@ impl SessionState {
             let horizon = if is_for_emitters { Horizon::default() } else { cx.ledger.horizon };
             let is_unknown =
                 || progress.is_complete && catch_up.issuer.is_some_and(|issuer| !cx.vouches_for(issuer));
-            let found = || judge(&room.range, &horizon, losses).or(is_unknown().then_some(Incomplete::Lost));
-            catch_up.reason = catch_up.reason.or_else(found);
+            let news = match catch_up.reported {
+                Some(reported) => {
+                    // The horizon can grow with every step, so it counts once. After that, the page hears of lost servers as all connected ones do.
+                    let is_due = progress.is_complete && !catch_up.is_judged;
+                    judge_again(&room.range, reported, if is_due { horizon.lost_until } else { 0 }, losses)
+                }
+                None => (catch_up.reason)
+                    .or_else(|| judge(&room.range, &horizon, losses))
+                    .or_else(|| is_unknown().then_some(Incomplete::Lost)),
+            };
+            catch_up.is_judged |= progress.is_complete;
+            catch_up.reason = catch_up.reason.or(news);
             room.has_holes |= catch_up.reason.is_some();
-            if catch_up.reason.is_some() && !catch_up.is_reason_sent && self.version == Version::Current {
-                catch_up.is_reason_sent = true;
-                self.control.rejoined.insert(room.name.clone(), catch_up.reason);
+            if news.is_some() && self.version == Version::Current {
+                catch_up.reported = Some(cx.now);
+                self.control.rejoined.insert(room.name.clone(), news);
             }
             ready.push(*key);
         }
@@ -246,7 +256,7 @@ impl SessionState {
                     cx.count(catch_up.reason);
                 }
                 if room.has_ticket
-                    && !catch_up.is_reason_sent
+                    && catch_up.reported.is_none()
                     && (catch_up.is_requested || catch_up.reason.is_some())
                 {
                     self.control.rejoined.insert(room.name.clone(), catch_up.reason);

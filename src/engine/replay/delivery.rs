@@ -5,6 +5,7 @@ use std::sync::Arc;
 use socketioxide_core::Value;
 
 use super::Context;
+use super::catch_up::EXCEPT_GRACE_MS;
 use super::log::{List, Message};
 use super::offset::Offset;
 use super::protocol::Version;
@@ -74,14 +75,15 @@ impl SessionState {
         self.connected_ms.is_some() && rooms.any(is_lacking) && self.is_addressed(message)
     }
 
-    /// Whether a message from the log is for this client. A room that the page was in a moment ago still excepts it, because the application
-    /// may join that one later.
+    /// Whether a message from the log is for this client. A room that the page was in a moment ago still excepts it from the messages of its
+    /// gap, because the application may join that one later.
     pub(super) fn is_addressed(&self, message: &Message) -> bool {
+        let is_from_gap = self.gap_end.is_none_or(|end| message.stamp < end + EXCEPT_GRACE_MS * 1000);
         let excepts = |room: &u64| {
             let key = RoomKey(*room);
             self.own_ids.contains(room)
                 || self.rooms.contains_key(&key)
-                || self.claims.get(&key).is_some_and(|it| it.is_recent)
+                || (is_from_gap && self.claims.get(&key).is_some_and(|it| it.is_recent))
         };
         message.kind == self.target.kind()
             && !self.early.contains(&message.offset)
@@ -125,7 +127,7 @@ impl SessionState {
                     // Such a page would take the event for the end of the replay.
                     continue;
                 }
-                catch_up.is_reason_sent = true;
+                catch_up.reported = Some(cx.now);
             }
             if self.version == Version::Legacy {
                 self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));

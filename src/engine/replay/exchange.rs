@@ -191,12 +191,12 @@ impl Engine {
             return self.report_gap(&mut state);
         }
         if let Kind::Earlier(origin) = kind {
-            if state.met.contains(&origin) {
-                // A later message has come first, and the backfill for it may have overtaken earlier ones on their way to other servers.
-                state.refetch();
-                self.replay.wake.notify_one();
+            if state.meet(origin) {
+                return self.fetch_earlier(&mut state, origin);
             }
-            return self.fetch_earlier(&mut state, origin);
+            // A later message has come first, and the backfill for it may have overtaken earlier ones on their way to other servers.
+            state.refetch();
+            return self.replay.wake.notify_one();
         }
         state.observe(stamp, now_us);
         self.activate(&mut state);

@@ -385,13 +385,11 @@ impl Engine {
         }
     }
 
-    /// Fetches the messages of an emitter from before it knew of this server, once. They have to come before its next ones. Otherwise a page that
+    /// Fetches the messages of an emitter from before it knew of this server. They have to come before its next ones. Otherwise a page that
     /// reconnects meanwhile has a cursor beyond them.
     fn fetch_earlier(&self, state: &mut State, origin: RunId) {
-        if state.meet(origin) {
-            for id in state.sessions.keys().copied().collect::<Vec<_>>() {
-                self.with_session(state, id, |session, cx| session.hold_origin(origin, cx));
-            }
+        for id in state.sessions.keys().copied().collect::<Vec<_>>() {
+            self.with_session(state, id, |session, cx| session.hold_origin(origin, cx));
         }
     }
 

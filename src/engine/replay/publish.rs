@@ -198,10 +198,14 @@ impl Engine {
                 state.strays_since_us = Some(now_us);
             }
             state.first_direct_us.get_or_insert(now_us);
-            if head.flags & IS_FIRST == 0 {
-                self.fetch_earlier(&mut state, offset.origin);
-            } else {
-                state.meet(offset.origin);
+            if state.meet(offset.origin) && head.flags & IS_FIRST == 0 {
+                if from.lacks(Extension::Replay) {
+                    // 0.2.0 marks no message as its first, and most such emitters have sent none before. So nothing waits for the backfill.
+                    state.refetch();
+                    self.replay.wake.notify_one();
+                } else {
+                    self.fetch_earlier(&mut state, offset.origin);
+                }
             }
             state
                 .clock

@@ -61,7 +61,7 @@ pub(super) struct Claim {
     pub(super) ticket: Ticket,
     /// The server that gave the position, or else the ticket.
     issuer: RunId,
-    /// Whether the page was in the room shortly before its gap.
+    /// Whether the page was in the room shortly before its gap. Then the room excepts it from the messages of the gap.
     pub(super) is_recent: bool,
 }
 
@@ -96,7 +96,10 @@ pub(super) struct CatchUp {
     /// Whether the page waits for a verdict. Otherwise it only hears of a loss.
     pub(super) is_requested: bool,
     pub(super) reason: Option<Incomplete>,
-    pub(super) is_reason_sent: bool,
+    /// The stamp at which the page was last told "incomplete". It then loads what came before, and has to hear of each later loss.
+    pub(super) reported: Option<u64>,
+    /// Whether the replay has been judged with the answers of all servers.
+    pub(super) is_judged: bool,
     /// Whether the client has got everything live, except for earlier messages of emitters. Then only their losses count.
     pub(super) is_for_emitters: bool,
     /// Whether the adapter has yet to take the messages of its local origin.
@@ -137,6 +140,8 @@ pub(super) struct SessionState {
     pub(super) early: Vec<Offset>,
     /// When the client was connected. Nothing can be sent before.
     pub(super) connected_ms: Option<u64>,
+    /// The stamp at which the client was connected.
+    pub(super) gap_end: Option<u64>,
     /// The position of the live rooms.
     pub(super) position: u64,
     pub(super) control: Control,
@@ -247,6 +252,7 @@ impl SessionState {
             own_ids: ids.flat_map(|id| [client_hash(id), ns.room(id).0]).collect(),
             early: Vec::new(),
             connected_ms: None,
+            gap_end: None,
             position: 0,
             control: Control { is_hello: true, ..Control::default() },
             new_rooms: Vec::new(),
@@ -266,6 +272,7 @@ impl SessionState {
         if self.connected_ms.replace(cx.now_ms).is_some() {
             return;
         }
+        self.gap_end = Some(cx.now);
         let is_new = |(key, room): (&RoomKey, &Room)| (room.has_ticket && !room.is_resumed).then_some(*key);
         for key in self.rooms.iter().filter_map(is_new).collect::<Vec<_>>() {
             let Some(room) = self.rooms.get_mut(&key) else { continue };

@@ -154,6 +154,19 @@ pub(super) fn judge(
     }
 }
 
+/// The same for a page that was told "incomplete" at the stamp `reported`, and still reads its replay: only later messages count. It gets those
+/// that are not kept as they arrive.
+pub(super) fn judge_again(
+    range: &ReplayRange,
+    reported: u64,
+    lost_until: u64,
+    losses: impl Iterator<Item = Loss>,
+) -> Option<Incomplete> {
+    let is_later = |loss: &Loss| loss.stamp > reported && loss.reason != Incomplete::Unkept;
+    judge(range, &Horizon::default(), losses.filter(is_later))
+        .or((lost_until > reported).then_some(Incomplete::Lost))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -178,6 +191,16 @@ mod tests {
         assert_eq!([verdict(200, None), verdict(300, Some(ORIGIN))], [None; 2]);
         let lacking = [verdict(201, None), verdict(301, Some(ORIGIN)), verdict(250, Some(RunId([2; 6])))];
         assert_eq!(lacking, [Some(Incomplete::Evicted); 3]);
+    }
+
+    #[test]
+    fn after_a_report_only_later_losses_count() {
+        let verdict = |stamp, reason, lost_until| {
+            judge_again(&range(), 500, lost_until, [Loss { stamp, offset: None, reason }].into_iter())
+        };
+        assert_eq!([verdict(500, Incomplete::Evicted, 500), verdict(501, Incomplete::Unkept, 0)], [None; 2]);
+        assert_eq!(verdict(501, Incomplete::Expired, 0), Some(Incomplete::Expired));
+        assert_eq!(verdict(500, Incomplete::Evicted, 501), Some(Incomplete::Lost));
     }
 
     #[test]

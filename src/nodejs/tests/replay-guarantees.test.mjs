@@ -284,6 +284,34 @@ describe("a page is told `lost`", LIMIT, () => {
   });
 });
 
+test("a slow page that was told `evicted` is told again when it loses later messages", LIMIT, async (t) => {
+  const [server] = await start(t, 1, { roomcast: { recoveryBytes: 24 << 20 } });
+  const page = await Page.open(t, server, ["ticker"]);
+  await page.drop(server);
+  const padding = "x".repeat(20_000);
+  let sent = 0;
+  async function overfillLog() {
+    for (const end = sent + 1500; sent < end; ) {
+      server.io.to("ticker").emit("said", sent++, padding);
+      if (sent % 50 === 0) await sleep(1);
+    }
+  }
+  await overfillLog();
+  // The page loads from its database after each verdict, so it has all that was sent before the last one.
+  let loaded;
+  page.client.on("rejoined", (room) => {
+    if (room !== "ticker") return;
+    if (loaded === undefined) page.client.io.engine.transport.ws.pause();
+    loaded = sent;
+  });
+  assert.deepEqual(await page.connect(server, ["ticker"]), ["evicted"]);
+  await overfillLog();
+  page.client.io.engine.transport.ws.resume();
+  await until("the page has the last message", () => page.texts.at(-1) === sent - 1);
+  const got = new Set(page.texts);
+  assert.deepEqual([...Array(sent).keys()].filter((number) => number >= loaded && !got.has(number)), []);
+});
+
 test("a `rejoin` that comes after the gap was given up is `expired`", LIMIT, async (t) => {
   const [server] = await start(t, 1);
   const page = await Page.open(t, server, ["board"]);
