@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use self::oracle::BUSY;
 use self::server::Source;
-use self::world::{CLIENTS, KEPT, LOBBY, World};
+use self::world::{CLIENTS, KEPT, LATE, LOBBY, World};
 use crate::{program, seeded};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -283,6 +283,24 @@ fn a_stalled_server_holds_back_only_its_own_messages_and_the_verdict() {
         world.resume(silence).await;
         assert_eq!(reconnect(world, 0).await, [""; 0]);
         assert_eq!(has(world), [true, true]);
+    });
+}
+
+/// Each room has a backfill of its own, and the stalled server answers one before the other.
+#[test]
+fn a_message_to_two_rooms_does_not_hide_the_gap_of_the_second_one() {
+    directed(async |world| {
+        go_away(world).await;
+        world.rate = 0;
+        let mut ids: Vec<usize> = (0..300).map(|_| world.say(0, Some(LATE), Source::Adapter)).collect();
+        ids.push(world.say_to(0, Some("user 0"), Some(LATE), Source::Adapter));
+        world.run(SECOND).await;
+        let silence = world.stall(0).await;
+        world.clients[0].back = (world.now(), Some(2));
+        world.run(6 * SECOND).await;
+        world.resume(silence).await;
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
+        assert!(ids.iter().all(|id| world.clients[0].witness.got.contains_key(id)));
     });
 }
 

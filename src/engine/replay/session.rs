@@ -181,6 +181,11 @@ impl Room {
         }
     }
 
+    /// Whether the backfill has brought the messages of an origin into the log.
+    pub(super) fn has_backfill_of(&self, origin: RunId) -> bool {
+        self.progress.as_ref().is_some_and(|progress| !progress.waiting.contains(&origin))
+    }
+
     /// Moves the cursor to the end of the log for every origin that passes the gate: the client has got these messages as they arrived.
     pub(super) fn follow_log(&mut self, key: RoomKey, log: &ReplayLog, local: Option<RunId>) {
         let awaited = local.filter(|_| self.catch_up.as_ref().is_some_and(|it| it.awaits_local));
@@ -315,6 +320,9 @@ impl SessionState {
         let room = self.rooms.entry(key).or_insert_with(|| Room::new(name.clone(), cx.now));
         if let Some(catch_up) = &mut room.catch_up {
             catch_up.is_requested = true;
+            if let Some(reason) = room.skipped.take() {
+                (catch_up.reason, catch_up.reported) = (Some(reason), None);
+            }
             room.range.since = room.range.since.max(earliest);
             return Ok(false);
         }

@@ -25,10 +25,18 @@ pub(super) const BUSY: &str = "busy";
 #[derive(Debug)]
 pub(super) struct Said {
     pub(super) room: Room,
+    /// A second room.
+    pub(super) also: Option<String>,
     /// The number of the process that emitted it.
     pub(super) process: usize,
     pub(super) source: Source,
     pub(super) at: Duration,
+}
+
+impl Said {
+    fn is_for(&self, room: &Room) -> bool {
+        self.room == *room || (self.also.is_some() && self.also == *room)
+    }
 }
 
 /// What has happened to the cluster.
@@ -99,15 +107,20 @@ impl Witness {
         let is_given_up = |silence: &Range<Duration>| {
             silence.end - silence.start >= GIVEN_UP && overlaps(&(said.at..said.at), silence, NOTICED)
         };
+        // Rooms of different calls of `rejoin` are not in order together.
         if id < *newest
             && is_owed
+            && said.also.is_none()
             && !history.silences.iter().any(is_given_up)
             && !history.may_be_unsent(said)
         {
             self.wrong.push(format!("order: {id} {said:?} after {newest}, at {now:?}"));
         }
-        *newest = id.max(*newest);
-        let is_early = self.admitted.get(&said.room).is_none_or(|admitted| said.at + MOMENT < *admitted);
+        if said.also.is_none() {
+            *newest = id.max(*newest);
+        }
+        let is_early =
+            self.admitted.iter().all(|(room, admitted)| !said.is_for(room) || said.at + MOMENT < *admitted);
         if is_early && !history.has_inexact_clocks(said.at..now) {
             self.wrong.push(format!(
                 "rights: {id} {said:?} at {now:?}, admitted {:?}",
@@ -153,7 +166,7 @@ impl Witness {
                     .said
                     .iter()
                     .enumerate()
-                    .filter(|(_, said)| said.room == *room && owed.contains(&said.at));
+                    .filter(|(_, said)| said.is_for(room) && owed.contains(&said.at));
                 said.filter(|(id, _)| self.got.get(id).is_none_or(|got| *got > until)).collect()
             };
             let owed = membership.owed_from + MOMENT..asked.saturating_sub(MOMENT);
@@ -174,7 +187,7 @@ impl Witness {
             // An idle page has a position that is up to a ping old.
             let since_position = history.gap_start(gap.start.saturating_sub(25 * SECOND))..*at;
             let to_room =
-                || history.said.iter().filter(|said| said.room == *room && since_position.contains(&said.at));
+                || history.said.iter().filter(|said| said.is_for(room) && since_position.contains(&said.at));
             let holds = match reason.as_str() {
                 "expired" => {
                     let is_expired =

@@ -22,16 +22,14 @@ use tokio::sync::{mpsc, watch};
 use tokio_tungstenite::client_async;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::page::Room;
-
 /// The application's database: the rooms that each user joins when it connects.
 pub(super) type Memberships = Arc<Mutex<BTreeMap<u64, Vec<String>>>>;
 
 /// What the test makes a server do.
 pub(super) enum Command {
-    /// Emits the event `said` with an id and so many bytes of filling.
+    /// Emits the event `said` with an id and so many bytes of filling. No rooms stands for everybody.
     Say {
-        room: Room,
+        rooms: Vec<String>,
         id: usize,
         bytes: usize,
         source: Source,
@@ -114,16 +112,14 @@ pub(super) async fn serve(
         let native = node.namespace("/").unwrap();
         while let Some(command) = next.recv().await {
             match command {
-                Command::Say { room, id, bytes, source } => {
+                Command::Say { rooms, id, bytes, source } => {
                     let (data, io) =
                         ((id, ".".repeat(bytes)), if source == Source::Unkept { &unkept } else { &io });
-                    match (source, room) {
-                        (Source::Event, Some(room)) => {
-                            _ = native.to(&room).emit_event("said", &data).unwrap()
-                        }
-                        (Source::Event, None) => _ = native.all().emit_event("said", &data).unwrap(),
-                        (_, Some(room)) => _ = io.to(room).emit("said", &data).await,
-                        (_, None) => _ = io.broadcast().emit("said", &data).await,
+                    match (source, rooms.is_empty()) {
+                        (Source::Event, false) => _ = native.to(&rooms).emit_event("said", &data).unwrap(),
+                        (Source::Event, true) => _ = native.all().emit_event("said", &data).unwrap(),
+                        (_, false) => _ = io.to(rooms).emit("said", &data).await,
+                        (_, true) => _ = io.broadcast().emit("said", &data).await,
                     }
                 }
                 Command::Add { user, room } => io.to(format!("user {user}")).join(room).await.unwrap(),

@@ -249,11 +249,31 @@ impl<'c> World<'c> {
 
     /// Emits a message, and returns its id.
     pub(super) fn say(&mut self, server: usize, room: Option<&str>, source: Source) -> usize {
-        let (id, room) = (self.history.said.len(), room.map(str::to_owned));
+        self.say_to(server, room, None, source)
+    }
+
+    /// The same, with a second room.
+    pub(super) fn say_to(
+        &mut self,
+        server: usize,
+        room: Option<&str>,
+        also: Option<&str>,
+        source: Source,
+    ) -> usize {
+        let (id, room, also) = (self.history.said.len(), room.map(str::to_owned), also.map(str::to_owned));
         let bytes = if room.as_deref() == Some(BUSY) { 10_000 } else { 0 };
         let process = self.servers[server].as_ref().unwrap().process;
-        self.history.said.push(Said { room: room.clone(), process, source, at: self.now() });
-        self.command(server, Command::Say { room, id, bytes, source });
+        self.history.said.push(Said {
+            room: room.clone(),
+            also: also.clone(),
+            process,
+            source,
+            at: self.now(),
+        });
+        self.command(
+            server,
+            Command::Say { rooms: room.into_iter().chain(also).collect(), id, bytes, source },
+        );
         id
     }
 
@@ -329,10 +349,14 @@ impl<'c> World<'c> {
         if self.cluster.pick(0..100) < self.rate {
             let client = self.cluster.pick(0..CLIENTS as u64) as usize;
             let own = self.rooms_of(client).into_iter().filter(|room| room != BUSY).map(Some);
-            let room = self.pick(&own.chain([None, Some(LATE.to_owned())]).collect::<Vec<Room>>());
+            let rooms: Vec<Room> = own.chain([None, Some(LATE.to_owned())]).collect();
+            let (room, also) = (self.pick(&rooms), self.pick(&rooms));
+            let also = also.filter(|also| {
+                room.as_ref().is_some_and(|room| room != also) && self.cluster.pick(0..3) == 0
+            });
             let (server, source) =
                 (self.pick(&servers), self.pick(&[Source::Adapter, Source::Adapter, Source::Event]));
-            self.say(server, room.as_deref(), source);
+            self.say_to(server, room.as_deref(), also.as_deref(), source);
         }
         if self.is_busy {
             let server = self.pick(&servers);
