@@ -110,6 +110,8 @@ pub mod socketioxide;
 #[cfg(feature = "status")]
 pub mod status;
 mod tasks;
+#[cfg(feature = "status")]
+mod tcp_port;
 #[cfg(test)]
 mod tests;
 pub mod trace;

@@ -1,19 +1,20 @@
 //! What programs that are no servers may ask of the cluster: one list for `POST /emit`, the port for Redis emitters and the command
 //! line.
 
+mod event;
+mod from_json;
+mod msgpack;
 mod published;
 pub(crate) mod redis;
 mod resp;
+mod to_json;
 
 use std::time::Duration;
 
 use ring::hmac;
-use serde::ser::SerializeTuple;
-use serde::{Serialize, Serializer};
 use tokio::time::timeout;
 
-pub use rmpv::Value;
-
+pub use self::event::Event;
 use crate::native::{EmitError, Namespace};
 use crate::node::Node;
 use crate::router::Receipt;
@@ -26,10 +27,20 @@ const MEETING_TIME: Duration = Duration::from_secs(2);
 #[cfg(any(test, fuzzing))]
 pub(crate) fn decode(bytes: &[u8]) {
     let (mut received, limits) = (bytes.into(), resp::Limits { args: 64, bytes: 16 << 20 });
-    while let Ok(Some(command)) = resp::next(&mut received, limits) {
-        if let [_, channel, message, ..] = &command[..] {
-            let _ = published::published(&String::from_utf8_lossy(channel), message);
-            let _ = published::streamed(&command[2..]);
+    let mut decoder = resp::Decoder::default();
+    while let Ok(Some(command)) = decoder.next(&mut received, limits) {
+        let resp::Command::Whole(command) = command else { continue };
+        let [_, channel, message, ..] = &command[..] else { continue };
+        let orders = [
+            published::published(&String::from_utf8_lossy(channel), message, |_| ()),
+            published::streamed(&command[2..]),
+        ];
+        for Order { action, .. } in orders.into_iter().flatten() {
+            if let Action::Emit { event, .. } | Action::ServerEvent(event) = action {
+                let _ = event.for_servers(limits.bytes);
+                let _ = [SocketIoParser::Common, SocketIoParser::MsgPack]
+                    .map(|it| event.for_clients(it, limits.bytes));
+            }
         }
     }
 }
@@ -47,16 +58,12 @@ pub struct Order {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     Emit {
-        event: String,
-        args: Vec<Value>,
+        event: Event,
         volatile: bool,
         parser: SocketIoParser,
     },
     /// An event for the servers, which ignores the rooms.
-    ServerEvent {
-        event: String,
-        args: Vec<Value>,
-    },
+    ServerEvent(Event),
     Join(Vec<String>),
     Leave(Vec<String>),
     Disconnect {
@@ -79,12 +86,16 @@ impl Order {
     pub fn carry_out(&self, namespace: &Namespace) -> Result<Receipt, EmitError> {
         let clients = self.rooms.as_ref().map_or_else(|| namespace.all(), |rooms| namespace.to(rooms));
         let clients = clients.except(&self.except);
+        let max_bytes = namespace.max_message_bytes();
         match &self.action {
-            Action::Emit { event, args, volatile, parser } => {
-                let clients = if *volatile { clients.volatile() } else { clients };
-                clients.parser(*parser).emit_event(event, &Args(args))
+            Action::Emit { event, volatile, parser } => {
+                let (kind, payload) = event.for_clients(*parser, max_bytes).map_err(EmitError::Data)?;
+                if *volatile { clients.volatile() } else { clients }.emit_encoded(kind, payload)
             }
-            Action::ServerEvent { event, args } => namespace.servers().emit_args(event, args),
+            Action::ServerEvent(event) => {
+                let (count, json) = event.for_servers(max_bytes).map_err(EmitError::Data)?;
+                namespace.servers().emit_args(event.name(), count, &json)
+            }
             Action::Join(rooms) => clients.join(rooms),
             Action::Leave(rooms) => clients.leave(rooms),
             Action::Disconnect { close } => clients.disconnect_with(*close),
@@ -105,17 +116,6 @@ pub(crate) fn is_token(given: &[u8], token: &str) -> bool {
     hmac::verify(&key, given, hmac::sign(&key, token.as_bytes()).as_ref()).is_ok()
 }
 
-/// The arguments of an event. A tuple is several arguments.
-struct Args<'a>(&'a [Value]);
-
-impl Serialize for Args<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut tuple = serializer.serialize_tuple(self.0.len())?;
-        self.0.iter().try_for_each(|arg| tuple.serialize_element(arg))?;
-        tuple.end()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -123,8 +123,7 @@ mod tests {
     #[test]
     fn the_first_slash_of_a_namespace_may_be_missing_for_events() {
         let event = || Action::Emit {
-            event: "hi".into(),
-            args: vec![],
+            event: Event::from_json("hi", []).unwrap(),
             volatile: false,
             parser: SocketIoParser::Common,
         };

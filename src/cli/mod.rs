@@ -12,7 +12,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use tokio::runtime::Runtime;
 
-use crate::order::{Action, Order, Value};
+use crate::order::{Action, Event, Order};
 use crate::{ClusterSecret, Emitter, Missing, Namespace, Node, NodeBuilder, SocketIoParser, StartError};
 
 /// Joins Socket.IO servers into one cluster without a broker.
@@ -63,7 +63,7 @@ enum ClusterCommand {
         event: String,
         /// The arguments of the event, as JSON: text needs quotes of its own, '"hello"'
         #[arg(value_parser = json)]
-        args: Vec<Value>,
+        args: Vec<String>,
         /// Drop the event for servers that cannot get it at once
         #[arg(long)]
         volatile: bool,
@@ -201,8 +201,12 @@ fn print(mut to: impl Write, text: &str) -> io::Result<()> {
     }
 }
 
-fn json(text: &str) -> Result<Value, String> {
-    serde_json::from_str(text).map_err(|error| format!("{error}: text needs quotes of its own, '\"hello\"'"))
+/// Returns a text if it is one JSON value.
+fn json(text: &str) -> Result<String, String> {
+    let parsed = serde_json::from_str::<serde::de::IgnoredAny>(text);
+    parsed
+        .map(|_| text.to_owned())
+        .map_err(|error| format!("{error}: text needs quotes of its own, '\"hello\"'"))
 }
 
 /// Returns a text if a builder with it can be used. Otherwise `clap` shows the error, and the flag.
@@ -225,7 +229,7 @@ impl ClusterCommand {
         let emitter = target.cluster.connect().await?;
         // A script may pass a variable that is not set.
         let namespace = if target.namespace.is_empty() { "/" } else { &target.namespace };
-        let missing = match self.action() {
+        let missing = match self.action()? {
             Some(action) => {
                 let (rooms, except) = (Some(target.room.clone()), target.except.clone());
                 let rooms = rooms.filter(|rooms| !rooms.is_empty());
@@ -240,20 +244,19 @@ impl ClusterCommand {
     }
 
     /// None if the command only lists something.
-    fn action(&self) -> Option<Action> {
-        Some(match self {
-            Self::Emit { event, args, servers: true, .. } => {
-                Action::ServerEvent { event: event.clone(), args: args.clone() }
-            }
-            Self::Emit { event, args, volatile, msgpack, .. } => {
+    fn action(&self) -> Result<Option<Action>, String> {
+        let event = |name, args: &[String]| Event::from_json(name, args.iter().map(String::as_str));
+        Ok(Some(match self {
+            Self::Emit { event: name, args, servers: true, .. } => Action::ServerEvent(event(name, args)?),
+            Self::Emit { event: name, args, volatile, msgpack, .. } => {
                 let parser = if *msgpack { SocketIoParser::MsgPack } else { SocketIoParser::Common };
-                Action::Emit { event: event.clone(), args: args.clone(), volatile: *volatile, parser }
+                Action::Emit { event: event(name, args)?, volatile: *volatile, parser }
             }
             Self::Join { name, .. } => Action::Join(vec![name.clone()]),
             Self::Leave { name, .. } => Action::Leave(vec![name.clone()]),
             Self::Disconnect { close, .. } => Action::Disconnect { close: *close },
-            Self::Sockets { .. } | Self::Rooms { .. } => return None,
-        })
+            Self::Sockets { .. } | Self::Rooms { .. } => return Ok(None),
+        }))
     }
 
     async fn list(&self, namespace: &Namespace, target: &Target) -> Result<Vec<Missing>, Box<dyn Error>> {
@@ -317,7 +320,7 @@ mod tests {
 
     #[test]
     fn text_without_quotes_is_an_error_that_says_so() {
-        assert_eq!(json("7"), Ok(7.into()));
+        assert_eq!(json("7"), Ok("7".into()));
         assert!(json("hello").unwrap_err().ends_with("text needs quotes of its own, '\"hello\"'"));
     }
 

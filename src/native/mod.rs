@@ -104,6 +104,12 @@ impl Namespace {
         Ok(Self { inner })
     }
 
+    /// The limit for a message of this server.
+    #[cfg(all(feature = "events", feature = "status"))]
+    pub(crate) fn max_message_bytes(&self) -> usize {
+        self.inner.router().max_message_bytes
+    }
+
     /// The path of the namespace, for example `/chat`.
     pub fn path(&self) -> &str {
         self.inner.ns().path()

@@ -191,13 +191,21 @@ impl<'a> Selection<'a> {
         data: &T,
     ) -> Result<Receipt, EmitError> {
         let encoded = crate::wire::events::encode_event(self.parser, event, data).map_err(EmitError::Data)?;
-        let (kind, encoded) = encoded;
+        self.emit_encoded(encoded.0, encoded.1)
+    }
+
+    /// The same for an event that is encoded, and whose name is checked.
+    #[cfg(feature = "events")]
+    pub(crate) fn emit_encoded(
+        self,
+        kind: crate::wire::PayloadKind,
+        (payload, attachments): crate::wire::events::Payload,
+    ) -> Result<Receipt, EmitError> {
         // The number in `only` is that of a client of the native API, which gets no events.
         if self.is_nobody() || self.only.is_some() {
             return Ok(Receipt::default());
         }
         let (router, engine) = (self.inner.router(), self.inner.engine());
-        let (payload, attachments) = encoded;
         let head = BroadcastHead { kind, attachments, ..self.head() };
         self.check(&head, payload.len() + engine.replay.offset_bytes())?;
         if self.local {

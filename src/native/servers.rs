@@ -52,22 +52,18 @@ impl<'a> Servers<'a> {
         Ok(engine.command(event, &payload))
     }
 
-    /// Emits an event with any number of arguments, also to this server. Handlers in Rust take one argument as it is, and several as a list.
-    #[cfg(feature = "events")]
-    pub(crate) fn emit_args(self, name: &str, args: &[rmpv::Value]) -> Result<Receipt, EmitError> {
-        let args: Vec<serde_json::Value> = args.iter().map(as_json).collect();
-        let count = args.len().to_string();
-        let payload = match &args[..] {
-            [] => self.payload(name, &()),
-            [arg] => self.payload(name, arg),
-            args => self.payload(name, args),
-        }?;
+    /// Emits an event with `count` arguments, also to this server. `json` is `null` for none, one argument as it is, and several as a list, which is how
+    /// handlers in Rust take them.
+    #[cfg(all(feature = "events", feature = "status"))]
+    pub(crate) fn emit_args(self, name: &str, count: usize, json: &Bytes) -> Result<Receipt, EmitError> {
+        self.inner.engine().check_event(name)?;
+        let digits = count.to_string();
         let mut event = Ask { here: true, ..self.event(name) };
-        if args.len() != 1 {
-            event.names.push(&count);
+        if count != 1 {
+            event.names.push(&digits);
         }
-        self.inner.engine().check(&event, payload.len())?;
-        Ok(self.inner.engine().command(event, &payload))
+        self.inner.engine().check(&event, json.len())?;
+        Ok(self.inner.engine().command(event, json))
     }
 
     /// Emits an event, and collects the acknowledgements for at most `timeout`. Does not wait for servers that have left or are dead.
@@ -158,23 +154,5 @@ impl Namespace {
     /// The other servers, to emit events that are for servers and not for clients.
     pub fn servers(&self) -> Servers<'_> {
         Servers { inner: &self.inner, targets: Targets::All }
-    }
-}
-
-/// A value as JSON has it. Node.js reads binary data in this form.
-#[cfg(feature = "events")]
-fn as_json(value: &rmpv::Value) -> serde_json::Value {
-    use rmpv::Value;
-    use serde_json::json;
-
-    match value {
-        Value::Binary(bytes) => json!({ "type": "Buffer", "data": bytes }),
-        Value::Array(values) => values.iter().map(as_json).collect(),
-        Value::Map(pairs) => {
-            let name = |name: &Value| name.as_str().map_or_else(|| name.to_string(), str::to_owned);
-            let pairs = pairs.iter().map(|(key, value)| (name(key), as_json(value)));
-            serde_json::Value::Object(pairs.collect())
-        }
-        other => serde_json::to_value(other).unwrap_or_default(),
     }
 }

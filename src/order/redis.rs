@@ -12,18 +12,18 @@ use bytes::{Bytes, BytesMut};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::published::{published, streamed};
-use super::resp::{Answer, Limits, next};
+use super::published::{excerpt, published, streamed};
+use super::resp::{Answer, Command, Decoder, Limits};
 use super::{Action, Order, is_token, met};
 use crate::node::Node;
 use crate::peers::peer::count;
 use crate::router::counters::Warning;
 use crate::settings;
+use crate::tcp_port::{Connections, Proof};
 
-/// The most connections. A further one gets an error and is closed, as with Redis.
+/// The most connections. For a further one, the oldest without the token is closed. If all have it, the new one gets an error, as with Redis.
 const MAX_CONNECTIONS: usize = 1024;
 /// A connection without the token is closed after this time.
 const AUTH_TIME: Duration = Duration::from_secs(10);
@@ -36,67 +36,92 @@ const MAX_ANSWERS: usize = 64 << 10;
 const KEEPALIVE: Duration = Duration::from_secs(60);
 /// How often a new server looks whether it can take emitters.
 const READY_PAUSE: Duration = Duration::from_millis(50);
-/// A process may have too many open files to accept a connection.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The answer to `INFO`, which clients read before they send anything.
 const INFO: &str = "# Server\r\nredis_version:7.0.0\r\nredis_mode:standalone\r\nloading:0\r\n# Replication\r\nrole:master\r\n";
 
 struct Port {
     node: Box<dyn Fn() -> Option<Node> + Send + Sync>,
-    connections: Semaphore,
     /// The number of connections and of entries for streams so far.
     numbered: AtomicU64,
     warning: Warning,
+    old_emitters: Warning,
 }
 
 /// Takes orders on an address until the server stops. It does not keep the server running.
 pub(crate) fn serve_until_stopped(node: &Node, addr: &str) -> io::Result<()> {
-    serve(node, settings::bind(addr.strip_prefix("redis://").unwrap_or(addr))?)
+    serve(node, settings::bind(addr.strip_prefix("redis://").unwrap_or(addr))?, MAX_CONNECTIONS)
 }
 
-fn serve(node: &Node, listener: std::net::TcpListener) -> io::Result<()> {
+fn serve(node: &Node, listener: std::net::TcpListener, max_connections: usize) -> io::Result<()> {
     tracing::info!(node = %node.id(), addr = %listener.local_addr()?, "the port for Redis emitters listens");
     let listener = TcpListener::from_std(listener)?;
     let port = Arc::new(Port {
         node: Box::new(node.downgrade()),
-        connections: Semaphore::new(MAX_CONNECTIONS),
         numbered: AtomicU64::new(0),
         warning: Warning::default(),
+        old_emitters: Warning::default(),
     });
-    node.run_until_stopped(port.accept(listener));
+    node.run_until_stopped(port.accept(listener, max_connections));
     Ok(())
 }
 
 impl Port {
-    async fn accept(self: Arc<Self>, listener: TcpListener) {
+    async fn accept(self: Arc<Self>, listener: TcpListener, max_connections: usize) {
         // Before this server has met the others, it takes no orders. Emitters wait with theirs.
         while (self.node)().is_some_and(|node| node.why_unheard().is_some()) {
             sleep(READY_PAUSE).await;
         }
         // Dropped with the listener, which ends all connections.
-        let mut connections = tokio::task::JoinSet::new();
+        let mut connections = Connections::default();
         loop {
             tokio::select! {
                 accepted = listener.accept() => match accepted {
-                    Ok((stream, _)) => drop(connections.spawn(Arc::clone(&self).serve(stream))),
-                    Err(_) => sleep(ACCEPT_PAUSE).await,
+                    Ok((stream, _)) => self.admit(stream, &mut connections, max_connections).await,
+                    // The process may have too many open files.
+                    Err(_) => connections.make_room().await,
                 },
-                Some(_) = connections.join_next() => {}
+                Some(()) = connections.end_of_one() => {}
             }
         }
     }
 
-    async fn serve(self: Arc<Self>, mut stream: TcpStream) {
-        let Ok(_place) = self.connections.try_acquire() else {
-            let _ = stream.write_all(b"-ERR max number of clients reached\r\n").await;
-            return;
-        };
+    async fn admit(
+        self: &Arc<Self>,
+        mut stream: TcpStream,
+        connections: &mut Connections,
+        max_connections: usize,
+    ) {
+        if connections.len() >= max_connections
+            && let Some(node) = (self.node)()
+        {
+            count(&node.engine().router.counters.redis_overflows, 1);
+        }
+        while connections.len() >= max_connections {
+            if !connections.has_unproven() {
+                // The buffer of a new connection is empty, so this does not wait.
+                let _ = stream.write_all(b"-ERR max number of clients reached\r\n").await;
+                return;
+            }
+            connections.make_room().await;
+        }
+        connections.spawn(|proof| Arc::clone(self).serve(stream, proof));
+    }
+
+    async fn serve(self: Arc<Self>, mut stream: TcpStream, proof: Proof) {
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
         let id = self.next_number();
-        let mut emitter = Emitter { port: &self, id, version: 2, is_known: false, is_over: false };
-        let (mut received, mut answers) = (BytesMut::new(), String::new());
+        let mut emitter = Emitter {
+            port: &self,
+            id,
+            decoder: Decoder::default(),
+            version: 2,
+            is_known: false,
+            is_warned: false,
+            is_over: false,
+        };
+        let (mut received, mut answers) = (BytesMut::new(), Vec::new());
         let greeting = async {
             while !emitter.is_known && emitter.exchange(&mut stream, &mut received, &mut answers).await {}
             emitter.is_known
@@ -104,11 +129,18 @@ impl Port {
         if !timeout(AUTH_TIME, greeting).await.unwrap_or(false) {
             return;
         }
+        proof.give();
         while emitter.exchange(&mut stream, &mut received, &mut answers).await {}
     }
 
     fn next_number(&self) -> u64 {
         self.numbered.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Carries out an order from a stream. The answer is the id of its entry.
+    async fn add_entry(&self, order: Result<Order, String>) -> Answer {
+        let servers = self.carry_out(order).await;
+        Answer::text(format!("{}-{servers}", self.next_number()))
     }
 
     /// Carries out an order. Returns the number of servers that take part.
@@ -147,10 +179,13 @@ async fn carry_out(node: &Node, mut order: Order) -> Result<u64, String> {
 struct Emitter<'p> {
     port: &'p Port,
     id: u64,
+    decoder: Decoder,
     /// Of the protocol: 2 or 3.
     version: u8,
     /// Whether the emitter has given the token.
     is_known: bool,
+    /// Whether the log has named its version.
+    is_warned: bool,
     is_over: bool,
 }
 
@@ -160,35 +195,50 @@ impl Emitter<'_> {
         &mut self,
         stream: &mut TcpStream,
         received: &mut BytesMut,
-        answers: &mut String,
+        answers: &mut Vec<u8>,
     ) -> bool {
         let limits = if self.is_known { EMITTER } else { STRANGER };
-        match next(received, limits) {
-            Ok(Some(command)) => {
-                if let Some((name, args)) = command.split_first() {
-                    let name = String::from_utf8_lossy(name).to_ascii_uppercase();
-                    self.answer(&name, args, stream).await.write(self.version, answers);
-                }
-                if !self.is_over && answers.len() < MAX_ANSWERS {
-                    return true;
-                }
+        let answer = match self.decoder.next(received, limits) {
+            Ok(Some(Command::Whole(command))) => {
+                let Some((name, args)) = command.split_first() else { return true };
+                Some(self.answer(&excerpt(name).to_ascii_uppercase(), args, stream).await)
             }
-            Ok(None) => {}
-            Err(error) => {
-                Answer::Error(format!("ERR Protocol error: {error}")).write(self.version, answers);
-                self.is_over = true;
+            Ok(Some(Command::TooLarge(name))) => Some(self.too_large(&name, limits).await),
+            Ok(None) => None,
+            Err(error) => Some(self.protocol_error(&error)),
+        };
+        if let Some(answer) = answer {
+            answer.write(self.version, answers);
+            if !self.is_over && answers.len() < MAX_ANSWERS {
+                return true;
             }
         }
         if !answers.is_empty() {
-            let written = stream.write_all(answers.as_bytes()).await;
+            let written = stream.write_all(answers).await;
             answers.clear();
+            answers.shrink_to(2 * MAX_ANSWERS);
             return written.is_ok() && !self.is_over;
         }
         stream.read_buf(received).await.is_ok_and(|bytes| bytes > 0)
     }
 
+    fn protocol_error(&mut self, error: &str) -> Answer {
+        self.is_over = true;
+        Answer::Error(format!("ERR Protocol error: {error}"))
+    }
+
+    /// A message above the limit is refused like any other, and the connection goes on.
+    async fn too_large(&mut self, command: &[u8], limits: Limits) -> Answer {
+        let error = format!("a command may have {} bytes", limits.bytes);
+        match &*excerpt(command).to_ascii_uppercase() {
+            _ if !self.is_known => self.protocol_error(&error),
+            "PUBLISH" | "SPUBLISH" => Answer::Number(self.port.carry_out(Err(error)).await),
+            "XADD" => self.port.add_entry(Err(error)).await,
+            _ => Answer::Error(format!("ERR {error}")),
+        }
+    }
+
     async fn answer(&mut self, command: &str, args: &[Bytes], stream: &TcpStream) -> Answer {
-        let text = |at: usize| args.get(at).map(|arg| String::from_utf8_lossy(arg)).unwrap_or_default();
         match (command, args) {
             ("AUTH", [.., token]) => {
                 self.is_known = self.has_token(token);
@@ -203,28 +253,32 @@ impl Emitter<'_> {
             _ => {}
         }
         match (command, args) {
-            ("PUBLISH" | "SPUBLISH", [_, message]) => {
-                Answer::Number(self.port.carry_out(published(&text(0), message)).await)
+            ("PUBLISH" | "SPUBLISH", [channel, message]) => {
+                let order = published(&String::from_utf8_lossy(channel), message, |text| {
+                    if !std::mem::replace(&mut self.is_warned, true) && self.port.old_emitters.is_due() {
+                        tracing::warn!("{text}");
+                    }
+                });
+                Answer::Number(self.port.carry_out(order).await)
             }
             ("XADD", [_, fields @ ..]) => {
                 // Options for the length of the stream come before the id of the entry.
                 let id = fields.iter().position(|field| field == "*").unwrap_or(0);
-                let servers = self.port.carry_out(streamed(fields.get(id + 1..).unwrap_or_default())).await;
-                Answer::Text(format!("{}-{servers}", self.port.next_number()))
+                self.port.add_entry(streamed(fields.get(id + 1..).unwrap_or_default())).await
             }
             ("PING", []) => Answer::Simple("PONG"),
-            ("PING" | "ECHO", [_]) => Answer::Text(text(0).into_owned()),
-            ("INFO", _) => Answer::Text(INFO.to_owned()),
+            ("PING" | "ECHO", [text]) => Answer::Text(text.clone()),
+            ("INFO", _) => Answer::text(INFO),
             ("SELECT", _) => Answer::Done,
             ("COMMAND", _) => Answer::List(Vec::new()),
             ("GET", [_]) => Answer::Nothing,
-            ("CLIENT", [_, ..]) => match &*text(0).to_ascii_uppercase() {
+            ("CLIENT", [subcommand, ..]) => match &*excerpt(subcommand).to_ascii_uppercase() {
                 "SETINFO" | "SETNAME" => Answer::Done,
                 "ID" => Answer::Number(self.id),
                 other => Answer::Error(format!("ERR unknown subcommand '{other}'")),
             },
-            ("CLUSTER", [_, ..]) => match &*text(0).to_ascii_uppercase() {
-                "INFO" => Answer::Text("cluster_state:ok\r\n".to_owned()),
+            ("CLUSTER", [subcommand, ..]) => match &*excerpt(subcommand).to_ascii_uppercase() {
+                "INFO" => Answer::text("cluster_state:ok\r\n"),
                 "SLOTS" => own_slots(stream),
                 other => Answer::Error(format!("ERR unknown subcommand '{other}'")),
             },
@@ -253,7 +307,7 @@ impl Emitter<'_> {
             );
         }
         self.version = version;
-        let text = |text: &str| Answer::Text(text.to_owned());
+        let text = Answer::text;
         Answer::Map(vec![
             ("server", text("redis")),
             ("version", text("7.0.0")),
@@ -280,9 +334,9 @@ fn wrong_token() -> Answer {
 fn own_slots(stream: &TcpStream) -> Answer {
     let Ok(own) = stream.local_addr() else { return Answer::List(Vec::new()) };
     let node = vec![
-        Answer::Text(own.ip().to_canonical().to_string()),
+        Answer::text(own.ip().to_canonical().to_string()),
         Answer::Number(own.port().into()),
-        Answer::Text("0".repeat(40)),
+        Answer::text("0".repeat(40)),
     ];
     Answer::List(vec![Answer::List(vec![Answer::Number(0), Answer::Number(16383), Answer::List(node)])])
 }
@@ -304,7 +358,7 @@ mod tests {
         let node = builder("127.0.0.1:0").emit_token("token").seeds([&addr]).start().await.unwrap();
         let listener = settings::bind("127.0.0.1:0").unwrap();
         let mut emitter = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        serve(&node, listener).unwrap();
+        serve(&node, listener, MAX_CONNECTIONS).unwrap();
         emitter.write_all(b"AUTH token\r\n").await.unwrap();
         let mut answer = [0; 5];
         let early = timeout(4 * READY_PAUSE, emitter.read_exact(&mut answer)).await;
@@ -313,5 +367,47 @@ mod tests {
         let _other = builder(&*addr).start().await.unwrap();
         emitter.read_exact(&mut answer).await.unwrap();
         assert_eq!(&answer, b"+OK\r\n");
+    }
+
+    /// A server with the port, and a function that connects to it.
+    async fn start(max_connections: usize) -> (Node, impl AsyncFn() -> TcpStream) {
+        let builder = Node::builder().listen("127.0.0.1:0").secret(ClusterSecret::generate().unwrap());
+        let node = builder.emit_token("token").start().await.unwrap();
+        let listener = settings::bind("127.0.0.1:0").unwrap();
+        let addr = listener.local_addr().unwrap();
+        serve(&node, listener, max_connections).unwrap();
+        (node, async move || TcpStream::connect(addr).await.unwrap())
+    }
+
+    async fn expect(stream: &mut TcpStream, sent: &[u8], expected: &[u8]) {
+        stream.write_all(sent).await.unwrap();
+        let mut answer = vec![0; expected.len()];
+        stream.read_exact(&mut answer).await.unwrap();
+        assert_eq!(answer.escape_ascii().to_string(), expected.escape_ascii().to_string());
+    }
+
+    #[tokio::test]
+    async fn connections_without_the_token_make_room_for_emitters() {
+        let (node, connect) = start(3).await;
+        let mut emitters = vec![connect().await];
+        expect(&mut emitters[0], b"AUTH token\r\n", b"+OK\r\n").await;
+        let _idle = [connect().await, connect().await];
+        for _ in 0..2 {
+            let mut emitter = connect().await;
+            expect(&mut emitter, b"AUTH token\r\n", b"+OK\r\n").await;
+            emitters.push(emitter);
+        }
+        expect(&mut connect().await, b"", b"-ERR max number of clients reached\r\n").await;
+        for emitter in &mut emitters {
+            expect(emitter, b"PING\r\n", b"+PONG\r\n").await;
+        }
+        assert_eq!(node.engine().router.counters.redis_overflows.load(Ordering::Relaxed), 3);
+    }
+
+    #[tokio::test]
+    async fn echo_returns_any_bytes() {
+        let (_node, connect) = start(1).await;
+        let sent = b"AUTH token\r\n*2\r\n$4\r\nECHO\r\n$4\r\n\0\xff\x80\xc3\r\n";
+        expect(&mut connect().await, sent, b"+OK\r\n$4\r\n\0\xff\x80\xc3\r\n").await;
     }
 }

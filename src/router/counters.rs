@@ -50,6 +50,8 @@ pub(crate) struct Counters {
     /// Orders of emitters for Redis that were carried out, and those that could not be.
     pub(crate) orders: AtomicU64,
     pub(crate) orders_refused: AtomicU64,
+    /// Connections to the port for these emitters that came while it was full.
+    pub(crate) redis_overflows: AtomicU64,
     /// Requests of other servers that were rejected because of a limit.
     pub(crate) requests_rejected: AtomicU64,
     /// Requests of this server that timed out before every server had answered.

@@ -2,8 +2,6 @@
 //! many open files as it may. Otherwise a server that still serves its clients would be restarted.
 
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
@@ -13,18 +11,16 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use socket2::Socket;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::node::files::spare_file;
+use crate::tcp_port::{Connections, GRACE, Proof};
 
 /// The most connections at the same time. For another one, the oldest connection without a request is closed. If all have a
 /// request, the new one waits.
 const MAX_CONNECTIONS: usize = 64;
 /// How long a connection may last, from its start to the end of the answer.
 const CONNECTION_TIME: Duration = Duration::from_secs(10);
-/// How long a new connection may stay without a request.
-const SILENT_TIME: Duration = Duration::from_millis(100);
 /// The largest head of a request, in bytes.
 const MAX_HEAD_BYTES: usize = 16 * 1024;
 /// How many spare files are kept open. They are closed to make room for connections when the process cannot open more files.
@@ -53,11 +49,11 @@ async fn accept_into(
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
-                    while connections.tasks.len() >= MAX_CONNECTIONS {
+                    while connections.len() >= MAX_CONNECTIONS {
                         connections.make_room().await;
                     }
                     let Some(router) = router() else { return };
-                    connections.serve(stream, router);
+                    connections.spawn(|proof| serve(stream, router, proof));
                 }
                 Err(error) if is_of_one_connection(&error) => {}
                 // The spare file is closed, so the next attempt can succeed.
@@ -66,7 +62,7 @@ async fn accept_into(
             },
             // Connections of clients may take the file that has become free, so the spares are refilled at once.
             Some(()) = connections.end_of_one() => refill(&mut spares),
-            () = sleep(SILENT_TIME), if spares.len() < SPARE_FILES => refill(&mut spares),
+            () = sleep(GRACE), if spares.len() < SPARE_FILES => refill(&mut spares),
         }
     }
 }
@@ -77,61 +73,16 @@ fn is_of_one_connection(error: &io::Error) -> bool {
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }
 
-#[derive(Default)]
-struct Connections {
-    tasks: JoinSet<()>,
-    /// Connections that may not have sent a request yet, the oldest first.
-    silent: Vec<Silent>,
-}
-
-struct Silent {
-    since: Instant,
-    has_asked: Arc<AtomicBool>,
-    task: AbortHandle,
-}
-
-impl Silent {
-    fn has_asked(&self) -> bool {
-        self.has_asked.load(Ordering::Relaxed)
-    }
-}
-
-impl Connections {
-    fn serve(&mut self, stream: TcpStream, router: Router) {
-        let has_asked = Arc::new(AtomicBool::new(false));
-        let (asked, service) = (Arc::clone(&has_asked), TowerToHyperService::new(router));
-        let service = service_fn(move |request| {
-            asked.store(true, Ordering::Relaxed);
-            service.call(request)
-        });
-        let task = self.tasks.spawn(async move {
-            let mut server = http1::Builder::new();
-            // With one request for each connection, one deadline covers everything that the other side does slowly.
-            server.keep_alive(false).half_close(true).max_buf_size(MAX_HEAD_BYTES);
-            let _ = timeout(CONNECTION_TIME, server.serve_connection(TokioIo::new(stream), service)).await;
-        });
-        self.silent.push(Silent { since: Instant::now(), has_asked, task });
-    }
-
-    /// Waits until a connection has ended. Returns `None` if there is no connection.
-    async fn end_of_one(&mut self) -> Option<()> {
-        let _ = self.tasks.join_next().await?;
-        // An `AbortHandle` keeps the memory of its task, so handles of ended tasks are dropped.
-        self.silent.retain(|silent| !silent.has_asked() && !silent.task.is_finished());
-        Some(())
-    }
-
-    /// Closes the oldest connection without a request, and waits a moment until any connection has ended.
-    async fn make_room(&mut self) {
-        let oldest = self.silent.iter().find(|silent| !silent.has_asked());
-        if let Some(oldest) = oldest.filter(|silent| silent.since.elapsed() >= SILENT_TIME) {
-            oldest.task.abort();
-        }
-        tokio::select! {
-            Some(()) = self.end_of_one() => {}
-            () = sleep(SILENT_TIME) => {}
-        }
-    }
+async fn serve(stream: TcpStream, router: Router, proof: Proof) {
+    let service = TowerToHyperService::new(router);
+    let service = service_fn(move |request| {
+        proof.give();
+        service.call(request)
+    });
+    let mut server = http1::Builder::new();
+    // With one request for each connection, one deadline covers everything that the other side does slowly.
+    server.keep_alive(false).half_close(true).max_buf_size(MAX_HEAD_BYTES);
+    let _ = timeout(CONNECTION_TIME, server.serve_connection(TokioIo::new(stream), service)).await;
 }
 
 #[cfg(test)]
@@ -159,6 +110,6 @@ mod tests {
             () = accept_into(&mut connections, listener, || Some(router.clone())) => unreachable!(),
             () = probes => {}
         }
-        assert!(connections.silent.len() < 10, "{}", connections.silent.len());
+        assert!(connections.handles() < 10, "{}", connections.handles());
     }
 }

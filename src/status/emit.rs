@@ -7,9 +7,10 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use serde::{Deserialize, Deserializer};
 use serde_json::json;
+use serde_json::value::RawValue;
 
 use crate::node::Node;
-use crate::order::{Action, Order, Value, is_token, met};
+use crate::order::{Action, Event, Order, is_token, met};
 use crate::router::Receipt;
 use crate::settings::plain;
 use crate::wire::events::SocketIoParser;
@@ -20,7 +21,7 @@ const MAX_BODY_BYTES: usize = 1 << 20;
 /// The body of a request. An unknown field is an error, because a misspelt `except` would reach more clients than intended.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct Body {
+struct Body<'a> {
     #[serde(default = "main_namespace")]
     namespace: String,
     #[serde(default, deserialize_with = "given")]
@@ -29,9 +30,10 @@ struct Body {
     except: Vec<String>,
     event: Option<String>,
     server_event: Option<String>,
-    #[serde(default, deserialize_with = "given")]
-    data: Option<Value>,
-    args: Option<Vec<Value>>,
+    #[serde(borrow, default, deserialize_with = "given")]
+    data: Option<&'a RawValue>,
+    #[serde(borrow)]
+    args: Option<Vec<&'a RawValue>>,
     #[serde(default)]
     volatile: bool,
     /// Whether the servers use the MessagePack parser. Needed only if this server has no clients.
@@ -63,7 +65,7 @@ pub(super) async fn emit(
     let body = to_bytes(request.into_body(), limit).await;
     let body =
         body.map_err(|_| (StatusCode::PAYLOAD_TOO_LARGE, format!("the body has more than {limit} bytes")))?;
-    let body: Result<Body, _> = serde_json::from_slice(&body);
+    let body: Result<Body<'_>, _> = serde_json::from_slice(&body);
     let order = body.map_err(|error| format!("unusable JSON: {error}")).and_then(|body| body.order(&node));
     let receipt = order.and_then(|order| {
         let namespace = node.namespace(order.path()).map_err(|error| error.to_string())?;
@@ -81,7 +83,7 @@ fn has_token(headers: &HeaderMap, token: &str) -> bool {
     given.is_some_and(|given| is_token(given.as_bytes(), token))
 }
 
-impl Body {
+impl Body<'_> {
     fn order(self, node: &Node) -> Result<Order, String> {
         if self.rooms.as_ref().is_some_and(Vec::is_empty) {
             return Err("`rooms` is empty: name a room, or leave the field out to mean all clients".into());
@@ -94,19 +96,15 @@ impl Body {
             (None, args) => args,
         };
         let is_event = self.event.is_some() || self.server_event.is_some();
+        let event = |name: String| Event::from_json(&name, args.iter().flatten().map(|arg| arg.get()));
         let action = match (self.event, self.server_event, self.join, self.leave, self.disconnect) {
-            (Some(event), None, None, None, false) => {
+            (Some(name), None, None, None, false) => {
                 let parser =
                     if self.msgpack { SocketIoParser::MsgPack } else { node.engine().adapters.parser() };
-                Action::Emit {
-                    event,
-                    args: args.clone().unwrap_or_default(),
-                    volatile: self.volatile,
-                    parser,
-                }
+                Action::Emit { event: event(name)?, volatile: self.volatile, parser }
             }
-            (None, Some(event), None, None, false) if self.rooms.is_none() && self.except.is_empty() => {
-                Action::ServerEvent { event, args: args.clone().unwrap_or_default() }
+            (None, Some(name), None, None, false) if self.rooms.is_none() && self.except.is_empty() => {
+                Action::ServerEvent(event(name)?)
             }
             (None, Some(_), None, None, false) => {
                 return Err("`serverEvent` is for servers, which are in no rooms".into());

@@ -1,6 +1,8 @@
 //! Programs that emit through Redis go on without it: the official emitters, with real clients of Redis, at the port for them.
 
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::process::Command;
 
 use crate::clients::Clients;
@@ -53,11 +55,11 @@ async fn emitters_in_node_js_need_only_another_url() {
     assert!(metrics.contains("\nroomcast_redis_orders_refused_total 0\n"), "{metrics}");
 
     // The same over HTTP.
-    let body = r#"{"rooms": ["lobby"], "event": "said", "args": ["HTTP", [2], null]}"#;
+    let body = r#"{"rooms": ["lobby"], "event": "said", "args": ["HTTP", [2, 110.88221569573407], null]}"#;
     let head = format!("Authorization: Bearer {TOKEN}\r\nContent-Length: {}", body.len());
     let (code, answer) = ask(a.admin, &format!("POST /emit HTTP/1.0\r\n{head}\r\n\r\n{body}")).await;
     assert_eq!(code, 200, "{answer}");
-    clients.gets("bob", "said", json!(["HTTP", [2], null])).await;
+    clients.gets("bob", "said", json!(["HTTP", [2, 110.882_215_695_734_07], null])).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -83,15 +85,92 @@ async fn emitters_in_python_need_only_another_url() {
     }
 }
 
+/// Its versions have three formats.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn python_socketio_sends_one_argument_for_a_list_and_none_for_none() {
+    const PROGRAM: &str = "import socketio, sys
+manager = socketio.RedisManager(sys.argv[1], write_only=True)
+for data in [[1, 2], [], None, {'a': None}, 100 / 7.3]:
+    manager.emit('said', data, room='lobby')";
+    let Some(()) = program::slow() else { return };
+    for version in ["5.13.0", "5.14.0", "5.20.0"] {
+        let packages = [&format!("python-socketio=={version}"), "redis==8.2.1"];
+        let Some(python) = program::python_with(&format!("python-socketio-{version}"), &packages) else {
+            return;
+        };
+        let Some(([a, _b], clients, url)) = servers().await else { return };
+        let mut program = Command::new(python);
+        program.args(["-W", "ignore", "-c", PROGRAM, &url]);
+        output(program).await;
+        if version == "5.13.0" {
+            a.process.logs(&["WARN", "pickle", "update the emitter to 5.15.1"]).await;
+            continue;
+        }
+        until("all have arrived", || clients.got("bob", "said").len() == 5).await;
+        let expected = json!([[[1, 2]], [[]], [], [{ "a": null }], [100.0 / 7.3]]);
+        assert_eq!(json!(clients.got("bob", "said")), expected, "{version}");
+    }
+}
+
+/// As a tree of values, each of these messages would take several times the memory that the server may add.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_with_little_memory_survives_messages_of_many_small_values() {
+    use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
+    const ITEMS: usize = 4 << 20;
+    let Some(()) = program::slow() else { return };
+    let Some(([a, _b], clients, url)) = servers().await else { return };
+    let status = std::fs::read_to_string(format!("/proc/{}/status", a.process.id())).unwrap();
+    let used = status.lines().find_map(|line| line.strip_prefix("VmData:")?.trim().strip_suffix(" kB"));
+    let cap = Some(used.unwrap().parse::<u64>().unwrap() * 1024 + (96 << 20));
+    prlimit(
+        Pid::from_raw(a.process.id().cast_signed()),
+        Resource::Data,
+        Rlimit { current: cap, maximum: cap },
+    )
+    .unwrap();
+
+    let list = |item: u8| [&[0xdd][..], &(ITEMS as u32).to_be_bytes(), &vec![item; ITEMS]].concat();
+    let packet =
+        |arg: &[u8], rooms: &[u8]| [b"\x93\xa0\x81\xa4data\x92\xa1e", arg, b"\x81\xa5rooms", rooms].concat();
+    let python = |room, data: Value| {
+        json!({ "method": "emit", "event": "said", "room": room, "binary": true, "data": data })
+            .to_string()
+            .into_bytes()
+    };
+    let placeholders = vec![json!({ "_placeholder": true, "num": 0 }); 1_000];
+    let mut stream = TcpStream::connect(url.rsplit_once('@').unwrap().1).await.unwrap();
+    stream.write_all(format!("AUTH {TOKEN}\r\n").as_bytes()).await.unwrap();
+    for (channel, message) in [
+        ("a#/#", packet(&list(1), b"\xa6nobody")),
+        // Above the limit as JSON.
+        ("a#/#", packet(&list(0xc2), b"\xa6nobody")),
+        ("a#/#", packet(b"\x01", &list(1))),
+        ("socketio", python("nobody", json!([vec![json!([]); ITEMS / 2]]))),
+        ("socketio", python("nobody", json!([placeholders, "AAAA".repeat(100_000)]))),
+        ("socketio", vec![b' '; 100 << 20]),
+        ("socketio", python("lobby", json!([["alive"]]))),
+    ] {
+        let head =
+            format!("*3\r\n$7\r\nPUBLISH\r\n${}\r\n{channel}\r\n${}\r\n", channel.len(), message.len());
+        stream.write_all(&[head.as_bytes(), &message, b"\r\n"].concat()).await.unwrap();
+    }
+    stream.write_all(b"QUIT\r\n").await.unwrap();
+    let mut answers = String::new();
+    stream.read_to_string(&mut answers).await.unwrap();
+    let is_refused = Vec::from_iter(answers.lines().filter(|line| *line != "+OK").map(|line| line == ":0"));
+    assert_eq!(is_refused, [false, true, true, false, true, true, false], "{answers}");
+    clients.gets("bob", "said", json!(["alive"])).await;
+}
+
 /// Mistakes are reported in the log and by the start, and never as an error for `PUBLISH`: that would end an emitter in Node.js.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_wrong_is_said_where_it_does_no_harm() {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
     let Some(([a, _b], _clients, url)) = servers().await else { return };
     let addr = url.rsplit_once('@').unwrap().1.to_owned();
     let says = async |text: String| {
-        let mut stream = tokio::net::TcpStream::connect(&addr).await.unwrap();
+        let mut stream = TcpStream::connect(&addr).await.unwrap();
         stream.write_all(text.as_bytes()).await.unwrap();
         let mut answer = String::new();
         let read = stream.read_to_string(&mut answer);

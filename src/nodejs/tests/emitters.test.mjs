@@ -1,30 +1,18 @@
 // Emitters for Redis at a server in Node.js: `docs/emit-from-elsewhere.md`.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
-import { createServer } from "node:net";
 import { test } from "node:test";
 import { Emitter } from "@socket.io/redis-emitter";
+import { Redis } from "ioredis";
 import { createClient } from "redis";
 import * as msgpack from "socket.io-msgpack-parser";
-import { listen, startClient, startServer, until } from "./cluster.mjs";
-
-async function freePort() {
-  const server = createServer().listen(0, "127.0.0.1");
-  await once(server, "listening");
-  const { port } = server.address();
-  await new Promise((resolve) => server.close(resolve));
-  return port;
-}
+import { listen, metrics, startClient, startServer, until } from "./cluster.mjs";
+import { startWithRedisPort } from "./redis.mjs";
 
 for (const parser of [undefined, msgpack]) {
   test(`an emitter for Redis reaches clients and servers with ${parser ? "MessagePack" : "the default parser"}`, { timeout: 120_000 }, async () => {
-    const port = await freePort();
     const options = parser && { parser };
-    Object.assign(process.env, { ROOMCAST_REDIS: `127.0.0.1:${port}`, ROOMCAST_EMIT_TOKEN: "change-me" });
-    const first = await startServer([], options);
-    delete process.env.ROOMCAST_REDIS;
-    delete process.env.ROOMCAST_EMIT_TOKEN;
+    const first = await startWithRedisPort(options);
     const servers = [first, await startServer([first.node.address], options)];
     const heard = servers.map(({ io }) => {
       const events = [];
@@ -35,13 +23,13 @@ for (const parser of [undefined, msgpack]) {
     const got = clients.map(({ client }) => listen(client, "said"));
     clients.forEach(({ socket }) => socket.join("lobby"));
 
-    const redis = createClient({ url: `redis://:change-me@127.0.0.1:${port}` });
+    const redis = createClient({ url: first.redisUrl });
     await redis.connect();
     const io = new Emitter(redis);
     io.to("lobby").emit("said", "one", Buffer.from([1, 255]), { at: new Date(0) });
     io.serverSideEmit("prices", "changed", [1, 2]);
     io.serverSideEmit("prices");
-    const expected = ["one", Buffer.from([1, 255]), { at: "1970-01-01T00:00:00.000Z" }];
+    const expected = ["one", Buffer.from([1, 255]), { at: parser ? new Date(0) : "1970-01-01T00:00:00.000Z" }];
     await until("all have arrived", () => got.every(({ length }) => length === 1) && heard.every(({ length }) => length === 2));
     assert.deepEqual(got, [[expected], [expected]]);
     assert.deepEqual(heard, [[["changed", [1, 2]], []], [["changed", [1, 2]], []]]);
@@ -50,5 +38,25 @@ for (const parser of [undefined, msgpack]) {
     await until("the connections have ended", () => clients.every(({ client }) => client.disconnected && client.io.engine.readyState === "closed"));
     await redis.close();
     await Promise.all(servers.map((server) => server.io.close()));
+  });
+}
+
+const CLIENTS = { redis: (url) => createClient({ url }).connect(), ioredis: (url) => new Redis(url) };
+
+for (const [name, connect] of Object.entries(CLIENTS)) {
+  test(`an emitter with ${name} loses only the message that is too large`, { timeout: 120_000 }, async (t) => {
+    const server = await startWithRedisPort();
+    const { client } = await startClient(server);
+    const got = listen(client, "said");
+    const redis = await connect(server.redisUrl);
+    t.after(() => Promise.all([redis.quit(), server.io.close()]));
+    // The emitter ignores the result, so an error would be an unhandled rejection.
+    const io = new Emitter(redis);
+    io.emit("said", "before");
+    io.emit("said", Buffer.alloc(17 << 20));
+    io.emit("said", "after");
+    await until("two have arrived", () => got.length === 2);
+    assert.deepEqual(got, [["before"], ["after"]]);
+    assert.match(await metrics(server.node.serveStatus("127.0.0.1:0")), /^roomcast_redis_orders_refused_total 1$/m);
   });
 }

@@ -1,21 +1,34 @@
-// A Redis server of a test.
+// A Redis server of a test, and a server with the port for Redis emitters.
 
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import { connect, createServer } from "node:net";
-import { until } from "./cluster.mjs";
+import { startServer, until } from "./cluster.mjs";
+
+async function freePort() {
+  const server = createServer().listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const { port } = server.address();
+  await new Promise((resolve) => server.close(resolve));
+  return port;
+}
+
+/** A server as `startServer` makes it, with `redisUrl` for emitters. */
+export async function startWithRedisPort(options) {
+  const port = await freePort();
+  Object.assign(process.env, { ROOMCAST_REDIS: `127.0.0.1:${port}`, ROOMCAST_EMIT_TOKEN: "change-me" });
+  const starting = startServer([], options);
+  delete process.env.ROOMCAST_REDIS;
+  delete process.env.ROOMCAST_EMIT_TOKEN;
+  return { ...(await starting), redisUrl: `redis://:change-me@127.0.0.1:${port}` };
+}
 
 /** Starts it, by default on a free port; `undefined` where none is installed. */
 export async function startRedis(port) {
   if (spawnSync("redis-server", ["--version"]).status !== 0) {
     return undefined;
   }
-  if (!port) {
-    const probe = createServer().listen(0, "127.0.0.1");
-    await once(probe, "listening");
-    port = probe.address().port;
-    probe.close();
-  }
+  port ??= await freePort();
   const options = ["--port", port, "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"];
   const redis = spawn("redis-server", options, { stdio: "ignore" });
   await until("Redis has started", async () => {
