@@ -127,17 +127,14 @@ impl Difference {
     /// Checks whether messages are late that arrive now and were emitted before a time on the clock of the peer. If they are, returns this
     /// time on the own clock, or a later time. Clients that have connected since then may have got the messages from another server.
     pub(crate) fn late_since(&self, now_us: u64, before_us: u64) -> Option<u64> {
-        let latest_us = self.exact_us(now_us)?.saturating_add(DRIFT_US);
-        let before_us = before_us.saturating_add_signed(latest_us);
-        (before_us.saturating_add(LATE_US) <= now_us).then_some(before_us)
+        self.latest_us(now_us, before_us).filter(|before_us| before_us.saturating_add(LATE_US) <= now_us)
     }
 
-    /// Converts the time of a command on the clock of the peer to the own clock. The fastest heartbeats of both directions take about the same
-    /// time, so the result is in the middle of what they allow. None if the difference between the clocks is not known, or not exact.
-    pub(crate) fn given_us(&self, now_us: u64, peer_us: u64) -> Option<u64> {
-        let most = self.exact_us(now_us)?;
-        let least = self.theirs.map_or(most, |theirs| theirs.saturating_neg().min(most));
-        Some(peer_us.saturating_add_signed(least.midpoint(most)))
+    /// The latest time on the own clock that a time on the clock of the peer can be. What happens here after it is certainly later. Nothing
+    /// shows how a round trip divides into its two directions, so the result is too late by the time of the fastest heartbeat, and by [`DRIFT_US`]. None if the difference between the
+    /// clocks is not known, or not exact.
+    pub(crate) fn latest_us(&self, now_us: u64, peer_us: u64) -> Option<u64> {
+        Some(peer_us.saturating_add_signed(self.exact_us(now_us)?.saturating_add(DRIFT_US)))
     }
 
     /// The smallest difference, if it is not out of date.

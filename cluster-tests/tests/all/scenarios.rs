@@ -392,7 +392,7 @@ fn a_login_ends_older_ones_and_no_newer_one() {
         let (mut simulation, mut random) = (Simulation::new(seed, |_| {}), StdRng::seed_from_u64(seed));
         (0..SERVERS).for_each(|server| simulation.start(server, SERVERS));
         simulation.run(2 * SECOND);
-        // The servers are further from each other than from the clients, and some packets take much longer than others.
+        // Some packets take much longer than others.
         let delay = Duration::from_millis(15)..Duration::from_millis(18);
         for (from, to) in (0..SERVERS).flat_map(|from| (0..SERVERS).map(move |to| (from, to))) {
             simulation.rule(from, to, &Rule { reorder: 0.2, delay: delay.clone(), ..Rule::default() });
@@ -407,8 +407,8 @@ fn a_login_ends_older_ones_and_no_newer_one() {
                     client
                 };
                 let client = simulation.on(random.random_range(0..SERVERS), SECOND, login).unwrap();
-                // The client hears that it is connected, and connects to the next server.
-                simulation.run(Duration::from_millis(random.random_range(8..30)));
+                // Later than the fastest packet would arrive, so that the next server is certain of the order.
+                simulation.run(Duration::from_millis(random.random_range(22..44)));
                 client
             });
             logins.collect::<Vec<_>>()
@@ -418,6 +418,31 @@ fn a_login_ends_older_ones_and_no_newer_one() {
         for (user, logins) in users.iter().enumerate() {
             let connected: Vec<bool> = logins.iter().map(Client::is_connected).collect();
             assert_eq!(connected, [false, false, false, true], "user {user}");
+        }
+    });
+}
+
+#[test]
+fn a_command_reaches_clients_that_have_just_joined_although_one_direction_is_slower() {
+    const SECOND: Duration = Duration::from_secs(1);
+    seeded::play([1], |seed| {
+        let mut simulation = Simulation::new(seed, |_| {});
+        let delay = Duration::from_millis(40)..Duration::from_millis(41);
+        simulation.rule(0, 1, &Rule { delay, ..Rule::default() });
+        (0..2).for_each(|server| simulation.start(server, 2));
+        simulation.run(3 * SECOND);
+        for (joins, commands) in [(0, 1), (1, 0)] {
+            let join = async move |node: Node| {
+                let client = node.namespace("/").unwrap().connect(|_| {});
+                client.join("room").unwrap();
+                client
+            };
+            let client = simulation.on(joins, SECOND, join).unwrap();
+            let command =
+                async |node: Node| _ = node.namespace("/").unwrap().to("room").disconnect().unwrap();
+            simulation.on(commands, SECOND, command).unwrap();
+            simulation.run(SECOND);
+            assert!(!client.is_connected(), "the client of server {joins}");
         }
     });
 }

@@ -287,12 +287,12 @@ impl Reader {
         Ok(())
     }
 
-    /// The time for [`LinkHost::deliver`]. A command has its own time, and is not even a little late for new clients, because it could
-    /// disconnect them.
+    /// The time for [`LinkHost::deliver`]. A command has its own time, because it must not disconnect clients that have certainly come
+    /// later, however soon it arrives.
     fn late_us(&self, head: &Head<'_>) -> Option<u64> {
         match head {
             Head::Request(RequestHead { op: Op::Join | Op::Leave | Op::Disconnect, at_us, .. }) => {
-                self.difference.given_us(self.host.rooms().now_us(), *at_us)
+                self.difference.latest_us(self.host.rooms().now_us(), *at_us)
             }
             _ => self.late_us,
         }

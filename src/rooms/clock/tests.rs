@@ -226,11 +226,11 @@ fn messages_from_before_a_jump_that_ended_the_link_do_not_seem_old() {
     let mut difference = difference.for_next_link();
     difference.note(10_000_300, 35_000_000, None);
     // The message is from a moment ago, right before the jump.
-    assert_eq!(difference.given_us(10_000_400, 4_999_000), None);
+    assert_eq!(difference.latest_us(10_000_400, 4_999_000), None);
     assert_eq!(difference.late_since(10_000_400, 4_999_000), None);
     difference.note(16_000_300, 41_000_000, Some(25_000_300));
     assert!(!difference.was_outdated());
-    assert_eq!(difference.given_us(16_000_300, 41_000_000), Some(16_000_000));
+    assert_eq!(difference.latest_us(16_000_300, 41_000_000), Some(16_002_300));
 }
 
 #[test]
