@@ -155,7 +155,7 @@ impl NodeBuilder {
     /// # Errors
     /// [`ConnectError`], at once if there are no seeds.
     pub async fn connect(self) -> Result<Emitter, ConnectError> {
-        if self.seeds.is_empty() {
+        if !self.has_seeds() {
             return Err(StartError::Config(NO_SEEDS.into()).into());
         }
         let emitter = Emitter { node: self.start_as(true).await? };

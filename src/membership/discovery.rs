@@ -1,13 +1,13 @@
-//! Discovery finds addresses at which other servers may be. A seed is an address, or a name that is looked up again and again.
+//! Discovery finds addresses at which other servers may be. A seed is an address, or a name or function that is looked up again and again.
 //!
 //! A server stays a member when its address is no longer found.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use async_trait::async_trait;
 use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
@@ -18,6 +18,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::ids::NodeId;
+use crate::settings::{MAX_PORTS, each_port, list};
 use crate::tasks;
 
 /// The most addresses used of one name; others are ignored. Cost: a dial of each address, again and again while this server is
@@ -87,6 +88,26 @@ fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     found.map(|info| Ok(info?.sockaddr)).collect()
 }
 
+type SeedTexts = Pin<Box<dyn Future<Output = io::Result<Vec<String>>> + Send>>;
+
+/// Gives the current seeds, as they are written in the settings.
+#[derive(Clone)]
+pub(crate) struct SeedFunction(pub(crate) Arc<dyn Fn() -> SeedTexts + Send + Sync>);
+
+impl fmt::Debug for SeedFunction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SeedFunction")
+    }
+}
+
+/// Where the addresses of a seed come from, unless they are given.
+#[derive(Clone, Debug)]
+enum Query {
+    /// A host and a port.
+    Name(String, u16),
+    Function(SeedFunction),
+}
+
 /// The result of the last lookup of a seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
@@ -103,8 +124,8 @@ pub(super) enum Answer {
 pub(crate) struct Seed {
     /// The seed as it was configured.
     pub(crate) source: String,
-    /// Host and port to look up. `None` if the seed is an address.
-    name: Option<(String, u16)>,
+    /// `None` if the seed is an address.
+    query: Option<Query>,
     /// The addresses that the last successful lookup gave. They may include the address of this server.
     pub(crate) addresses: BTreeSet<SocketAddr>,
     /// Whether that lookup also gave IPv6 addresses, and this server can dial only IPv4.
@@ -119,13 +140,13 @@ pub(crate) struct Seed {
 impl Seed {
     /// Whether the seed is an address, and no name.
     pub(crate) fn is_fixed(&self) -> bool {
-        self.name.is_none() && self.source.parse::<SocketAddr>().is_ok()
+        self.query.is_none() && self.source.parse::<SocketAddr>().is_ok()
     }
 
     /// Reads `10.0.0.7:7946`, `[fd00::7]:7946` or `peers.example.:7946`. Returns `None` for any other text.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let source = text.trim().to_owned();
-        let (name, addresses) = match source.parse() {
+        let (query, addresses) = match source.parse() {
             Ok(addr) => (None, BTreeSet::from([Some(addr).filter(can_be_dialled)?])),
             Err(_) => {
                 let (host, port) = source.rsplit_once(':')?;
@@ -135,15 +156,34 @@ impl Seed {
                 let is_number = host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
                 let is_name = !is_number && host.bytes().all(is_allowed);
                 let port = port.parse().ok().filter(|port| *port != 0 && is_name)?;
-                (Some((host.to_owned(), port)), BTreeSet::new())
+                (Some(Query::Name(host.to_owned(), port)), BTreeSet::new())
             }
         };
-        Some(Self::new(source, name, addresses))
+        Some(Self::new(source, query, addresses))
     }
 
-    fn new(source: String, name: Option<(String, u16)>, addresses: BTreeSet<SocketAddr>) -> Self {
-        let answer = if name.is_none() { Answer::Addresses } else { Answer::None };
-        Self { source, name, addresses, has_ignored: false, last_error: None, answer, lookup: None }
+    /// Reads a seed that may have a range of ports.
+    pub(crate) fn parse_range(text: &str) -> Result<Vec<Self>, String> {
+        let seeds: Option<Vec<Self>> = each_port(text).iter().map(|address| Self::parse(address)).collect();
+        seeds.ok_or_else(|| {
+            format!(
+                "invalid seed {text:?}: expected host:port, like 10.0.0.7:7946, [fd00::7]:7946 or peers.example.:7946, or up to \
+                 {MAX_PORTS} ports, like 127.0.0.1:7946-7953"
+            )
+        })
+    }
+
+    pub(crate) fn of_function(function: SeedFunction) -> Self {
+        Self::new("the seed function".to_owned(), Some(Query::Function(function)), BTreeSet::new())
+    }
+
+    fn new(source: String, query: Option<Query>, addresses: BTreeSet<SocketAddr>) -> Self {
+        let answer = if query.is_none() { Answer::Addresses } else { Answer::None };
+        Self { source, query, addresses, has_ignored: false, last_error: None, answer, lookup: None }
+    }
+
+    fn is_name(&self) -> bool {
+        matches!(self.query, Some(Query::Name(..)))
     }
 
     /// Notes the result of a lookup. Addresses that this server cannot dial are ignored. Each change is logged once.
@@ -160,6 +200,9 @@ impl Seed {
             Err(_) => Answer::None,
         };
         let error = match found {
+            Ok(found) if found.is_empty() && matches!(self.query, Some(Query::Function(_))) => {
+                "it lists no servers".to_owned()
+            }
             Ok(found) if found.is_empty() => "the name has no addresses".to_owned(),
             Ok(found) => {
                 let ignored = count - found.len();
@@ -246,17 +289,22 @@ impl Discovery {
         why_not_dialled(self.listen, addr)
     }
 
-    /// Starts a lookup of each name, unless its last lookup is still under way. So a slow name does not delay the others. A pod that
+    /// Starts a lookup of each name or function, unless its last lookup is still under way. So a slow name does not delay the others. A pod that
     /// still looks for its cluster passes its address as `unlisted`, and gets around cached answers that lack it.
     pub(crate) fn look_up(self: &Arc<Self>, runtime: &Handle, unlisted: Option<IpAddr>) {
         for (index, seed) in self.seeds.lock().iter_mut().enumerate() {
             let is_idle = seed.lookup.as_ref().is_none_or(AbortHandle::is_finished);
-            let Some((host, port)) = seed.name.clone().filter(|_| is_idle) else { continue };
+            let Some(query) = seed.query.clone().filter(|_| is_idle) else { continue };
             let own = Arc::clone(self);
             let lookup = tasks::spawn_on(runtime, async move {
                 let take = |found| own.seeds.lock()[index].take(found, &own.node, own.listen);
                 let late = |time| Err(io::Error::other(format!("no answer within {time:?}")));
-                let mut looking = pin!(own.resolve(&host, port, unlisted));
+                let mut looking = pin!(async {
+                    match &query {
+                        Query::Name(host, port) => own.resolve(host, *port, unlisted).await,
+                        Query::Function(function) => own.call(function).await,
+                    }
+                });
                 let mut found = timeout(SLOW_TIME, &mut looking).await;
                 if found.is_err() {
                     // With addresses from before, a slow answer is no news.
@@ -288,10 +336,37 @@ impl Discovery {
         }
     }
 
-    /// Waits until a seed has an address or all lookups have ended, at most for `limit`. Returns the addresses.
+    /// Calls a seed function, and looks up the names that it gives. One that does not exist is left out, because a registry may still list a
+    /// server that has ended. Any other error fails the whole lookup, so that a part of the list is never taken for all servers.
+    async fn call(&self, function: &SeedFunction) -> io::Result<Vec<SocketAddr>> {
+        let (mut found, mut unknown) = (Vec::new(), None);
+        let texts: Vec<String> =
+            function.0().await?.iter().flat_map(|text| list(text)).take(MAX_ADDRESSES).collect();
+        for text in texts {
+            for seed in Seed::parse_range(&text).map_err(io::Error::other)? {
+                found.extend(seed.addresses);
+                let Some(Query::Name(host, port)) = seed.query else { continue };
+                match self.resolver.resolve(&host, port).await {
+                    Ok(addresses) => found.extend(addresses),
+                    Err(error) => {
+                        let error = io::Error::new(error.kind(), format!("{host}: {error}"));
+                        if error.kind() != io::ErrorKind::NotFound {
+                            return Err(error);
+                        }
+                        unknown = Some(error);
+                    }
+                }
+            }
+        }
+        unknown.filter(|_| found.is_empty()).map_or(Ok(found), Err)
+    }
+
+    /// Waits until a seed has an address or the lookups of all names have ended, at most for `limit`. Returns the addresses. A function may
+    /// need the thread that waits here.
     pub(crate) async fn first_addresses(self: &Arc<Self>, limit: Duration) -> Vec<SocketAddr> {
         self.look_up(&Handle::current(), None);
-        let is_idle = |seed: &Seed| seed.lookup.as_ref().is_none_or(AbortHandle::is_finished);
+        let is_idle =
+            |seed: &Seed| !seed.is_name() || seed.lookup.as_ref().is_none_or(AbortHandle::is_finished);
         let first = async {
             while self.addresses().is_empty() && !self.seeds.lock().iter().all(is_idle) {
                 sleep(FIRST_PAUSE).await;
@@ -315,7 +390,7 @@ impl Discovery {
     /// answer for half a minute, also that there is no such name.
     pub(crate) fn is_behind(&self, own: IpAddr) -> bool {
         let seeds = self.seeds.lock();
-        let names = || seeds.iter().filter(|seed| seed.name.is_some());
+        let names = || seeds.iter().filter(|seed| seed.is_name());
         let is_listed = names().flat_map(|seed| &seed.addresses).any(|addr| addr.ip() == own);
         self.lists_own && names().next().is_some() && !is_listed
     }
@@ -344,12 +419,13 @@ mod tests {
     fn seeds_are_host_and_port() {
         for text in ["10.0.0.7:7946", "[fd00::7]:7946"] {
             let seed = Seed::parse(text).unwrap();
-            assert_eq!((seed.source.as_str(), seed.name), (text, None));
+            assert_eq!((seed.source.as_str(), seed.is_fixed()), (text, true));
             assert_eq!(seed.addresses, BTreeSet::from([text.parse().unwrap()]));
         }
         for host in ["peers.default.svc.cluster.local.", "my_peer-0"] {
             let seed = Seed::parse(&format!(" {host}:7946 ")).unwrap();
-            assert_eq!((seed.source, seed.name), (format!("{host}:7946"), Some((host.to_owned(), 7946))));
+            assert_eq!(seed.source, format!("{host}:7946"));
+            assert!(matches!(seed.query, Some(Query::Name(name, 7946)) if name == host));
         }
         let no_port = ["", "peer", "peer:", "10.0.0.7", "[fd00::7]", "peer:0", "peer:65536", "peer:http"];
         let no_host = [

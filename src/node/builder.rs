@@ -8,7 +8,7 @@ use super::Node;
 use crate::config::Config;
 use crate::error::StartError;
 use crate::ids::Incarnation;
-use crate::membership::discovery::{Resolver, SystemResolver};
+use crate::membership::discovery::{Resolver, SeedFunction, SystemResolver};
 use crate::platform::{Os, Platform};
 use crate::settings::{list, plain};
 use crate::trace::Tracer;
@@ -27,6 +27,7 @@ pub struct NodeBuilder {
     pub(crate) has_env_listen: bool,
     pub(crate) advertise: Option<String>,
     pub(crate) seeds: Vec<String>,
+    pub(super) seed_function: Option<SeedFunction>,
     /// Whether this server is a pod of Kubernetes.
     pub(crate) is_pod: bool,
     pub(crate) secret: Option<ClusterSecret>,
@@ -52,6 +53,7 @@ impl NodeBuilder {
             has_env_listen: false,
             advertise: None,
             seeds: Vec::new(),
+            seed_function: None,
             is_pod: false,
             secret: None,
             accepted: Vec::new(),
@@ -152,6 +154,20 @@ impl NodeBuilder {
     pub fn tracer(mut self, tracer: impl Tracer) -> Self {
         self.tracer = Some(Box::new(tracer));
         self
+    }
+
+    /// Adds a function that gives seeds, and is called as often as a name is looked up. Only for the npm package.
+    #[doc(hidden)]
+    pub fn seed_function<F>(mut self, function: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = std::io::Result<Vec<String>>> + Send + 'static,
+    {
+        self.seed_function = Some(SeedFunction(Arc::new(move || Box::pin(function()))));
+        self
+    }
+
+    pub(crate) fn has_seeds(&self) -> bool {
+        !self.seeds.is_empty() || self.seed_function.is_some()
     }
 
     /// How names of seeds are looked up. Default is the resolver of the system.

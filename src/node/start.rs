@@ -32,7 +32,7 @@ use crate::peers::handshake::Card;
 use crate::peers::link::Load;
 use crate::peers::peer::count;
 use crate::router::{Router, RouterConfig};
-use crate::settings::{MAX_PORTS, each_port, own_addresses, plain};
+use crate::settings::{MAX_PORTS, own_addresses, plain};
 use crate::tasks;
 use crate::transport::endpoint::{self, Endpoint};
 use crate::transport::own_address::OwnIp;
@@ -68,7 +68,8 @@ impl NodeBuilder {
     /// Starts a server or an emitter. An emitter has no gossip and accepts no connections. It learns the members from the servers.
     pub(crate) async fn start_as(mut self, is_emitter: bool) -> Result<Node, StartError> {
         self.config.limit();
-        if let Some(setting) = self.config.keeps_alone().filter(|_| !self.seeds.is_empty()) {
+        let has_seeds = self.has_seeds();
+        if let Some(setting) = self.config.keeps_alone().filter(|_| has_seeds) {
             return Err(StartError::Config(format!("`{setting}` is 0, so no other server could be linked")));
         }
         let is_simulated = self.simulated.is_some();
@@ -135,7 +136,7 @@ impl NodeBuilder {
             running.push(tasks::spawn(warn_at_limit(id.clone())));
         }
         tracing::info!(node = %id, %cluster, %local, %advertise, %incarnation, "started");
-        if !is_emitter && self.seeds.is_empty() {
+        if !is_emitter && !has_seeds {
             // Not one of the tasks below, because it ends before the server does.
             tasks::spawn(wait_to_be_found(id.clone(), has_secret, Arc::clone(&discovery), members.clone()));
         }
@@ -173,17 +174,9 @@ impl NodeBuilder {
 
     /// The seeds, those with a range of ports together, and the name of the cluster.
     fn seeds_and_cluster(&self) -> Result<(Vec<Vec<Seed>>, ClusterName), StartError> {
-        let mut seeds = Vec::new();
-        for text in &self.seeds {
-            let ports: Option<Vec<Seed>> =
-                each_port(text).iter().map(|address| Seed::parse(address)).collect();
-            seeds.push(ports.ok_or_else(|| {
-                StartError::Config(format!(
-                    "invalid seed {text:?}: expected host:port, like 10.0.0.7:7946, [fd00::7]:7946 or peers.example.:7946, or up to \
-                     {MAX_PORTS} ports, like 127.0.0.1:7946-7953"
-                ))
-            })?);
-        }
+        let seeds: Result<Vec<_>, _> = self.seeds.iter().map(|text| Seed::parse_range(text)).collect();
+        let mut seeds = seeds.map_err(StartError::Config)?;
+        seeds.extend(self.seed_function.clone().map(|function| vec![Seed::of_function(function)]));
         Ok((seeds, ClusterName::new(&self.cluster).map_err(unusable)?))
     }
 

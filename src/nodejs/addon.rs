@@ -6,6 +6,7 @@
 //! first record, and then takes all that wait.
 
 mod native_watch;
+mod seeds;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
@@ -28,6 +29,8 @@ use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
+
+use self::seeds::JsSeeds;
 
 /// The tasks of all servers in this process. Never dropped: the system ends its threads with the process.
 static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
@@ -135,6 +138,9 @@ struct Options {
     listen: Option<String>,
     advertise: Option<String>,
     seeds: Option<Vec<String>>,
+    /// Whether the seeds come from a function: see [`JsSeeds`].
+    #[serde(default)]
+    has_seed_function: bool,
     secret: Option<String>,
     also_accept: Option<Vec<String>>,
     memory_bytes: Option<usize>,
@@ -166,7 +172,7 @@ fn prepare(options: Options, wake: &Function<'_, (), ()>) -> Result<(NodeBuilder
     // Fails if another server in this process has set up the log before. Its level stays.
     let _ = log.with(shown).try_init();
     let replaced = [
-        ("ROOMCAST_SEEDS", options.seeds.is_some()),
+        ("ROOMCAST_SEEDS", options.seeds.is_some() || options.has_seed_function),
         ("ROOMCAST_SECRET", options.secret.is_some()),
         ("ROOMCAST_SECRET_FILE", options.secret.is_some()),
         ("ROOMCAST_ALSO_ACCEPT", options.also_accept.is_some()),
@@ -234,6 +240,7 @@ pub struct NativeNode {
     /// Completes when the server has left. `None` before [`drain`](Self::drain) is called.
     leaving: Option<oneshot::Receiver<()>>,
     queue: Arc<Queue>,
+    seeds: Option<Arc<JsSeeds>>,
 }
 
 struct Running {
@@ -249,7 +256,12 @@ impl NativeNode {
     pub fn start(options: String, is_emitter: bool, wake: Function<'_, (), ()>) -> Result<Self> {
         let options: Options = serde_json::from_str(&options).map_err(failed)?;
         let replays = options.keep_missed && !is_emitter;
-        let (builder, queue) = prepare(options, &wake)?;
+        let has_seed_function = options.has_seed_function;
+        let (mut builder, queue) = prepare(options, &wake)?;
+        let seeds = has_seed_function.then(|| JsSeeds::new(Arc::clone(&queue)));
+        if let Some(seeds) = seeds.clone() {
+            builder = builder.seed_function(move || Arc::clone(&seeds).look_up());
+        }
         let (node, emitter) = if is_emitter {
             let (node, emitter) = runtime()?.block_on(door::start_emitter(builder)).map_err(failed)?;
             (node, Some(emitter))
@@ -264,12 +276,13 @@ impl NativeNode {
         runtime()?.spawn(give_back(door::memory(&node)));
         runtime()?.spawn(tell_events(node.clone(), Arc::clone(&queue)));
         runtime()?.spawn(report_displacement(door::displaced(&node), Arc::clone(&queue)));
-        if !is_emitter {
+        // A seed function cannot run while this thread waits.
+        if !is_emitter && !has_seed_function {
             runtime()?.block_on(door::meet(&node)).map_err(failed)?;
         }
         let while_running = Box::new(door::while_running(&node));
         let running = Some(Running { node, emitter, status: Vec::new() });
-        Ok(Self { running, while_running, leaving: None, queue })
+        Ok(Self { running, while_running, leaving: None, queue, seeds })
     }
 
     fn node(&self) -> Result<&Node> {
@@ -441,6 +454,14 @@ impl NativeNode {
         let addresses = addresses.iter().filter_map(|addr| addr.parse().ok());
         self.node()?.look_at(&source, addresses.collect());
         Ok(())
+    }
+
+    /// Passes on what the seed function has returned, or why it has failed.
+    #[napi]
+    pub fn set_seeds(&self, seeds: Vec<String>, error: Option<String>) {
+        if let Some(function) = &self.seeds {
+            function.set(error.map_or(Ok(seeds), |error| Err(std::io::Error::other(error))));
+        }
     }
 
     /// Why this server should get no clients now; none when it is ready.

@@ -84,6 +84,8 @@ export class Incoming {
       node.anyServer?.detours.open.get(head.detour)?.(head, payload);
     } else if (head.socket !== undefined) {
       node.anyServer?.take(head.socket, head.address, head.port);
+    } else if (head.seeds) {
+      node.lookUpSeeds();
     } else if (head.lost) {
       process.emitWarning(`roomcast lost ${head.lost} messages of other servers: the event loop was blocked for too long`);
       node.happened({ event: "lost", id: node.id, messages: head.lost, outgoing: false });

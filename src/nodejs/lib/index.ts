@@ -11,6 +11,7 @@ export { type InformOptions, informPresence } from "./inform";
 export { Node };
 export type { Member } from "./node";
 export type { RoomcastOptions } from "./options";
+export type { SeedFunction } from "./seeds";
 export type { Present, PresenceChange, PresenceKey, PresentClient } from "./people";
 export { type NamespaceOrServer, type PresenceCount, type PresenceList, type PresenceOptions, watchPresence, watchPresenceCount } from "./presence";
 

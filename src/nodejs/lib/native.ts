@@ -52,6 +52,7 @@ export interface NativeNode {
   id(): string;
   address(): string;
   lookAt(source: string, addresses: string[]): void;
+  setSeeds(seeds: string[], error?: string): void;
   nameSession(id: string): string;
   isElsewhere(id: string): boolean;
   /** `head` has the method, the address, and names and values of headers, in JSON. */

@@ -12,6 +12,7 @@ import { start, type NativeNode, type NativeNamespace } from "./native";
 import { type OwnOptions, type RoomcastOptions, readOptions } from "./options";
 import { Outgoing } from "./outgoing";
 import { lastPause, watchPauses } from "./patience";
+import { type SeedFunction, lookUpSeeds } from "./seeds";
 import type { ServingAdapter } from "./serving";
 import { Warnings } from "./warnings";
 
@@ -22,6 +23,8 @@ const LAST_WORDS_MS = 100;
 const DYING_MS = 4000;
 /** After a server stood still, its links are back within this time, in milliseconds. */
 const LINKS_MS = 4000;
+/** How often `ready` looks whether the server is ready, in milliseconds. */
+const READY_PAUSE_MS = 10;
 
 /** A server of the cluster, as another one sees it. */
 export interface Member {
@@ -99,6 +102,7 @@ export class Node extends EventEmitter {
   isLinked: boolean;
   private lastOffset = 0;
   private readonly engine: NativeNode;
+  private readonly seedFunction: SeedFunction | undefined;
   /** @internal */
   readonly outgoing = new Outgoing(this);
   /** @internal */
@@ -128,7 +132,8 @@ export class Node extends EventEmitter {
 
   /**
    * Starts it, and waits until it has met the other servers: some milliseconds, or half a second where none answers. Throws when it cannot
-   * start or the others do not let it in, for example because the port is taken, or the secret is missing or another one.
+   * start or the others do not let it in, for example because the port is taken, or the secret is missing or another one. With a function as
+   * `seeds`, it does not wait: use `ready()`.
    */
   constructor(options?: RoomcastOptions);
   /** @internal */
@@ -140,7 +145,9 @@ export class Node extends EventEmitter {
   ) {
     super();
     const { requestsTimeout = 5000, partialSockets = false, anyServer = true, presenceData = ({ data }) => data, ...sizes } = readOptions(options);
-    const { keepMissed = false, recoveryBytes = 64 << 20, queueBytes = 64 << 20, maxDataBytes = 1024, ...rest } = sizes;
+    const { keepMissed = false, recoveryBytes = 64 << 20, queueBytes = 64 << 20, maxDataBytes = 1024, seeds, ...others } = sizes;
+    const rest = typeof seeds === "function" ? { ...others, hasSeedFunction: true } : { ...others, seeds };
+    this.seedFunction = typeof seeds === "function" ? seeds : undefined;
     this.options = { requestsTimeout, partialSockets, keepMissed, recoveryBytes, queueBytes, maxDataBytes, presenceData };
     // The engine keeps this function as long as it lives. With `this` in it, both would stay in memory for ever.
     const self = new WeakRef(this);
@@ -156,6 +163,7 @@ export class Node extends EventEmitter {
     this.firstAddress = this.engine.address();
     debug("%s listens on %s", this.id, this.firstAddress);
     this.isLinked = !isEmitter;
+    this.lookUpSeeds();
     void this.findServers();
   }
 
@@ -172,6 +180,23 @@ export class Node extends EventEmitter {
   /** Why this server should get no clients now, as a sentence; `null` when it is ready. For readiness probes. */
   whyNotReady(): string | null {
     return this.engine.whyNotReady();
+  }
+
+  /** Resolves when this server is ready for clients: see `whyNotReady`. Rejects if it drains before that. */
+  async ready(): Promise<void> {
+    while (this.whyNotReady() !== null) {
+      if (this.drained) {
+        throw new Error("the server is not ready, because it has left the cluster");
+      }
+      await sleep(READY_PAUSE_MS);
+    }
+  }
+
+  /** @internal */
+  lookUpSeeds(): void {
+    if (this.seedFunction && !this.hasLeft) {
+      void lookUpSeeds(this.seedFunction, (seeds, error) => this.engine.setSeeds(seeds, error));
+    }
   }
 
   /** @internal Adds addresses at which to look for other servers. They replace those of the last call with the same `source`. */

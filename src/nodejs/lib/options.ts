@@ -1,6 +1,7 @@
 // The settings of a server, and what is wrong with them.
 
 import { getNative } from "./native";
+import type { SeedFunction } from "./seeds";
 
 /** The settings of a server. What is not set comes from the environment variable beside it; what is set replaces the variable. */
 export interface RoomcastOptions {
@@ -27,9 +28,11 @@ export interface RoomcastOptions {
   advertise?: string | undefined;
   /**
    * Where to look for other servers, each as `host:port` or `host:first-last`. Names are looked up again and again. `ROOMCAST_SEEDS`
+   *
+   * A function is called again and again, too. With one, wait for `node.ready()` before the server takes clients.
    * @default []
    */
-  seeds?: string[] | undefined;
+  seeds?: string[] | SeedFunction | undefined;
   /** The secret that all servers of the cluster share; `openssl rand -hex 32` makes one. `ROOMCAST_SECRET` */
   secret?: string | undefined;
   /**
@@ -119,6 +122,7 @@ const WHOLE: Kind = ["a whole number that is not negative", (value) => NUMBER[1]
 const BYTES: Kind = [WHOLE[0], WHOLE[1], (text) => getNative().readBytes(text)];
 const DATA: Kind = ["a whole number from 0 to 16384", (value) => WHOLE[1](value) && value <= 16384, BYTES[2]];
 const FUNCTION: Kind = ["a function", (value) => typeof value === "function"];
+const SEEDS: Kind = [`${TEXTS[0]}, or a function that returns one`, (value) => TEXTS[1](value) || FUNCTION[1](value), TEXTS[2]];
 const BOOLEAN: Kind = ["a boolean", (value) => typeof value === "boolean", readJson];
 
 const OPTIONS: Record<keyof RoomcastOptions, Kind> = {
@@ -126,7 +130,7 @@ const OPTIONS: Record<keyof RoomcastOptions, Kind> = {
   id: TEXT,
   listen: TEXT,
   advertise: TEXT,
-  seeds: TEXTS,
+  seeds: SEEDS,
   secret: TEXT,
   alsoAccept: TEXTS,
   memoryBytes: BYTES,
