@@ -4,7 +4,7 @@
 #   printf '%s\n' node_modules .git '*.env' >> .dockerignore
 #   docker build -t my-server .
 # `npm ci` sees only the package, so roomcast has to come from npm or from a git URL, not from a folder or file elsewhere.
-# Without Rust on your machine, `npm install --package-lock-only socket.io "git+<URL of roomcast>"` writes what the build needs.
+# Without Rust on your machine, add `--package-lock-only` to the `npm install` of roomcast's README: that writes what the build needs.
 
 # Both stages use the same Debian, because the addon uses its C library.
 FROM node:24-trixie AS build
@@ -15,7 +15,8 @@ ENV CARGO_HOME=/usr/local/cargo RUSTUP_HOME=/usr/local/rustup PATH=/usr/local/ca
 WORKDIR /app
 # Without the rest of the package, so that only other dependencies are a reason to install them anew.
 COPY package.json package-lock.json ./
-RUN npm ci --omit=dev
+# npm 12 needs the flag for a git URL. The lock file fixes every source, so `all` admits nothing new; `root` fails in npm 11.9 to 11.12.
+RUN npm ci --omit=dev --allow-git=all
 
 FROM node:24-trixie-slim
 ENV NODE_ENV=production
