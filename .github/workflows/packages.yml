@@ -1,5 +1,5 @@
 # Builds the npm packages for all platforms, and tries each on a machine of its kind. Somebody starts it by hand, and says whether it
-# publishes them. That needs the secret NPM_TOKEN in the environment `npm`.
+# publishes them. npm trusts this file name and the environment `npm` instead of a token: `docs/CONTRIBUTING.md` has the setup.
 name: packages
 
 on:
@@ -21,8 +21,8 @@ jobs:
   linux:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
+      - uses: actions/checkout@v7
+      - uses: actions/setup-node@v7
         with:
           node-version: 22
       - name: Install what builds for other platforms
@@ -37,7 +37,7 @@ jobs:
         working-directory: src/nodejs
       # Links, for trying the folders as they are.
       - run: rm -r target/packages/roomcast/node_modules
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages-linux
           path: target/packages
@@ -52,8 +52,8 @@ jobs:
       # Otherwise the addon asks for the version of macOS that builds it.
       MACOSX_DEPLOYMENT_TARGET: "11.0"
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
+      - uses: actions/checkout@v7
+      - uses: actions/setup-node@v7
         with:
           node-version: 22
       - run: npm ci
@@ -61,7 +61,7 @@ jobs:
       - run: npm run build && npm run addon published && node pack.mjs ../../target/packages
         working-directory: src/nodejs
       # Without the package `roomcast`, which comes from Linux: the lines of its files may end in another way on Windows.
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages-${{ matrix.runner }}
           path: target/packages/roomcast-*
@@ -84,11 +84,11 @@ jobs:
           - runner: windows-2025
     runs-on: ${{ matrix.runner }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
+      - uses: actions/checkout@v7
+      - uses: actions/setup-node@v7
         with:
           node-version: 22
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           path: target/packages
           merge-multiple: true
@@ -109,22 +109,23 @@ jobs:
     if: inputs.publish
     runs-on: ubuntu-24.04
     environment: npm
+    permissions:
+      id-token: write
     steps:
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v7
         with:
-          node-version: 22
+          # Trusted publishing needs npm 11.5.1, and Node.js 22 comes with npm 10.
+          node-version: 24
           registry-url: https://registry.npmjs.org
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           path: packages
           merge-multiple: true
       # The addons first: nobody gets `roomcast` without them. What an earlier try has published stays.
       - run: |
           for folder in packages/roomcast-* packages/roomcast; do
-            package=$(cd "$folder" && npm pkg get name version | jq -r '"\(.name)@\(.version)"')
+            package=$(jq -r '"\(.name)@\(.version)"' "$folder/package.json")
             if [ -z "$(npm view "$package" version 2>/dev/null)" ]; then
               npm publish --access public "./$folder"
             fi
           done
-        env:
-          NODE_AUTH_TOKEN: ${{ secrets.NPM_TOKEN }}

@@ -16,12 +16,17 @@ const here = fileURLToPath(new URL(".", import.meta.url));
 const folder = resolve(process.argv[2]);
 const platforms = process.argv.slice(3);
 const { devDependencies: _, scripts: __, ...common } = JSON.parse(readFileSync(join(here, "package.json"), "utf8"));
-const { version, license } = common;
+// Trusted publishing needs the repository of the workflow in every manifest.
+const { GITHUB_SERVER_URL, GITHUB_REPOSITORY } = process.env;
+if (GITHUB_SERVER_URL && GITHUB_REPOSITORY) {
+  common.repository = { type: "git", url: `git+${GITHUB_SERVER_URL}/${GITHUB_REPOSITORY}.git`, directory: "src/nodejs" };
+}
+const { version, license, repository } = common;
 
 function write(name, manifest) {
   const to = join(folder, name);
   mkdirSync(to, { recursive: true });
-  writeFileSync(join(to, "package.json"), `${JSON.stringify({ name, version, license, ...manifest }, null, 2)}\n`);
+  writeFileSync(join(to, "package.json"), `${JSON.stringify({ name, version, license, repository, ...manifest }, null, 2)}\n`);
   copyFileSync(join(here, "../../LICENSE"), join(to, "LICENSE"));
   return to;
 }

@@ -72,7 +72,11 @@ function files(file) {
 test("the packages to publish have the files that they need, and work where they are installed", { timeout: 250_000 }, async (t) => {
   const published = resolve(PACKAGES ?? join(project, "published"));
   if (!PACKAGES) {
+    Object.assign(process.env, { GITHUB_SERVER_URL: "https://git.example", GITHUB_REPOSITORY: "owner/name" });
     run(process.execPath, [join(PACKAGE, "pack.mjs"), published]);
+    for (const name of readdirSync(published)) {
+      assert.equal(readJson(join(published, name, "package.json")).repository.url, "git+https://git.example/owner/name.git", name);
+    }
   }
   const [main, addon] = ["roomcast", `roomcast-${platform}`].map((name) => join(published, name));
   const packed = pack(main, project);

@@ -30,7 +30,8 @@ export function install(project, ...paths) {
 
 /** Packs a folder as it is, without its scripts: they would build the addon. Returns the path of the file. */
 export function pack(folder, to) {
-  const [{ filename }] = JSON.parse(run("npm", ["pack", "--ignore-scripts", "--json", "--pack-destination", to], folder));
+  // npm 12 prints an object, and older versions an array.
+  const [{ filename }] = Object.values(JSON.parse(run("npm", ["pack", "--ignore-scripts", "--json", "--pack-destination", to], folder)));
   return join(to, filename);
 }
 
