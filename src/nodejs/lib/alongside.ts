@@ -3,11 +3,12 @@
 import { createHash } from "node:crypto";
 import type { BroadcastOptions } from "socket.io-adapter";
 import { LONGEST_MS, RoomcastAdapter } from "./adapter";
+import { Channels } from "./alongside/channels";
 import { callUser } from "./node";
 import { OldCluster } from "./old-cluster";
 import { OLD } from "./recovery/log";
 import { Coverage } from "./replay/coverage";
-import { nameOf } from "./rooms";
+import { hasTwin, nameOf } from "./rooms";
 import { GRACE_MS } from "./serving";
 
 /** How often to look at the old cluster, in milliseconds: at first after this time, and then ever more seldom. */
@@ -17,15 +18,12 @@ const LOOK_MS = 10_000;
 const PERIOD_MS = 10_000;
 /** More than the messages that can arrive in this time. */
 const MOST_IN_PERIOD = 1e6;
-/** The length of the id of a socket. */
-const ID_LENGTH = 20;
 
 export class AlongsideAdapter extends RoomcastAdapter {
   private old!: OldCluster;
   private looking: NodeJS.Timeout | undefined;
   private readonly names = new Names();
-  /** Set with `keepMissed`, if this adapter does not hear all rooms all the time. */
-  private coverage: Coverage | undefined;
+  private channels!: Channels;
 
   /** Joins the other cluster. */
   join(createAdapter: (nsp: any) => any): void {
@@ -51,12 +49,8 @@ export class AlongsideAdapter extends RoomcastAdapter {
     );
     const isDynamic = nsp.name !== "/" && nsp.server.parentNsps.size > 0;
     const isSharded = this.old.member.listenerCount("create-room") > 0;
-    if (node.options.keepMissed && (isDynamic || isSharded)) {
-      this.coverage = new Coverage(
-        (room) => this.markUnkept([room]),
-        (room) => this.old.member.emit("delete-room", room),
-      );
-    }
+    const needsCoverage = node.options.keepMissed && (isDynamic || isSharded);
+    this.channels = new Channels(this.old.member, (unsubscribe) => (needsCoverage ? new Coverage((room) => this.markUnkept([room]), unsubscribe) : undefined));
     if (isDynamic) {
       this.markUnkept([]);
     }
@@ -131,49 +125,31 @@ export class AlongsideAdapter extends RoomcastAdapter {
     clearTimeout(this.looking);
     this.looking = undefined;
     await super.end();
-    this.coverage?.close();
+    this.channels.close();
     await this.old.member.close();
   }
 
-  /** With sharded Redis, each room has a channel: as long as clients are there, or may come back. */
   override emit(event: string | symbol, ...args: any[]): boolean {
+    const [room] = args;
     if (event === "create-room") {
-      this.subscribe(args[0]);
+      this.channels.open(room);
     } else if (event !== "delete-room") {
       this.old?.member.emit(event, ...args);
-    } else if (!this.recovery?.sessions.holds(args[0])) {
-      this.unsubscribe(args[0]);
+    } else if (!hasTwin(this.rooms, room) && !this.recovery?.sessions.holds(nameOf(room))) {
+      this.channels.release(nameOf(room));
     }
     return super.emit(event, ...args);
   }
 
   override hold(room: string): void {
     super.hold(room);
-    // The room of a socket has none.
-    if (room.length !== ID_LENGTH) {
-      this.subscribe(room);
-    }
+    this.channels.hold(room);
   }
 
   override release(room: string): void {
     super.release(room);
-    if (room.length !== ID_LENGTH && !this.rooms.has(room)) {
-      this.unsubscribe(room);
-    }
-  }
-
-  private subscribe(room: string): void {
-    if (!this.sids.has(room)) {
-      this.coverage?.add(room);
-    }
-    this.old?.member.emit("create-room", room);
-  }
-
-  private unsubscribe(room: string): void {
-    if (this.coverage && !this.isClosed && !this.sids.has(room)) {
-      this.coverage.release(room);
-    } else {
-      this.old?.member.emit("delete-room", room);
+    if (!this.digests.has(room) && !this.rooms.has(room) && !hasTwin(this.rooms, room)) {
+      this.channels.release(room);
     }
   }
 

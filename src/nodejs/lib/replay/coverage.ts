@@ -7,16 +7,16 @@ const LINGER_MS = 60_000;
 
 export class Coverage {
   /** The covered rooms. Those without members have the timer that ends their coverage. */
-  private readonly rooms = new Map<unknown, NodeJS.Timeout | undefined>();
+  private readonly rooms = new Map<string, NodeJS.Timeout | undefined>();
 
   constructor(
     /** Records that unkept messages may have been sent to a room until now. */
-    private readonly markUnkept: (room: unknown) => void,
-    private readonly unsubscribe: (room: unknown) => void,
+    private readonly markUnkept: (room: string) => void,
+    private readonly unsubscribe: (room: string) => void,
   ) {}
 
   /** A room gets a member. Every returning client is such a member, so no replay is judged without this mark. */
-  add(room: unknown): void {
+  add(room: string): void {
     if (!this.rooms.has(room)) {
       this.markUnkept(room);
     }
@@ -25,7 +25,7 @@ export class Coverage {
   }
 
   /** A room has lost its last member, who may come back. */
-  release(room: unknown): void {
+  release(room: string): void {
     clearTimeout(this.rooms.get(room));
     this.rooms.set(room, setTimeout(() => this.remove(room), LINGER_MS).unref());
   }
@@ -35,7 +35,7 @@ export class Coverage {
     this.rooms.forEach((timer, room) => timer && this.remove(room));
   }
 
-  private remove(room: unknown): void {
+  private remove(room: string): void {
     clearTimeout(this.rooms.get(room));
     this.rooms.delete(room);
     this.unsubscribe(room);

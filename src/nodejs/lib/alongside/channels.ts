@@ -1,0 +1,89 @@
+// The room subscriptions of a server with `alongside`. With sharded Redis, a room has a channel. The official adapter subscribes to it while the
+// room has members. Here the subscription also lasts while a client may come back to the room.
+
+import type { Coverage } from "../replay/coverage";
+import { nameOf } from "../rooms";
+
+/** The length of a socket id. In the mode `dynamic`, nothing is published on the channel of a room whose name has this length. */
+const ID_LENGTH = 20;
+
+export class Channels {
+  /** The rooms that the official adapter has subscribed to, by their names in the cluster. */
+  private readonly subscribed = new Map<string, unknown>();
+  /** The open rooms that `coverage` knows. It ends their subscriptions. */
+  private readonly covered = new Set<string>();
+  private readonly coverage: Coverage | undefined;
+  private isClosed = false;
+
+  constructor(
+    /** The official adapter. */
+    private readonly member: any,
+    createCoverage: (unsubscribe: (name: string) => void) => Coverage | undefined,
+  ) {
+    this.coverage = createCoverage((name) => this.unsubscribe(name));
+  }
+
+  /** A room has its first member. */
+  open(room: unknown): void {
+    this.add(room, this.member.sids.has(room));
+  }
+
+  /** A room is kept for a client that may come back. Its socket has gone, so only the length tells a socket id from another room. */
+  hold(name: string): void {
+    this.add(name, name.length === ID_LENGTH);
+  }
+
+  /** A room has no members, and is not kept for any client. */
+  release(name: string): void {
+    if (this.covered.delete(name)) {
+      this.coverage!.release(name);
+    } else {
+      this.unsubscribe(name);
+    }
+  }
+
+  /** Ends all subscriptions. Later calls do nothing, because a new adapter of the namespace may use the same channels. */
+  close(): void {
+    this.isClosed = true;
+    this.covered.clear();
+    this.coverage?.close();
+    this.subscribed.forEach((_, name) => this.unsubscribe(name));
+  }
+
+  private add(room: unknown, isPrivate: boolean): void {
+    if (this.isClosed) {
+      return;
+    }
+    const name = nameOf(room);
+    if (this.coverage && !isPrivate) {
+      this.covered.add(name);
+      this.coverage.add(name);
+    }
+    const hasChannel = !isPrivate || this.member.opts?.subscriptionMode === "dynamic-private";
+    if (hasChannel && !this.subscribed.has(name)) {
+      this.subscribed.set(name, room);
+      this.tell("create-room", room);
+    }
+  }
+
+  private unsubscribe(name: string): void {
+    const room = this.subscribed.get(name);
+    if (this.subscribed.delete(name)) {
+      this.tell("delete-room", room);
+    }
+  }
+
+  /** The official adapter skips the rooms of connected sockets. It sees no sockets here, so that both events of a room have the same effect. */
+  private tell(event: "create-room" | "delete-room", room: unknown): void {
+    const { member } = this;
+    const { sids } = member;
+    member.sids = NO_SOCKETS;
+    try {
+      member.emit(event, room);
+    } finally {
+      member.sids = sids;
+    }
+  }
+}
+
+const NO_SOCKETS: ReadonlyMap<string, Set<string>> = new Map();

@@ -1,0 +1,65 @@
+// With sharded Redis, a server with `alongside` subscribes to a room for as long as a client is there or may come back.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { test } from "node:test";
+import { createShardedAdapter } from "@socket.io/redis-adapter";
+import { Server } from "socket.io";
+import { alongside, createAdapter } from "../dist/index.js";
+import { SECRET, startClient, until } from "./cluster.mjs";
+import { closing, node, redis } from "./old-adapters.mjs";
+
+const OPTIONS = { skip: !redis && "redis-server", timeout: 250_000 };
+const ROOMS = ["lobby", "x".repeat(20), 7, "half \ud800"];
+
+/** A server whose clients join `ROOMS`. `channels` returns the rooms of the namespace `/chat` that it has subscribed to. */
+async function start(subscriptionMode, { keepMissed = false, maxDisconnectionDuration }) {
+  const [pub, sub] = [await node(), await node()];
+  const own = createAdapter({ listen: "127.0.0.1:0", secret: SECRET, keepMissed });
+  const http = createServer();
+  const io = new Server(http, {
+    adapter: alongside(own, createShardedAdapter(pub, sub, { subscriptionMode })),
+    connectionStateRecovery: { maxDisconnectionDuration },
+  });
+  closing.push(() => io.close());
+  const { adapter } = io.of("/chat").on("connection", (socket) => socket.join(ROOMS));
+  await once(http.listen(0, "127.0.0.1"), "listening");
+  const channels = async () => {
+    // Redis has then processed all earlier commands of the subscriber.
+    await sub.ping();
+    const names = await pub.sendCommand(["PUBSUB", "SHARDCHANNELS", "socket.io#/chat#*#"]);
+    return names.map((name) => name.split("#")[2]).filter((room) => room !== adapter.old.member.uid).sort();
+  };
+  return { io, adapter, channels, url: `http://127.0.0.1:${http.address().port}` };
+}
+
+/** Connects a client and cuts its connection. Returns the id of its socket. */
+async function visit(server) {
+  const { client, socket } = await startClient(server, "/chat");
+  client.io.engine.close();
+  await once(socket, "disconnect");
+  return socket.id;
+}
+
+for (const mode of ["dynamic", "dynamic-private"]) {
+  test(`${mode}: channels end when the session of their client expires`, OPTIONS, async () => {
+    const server = await start(mode, { maxDisconnectionDuration: 1 });
+    await visit(server);
+    await until("no channel is left", async () => {
+      server.adapter.recovery.sessions.forget();
+      return (await server.channels()).length === 0;
+    });
+  });
+
+  for (const keepMissed of [false, true]) {
+    test(`${mode}${keepMissed ? ", with keepMissed" : ""}: channels stay while a client may come back, and end with the namespace`, OPTIONS, async () => {
+      const server = await start(mode, { keepMissed, maxDisconnectionDuration: 3_600_000 });
+      const id = await visit(server);
+      const expected = [...ROOMS.map((room) => Buffer.from(String(room)).toString()), ...(mode === "dynamic-private" ? [id] : [])];
+      assert.deepEqual(await server.channels(), expected.sort());
+      await server.adapter.close();
+      assert.deepEqual(await server.channels(), []);
+    });
+  }
+}

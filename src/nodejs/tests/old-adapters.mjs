@@ -1,0 +1,72 @@
+// The official adapters for the tests of `alongside`, and their Redis server.
+
+import { once } from "node:events";
+import { after, afterEach } from "node:test";
+import { createAdapter as worker } from "@socket.io/cluster-adapter";
+import { createAdapter as classic, createShardedAdapter as sharded } from "@socket.io/redis-adapter";
+import { createAdapter as streams } from "@socket.io/redis-streams-adapter";
+import Redis from "ioredis";
+import { createClient } from "redis";
+import { startRedis } from "./redis.mjs";
+
+export const redis = await startRedis();
+/** Cleanup functions, called in reverse order after each test. */
+export const closing = [];
+after(() => redis?.kill());
+afterEach(async () => {
+  for (const close of closing.splice(0).reverse()) {
+    await close();
+  }
+});
+
+/** A connected client of the package `redis`. */
+export async function node() {
+  const client = createClient({ url: `redis://127.0.0.1:${redis.port}` });
+  client.on("error", () => {});
+  await client.connect();
+  closing.push(() => client.close());
+  return client;
+}
+
+async function io() {
+  const client = new Redis(redis.port);
+  closing.push(() => client.disconnect());
+  await once(client, "ready");
+  return client;
+}
+
+/** For each official adapter, a function that returns the second argument of `alongside`. */
+export const KINDS = {
+  "@socket.io/redis-adapter": async () => classic(await node(), await node()),
+  "@socket.io/redis-adapter with ioredis": async () => classic(await io(), await io(), { publishOnSpecificResponseChannel: true }),
+  "@socket.io/redis-adapter, sharded": async () => sharded(await node(), await node()),
+  "@socket.io/redis-streams-adapter": async () => streams(await node()),
+  "@socket.io/cluster-adapter": () => {
+    // All workers are in this process, and so is the primary process, which tells each what the others say.
+    process.setMaxListeners(Infinity);
+    closing.push(() => process.removeAllListeners("message"));
+    process.send = (message) => void setImmediate((copy) => process.emit("message", copy), structuredClone(message));
+    return worker();
+  },
+};
+// The recipe `alongside` of the justfile sets these.
+const { POSTGRES, MONGO } = process.env;
+if (POSTGRES) {
+  const { createAdapter } = await import("@socket.io/postgres-adapter");
+  const { default: pg } = await import("pg");
+  KINDS["@socket.io/postgres-adapter"] = async () => {
+    const pool = new pg.Pool({ connectionString: POSTGRES });
+    closing.push(() => pool.end());
+    await pool.query("CREATE TABLE IF NOT EXISTS socket_io_attachments (id bigserial UNIQUE, created_at timestamptz DEFAULT now(), payload bytea)");
+    return createAdapter(pool);
+  };
+}
+if (MONGO) {
+  const { createAdapter } = await import("@socket.io/mongo-adapter");
+  const { MongoClient } = await import("mongodb");
+  KINDS["@socket.io/mongo-adapter"] = async () => {
+    const client = await MongoClient.connect(MONGO);
+    closing.push(() => client.close());
+    return createAdapter(client.db("roomcast").collection("events"));
+  };
+}
