@@ -199,7 +199,7 @@ export class RoomcastAdapter extends ServingAdapter {
     return Promise.resolve(counted ?? this.native?.servers() ?? 1);
   }
 
-  override broadcast(packet: any, opts: BroadcastOptions): void {
+  override broadcast(packet: any, opts: BroadcastOptions, onOffset?: (offset: string | undefined) => void): void {
     checkName(packet.data[0]);
     const { data, id } = packet;
     // Socket.IO asks only a socket of this server for an acknowledgement in this way. Such a message is never sent again.
@@ -221,6 +221,7 @@ export class RoomcastAdapter extends ServingAdapter {
     const message = recovery && { payload: this.replay.toRecoveryLog(event), rooms: to.rooms, except: to.except, isLocal: !goesOut, isOwn: true };
     const offset = message ? recovery.keep(message) : isKept && this.node.isEmitter ? this.node.nextOffset() : undefined;
     event.trailer = offset ?? end;
+    onOffset?.(offset);
     if (goesOut) {
       // Before the delivery here, in which a listener may emit the next message.
       const { kind, flags, rooms, except, attachments } = to;
@@ -407,14 +408,14 @@ export class RoomcastAdapter extends ServingAdapter {
     return rooms;
   }
 
-  override serverSideEmit(packet: any[]): void {
+  override serverSideEmit(packet: any[], except?: Set<string>): void {
     const [event, ...args] = packet;
     const ack = typeof args.at(-1) === "function" ? args.pop() : undefined;
     // Handlers of Rust servers take one value.
     const names = args.length === 1 ? [String(event)] : [String(event), String(args.length)];
     const data = args.length === 1 ? args[0] : args.length ? args : null;
     const payload = { body: Buffer.from(toJson(data)), attachments: [] };
-    const opts = { rooms: new Set<string>() };
+    const opts = { rooms: new Set<string>(), except };
     if (!ack) {
       return this.command("ServerEvent", opts, names, payload)();
     }
@@ -552,7 +553,7 @@ function namesOf(rooms: Iterable<unknown> | undefined): string[] {
   return names;
 }
 
-function timedOut(got: number, expected: number, missing: string[]): Error {
+export function timedOut(got: number, expected: number, missing: string[]): Error {
   const error = new Error(`timeout reached: only ${got} responses received out of ${expected}`);
   return Object.assign(error, { missing });
 }

@@ -4,12 +4,14 @@ import { createHash } from "node:crypto";
 import type { BroadcastOptions } from "socket.io-adapter";
 import { LONGEST_MS, RoomcastAdapter } from "./adapter";
 import { Channels } from "./alongside/channels";
-import { callUser } from "./node";
-import { OldCluster } from "./old-cluster";
+import { type Lane, Cutovers, findStamp } from "./alongside/cutover";
+import { type RoomcastResult, combinedError } from "./alongside/timeouts";
+import { type Selected, callUser } from "./node";
+import { OldCluster, type OldResult } from "./old-cluster";
 import { OLD } from "./recovery/log";
 import { Coverage } from "./replay/coverage";
 import { hasTwin, nameOf } from "./rooms";
-import { GRACE_MS } from "./serving";
+import { GRACE_MS, type IncomingRequest, RECOVERY } from "./serving";
 
 /** How often to look at the old cluster, in milliseconds: at first after this time, and then ever more seldom. */
 const FIRST_LOOK_MS = 10;
@@ -18,19 +20,28 @@ const LOOK_MS = 10_000;
 const PERIOD_MS = 10_000;
 /** More than the messages that can arrive in this time. */
 const MOST_IN_PERIOD = 1e6;
+/** The name of a server event without a listener, and of a room without members. */
+const PROBE = `${RECOVERY}probe`;
 
 export class AlongsideAdapter extends RoomcastAdapter {
   private old!: OldCluster;
   private looking: NodeJS.Timeout | undefined;
   private readonly names = new Names();
   private channels!: Channels;
+  /** Shared by all namespaces of the Socket.IO server, so that a namespace that opens later needs no cutover of its own. */
+  private cutovers!: Cutovers;
+  private nextProbe: NodeJS.Immediate | undefined;
 
   /** Joins the other cluster. */
   join(createAdapter: (nsp: any) => any): void {
     const { nsp, rooms, sids, node } = this;
+    const main: AlongsideAdapter | undefined = nsp.name === "/" ? undefined : nsp.server.sockets.adapter;
+    // Half of the timeout, so that a request that has waited is still answered in time.
+    this.cutovers = main?.cutovers ?? new Cutovers(Math.min(this.requestsTimeout / 2, LONGEST_MS), () => this.probeSoon());
     this.old = new OldCluster(
       {
         nsp,
+        name: node.id,
         rooms,
         sids,
         wants: (room) => node.options.keepMissed || rooms.has(room) || rooms.has(+room as any) || !!this.recovery?.sessions.holds(room),
@@ -41,6 +52,8 @@ export class AlongsideAdapter extends RoomcastAdapter {
             node.dropped(error);
           }
         },
+        route: (stamp, handle) => this.cutovers.fromOld(stamp, handle),
+        inTime: (answer, opts) => this.inTime(answer, opts),
         address: () => node.address,
         sizeOf: (value) => this.packets.encode([value]).body.length,
         fail: (error) => node.warnings.warn("old", `messages from and to the old cluster may be missing: ${error instanceof Error ? error.message : String(error)}`),
@@ -55,11 +68,12 @@ export class AlongsideAdapter extends RoomcastAdapter {
       this.markUnkept([]);
     }
     if (nsp.name === "/") {
+      this.probeIfLinked();
       this.look();
     }
   }
 
-  /** Delivers a message of an old server to the clients here. */
+  /** Delivers a message from the old cluster to the clients here. */
   private hear(packet: any, opts: BroadcastOptions): void {
     if (!opts.flags?.volatile) {
       this.markUnkept(opts.rooms);
@@ -70,10 +84,80 @@ export class AlongsideAdapter extends RoomcastAdapter {
     const payload = this.packets.encode(packet.data);
     const [rooms, except] = [Array.from(opts.rooms, nameOf), Array.from(opts.except!, nameOf)];
     const { recovery } = this;
-    const name = this.names.next(payload.body, rooms, except, (offset) => recovery.log.has(offset));
+    // A new server sends the offset that the message has on roomcast.
+    const given = findStamp(except) && except.at(-1)!.startsWith(RECOVERY) ? except.pop()!.slice(RECOVERY.length) : undefined;
+    const name = given ?? this.names.next(payload.body, rooms, except, (offset) => recovery.log.has(offset));
     const offset = recovery.keep({ payload: this.replay.toRecoveryLog({ payload, data: packet.data }), rooms, except }, name);
     recovery.sessions.whoHas(offset).forEach((id) => opts.except!.add(id));
     this.replay.broadcast({ payload, data: packet.data, trailer: offset }, opts);
+  }
+
+  override deliver(head: Selected, body: Buffer, beforeUs: number, replayOffset?: string, held?: string[] | true): void {
+    const stamp = findStamp(head.except);
+    const deliver = (body: Buffer) => super.deliver(head, body, beforeUs, replayOffset, held);
+    if (!stamp) {
+      return deliver(body);
+    }
+    const deliverLate = (body: Buffer) => {
+      // The position of a page that has disconnected meanwhile may be past this message.
+      this.markUnkept(head.rooms);
+      deliver(body);
+    };
+    this.cutovers.fromRoomcast(stamp, {
+      bytes: body.length,
+      provesLink: false,
+      take: () => deliver(body),
+      skip: () => {},
+      defer: () => this.defer(body, deliverLate),
+    });
+  }
+
+  override serve(head: any, body: Buffer): void {
+    const stamp = findStamp((head as Partial<IncomingRequest>).request?.to.except);
+    if (!stamp) {
+      return super.serve(head, body);
+    }
+    this.cutovers.fromRoomcast(stamp, {
+      bytes: body.length,
+      provesLink: true,
+      take: () => super.serve(head, body),
+      skip: () => this.finish(head),
+      defer: () => this.defer(body, (body) => super.serve(head, body)),
+    });
+  }
+
+  /** Returns a function that handles a record later. It has a copy of the body, whose memory is used again. */
+  private defer(body: Buffer, handle: (body: Buffer) => void): () => void {
+    const copy = Buffer.from(body);
+    return () => {
+      if (!this.isClosed) {
+        this.node.incoming.takeDeferred(() => handle(copy));
+      }
+    };
+  }
+
+  /** The options of a message that goes through both clusters. */
+  private stamped(opts: any, lane: Lane): any {
+    return { ...opts, except: new Set(opts.except).add(this.cutovers.nextStamp(lane)) };
+  }
+
+  /** Sends a message without an effect through both clusters, so that receivers finish their cutover also while this server emits nothing. */
+  private probeIfLinked(): void {
+    if (!this.isClosed && !this.node.hasLeft && this.others() > 0) {
+      const opts = this.stamped({ rooms: new Set([PROBE]), flags: {} }, 0);
+      super.serverSideEmit([PROBE, {}], opts.except);
+      this.old.send("delSockets", opts, []);
+    }
+  }
+
+  private probeSoon(): void {
+    clearImmediate(this.nextProbe);
+    this.nextProbe = setImmediate(() => this.probeIfLinked()).unref();
+  }
+
+  /** The number of other servers that have this namespace on roomcast. */
+  private others(): number {
+    return (this.native?.servers() ?? 1) - 1;
   }
 
   /** Makes replays of these rooms incomplete if their gap includes this moment. No rooms stand for a broadcast to everybody. */
@@ -96,8 +180,9 @@ export class AlongsideAdapter extends RoomcastAdapter {
         return;
       }
       if (seen) {
-        this.node.lookAt("alongside", seen.joined);
+        this.node.lookAt("alongside", seen.joined.map(({ address }) => address));
       }
+      this.probeIfLinked();
       const news = seen && newsOf(seen.old, seen.joined.length, linked);
       times = news === before ? times + 1 : 1;
       if (news && times === 2) {
@@ -154,10 +239,13 @@ export class AlongsideAdapter extends RoomcastAdapter {
   }
 
   override broadcast(packet: any, opts: any): void {
-    super.broadcast(packet, opts);
-    if (!opts.flags?.local && packet.id === undefined && !this.isOwn(opts)) {
-      this.old.send("broadcast", packet, opts);
+    if (opts.flags?.local || packet.id !== undefined || this.isOwn(opts)) {
+      return super.broadcast(packet, opts);
     }
+    const stamped = this.stamped(opts, 0);
+    const except = new Set(stamped.except);
+    super.broadcast(packet, stamped, (offset) => offset && except.add(RECOVERY + offset));
+    this.old.send("broadcast", packet, { ...opts, except });
   }
 
   override broadcastWithAck(packet: any, opts: any, count: (clients: number) => void, ack: (...args: any[]) => void): void {
@@ -176,102 +264,120 @@ export class AlongsideAdapter extends RoomcastAdapter {
         countOld(oldClients);
       }
     };
-    super.broadcastWithAck(packet, opts, count, answered(0));
+    const stamped = this.stamped(opts, this.old.requestLane);
+    super.broadcastWithAck(packet, stamped, count, answered(0));
     this.expectCounts(this.counted! + 1);
-    this.old.broadcastWithAck(packet, opts, (clients) => countOld(clients), answered(1));
+    this.old.broadcastWithAck(packet, stamped, (clients) => countOld(clients), answered(1));
   }
 
   override addSockets(opts: any, rooms: string[]): void {
-    super.addSockets(opts, rooms);
-    this.tell("addSockets", opts, rooms);
+    this.commandBoth("addSockets", opts, rooms, (opts) => super.addSockets(opts, rooms));
   }
 
   override delSockets(opts: any, rooms: string[]): void {
-    super.delSockets(opts, rooms);
-    this.tell("delSockets", opts, rooms);
+    this.commandBoth("delSockets", opts, rooms, (opts) => super.delSockets(opts, rooms));
   }
 
   override disconnectSockets(opts: any, close: boolean): void {
-    super.disconnectSockets(opts, close);
-    this.tell("disconnectSockets", opts, close);
+    this.commandBoth("disconnectSockets", opts, close, (opts) => super.disconnectSockets(opts, close));
   }
 
-  private tell(method: "addSockets" | "delSockets" | "disconnectSockets", opts: any, value: unknown): void {
-    if (!opts.flags?.local) {
-      this.old.send(method, opts, value);
+  private commandBoth(method: "addSockets" | "delSockets" | "disconnectSockets", opts: any, value: unknown, onRoomcast: (opts: any) => void): void {
+    if (opts.flags?.local) {
+      return onRoomcast(opts);
     }
+    const stamped = this.stamped(opts, 0);
+    onRoomcast(stamped);
+    this.old.send(method, stamped, value);
   }
 
   override async fetchSockets(opts: any): Promise<any[]> {
     if (opts.flags?.local || this.listed) {
       return super.fetchSockets(opts);
     }
-    const answers = await Promise.allSettled([super.fetchSockets(opts), this.oldSockets(opts)]);
-    const sockets = answers.flatMap((answer) => (answer.status === "fulfilled" ? answer.value : []));
-    const errors = answers.flatMap((answer) => (answer.status === "rejected" ? answer.reason : []));
-    if (errors.length > 0) {
-      throw Object.assign(errors[0], { sockets: [...(errors[0].sockets ?? []), ...(await this.shown(sockets))] });
+    const { value, roomcastError, oldSockets, error } = await this.gatherBoth(opts, (opts) => super.fetchSockets(opts));
+    const sockets = [...(value ?? []), ...oldSockets];
+    if (error) {
+      throw Object.assign(error, { sockets: [...(roomcastError?.sockets ?? []), ...(await this.shown(sockets))] });
     }
     return sockets;
   }
 
-  /** The sockets on old servers. */
-  private async oldSockets(opts: any): Promise<any[]> {
-    try {
-      return await this.inTime(this.old.ghost.fetchSockets(opts), opts);
-    } catch (error: any) {
-      if (this.node.options.partialSockets) {
-        return [];
-      }
-      throw Object.assign(error, { missing: [] });
-    }
-  }
-
   override async countSockets(opts: any): Promise<number> {
-    const count = await super.countSockets(opts);
-    try {
-      return opts.flags?.local ? count : count + (await this.oldSockets(opts)).length;
-    } catch (error: any) {
+    if (opts.flags?.local) {
+      return super.countSockets(opts);
+    }
+    const { value, roomcastError, oldSockets, error } = await this.gatherBoth(opts, (opts) => super.countSockets(opts));
+    const count = (value ?? roomcastError.count ?? 0) + oldSockets.length;
+    if (error) {
       throw Object.assign(error, { count });
     }
+    return count;
   }
 
   override async allRooms(): Promise<Set<string>> {
-    const [rooms, sockets] = await Promise.all([super.allRooms(), this.oldSockets({ rooms: new Set(), except: new Set(), flags: {} })]);
-    return new Set([...rooms, ...sockets.flatMap(({ rooms }) => rooms)]);
+    // The request over roomcast has no stamp. A server may answer in both clusters, which does not change a set.
+    const { value, oldSockets, error } = await this.gatherBoth({ rooms: new Set(), flags: {} }, () => super.allRooms());
+    if (error) {
+      throw error;
+    }
+    return new Set([...value!, ...oldSockets.flatMap(({ rooms }) => rooms)]);
+  }
+
+  /** Asks both clusters about sockets. `value` and `roomcastError` are the outcome of `onRoomcast`, and `error` is that of the whole request. */
+  private async gatherBoth<T>(opts: any, onRoomcast: (opts: any) => Promise<T>): Promise<Gathered<T>> {
+    const stamped = this.stamped(opts, this.old.requestLane);
+    const others = this.others();
+    const here: Promise<{ value?: T; roomcastError?: any }> = onRoomcast(stamped).then(
+      (value) => ({ value }),
+      (roomcastError) => ({ roomcastError }),
+    );
+    const [{ value, roomcastError }, old] = await Promise.all([here, this.old.fetchSockets(stamped)]);
+    const error = this.node.options.partialSockets ? roomcastError : combinedError({ error: roomcastError, others }, old);
+    return { value, roomcastError, oldSockets: old.answers, error };
   }
 
   override async serverCount(): Promise<number> {
-    const isForAck = this.counted !== undefined;
-    const count = await super.serverCount();
+    if (this.counted !== undefined) {
+      return super.serverCount();
+    }
     // Without the broker, this server still reaches the others.
-    return isForAck ? count : count + (await this.inTime(this.old.count()).catch(() => ({ old: 0 }))).old;
+    const { old, joined } = await this.inTime(this.old.count()).catch(() => ({ old: 0, joined: [] }));
+    return old + Math.max(this.others() + 1, joined.filter(({ hasCutover }) => hasCutover).length);
   }
 
   override serverSideEmit(packet: any[]): void {
+    const stamp = this.cutovers.nextStamp(this.old.requestLane);
+    const except = new Set([stamp]);
     const ack = packet.at(-1);
     if (typeof ack !== "function") {
-      super.serverSideEmit(packet);
-      return this.old.send("serverSideEmit", packet);
+      super.serverSideEmit(packet, except);
+      return this.old.emit(packet, stamp);
     }
     const args = packet.slice(0, -1);
-    type Answer = [error: Error | null, answers: unknown[]];
-    const here = new Promise<Answer>((resolve) => super.serverSideEmit([...args, (...answer: Answer) => resolve(answer)]));
-    const there = this.inTime(this.old.ask(args)).then(
-      (answers): Answer => [null, answers],
-      (error): Answer => [error, error.responses ?? []],
-    );
-    void Promise.all([here, there]).then(([[error, answers], [oldError, oldAnswers]]) => {
-      callUser(() => ack(error ?? oldError, [...answers, ...oldAnswers]));
+    const others = this.others();
+    type Answer = [error: RoomcastResult["error"], answers: unknown[]];
+    let settle!: (...answer: Answer) => void;
+    const here = new Promise<Answer>((resolve) => (settle = (...answer) => resolve(answer)));
+    super.serverSideEmit([...args, settle], except);
+    void Promise.all([here, this.old.ask(args, stamp)]).then(([[error, answers], old]) => {
+      callUser(() => ack(combinedError({ error, others, answers: answers.length }, old) ?? null, [...answers, ...old.answers]));
     });
   }
+}
+
+interface Gathered<T> {
+  value?: T;
+  roomcastError?: any;
+  oldSockets: OldResult["answers"];
+  error?: Error;
 }
 
 /** What to warn of. `old` servers are only in the old cluster, `joined` ones in both, and roomcast links `linked`. */
 function newsOf(old: number, joined: number, linked: number): string | undefined {
   if (joined > linked) {
     const text = `\`alongside\` runs on ${joined} servers, but roomcast links this one to ${linked - 1} others`;
-    return `${text}, and clients here miss what the rest emits: check that all have the same secret and cluster name, and that UDP is let through`;
+    return `${text}. Keep \`alongside\` until all are linked: check that all have the same secret and cluster name, and that UDP is let through`;
   }
   if (old === 0) {
     const text = "all servers of the cluster are on roomcast now: `alongside` can be removed";

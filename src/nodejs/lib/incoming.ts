@@ -31,6 +31,16 @@ export class Incoming {
     this.written.clear();
   }
 
+  /** Handles a record that its receiver has put aside. */
+  takeDeferred(take: () => void): void {
+    try {
+      take();
+    } catch (error) {
+      this.node.dropped(error, true);
+    }
+    this.writeGathered();
+  }
+
   /** Makes messages for a client wait until reading ends. Returns whether the client takes this message, which may be volatile. */
   gather(connection: any, isVolatile: boolean): boolean {
     const { transport } = connection;

@@ -5,17 +5,26 @@
 //
 //   - The **member** has the sockets of this server. What old servers ask and order is for it.
 //   - The **ear** takes what old servers broadcast. It has no sockets, and hands each message to the adapter of roomcast.
-// - The **ghost** sends what this server emits, orders and asks. It has no sockets, so nothing is delivered here twice. Whatever a ghost has
-// sent is marked. Other new servers have it from roomcast already, so it is for their ghosts, which answer for nobody.
+//   - The **ghost** sends what this server emits, orders and asks. It has no sockets, so nothing is delivered here twice. Whatever a ghost has
+//     sent is marked. Where other new servers have it from roomcast, it is for their ghosts, which answer for nobody. Where they do not,
+//     it is for their members and ears: `alongside/cutover.ts` decides that by the stamp of the message.
 
 import { promisify } from "node:util";
+import { type Lane, findStamp } from "./alongside/cutover";
 
 /** Old servers ignore it: in front of the id of a server, or beside the data of a message. */
 const MARK = "roomcast";
 /** Only ghosts have a socket in this room. */
 const GHOSTS = "\0roomcast";
-/** The type of a broadcast in all official adapters but the classic one for Redis. */
+/** A ghost answers a stamped request with this text, followed by the name of its server on roomcast. */
+const GHOST_OF = "\0roomcast:";
+/** Types of messages in all official adapters but the classic one for Redis. */
 const BROADCAST = 3;
+const FETCH_SOCKETS = 7;
+const SERVER_SIDE_EMIT = 9;
+/** Types of requests in the classic adapter for Redis. */
+const REDIS_FETCH_SOCKETS = 5;
+const REDIS_SERVER_SIDE_EMIT = 6;
 /** The most bytes that may wait for the broker in this process. While the broker is away, its client would keep everything. */
 const MOST_WAITING = 64 << 20;
 /** What a message takes besides its data, in bytes. */
@@ -27,15 +36,40 @@ interface Options {
   flags?: any;
 }
 
+/** How a request to the old cluster has ended. */
+export interface OldResult {
+  /** The sockets, or the answers of handlers. */
+  answers: any[];
+  /** The names of the servers that have left the answer to roomcast. Servers of 0.2.0 give none. */
+  ghosts: string[];
+  /** The number of servers that were asked. */
+  asked: number;
+  missing: number;
+  error?: Error;
+}
+
+/** A server with `alongside`, as it describes itself in the old cluster. */
+export interface Joined {
+  address: string;
+  /** Whether it takes messages from the old cluster until it is linked. Servers of 0.2.0 do not. */
+  hasCutover?: boolean;
+}
+
 /** What the adapter of this server does for it. */
 interface Host {
   nsp: any;
+  /** The name of this server on roomcast. */
+  name: string;
   rooms: Map<string, Set<string>>;
   sids: Map<string, Set<string>>;
   /** Whether a client may want what is sent to a room: one that is there, or one that may come back. */
   wants(room: string): boolean;
   /** Delivers a message to the clients here. */
   deliver(packet: any, opts: Options): void;
+  /** Takes a stamped message. `handle` is called at once, and learns whether this copy counts instead of the one from roomcast. */
+  route(stamp: string, handle: (counts: boolean) => void): void;
+  /** Rejects if an answer takes longer than a request with these options may. */
+  inTime<T>(answer: Promise<T>, opts?: Options): Promise<T>;
   /** Where other servers find this one over roomcast. */
   address(): string;
   /** How many bytes something takes when it is sent. */
@@ -49,8 +83,14 @@ let waiting = 0;
 
 export class OldCluster {
   readonly member: any;
-  readonly ghost: any;
+  /** The lane of server events, and of messages that have answers. The adapter for Redis streams sends them beside its stream. */
+  readonly requestLane: Lane;
+  private readonly ghost: any;
+  /** The ghost for stamped requests. It names this server, so that a timeout counts it once. */
+  private readonly namedGhost: any;
   private readonly ear: any;
+  /** The message that the ear has last heard. */
+  private heard: unknown;
 
   constructor(
     private readonly host: Host,
@@ -59,14 +99,14 @@ export class OldCluster {
     const { nsp, rooms, sids } = host;
     const member = createAdapter(nsp);
     this.member = Object.assign(member, { rooms, sids });
-    let packet: unknown;
+    this.requestLane = member.constructor.name === "RedisStreamsAdapter" ? 1 : 0;
     this.ear = derive(member, {
       // With connection state recovery, the official adapter would add its own offsets to messages.
       nsp: derive(nsp, { server: { opts: {} } }),
       hasRoom: host.wants,
       // An adapter first encodes a message, and then looks for its sockets.
-      encoder: { encode: (heard: unknown) => ((packet = heard), []) },
-      apply: (opts: Options) => host.deliver(packet, opts),
+      encoder: { encode: (heard: unknown) => ((this.heard = heard), []) },
+      apply: (opts: Options) => host.deliver(this.heard, opts),
     });
     this.ghost = derive(member, {
       rooms: new Map(),
@@ -75,10 +115,15 @@ export class OldCluster {
       encoder: { encode: () => [] },
       apply: ({ rooms }: Options, action: (socket: object) => void) => {
         if (rooms.has(GHOSTS)) {
-          action({ id: member.uid, handshake: {}, rooms: [], data: { address: host.address() } });
+          action({ id: member.uid, handshake: {}, rooms: [], data: { address: host.address(), hasCutover: true } satisfies Joined });
         }
       },
       serverCount: () => this.pass(0, () => member.serverCount()),
+    });
+    const name = GHOST_OF + host.name;
+    this.namedGhost = derive(this.ghost, {
+      nsp: derive(this.ghost.nsp, { _onServerSideEmit: (args: any[]) => typeof args.at(-1) === "function" && args.at(-1)(name) }),
+      apply: (_: Options, action: (socket: object) => void) => action({ id: name, handshake: {}, rooms: [], data: {} }),
     });
     if (member.redisListeners) {
       this.joinRedis();
@@ -109,12 +154,12 @@ export class OldCluster {
   /** All official adapters but the classic one for Redis send the same messages, and have different names for their methods. */
   private joinOthers(): void {
     const { member, ghost, ear, host } = this;
-    const send = member.doPublish ? "doPublish" : "publish";
+    const send = publishMethod(member);
     const hear = member.onMessage ? "onMessage" : "onEvent";
     const take = member[hear];
     Object.assign(ghost, {
       [send]: (message: any) => {
-        const data = { ...message.data, [MARK]: 1 };
+        const data = { [MARK]: 1, ...message.data };
         return this.pass(host.sizeOf(data), () => member[send]({ ...message, data }));
       },
       doPublishResponse: (server: string, response: any) => member.doPublishResponse(server, response),
@@ -122,9 +167,18 @@ export class OldCluster {
     });
     member[hear] = (event: any, offset?: string) => {
       // The adapter for MongoDB gets the message inside an event.
-      const { type, data } = event.fullDocument ?? event;
-      const isBroadcast = type === BROADCAST && data.requestId === undefined;
-      return take.call(data?.[MARK] ? ghost : isBroadcast ? ear : member, event, offset);
+      const { type, data, nsp } = event.fullDocument ?? event;
+      const part = type === BROADCAST && data.requestId === undefined ? ear : member;
+      if (!data?.[MARK]) {
+        return take.call(part, event, offset);
+      }
+      const stamp = nsp === host.nsp.name && stampOf(data);
+      if (!stamp) {
+        return take.call(ghost, event, offset);
+      }
+      const isEvent = type === SERVER_SIDE_EMIT;
+      const idle = isEvent || type === FETCH_SOCKETS ? this.namedGhost : ghost;
+      host.route(stamp, (counts) => take.call(counts && (!isEvent || this.listensTo(data.packet)) ? part : idle, event, offset));
     };
   }
 
@@ -141,11 +195,18 @@ export class OldCluster {
         return [];
       }
     };
+    let heardStamp: string | undefined;
     ear.parser = {
       decode: (message: Buffer) => {
         const heard = decode(message);
-        return isMarked(heard[0]) ? [] : heard;
+        const isFromGhost = isMarked(heard[0]);
+        heardStamp = isFromGhost ? findStamp(heard[2]?.except) : undefined;
+        return isFromGhost && !heardStamp ? [] : heard;
       },
+    };
+    ear.apply = (opts: Options) => {
+      const packet = this.heard;
+      return heardStamp ? host.route(heardStamp, (counts) => counts && host.deliver(packet, opts)) : host.deliver(packet, opts);
     };
     const isRedisV4 = typeof pubClient.pSubscribe === "function";
     // Before version 4, the client of Redis returns no promise.
@@ -158,8 +219,17 @@ export class OldCluster {
     ghost.pubClient = safe.pubClient;
     member.onmessage = (...args: unknown[]) => onmessage.apply(ear, args);
     member.onrequest = (channel: Buffer | string, message: Buffer) => {
-      const isRequest = !String(channel).startsWith(responseChannel);
-      return onrequest.call(isRequest && isMarked(decode(message).uid) ? ghost : safe, channel, message);
+      const request = String(channel).startsWith(member.requestChannel) ? decode(message) : {};
+      if (!isMarked(request.uid)) {
+        return onrequest.call(safe, channel, message);
+      }
+      const stamp = stampOf(request);
+      if (!stamp) {
+        return onrequest.call(ghost, channel, message);
+      }
+      const isEvent = request.type === REDIS_SERVER_SIDE_EMIT;
+      const idle = isEvent || request.type === REDIS_FETCH_SOCKETS ? this.namedGhost : ghost;
+      host.route(stamp, (counts) => onrequest.call(counts && (!isEvent || this.listensTo(request.data)) ? safe : idle, channel, message));
     };
     // The id is also part of the name of a channel, for answers to this server alone.
     member.uid = MARK + member.uid;
@@ -180,17 +250,27 @@ export class OldCluster {
     }
   }
 
+  /** Whether a server event has a listener here. As on roomcast, nobody waits for a server without one. */
+  private listensTo([event]: unknown[]): boolean {
+    return this.host.nsp.listenerCount(event) > 0;
+  }
+
   /** Sends something to the old servers: a method of the official adapter, with its arguments. */
-  send(method: "broadcast" | "addSockets" | "delSockets" | "disconnectSockets" | "serverSideEmit", ...args: unknown[]): void {
+  send(method: "broadcast" | "addSockets" | "delSockets" | "disconnectSockets", ...args: unknown[]): void {
     // Some are asynchronous.
     void Promise.resolve(this.ghost[method](...args)).catch(() => {});
   }
 
-  /** How many old servers there are, and the addresses of those that have joined them. */
-  async count(): Promise<{ old: number; joined: string[] }> {
+  /** Sends a server event that has no acknowledgement. */
+  emit(args: unknown[], stamp: string): void {
+    void Promise.resolve(this.ghostFor(stamp).serverSideEmit(args)).catch(() => {});
+  }
+
+  /** How many old servers there are, and the servers that have joined them. */
+  async count(): Promise<{ old: number; joined: Joined[] }> {
     const opts = { rooms: new Set([GHOSTS]), except: new Set(), flags: {} };
     const [all, ghosts] = await Promise.all([this.ghost.serverCount(), this.ghost.fetchSockets(opts)]);
-    return { old: all - ghosts.length, joined: ghosts.map(({ data }: any) => data.address) };
+    return { old: all - ghosts.length, joined: ghosts.map(({ data }: any) => data) };
   }
 
   /** Has old servers ask their clients. `count` gets the number of these clients, once. */
@@ -221,18 +301,87 @@ export class OldCluster {
     );
   }
 
-  /** Asks the old servers themselves. */
-  ask(args: unknown[]): Promise<unknown[]> {
-    return new Promise((resolve, reject) => {
-      this.send("serverSideEmit", [
-        ...args,
-        (error: Error | null, answers: unknown[]) => {
-          const responses = answers.filter((answer) => answer !== MARK);
-          return error ? reject(Object.assign(error, { responses })) : resolve(responses);
-        },
-      ]);
+  /** Asks the handlers of a server event. */
+  ask(args: unknown[], stamp: string): Promise<OldResult> {
+    const ask = (ghost: any) =>
+      new Promise<unknown[]>((resolve, reject) => {
+        const ack = (error: Error | null, answers: unknown[]) => (error ? reject(error) : resolve(answers));
+        Promise.resolve(ghost.serverSideEmit([...args, ack])).catch(reject);
+      });
+    return this.request(stamp, ask, (answer) => answer);
+  }
+
+  /** Asks for sockets. The excepted rooms end with the stamp. */
+  fetchSockets(opts: Options): Promise<OldResult> {
+    const fetch = (ghost: any) => ghost.fetchSockets(opts);
+    return this.request(findStamp([...opts.except])!, fetch, (socket) => socket.id, opts);
+  }
+
+  /** Runs a request. After a timeout, the answers and counts come from the official adapter's record of it, because its errors lack them. */
+  private async request(stamp: string, run: (ghost: any) => Promise<any[]>, textOf: (answer: any) => unknown, opts?: Options): Promise<OldResult> {
+    const { member } = this;
+    const result: OldResult = { answers: [], ghosts: [], asked: 0, missing: 0 };
+    let record: any;
+    const ghost = this.ghostFor(stamp, (id) => {
+      record = member.customRequests?.get(id) ?? member.requests?.get(id);
+      result.asked = missingOf(record);
+    });
+    let answers: any[];
+    try {
+      answers = await this.host.inTime(run(ghost), opts);
+    } catch (error: any) {
+      answers = record?.sockets ?? record?.responses ?? [];
+      Object.assign(result, { error, missing: missingOf(record) });
+    }
+    for (const answer of answers) {
+      const text = textOf(answer);
+      if (typeof text === "string" && text.startsWith(GHOST_OF)) {
+        result.ghosts.push(text.slice(GHOST_OF.length));
+      } else if (text !== MARK) {
+        result.answers.push(answer);
+      }
+    }
+    return result;
+  }
+
+  /** The ghost for one server event or request. It puts the stamp beside the data, and reports the id of the request when that is sent. */
+  private ghostFor(stamp: string, onSend?: (requestId: string) => void): any {
+    const { ghost, member } = this;
+    if (member.redisListeners) {
+      const publish = (channel: string, json: string) => {
+        onSend?.(JSON.parse(json).requestId);
+        ghost.pubClient.publish(channel, `{"${MARK}":${JSON.stringify(stamp)},${json.slice(1)}`);
+      };
+      return derive(ghost, { pubClient: { publish } });
+    }
+    const send = publishMethod(member);
+    return derive(ghost, {
+      [send]: (message: any) => {
+        onSend?.(message.data.requestId);
+        return ghost[send]({ ...message, data: { ...message.data, [MARK]: stamp } });
+      },
     });
   }
+}
+
+function publishMethod(adapter: any): "doPublish" | "publish" {
+  return adapter.doPublish ? "doPublish" : "publish";
+}
+
+/** The stamp in the data of a marked message. Servers of 0.2.0 send none. */
+function stampOf(data: any): string | undefined {
+  return typeof data[MARK] === "string" ? data[MARK] : findStamp(data.opts?.except);
+}
+
+/** How many servers have not answered a request. Each family of official adapters has its own form of record. */
+function missingOf(record: any): number {
+  if (!record) {
+    return 0;
+  }
+  if (record.missingUids) {
+    return record.missingUids.size;
+  }
+  return record.numSub === undefined ? record.expected - record.current : record.numSub - (record.msgCount ?? record.responses.length);
 }
 
 /** An object with these fields, and otherwise those of another one. */

@@ -44,7 +44,7 @@ const OFFSET_BYTES = 40;
 const JOIN_GRACE_US = 50_000;
 
 /** What another server asks or orders. */
-interface IncomingRequest {
+export interface IncomingRequest {
   /** By which the engine names it. */
   reply: number;
   request: { op: string; names: string[]; timeout_ms: number; to: Selected };
@@ -125,7 +125,7 @@ export abstract class ServingAdapter extends Adapter {
     this.order({ answer: [reply, "", []] }, toJson(value));
   }
 
-  private finish({ reply }: IncomingRequest, failed = false): void {
+  protected finish({ reply }: IncomingRequest, failed = false): void {
     this.order({ end: [reply, failed] });
   }
 

@@ -66,6 +66,7 @@ for (const [kind, createOld] of Object.entries(KINDS)) {
       const names = servers.map(({ name }) => name);
       const counts = () => Promise.all(servers.flatMap(({ io }) => [io.of("/"), io.of("/game-1")]).map(({ adapter }) => adapter.serverCount()));
       await until("all know each other", async () => (await counts()).every((count) => count === 4));
+      await until("the new servers are linked", () => servers.slice(2).every(({ io }) => io.of("/").adapter.native.servers() === 2));
       const clientsGet = (what, expected) => become(what, servers.map(({ got }) => got), names.map(expected));
 
       for (const { io, name } of servers) {

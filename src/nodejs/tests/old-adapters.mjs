@@ -20,27 +20,27 @@ afterEach(async () => {
 });
 
 /** A connected client of the package `redis`. */
-export async function node() {
-  const client = createClient({ url: `redis://127.0.0.1:${redis.port}` });
+export async function node(port = redis.port) {
+  const client = createClient({ url: `redis://127.0.0.1:${port}` });
   client.on("error", () => {});
   await client.connect();
   closing.push(() => client.close());
   return client;
 }
 
-async function io() {
-  const client = new Redis(redis.port);
+async function io(port = redis.port) {
+  const client = new Redis(port);
   closing.push(() => client.disconnect());
   await once(client, "ready");
   return client;
 }
 
-/** For each official adapter, a function that returns the second argument of `alongside`. */
+/** For each official adapter, a function that returns the second argument of `alongside`. Those for Redis take another port. */
 export const KINDS = {
-  "@socket.io/redis-adapter": async () => classic(await node(), await node()),
-  "@socket.io/redis-adapter with ioredis": async () => classic(await io(), await io(), { publishOnSpecificResponseChannel: true }),
-  "@socket.io/redis-adapter, sharded": async () => sharded(await node(), await node()),
-  "@socket.io/redis-streams-adapter": async () => streams(await node()),
+  "@socket.io/redis-adapter": async (port) => classic(await node(port), await node(port)),
+  "@socket.io/redis-adapter with ioredis": async (port) => classic(await io(port), await io(port), { publishOnSpecificResponseChannel: true }),
+  "@socket.io/redis-adapter, sharded": async (port) => sharded(await node(port), await node(port)),
+  "@socket.io/redis-streams-adapter": async (port) => streams(await node(port)),
   "@socket.io/cluster-adapter": () => {
     // All workers are in this process, and so is the primary process, which tells each what the others say.
     process.setMaxListeners(Infinity);

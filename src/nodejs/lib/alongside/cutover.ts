@@ -1,0 +1,211 @@
+// Chooses one of the two copies of each message from another server with `alongside`.
+//
+// Such a server numbers its messages, and sends each one through both clusters. A receiver takes the copies from the old cluster until roomcast
+// links it to the sender, and the roomcast copies from then on. The first roomcast copies wait until the old cluster has delivered the earlier
+// messages. Each receiver decides alone, so a sender need not know who is starting.
+
+import { randomBytes } from "node:crypto";
+import { waitPatiently } from "../patience";
+
+/** The sender, its lane, and the number of the message. */
+// eslint-disable-next-line no-control-regex -- No room of an application begins with this character.
+const STAMP = /^\x01([\w-]{8})([01])([\da-z]{1,10})$/;
+/** The most senders that are remembered. The one that has been silent for longest is forgotten first. */
+const MAX_SENDERS = 4096;
+/** The most roomcast copies of one sender that wait. At this limit, and at the next one, they stop waiting. */
+const MAX_WAITING = 10_000;
+/** The most bytes in the waiting copies of all senders. */
+const MAX_WAITING_BYTES = 16 << 20;
+
+/** The old cluster keeps the order of messages within a lane. Only the adapter for Redis streams has two. */
+export type Lane = 0 | 1;
+
+/** A message that has arrived over roomcast. */
+export interface Copy {
+  bytes: number;
+  /** Whether all later messages of the sender are known to come over roomcast. A broadcast can be a resend from before the link. */
+  provesLink: boolean;
+  /** Handles the message now. */
+  take(): void;
+  /** Discards the message, which the old cluster delivers. */
+  skip(): void;
+  /** Returns a function that handles the message later. */
+  defer(): () => void;
+}
+
+interface Stamp {
+  sender: string;
+  lane: Lane;
+  number: number;
+}
+
+/** What all senders of one receiver share. */
+interface Limits {
+  /** How long roomcast copies wait for the old cluster, in milliseconds. */
+  readonly waitMs: number;
+  waitingBytes: number;
+}
+
+/** The stamps of one Socket.IO server, and its cutovers from other servers. */
+export class Cutovers {
+  private readonly id = randomBytes(6).toString("base64url");
+  private lastNumber = 0;
+  private readonly senders = new Map<string, Cutover>();
+  private readonly limits: Limits;
+
+  constructor(
+    waitMs: number,
+    /** Called when a sender is first heard in one of the clusters. */
+    private readonly onContact: () => void,
+  ) {
+    this.limits = { waitMs, waitingBytes: 0 };
+  }
+
+  /** The stamp of the next message. It travels among the excepted rooms, where other servers ignore it. */
+  nextStamp(lane: Lane): string {
+    return `\x01${this.id}${lane}${(++this.lastNumber).toString(36)}`;
+  }
+
+  /** Takes a copy from the old cluster. `handle` is called at once, and learns whether this copy is the one that counts. */
+  fromOld(text: string, handle: (counts: boolean) => void): void {
+    const stamp = parse(text);
+    if (stamp && stamp.sender !== this.id) {
+      this.cutoverOf(stamp).fromOld(stamp, handle);
+    } else {
+      handle(false);
+    }
+  }
+
+  /** Takes a copy from roomcast. */
+  fromRoomcast(text: string, copy: Copy): void {
+    const stamp = parse(text);
+    if (stamp) {
+      this.cutoverOf(stamp).fromRoomcast(stamp, copy);
+    } else {
+      copy.take();
+    }
+  }
+
+  private cutoverOf({ sender }: Stamp): Cutover {
+    let cutover = this.senders.get(sender);
+    if (!cutover) {
+      if (this.senders.size >= MAX_SENDERS) {
+        const [quietest] = [...this.senders].reduce((a, b) => (b[1].heardAtMs < a[1].heardAtMs ? b : a));
+        this.senders.delete(quietest);
+      }
+      cutover = new Cutover(this.limits, this.onContact);
+      this.senders.set(sender, cutover);
+    }
+    cutover.heardAtMs = performance.now();
+    return cutover;
+  }
+}
+
+/** The stamp among the excepted rooms of a message, if it has one. */
+export function findStamp(except: readonly unknown[] | undefined): string | undefined {
+  // Only the offset of connection state recovery can follow it.
+  return except?.slice(-2).reverse().find((room): room is string => typeof room === "string" && room.startsWith("\x01"));
+}
+
+/** The change from the old cluster to roomcast, for the messages of one sender. */
+class Cutover {
+  heardAtMs = 0;
+  /** From this number on, only roomcast copies count. */
+  private cut = Infinity;
+  /** For each lane, the highest number that has come through the old cluster. */
+  private readonly passed = [0, 0];
+  /** The highest number that has come over roomcast. */
+  private highest = 0;
+  /** The numbers below the cut whose roomcast copies count, because they came first. */
+  private readonly taken = new Set<number>();
+  /** For each lane, the roomcast copies that wait for earlier messages. */
+  private readonly waiting: { number: number; bytes: number; take: () => void }[][] = [[], []];
+  /** Whether roomcast copies have stopped waiting. */
+  private isOver = false;
+
+  constructor(
+    private readonly limits: Limits,
+    private readonly onContact: () => void,
+  ) {}
+
+  fromOld({ lane, number }: Stamp, handle: (counts: boolean) => void): void {
+    if (this.passed.every((passed) => passed === 0)) {
+      this.onContact();
+    }
+    // Earlier messages that only roomcast has brought go first.
+    this.pass(lane, number - 1);
+    try {
+      handle(number < this.cut && !this.taken.delete(number));
+    } finally {
+      this.pass(lane, number);
+    }
+  }
+
+  fromRoomcast({ lane, number }: Stamp, copy: Copy): void {
+    if (this.highest === 0) {
+      this.onContact();
+      waitPatiently(this.limits.waitMs, () => this.end());
+    }
+    this.highest = Math.max(this.highest, number);
+    if (copy.provesLink) {
+      this.cutAt(number);
+    }
+    if (number < this.cut) {
+      if (number <= this.passed[lane]) {
+        return copy.skip();
+      }
+      this.taken.add(number);
+    }
+    const waiting = this.waiting[lane];
+    if (Math.max(waiting.length, this.taken.size) >= MAX_WAITING) {
+      this.end();
+    }
+    if (waiting.length === 0 && this.isDue(lane, number)) {
+      return copy.take();
+    }
+    waiting.push({ number, bytes: copy.bytes, take: copy.defer() });
+    this.limits.waitingBytes += copy.bytes;
+    if (this.limits.waitingBytes > MAX_WAITING_BYTES) {
+      this.end();
+    }
+  }
+
+  /** Sets the cut once, behind all that the old cluster has delivered. */
+  private cutAt(number: number): void {
+    if (this.cut === Infinity) {
+      this.cut = Math.max(number, Math.max(...this.passed) + 1);
+    }
+  }
+
+  /** Stops waiting. Copies below the cut that the old cluster brings later still count, out of order. */
+  private end(): void {
+    this.cutAt(this.highest + 1);
+    this.isOver = true;
+    this.release(0);
+    this.release(1);
+  }
+
+  private pass(lane: Lane, number: number): void {
+    this.passed[lane] = Math.max(this.passed[lane], number);
+    this.release(lane);
+  }
+
+  private release(lane: Lane): void {
+    const waiting = this.waiting[lane];
+    while (waiting.length > 0 && this.isDue(lane, waiting[0].number)) {
+      const { bytes, take } = waiting.shift()!;
+      this.limits.waitingBytes -= bytes;
+      take();
+    }
+  }
+
+  /** Whether the old cluster has no earlier message left to deliver. */
+  private isDue(lane: Lane, number: number): boolean {
+    return this.isOver || this.passed[lane] >= Math.min(number, this.cut) - 1;
+  }
+}
+
+function parse(text: string): Stamp | undefined {
+  const match = STAMP.exec(text);
+  return match ? { sender: match[1], lane: Number(match[2]) as Lane, number: parseInt(match[3], 36) } : undefined;
+}
