@@ -30,6 +30,8 @@ export class AlongsideAdapter extends RoomcastAdapter {
   private channels!: Channels;
   /** Shared by all namespaces of the Socket.IO server, so that a namespace that opens later needs no cutover of its own. */
   private cutovers!: Cutovers;
+  /** Shared in the same way: the newest adapter of each namespace, until it has closed. */
+  private adapters!: Map<string, AlongsideAdapter>;
   private nextProbe: NodeJS.Immediate | undefined;
 
   /** Joins the other cluster. */
@@ -38,6 +40,10 @@ export class AlongsideAdapter extends RoomcastAdapter {
     const main: AlongsideAdapter | undefined = nsp.name === "/" ? undefined : nsp.server.sockets.adapter;
     // Half of the timeout, so that a request that has waited is still answered in time.
     this.cutovers = main?.cutovers ?? new Cutovers(Math.min(this.requestsTimeout / 2, LONGEST_MS), () => this.probeSoon());
+    this.adapters = main?.adapters ?? new Map();
+    // The last adapter of this namespace may still hand its sessions over. If it left later, it would end the subscriptions of this one.
+    const last = this.adapters.get(nsp.name);
+    last?.old.makeWay();
     this.old = new OldCluster(
       {
         nsp,
@@ -64,6 +70,8 @@ export class AlongsideAdapter extends RoomcastAdapter {
     const isSharded = this.old.member.listenerCount("create-room") > 0;
     const needsCoverage = node.options.keepMissed && (isDynamic || isSharded);
     this.channels = new Channels(this.old.member, (unsubscribe) => (needsCoverage ? new Coverage((room) => this.markUnkept([room]), unsubscribe) : undefined));
+    last?.channels.yieldTo(this.channels);
+    this.adapters.set(nsp.name, this);
     if (isDynamic) {
       this.markUnkept([]);
     }
@@ -210,8 +218,11 @@ export class AlongsideAdapter extends RoomcastAdapter {
     clearTimeout(this.looking);
     this.looking = undefined;
     await super.end();
+    if (this.adapters.get(this.nsp.name) === this) {
+      this.adapters.delete(this.nsp.name);
+    }
     this.channels.close();
-    await this.old.member.close();
+    await this.old.close();
   }
 
   override emit(event: string | symbol, ...args: any[]): boolean {

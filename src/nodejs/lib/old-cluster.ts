@@ -91,6 +91,7 @@ export class OldCluster {
   private readonly ear: any;
   /** The message that the ear has last heard. */
   private heard: unknown;
+  private closing: Promise<void> | undefined;
 
   constructor(
     private readonly host: Host,
@@ -134,6 +135,23 @@ export class OldCluster {
     }
   }
 
+  /** Leaves the old cluster. */
+  async close(): Promise<void> {
+    await (this.closing ??= Promise.resolve(this.member.close()));
+  }
+
+  /** Leaves the old cluster right before another adapter of the same namespace joins it. */
+  makeWay(): void {
+    const { member } = this;
+    if (member.dynamicChannel && !this.closing) {
+      // With sharded Redis, the package `redis` loses a subscription that directly follows an unsubscription. So only this adapter's own channel
+      // ends, and its listeners on the others fall silent.
+      member.onMessage = () => {};
+      this.closing = derive(member, { channel: member.responseChannel, rooms: new Map() }).close();
+    }
+    this.close().catch((error) => this.host.fail(error));
+  }
+
   /** Sends something through the client of the broker. Fails if too much waits there already. */
   private async pass<T>(bytes: number, send: () => T | Promise<T>): Promise<T> {
     bytes += MESSAGE_BYTES;
@@ -172,7 +190,8 @@ export class OldCluster {
       if (!data?.[MARK]) {
         return take.call(part, event, offset);
       }
-      const stamp = nsp === host.nsp.name && stampOf(data);
+      // Some adapters also hear other namespaces, or go on hearing after they have closed. Each copy must be routed once.
+      const stamp = nsp === host.nsp.name && !this.closing && stampOf(data);
       if (!stamp) {
         return take.call(ghost, event, offset);
       }

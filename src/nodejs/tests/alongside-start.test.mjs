@@ -1,10 +1,11 @@
 // Servers with `alongside` reach each other through the old cluster until roomcast links them. Each message arrives once and in order.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { test } from "node:test";
 import { Cutovers } from "../dist/alongside/cutover.js";
 import { NEVER_MS, TEST_OPTIONS, startProxy, startServer, startUnlinked, untilLinked, untilSubscribed } from "./alongside-servers.mjs";
-import { startClient, until } from "./cluster.mjs";
+import { startClient, startConnecting, until } from "./cluster.mjs";
 import { KINDS, closing } from "./old-adapters.mjs";
 
 const range = (from, to) => Array.from({ length: to - from + 1 }, (_, index) => from + index);
@@ -203,3 +204,34 @@ test("copies stop waiting at the limits of their queue", () => {
     assert.deepEqual(got, [...range(2, count), 1]);
   }
 });
+
+for (const [kind, createOld] of Object.entries(KINDS)) {
+  test(`${kind}: a namespace that opens while its last adapter still closes hears the old cluster`, TEST_OPTIONS, async () => {
+    const old = await startServer("old", await createOld());
+    const both = await startUnlinked("both", await createOld(), {}, { cleanupEmptyChildNamespaces: true, connectionStateRecovery: {} });
+    const games = both.io.of(/^\/game-/).on("connection", (socket) => socket.join("all"));
+    const connect = async () => {
+      const client = startConnecting(`${both.url}/game-1`);
+      closing.push(() => client.close());
+      const [[socket]] = await Promise.all([once(games, "connection"), once(client, "connect")]);
+      return { client, socket };
+    };
+    const first = await connect();
+    const { adapter } = first.socket.nsp;
+    // The handover of its sessions lasts until the namespace is open again.
+    const close = adapter.recovery.close.bind(adapter.recovery);
+    const reopened = once(both.io.of("/"), "new_namespace");
+    adapter.recovery.close = () => reopened.then(close);
+    first.client.io.engine.close();
+    await once(first.socket, "disconnect");
+    const { client } = await connect();
+    await adapter.close();
+    await both.adapter.serverCount();
+    const game = old.io.of("/game-1");
+    for (const [event, target] of [["to all", game], ["to a room", game.to("all")]]) {
+      let count = 0;
+      client.on(event, () => (count += 1));
+      await until(`messages ${event} arrive`, () => (target.emit(event), count >= 10));
+    }
+  });
+}

@@ -13,6 +13,8 @@ export class Channels {
   /** The open rooms that `coverage` knows. It ends their subscriptions. */
   private readonly covered = new Set<string>();
   private readonly coverage: Coverage | undefined;
+  /** The channels of a newer adapter of the namespace, over the same connection. */
+  private successor: Channels | undefined;
   private isClosed = false;
 
   constructor(
@@ -42,6 +44,11 @@ export class Channels {
     }
   }
 
+  /** From now on, the subscriptions that a newer adapter of the namespace uses are not ended here. */
+  yieldTo(successor: Channels): void {
+    this.successor = successor;
+  }
+
   /** Ends all subscriptions. Later calls do nothing, because a new adapter of the namespace may use the same channels. */
   close(): void {
     this.isClosed = true;
@@ -68,9 +75,13 @@ export class Channels {
 
   private unsubscribe(name: string): void {
     const room = this.subscribed.get(name);
-    if (this.subscribed.delete(name)) {
+    if (this.subscribed.delete(name) && !this.successor?.uses(name)) {
       this.tell("delete-room", room);
     }
+  }
+
+  private uses(name: string): boolean {
+    return this.subscribed.has(name) || !!this.successor?.uses(name);
   }
 
   /** The official adapter skips the rooms of connected sockets. It sees no sockets here, so that both events of a room have the same effect. */
