@@ -26,7 +26,7 @@ pub(crate) fn cases(count: u32, mut test: impl FnMut(&mut Unstructured<'_>) -> R
 
 /// The layers of modules, the lowest first. Modules of the same layer do not use each other.
 const LAYERS: &[&[&str]] = &[
-    &["hash", "ids", "settings", "tasks"],
+    &["hash", "ids", "settings", "tasks", "tcp_port"],
     &["trace"],
     &["event"],
     &["wire"],
