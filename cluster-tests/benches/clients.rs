@@ -7,10 +7,11 @@
 mod common;
 
 use std::io::{BufRead, BufReader};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use common::{Comparison, Outcome, Running, free, output, start_broker};
+use common::{Comparison, Outcome, Running, broker, free, output};
 use serde_json::json;
 
 /// A number of servers, and how many members each of 100 rooms has on how many of them.
@@ -54,7 +55,15 @@ fn main() -> Outcome<()> {
     };
     comparison.run(|worker, system, case, seconds| {
         let (case, address) = (&CASES[case], free()?);
-        let broker = start_broker(system, address)?;
+        let mut broker = broker(system, address, |program| Command::new(program))?;
+        while let Some(Running(broker)) = &mut broker
+            && TcpStream::connect(address).is_err()
+        {
+            if let Some(status) = broker.try_wait()? {
+                return Err(format!("the broker ended: {status}").into());
+            }
+            std::thread::yield_now();
+        }
         let adapter = if [DETOUR, RELAYED].contains(&system) { "roomcast" } else { system };
         let (mut servers, mut http) = (Vec::new(), Vec::new());
         for name in 0..case.servers {

@@ -1,12 +1,15 @@
 //! `cargo bench -p roomcast-testing --bench peers`: messages from server to server, with roomcast and with others.
 //!
 //! Each system has two processes, one that emits and one that receives, with the same loop around it (`cluster-tests/peers`).
+//! With `ROOMCAST_LOOPBACK=1` they run on loopback, also where a [`network`] can be made.
 
 mod common;
+mod network;
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use common::{Comparison, Outcome, Running, free, output, start_broker};
+use common::{Comparison, Outcome, Running, broker, output};
+use network::{Host, Network};
 
 /// Bytes of a message.
 const SIZES: [usize; 3] = [256, 4096, 65536];
@@ -18,15 +21,24 @@ fn main() -> Outcome<()> {
         feature: |system| Some(system).filter(|system| !["roomcast", "quinn"].contains(system)),
         seconds: 2.0,
     };
+    let network = match std::env::var_os("ROOMCAST_LOOPBACK") {
+        Some(_) => Network::Loopback("ROOMCAST_LOOPBACK is set".into()),
+        None => Network::start(),
+    };
     comparison.run(|worker, system, case, seconds| {
-        let address = free()?;
-        let _broker = start_broker(system, address)?;
-        let start = |role: &str| {
-            let mut command = Command::new(worker);
+        let mut address = network.address(Host::Broker)?;
+        let broker = broker(system, address, |program| network.command(Host::Broker, program))?;
+        if broker.is_none() {
+            address = network.address(Host::Emitter)?;
+        }
+        let start = |host, role: &str| {
+            let mut command = network.command(host, worker);
             command.args([role, system, &address.to_string()]);
             command
         };
-        let _receiver = Running(start("receive").stdout(Stdio::null()).spawn()?);
-        output(start("emit").args([SIZES[case].to_string(), seconds.to_string()]))
-    })
+        let _receiver = Running(start(Host::Receiver, "receive").stdout(Stdio::null()).spawn()?);
+        output(start(Host::Emitter, "emit").args([SIZES[case].to_string(), seconds.to_string()]))
+    })?;
+    println!("\nNetwork: {network}. roomcast and quinn use TLS, and the others do not.");
+    Ok(())
 }

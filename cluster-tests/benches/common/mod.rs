@@ -1,6 +1,6 @@
 //! What the benches `peers` and `clients` share: rounds that take turns, a table of medians, and the programs that they start.
 
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -11,8 +11,12 @@ cargo bench -p roomcast-testing --bench peers|clients -- [options]
 
   --systems a,b  only these, as in the table
   --case TEXT    only cases with this in their name, as in the table
+  --baseline F   also roomcast in the worker F: a copy of target/peers/release/peers-worker of another commit
   --rounds N     how often each is measured; default is 3
   --quick        one short round: to see that it works, not to compare";
+
+/// The column of `--baseline`.
+const BASELINE: &str = "baseline";
 
 /// What is compared.
 pub(crate) struct Comparison {
@@ -30,7 +34,7 @@ impl Comparison {
     /// of the case, and the seconds; it returns what the worker printed.
     pub(crate) fn run(mut self, measure: impl Fn(&Path, &str, usize, f64) -> Outcome<String>) -> Outcome<()> {
         let (mut systems, mut case, mut rounds) = (self.systems.to_vec(), String::new(), 3);
-        let mut args = std::env::args().skip(1);
+        let (mut args, mut baseline) = (std::env::args().skip(1), None);
         while let Some(arg) = args.next() {
             let mut value = || args.next().ok_or(format!("{arg} needs a value"));
             match &*arg {
@@ -41,6 +45,7 @@ impl Comparison {
                     let wanted = value()?;
                     systems.retain(|system| wanted.split(',').any(|name| name == *system));
                 }
+                "--baseline" => baseline = Some(std::fs::canonicalize(value()?)?),
                 "--case" => case = value()?,
                 "--rounds" => rounds = value()?.parse()?,
                 _ => {
@@ -50,13 +55,20 @@ impl Comparison {
             }
         }
         let worker = build(systems.iter().filter_map(|system| (self.feature)(system)))?;
+        if baseline.is_some() {
+            systems.insert(systems.len().min(1), BASELINE);
+        }
         let mut table = Table { systems, rows: Vec::new() };
         for round in 1..=rounds {
             for (number, name) in self.cases.iter().enumerate().filter(|(_, name)| name.contains(&case)) {
                 for at in 0..table.systems.len() {
                     let system = table.systems[at];
                     eprintln!("round {round} of {rounds}: {name}: {system}");
-                    match measure(&worker, system, number, self.seconds) {
+                    let (worker, measured) = match &baseline {
+                        Some(baseline) if system == BASELINE => (baseline, "roomcast"),
+                        _ => (&worker, system),
+                    };
+                    match measure(worker, measured, number, self.seconds) {
                         Ok(results) => table.add(name, at, &results)?,
                         Err(error) => eprintln!("{system} was not measured: {error}"),
                     }
@@ -152,26 +164,27 @@ pub(crate) fn output(command: &mut Command) -> Outcome<String> {
     }
 }
 
-/// The broker of a system at an address, when it has one.
-pub(crate) fn start_broker(system: &str, address: SocketAddr) -> Outcome<Option<Running>> {
+/// Starts the broker of a system, if it has one. `command` makes the command for its program. It listens a moment later.
+pub(crate) fn broker(
+    system: &str,
+    address: SocketAddr,
+    command: impl FnOnce(&str) -> Command,
+) -> Outcome<Option<Running>> {
     let (ip, port) = (address.ip().to_string(), address.port().to_string());
     let (program, args) = match system {
         "redis" | "socketioxide-redis" => {
-            ("redis-server", vec!["--bind", &ip, "--port", &port, "--save", "", "--appendonly", "no"])
+            ("redis-server", vec!["--bind", &ip, "--port", &port, "--save", "", "--protected-mode", "no"])
         }
         "nats" => ("nats-server", vec!["-a", &ip, "-p", &port]),
         _ => return Ok(None),
     };
-    let child = Command::new(program).args(args).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-    let mut running =
-        Running(child.map_err(|error| format!("{program} does not start, install it: {error}"))?);
-    while TcpStream::connect(address).is_err() {
-        if let Some(status) = running.0.try_wait()? {
-            return Err(format!("{program} ended: {status}").into());
-        }
-        std::thread::yield_now();
-    }
-    Ok(Some(running))
+    let quiet = |mut command: Command, args: &[&str]| {
+        command.args(args).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
+    };
+    quiet(Command::new(program), &["--version"])
+        .map_err(|error| format!("{program} does not start, install it: {error}"))?
+        .wait()?;
+    Ok(Some(Running(quiet(command(program), &args)?)))
 }
 
 /// An address on loopback that is free for TCP and UDP.

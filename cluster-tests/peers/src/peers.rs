@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -25,6 +26,9 @@ pub(crate) async fn run(role: &str, system: &str, address: SocketAddr, plan: &[&
         [] => None,
         _ => return Err("an emitter needs the bytes of a message and the seconds to measure".into()),
     };
+    if ["redis", "nats"].contains(&system) {
+        timeout(DEADLINE, broker(address)).await.map_err(|_| "the broker does not listen")?;
+    }
     match system {
         "quinn" => play::<wires::quic::Quic>(address, job).await,
         "roomcast" => play::<wires::roomcast::Roomcast>(address, job).await,
@@ -35,6 +39,13 @@ pub(crate) async fn run(role: &str, system: &str, address: SocketAddr, plan: &[&
         #[cfg(feature = "zenoh")]
         "zenoh" => play::<wires::zenoh::Zenoh>(address, job).await,
         _ => Err("the worker was built without this system".into()),
+    }
+}
+
+/// Waits until the broker listens. The bench cannot see that from outside the network.
+async fn broker(address: SocketAddr) {
+    while TcpStream::connect(address).await.is_err() {
+        sleep(Duration::from_millis(10)).await;
     }
 }
 

@@ -9,7 +9,7 @@ pub(crate) mod roomcast;
 #[cfg(feature = "zenoh")]
 pub(crate) mod zenoh;
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use crate::Outcome;
@@ -28,6 +28,11 @@ pub(crate) struct Place {
 }
 
 impl Place {
+    /// Where the receiver listens: on loopback if the emitter does, and otherwise on its network.
+    pub(crate) fn receiver_address(self) -> SocketAddr {
+        (if self.address.ip().is_loopback() { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED }, 0).into()
+    }
+
     /// The rooms or subjects that this side listens to and sends to.
     pub(crate) fn names(self) -> (&'static str, &'static str) {
         if self.emits { ("back", "lobby") } else { ("lobby", "back") }

@@ -37,7 +37,7 @@ impl Wire for Quic {
             let connection = endpoint.accept().await.ok_or("the endpoint is closed")?.await?;
             (stream, from) = connection.accept_bi().await?;
         } else {
-            endpoint = start(([127, 0, 0, 1], 0).into())?;
+            endpoint = start(place.receiver_address())?;
             let connection = endpoint.connect(place.address, NAME)?.await?;
             let (mut to, back) = connection.open_bi().await?;
             // The other side learns of a stream when something is in it.

@@ -7,7 +7,7 @@ use super::{Place, Sink, Wire};
 use crate::Outcome;
 use crate::message::Message;
 
-/// It guards nothing: these servers are on loopback for some seconds.
+/// It guards nothing: these servers run for some seconds, on loopback or a network of their own.
 pub(crate) const SECRET: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
 
 pub(crate) struct Roomcast {
@@ -24,7 +24,7 @@ impl Wire for Roomcast {
         let node = if place.emits {
             builder.id("emitter").listen(place.address).start().await?
         } else {
-            builder.id("receiver").listen("127.0.0.1:0").seeds([place.address]).start().await?
+            builder.id("receiver").listen(place.receiver_address()).seeds([place.address]).start().await?
         };
         let space = node.namespace("/bench")?;
         let client = space.connect(move |message: Bytes| {
