@@ -64,7 +64,8 @@ pub(super) type Queries = RoomMap<(NamespaceId, Query)>;
 /// What the rooms of a backfill may rely on.
 #[derive(Debug)]
 pub(super) struct Progress {
-    /// The origins whose messages have to wait: of servers that have not answered, and of ended ones, which any server may hold.
+    /// The origins whose messages have to wait: of servers that have not answered, and of ended ones and of emitters that this server
+    /// has met late, which any server may hold.
     pub(super) waiting: Arc<HashSet<RunId>>,
     pub(super) losses: RoomMap<Vec<Loss>>,
     pub(super) is_complete: bool,
@@ -97,13 +98,15 @@ pub(super) struct Backfill {
 }
 
 impl Backfill {
-    /// Looks at the answers so far. `silent_ms` says for how long a server has not answered this backfill or an earlier one.
+    /// Looks at the answers so far. `silent_ms` says for how long a server has not answered this backfill or an earlier one. `met_late`
+    /// gives the origins without stamps of which this server may lack earlier messages.
     pub(super) fn poll(
         &mut self,
         ledger: &Ledger,
         now: u64,
         now_ms: u64,
         silent_ms: impl Fn(RunId) -> u64,
+        met_late: impl FnOnce(&Queries) -> HashSet<RunId>,
     ) -> Option<Outcome> {
         let awaited: Vec<RunId> = self.unanswered.iter().copied().filter(|id| ledger.is_alive(*id)).collect();
         if awaited.is_empty() {
@@ -125,8 +128,12 @@ impl Backfill {
         }
         self.reported = Some((now_ms, awaited.len()));
         let servers = self.unanswered.iter().copied().chain(ledger.recently_ended(now));
+        let mut waiting = met_late(&self.queries);
+        // The numbers of a 0.2.0 server are no stamps either, but it answers for them.
+        self.asked.iter().flat_map(|id| [*id, id.of_events()]).for_each(|id| _ = waiting.remove(&id));
+        waiting.extend(servers.flat_map(|id| [id, id.of_events()]));
         Some(Outcome::Progress(Arc::new(Progress {
-            waiting: Arc::new(servers.flat_map(|id| [id, id.of_events()]).collect()),
+            waiting: Arc::new(waiting),
             losses: self.losses.clone(),
             is_complete: false,
             is_overdue: awaited.iter().any(|id| silent_ms(*id) >= VERDICT_MS),

@@ -122,8 +122,7 @@ impl SessionState {
         if !self.flush() {
             return Next::Retry;
         }
-        let is_next = |room: &Room, origin| !room.passes(origin) && room.has_backfill_of(origin);
-        let backlog = self.backlog(ready, BATCH, is_next, cx);
+        let backlog = self.backlog(ready, BATCH, Room::replays, cx);
         if !backlog.iter().all(|entry| self.replay(ready, &entry.message, cx)) {
             return Next::Retry;
         }
@@ -178,11 +177,9 @@ impl SessionState {
             }
             self.unreported += 1;
         }
-        // Another room of the message may still wait for earlier ones of its origin, and its cursor must not pass them.
+        // Another room of the message may still lack earlier ones of its origin, and its cursor must not pass them.
         for key in message.rooms().filter(|key| message.rooms.len() == 1 || ready.contains(key)) {
-            if let Some(room) =
-                self.rooms.get_mut(&key).filter(|room| room.has_backfill_of(message.offset.origin))
-            {
+            if let Some(room) = self.rooms.get_mut(&key).filter(|room| room.replays(message.offset.origin)) {
                 room.range.advance(message.offset);
             }
         }

@@ -64,12 +64,10 @@ impl SessionState {
         let is_lacking = |room: &Room| {
             let is_checked =
                 room.stage == Stage::Live && message.offset.stamp().is_some_and(|it| it <= self.position);
-            let is_claimed = room.range.is_claimed(message.offset)
-                || message.offset.stamp().is_some_and(|stamp| stamp <= room.range.position);
             room.passes(message.offset.origin)
                 && message.stamp >= room.range.first_readable()
                 && !is_checked
-                && !is_claimed
+                && !room.range.was_settled(message.offset)
         };
         let mut rooms = message.rooms().filter_map(|key| self.rooms.get(&key));
         self.connected_ms.is_some() && rooms.any(is_lacking) && self.is_addressed(message)
@@ -91,25 +89,32 @@ impl SessionState {
             && !message.except.iter().any(excepts)
     }
 
-    /// Whether the page has got a message to several rooms through one of them already.
+    /// Whether the page has certainly got a message to several rooms through one of them. In doubt it is sent, and the page drops a repeat.
     pub(super) fn has_through_any_room(&self, message: &Message, cx: &Context<'_>) -> bool {
-        let local = self.target.local_origin().filter(|local| *local == message.offset.origin);
+        let (offset, local) = (message.offset, self.target.local_origin());
+        // Such a page has one cursor for all rooms, and remembers no offsets.
+        let is_legacy = self.version == Version::Legacy;
+        // An adapter that delivers by itself selects the clients later, when this one may have left the room.
+        let may_be_queued = local.is_some() && self.gap_end.is_some_and(|end| message.stamp >= end);
         let has = |key: RoomKey| match (self.claims.get(&key), self.rooms.get(&key)) {
             (Some(Claim { range, ticket, .. }), _) => {
-                matches!(ticket.since, Since::Stamp(since) if since <= message.stamp)
-                    && range.has(message.offset)
+                is_legacy
+                    && matches!(ticket.since, Since::Stamp(since) if since <= message.stamp)
+                    && range.has(offset)
             }
             (None, Some(room)) => {
                 let awaits_local =
-                    local.is_some() && room.catch_up.as_ref().is_some_and(|it| it.awaits_local);
-                let was_passed = room.passes(message.offset.origin) && !awaits_local;
-                !room.has_holes
+                    local == Some(offset.origin) && room.catch_up.as_ref().is_some_and(|it| it.awaits_local);
+                let was_passed = room.passes(offset.origin) && !awaits_local;
+                // The state from an earlier connection may have passed the message in an incomplete replay.
+                let is_certain = is_legacy || !(may_be_queued || room.range.was_settled(offset));
+                is_certain
+                    && !room.has_holes
                     && room.range.since <= message.stamp
-                    && (was_passed || room.range.has(message.offset))
+                    && (was_passed || room.range.has(offset))
             }
             (None, None) => false,
         };
-        // In doubt the message is sent, and the page drops a repeat.
         let is_intact = |key: &RoomKey| {
             message.stamp > cx.ledger.horizon.lost_until
                 && cx.log.losses(*key).all(|loss| loss.stamp < message.stamp)
@@ -121,6 +126,7 @@ impl SessionState {
     pub(super) fn report_gap(&mut self, reason: Incomplete, cx: &Context<'_>) {
         self.expire_claims(u64::MAX, cx);
         for room in self.rooms.values_mut().filter(|room| room.has_ticket) {
+            room.has_holes = true;
             if let Some(catch_up) = &mut room.catch_up {
                 catch_up.reason.get_or_insert(reason);
                 if self.version == Version::Legacy {

@@ -13,7 +13,7 @@ use super::session::Stage;
 use super::verdict::{Incomplete, ReplayRange};
 use super::{SessionId, State, instance_of, is_linked};
 use crate::engine::Engine;
-use crate::hash::HashMap;
+use crate::hash::{HashMap, HashSet};
 use crate::ids::RunId;
 use crate::peers::peer::LinkState;
 use crate::wire::extensions::Extension;
@@ -261,7 +261,13 @@ impl Engine {
             state.ledger.lose(*server, now);
         }
         for (id, mut backfill) in std::mem::take(&mut state.backfills) {
-            let outcome = backfill.poll(&state.ledger, now, now_ms, |server| silent_ms[&server]);
+            let outcome = backfill.poll(
+                &state.ledger,
+                now,
+                now_ms,
+                |server| silent_ms[&server],
+                |queries| state.met_late(queries),
+            );
             if !outcome.is_some_and(|outcome| state.report(id, &backfill, &outcome)) {
                 state.backfills.insert(id, backfill);
             }
@@ -294,6 +300,16 @@ impl State {
         self.ledger.crashes += 1;
         self.schedule.refetch = self.ledger.crashes;
         self.schedule.request(0);
+    }
+
+    /// The origins without stamps that have sent to this server, or to these rooms, unless their first message has come here.
+    fn met_late(&self, queries: &Queries) -> HashSet<RunId> {
+        let newest = queries.keys().flat_map(|room| self.log.lists(*room)).filter_map(|list| list.newest());
+        let logged = newest.filter(|offset| offset.stamp().is_none()).map(|offset| offset.origin);
+        logged
+            .chain(self.met.iter().copied())
+            .filter(|origin| !self.known_from_first.contains(origin))
+            .collect()
     }
 
     /// When the next checkpoint is due. After a server has ended, pages need a later position to survive a crash.

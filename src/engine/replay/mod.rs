@@ -141,6 +141,8 @@ struct State {
     direct: HashMap<RunId, (u64, u64)>,
     /// The origins and servers that this one has [met](Self::meet).
     met: HashSet<RunId>,
+    /// The origins of emitters in `met` whose first message has come here. For any other, only another server may have earlier ones.
+    known_from_first: HashSet<RunId>,
     /// When this server first got a message of an emitter, on its monotonic clock. Servers that it has met later may lack such messages.
     first_direct_us: Option<u64>,
     /// The same, while it knew no other server. Then the emitter may have known none either.
@@ -278,6 +280,7 @@ impl State {
     fn meet(&mut self, id: RunId) -> bool {
         if self.met.len() == MAX_MET {
             self.met.clear();
+            self.known_from_first.clear();
         }
         self.met.insert(id)
     }

@@ -198,7 +198,10 @@ impl Engine {
                 state.strays_since_us = Some(now_us);
             }
             state.first_direct_us.get_or_insert(now_us);
-            if state.meet(offset.origin) && head.flags & IS_FIRST == 0 {
+            let is_new = state.meet(offset.origin);
+            if head.flags & IS_FIRST != 0 {
+                state.known_from_first.insert(offset.origin);
+            } else if is_new {
                 if from.lacks(Extension::Replay) {
                     // 0.2.0 marks no message as its first, and most such emitters have sent none before. So nothing waits for the backfill.
                     state.refetch();

@@ -120,7 +120,7 @@ pub(super) struct Room {
     pub(super) has_ticket: bool,
     /// Set if the page's gap was given up after a plain join. A later `rejoin` reports it.
     skipped: Option<Incomplete>,
-    /// Whether a replay on this connection was incomplete, so the cursor may have passed messages that the page lacks.
+    /// Whether the page was told "incomplete" on this connection, so the cursor may have passed messages that the page lacks.
     pub(super) has_holes: bool,
 }
 
@@ -181,9 +181,10 @@ impl Room {
         }
     }
 
-    /// Whether the backfill has brought the messages of an origin into the log.
-    pub(super) fn has_backfill_of(&self, origin: RunId) -> bool {
-        self.progress.as_ref().is_some_and(|progress| !progress.waiting.contains(&origin))
+    /// Whether the messages of an origin come from the log now: the backfill has brought them, and the gate still holds the live ones.
+    pub(super) fn replays(&self, origin: RunId) -> bool {
+        !self.passes(origin)
+            && self.progress.as_ref().is_some_and(|progress| !progress.waiting.contains(&origin))
     }
 
     /// Moves the cursor to the end of the log for every origin that passes the gate: the client has got these messages as they arrived.

@@ -116,6 +116,11 @@ impl ReplayRange {
         self.cursor(offset.origin).is_some_and(|last| offset.number <= last)
     }
 
+    /// Whether the page needed no replay of a message, as its cursor or its position says.
+    pub(super) fn was_settled(&self, offset: Offset) -> bool {
+        self.is_claimed(offset) || offset.stamp().is_some_and(|stamp| stamp <= self.position)
+    }
+
     /// Whether the page has a message already.
     pub(super) fn has(&self, offset: Offset) -> bool {
         self.is_behind_cursor(offset) || offset.stamp().is_some_and(|stamp| stamp <= self.position)

@@ -16,6 +16,7 @@ import { Manager, io as officialClient } from "socket.io-client";
 import msgpack from "socket.io-msgpack-parser";
 import { WebSocket } from "ws";
 import { keepUp } from "../dist/client.js";
+import { ReplayState } from "../dist/client/state.js";
 import { PACKAGE, REPOSITORY, readJson, run } from "./project.mjs";
 
 const ORIGIN = "AAAAAAAA";
@@ -379,6 +380,17 @@ test("a namespace that is closed while it restarts stays closed", async (t) => {
   await until(() => sockets[0]?.disconnected);
   await sleep(200);
   assert.deepEqual([sockets.length, client.connected, first.connected], [1, false, true]);
+});
+
+test("controls of the previous socket on a connection move no cursor, and give no verdict `complete`", () => {
+  const state = new ReplayState();
+  const receive = (control, mayBeStale) => state.receive(["~rc", control], { nowMs: 0, hasRecovery: false, mayBeStale });
+  state.handshake(1000, 0);
+  receive({ tickets: [["a", "t"], ["b", "t"]] }, false);
+  const before = state.handshake(1000, 0);
+  const control = { progress: [{ rooms: ["a"], seen: { [ORIGIN]: 7 } }], live: ["a"], position: POSITION, rejoined: [["a", null], ["b", "lost"]] };
+  assert.deepEqual(receive(control, true), [["rejoined", "b", "t", false, "lost"]]);
+  assert.deepEqual(state.handshake(1000, 0), before);
 });
 
 test("the oldest tickets are left out first, and only their rooms are incomplete", () => {

@@ -1,6 +1,7 @@
 // What replay guarantees: its verdicts are right in both directions, it respects memberships, and it changes nothing for the application.
 
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { createRequire } from "node:module";
@@ -11,7 +12,7 @@ import { Server as Oldest } from "socket.io-oldest";
 import msgpack from "socket.io-msgpack-parser";
 import { WebSocket } from "ws";
 import { Emitter, rejoin } from "../dist/index.js";
-import { SECRET, listen, startConnecting, startServer, until } from "./cluster.mjs";
+import { SECRET, listen, metrics, startConnecting, startServer, until } from "./cluster.mjs";
 import { Page, rejoinRooms, startReplayCluster, tutorialPage } from "./page.mjs";
 
 const LIMIT = { timeout: 250_000 };
@@ -33,6 +34,11 @@ async function add(t, others) {
   const isLive = ({ node }, id) => node.members().some((member) => member.id === id && member.state === "live");
   await until("the server is linked", () => !server.node.whyNotReady() && others.every((other) => isLive(server, other.node.id) && isLive(other, server.node.id)));
   return server;
+}
+
+/** Keeps the event loop busy, while the engine goes on. */
+function block(ms) {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 }
 
 /** The socket of a page on its server. */
@@ -118,6 +124,55 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
     assert.deepEqual(await page.receives(1), ["to both"]);
   });
 
+  test("although another room of the message has evicted it, and a new server knows nothing of that", async (t) => {
+    const [server] = await start(t, 1, { roomcast: { recoveryBytes: 100_000 } });
+    const page = await Page.open(t, server, ["quiet", "busy"]);
+    await page.drop(server);
+    server.io.to(["busy", "quiet"]).emit("said", "to both");
+    for (let count = 0; count < 500; count++) server.io.to("busy").emit("noise", "x".repeat(1000));
+    page.client.auth = { rooms: ["busy"] };
+    page.live.clear();
+    assert.deepEqual(await page.connect(server, ["busy"]), ["evicted"]);
+    await until("the room is live", () => page.live.has("busy"));
+    await page.drop(server);
+    page.client.auth = { rooms: ["busy", "quiet"] };
+    const [, verdict] = await page.connect(await add(t, [server]), ["busy", "quiet"]);
+    assert.deepEqual([verdict, page.texts], [true, ["to both"]]);
+  });
+
+  test("that its own server emits to one and to two rooms between their calls of `rejoin`", async (t) => {
+    const [server] = await start(t, 1);
+    const page = await Page.open(t, server, ["a", "b"]);
+    await page.drop(server);
+    page.client.auth = { rooms: [] };
+    await page.connect(server);
+    // The engine opens each gate while the event loop is busy.
+    void rejoin(socketOf(server, page), "a");
+    await new Promise(process.nextTick);
+    block(40);
+    void rejoin(socketOf(server, page), "b");
+    server.io.to("a").emit("said", "to one");
+    server.io.to(["a", "b"]).emit("said", "to both");
+    await new Promise(setImmediate);
+    block(40);
+    assert.deepEqual([await page.verdictsOf(["a", "b"]), page.texts.sort()], [[true, true], ["to both", "to one"]]);
+  });
+
+  test("to two rooms, although it leaves one of them while the message waits for the event loop", async (t) => {
+    const [server, other] = await start(t, 2);
+    const page = await Page.open(t, server, ["a", "b"]);
+    await page.drop(server);
+    page.client.auth = { rooms: ["a"] };
+    await page.connect(server, ["a"]);
+    other.io.to(["a", "b"]).emit("said", "to both");
+    other.node.outgoing.flush();
+    block(100);
+    void rejoin(socketOf(server, page), "b");
+    block(100);
+    socketOf(server, page).leave("a");
+    assert.deepEqual([await page.verdictsOf(["b"]), page.texts], [[true], ["to both"]]);
+  });
+
   test("of an emitter that has sent it only to other servers", async (t) => {
     const [server, other] = await start(t, 2);
     const emitter = new Emitter({ seeds: [server.node.address], secret: SECRET, keepMissed: true });
@@ -130,6 +185,42 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
     emitter.to("news").emit("said", 2);
     await Promise.all(witnesses.map((witness) => witness.receives(2)));
     assert.deepEqual([await page.connect(server, ["news"]), page.texts], [[true], [1, 2]]);
+  });
+
+  test("of an emitter that is older than its server, while the server with the earlier ones stalls", async (t) => {
+    const program = `
+      import { rejoinRooms } from "./page.mjs";
+      import { startServer } from "./cluster.mjs";
+      const { io, node, url } = await startServer([], { roomcast: { keepMissed: true } });
+      io.on("connection", rejoinRooms);
+      console.log(JSON.stringify({ url, address: node.address }));`;
+    const child = spawn(process.execPath, ["--input-type=module", "--eval", program], { cwd: new URL(".", import.meta.url), stdio: ["ignore", "pipe", "inherit"] });
+    t.after(() => child.kill("SIGKILL"));
+    const old = JSON.parse((await once(child.stdout, "data"))[0]);
+    const [page, witness] = [await Page.open(t, old, ["news"]), await Page.open(t, old, ["news"])];
+    await Promise.all([once(page.client, "disconnect"), page.client.io.engine.close()]);
+    const emitter = new Emitter({ seeds: [old.address], secret: SECRET, keepMissed: true });
+    t.after(() => emitter.close());
+    emitter.to("news").emit("said", "early");
+    await witness.receives(1);
+    witness.client.disconnect();
+    const fresh = await startServer([old.address], { roomcast: { keepMissed: true } });
+    t.after(() => fresh.io.close());
+    fresh.io.on("connection", rejoinRooms);
+    await until("the emitter knows the new server", () => emitter.node.members().some(({ id, state }) => id === fresh.node.id && state === "live"));
+    emitter.to("news").emit("said", "late");
+    await until("the new server has an entry in its log", async () => /^roomcast_missed_bytes [1-9]/m.test(await metrics(fresh.node.serveStatus("127.0.0.1:0"))));
+    child.kill("SIGSTOP");
+    // The server gives up waiting for all answers, and then delivers its own message.
+    fresh.io.to("news").emit("said", "own");
+    page.client.io.uri = fresh.url;
+    page.client.connect();
+    await until("the page has it", () => page.texts.includes("own"));
+    await page.drop(fresh);
+    child.kill("SIGCONT");
+    const [verdict] = await page.connect(fresh, ["news"]);
+    assert.deepEqual([verdict, page.texts], [true, ["own", "early", "late"]]);
+    await Promise.all([emitter.close(), fresh.io.close()]);
   });
 
   for (const [count, apart] of [[1, 1], [1, 2], [40, 1]]) {

@@ -129,16 +129,16 @@ export class ReplayState {
       const membership = this.rooms.get(room);
       if (membership && ticket !== null) membership.ticket = ticket;
     }
-    for (const progress of listOf(control.progress)) {
-      this.applyProgress(listOf(progress?.rooms), progress?.seen ?? {}, nowMs);
-    }
-    // The previous socket may have discarded messages before this control. A room that stays frozen is replayed again, which loses nothing.
+    // The previous socket may have discarded messages before this control. The next one replays them, and gives a verdict of its own.
     if (!mayBeStale) {
+      for (const progress of listOf(control.progress)) {
+        this.applyProgress(listOf(progress?.rooms), progress?.seen ?? {}, nowMs);
+      }
       this.makeLive(listOf(control.live));
       if (typeof control.position === "string") this.moveTo(control.position);
     }
     for (const [room, reason] of pairsOf(control.rejoined)) {
-      events.push(this.verdict(room, reason));
+      if (!mayBeStale || reason !== null) events.push(this.verdict(room, reason));
     }
     return events;
   }
