@@ -14,6 +14,8 @@ pub(super) enum Token<'a> {
     List(u32),
     Map(u32),
     Text(&'a str),
+    /// A text that is not UTF-8.
+    Raw(&'a [u8]),
     Binary(&'a [u8]),
     /// Milliseconds since 1970.
     Date(i64),
@@ -23,8 +25,7 @@ pub(super) enum Token<'a> {
 }
 
 impl<'a> Token<'a> {
-    /// Reads a token as notepack.io does, the codec of the Redis adapter. But a text that is not UTF-8 is binary data, because old encoders have no
-    /// type for that.
+    /// Reads a token as notepack.io does, the codec of the Redis adapter.
     fn read(rest: &mut &'a [u8]) -> Result<Self, String> {
         let start = *rest;
         let marker = Marker::from_u8(*start.first().ok_or("it ends too early")?);
@@ -41,7 +42,7 @@ impl<'a> Token<'a> {
             ValueRef::String(text) => {
                 let end = start.len() - rest.len();
                 let bytes = &start[end - text.as_bytes().len()..end];
-                text.into_str().map_or(Self::Binary(bytes), Self::Text)
+                text.into_str().map_or(Self::Raw(bytes), Self::Text)
             }
             ValueRef::Binary(bytes) => Self::Binary(bytes),
             ValueRef::Ext(0, _) if marker == Marker::FixExt1 => Self::Undefined,
@@ -57,11 +58,12 @@ impl<'a> Token<'a> {
     /// Writes the token as notepack.io 2 does, the codec of socket.io-msgpack-parser.
     pub(super) fn write(&self, to: &mut Vec<u8>) {
         // Writing to memory cannot fail.
-        let scalar = |to: &mut Vec<u8>, value| _ = rmpv::encode::write_value_ref(to, &value);
+        let scalar = |to: &mut Vec<u8>, value: ValueRef<'_>| _ = rmpv::encode::write_value_ref(to, &value);
         match *self {
             Self::List(len) => _ = rmp::encode::write_array_len(to, len),
             Self::Map(len) => _ = rmp::encode::write_map_len(to, len),
             Self::Text(text) => scalar(to, ValueRef::from(text)),
+            Self::Raw(bytes) => scalar(to, ValueRef::from(&*String::from_utf8_lossy(bytes))),
             Self::Binary(bytes) => scalar(to, ValueRef::Binary(bytes)),
             Self::Date(ms) => scalar(to, ValueRef::Ext(0, &ms.to_be_bytes())),
             Self::Undefined => scalar(to, ValueRef::Ext(0, &[0])),

@@ -25,6 +25,8 @@ use crate::wire::MAX_ROOMS;
 use crate::wire::events::SocketIoParser;
 
 const MAIN: &str = "/";
+/// A type of packet in the Socket.IO protocol.
+const BINARY_EVENT: u64 = 5;
 /// Unpickling runs code of the sender.
 const PICKLE: &str = "the message is a pickle of python-socketio 5.13 or older, which is never read: update the emitter to 5.15.1 or newer";
 const AMBIGUOUS: &str = "an emitter has python-socketio 5.14.2 to 5.15.0, whose lists arrive as several arguments: update it to 5.15.1 or newer";
@@ -85,8 +87,15 @@ pub(super) fn streamed(fields: &[Bytes]) -> Result<Order> {
 }
 
 fn emitted(namespace: &str, packet: View<'_>, options: View<'_>) -> Result<Order> {
-    let (event, volatile) =
-        (Event::of_list(packet.get("data"))?, options.get("flags").get("volatile").is_true());
+    let (mut data, flags, mut with_binary) = (packet.get("data"), options.get("flags"), Vec::new());
+    // Old encoders have no type for binary data, so their emitters mark the packet.
+    if packet.get("type").as_u64() == Some(BINARY_EVENT) || flags.get("binary").is_true() {
+        for token in data.tokens() {
+            if let Token::Raw(bytes) = token { Token::Binary(bytes) } else { token }.write(&mut with_binary);
+        }
+        data = View::of_checked(&with_binary);
+    }
+    let (event, volatile) = (Event::of_list(data)?, flags.get("volatile").is_true());
     order(namespace, options, Action::Emit { event, volatile, parser: SocketIoParser::default() })
 }
 
@@ -196,7 +205,7 @@ fn order(namespace: &str, options: View<'_>, action: Action) -> Result<Order> {
 /// The names in a list of rooms, or in a single one. Numbers are names, too. Anything else is left out.
 fn names(value: View<'_>) -> Result<Vec<String>> {
     let name = |value: View<'_>| match value.head() {
-        Token::Text(text) if !text.is_empty() => Some(text.to_owned()),
+        Token::Text(text) => Some(text.to_owned()),
         Token::Other(ValueRef::Integer(number)) => Some(number.to_string()),
         _ => None,
     };
@@ -205,7 +214,8 @@ fn names(value: View<'_>) -> Result<Vec<String>> {
             Err(format!("a list has {len} rooms, and the limit is {MAX_ROOMS}"))
         }
         Token::List(_) => Ok(value.children().filter_map(name).collect()),
-        _ => Ok(Vec::from_iter(name(value))),
+        // Some emitters have an empty text for an empty list.
+        _ => Ok(Vec::from_iter(name(value).filter(|name| !name.is_empty()))),
     }
 }
 
@@ -296,6 +306,12 @@ mod tests {
                 "socket.io#/#vip#",
                 b"\x93\xa7emitter\x83\xa4type\x05\xa4data\x92\xa3bin\xa2\x01\xff\xa3nsp\xa1/\x82\xa5rooms\x92\xa5lobby\xa3vip\xa5flags\x81\xa6binary\xc3",
                 r#"/ ["vip"] -[] "bin",[1, 255]"#,
+            ),
+            // A text that it has cut in a character, to the room with the empty name.
+            (
+                "socket.io#/##",
+                b"\x93\xa7emitter\x82\xa4type\x02\xa4data\x92\xa1e\xa3gr\xc3\x81\xa5rooms\x91\xa0",
+                "/ [\"\"] -[] \"e\",\"gr\u{fffd}\"",
             ),
             // Two emitters for Python
             (

@@ -79,7 +79,9 @@ impl<'a> JsonWriter<'a> {
         self.write_all(separator)?;
         match key {
             Some(Token::Text(text)) => self.serialize(text)?,
-            Some(Token::Binary(bytes)) => self.serialize(&String::from_utf8_lossy(bytes))?,
+            Some(Token::Binary(bytes) | Token::Raw(bytes)) => {
+                self.serialize(&String::from_utf8_lossy(bytes))?
+            }
             Some(Token::Other(ValueRef::Nil)) => self.serialize("null")?,
             Some(Token::Other(value)) if !matches!(value, ValueRef::Ext(..)) => write!(self, "\"{value}\"")?,
             _ => return Err(io::Error::other("a key of a map is neither a text nor a number")),
@@ -90,6 +92,7 @@ impl<'a> JsonWriter<'a> {
     fn scalar(&mut self, token: Token<'a>) -> io::Result<()> {
         match token {
             Token::Text(text) => self.serialize(text),
+            Token::Raw(bytes) => self.serialize(&String::from_utf8_lossy(bytes)),
             Token::Binary(bytes) => self.binary(bytes),
             Token::Date(ms) => self.serialize(&iso_date(ms)),
             Token::Other(ValueRef::Boolean(value)) => self.serialize(&value),
