@@ -148,13 +148,12 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
     await page.connect(server);
     // The engine opens each gate while the event loop is busy.
     void rejoin(socketOf(server, page), "a");
-    await new Promise(process.nextTick);
-    block(40);
-    void rejoin(socketOf(server, page), "b");
+    block(100);
     server.io.to("a").emit("said", "to one");
     server.io.to(["a", "b"]).emit("said", "to both");
-    await new Promise(setImmediate);
-    block(40);
+    server.node.outgoing.flush();
+    void rejoin(socketOf(server, page), "b");
+    block(100);
     assert.deepEqual([await page.verdictsOf(["a", "b"]), page.texts.sort()], [[true, true], ["to both", "to one"]]);
   });
 
