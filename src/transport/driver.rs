@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 
+use super::coalesce::Coalescer;
 use super::packets::with_largest;
 
 thread_local! {
@@ -48,7 +49,7 @@ impl Runtime for Drivers {
     fn spawn(&self, mut driver: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let turn = Turn::default();
         NEWEST.set(turn.clone());
-        let (mut waits, mut largest) = (false, 0);
+        let (mut waits, mut largest, mut coalescer) = (false, 0, Coalescer::default());
         tokio::spawn(poll_fn(move |cx| {
             waits = !waits && turn.0.load(Ordering::Relaxed);
             if waits {
@@ -56,7 +57,7 @@ impl Runtime for Drivers {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            with_largest(&mut largest, || driver.as_mut().poll(cx))
+            with_largest(&mut largest, || coalescer.turn(cx, |cx| driver.as_mut().poll(cx)))
         }));
     }
 

@@ -11,13 +11,13 @@ use std::task::{Context, Poll};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, MtuDiscoveryConfig, TransportConfig, UdpPoller};
 
+use super::coalesce::{self, CALL_BYTES};
+
 /// The largest size to try. Some clouds take 9,001 bytes, [`HEADERS`] included, instead of the 1,500 bytes of most networks.
 const NETWORK_BYTES: u16 = 8953;
 /// The largest size to try on loopback. Linux takes nearly 64 KiB there. A message of 64 KiB fills two of these packets, so that the other
 /// server can decrypt the first one while this one encrypts the second.
 const LOOPBACK_BYTES: u16 = if cfg!(target_os = "linux") { 33_000 } else { NETWORK_BYTES };
-/// The most bytes of packets that one call may pass to the system. It drops all of them if they have more.
-const CALL_BYTES: usize = 65_487;
 /// Room for all packets that the system puts into one buffer.
 const BUFFER_BYTES: usize = 1 << 16;
 /// The size that most networks take: the 1,500 bytes of Ethernet without [`HEADERS`].
@@ -113,7 +113,7 @@ impl AsyncUdpSocket for Limited {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let size = transmit.segment_size.unwrap_or(transmit.contents.len());
         LARGEST.set(LARGEST.get().max(size));
-        self.socket.try_send(transmit)
+        coalesce::send(&self.socket, transmit)
     }
 
     fn poll_recv(
