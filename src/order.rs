@@ -11,6 +11,7 @@ mod to_json;
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use ring::hmac;
 use tokio::time::timeout;
 
@@ -18,6 +19,7 @@ pub use self::event::Event;
 use crate::native::{EmitError, Namespace};
 use crate::node::Node;
 use crate::router::Receipt;
+use crate::wire::Op;
 use crate::wire::events::SocketIoParser;
 
 /// How long an order waits until this server has met the others. A new server meets them within milliseconds.
@@ -64,7 +66,11 @@ pub enum Action {
     },
     /// An event for the servers, which ignores the rooms.
     ServerEvent(Event),
-    Join(Vec<String>),
+    Join {
+        rooms: Vec<String>,
+        /// The rooms as a JSON list, if some are numbers. In Node.js, the room `42` is not the room `"42"`.
+        values: Option<Bytes>,
+    },
     Leave(Vec<String>),
     Disconnect {
         /// Whether to disconnect the clients from all namespaces.
@@ -96,7 +102,9 @@ impl Order {
                 let (count, json) = event.for_servers(max_bytes).map_err(EmitError::Data)?;
                 namespace.servers().emit_args(event.name(), count, &json)
             }
-            Action::Join(rooms) => clients.join(rooms),
+            Action::Join { rooms, values } => {
+                clients.command_rooms(Op::Join, rooms, &values.clone().unwrap_or_default())
+            }
             Action::Leave(rooms) => clients.leave(rooms),
             Action::Disconnect { close } => clients.disconnect_with(*close),
         }
@@ -131,7 +139,7 @@ mod tests {
             ("admin", event(), "/admin"),
             ("/admin", event(), "/admin"),
             ("", event(), ""),
-            ("chat", Action::Join(vec!["vip".into()]), "chat"),
+            ("chat", Action::Join { rooms: vec!["vip".into()], values: None }, "chat"),
         ] {
             let order = Order { namespace: namespace.into(), rooms: None, except: vec![], action };
             assert_eq!(order.path(), path);

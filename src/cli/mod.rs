@@ -252,7 +252,7 @@ impl ClusterCommand {
                 let parser = if *msgpack { SocketIoParser::MsgPack } else { SocketIoParser::Common };
                 Action::Emit { event: event(name, args)?, volatile: *volatile, parser }
             }
-            Self::Join { name, .. } => Action::Join(vec![name.clone()]),
+            Self::Join { name, .. } => Action::Join { rooms: vec![name.clone()], values: None },
             Self::Leave { name, .. } => Action::Leave(vec![name.clone()]),
             Self::Disconnect { close, .. } => Action::Disconnect { close: *close },
             Self::Sockets { .. } | Self::Rooms { .. } => return Ok(None),

@@ -292,13 +292,13 @@ impl<'a> Selection<'a> {
     /// # }
     /// ```
     pub fn join(self, rooms: impl Rooms<'a>) -> Result<Receipt, EmitError> {
-        self.command_rooms(Op::Join, rooms)
+        self.command_rooms(Op::Join, rooms, &Bytes::new())
     }
 
     /// Makes the selected clients leave rooms, in the same way as [`join`](Self::join). Later requests from this server find them
     /// outside of the rooms.
     pub fn leave(self, rooms: impl Rooms<'a>) -> Result<Receipt, EmitError> {
-        self.command_rooms(Op::Leave, rooms)
+        self.command_rooms(Op::Leave, rooms, &Bytes::new())
     }
 
     /// Disconnects the selected clients, also Socket.IO sockets. They first get what this server has sent to them before. See
@@ -312,7 +312,12 @@ impl<'a> Selection<'a> {
         self.command(Op::Disconnect, if close { &[CLOSE] } else { &[] }, &Bytes::new())
     }
 
-    fn command_rooms(self, op: Op, rooms: impl Rooms<'a>) -> Result<Receipt, EmitError> {
+    pub(crate) fn command_rooms(
+        self,
+        op: Op,
+        rooms: impl Rooms<'a>,
+        payload: &Bytes,
+    ) -> Result<Receipt, EmitError> {
         let names: SmallVec<[Cow<'a, str>; 4]> = rooms.names().collect();
         if op == Op::Join {
             names.iter().try_for_each(|room| self.inner.router().check_room(room))?;
@@ -320,7 +325,7 @@ impl<'a> Selection<'a> {
         if names.is_empty() {
             return Ok(Receipt::default());
         }
-        self.command(op, &borrowed(&names), &Bytes::new())
+        self.command(op, &borrowed(&names), payload)
     }
 
     fn command(&self, op: Op, names: &[&str], message: &Bytes) -> Result<Receipt, EmitError> {

@@ -17,6 +17,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use rmpv::ValueRef;
+use serde_json::Value as Json;
 
 use super::from_json::from_json;
 use super::msgpack::{Token, View};
@@ -78,7 +79,7 @@ pub(super) fn streamed(fields: &[Bytes]) -> Result<Order> {
     let of = |action| order(&namespace, data.get("opts"), action);
     match field("type")? {
         b"3" => emitted(&namespace, data.get("packet"), data.get("opts")),
-        b"4" => of(Action::Join(names(data.get("rooms"))?)),
+        b"4" => of(join(data.get("rooms"))?),
         b"5" => of(Action::Leave(names(data.get("rooms"))?)),
         b"6" => of(Action::Disconnect { close: data.get("close").is_true() }),
         b"9" => of(Action::ServerEvent(Event::of_list(data.get("packet"))?)),
@@ -103,10 +104,10 @@ fn emitted(namespace: &str, packet: View<'_>, options: View<'_>) -> Result<Order
 fn requested(namespace: &str, request: View<'_>) -> Result<Order> {
     let options = request.get("opts");
     let is_old = options.is_nil() && !request.get("sid").is_nil();
-    let rooms = || names(request.get(if is_old { "room" } else { "rooms" }));
+    let rooms = request.get(if is_old { "room" } else { "rooms" });
     let action = match request.get("type").as_u64().ok_or("the request has no type")? {
-        2 => Action::Join(rooms()?),
-        3 => Action::Leave(rooms()?),
+        2 => join(rooms)?,
+        3 => Action::Leave(names(rooms)?),
         4 => Action::Disconnect { close: request.get("close").is_true() },
         6 => Action::ServerEvent(Event::of_list(request.get("data"))?),
         other => return Err(format!("a request of type {other} is not for emitters")),
@@ -136,7 +137,7 @@ fn of_python(message: View<'_>, warn: impl FnOnce(&'static str)) -> Result<Order
             };
             Order { except: names(message.get("skip_sid"))?, ..order(rooms, action) }
         }
-        "enter_room" => order(one("sid")?, Action::Join(names(message.get("room"))?)),
+        "enter_room" => order(one("sid")?, join(message.get("room"))?),
         "leave_room" => order(one("sid")?, Action::Leave(names(message.get("room"))?)),
         "close_room" => order(one("room")?, Action::Leave(names(message.get("room"))?)),
         "disconnect" => order(one("sid")?, Action::Disconnect { close: false }),
@@ -202,21 +203,46 @@ fn order(namespace: &str, options: View<'_>, action: Action) -> Result<Order> {
     Ok(Order { namespace: namespace.to_owned(), rooms, except: names(options.get("except"))?, action })
 }
 
-/// The names in a list of rooms, or in a single one. Numbers are names, too. Anything else is left out.
-fn names(value: View<'_>) -> Result<Vec<String>> {
-    let name = |value: View<'_>| match value.head() {
-        Token::Text(text) => Some(text.to_owned()),
-        Token::Other(ValueRef::Integer(number)) => Some(number.to_string()),
+/// The rooms in a list, or a single one. Anything but texts and numbers is left out.
+fn rooms(value: View<'_>) -> Result<Vec<Json>> {
+    let room = |value: View<'_>| match value.head() {
+        Token::Text(text) => Some(text.into()),
+        Token::Other(ValueRef::Integer(number)) => {
+            number.as_i64().map(Json::from).or(number.as_u64().map(Json::from))
+        }
+        Token::Other(ValueRef::F64(number)) if number.is_finite() => Some(number.into()),
         _ => None,
     };
     match value.head() {
         Token::List(len) if len as usize > MAX_ROOMS => {
             Err(format!("a list has {len} rooms, and the limit is {MAX_ROOMS}"))
         }
-        Token::List(_) => Ok(value.children().filter_map(name).collect()),
+        Token::List(_) => Ok(value.children().filter_map(room).collect()),
         // Some emitters have an empty text for an empty list.
-        _ => Ok(Vec::from_iter(name(value).filter(|name| !name.is_empty()))),
+        Token::Text("") => Ok(Vec::new()),
+        _ => Ok(Vec::from_iter(room(value))),
     }
+}
+
+fn name(room: Json) -> String {
+    match room {
+        Json::String(name) => name,
+        // As in JavaScript, a whole number has no fraction.
+        number => number
+            .as_f64()
+            .filter(|_| number.is_f64())
+            .map_or_else(|| number.to_string(), |it| it.to_string()),
+    }
+}
+
+fn names(value: View<'_>) -> Result<Vec<String>> {
+    Ok(rooms(value)?.into_iter().map(name).collect())
+}
+
+fn join(value: View<'_>) -> Result<Action> {
+    let rooms = rooms(value)?;
+    let values = rooms.iter().any(Json::is_number).then(|| Json::from(&rooms[..]).to_string().into());
+    Ok(Action::Join { rooms: rooms.into_iter().map(name).collect(), values })
 }
 
 fn json(text: &[u8]) -> Result<Vec<u8>> {
@@ -255,7 +281,7 @@ mod tests {
                 format!("{}{}", text(&event), if volatile { " volatile" } else { "" })
             }
             Action::ServerEvent(event) => format!("servers: {}", text(&event)),
-            Action::Join(rooms) => format!("join {rooms:?}"),
+            Action::Join { rooms, .. } => format!("join {rooms:?}"),
             Action::Leave(rooms) => format!("leave {rooms:?}"),
             Action::Disconnect { close } => format!("disconnect {close}"),
         };

@@ -109,7 +109,7 @@ impl Body<'_> {
             (None, Some(_), None, None, false) => {
                 return Err("`serverEvent` is for servers, which are in no rooms".into());
             }
-            (None, None, Some(rooms), None, false) => Action::Join(rooms),
+            (None, None, Some(rooms), None, false) => Action::Join { rooms, values: None },
             (None, None, None, Some(rooms), false) => Action::Leave(rooms),
             (None, None, None, None, true) => Action::Disconnect { close: self.close },
             _ => {

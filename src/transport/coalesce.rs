@@ -168,10 +168,13 @@ mod tests {
 
     use super::*;
 
-    /// Records the packets of each call, each with its port.
+    /// With its port.
+    type Packet = (u16, Vec<u8>);
+
+    /// Records the packets of each call.
     #[derive(Debug, Default)]
     struct Socket {
-        calls: Mutex<Vec<Vec<(u16, Vec<u8>)>>>,
+        calls: Mutex<Vec<Vec<Packet>>>,
         is_full: AtomicBool,
         waker: Mutex<Option<Waker>>,
     }
@@ -218,7 +221,7 @@ mod tests {
         }
     }
 
-    fn packets(transmit: &Transmit<'_>) -> Vec<(u16, Vec<u8>)> {
+    fn packets(transmit: &Transmit<'_>) -> Vec<Packet> {
         let packets = transmit.contents.chunks(transmit.segment_size.unwrap_or(usize::MAX));
         packets.map(|packet| (transmit.destination.port(), packet.to_vec())).collect()
     }

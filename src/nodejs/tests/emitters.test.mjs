@@ -34,6 +34,13 @@ for (const parser of [undefined, msgpack]) {
     assert.deepEqual(got, [[expected], [expected]]);
     assert.deepEqual(heard, [[["changed", [1, 2]], []], [["changed", [1, 2]], []]]);
 
+    io.in("lobby").socketsJoin([42, 1.5, "7"]);
+    await until("all have joined", () => clients.every(({ socket }) => [42, 1.5, "7"].every((room) => socket.rooms.has(room))));
+    io.except(1.5).emit("said", "to nobody");
+    io.to(42).emit("said", "last");
+    await until("it has arrived", () => got.every(({ length }) => length > 1));
+    assert.deepEqual(got.map(([, next]) => next), [["last"], ["last"]]);
+
     io.in("lobby").disconnectSockets(true);
     await until("the connections have ended", () => clients.every(({ client }) => client.disconnected && client.io.engine.readyState === "closed"));
     await redis.close();
