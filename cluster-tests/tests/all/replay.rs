@@ -286,7 +286,6 @@ async fn a_room_that_a_slow_page_has_not_rejoined_does_not_except_it_from_new_me
     pages.connect("ann", &a, json!({ "rooms": ["news"] })).await;
     pages.assert_has("ann", "news", "complete", json!([])).await;
     pages.0.call("pause", json!({ "page": "ann", "isPaused": true })).await;
-    sleep(2 * MOMENT).await;
     // More than the buffers take, so that the next messages come from the log.
     let noise = "x".repeat(2_000);
     for _ in 0..10_000 {

@@ -21,7 +21,7 @@ const BATCH: usize = 256;
 /// After this many replayed messages, the page hears of the progress. If the replay breaks off, it has to recognize at most as many again.
 const REPORT_EVERY: usize = 1024;
 /// After the client has connected, broadcasts to everybody that except some rooms wait this long, while the application joins these rooms.
-pub(super) const EXCEPT_GRACE_MS: u64 = 250;
+const EXCEPT_GRACE_MS: u64 = 250;
 
 /// When a session needs its next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use socketioxide_core::Value;
 
 use super::Context;
-use super::catch_up::EXCEPT_GRACE_MS;
 use super::log::{List, Message};
 use super::offset::Offset;
 use super::protocol::Version;
@@ -76,7 +75,7 @@ impl SessionState {
     /// Whether a message from the log is for this client. A room that the page was in a moment ago still excepts it from the messages of its
     /// gap, because the application may join that one later.
     pub(super) fn is_addressed(&self, message: &Message) -> bool {
-        let is_from_gap = self.gap_end.is_none_or(|end| message.stamp < end + EXCEPT_GRACE_MS * 1000);
+        let is_from_gap = self.gap_end.is_none_or(|end| message.stamp < end);
         let excepts = |room: &u64| {
             let key = RoomKey(*room);
             self.own_ids.contains(room)

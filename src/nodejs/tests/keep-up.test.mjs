@@ -450,18 +450,20 @@ test("an origin is pruned when positions have advanced by more than ten minutes"
   assert.deepEqual(page.connect().groups[0].seen, { CCCCCCCC: 1 });
 });
 
-test("a late control for the previous socket on the same connection does not make a room live", () => {
-  const page = offline();
-  page.open();
-  page.receive("~rc", joined(["a"]));
-  page.socket.packet({ type: 1 });
-  page.socket.onclose("io client disconnect");
-  page.connectAgain();
-  page.receive("~rc", { live: ["a"] });
-  page.socket.onconnect("next");
-  page.receive("~rc", { position: `${ORIGIN}.2000` });
-  assert.equal(page.connect().groups[0].position, POSITION);
-});
+for (const sendsDisconnect of [true, false]) {
+  test(`a late control for the previous socket does not make a room live, ${sendsDisconnect ? "with" : "without"} a DISCONNECT packet`, () => {
+    const page = offline();
+    page.open();
+    page.receive("~rc", joined(["a"]));
+    if (sendsDisconnect) page.socket.packet({ type: 1 });
+    page.socket.onclose("io client disconnect");
+    page.connectAgain();
+    page.receive("~rc", { live: ["a"] });
+    page.socket.onconnect("next");
+    page.receive("~rc", { position: `${ORIGIN}.2000` });
+    assert.equal(page.connect().groups[0].position, POSITION);
+  });
+}
 
 test("a listener that throws does not hide the verdicts for other rooms", () => {
   const page = offline();

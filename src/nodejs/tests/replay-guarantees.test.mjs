@@ -562,6 +562,15 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     assert.deepEqual([await page.connect(server, ["game"]), page.texts], [[true], ["guess"]]);
   });
 
+  test("a room that it has not rejoined does not except it from what the connection handler emits", async (t) => {
+    const [server] = await start(t, 1);
+    const page = await Page.open(t, server, ["shop", "guests"]);
+    await page.drop(server);
+    page.client.auth = { rooms: ["shop"] };
+    server.io.on("connection", () => server.io.to("shop").except("guests").emit("said", "welcome"));
+    assert.deepEqual([await page.connect(server, ["shop"]), page.texts], [[true], ["welcome"]]);
+  });
+
   test("`except` follows the rooms that the server gives it, not its tickets", async (t) => {
     const [server] = await start(t, 1);
     const rooms = ["game", "guesser"];

@@ -107,7 +107,8 @@ class SocketHooks {
 
   private send(packet: Packet): void {
     const { engine } = this.socket.io;
-    if (packet.type === DISCONNECT && engine === this.engine) this.disconnectedOn = engine;
+    // A socket that is disconnected before its acknowledgement sends no DISCONNECT packet, so the next CONNECT packet counts, too.
+    if ((packet.type === DISCONNECT || packet.type === CONNECT) && engine === this.engine) this.disconnectedOn = engine;
     if (packet.type !== CONNECT) return this.original.packet(packet);
 
     this.engine?.off("ping", this.onPing);
