@@ -109,7 +109,7 @@ impl SessionState {
                 let is_certain = is_legacy || !(may_be_queued || room.range.was_settled(offset));
                 is_certain
                     && !room.has_holes
-                    && room.range.since <= message.stamp
+                    && room.range.since.max(room.joined) <= message.stamp
                     && (was_passed || room.range.has(offset))
             }
             (None, None) => false,

@@ -109,6 +109,8 @@ pub(super) struct CatchUp {
 pub(super) struct Room {
     pub(super) name: RoomName,
     pub(super) range: ReplayRange,
+    /// The stamp at which a plain join was carried out. A command of another server makes the membership begin earlier.
+    pub(super) joined: u64,
     pub(super) gate: Gate,
     pub(super) stage: Stage,
     pub(super) catch_up: Option<Box<CatchUp>>,
@@ -162,6 +164,7 @@ impl Room {
         Self {
             name,
             range,
+            joined: 0,
             gate,
             stage,
             catch_up: None,
@@ -295,7 +298,7 @@ impl SessionState {
         if self.rooms.contains_key(&key) {
             return;
         }
-        let mut room = Room::new(name.clone(), since);
+        let mut room = Room { joined: cx.now, ..Room::new(name.clone(), since) };
         if self.version == Version::Legacy {
             room.stage = Stage::Live;
         } else if self.claims.contains_key(&key) || self.forged.contains(&key) || self.is_partial {
