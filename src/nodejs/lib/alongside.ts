@@ -33,6 +33,8 @@ export class AlongsideAdapter extends RoomcastAdapter {
   /** Shared in the same way: the newest adapter of each namespace, until it has closed. */
   private adapters!: Map<string, AlongsideAdapter>;
   private nextProbe: NodeJS.Immediate | undefined;
+  /** The stamp of the copy from the old cluster that is carried out now. */
+  private oldStamp: string | undefined;
 
   /** Joins the other cluster. */
   join(createAdapter: (nsp: any) => any): void {
@@ -58,7 +60,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
             node.dropped(error);
           }
         },
-        route: (stamp, handle) => this.cutovers.fromOld(stamp, handle),
+        route: (stamp, handle) => this.route(stamp, handle),
         inTime: (answer, opts) => this.inTime(answer, opts),
         address: () => node.address,
         sizeOf: (value) => this.packets.encode([value]).body.length,
@@ -78,6 +80,26 @@ export class AlongsideAdapter extends RoomcastAdapter {
     if (nsp.name === "/") {
       this.probeIfLinked();
       this.look();
+    }
+  }
+
+  private route(stamp: string, handle: (counts: boolean) => void): void {
+    this.cutovers.fromOld(stamp, (counts) => {
+      this.oldStamp = counts ? stamp : undefined;
+      try {
+        handle(counts);
+      } finally {
+        this.oldStamp = undefined;
+      }
+    });
+  }
+
+  override addAll(id: string, rooms: Set<string>): void {
+    super.addAll(id, rooms);
+    if (this.oldStamp && this.native) {
+      // The time of the command is unknown, and later messages of its sender may have come over roomcast already.
+      rooms.forEach((room) => this.joins.backdate(id, room, -Infinity));
+      this.cutovers.joined(this.oldStamp, this.native.now());
     }
   }
 
@@ -113,7 +135,6 @@ export class AlongsideAdapter extends RoomcastAdapter {
     };
     this.cutovers.fromRoomcast(stamp, {
       bytes: body.length,
-      provesLink: false,
       take: () => deliver(body),
       skip: () => {},
       defer: () => this.defer(body, deliverLate),
@@ -127,7 +148,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
     }
     this.cutovers.fromRoomcast(stamp, {
       bytes: body.length,
-      provesLink: true,
+      linkedUs: head.beforeUs,
       take: () => super.serve(head, body),
       skip: () => this.finish(head),
       defer: () => this.defer(body, (body) => super.serve(head, body)),

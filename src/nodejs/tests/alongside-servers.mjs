@@ -45,6 +45,15 @@ export function untilLinked(servers) {
   return until("the servers are linked", () => servers.every(({ adapter }) => adapter.native.servers() === servers.length));
 }
 
+/** Waits until a server takes the messages of a linked one from roomcast alone. */
+export function untilCutOver(sender, receiver) {
+  return until("the cutover is over", () => {
+    sender.adapter.probeIfLinked();
+    const cutover = receiver.adapter.cutovers.senders.get(sender.adapter.cutovers.id);
+    return cutover?.passed[0] >= cutover?.cut;
+  });
+}
+
 /** Waits until all servers hear an old server, in their rooms and in requests. The official adapters do not say when they have subscribed. */
 export async function untilSubscribed(old, servers) {
   const subscribed = new Set();

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 import { Cutovers } from "../dist/alongside/cutover.js";
-import { NEVER_MS, TEST_OPTIONS, startProxy, startServer, startUnlinked, untilLinked, untilSubscribed } from "./alongside-servers.mjs";
+import { NEVER_MS, TEST_OPTIONS, startProxy, startServer, startUnlinked, untilCutOver, untilLinked, untilSubscribed } from "./alongside-servers.mjs";
 import { startClient, startConnecting, until } from "./cluster.mjs";
 import { KINDS, closing } from "./old-adapters.mjs";
 
@@ -102,9 +102,7 @@ for (const [kind, createOld] of Object.entries(KINDS).filter(([kind]) => kind.in
     const { proxy, sender, receiver, emit, received } = await startWithStalledRedis(createOld);
     proxy.resume();
     assert.deepEqual(await received(10), range(1, 10));
-    // Its copy in Redis ends the cutover.
-    sender.io.socketsJoin("cut");
-    await until("the command has arrived", () => receiver.socket.rooms.has("cut"));
+    await untilCutOver(sender, receiver);
 
     proxy.pause();
     emit(11, 15);
@@ -116,6 +114,36 @@ for (const [kind, createOld] of Object.entries(KINDS).filter(([kind]) => kind.in
     assert.deepEqual(await received(16), range(1, 16));
     proxy.resume();
     await receiver.adapter.serverCount();
+  });
+}
+
+for (const [kind, createOld] of Object.entries(KINDS).filter(([kind]) => kind.includes("redis"))) {
+  test(`${kind}: messages and commands after the link reach a client that their sender has joined before it`, TEST_OPTIONS, async () => {
+    const proxy = await startProxy();
+    const old = await startServer("old", await createOld());
+    const sender = await startUnlinked("sender", await createOld());
+    const receiver = await startUnlinked("receiver", await createOld(proxy.port));
+    await untilSubscribed(old, [sender, receiver]);
+    const { io } = sender;
+    proxy.pause();
+    closing.push(proxy.resume);
+    io.in("receiver").socketsJoin("first");
+    sender.node.outgoing.flush();
+    receiver.link(sender);
+    await untilLinked([sender, receiver]);
+    io.serverSideEmit("linked");
+    // With sharded Redis, a broadcast to one room would need the subscription of that room.
+    io.to(["first", "empty"]).emit("n", "sender", 1);
+    io.in("first").socketsJoin("second");
+    io.in("receiver").socketsLeave("first");
+    io.emit("n", "sender", 2);
+    const { id, lastNumber } = sender.adapter.cutovers;
+    await until("roomcast has brought its copies", () => receiver.adapter.cutovers.senders.get(id)?.highest >= lastNumber);
+    proxy.resume();
+    await until("the last message has arrived", () => numbersFrom(receiver.got, sender).includes(2));
+    assert.deepEqual([...receiver.socket.rooms], [receiver.socket.id, "all", "receiver", "second"]);
+    assert.deepEqual(numbersFrom(receiver.got, sender), [1, 2]);
+    await untilCutOver(sender, receiver);
   });
 }
 
@@ -160,7 +188,7 @@ function createReceiver(count) {
   const fromOld = (number) => receiver.fromOld(stamps[number], (counts) => counts && got.push(number));
   const fromRoomcast = (number, provesLink, bytes = 1) => {
     const take = () => got.push(number);
-    receiver.fromRoomcast(stamps[number], { bytes, provesLink, take, skip: () => {}, defer: () => take });
+    receiver.fromRoomcast(stamps[number], { bytes, linkedUs: provesLink ? 0 : undefined, take, skip: () => {}, defer: () => take });
   };
   return { got, fromOld, fromRoomcast };
 }

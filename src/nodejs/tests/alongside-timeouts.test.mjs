@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { isDeepStrictEqual } from "node:util";
-import { TEST_OPTIONS, startServer, startUnlinked, untilLinked, untilSubscribed } from "./alongside-servers.mjs";
+import { TEST_OPTIONS, startServer, startUnlinked, untilCutOver, untilLinked, untilSubscribed } from "./alongside-servers.mjs";
 import { until } from "./cluster.mjs";
 import { KINDS } from "./old-adapters.mjs";
 
@@ -34,7 +34,7 @@ for (const kind of ["@socket.io/redis-adapter", "@socket.io/redis-adapter, shard
     joined.forEach(({ link }) => link(joined[0]));
     await untilLinked(joined);
     // The next requests go to the new servers over roomcast.
-    await until("the cutover is over", async () => (await io.serverSideEmitWithAck("name")) && silent.adapter.cutovers.senders.get(adapter.cutovers.id).cut < Infinity);
+    await untilCutOver(joined[0], silent);
     adapter.requestsTimeout = TIMEOUT_MS;
     const missing = [silent.node.id];
     const fetch = () => io.timeout(TIMEOUT_MS).fetchSockets();

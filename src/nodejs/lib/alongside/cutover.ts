@@ -16,6 +16,8 @@ const MAX_SENDERS = 4096;
 const MAX_WAITING = 10_000;
 /** The most bytes in the waiting copies of all senders. */
 const MAX_WAITING_BYTES = 16 << 20;
+/** How long after a join its sender knows the room, and routes broadcasts to it, in microseconds. */
+const ROUTED_US = 50_000;
 
 /** The old cluster keeps the order of messages within a lane. Only the adapter for Redis streams has two. */
 export type Lane = 0 | 1;
@@ -23,8 +25,8 @@ export type Lane = 0 | 1;
 /** A message that has arrived over roomcast. */
 export interface Copy {
   bytes: number;
-  /** Whether all later messages of the sender are known to come over roomcast. A broadcast can be a resend from before the link. */
-  provesLink: boolean;
+  /** A time at which the sender was linked, on the clock of the engine. A broadcast has none, because it can be a resend from before the link. */
+  linkedUs?: number;
   /** Handles the message now. */
   take(): void;
   /** Discards the message, which the old cluster delivers. */
@@ -86,6 +88,11 @@ export class Cutovers {
     }
   }
 
+  /** Notes that the copy from the old cluster with this stamp has joined a client to a room. `nowUs` is on the clock of the engine. */
+  joined(text: string, nowUs: number): void {
+    this.cutoverOf(parse(text)!).joined(nowUs);
+  }
+
   private cutoverOf({ sender }: Stamp): Cutover {
     let cutover = this.senders.get(sender);
     if (!cutover) {
@@ -112,6 +119,10 @@ class Cutover {
   heardAtMs = 0;
   /** From this number on, only roomcast copies count. */
   private cut = Infinity;
+  /** The number of a request that has come over roomcast. It becomes the cut when the old cluster has delivered the earlier messages. */
+  private nextCut = Infinity;
+  /** When a copy from the old cluster has last joined a client to a room. */
+  private joinedUs = -Infinity;
   /** For each lane, the highest number that has come through the old cluster. */
   private readonly passed = [0, 0];
   /** The highest number that has come over roomcast. */
@@ -147,8 +158,9 @@ class Cutover {
       waitPatiently(this.limits.waitMs, () => this.end());
     }
     this.highest = Math.max(this.highest, number);
-    if (copy.provesLink) {
-      this.cutAt(number);
+    if (copy.linkedUs !== undefined && copy.linkedUs > this.joinedUs + ROUTED_US) {
+      this.nextCut = Math.min(this.nextCut, number);
+      this.cutIfPassed();
     }
     if (number < this.cut) {
       if (number <= this.passed[lane]) {
@@ -157,7 +169,7 @@ class Cutover {
       this.taken.add(number);
     }
     const waiting = this.waiting[lane];
-    if (Math.max(waiting.length, this.taken.size) >= MAX_WAITING) {
+    if (waiting.length >= MAX_WAITING || this.taken.size > MAX_WAITING) {
       this.end();
     }
     if (waiting.length === 0 && this.isDue(lane, number)) {
@@ -167,6 +179,21 @@ class Cutover {
     this.limits.waitingBytes += copy.bytes;
     if (this.limits.waitingBytes > MAX_WAITING_BYTES) {
       this.end();
+    }
+  }
+
+  /** Postpones the cut: until the sender knows the room, only the old cluster brings its broadcasts to the new member. */
+  joined(nowUs: number): void {
+    this.joinedUs = nowUs;
+    this.nextCut = Infinity;
+  }
+
+  /** Joins travel in lane 0. */
+  private cutIfPassed(): void {
+    if (this.cut === Infinity && this.passed[0] >= this.nextCut - 1) {
+      this.cutAt(this.nextCut);
+      this.release(0);
+      this.release(1);
     }
   }
 
@@ -187,6 +214,7 @@ class Cutover {
 
   private pass(lane: Lane, number: number): void {
     this.passed[lane] = Math.max(this.passed[lane], number);
+    this.cutIfPassed();
     this.release(lane);
   }
 
