@@ -32,6 +32,8 @@ export class AlongsideAdapter extends RoomcastAdapter {
   private cutovers!: Cutovers;
   /** Shared in the same way: the newest adapter of each namespace, until it has closed. */
   private adapters!: Map<string, AlongsideAdapter>;
+  /** Shared in the same way: the names of the servers with `alongside`, from their probes and from the last look at the old cluster. */
+  private joinedNames!: Set<string>;
   private nextProbe: NodeJS.Immediate | undefined;
   /** The stamp of the copy from the old cluster that is carried out now. */
   private oldStamp: string | undefined;
@@ -43,6 +45,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
     // Half of the timeout, so that a request that has waited is still answered in time.
     this.cutovers = main?.cutovers ?? new Cutovers(Math.min(this.requestsTimeout / 2, LONGEST_MS), () => this.probeSoon());
     this.adapters = main?.adapters ?? new Map();
+    this.joinedNames = main?.joinedNames ?? new Set();
     // The last adapter of this namespace may still hand its sessions over. If it left later, it would end the subscriptions of this one.
     const last = this.adapters.get(nsp.name);
     last?.old.makeWay();
@@ -142,9 +145,13 @@ export class AlongsideAdapter extends RoomcastAdapter {
   }
 
   override serve(head: any, body: Buffer): void {
-    const stamp = findStamp((head as Partial<IncomingRequest>).request?.to.except);
+    const { request } = head as Partial<IncomingRequest>;
+    const stamp = findStamp(request?.to.except);
     if (!stamp) {
       return super.serve(head, body);
+    }
+    if (request!.op === "ServerEvent" && request!.names[0] === PROBE) {
+      this.joinedNames.add(JSON.parse(body.toString()).name);
     }
     this.cutovers.fromRoomcast(stamp, {
       bytes: body.length,
@@ -174,7 +181,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
   private probeIfLinked(): void {
     if (!this.isClosed && !this.node.hasLeft && this.others() > 0) {
       const opts = this.stamped({ rooms: new Set([PROBE]), flags: {} }, 0);
-      super.serverSideEmit([PROBE, {}], opts.except);
+      super.serverSideEmit([PROBE, { name: this.node.id }], opts.except);
       this.old.send("delSockets", opts, []);
     }
   }
@@ -187,6 +194,12 @@ export class AlongsideAdapter extends RoomcastAdapter {
   /** The number of other servers that have this namespace on roomcast. */
   private others(): number {
     return (this.native?.servers() ?? 1) - 1;
+  }
+
+  /** The names of the other servers on roomcast that are known to run `alongside`. */
+  private othersJoined(): string[] {
+    const others = this.node.members().slice(1);
+    return others.filter(({ id, state }) => state !== "dead" && this.joinedNames.has(id)).map(({ id }) => id);
   }
 
   /** Makes replays of these rooms incomplete if their gap includes this moment. No rooms stand for a broadcast to everybody. */
@@ -202,6 +215,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
    */
   private look(pauseMs = FIRST_LOOK_MS, before?: string, times = 0): void {
     const looking = setTimeout(async () => {
+      const known = [...this.joinedNames];
       const seen = await this.inTime(this.old.count()).catch(() => undefined);
       const linked = await super.serverCount();
       if (this.looking !== looking) {
@@ -209,7 +223,11 @@ export class AlongsideAdapter extends RoomcastAdapter {
         return;
       }
       if (seen) {
-        this.node.lookAt("alongside", seen.joined.map(({ address }) => address));
+        const addresses = seen.joined.map(({ address }) => address);
+        this.node.lookAt("alongside", addresses);
+        // Names that have come during this look are newer than its result.
+        known.forEach((name) => this.joinedNames.delete(name));
+        this.node.members().filter(({ address }) => addresses.includes(address)).forEach(({ id }) => this.joinedNames.add(id));
       }
       this.probeIfLinked();
       const news = seen && newsOf(seen.old, seen.joined.length, linked);
@@ -365,17 +383,25 @@ export class AlongsideAdapter extends RoomcastAdapter {
       (roomcastError) => ({ roomcastError }),
     );
     const [{ value, roomcastError }, old] = await Promise.all([here, this.old.fetchSockets(stamped)]);
-    const error = this.node.options.partialSockets ? roomcastError : combinedError({ error: roomcastError, others }, old);
+    const error = this.node.options.partialSockets ? roomcastError : this.errorOf({ error: roomcastError, others }, old);
     return { value, roomcastError, oldSockets: old.answers, error };
+  }
+
+  private errorOf(result: Omit<RoomcastResult, "joined">, old: OldResult): Error | undefined {
+    return result.error || old.error ? combinedError({ ...result, joined: this.othersJoined() }, old) : undefined;
   }
 
   override async serverCount(): Promise<number> {
     if (this.counted !== undefined) {
       return super.serverCount();
     }
-    // Without the broker, this server still reaches the others.
-    const { old, joined } = await this.inTime(this.old.count()).catch(() => ({ old: 0, joined: [] }));
-    return old + Math.max(this.others() + 1, joined.filter(({ hasCutover }) => hasCutover).length);
+    const [seen, size] = await Promise.all([this.inTime(this.old.count()).catch(() => undefined), this.inTime(this.old.size()).catch(() => 0)]);
+    const linked = this.others() + 1;
+    if (seen) {
+      return seen.old + Math.max(linked, seen.joined.filter(({ hasCutover }) => hasCutover).length);
+    }
+    // A server of the old cluster is silent, or the broker is. Without the broker, this server still reaches the others.
+    return linked + Math.max(0, size - 1 - Math.min(this.othersJoined().length, linked - 1));
   }
 
   override serverSideEmit(packet: any[]): void {
@@ -393,7 +419,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
     const here = new Promise<Answer>((resolve) => (settle = (...answer) => resolve(answer)));
     super.serverSideEmit([...args, settle], except);
     void Promise.all([here, this.old.ask(args, stamp)]).then(([[error, answers], old]) => {
-      callUser(() => ack(combinedError({ error, others, answers: answers.length }, old) ?? null, [...answers, ...old.answers]));
+      callUser(() => ack(this.errorOf({ error, others, answers: answers.length }, old) ?? null, [...answers, ...old.answers]));
     });
   }
 }

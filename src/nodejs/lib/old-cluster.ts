@@ -285,10 +285,15 @@ export class OldCluster {
     void Promise.resolve(this.ghostFor(stamp).serverSideEmit(args)).catch(() => {});
   }
 
+  /** How many servers the broker knows, with this one. It needs no answer of theirs. */
+  size(): Promise<number> {
+    return this.ghost.serverCount();
+  }
+
   /** How many old servers there are, and the servers that have joined them. */
   async count(): Promise<{ old: number; joined: Joined[] }> {
     const opts = { rooms: new Set([GHOSTS]), except: new Set(), flags: {} };
-    const [all, ghosts] = await Promise.all([this.ghost.serverCount(), this.ghost.fetchSockets(opts)]);
+    const [all, ghosts] = await Promise.all([this.size(), this.ghost.fetchSockets(opts)]);
     return { old: all - ghosts.length, joined: ghosts.map(({ data }: any) => data) };
   }
 

@@ -3,8 +3,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { isDeepStrictEqual } from "node:util";
+import { createAdapter } from "../dist/index.js";
 import { TEST_OPTIONS, startServer, startUnlinked, untilCutOver, untilLinked, untilSubscribed } from "./alongside-servers.mjs";
-import { until } from "./cluster.mjs";
+import { SECRET, until } from "./cluster.mjs";
 import { KINDS } from "./old-adapters.mjs";
 
 const TIMEOUT_MS = 100;
@@ -67,3 +68,25 @@ for (const kind of ["@socket.io/redis-adapter", "@socket.io/redis-adapter, shard
     ]);
   });
 }
+
+test("a server without `alongside` and an old server are both counted", TEST_OPTIONS, async () => {
+  const createOld = KINDS["@socket.io/redis-adapter"];
+  const old = await Promise.all(["old-1", "old-2"].map(async (name) => startServer(name, await createOld())));
+  const joined = await Promise.all(["asker", "new"].map(async (name) => startUnlinked(name, await createOld())));
+  const [{ io, adapter, node }] = joined;
+  await untilSubscribed(old[0], [...old, ...joined]);
+  const plain = await startServer("plain", createAdapter({ listen: "127.0.0.1:0", secret: SECRET, seeds: [node.address] }));
+  joined[1].link(joined[0]);
+  await untilLinked([...joined, plain]);
+  adapter.requestsTimeout = TIMEOUT_MS;
+  const missing = [plain.adapter.node.id];
+  const fetch = () => io.timeout(TIMEOUT_MS).fetchSockets();
+
+  plain.adapter.serve = () => {};
+  await failsWith(fetch, { message: timedOut(3), missing, answers: ["asker", "new", "old-1", "old-2"] });
+  stall(old[1].adapter);
+  await failsWith(fetch, { message: timedOut(2), missing, answers: ["asker", "new", "old-1"] });
+  delete plain.adapter.serve;
+  await failsWith(fetch, { message: timedOut(3), missing: [], answers: ["asker", "new", "old-1", "plain"] });
+  await until("the silent server is counted", async () => (await adapter.serverCount()) === 5);
+});

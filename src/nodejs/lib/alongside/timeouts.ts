@@ -9,12 +9,14 @@ export interface RoomcastResult {
   error?: (Error & { missing?: string[] }) | null;
   /** The number of other servers on roomcast. */
   others: number;
+  /** The names of the other servers on roomcast that are known to run `alongside`. */
+  joined: string[];
   /** The number of answers, if servers without a listener owe none. */
   answers?: number;
 }
 
 /** The error of the whole request, if a part has failed. */
-export function combinedError({ error, others, answers }: RoomcastResult, old: OldResult): Error | undefined {
+export function combinedError({ error, others, joined, answers }: RoomcastResult, old: OldResult): Error | undefined {
   if (error && !error.missing) {
     return error;
   }
@@ -26,10 +28,14 @@ export function combinedError({ error, others, answers }: RoomcastResult, old: O
   if (!error && !old.error) {
     return undefined;
   }
-  const missingInBoth = Math.min(old.missing, names.filter((name) => !old.ghosts.includes(name)).length);
+  const silent = names.filter((name) => !old.ghosts.includes(name));
+  const silentJoined = silent.filter((name) => joined.includes(name)).length;
+  const missingInBoth = Math.min(old.missing, silentJoined);
   const missing = names.length + old.missing - missingInBoth;
-  // One cluster contains the other: the old one while old servers run, and roomcast afterwards.
-  const servers = Math.max(old.asked, others, missing);
+  const withoutAlongside = Math.max(others - joined.length, silent.length - silentJoined);
+  // A server that has crashed leaves the old cluster first.
+  const crashed = silentJoined - missingInBoth;
+  const servers = Math.max(old.asked + withoutAlongside + crashed, others, missing);
   const expected = answers === undefined ? servers : Math.min(servers, answers + old.answers.length + missing);
   return timedOut(expected - missing, expected, names);
 }
