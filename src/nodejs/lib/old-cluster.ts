@@ -11,6 +11,7 @@
 
 import { promisify } from "node:util";
 import { type Lane, findStamp } from "./alongside/cutover";
+import { Subscriber } from "./alongside/subscriber";
 
 /** Old servers ignore it: in front of the id of a server, or beside the data of a message. */
 const MARK = "roomcast";
@@ -85,6 +86,8 @@ export class OldCluster {
   readonly member: any;
   /** The lane of server events, and of messages that have answers. The adapter for Redis streams sends them beside its stream. */
   readonly requestLane: Lane;
+  /** Only with sharded Redis. */
+  readonly subscriber: Subscriber | undefined;
   private readonly ghost: any;
   /** The ghost for stamped requests. It names this server, so that a timeout counts it once. */
   private readonly namedGhost: any;
@@ -101,6 +104,7 @@ export class OldCluster {
     const member = createAdapter(nsp);
     this.member = Object.assign(member, { rooms, sids });
     this.requestLane = member.constructor.name === "RedisStreamsAdapter" ? 1 : 0;
+    this.subscriber = member.dynamicChannel && Subscriber.of(member.subClient);
     this.ear = derive(member, {
       // With connection state recovery, the official adapter would add its own offsets to messages.
       nsp: derive(nsp, { server: { opts: {} } }),
@@ -144,8 +148,8 @@ export class OldCluster {
   makeWay(): void {
     const { member } = this;
     if (member.dynamicChannel && !this.closing) {
-      // With sharded Redis, the package `redis` loses a subscription that directly follows an unsubscription. So only this adapter's own channel
-      // ends, and its listeners on the others fall silent.
+      // With sharded Redis, messages would be lost between an unsubscription and the next subscription. So only this adapter's own channel ends,
+      // and its listeners on the others fall silent.
       member.onMessage = () => {};
       this.closing = derive(member, { channel: member.responseChannel, rooms: new Map() }).close();
     }

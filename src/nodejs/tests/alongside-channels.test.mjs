@@ -7,10 +7,12 @@ import { test } from "node:test";
 import { createShardedAdapter } from "@socket.io/redis-adapter";
 import { Server } from "socket.io";
 import { alongside, createAdapter } from "../dist/index.js";
-import { SECRET, startClient, until } from "./cluster.mjs";
-import { closing, node, redis } from "./old-adapters.mjs";
+import { startProxy, startServer, startUnlinked, untilSubscribed } from "./alongside-servers.mjs";
+import { SECRET, startClient, startConnecting, until } from "./cluster.mjs";
+import { KINDS, closing, node, redis } from "./old-adapters.mjs";
 
 const OPTIONS = { skip: !redis && "redis-server", timeout: 250_000 };
+const createSharded = KINDS["@socket.io/redis-adapter, sharded"];
 const ROOMS = ["lobby", "x".repeat(20), 7, "half \ud800"];
 
 /** A server whose clients join `ROOMS`. `channels` returns the rooms of the namespace `/chat` that it has subscribed to. */
@@ -63,3 +65,50 @@ for (const mode of ["dynamic", "dynamic-private"]) {
     });
   }
 }
+
+/** Emits until a client gets the event, and checks that it gets the next one once. */
+async function checkHears(target, client) {
+  const got = [];
+  client.on("heard", (what) => got.push(what));
+  await until("the client hears the old server", () => (target.emit("heard", "first"), got.length > 0));
+  ["once", "last"].forEach((what) => target.emit("heard", what));
+  await until("the last event has arrived", () => got.includes("last"));
+  assert.deepEqual(got.filter((what) => what !== "first"), ["once", "last"]);
+}
+
+test("a room that closes and opens at once keeps its channel", OPTIONS, async () => {
+  const old = await startServer("old", await createSharded());
+  const both = await startUnlinked("both", await createSharded());
+  await untilSubscribed(old, [both]);
+  for (let round = 0; round < 3; round++) {
+    both.socket.leave("all");
+    both.socket.join("all");
+  }
+  await both.adapter.old.member.subClient.ping();
+  await checkHears(old.io.to("all"), both.client);
+});
+
+test("a namespace that opens before Redis has confirmed its closing keeps its channels", OPTIONS, async () => {
+  const proxy = await startProxy();
+  const old = await startServer("old", await createSharded());
+  const both = await startUnlinked("both", await createSharded(proxy.port), {}, { cleanupEmptyChildNamespaces: true });
+  const games = both.io.of(/^\/game-/).on("connection", (socket) => socket.join("all"));
+  const connect = async () => {
+    const client = startConnecting(`${both.url}/game-1`);
+    closing.push(() => client.close());
+    const [[socket]] = await Promise.all([once(games, "connection"), once(client, "connect")]);
+    return { client, socket };
+  };
+  const first = await connect();
+  const { old: last } = first.socket.nsp.adapter;
+  await last.member.subClient.ping();
+  proxy.pause();
+  closing.push(proxy.resume);
+  first.socket.disconnect();
+  await until("the namespace has unsubscribed", () => last.closing !== undefined);
+  const { client } = await connect();
+  proxy.resume();
+  await last.closing;
+  await checkHears(old.io.of("/game-1"), client);
+  await checkHears(old.io.of("/game-1").to("all"), client);
+});

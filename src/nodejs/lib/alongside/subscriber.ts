@@ -1,0 +1,67 @@
+// The subscriber connection of sharded Redis.
+//
+// The package `redis` loses a subscription to a channel whose unsubscription Redis has not confirmed yet. The official adapter also subscribes in
+// its constructor, and ignores the promises of both commands, so the order is kept on the client itself.
+
+/** An unsubscription that Redis has not confirmed. */
+interface Ending {
+  /** Resolves when it is confirmed, and the waiting subscriptions are sent. */
+  done: Promise<void>;
+  /** The subscriptions that wait for it. A further unsubscription cancels them. */
+  waiting: Set<() => void>;
+}
+
+const subscribers = new WeakMap<object, Subscriber>();
+
+export class Subscriber {
+  /** By channel. */
+  private readonly endings = new Map<unknown, Ending>();
+
+  private constructor(private readonly client: any) {
+    if (client.sSubscribe) {
+      this.keepOrder();
+    }
+  }
+
+  /** The one subscriber of a client of Redis. */
+  static of(client: object): Subscriber {
+    const subscriber = subscribers.get(client) ?? new Subscriber(client);
+    subscribers.set(client, subscriber);
+    return subscriber;
+  }
+
+  private keepOrder(): void {
+    const { client, endings } = this;
+    const [subscribe, unsubscribe] = [client.sSubscribe.bind(client), client.sUnsubscribe.bind(client)];
+    client.sSubscribe = (channel: unknown, ...rest: unknown[]): Promise<void> => {
+      const ending = endings.get(channel);
+      if (!ending) {
+        return subscribe(channel, ...rest);
+      }
+      let sent: Promise<void> | undefined;
+      ending.waiting.add(() => (sent = (async () => subscribe(channel, ...rest))()));
+      const result = ending.done.then(() => sent);
+      // The client may be closed by then, which must not end the process.
+      result.catch(() => {});
+      return result;
+    };
+    client.sUnsubscribe = (channel: unknown, ...rest: unknown[]): Promise<void> => {
+      if (typeof channel !== "string" || rest.length > 0) {
+        return unsubscribe(channel, ...rest);
+      }
+      const ending = endings.get(channel);
+      if (ending) {
+        ending.waiting.clear();
+        return ending.done;
+      }
+      const waiting = new Set<() => void>();
+      const end = () => {
+        endings.delete(channel);
+        waiting.forEach((send) => send());
+      };
+      const result = unsubscribe(channel);
+      endings.set(channel, { done: result.then(end, end), waiting });
+      return result;
+    };
+  }
+}
