@@ -446,6 +446,11 @@ export class RoomcastAdapter extends ServingAdapter {
     this.native?.hold(room);
   }
 
+  /** Resolves when messages to the rooms that are kept open come here. Returns nothing if they do at once. */
+  whenHeld(): Promise<void> | undefined {
+    return undefined;
+  }
+
   /** Closes such a room, unless it has members. */
   release(room: string): void {
     if (!this.digests.has(room) && !this.rooms.has(room) && !hasTwin(this.rooms, room)) {

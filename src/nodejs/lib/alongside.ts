@@ -8,6 +8,8 @@ import { type Lane, Cutovers, findStamp } from "./alongside/cutover";
 import { type RoomcastResult, combinedError } from "./alongside/timeouts";
 import { type Selected, callUser } from "./node";
 import { OldCluster, type OldResult } from "./old-cluster";
+import { waitPatiently } from "./patience";
+import { ANSWER_MS } from "./recovery/host";
 import { OLD } from "./recovery/log";
 import { Coverage } from "./replay/coverage";
 import { hasTwin, nameOf } from "./rooms";
@@ -279,6 +281,17 @@ export class AlongsideAdapter extends RoomcastAdapter {
   override hold(room: string): void {
     super.hold(room);
     this.channels.hold(room);
+  }
+
+  override whenHeld(): Promise<void> | undefined {
+    const subscribed = this.old.subscriber?.subscribed();
+    return (
+      subscribed &&
+      new Promise((resolve) => {
+        const cancel = waitPatiently(ANSWER_MS, resolve);
+        void subscribed.catch(() => {}).then(cancel).then(resolve);
+      })
+    );
   }
 
   override release(room: string): void {

@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { createShardedAdapter } from "@socket.io/redis-adapter";
 import { Server } from "socket.io";
 import { alongside, createAdapter } from "../dist/index.js";
-import { startProxy, startServer, startUnlinked, untilSubscribed } from "./alongside-servers.mjs";
+import { startProxy, startServer, startUnlinked, untilLinked, untilSubscribed } from "./alongside-servers.mjs";
 import { SECRET, startClient, startConnecting, until } from "./cluster.mjs";
 import { KINDS, closing, node, redis } from "./old-adapters.mjs";
 
@@ -112,3 +112,40 @@ test("a namespace that opens before Redis has confirmed its closing keeps its ch
   await checkHears(old.io.of("/game-1"), client);
   await checkHears(old.io.of("/game-1").to("all"), client);
 });
+
+for (const isHandover of [false, true]) {
+  test(`a session ${isHandover ? "is handed over" : "moves"} only when its new server has subscribed to its rooms`, OPTIONS, async () => {
+    const old = await startServer("old", await createSharded());
+    const [from, to] = await Promise.all(["from", "to"].map(async (name) => startUnlinked(name, await createSharded(), {}, { connectionStateRecovery: {} })));
+    await untilSubscribed(old, [from, to]);
+    from.link(to);
+    await untilLinked([from, to]);
+    const steps = [];
+    const { subClient } = to.adapter.old.member;
+    const { sSubscribe } = subClient;
+    subClient.sSubscribe = (channel, ...rest) => sSubscribe(channel, ...rest).then(() => channel.endsWith("#from#") && steps.push("subscribed"));
+    // Without the time limit, which a busy machine can reach.
+    const { subscriber } = to.adapter.old;
+    const { subscribed } = subscriber;
+    let waiting;
+    subscriber.subscribed = () => (waiting = subscribed.call(subscriber));
+    const { whenHeld } = to.adapter;
+    to.adapter.whenHeld = async () => {
+      await Promise.all([whenHeld.call(to.adapter), waiting]);
+      steps.push("held");
+    };
+    const { sessions } = to.adapter.recovery;
+    const { unpack } = sessions;
+    sessions.unpack = (...args) => (steps.push("taken"), unpack.apply(sessions, args));
+
+    from.client.io.engine.close();
+    await once(from.socket, "disconnect");
+    if (isHandover) {
+      await from.io.close();
+    } else {
+      from.client.io.uri = to.url;
+      await Promise.all([once(from.client, "connect"), from.client.connect()]);
+    }
+    assert.deepEqual(steps, ["subscribed", "held", "taken"]);
+  });
+}

@@ -30,6 +30,12 @@ export class Subscriber {
     return subscriber;
   }
 
+  /** Resolves when the subscriptions that were asked for so far are in effect. A client of Redis Cluster asks only one node, if any. */
+  async subscribed(): Promise<void> {
+    await Promise.all(Array.from(this.endings.values(), ({ done }) => done));
+    await this.client.ping?.();
+  }
+
   private keepOrder(): void {
     const { client, endings } = this;
     const [subscribe, unsubscribe] = [client.sSubscribe.bind(client), client.sUnsubscribe.bind(client)];

@@ -31,10 +31,10 @@ export class Handover {
   ) {}
 
   /** Answers `hold`: this server is the heir of another one. */
-  hold({ from, rooms }: { from: string; rooms: string[] }): true | undefined {
+  hold({ from, rooms }: { from: string; rooms: string[] }): Promise<true> | true | undefined {
     if (!this.isClosed) {
       this.sessions.expect(from, rooms);
-      return true;
+      return this.host.whenHeld()?.then(() => true as const) ?? true;
     }
   }
 

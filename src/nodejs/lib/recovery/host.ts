@@ -33,6 +33,8 @@ export interface Host {
   silenceMs: number;
   /** Keeps a room open for messages. Messages of the last 200 ms come, too. */
   hold(room: string): void;
+  /** Resolves when messages of an old cluster to these rooms come, too, or after `ANSWER_MS`. Never rejects. */
+  whenHeld(): Promise<void> | undefined;
   release(room: string): void;
   /** Whether links between servers may not be back yet, because this server or another one stood still. */
   areLinksMissing(): boolean;
@@ -59,6 +61,7 @@ export function hostOf(adapter: RoomcastAdapter): Host {
     // engine.io waits a second time when something else than the answer comes.
     silenceMs: pingInterval + 2 * pingTimeout,
     hold: (room) => adapter.hold(room),
+    whenHeld: () => adapter.whenHeld(),
     release: (room) => adapter.release(room),
     areLinksMissing: () => node.areLinksMissing(),
     isAnyAlive: (servers) =>

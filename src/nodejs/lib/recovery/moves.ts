@@ -92,6 +92,7 @@ export class Moves {
     sessions.drop(pid);
     const since = Date.now() - LATE_MS;
     sessions.hold(best.names!);
+    await host.whenHeld();
     const parcel = await (best.copyOf ? this.gather({ pid, offset }, best, found, askedAt) : this.takeFrom({ pid, offset }, best, askedAt));
     if (parcel) {
       sessions.unpack(parcel, since);
