@@ -305,6 +305,10 @@ export class AlongsideAdapter extends RoomcastAdapter {
     if (opts.flags?.local || packet.id !== undefined || this.isOwn(opts)) {
       return super.broadcast(packet, opts);
     }
+    if (this.node.hasLeft) {
+      super.broadcast(packet, { ...opts, flags: { ...opts.flags, local: true } });
+      return this.old.broadcastUnmarked(packet, opts);
+    }
     const stamped = this.stamped(opts, 0);
     const except = new Set(stamped.except);
     super.broadcast(packet, stamped, (offset) => offset && except.add(RECOVERY + offset));

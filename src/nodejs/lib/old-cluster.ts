@@ -91,6 +91,8 @@ export class OldCluster {
   private readonly ghost: any;
   /** The ghost for stamped requests. It names this server, so that a timeout counts it once. */
   private readonly namedGhost: any;
+  /** The ghost that sends without the mark, as an old server does. */
+  private readonly unmarkedGhost: any;
   private readonly ear: any;
   /** The message that the ear has last heard. */
   private heard: unknown;
@@ -130,6 +132,7 @@ export class OldCluster {
       nsp: derive(this.ghost.nsp, { _onServerSideEmit: (args: any[]) => typeof args.at(-1) === "function" && args.at(-1)(name) }),
       apply: (_: Options, action: (socket: object) => void) => action({ id: name, handshake: {}, rooms: [], data: {} }),
     });
+    this.unmarkedGhost = derive(this.ghost, { uid: member.uid });
     if (member.redisListeners) {
       this.joinRedis();
     } else if (member.publish) {
@@ -187,6 +190,7 @@ export class OldCluster {
       doPublishResponse: (server: string, response: any) => member.doPublishResponse(server, response),
       scheduleHeartbeat: () => member.scheduleHeartbeat(),
     });
+    this.unmarkedGhost[send] = (message: any) => this.pass(host.sizeOf(message.data), () => member[send](message));
     member[hear] = (event: any, offset?: string) => {
       // The adapter for MongoDB gets the message inside an event.
       const { type, data, nsp } = event.fullDocument ?? event;
@@ -224,7 +228,7 @@ export class OldCluster {
         const heard = decode(message);
         const isFromGhost = isMarked(heard[0]);
         heardStamp = isFromGhost ? findStamp(heard[2]?.except) : undefined;
-        return isFromGhost && !heardStamp ? [] : heard;
+        return (isFromGhost && !heardStamp) || heard[0] === this.unmarkedGhost.uid ? [] : heard;
       },
     };
     ear.apply = (opts: Options) => {
@@ -282,6 +286,11 @@ export class OldCluster {
   send(method: "broadcast" | "addSockets" | "delSockets" | "disconnectSockets", ...args: unknown[]): void {
     // Some are asynchronous.
     void Promise.resolve(this.ghost[method](...args)).catch(() => {});
+  }
+
+  /** Sends a broadcast that has no copy on roomcast. New servers take it as that of an old server. */
+  broadcastUnmarked(packet: any, opts: Options): void {
+    void Promise.resolve(this.unmarkedGhost.broadcast(packet, opts)).catch(() => {});
   }
 
   /** Sends a server event that has no acknowledgement. */

@@ -180,6 +180,30 @@ test("a server event does not wait for an unlinked server without a listener", T
   assert.deepEqual((await servers[0].io.serverSideEmitWithAck("name")).sort(), ["c", "old"]);
 });
 
+for (const [kind, createOld] of Object.entries(KINDS).filter(([kind]) => kind.includes("redis"))) {
+  test(`${kind}: a server that has left roomcast still reaches all clients once`, TEST_OPTIONS, async () => {
+    const old = await startServer("old", await createOld());
+    const [sender, receiver] = await Promise.all(["sender", "receiver"].map(async (name) => startUnlinked(name, await createOld())));
+    await untilSubscribed(old, [sender, receiver]);
+    receiver.link(sender);
+    await untilLinked([sender, receiver]);
+    await untilCutOver(sender, receiver);
+    const check = async (servers, last) => {
+      await until(`all have message ${last}`, () => servers.every(({ got }) => numbersFrom(got, sender).includes(last)));
+      servers.forEach(({ got }) => assert.deepEqual(numbersFrom(got, sender), range(1, last)));
+    };
+    await sender.node.drain();
+    sender.io.emit("n", "sender", 1);
+    await check([old, receiver], 1);
+    // A second copy for the client of the sender would arrive before this message.
+    old.io.emit("n", "sender", 2);
+    await check([old, sender, receiver], 2);
+    await sender.io.close();
+    sender.io.emit("n", "sender", 3);
+    await check([old, receiver], 3);
+  });
+}
+
 /** A receiver of numbered messages from one sender, without a network. */
 function createReceiver(count) {
   const [sender, receiver] = [0, 1].map(() => new Cutovers(NEVER_MS, () => {}));
