@@ -465,7 +465,8 @@ function newsOf(old: number, joined: number, linked: number): string | undefined
 
 /**
  * Names messages of old servers, which have no names. Each new server gives a message the same name, so a client that changes servers misses none
- * and gets none twice. The name is a hash of the message. Where that is taken, a number follows, which begins anew in each period.
+ * and gets none twice. The name is a hash of the message. Where that is taken, a number follows, which begins anew in each period. Each server
+ * counts by itself, so the names of equal messages can differ between servers: `docs/from-redis.md` states the effect.
  */
 class Names {
   private period = 0;
