@@ -382,13 +382,13 @@ test("a namespace that is closed while it restarts stays closed", async (t) => {
   assert.deepEqual([sockets.length, client.connected, first.connected], [1, false, true]);
 });
 
-test("controls of the previous socket on a connection move no cursor, and give no verdict `complete`", () => {
+test("events of the previous socket on a connection move no cursor, end no ticket, and give no verdict `complete`", () => {
   const state = new ReplayState();
   const receive = (control, mayBeStale) => state.receive(["~rc", control], { nowMs: 0, hasRecovery: false, mayBeStale });
   state.handshake(1000, 0);
   receive({ tickets: [["a", "t"], ["b", "t"]] }, false);
   const before = state.handshake(1000, 0);
-  const control = { progress: [{ rooms: ["a"], seen: { [ORIGIN]: 7 } }], live: ["a"], position: POSITION, rejoined: [["a", null], ["b", "lost"]] };
+  const control = { tickets: [["a", null]], progress: [{ rooms: ["a"], seen: { [ORIGIN]: 7 } }], live: ["a"], position: POSITION, rejoined: [["a", null], ["b", "lost"]] };
   assert.deepEqual(receive(control, true), [["rejoined", "b", "t", false, "lost"]]);
   assert.deepEqual(state.handshake(1000, 0), before);
 });
@@ -464,6 +464,20 @@ for (const sendsDisconnect of [true, false]) {
     assert.equal(page.connect().groups[0].position, POSITION);
   });
 }
+
+test("a message that arrives while an `auth` function delays the next socket does not move the cursor", () => {
+  const page = offline();
+  page.open();
+  page.receive("~rc", joined(["a"]));
+  page.receive("~rc", `${ORIGIN}.5`, "said");
+  page.socket.onclose("io server disconnect");
+  page.socket.auth = () => {};
+  page.socket.onopen();
+  page.receive("~rc", `${ORIGIN}.9`, "said");
+  assert.deepEqual(page.socket.receiveBuffer, [["said"]]);
+  page.socket.auth = {};
+  assert.deepEqual(page.connect().groups[0].seen, { [ORIGIN]: 5 });
+});
 
 test("a listener that throws does not hide the verdicts for other rooms", () => {
   const page = offline();

@@ -68,12 +68,12 @@ export function hookSocket(socket: SocketInternals): void {
 
 class SocketHooks {
   private readonly state = new ReplayState();
-  private readonly original: Pick<SocketInternals, "packet" | "onconnect" | "onevent">;
+  private readonly original: Pick<SocketInternals, "packet" | "onopen" | "onconnect" | "onevent">;
   /** The connection that carried the last CONNECT packet with the field. */
   private engine: Engine | undefined;
   /** The connection on which a socket without the field was abandoned, until the next socket is heard. */
   private abandonedOn: Engine | undefined;
-  /** The connection on which the application disconnected the socket, until the next socket is acknowledged. */
+  /** The connection on which an earlier socket was disconnected, until the next socket is acknowledged. */
   private disconnectedOn: Engine | undefined;
   /** Whether the server uses connection state recovery. */
   private hasRecovery = false;
@@ -83,12 +83,14 @@ class SocketHooks {
   private apparentOffset: string | undefined;
 
   constructor(private readonly socket: SocketInternals) {
-    this.original = { packet: socket.packet.bind(socket), onconnect: socket.onconnect.bind(socket), onevent: socket.onevent.bind(socket) };
+    const { packet, onopen, onconnect, onevent } = socket;
+    this.original = { packet: packet.bind(socket), onopen: onopen.bind(socket), onconnect: onconnect.bind(socket), onevent: onevent.bind(socket) };
   }
 
   install(): void {
     const { socket, state } = this;
     socket.packet = (packet) => this.send(packet);
+    socket.onopen = () => this.opened();
     socket.onconnect = (id, recoveryId) => this.acknowledged(id, recoveryId);
     socket.onevent = (packet) => this.receive(packet);
     if (socket.connected) {
@@ -104,6 +106,12 @@ class SocketHooks {
     // The connection outlives the socket if other namespaces use it.
     if (this.socket.connected) this.state.heard(Date.now());
   };
+
+  /** The socket listens again from here on, but an `auth` function can delay its CONNECT packet. */
+  private opened(): void {
+    if (this.socket.io.engine === this.engine) this.disconnectedOn = this.engine;
+    this.original.onopen();
+  }
 
   private send(packet: Packet): void {
     const { engine } = this.socket.io;

@@ -98,7 +98,9 @@ export class ReplayState {
     this.heard(arrival.nowMs);
     const [, head] = event;
     if (typeof head === "string") {
-      return event.length > 2 && this.accept(head, arrival.nowMs) ? [event.slice(2)] : [];
+      // The previous socket may have discarded earlier messages, and the cursor must not pass them.
+      const isNew = () => (arrival.mayBeStale ? this.recent.add(head) : this.accept(head, arrival.nowMs));
+      return event.length > 2 && isNew() ? [event.slice(2)] : [];
     }
     return this.applyControl(head ?? {}, arrival);
   }
@@ -119,7 +121,8 @@ export class ReplayState {
     let start: ResumePoint | undefined;
     for (const [room, ticket] of pairsOf(control.tickets)) {
       if (ticket === null) {
-        events.push(this.leave(room));
+        // The handshake may have carried the ticket already, and then the next socket only renews it.
+        if (!mayBeStale) events.push(this.leave(room));
       } else {
         start ??= { position: null, seen: new Cursor(), recency: ++this.recency, heardAtMs: this.connectedAtMs, isLegacy: false };
         this.join(room, { ticket, frozen: start });
