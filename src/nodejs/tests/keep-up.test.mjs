@@ -479,6 +479,13 @@ test("a message that arrives while an `auth` function delays the next socket doe
   assert.deepEqual(page.connect().groups[0].seen, { [ORIGIN]: 5 });
 });
 
+test("a second answer of an `auth` function leaves a connected socket as it is", () => {
+  const page = offline();
+  page.open();
+  page.socket.packet({ type: 0, data: {} });
+  assert.deepEqual(page.receive("~rc", joined(["a"])), [["rejoined", "a", "ticket-a", true]]);
+});
+
 test("a listener that throws does not hide the verdicts for other rooms", () => {
   const page = offline();
   const rooms = [];

@@ -115,6 +115,8 @@ class SocketHooks {
 
   private send(packet: Packet): void {
     const { engine } = this.socket.io;
+    // Two calls of `connect` can wait for an `auth` function. A server in Rust never acknowledges the second one, so the rooms would stay frozen.
+    if (packet.type === CONNECT && this.socket.connected) return;
     // A socket that is disconnected before its acknowledgement sends no DISCONNECT packet, so the next CONNECT packet counts, too.
     if ((packet.type === DISCONNECT || packet.type === CONNECT) && engine === this.engine) this.disconnectedOn = engine;
     if (packet.type !== CONNECT) return this.original.packet(packet);
