@@ -102,7 +102,8 @@ export class RoomcastAdapter extends ServingAdapter {
     const isNew = !this.sids.has(id);
     super.addAll(id, rooms);
     if (isNew) {
-      if (this.isClosed) {
+      const isReplaced = this.isClosed && this.nsp.server._nsps.get(this.nsp.name) !== this.nsp && this.replay.sendAway(id);
+      if (this.isClosed && !isReplaced) {
         this.node.warnings.warn("closed", `clients of ${this.nsp.name} get nothing from other servers: this namespace was closed`);
       }
       joinWrites(this.nsp.server.engine);

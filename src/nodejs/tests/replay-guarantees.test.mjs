@@ -276,6 +276,25 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
     assert.deepEqual(page.texts, ["before", "in the gap"]);
   });
 
+  test("although its dynamic namespace is removed while it is in a middleware", async (t) => {
+    const [server, other] = await start(t, 2, { cleanupEmptyChildNamespaces: true });
+    let admit = (next) => next();
+    server.io.of(/^\/team-\d$/).use((_, next) => admit(next)).on("connection", rejoinRooms);
+    const options = { path: "/team-1" };
+    const [page, neighbour] = [await Page.open(t, server, ["room"], options), await Page.open(t, server, ["room"], options)];
+    await page.drop(server);
+    other.io.of("/team-1").to("room").emit("said", "in the gap");
+    await neighbour.receives(1);
+    const waiting = new Promise((resolve) => (admit = resolve));
+    page.client.connect();
+    const next = await waiting;
+    await neighbour.drop(server);
+    admit = (next) => next();
+    next();
+    assert.equal((await once(page.client, "disconnect"))[0], "transport close");
+    assert.deepEqual([await page.connect(server, ["room"]), page.texts], [[true], ["in the gap"]]);
+  });
+
   test("although it reads a message long after it was sent", async (t) => {
     const [server] = await start(t, 1, { roomcast: { recoveryBytes: 20_000 } });
     const page = await Page.open(t, server, ["room"]);

@@ -16,6 +16,7 @@ export interface Socket {
   conn: {
     readyState: string;
     writeBuffer: unknown[];
+    close(): unknown;
     once(event: string, listener: () => void): unknown;
     off(event: string, listener: () => void): unknown;
   };

@@ -63,6 +63,20 @@ export class Replay {
     return verdict;
   }
 
+  /**
+   * Socket.IO removes an empty child namespace although a client is still in its middleware. Closes the transport of a page with replay, so that
+   * it reconnects to a new namespace with its tickets. Returns whether the socket is such a page.
+   */
+  sendAway(id: string): boolean {
+    const socket = this.host.isEnabled ? this.host.socket(id) : undefined;
+    if (!socket || this.host.handshake(socket) === undefined) {
+      return false;
+    }
+    this.ended.add(socket);
+    setImmediate(() => socket.conn.close());
+    return true;
+  }
+
   /** Reports a leave. It also ends the right to a room that the socket has not rejoined yet. */
   leave(id: string, room: unknown): void {
     const session = this.sessionOf(id);
