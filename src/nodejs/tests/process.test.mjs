@@ -28,7 +28,7 @@ test("what fails at the start is thrown by createAdapter", { timeout }, async ()
     [{ id: "a b" }, /invalid node id/],
     [{ duplicate: () => {} }, /roomcast needs no client of Redis: .*`alongside\(/],
     [{ seeds: "127.0.0.1" }, /invalid seed "127.0.0.1": expected host:port/],
-    [{ seeds: [7946] }, /invalid option seeds: expected an array of strings, not \[7946\]/],
+    [{ seeds: [7946] }, /invalid option seeds: expected an array of strings, or a function that returns one, not \[7946\]/],
     [{ memoryBytes: 1.5 }, /invalid option memoryBytes: expected a whole number that is not negative, not 1.5/],
     [{ memoryBytes: "much" }, /invalid option memoryBytes: .* not "much"/],
     [{ requestsTimeout: -1 }, /invalid option requestsTimeout: expected a number that is not negative, not -1/],

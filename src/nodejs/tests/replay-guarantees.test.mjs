@@ -413,7 +413,10 @@ test("a slow page that was told `evicted` is told again when it loses later mess
     if (loaded === undefined) page.client.io.engine.transport.ws.pause();
     loaded = sent;
   });
-  assert.deepEqual(await page.connect(server, ["ticker"]), ["evicted"]);
+  // The verdict for the namespace can be behind the pause.
+  page.verdicts.clear();
+  page.client.connect();
+  assert.deepEqual(await page.verdictsOf(["ticker"]), ["evicted"]);
   await overfillLog();
   page.client.io.engine.transport.ws.resume();
   await until("the page has the last message", () => page.texts.at(-1) === sent - 1);
