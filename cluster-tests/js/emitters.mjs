@@ -20,7 +20,11 @@ const CLIENTS = {
   "redis6 cluster": () => connected(require("redis6").createCluster({ rootNodes: [{ url }], defaults: { password } })),
   ioredis5: async () => quitting(new (require("ioredis5").Redis)(url)),
   ioredis6: async () => quitting(new (require("ioredis6").Redis)(url)),
-  "ioredis6 cluster": async () => quitting(new (require("ioredis6").Cluster)([{ host: hostname, port: +port }], { redisOptions: { password } })),
+  "ioredis6 cluster": () => {
+    // By default it waits one second for the slots, and `quit` rejects the commands that still wait for them.
+    const options = { redisOptions: { password }, lazyConnect: true, slotsRefreshTimeout: 60_000 };
+    return connected(new (require("ioredis6").Cluster)([{ host: hostname, port: +port }], options));
+  },
 };
 
 async function connected(client) {

@@ -52,10 +52,11 @@ class Client {
       this.got.get(key).push(count);
       this.broken += more.length + (data.length ?? data.byteLength) !== (count % 3) * 10 && room !== "all";
     });
-    socket.on("rejoined", (room, ticket, isComplete) => {
+    socket.on("rejoined", (room, ticket, isComplete, reason) => {
       this.tickets.set(room, ticket);
       this.decided.add(room);
       incomplete += !isComplete;
+      if (!isComplete) console.error(`the replay of ${room} is incomplete: ${reason}`);
     });
     socket.on("other", (text) => {
       this.others.push(text);

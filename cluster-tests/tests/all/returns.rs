@@ -271,6 +271,9 @@ async fn clients_of_a_server_that_stands_still_miss_nothing() {
         cluster.servers[server].process.signal("CONT").await;
         cluster.without(None).await;
         sleep(Duration::from_secs(1)).await;
+        // A stall ends the links. Without them back, the two stalls together can part these servers for longer than the resume window.
+        Server::linked(&cluster.servers).await;
+        cluster.all_decided().await;
     }
     cluster.judge("stall").await;
 }
