@@ -3,7 +3,7 @@
 import * as defaultParser from "socket.io-parser";
 import { RoomcastAdapter } from "./adapter";
 import { Node } from "./node";
-import { type RoomcastOptions, refuseRedis } from "./options";
+import { type NodeOptions, refuseRedis } from "./options";
 
 export const RESERVED_EVENTS = new Set(["connect", "connect_error", "disconnect", "disconnecting", "newListener", "removeListener"]);
 
@@ -116,11 +116,11 @@ export class Emitter<
    *
    * @param options - where the cluster is, and the `parser` of its Socket.IO servers, if they have one
    */
-  constructor(options?: RoomcastOptions & { parser?: any });
+  constructor(options?: NodeOptions & { parser?: any });
   /** @internal */
   constructor(of: Emitter<any, any>, namespace: string);
   constructor(
-    options: (RoomcastOptions & { parser?: any }) | Emitter<any, any> = {},
+    options: (NodeOptions & { parser?: any }) | Emitter<any, any> = {},
     /** The namespace. */
     readonly nsp = "/",
   ) {

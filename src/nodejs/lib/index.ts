@@ -3,14 +3,14 @@ import * as implementation from "./adapter";
 import { AlongsideAdapter } from "./alongside";
 import { closeInOrder } from "./closing";
 import { Node } from "./node";
-import type { RoomcastOptions } from "./options";
+import type { NodeOptions } from "./options";
 
 export { closeInSlices, countSockets, rejoin, type RejoinOptions, type RejoinReason, type Selection, type Slices } from "./clients";
 export { Emitter, type BroadcastOperator, type DefaultEventsMap } from "./emitter";
 export { type InformOptions, informPresence } from "./inform";
 export { Node };
 export type { Member } from "./node";
-export type { RoomcastOptions } from "./options";
+export type { NodeOptions, RoomcastOptions } from "./options";
 export type { SeedFunction } from "./seeds";
 export type { Present, PresenceChange, PresenceKey, PresentClient } from "./people";
 export { type NamespaceOrServer, type PresenceCount, type PresenceList, type PresenceOptions, watchPresence, watchPresenceCount } from "./presence";
@@ -45,7 +45,7 @@ export interface AdapterConstructor {
  * @param options - the settings of the server, or a server that you have made
  * @returns the adapter, for one Socket.IO server or for several in this process
  */
-export function createAdapter(options: RoomcastOptions | Node = {}): AdapterConstructor {
+export function createAdapter(options: NodeOptions | Node = {}): AdapterConstructor {
   if (new.target) {
     throw new TypeError("the adapter of Socket.IO is what createAdapter returns: write `adapter: createAdapter()`, with the parentheses");
   }

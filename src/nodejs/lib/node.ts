@@ -9,7 +9,7 @@ import { Backlogs } from "./backlog";
 import { Displacement } from "./displacement";
 import { Incoming } from "./incoming";
 import { start, type NativeNode, type NativeNamespace } from "./native";
-import { type OwnOptions, type RoomcastOptions, readOptions } from "./options";
+import { type OwnOptions, type NodeOptions, readOptions } from "./options";
 import { Outgoing } from "./outgoing";
 import { lastPause, watchPauses } from "./patience";
 import { type SeedFunction, lookUpSeeds } from "./seeds";
@@ -135,11 +135,11 @@ export class Node extends EventEmitter {
    * start or the others do not let it in, for example because the port is taken, or the secret is missing or another one. With a function as
    * `seeds`, it does not wait: use `ready()`.
    */
-  constructor(options?: RoomcastOptions);
+  constructor(options?: NodeOptions);
   /** @internal */
-  constructor(options: RoomcastOptions, isEmitter: boolean);
+  constructor(options: NodeOptions, isEmitter: boolean);
   constructor(
-    options: RoomcastOptions = {},
+    options: NodeOptions = {},
     /** @internal */
     readonly isEmitter = false,
   ) {

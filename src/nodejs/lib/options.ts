@@ -28,11 +28,9 @@ export interface RoomcastOptions {
   advertise?: string | undefined;
   /**
    * Where to look for other servers, each as `host:port` or `host:first-last`. Names are looked up again and again. `ROOMCAST_SEEDS`
-   *
-   * A function is called again and again, too. With one, wait for `node.ready()` before the server takes clients.
    * @default []
    */
-  seeds?: string[] | SeedFunction | undefined;
+  seeds?: string[] | undefined;
   /** The secret that all servers of the cluster share; `openssl rand -hex 32` makes one. `ROOMCAST_SECRET` */
   secret?: string | undefined;
   /**
@@ -106,6 +104,12 @@ export interface RoomcastOptions {
   anyServer?: boolean | undefined;
 }
 
+/** The settings that a server or emitter accepts: `RoomcastOptions`, in which the seeds can also be a function. */
+export interface NodeOptions extends Omit<RoomcastOptions, "seeds"> {
+  /** As in `RoomcastOptions`, or a function that is called repeatedly. With a function, wait for `node.ready()` before the server takes clients. */
+  seeds?: string[] | SeedFunction | undefined;
+}
+
 /** @internal */
 export type OwnOptions = Required<
   Pick<RoomcastOptions, "requestsTimeout" | "partialSockets" | "keepMissed" | "recoveryBytes" | "queueBytes" | "maxDataBytes" | "presenceData">
@@ -150,7 +154,7 @@ const OPTIONS: Record<keyof RoomcastOptions, Kind> = {
 const warned = new Set<string>();
 
 /** Returns the options of roomcast among those given. Throws when one cannot be used, and says what was expected. */
-export function readOptions(options: RoomcastOptions): RoomcastOptions {
+export function readOptions(options: NodeOptions): NodeOptions {
   if (typeof options !== "object" || options === null || Array.isArray(options)) {
     throw new TypeError(`invalid options: expected an object like { seeds: ["chat:7946"] }, not ${show(options)}`);
   }

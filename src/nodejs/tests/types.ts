@@ -81,3 +81,7 @@ declare const untypedPage: Socket;
 keepUp(untypedPage).on("rejoined", (room) => room.length);
 declare const ownRejoined: Socket<{ rejoined: (count: number) => void }>;
 keepUp(ownRejoined).on("rejoined", (count) => count.toFixed());
+
+// Seeds can be a function, and a program that reads its `RoomcastOptions` still gets a list.
+void new Emitter({ seeds: async () => ["chat:7946"] });
+export const seedList = ({ seeds = [] }: import("roomcast").RoomcastOptions): string => seeds.join(",");
