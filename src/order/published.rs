@@ -198,7 +198,7 @@ fn order(namespace: &str, options: View<'_>, action: Action) -> Result<Order> {
     let rooms = options.get("rooms");
     let is_for_all =
         rooms.is_nil() || matches!(rooms.head(), Token::Text("") | Token::List(0) | Token::Map(0));
-    // A list of nothing but `undefined` is for nobody: `emitter.to(user.room)` must not reach everybody if there is no such field.
+    // A list that contains only `undefined` selects no client. Otherwise `emitter.to(user.room)` would reach all if the field is missing.
     let rooms = (!is_for_all).then(|| names(rooms)).transpose()?;
     Ok(Order { namespace: namespace.to_owned(), rooms, except: names(options.get("except"))?, action })
 }

@@ -130,9 +130,9 @@ impl Difference {
         self.latest_us(now_us, before_us).filter(|before_us| before_us.saturating_add(LATE_US) <= now_us)
     }
 
-    /// The latest time on the own clock that a time on the clock of the peer can be. What happens here after it is certainly later. Nothing
-    /// shows how a round trip divides into its two directions, so the result is too late by the time of the fastest heartbeat, and by [`DRIFT_US`]. None if the difference between the
-    /// clocks is not known, or not exact.
+    /// Converts a time of the peer to an upper bound on this server's clock, so any later local event certainly came after it. The one-way
+    /// latency cannot be measured, so the bound exceeds the true time by that of the fastest heartbeat, plus [`DRIFT_US`]. `None` if the clock
+    /// offset is unknown or out of date.
     pub(crate) fn latest_us(&self, now_us: u64, peer_us: u64) -> Option<u64> {
         Some(peer_us.saturating_add_signed(self.exact_us(now_us)?.saturating_add(DRIFT_US)))
     }

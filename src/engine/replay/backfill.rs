@@ -129,7 +129,7 @@ impl Backfill {
         self.reported = Some((now_ms, awaited.len()));
         let servers = self.unanswered.iter().copied().chain(ledger.recently_ended(now));
         let mut waiting = met_late(&self.queries);
-        // The numbers of a 0.2.0 server are no stamps either, but it answers for them.
+        // A 0.2.0 server also has numbers without stamps, but its own response contains all its messages.
         self.asked.iter().flat_map(|id| [*id, id.of_events()]).for_each(|id| _ = waiting.remove(&id));
         waiting.extend(servers.flat_map(|id| [id, id.of_events()]));
         Some(Outcome::Progress(Arc::new(Progress {
