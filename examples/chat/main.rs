@@ -47,7 +47,8 @@ async fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("chat: {error}");
+            // One write: `eprintln!` writes in pieces, between which other processes can write to a shared log.
+            let _ = std::io::stderr().write_all(format!("chat: {error}\n").as_bytes());
             ExitCode::FAILURE
         }
     }
