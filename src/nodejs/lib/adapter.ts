@@ -118,6 +118,7 @@ export class RoomcastAdapter extends ServingAdapter {
       this.telling.connected(id);
       const socket = this.nsp.sockets.get(id);
       if (socket) {
+        this.recovery?.socketEmits.track(socket);
         this.recovery?.connected(socket, (events) => this.replay.fromRecoveryLog(id, events));
         this.replay.connect(socket);
       }
@@ -206,6 +207,7 @@ export class RoomcastAdapter extends ServingAdapter {
     // Socket.IO asks only a socket of this server for an acknowledgement in this way. Such a message is never sent again.
     const isAsking = id !== undefined;
     const isLocal = isAsking || !this.native || opts.flags?.local || this.isOwn(opts);
+    this.recovery?.socketEmits.end();
     const isKept = !isAsking && !opts.flags?.volatile;
     const recovery = isKept ? this.recovery : undefined;
     // Clients would take a text at the end of a volatile message for its offset.
@@ -462,7 +464,10 @@ export class RoomcastAdapter extends ServingAdapter {
   /** With connection state recovery, what is emitted to one socket comes here, too. */
   protected isOwn({ rooms }: BroadcastOptions): boolean {
     const [room] = rooms;
-    return rooms.size === 1 && !!this.recovery && this.sids.has(room);
+    if (rooms.size !== 1 || !this.recovery || !this.sids.has(room)) {
+      return false;
+    }
+    return this.recovery.socketEmits.isEmitting(room) || !this.nsp.sockets.has(room);
   }
 
   /** The clients for other servers. `left` are rooms that these clients leave. */

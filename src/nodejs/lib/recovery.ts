@@ -15,6 +15,7 @@ import { type Host, catchUp } from "./recovery/host";
 import { Log, type Message, isOffset } from "./recovery/log";
 import { Moves } from "./recovery/moves";
 import { type Session, Sessions } from "./recovery/sessions";
+import { SocketEmits } from "./recovery/socket-emits";
 
 /** The longest time for which clients may stay away, in milliseconds: a timer takes no longer one. */
 const LONGEST_MS = 2 ** 31 - 1;
@@ -27,6 +28,7 @@ const EVENT = 2;
 export class Recovery {
   readonly log: Log;
   readonly sessions: Sessions;
+  readonly socketEmits = new SocketEmits();
   /** Clients that have come back and are not connected yet, by their ids, and what they missed. */
   readonly returning = new Map<string, () => unknown[][]>();
   /** Copies of the sessions of other servers. */

@@ -67,6 +67,36 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
     assert.deepEqual(page.texts.toSorted(), [0, 1, 2]);
   });
 
+  test("in a room that is named after a socket, with connection state recovery", async (t) => {
+    const [a, b] = await start(t, 2, { connectionStateRecovery: {} });
+    const host = await Page.open(t, a, []);
+    const room = host.client.id;
+    const guest = await Page.open(t, b, [room]);
+    socketOf(a, host).emit("said", "for the host");
+    a.io.to(room).emit("said", "live");
+    assert.deepEqual(await guest.receives(1), ["live"]);
+    await guest.drop(b);
+    a.io.to(room).emit("said", "in the gap");
+    assert.deepEqual(await guest.connect(b, [room]), [true]);
+    assert.deepEqual(guest.texts, ["live", "in the gap"]);
+    assert.deepEqual(await host.receives(3), ["for the host", "live", "in the gap"]);
+  });
+
+  test("when an `onAnyOutgoing` listener throws or broadcasts", async (t) => {
+    const [server] = await start(t, 1);
+    const [first, second] = [await Page.open(t, server, ["talk"]), await Page.open(t, server, ["talk"])];
+    socketOf(server, first).onAnyOutgoing((event, text) => {
+      if (text === "throws") throw new Error("from the listener");
+      if (text === "outer") server.io.to("talk").emit("said", "inner");
+    });
+    assert.throws(() => server.io.to("talk").emit("said", "throws"), /from the listener/);
+    server.io.to("talk").emit("said", "outer");
+    await settle(server, first);
+    await settle(server, second);
+    assert.deepEqual(first.texts, ["throws", "outer", "inner"]);
+    assert.deepEqual(second.texts, first.texts);
+  });
+
   test("after all old servers drain at once", async (t) => {
     const old = await start(t, 2);
     const page = await Page.open(t, old[0], ["talk"]);

@@ -25,6 +25,7 @@ export interface Socket {
   disconnect(close?: boolean): unknown;
   packet(packet: { type: number; data?: any }, options?: object): void;
   _onclose(...args: unknown[]): unknown;
+  _anyOutgoingListeners?: unknown[];
   listenersAnyOutgoing?(): unknown[];
   notifyOutgoingListeners?(packet: { data: unknown[] }): void;
 }
@@ -37,10 +38,8 @@ export interface Host {
   hasRecovery(): boolean;
   /** A socket of the namespace, also one in a middleware. */
   socket(id: string): Socket | undefined;
-  /** The number of connected sockets. */
   /** The field `roomcast` of the socket's `auth`, as the client has sent it. */
   handshake(socket: Socket): unknown;
-  connectedSockets(): number;
   /** Opens a session in the engine; `undefined` if the namespace is not in the cluster. */
   openSession(id: string, handshake: string): NativeSession | undefined;
   /** Registers a request that the engine ends, and returns its id. */
@@ -67,7 +66,6 @@ export function hostOf(adapter: RoomcastAdapter): Host {
     hasRecovery: () => adapter.recovery !== undefined,
     socket: (id) => adapter.socket(id) ?? connecting?.get(id),
     handshake: (socket) => (handshakes?.has(socket) ? handshakes.get(socket) : socket.handshake.auth?.roomcast),
-    connectedSockets: () => nsp.sockets.size,
     openSession: (id, handshake) => (adapter.isClosed ? undefined : adapter.native?.session(id, handshake)),
     request: (end) => node.ask({ end }),
     flush: () => node.outgoing.flush(),

@@ -6,18 +6,22 @@ import type { BroadcastOptions } from "socket.io-adapter";
 import { isMark } from "../client";
 import type { Payload, Received } from "../packets";
 import { isShared, nameOf, twin } from "../rooms";
-import { GREETING, type LocalEvent, type Version, endsInMark, fromRecoveryLog, packetFor, payloadFor } from "./forms";
+import { GREETING, type LocalEvent, endsInMark, fromRecoveryLog, packetFor, payloadFor } from "./forms";
 import type { Host, Socket } from "./host";
 import { type RoomName, Session } from "./session";
+
+/** An event as clients of one protocol version get it. */
+interface Form {
+  packet: Received;
+  write(socket: Socket): void;
+}
 
 /** The replay sessions of one namespace, as its adapter calls them. */
 export class Replay {
   /** By socket id. */
   private readonly sessions = new Map<string, Session>();
-  /** The sessions whose CONNECT packet has been written, by version. */
-  private readonly connected = { 1: new Set<Session>(), 2: new Set<Session>() };
-  /** The sessions that have a gated room. */
-  private readonly catchingUp = new Set<Session>();
+  /** The sessions of version 1 whose CONNECT packet has been written. Their pages take some user data for an offset. */
+  private readonly legacy = new Set<Session>();
   /** Sockets whose session is closed. They never get another one. */
   private readonly ended = new WeakSet<Socket>();
 
@@ -99,7 +103,9 @@ export class Replay {
       socket.packet = write;
       socket.packet(packet, options);
       if (!this.ended.has(socket)) {
-        this.connected[session.version].add(session);
+        if (session.version === 1) {
+          this.legacy.add(session);
+        }
         session.connected();
       }
     };
@@ -120,7 +126,7 @@ export class Replay {
     const session = this.sessions.get(id);
     if (session) {
       this.sessions.delete(id);
-      this.connected[session.version].delete(session);
+      this.legacy.delete(session);
       this.ended.add(session.socket);
       session.close();
     }
@@ -138,16 +144,17 @@ export class Replay {
 
   /** Whether an unkept event with these arguments needs an escape for some client here. */
   isAmbiguous(data: unknown[]): boolean {
-    return this.connected[1].size > 0 && isMark(data.at(-1));
+    return this.legacy.size > 0 && isMark(data.at(-1));
   }
 
   /** Writes an event to the selected sockets, each in its form. Every form is encoded at most once. */
   broadcast(event: LocalEvent, opts: BroadcastOptions): void {
-    const version = this.commonVersion(event);
-    if (version === undefined) {
-      this.fanOut(event, opts);
+    const { packets } = this.host;
+    const isPlain = event.offset === undefined ? this.legacy.size === 0 || !endsInMark(packets, event) : this.sessions.size === 0;
+    if (isPlain) {
+      this.host.broadcast(packetFor(packets, event, 0), opts);
     } else {
-      this.host.broadcast(packetFor(this.host.packets, event, version), opts);
+      this.fanOut(event, opts);
     }
   }
 
@@ -174,29 +181,19 @@ export class Replay {
     return version === 2 && events.length > 0 ? [GREETING, ...converted] : converted;
   }
 
-  /** The version whose form suits every socket of the namespace, unless they differ or the event is withheld from some. */
-  private commonVersion(event: LocalEvent): Version | undefined {
-    const { connected, host } = this;
-    if (event.offset === undefined) {
-      return connected[1].size > 0 && endsInMark(host.packets, event) ? undefined : 0;
-    }
-    if (this.sessions.size === 0) {
-      return 0;
-    }
-    if (this.catchingUp.size > 0 || event.held === true || event.held?.length) {
-      return undefined;
-    }
-    const sockets = host.connectedSockets();
-    return connected[2].size === sockets ? 2 : connected[1].size === sockets ? 1 : undefined;
-  }
-
+  /**
+   * Pages get a kept event before any `onAnyOutgoing` listener runs. A listener that throws or broadcasts would otherwise let their cursors pass
+   * an event that they lack.
+   */
   private fanOut(event: LocalEvent, opts: BroadcastOptions, beforeWrite?: (socket: Socket) => void): void {
     const { host } = this;
     const held = event.held === true ? true : new Set(event.held);
-    const forms: { packet: Received; write(socket: Socket): void }[] = [];
+    const forms: Form[] = [];
+    const listening: { socket: Socket; form: Form; isWritten: boolean }[] = [];
     host.forEach(opts, (socket) => {
       const session = this.sessions.get(socket.id);
-      if (session && event.offset !== undefined && (held === true || held.has(socket.id) || session.isGated(opts.rooms))) {
+      const isKept = session !== undefined && event.offset !== undefined;
+      if (isKept && (held === true || held.has(socket.id) || session.isGated(opts.rooms))) {
         return;
       }
       const version = session?.version ?? 0;
@@ -205,9 +202,20 @@ export class Replay {
         forms[version] = { packet, write: host.writer(packet, opts.flags) };
       }
       beforeWrite?.(socket);
-      socket.notifyOutgoingListeners?.(forms[version].packet);
-      forms[version].write(socket);
+      const [form, hasListeners] = [forms[version], !!socket._anyOutgoingListeners?.length];
+      if (isKept || !hasListeners) {
+        form.write(socket);
+      }
+      if (hasListeners) {
+        listening.push({ socket, form, isWritten: isKept });
+      }
     });
+    for (const { socket, form, isWritten } of listening) {
+      socket.notifyOutgoingListeners?.(form.packet);
+      if (!isWritten) {
+        form.write(socket);
+      }
+    }
   }
 
   /** The session of a socket, which is opened when it is first needed. */
@@ -236,7 +244,7 @@ export class Replay {
     if (!native) {
       return undefined;
     }
-    const session = new Session(this.host, socket, native, this.catchingUp, () => this.close(id));
+    const session = new Session(this.host, socket, native, () => this.close(id));
     this.sessions.set(id, session);
     // Connection state recovery restores rooms before the socket has a handshake.
     const restored = namesOf(id, [...socket.rooms]);

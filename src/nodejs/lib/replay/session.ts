@@ -35,7 +35,6 @@ export class Session {
     readonly socket: Socket,
     private readonly native: NativeSession,
     /** The sessions of the namespace that have a gated room. This one adds and removes itself. */
-    private readonly catchingUp: Set<Session>,
     /** Called if the connection ends during a middleware, which may never finish. */
     private readonly onAbort: () => void,
   ) {
@@ -116,7 +115,6 @@ export class Session {
 
   close(): void {
     this.socket.conn.off("close", this.onAbort);
-    this.catchingUp.delete(this);
     this.native.close();
   }
 
@@ -201,15 +199,11 @@ export class Session {
     for (const name of names) {
       this.gated.add(name);
       this.replayed.add(name);
-      this.catchingUp.add(this);
     }
   }
 
   private ungate(names: RoomName[]): void {
     names.forEach((name) => this.gated.delete(name));
-    if (this.gated.size === 0) {
-      this.catchingUp.delete(this);
-    }
   }
 }
 
