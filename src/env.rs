@@ -2,11 +2,11 @@
 
 use std::sync::Once;
 
-use crate::error::StartError;
-use crate::ids::NodeId;
+use crate::base::ids::NodeId;
+use crate::base::parse::{bytes, closest, list, plain};
+use crate::node::error::StartError;
 use crate::node::{Node, NodeBuilder};
-use crate::settings::{bytes, closest, list, plain};
-use crate::transport::tls::{ClusterSecret, PemFiles};
+use crate::quic::tls::{ClusterSecret, PemFiles};
 
 impl Node {
     /// A builder with the settings from environment variables. A variable that is missing or empty leaves the default. Methods
@@ -89,7 +89,7 @@ impl NodeBuilder {
                 return Err(StartError::Config(reason.to_owned()));
             }
             builder.on_start.push(Box::new(move |node| {
-                crate::order::redis::serve_until_stopped(node, &addr).map_err(|error| {
+                crate::ingress::redis::serve_until_stopped(node, &addr).map_err(|error| {
                     StartError::Config(format!(
                         "cannot listen on ROOMCAST_REDIS={addr}: {error}; expected an address of this machine and a free port, like \
                          127.0.0.1:6379"

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 
-use crate::engine::cluster_rooms;
-use crate::ids::{Incarnation, NodeId};
+use crate::base::ids::{Incarnation, NodeId};
+use crate::engine::presence::room_index::OpenRooms;
+use crate::engine::presence::room_watch;
 use crate::peers::handshake::{self, Card};
-use crate::rooms::open_rooms::OpenRooms;
-use crate::transport::tls::ClusterName;
-use crate::wire::{
+use crate::quic::tls::ClusterName;
+use crate::quic::wire::{
     self, FrameLimits, Head, MemberRecord, RoomChange, RoomRecord, SocketRecord, WatchChange, decode_body,
     decode_head, decode_keys,
 };
@@ -26,7 +26,7 @@ const DECODERS: &[fn(&[u8])] = &[
     #[cfg(feature = "events")]
     replay,
     #[cfg(all(feature = "events", feature = "status"))]
-    crate::order::decode,
+    crate::ingress::redis::decode,
 ];
 
 /// Runs a decoder. The first byte chooses which one.
@@ -54,7 +54,7 @@ fn frame(bytes: &[u8]) {
     };
     assert!(to.rooms.len() <= wire::MAX_ROOMS && to.except.len() <= wire::MAX_ROOMS);
     #[cfg(feature = "socketioxide")]
-    crate::socketioxide::fuzz::delivery(to, &payload);
+    crate::adapters::socketioxide::fuzz::delivery(to, &payload);
 }
 
 /// The first frame of a link.
@@ -77,9 +77,9 @@ fn answer(bytes: &[u8]) {
     let _ = decode_body::<Vec<RoomChange>>(bytes).map(|changes| list(changes.len()));
     let _ = decode_body::<Vec<WatchChange<'_>>>(bytes).map(|changes| list(changes.len()));
     let _ = wire::Acknowledged::decode(&Bytes::copy_from_slice(bytes));
-    let _ = cluster_rooms::apply(&mut OpenRooms::new(40), 1, bytes, &mut Vec::new());
+    let _ = room_watch::apply(&mut OpenRooms::new(40), 1, bytes, &mut Vec::new());
     #[cfg(feature = "socketioxide")]
-    crate::socketioxide::fuzz::acknowledgement(&Bytes::copy_from_slice(bytes));
+    crate::adapters::socketioxide::fuzz::acknowledgement(&Bytes::copy_from_slice(bytes));
 }
 
 /// The requests and responses of replay, and the handshake of a page.
@@ -89,7 +89,7 @@ fn replay(bytes: &[u8]) {
 }
 
 fn gossip(bytes: &[u8]) {
-    let _ = crate::membership::gossip::transport::read(bytes, |_| true);
+    let _ = crate::gossip::chitchat::transport::read(bytes, |_| true);
 }
 
 #[cfg(test)]
@@ -97,11 +97,11 @@ mod tests {
     use smallvec::smallvec;
 
     use super::*;
-    use crate::ids::RunId;
-    use crate::tests::cases;
-    use crate::wire::{
+    use crate::base::ids::RunId;
+    use crate::quic::wire::{
         BroadcastHead, Hello, LENGTH_BYTES, Op, PROTOCOL, PayloadKind, RequestHead, encode_body, encode_head,
     };
+    use crate::tests::cases;
 
     /// Real messages, each after the number of its decoder.
     fn messages() -> Vec<Vec<u8>> {

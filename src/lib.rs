@@ -5,14 +5,14 @@
 //!
 //! # With socketioxide
 //!
-//! The adapter in [`roomcast::socketioxide`](crate::socketioxide) makes a server of [socketioxide](https://docs.rs/socketioxide)
+//! The adapter in [`roomcast::socketioxide`](crate::adapters::socketioxide) makes a server of [socketioxide](https://docs.rs/socketioxide)
 //! one of many:
 //!
 //! ```no_run
 //! # async fn doc() -> Result<(), Box<dyn std::error::Error>> {
 //! use roomcast::Node;
 //! use roomcast::socketioxide::{RoomcastAdapter, RoomcastAdapterCtr, SocketRef, in_order};
-//! use socketioxide::{SocketIo, extract::Data, handler::ConnectHandler};
+//! use adapters::socketioxide::{SocketIo, extract::Data, handler::ConnectHandler};
 //!
 //! // Reads ROOMCAST_SECRET, ROOMCAST_LISTEN and ROOMCAST_SEEDS. Without these, the server is alone.
 //! let node = Node::from_env()?.start().await?;
@@ -68,89 +68,83 @@
 
 // `docs/architecture.md` in the repository lists the modules by layer, and follows an emit and a join through them.
 
+#![warn(clippy::self_named_module_files)]
 #![cfg_attr(
     not(all(feature = "nodejs", feature = "socketioxide")),
     expect(dead_code, reason = "some of the engine is for one of the adapters alone")
 )]
 
+mod adapters;
+mod base;
+#[cfg(feature = "nodejs")]
+#[doc(hidden)]
+pub mod bridge;
 #[cfg(any(feature = "cli", feature = "nodejs"))]
 #[doc(hidden)]
 pub mod cli;
-pub mod config;
-mod detours;
-#[cfg(feature = "nodejs")]
-#[doc(hidden)]
-pub mod door;
-#[cfg(feature = "events")]
-mod emitter;
 mod engine;
 mod env;
-mod error;
-mod event;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzz;
-mod hash;
-mod ids;
-mod membership;
-mod native;
+mod gossip;
+#[cfg(feature = "events")]
+mod ingress;
 mod node;
-#[cfg(all(feature = "events", feature = "status"))]
-#[doc(hidden)]
-pub mod order;
 mod peers;
 #[doc(hidden)]
 pub mod platform;
+mod quic;
 mod rooms;
-mod router;
-#[doc(hidden)]
-pub mod settings;
-#[cfg(feature = "socketioxide")]
-pub mod socketioxide;
 #[cfg(feature = "status")]
 pub mod status;
-mod tasks;
-#[cfg(feature = "status")]
-mod tcp_port;
 #[cfg(test)]
 mod tests;
-pub mod trace;
-mod transport;
-mod wire;
 
-pub use config::Config;
 #[cfg(feature = "events")]
-pub use emitter::{ConnectError, Emitter, Lost};
-#[cfg(feature = "events")]
-pub use engine::Incomplete;
-pub use engine::cluster_rooms::RoomWatch;
-pub use engine::{Missing, MissingReason, TooManyRequests};
-pub use error::{DropReason, IdError, LinkError, StartError};
-pub use event::{Event, Events, MemberState, RoomEvent, RoomEvents};
-pub use ids::{Incarnation, NodeId};
-pub use membership::discovery::Resolver;
-pub use membership::gossip::Facts;
-pub use membership::members::{Conflict, Member};
-#[cfg(feature = "events")]
-pub use native::Inform;
-pub use native::{
+pub use adapters::native::Inform;
+pub use adapters::native::{
     AckError, AckSender, Acks, AskError, Client, ClientAck, ClientId, DataError, EmitError, Gathered,
     Namespace, Presence, PresenceChange, PresenceCount, PresenceList, Present, Rooms, Selection, ServerEvent,
     ServerEventHandler, Servers, Sink, SocketInfo,
 };
+#[cfg(feature = "socketioxide")]
+#[doc(inline)]
+pub use adapters::socketioxide;
+pub use base::event::{Event, Events, MemberState, RoomEvent, RoomEvents};
+pub use base::ids::{Incarnation, NodeId};
+#[doc(hidden)]
+pub use base::parse;
+#[doc(inline)]
+pub use base::trace;
+#[cfg(feature = "events")]
+pub use engine::Incomplete;
 #[cfg(feature = "status")]
-pub use node::any_server::{AnyServer, any_server};
+pub use engine::forwarding::layer::AnyServer;
+pub use engine::presence::room_watch::RoomWatch;
+pub use engine::router::Receipt;
+pub use engine::{Missing, MissingReason, TooManyRequests};
+pub use gossip::chitchat::Facts;
+pub use gossip::discovery::Resolver;
+pub use gossip::member::{Conflict, Member};
+#[cfg(feature = "events")]
+pub use ingress::emitter::{ConnectError, Emitter, Lost};
+#[cfg(feature = "status")]
+pub use node::any_server::any_server;
+#[doc(inline)]
+pub use node::config;
+pub use node::config::Config;
 #[cfg(feature = "status")]
 pub use node::connections;
+pub use node::error::{DropReason, IdError, LinkError, StartError};
 pub use node::files::raise_file_limit;
 pub use node::{ClientSlices, Node, NodeBuilder};
-pub use router::Receipt;
-pub use transport::tls::{ClusterSecret, PemFiles, SecretError};
+pub use quic::tls::{ClusterSecret, PemFiles, SecretError};
 #[cfg(feature = "events")]
-pub use wire::events::SocketIoParser;
+pub use quic::wire::events::SocketIoParser;
 /// The older name of [`SocketIoParser`].
 // The compiler does not warn of a deprecated import. It would warn of a type alias, but `use roomcast::Parser::MsgPack` fails with an
 // alias.
 #[cfg(feature = "events")]
 #[deprecated(note = "use `SocketIoParser`")]
-pub use wire::events::SocketIoParser as Parser;
+pub use quic::wire::events::SocketIoParser as Parser;

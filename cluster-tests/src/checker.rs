@@ -30,7 +30,7 @@ use crate::history::{Entry, Run};
 const MOMENT: Duration = Duration::from_millis(4_200);
 /// A message that took longer than this was delayed by the network. The receiver holds newer messages back for at least this long.
 const LONGEST_WAIT: Duration = Duration::from_millis(180);
-/// After the receiver has held messages back in vain, it holds none for this time (`ASK_AGAIN_US` in `src/peers/held.rs`).
+/// After the receiver has held messages back in vain, it holds none for this time (`ASK_AGAIN_US` in `src/peers/reorder.rs`).
 const NO_HOLD: Duration = Duration::from_secs(1);
 /// A link ends if its heartbeats are delayed for longer.
 const SILENCE: Duration = Duration::from_secs(5);

@@ -12,7 +12,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use tokio::runtime::Runtime;
 
-use crate::order::{Action, Event, Order};
+use crate::ingress::command::{Action, Event, Order};
 use crate::{ClusterSecret, Emitter, Missing, Namespace, Node, NodeBuilder, SocketIoParser, StartError};
 
 /// Joins Socket.IO servers into one cluster without a broker.

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::table::{cluster_table, own_table};
 use super::{escape, print};
-use crate::settings::own_addresses;
+use crate::base::parse::own_addresses;
 use crate::status::{ClusterReport, Report};
 
 /// How long to wait for an answer of a server.

@@ -7,10 +7,10 @@ use tokio::sync::mpsc;
 
 use super::escape;
 use crate::Emitter;
+use crate::base::ids::{NamespaceId, NodeId};
 use crate::engine::tap::TappedEvent;
 use crate::engine::tap::subscriber::{Tapped, subscribe};
-use crate::ids::{NamespaceId, NodeId};
-use crate::wire::PayloadKind;
+use crate::quic::wire::PayloadKind;
 
 /// The most events that wait for the terminal. Then the servers wait, and leave events out at their own limit.
 const MAX_WAITING: usize = 256;

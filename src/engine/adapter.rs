@@ -9,10 +9,10 @@ use smallvec::SmallVec;
 
 use super::presence::{InformedRoom, Listing};
 use super::{Engine, Reply, servers};
-use crate::event::RoomEvent;
-use crate::ids::{IdError, NamespaceId, NodeId, RoomKey};
-use crate::rooms::roster::Step;
-use crate::wire::{BroadcastHead, PayloadKind, RequestHead, SocketRecord};
+use crate::base::event::RoomEvent;
+use crate::base::ids::{IdError, NamespaceId, NodeId, RoomKey};
+use crate::engine::presence::roster::Step;
+use crate::quic::wire::{BroadcastHead, PayloadKind, RequestHead, SocketRecord};
 
 /// The delivery gate of replay.
 #[cfg(feature = "events")]

@@ -6,12 +6,12 @@ use parking_lot::RwLock;
 use smallvec::SmallVec;
 
 use super::Adapter;
-use crate::hash::HashMap;
-use crate::ids::{IdError, NamespaceId};
+use crate::base::hash::HashMap;
+use crate::base::ids::{IdError, NamespaceId};
 #[cfg(feature = "events")]
-use crate::wire::PayloadKind;
+use crate::quic::wire::PayloadKind;
 #[cfg(feature = "events")]
-use crate::wire::events::SocketIoParser;
+use crate::quic::wire::events::SocketIoParser;
 
 pub(crate) struct Adapters {
     namespaces: RwLock<Namespaces>,
@@ -106,7 +106,7 @@ mod tests {
     use crate::engine::Gate;
     use crate::engine::presence::Listing;
     use crate::engine::{Reply, Request};
-    use crate::wire::BroadcastHead;
+    use crate::quic::wire::BroadcastHead;
 
     struct Nobody;
 

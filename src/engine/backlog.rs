@@ -18,10 +18,10 @@ use parking_lot::Mutex;
 use tokio::task;
 use tokio::time::Instant;
 
-use crate::hash::HashMap;
+use crate::base::hash::HashMap;
+use crate::engine::router::Router;
+use crate::engine::router::counters::Warning;
 use crate::peers::peer::count;
-use crate::router::Router;
-use crate::router::counters::Warning;
 
 /// The memory of a queued message beside its payload, in bytes.
 const OVERHEAD_BYTES: usize = 128;

@@ -9,20 +9,20 @@ use std::time::Duration;
 use smallvec::{SmallVec, smallvec};
 
 use super::presence::Listing;
-use super::reply::MAX_PARTS;
-use super::requests::CREDIT;
+use super::rpc::CREDIT;
+use super::rpc::reply::MAX_PARTS;
 use super::*;
+use crate::base::event::DropReason;
+use crate::base::ids::{Incarnation, NamespaceId, RoomKey};
 use crate::engine::Gate;
-use crate::event::DropReason;
-use crate::ids::{Incarnation, NamespaceId, RoomKey};
+use crate::engine::router::{Pushes, RouterConfig};
 use crate::peers::link::LinkHost;
 use crate::peers::peer::LinkState;
-use crate::rooms::local::Update;
-use crate::router::{Pushes, RouterConfig};
-use crate::wire::{
+use crate::quic::wire::{
     BroadcastHead, FrameError, FrameLimits, Head, Heartbeat, LENGTH_BYTES, Op, PayloadKind, RoomsPart,
     decode_body, decode_head, decode_keys, encode_body, frame_len,
 };
+use crate::rooms::local::Update;
 
 /// A server without links, with limits for requests and namespaces.
 pub(crate) fn server(name: &str, max_requests: usize, max_namespaces: usize) -> Arc<Engine> {
@@ -409,7 +409,7 @@ fn thirty_servers_that_are_away_cost_one_budget() {
         let lost = peer.counters.lost_sent.load(Ordering::Relaxed);
         assert!(frames > 4_000 && lost > 0 && frames as u64 + lost == 15_000, "{frames} held, {lost} lost");
     }
-    assert!(matches!(events.try_recv(), Ok(crate::event::Event::Gap { outgoing: true, .. })));
+    assert!(matches!(events.try_recv(), Ok(crate::base::event::Event::Gap { outgoing: true, .. })));
 }
 
 #[test]

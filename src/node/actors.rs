@@ -6,8 +6,8 @@ use std::time::Duration;
 use actix::{Actor, Addr, System};
 use tokio::sync::oneshot;
 
-use crate::membership::membership::{Membership, Parts, Tried};
-use crate::router::registry::{Ping, RoomRegistry, Stop};
+use crate::gossip::actor::{Membership, Parts, Tried};
+use crate::rooms::actor::{Ping, RoomRegistry, Stop};
 
 /// An actor that does not answer within this time counts as stuck.
 pub(super) const ANSWER_TIME: Duration = Duration::from_secs(5);

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use quinn::AsyncUdpSocket;
 
 use super::Node;
-use crate::config::Config;
-use crate::error::StartError;
-use crate::ids::Incarnation;
-use crate::membership::discovery::{Resolver, SeedFunction, SystemResolver};
+use crate::base::ids::Incarnation;
+use crate::base::parse::{list, plain};
+use crate::base::trace::Tracer;
+use crate::gossip::discovery::{Resolver, SeedFunction, SystemResolver};
+use crate::node::config::Config;
+use crate::node::error::StartError;
 use crate::platform::{Os, Platform};
-use crate::settings::{list, plain};
-use crate::trace::Tracer;
-use crate::transport::tls::{ClusterSecret, PemFiles};
+use crate::quic::tls::{ClusterSecret, PemFiles};
 
 /// Runs when the server has started.
 pub(crate) type OnStart = Box<dyn FnOnce(&Node) -> Result<(), StartError> + Send + Sync>;
@@ -150,7 +150,7 @@ impl NodeBuilder {
     }
 
     /// Takes part in traces: sends the trace context of sampled emits to other servers, and continues the traces of other servers.
-    /// Default is none, and trace contexts are ignored. See [`crate::trace`].
+    /// Default is none, and trace contexts are ignored. See [`crate::base::trace`].
     pub fn tracer(mut self, tracer: impl Tracer) -> Self {
         self.tracer = Some(Box::new(tracer));
         self

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 
-use crate::ids::NodeId;
+use crate::base::ids::NodeId;
 
 /// How often to check whether the process can open another file.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);

@@ -12,32 +12,32 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use super::actors::Actors;
+use super::advertise::{advertised, wait_to_be_found};
 use super::builder::NodeBuilder;
 use super::files::warn_at_limit;
-use super::found::{advertised, wait_to_be_found};
 use super::{Inner, Node};
-use crate::detours::Detours;
-use crate::detours::session_id::SessionIds;
+use crate::base::hash::HashSet;
+use crate::base::ids::{Incarnation, NodeId};
+use crate::base::parse::{MAX_PORTS, own_addresses, plain};
+use crate::base::tasks;
 use crate::engine::Engine;
-use crate::error::StartError;
-use crate::hash::HashSet;
-use crate::ids::{Incarnation, NodeId};
-use crate::membership::accept::accept_all;
-use crate::membership::discovery::{Discovery, Seed};
-use crate::membership::gossip::{Carrier, Gossip, GossipConfig};
-use crate::membership::members::Member;
-use crate::membership::membership::{NamedMembers, Parts, Stage, own_member};
-use crate::membership::progress::Progress;
+use crate::engine::forwarding::Detours;
+use crate::engine::forwarding::session_id::SessionIds;
+use crate::engine::router::{Router, RouterConfig};
+use crate::gossip::actor::{NamedMembers, Parts, Stage, own_member};
+use crate::gossip::chitchat::{Carrier, Gossip, GossipConfig};
+use crate::gossip::connect::accept_all;
+use crate::gossip::discovery::{Discovery, Seed};
+use crate::gossip::member::Member;
+use crate::gossip::readiness::Progress;
+use crate::node::error::StartError;
 use crate::peers::handshake::Card;
 use crate::peers::link::Load;
 use crate::peers::peer::count;
-use crate::router::{Router, RouterConfig};
-use crate::settings::{MAX_PORTS, own_addresses, plain};
-use crate::tasks;
-use crate::transport::endpoint::{self, Endpoint};
-use crate::transport::own_address::OwnIp;
-use crate::transport::tls::{ClusterName, ClusterSecret, Identity};
-use crate::wire::{FrameLimits, MemberRecord};
+use crate::quic::endpoint::{self, Endpoint};
+use crate::quic::own_address::OwnIp;
+use crate::quic::tls::{ClusterName, ClusterSecret, Identity};
+use crate::quic::wire::{FrameLimits, MemberRecord};
 
 /// The error of a server that has seeds and no secret.
 const NO_SECRET: &str = "a server with seeds needs the secret of its cluster: give it as ROOMCAST_SECRET or with `secret`; \
@@ -415,7 +415,7 @@ async fn keep_gossiping(
         let incarnation = members.borrow()[0].incarnation;
         card.incarnation = incarnation;
         #[cfg(feature = "events")]
-        engine.renew_replay_origin(crate::ids::RunId::new(&card.id, incarnation));
+        engine.renew_replay_origin(crate::base::ids::RunId::new(&card.id, incarnation));
         tokio::select! {
             () = Arc::clone(&gossip).run(config.clone(), card.clone()) => {}
             Ok(_) = members.wait_for(|members| members[0].incarnation != incarnation) => {}
@@ -431,7 +431,7 @@ pub(super) fn wall_clock() -> SystemTime {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::node::config::Config;
     use crate::peers::link::LinkHost;
 
     #[tokio::test]

@@ -18,9 +18,9 @@ use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
 use napi::{Error, Result, Status};
 use napi_derive::napi;
 use parking_lot::Mutex;
-use roomcast::door::{self, Asker, Connection, Door, Mailbox};
+use roomcast::bridge::{self, Asker, Connection, Door, Mailbox};
 use roomcast::status::StatusServer;
-use roomcast::{ClusterSecret, Emitter, Node, NodeBuilder, cli, settings};
+use roomcast::{ClusterSecret, Emitter, Node, NodeBuilder, cli, parse};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::runtime::Runtime;
@@ -201,7 +201,7 @@ fn prepare(options: Options, wake: &Function<'_, (), ()>) -> Result<(NodeBuilder
         let secrets = ClusterSecret::parse_all(&text, "the option alsoAccept").map_err(failed)?;
         builder = secrets.into_iter().fold(builder, NodeBuilder::also_accept);
     }
-    let config = door::config(&mut builder);
+    let config = bridge::config(&mut builder);
     config.memory_bytes = options.memory_bytes.unwrap_or(config.memory_bytes);
     config.client_memory_bytes = options.client_memory_bytes.unwrap_or(config.client_memory_bytes);
     config.max_namespaces = options.max_namespaces.unwrap_or(config.max_namespaces);
@@ -214,13 +214,13 @@ fn prepare(options: Options, wake: &Function<'_, (), ()>) -> Result<(NodeBuilder
 /// Reads a number of bytes, like `64MiB`.
 #[napi]
 pub fn read_bytes(text: String) -> Option<f64> {
-    settings::bytes(&text).map(|bytes| bytes as f64)
+    parse::bytes(&text).map(|bytes| bytes as f64)
 }
 
 /// The known name that was probably meant by an unknown one.
 #[napi]
 pub fn closest_name(name: String, known: Vec<String>) -> Option<String> {
-    settings::closest(&name, known.iter().map(String::as_str)).map(str::to_owned)
+    parse::closest(&name, known.iter().map(String::as_str)).map(str::to_owned)
 }
 
 /// Runs the command line `roomcast` with these arguments, and returns its exit code. JavaScript stands still meanwhile.
@@ -263,24 +263,24 @@ impl NativeNode {
             builder = builder.seed_function(move || Arc::clone(&seeds).look_up());
         }
         let (node, emitter) = if is_emitter {
-            let (node, emitter) = runtime()?.block_on(door::start_emitter(builder)).map_err(failed)?;
+            let (node, emitter) = runtime()?.block_on(bridge::start_emitter(builder)).map_err(failed)?;
             (node, Some(emitter))
         } else {
             (runtime()?.block_on(builder.start()).map_err(failed)?, None)
         };
         if replays {
-            runtime()?.block_on(door::start_replay(&node)).map_err(failed)?;
+            runtime()?.block_on(bridge::start_replay(&node)).map_err(failed)?;
         }
         let event_loop = Arc::clone(&queue);
-        door::ask_event_loop(&node, move || event_loop.ask());
-        runtime()?.spawn(give_back(door::memory(&node)));
+        bridge::ask_event_loop(&node, move || event_loop.ask());
+        runtime()?.spawn(give_back(bridge::memory(&node)));
         runtime()?.spawn(tell_events(node.clone(), Arc::clone(&queue)));
-        runtime()?.spawn(report_displacement(door::displaced(&node), Arc::clone(&queue)));
+        runtime()?.spawn(report_displacement(bridge::displaced(&node), Arc::clone(&queue)));
         // A seed function cannot run while this thread waits.
         if !is_emitter && !has_seed_function {
-            runtime()?.block_on(door::meet(&node)).map_err(failed)?;
+            runtime()?.block_on(bridge::meet(&node)).map_err(failed)?;
         }
-        let while_running = Box::new(door::while_running(&node));
+        let while_running = Box::new(bridge::while_running(&node));
         let running = Some(Running { node, emitter, status: Vec::new() });
         Ok(Self { running, while_running, leaving: None, queue, seeds })
     }
@@ -296,7 +296,7 @@ impl NativeNode {
         let queue = Arc::clone(&self.queue);
         runtime()?.spawn(async move {
             let linked = match emitter {
-                Some(emitter) => door::linked(&emitter).await,
+                Some(emitter) => bridge::linked(&emitter).await,
                 None => Ok(()),
             };
             queue.answer(id, linked.err().map(|error| error.to_string()));
@@ -328,7 +328,7 @@ impl NativeNode {
     /// Counts a message that JavaScript could not read, in the metrics.
     #[napi]
     pub fn count_unreadable(&self) {
-        self.node().iter().for_each(|node| door::count_unreadable(node));
+        self.node().iter().for_each(|node| bridge::count_unreadable(node));
     }
 
     /// The most memory for messages that wait for clients, in bytes.
@@ -341,14 +341,14 @@ impl NativeNode {
     #[napi]
     pub fn report_backlog(&self, bytes: f64, evicted: Vec<f64>) {
         if let Ok(node) = self.node() {
-            door::report_backlog(node, bytes as usize, evicted.into_iter().map(|bytes| bytes as usize));
+            bridge::report_backlog(node, bytes as usize, evicted.into_iter().map(|bytes| bytes as usize));
         }
     }
 
     /// Whether a server of version 0.1.0 is there.
     #[napi]
     pub fn has_older(&self) -> bool {
-        self.node().is_ok_and(door::has_older)
+        self.node().is_ok_and(bridge::has_older)
     }
 
     /// Adds a namespace of the Socket.IO server with the id `server`, whose parser may be binary. Messages for the namespace contain the
@@ -371,13 +371,13 @@ impl NativeNode {
     /// The text to append to the id of a session, so that the id names this server. Empty if this server has stopped.
     #[napi]
     pub fn name_session(&self, id: String) -> String {
-        self.node().map_or_else(|_| String::new(), |node| door::name_session(node, &id))
+        self.node().map_or_else(|_| String::new(), |node| bridge::name_session(node, &id))
     }
 
     /// Whether the id of a session names another server.
     #[napi]
     pub fn is_elsewhere(&self, id: String) -> bool {
-        (self.while_running)().is_some_and(|node| door::is_elsewhere(&node, &id))
+        (self.while_running)().is_some_and(|node| bridge::is_elsewhere(&node, &id))
     }
 
     /// Passes a request on to the server that its session id names, for a client with this address. JavaScript gets messages with `number`
@@ -395,7 +395,7 @@ impl NativeNode {
         let _runtime = runtime()?.enter();
         let asker = self.asker(number, &address, port);
         Ok(Detour {
-            detour: Some(door::ask((self.while_running)().as_ref(), id, &head, body.to_vec(), asker)),
+            detour: Some(bridge::ask((self.while_running)().as_ref(), id, &head, body.to_vec(), asker)),
         })
     }
 
@@ -412,7 +412,7 @@ impl NativeNode {
         let _runtime = runtime()?.enter();
         let asker = self.asker(number, &address, port);
         let node = (self.while_running)();
-        Ok(Detour { detour: Some(door::ask_upgrade(node.as_ref(), id, request.to_vec(), asker)) })
+        Ok(Detour { detour: Some(bridge::ask_upgrade(node.as_ref(), id, request.to_vec(), asker)) })
     }
 
     fn asker(&self, number: u32, address: &str, port: u16) -> Asker {
@@ -428,7 +428,7 @@ impl NativeNode {
         // A server that has stopped gets none.
         let Ok(node) = self.node() else { return Ok(()) };
         let queue = Arc::clone(&self.queue);
-        door::take_requests(node, move |socket, client| {
+        bridge::take_requests(node, move |socket, client| {
             let (address, port) = (client.ip().to_string(), client.port());
             let head = json!({ "socket": socket, "address": address, "port": port });
             queue.put(&head.to_string(), &[], true);
@@ -481,7 +481,7 @@ impl NativeNode {
     /// Serves status, metrics, probes and the dashboard; returns the address.
     #[napi]
     pub fn serve_status(&mut self, address: String) -> Result<String> {
-        let addresses = settings::own_addresses(&address);
+        let addresses = parse::own_addresses(&address);
         if addresses.is_empty() {
             return Err(failed(format!(
                 "invalid address for the status {address:?}: expected ip:port, like 127.0.0.1:9090 or [::1]:9090"
@@ -533,7 +533,7 @@ impl NativeNode {
         let Some(emitter) = self.running.as_ref().and_then(|running| running.emitter.clone()) else {
             return Ok(true);
         };
-        let linked = async { tokio::time::timeout(millis(most_ms), door::linked(&emitter)).await };
+        let linked = async { tokio::time::timeout(millis(most_ms), bridge::linked(&emitter)).await };
         Ok(matches!(runtime()?.block_on(linked), Ok(Ok(()))))
     }
 
@@ -546,7 +546,7 @@ impl NativeNode {
             if let Some(leaving) = leaving {
                 let _ = tokio::time::timeout(millis(most_ms), leaving).await;
             } else if let Ok(node) = self.node() {
-                let _ = tokio::time::timeout(millis(most_ms), door::flushed(node)).await;
+                let _ = tokio::time::timeout(millis(most_ms), bridge::flushed(node)).await;
                 let _ = tokio::time::timeout(LAST_WORD, node.stop()).await;
             }
         };
@@ -558,7 +558,7 @@ impl NativeNode {
 /// A request or a WebSocket that another server answers.
 #[napi]
 pub struct Detour {
-    detour: Option<door::Detour>,
+    detour: Option<bridge::Detour>,
 }
 
 #[napi]
@@ -566,7 +566,7 @@ impl Detour {
     /// Asks for the next part of a long answer.
     #[napi]
     pub fn more(&self) {
-        self.detour.iter().for_each(door::Detour::more);
+        self.detour.iter().for_each(bridge::Detour::more);
     }
 
     /// Connects a client with its WebSocket. `early` is what it has sent after its request. Takes over the connection that has this
@@ -709,10 +709,10 @@ impl Namespace {
     }
 }
 
-/// The replay session of a socket: see [`door::ReplaySession`].
+/// The replay session of a socket: see [`bridge::ReplaySession`].
 #[napi]
 pub struct Session {
-    session: door::ReplaySession,
+    session: bridge::ReplaySession,
 }
 
 /// A finished event for one client.
@@ -818,7 +818,7 @@ async fn tell_events(node: Node, queue: Arc<Queue>) {
     let (id, mut events) = (node.id().clone(), node.events());
     drop(node);
     while let Some(event) = events.recv().await {
-        if let Some((told, is_owed)) = door::told(&id, &event) {
+        if let Some((told, is_owed)) = bridge::told(&id, &event) {
             queue.put(&told.to_string(), &[], is_owed);
         }
     }

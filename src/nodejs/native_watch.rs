@@ -2,7 +2,7 @@
 
 use napi::Result;
 use napi_derive::napi;
-use roomcast::door::DoorWatch;
+use roomcast::bridge::DoorWatch;
 
 use super::{Namespace, failed, runtime};
 

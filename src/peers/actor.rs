@@ -6,13 +6,13 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message, Recipient, SpawnHandle};
 use tokio::runtime::Handle;
 
-use crate::ids::NodeId;
+use crate::base::ids::NodeId;
+use crate::base::tasks;
 use crate::peers::LinkError;
 use crate::peers::handshake::{CloseCode, Greeted};
 use crate::peers::link::{self, Ended, Link, LinkHost};
 use crate::peers::peer::Peer;
-use crate::peers::settle::{Dialled, replaces};
-use crate::tasks;
+use crate::peers::tiebreak::{Dialled, replaces};
 
 /// If a link has been quiet for this time, in milliseconds, a new connection always replaces it: see [`Peer::is_quiet`].
 const QUIET_MS: u64 = 1_000;

@@ -5,7 +5,7 @@ use quinn::{ReadError, RecvStream};
 
 use crate::peers::LinkError;
 use crate::peers::handshake::connection_error;
-use crate::wire::{FrameLimits, LENGTH_BYTES, frame_len};
+use crate::quic::wire::{FrameLimits, LENGTH_BYTES, frame_len};
 
 /// Cuts the bytes of a stream into frames.
 pub(crate) struct FrameReader {
@@ -100,9 +100,9 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::config::LinkConfig;
-    use crate::transport::endpoint::QuicConfig;
-    use crate::transport::tls::tests::linked;
+    use crate::node::config::LinkConfig;
+    use crate::quic::endpoint::QuicConfig;
+    use crate::quic::tls::tests::linked;
 
     /// On loopback, packets are large enough for 32 of them to have a megabyte.
     #[tokio::test]

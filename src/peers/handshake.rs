@@ -5,15 +5,15 @@ use std::net::SocketAddr;
 use quinn::{ConnectError, Connecting, Connection, ConnectionError, Incoming, VarInt};
 use tokio::time::{Instant, timeout_at};
 
-use crate::ids::{Incarnation, NodeId};
+use crate::base::ids::{Incarnation, NodeId};
 use crate::peers::LinkError;
 use crate::peers::frame_reader::FrameReader;
-use crate::peers::settle::Dialled;
-use crate::transport::driver::Turn;
-use crate::transport::stream::OutStream;
-use crate::transport::tls::{self, ClusterName};
-use crate::wire::extensions::{self, Extensions};
-use crate::wire::{
+use crate::peers::tiebreak::Dialled;
+use crate::quic::driver::Turn;
+use crate::quic::stream::OutStream;
+use crate::quic::tls::{self, ClusterName};
+use crate::quic::wire::extensions::{self, Extensions};
+use crate::quic::wire::{
     FrameLimits, Head, Hello, MAX_HEAD_BYTES, PROTOCOL, Refusal, RefusalKind, decode_head, encode_head,
 };
 
@@ -65,7 +65,7 @@ pub(crate) struct Greeted {
 }
 
 /// Does the handshake on a connection that is being dialled. A connection that `is_for_detours` is not a link: see
-/// [`Extension::Detours`](crate::wire::extensions::Extension::Detours).
+/// [`Extension::Detours`](crate::quic::wire::extensions::Extension::Detours).
 pub(crate) async fn greet(
     connecting: Result<Connecting, ConnectError>,
     own: &Card,

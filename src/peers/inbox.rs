@@ -1,12 +1,12 @@
 //! Finds out which frames of a peer are new, which are repeated, and which are lost (pure).
 
-use crate::ids::Seq;
-use crate::wire::Resume;
+use crate::base::ids::Seq;
+use crate::quic::wire::Resume;
 
 /// The state of the numbered frames from one run of a peer.
 ///
 /// A link calls [`start`](Self::start) with the number of its first frame, and [`jump`](Self::jump) when the peer skips numbers.
-/// [`accept`](Self::accept) is called for every numbered frame. The numbers are at most [`MAX_FIRST`](crate::wire::MAX_FIRST), which is
+/// [`accept`](Self::accept) is called for every numbered frame. The numbers are at most [`MAX_FIRST`](crate::quic::wire::MAX_FIRST), which is
 /// checked where frames are read.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {

@@ -4,17 +4,17 @@ pub(crate) mod actor;
 pub(crate) mod config;
 mod frame_reader;
 pub(crate) mod handshake;
-pub(crate) mod held;
 pub(crate) mod inbox;
 pub(crate) mod link;
 pub(crate) mod outbox;
 pub(crate) mod peer;
-pub(crate) mod settle;
+pub(crate) mod reorder;
+pub(crate) mod tiebreak;
 
 use std::time::Duration;
 
-use crate::ids::{Incarnation, NodeId};
-use crate::wire::FrameError;
+use crate::base::ids::{Incarnation, NodeId};
+use crate::quic::wire::FrameError;
 
 /// Why a link was not made, or has ended. If the other server is still a member, this server dials it again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -91,7 +91,7 @@ pub enum LinkError {
     /// This server has reached its limit of emitters.
     #[error("{limit} emitters are linked to this server, which is the limit")]
     TooManyEmitters {
-        /// [`LinkConfig::max_emitters`](crate::config::LinkConfig::max_emitters).
+        /// [`LinkConfig::max_emitters`](crate::node::config::LinkConfig::max_emitters).
         limit: usize,
     },
     /// The other server left the cluster.

@@ -35,7 +35,7 @@ impl Platform for Os {
     }
 
     fn mtu(&self) -> Option<u16> {
-        crate::transport::packets::smallest_mtu()
+        crate::quic::mtu::smallest_mtu()
     }
 
     #[expect(clippy::disallowed_methods, reason = "all servers have to write within the same millisecond")]

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use super::Platform;
-use crate::transport::own_address::connect;
+use crate::quic::own_address::connect;
 
 /// The pause between two probes, and their number. One is enough on the same machine. To another one, Linux refuses only about one packet
 /// a second, which a retransmission of QUIC can use up. More probes would fill the buffer of a server that is only stalled.

@@ -1,6 +1,6 @@
 //! The rooms with members on this server, and the changes that the peers have to be told (pure).
 
-use crate::ids::RoomKey;
+use crate::base::ids::RoomKey;
 use crate::rooms::RoomMap;
 
 /// The rooms that have members on this server.

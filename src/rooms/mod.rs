@@ -1,22 +1,19 @@
 //! The rooms of this server and of the other servers, and the last broadcasts, which are kept for late joins: see [`recent`].
 
-pub(crate) mod clock;
-pub(crate) mod feed;
+pub(crate) mod actor;
+pub(crate) mod interest;
+pub(crate) mod late_join;
 pub(crate) mod local;
-pub(crate) mod open_rooms;
 pub(crate) mod peer_set;
-pub(crate) mod recent;
-pub(crate) mod registry;
-pub(crate) mod roster;
 pub(crate) mod routes;
-pub(crate) mod run_time;
+pub(crate) mod state;
 #[cfg(test)]
 mod tests;
 
 use std::hash::{BuildHasherDefault, Hasher};
 
-use crate::hash::HashMap;
-use crate::ids::RoomKey;
+use crate::base::hash::HashMap;
+use crate::base::ids::RoomKey;
 
 /// The receivers of a broadcast.
 #[derive(Debug, Clone, Copy)]

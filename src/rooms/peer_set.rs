@@ -4,7 +4,7 @@ use std::fmt;
 
 use smallvec::SmallVec;
 
-use crate::ids::PeerSlot;
+use crate::base::ids::PeerSlot;
 
 /// A set of peers, as bits. For slots below 128 it needs no allocation.
 #[derive(Default)]

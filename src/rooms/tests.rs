@@ -9,15 +9,15 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::ids::{PeerSlot, RoomKey, Seq};
+use crate::base::clock::offset::Difference;
+use crate::base::ids::{PeerSlot, RoomKey, Seq};
+use crate::quic::wire::{Budget, Frame, FrameLimits, Head, Heartbeat, LENGTH_BYTES, RoomsPart, decode_head};
 use crate::rooms::Scope;
-use crate::rooms::clock::Difference;
+use crate::rooms::late_join::Complete;
 use crate::rooms::local::{LocalRooms, Update};
 use crate::rooms::peer_set::PeerSet;
-use crate::rooms::recent::Complete;
 use crate::rooms::routes::{Queues, Routes, RoutesConfig};
 use crate::tests::cases;
-use crate::wire::{Budget, Frame, FrameLimits, Head, Heartbeat, LENGTH_BYTES, RoomsPart, decode_head};
 
 const SERVERS: usize = 5;
 const ROOMS: u64 = 12;

@@ -13,8 +13,8 @@ use socket2::Socket;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
+use crate::base::tcp_port::{Connections, GRACE, Proof};
 use crate::node::files::spare_file;
-use crate::tcp_port::{Connections, GRACE, Proof};
 
 /// The most connections at the same time. For another one, the oldest connection without a request is closed. If all have a
 /// request, the new one waits.

@@ -19,8 +19,6 @@
 //! ```
 
 mod accept;
-#[cfg(feature = "events")]
-mod emit;
 mod metrics;
 mod report;
 
@@ -37,10 +35,10 @@ use tokio::task::JoinHandle;
 
 use self::accept::accept;
 pub use self::report::{LinkReport, MemberReport, MemoryReport, Report, SeedReport, Traffic};
+use crate::base::parse::bind;
+use crate::base::tasks;
 use crate::node::Node;
 pub use crate::node::survey::{BrokenLink, ClusterReport, Problem, ServerMetrics, ServerReport};
-use crate::settings::bind;
-use crate::tasks;
 
 const HTML: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/page.css");
@@ -130,7 +128,7 @@ pub fn router(node: &Node) -> Router {
         .route("/livez", on(PROBE, async |State(node): State<Node>| probe(node.check_live().await.err())))
         .route("/readyz", on(PROBE, async |State(node): State<Node>| probe(why_not_ready(&node).await)));
     #[cfg(feature = "events")]
-    let router = router.route("/emit", axum::routing::post(emit::emit));
+    let router = router.route("/emit", axum::routing::post(crate::ingress::http::emit));
     router.with_state(node.clone())
 }
 

@@ -6,16 +6,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::event::{DropReason, MemberState};
 use crate::engine::Engine;
-use crate::event::{DropReason, MemberState};
-use crate::membership::discovery::Seed;
-use crate::membership::members::Member;
-use crate::membership::membership::own_facts;
+use crate::engine::router::Router;
+use crate::engine::router::counters::{Counters, REPLAY_VERDICTS};
+use crate::gossip::actor::own_facts;
+use crate::gossip::discovery::Seed;
+use crate::gossip::member::Member;
 use crate::node::Node;
 use crate::peers::peer::{LinkState, Peer, counters};
-use crate::router::Router;
-use crate::router::counters::{Counters, REPLAY_VERDICTS};
-use crate::wire::Kind;
+use crate::quic::wire::Kind;
 
 /// The status of a server, and the cluster as that server sees it. This is the answer to `GET /status`.
 ///

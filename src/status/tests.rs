@@ -175,7 +175,9 @@ async fn alerts_and_dashboard_use_metrics_that_exist() {
 #[cfg(feature = "socketioxide")]
 async fn post(node: &Node, token: &str, body: impl Into<axum::body::Body>) -> (u16, String) {
     let request = axum::http::Request::post("/emit").header("authorization", format!("Bearer {token}"));
-    let response = emit::emit(State(node.clone()), request.body(body.into()).unwrap()).await.into_response();
+    let response = crate::ingress::http::emit(State(node.clone()), request.body(body.into()).unwrap())
+        .await
+        .into_response();
     let status = response.status().as_u16();
     let body = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
     (status, String::from_utf8(body.to_vec()).unwrap())

@@ -14,11 +14,11 @@ use chitchat::Serializable;
 use smallvec::smallvec;
 use socketioxide_core::{Sid, Str, Value};
 
-use crate::engine::cluster_rooms::RoomNews;
-use crate::membership::gossip::transport::read as read_gossip;
-use crate::trace::TraceContext;
-use crate::wire::acks::{NoAck, decode_ack, encode_ack};
-use crate::wire::*;
+use crate::base::trace::TraceContext;
+use crate::engine::presence::room_watch::RoomNews;
+use crate::gossip::chitchat::transport::read as read_gossip;
+use crate::quic::wire::acks::{NoAck, decode_ack, encode_ack};
+use crate::quic::wire::*;
 
 const RECORDED: &str = include_str!("recorded.txt");
 

@@ -8,15 +8,15 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::MAX_LONG_NAMES;
-use super::tell::MAX_WATCHES;
+use super::publisher::MAX_WATCHES;
+use crate::base::hash::HashMap;
+use crate::base::ids::NodeId;
 use crate::engine::Engine;
-use crate::engine::runs::Runs;
-use crate::hash::HashMap;
-use crate::ids::NodeId;
+use crate::engine::presence::roster::{Change, Changes, ClientKey, Roster, ServerKey, Step};
+use crate::engine::rpc::fan_in::Runs;
 use crate::peers::peer::{LinkState, Peer, count};
-use crate::rooms::roster::{Change, Changes, ClientKey, Roster, ServerKey, Step};
-use crate::wire::RoomChange;
-use crate::wire::extensions::Extension;
+use crate::quic::wire::RoomChange;
+use crate::quic::wire::extensions::Extension;
 
 /// The most clients of a room that are listed. Further ones are left out, which is counted and logged. Cost: about 300 bytes for each.
 const MAX_CLIENTS: usize = 1_000_000;

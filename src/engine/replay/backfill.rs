@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::SessionId;
 use super::ledger::Ledger;
 use super::verdict::{Cursor, Loss, ReplayRange};
-use crate::hash::HashSet;
-use crate::ids::{NamespaceId, RoomKey, RunId};
+use crate::base::hash::HashSet;
+use crate::base::ids::{NamespaceId, RoomKey, RunId};
 use crate::rooms::RoomMap;
 
 /// How long clients wait for all servers. Then they get the messages of those that have answered.

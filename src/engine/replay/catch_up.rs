@@ -14,7 +14,7 @@ use super::protocol::{RoomName, Version};
 use super::session::{Gate, Room, SessionState, Stage, Waiter};
 use super::ticket::Since;
 use super::verdict::{Horizon, Incomplete, judge, judge_again};
-use crate::ids::{RoomKey, RunId};
+use crate::base::ids::{RoomKey, RunId};
 
 /// The most messages that one step sends, because it holds the replay lock.
 const BATCH: usize = 256;

@@ -11,8 +11,8 @@ use super::protocol::Version;
 use super::session::{CatchUp, Claim, Gate, Room, SessionState, Stage};
 use super::ticket::Since;
 use super::verdict::Incomplete;
-use crate::hash::HashSet;
-use crate::ids::{RoomKey, RunId};
+use crate::base::hash::HashSet;
+use crate::base::ids::{RoomKey, RunId};
 
 /// What to do with a live message for a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,11 +12,11 @@ use super::catch_up::Next;
 use super::session::Stage;
 use super::verdict::{Incomplete, ReplayRange};
 use super::{SessionId, State, instance_of, is_linked};
+use crate::base::hash::{HashMap, HashSet};
+use crate::base::ids::RunId;
 use crate::engine::Engine;
-use crate::hash::{HashMap, HashSet};
-use crate::ids::RunId;
 use crate::peers::peer::LinkState;
-use crate::wire::extensions::Extension;
+use crate::quic::wire::extensions::Extension;
 
 /// The pause between two checkpoints in a quiet cluster, which is that of Socket.IO's ping.
 pub(super) const CHECKPOINT_MS: u64 = 25_000;

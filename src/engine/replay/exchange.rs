@@ -17,12 +17,12 @@ use super::ledger::{End, Record};
 use super::log::{Entry, Message};
 use super::verdict::{Horizon, Incomplete, Loss};
 use super::{State, instance_of, is_linked};
+use crate::base::hash::HashSet;
+use crate::base::ids::{RoomKey, RunId};
 use crate::engine::{Ask, Engine, OpenRequest, Reply, Targets, everyone, servers};
-use crate::hash::HashSet;
-use crate::ids::{RoomKey, RunId};
 use crate::peers::peer::Peer;
-use crate::wire::extensions::Extension;
-use crate::wire::{ANSWER_BYTES, EndStatus, Op, PayloadKind, decode_body, encode_body};
+use crate::quic::wire::extensions::Extension;
+use crate::quic::wire::{ANSWER_BYTES, EndStatus, Op, PayloadKind, decode_body, encode_body};
 
 /// The name of the server event. Older servers in Node.js would take a name that begins with a zero byte for one of their own.
 pub(in crate::engine) const REQUEST: &str = "\x01replay";

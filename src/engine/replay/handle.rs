@@ -10,8 +10,8 @@ use super::protocol::{ResumeRequest, RoomName, Version};
 use super::session::{ReplayTarget, SessionState, Waiter};
 use super::verdict::Incomplete;
 use super::{Context, State};
+use crate::base::ids::{NamespaceId, RoomKey};
 use crate::engine::Engine;
-use crate::ids::{NamespaceId, RoomKey};
 use crate::peers::peer::count;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -13,11 +13,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::exchange::{Kind, Part, send_batch};
 use super::ledger::End;
 use super::{instance_of, is_linked};
+use crate::base::ids::{NodeId, RunId};
 use crate::engine::{Engine, Reply};
-use crate::ids::{NodeId, RunId};
 use crate::peers::peer::Peer;
-use crate::wire::decode_body;
-use crate::wire::extensions::Extension;
+use crate::quic::wire::decode_body;
+use crate::quic::wire::extensions::Extension;
 
 /// How long a server may take to accept, before the next one is asked, too.
 const ACCEPT_TIME: Duration = Duration::from_millis(700);

@@ -9,8 +9,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::verdict::Horizon;
-use crate::hash::{HashMap, HashSet};
-use crate::ids::RunId;
+use crate::base::hash::{HashMap, HashSet};
+use crate::base::ids::RunId;
 
 /// The most instances. Above it, the oldest ends are forgotten, and pages with a position from these servers are told [`Lost`](super::Incomplete::Lost).
 const MAX_INSTANCES: usize = 4096;

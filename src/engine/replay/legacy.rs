@@ -16,10 +16,10 @@ use super::log::Message;
 use super::offset::{Encoded, Offset};
 use super::verdict::{Cursor, Incomplete, Loss};
 use super::{State, instance_of};
+use crate::base::ids::{NamespaceId, RoomKey, RunId};
 use crate::engine::{Ask, Engine, OpenRequest, Reply, Targets, everyone};
-use crate::ids::{NamespaceId, RoomKey, RunId};
 use crate::peers::peer::Peer;
-use crate::wire::{EndStatus, Op, PayloadKind, decode_body, encode_body, list, parts};
+use crate::quic::wire::{EndStatus, Op, PayloadKind, decode_body, encode_body, list, parts};
 
 pub(in crate::engine) const LEGACY_REQUEST: &str = "\x01missed";
 /// How many rooms are asked for at a time.

@@ -14,9 +14,9 @@ use smallvec::SmallVec;
 use super::driver::CHECKPOINT_MS;
 use super::offset::{Encoded, Offset};
 use super::verdict::{Incomplete, Loss};
-use crate::ids::{RoomKey, RunId};
+use crate::base::ids::{RoomKey, RunId};
+use crate::quic::wire::{PayloadKind, list};
 use crate::rooms::RoomMap;
-use crate::wire::{PayloadKind, list};
 
 /// The size of the table of old losses. Cost: 16 bytes each.
 const BUCKETS: usize = 1 << 14;

@@ -61,12 +61,12 @@ use self::session::{Room, SessionState};
 use self::ticket::{Since, Ticket};
 pub use self::verdict::Incomplete;
 use super::Engine;
-use crate::hash::{HashMap, HashSet};
-use crate::ids::{NamespaceId, RunId};
+use crate::base::hash::{HashMap, HashSet};
+use crate::base::ids::{NamespaceId, RunId};
+use crate::engine::router::counters::Warning;
 use crate::peers::peer::{Peer, count};
+use crate::quic::wire::extensions::Extension;
 use crate::rooms::RoomMap;
-use crate::router::counters::Warning;
-use crate::wire::extensions::Extension;
 
 const NO_KEY: &str = "replay (`keep_missed`, `keepMissed`) needs a secret to sign its tickets, also with certificates from files: give \
                       all servers the same one, as ROOMCAST_SECRET or with `secret`; `openssl rand -hex 32` makes one";

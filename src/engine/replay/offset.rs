@@ -18,9 +18,9 @@ use serde::{Deserialize, Serialize};
 use socketioxide_core::Value;
 
 use super::clock::FIRST_STAMP;
-use crate::ids::RunId;
-use crate::wire::PayloadKind;
-use crate::wire::events::decode_value;
+use crate::base::ids::RunId;
+use crate::quic::wire::PayloadKind;
+use crate::quic::wire::events::decode_value;
 
 /// The event name that the client protocol reserves.
 pub(super) const RESERVED_EVENT: &str = "~rc";

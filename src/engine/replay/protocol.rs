@@ -8,8 +8,8 @@ use socketioxide_core::Value;
 
 use super::offset::{Offset, RESERVED_EVENT, origin_name, parse_origin};
 use super::verdict::{Cursor, Incomplete};
-use crate::wire::PayloadKind;
-use crate::wire::events::{SocketIoParser, decode_value, encode_event};
+use crate::quic::wire::PayloadKind;
+use crate::quic::wire::events::{SocketIoParser, decode_value, encode_event};
 
 /// The event with which a page of 0.2.0 gets its ticket and its verdict.
 const REJOINED: &str = "rejoined";

@@ -16,13 +16,13 @@ use super::log::{Entry, Message};
 use super::offset::{Encoded, Offset};
 use super::verdict::{Incomplete, Loss};
 use super::{Admission, SessionId, State, Version, client_hash};
+use crate::base::ids::{NamespaceId, RoomKey};
 use crate::engine::Engine;
-use crate::ids::{NamespaceId, RoomKey};
+use crate::engine::router::{Copies, Receipt, VOLATILE};
 use crate::peers::peer::Peer;
-use crate::router::{Copies, Receipt, VOLATILE};
-use crate::wire::events::check_encoded;
-use crate::wire::extensions::Extension;
-use crate::wire::{BroadcastHead, PayloadKind};
+use crate::quic::wire::events::check_encoded;
+use crate::quic::wire::extensions::Extension;
+use crate::quic::wire::{BroadcastHead, PayloadKind};
 
 /// The bit in the flags of a broadcast whose last argument is an offset, or an empty one. Older servers ignore it.
 const HAS_TRAILER: u8 = 0x80;

@@ -15,10 +15,10 @@ use super::protocol::{Control, ResumeRequest, RoomName, Version};
 use super::ticket::{Since, Ticket};
 use super::verdict::{Incomplete, ReplayRange};
 use super::{Context, client_hash};
-use crate::hash::HashSet;
-use crate::ids::{NamespaceId, RoomKey, RunId};
+use crate::base::hash::HashSet;
+use crate::base::ids::{NamespaceId, RoomKey, RunId};
+use crate::quic::wire::PayloadKind;
 use crate::rooms::RoomMap;
-use crate::wire::PayloadKind;
 
 /// After a plain join, `rejoin` can still ask for the replay for at least this time. A command from another server can overtake the
 /// application's handler.

@@ -9,7 +9,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64URL;
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
-use crate::ids::RunId;
+use crate::base::ids::RunId;
 
 const TAG_BYTES: usize = 10;
 const SIGNED_BYTES: usize = RunId::BYTES + 8;

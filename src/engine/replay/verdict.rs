@@ -8,16 +8,16 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::offset::Offset;
+use crate::base::hash::HashMap;
+use crate::base::ids::RunId;
 use crate::engine::JOIN_GRACE_US;
-use crate::hash::HashMap;
-use crate::ids::RunId;
-use crate::router::counters::REPLAY_VERDICTS;
+use crate::engine::router::counters::REPLAY_VERDICTS;
 
 /// Why a replay may lack messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Incomplete {
-    /// The client was away for longer than [`MissedConfig::time`](crate::config::MissedConfig::time).
+    /// The client was away for longer than [`MissedConfig::time`](crate::node::config::MissedConfig::time).
     #[error("messages were too old to be kept")]
     Expired,
     /// Messages of the room were evicted at the memory limit.

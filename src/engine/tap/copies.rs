@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 
-use crate::hash::HashMap;
-use crate::rooms::open_rooms::ServerKey;
+use crate::base::hash::HashMap;
+use crate::engine::presence::room_index::ServerKey;
 
 /// The most emitters. Above it, the one that has been quiet for the longest time is forgotten, and a late copy of its events shows again.
 const MAX_EMITTERS: usize = 1024;

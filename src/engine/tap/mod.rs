@@ -16,10 +16,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::{Engine, Reply};
-use crate::ids::NodeId;
+use crate::base::ids::NodeId;
+use crate::engine::router::VOLATILE;
 use crate::peers::peer::count;
-use crate::router::VOLATILE;
-use crate::wire::{ANSWER_BYTES, BroadcastHead, EndStatus, PayloadKind, encode_body};
+use crate::quic::wire::{ANSWER_BYTES, BroadcastHead, EndStatus, PayloadKind, encode_body};
 
 /// The name of the server event. With the zero byte, a lost request does not count as a lost message.
 pub(super) const REQUEST: &str = "\0tap";

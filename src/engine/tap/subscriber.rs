@@ -11,12 +11,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::copies::Copies;
 use super::{Batch, REQUEST, TappedEvent};
-use crate::engine::runs::{Followed, Follower, Runs, follow_all};
+use crate::base::ids::NodeId;
+use crate::engine::presence::room_index::ServerKey;
+use crate::engine::rpc::fan_in::{Followed, Follower, Runs, follow_all};
 use crate::engine::{Ask, Engine, MissingReason, Targets, everyone};
-use crate::ids::NodeId;
-use crate::rooms::open_rooms::ServerKey;
-use crate::wire::extensions::Extension;
-use crate::wire::{BroadcastHead, Op, PayloadKind, decode_body};
+use crate::quic::wire::extensions::Extension;
+use crate::quic::wire::{BroadcastHead, Op, PayloadKind, decode_body};
 
 /// What the tap on a server has brought.
 #[derive(Debug, PartialEq, Eq)]

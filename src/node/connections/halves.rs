@@ -11,8 +11,8 @@ use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::either::Either;
 
 use super::Connections;
-use crate::detours::Stream;
 use crate::engine::backlog::Backlog;
+use crate::engine::forwarding::Stream;
 
 /// The timeout consists of this many parts. A part does not count if this process was paused in it.
 const PARTS: u32 = 4;

@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::either::Either;
 
 use super::{Connection, Connections};
-use crate::detours::Stream;
+use crate::engine::forwarding::Stream;
 
 /// When a connection has been idle for this time, the system asks whether the device of the client is still there, and then again and
 /// again. It ends the connection after some minutes without an answer.

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use super::problems;
 use super::report::{BrokenLink, ClusterReport, ServerReport};
 use super::summary::{Linked, Phase, Summary};
-use crate::membership::servers::{Absence, Unlinked};
+use crate::gossip::table::{Absence, Unlinked};
 
 /// How long a new server may take to link to all others.
 const STARTING_MS: u64 = 10_000;

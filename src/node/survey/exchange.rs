@@ -14,11 +14,11 @@ use tokio::time::Instant;
 
 use super::assemble::Response;
 use super::summary::{Summary, digest};
+use crate::base::tasks;
 use crate::engine::Engine;
 use crate::node::Node;
 use crate::peers::peer::{Peer, count};
-use crate::tasks;
-use crate::wire::extensions::Extension;
+use crate::quic::wire::extensions::Extension;
 
 /// The most messages in each queue: arrived, waiting for the summary, waiting for a stream, and answers. Further ones are dropped and counted,
 /// and the report then lacks an answer. One survey of the largest cluster fits.
@@ -177,7 +177,7 @@ fn count_drop(engine: &Engine) {
 mod tests {
     use super::*;
     use crate::node::survey::ClusterReport;
-    use crate::transport::tls::ClusterSecret;
+    use crate::quic::tls::ClusterSecret;
 
     #[tokio::test]
     async fn malformed_messages_and_those_over_the_limit_are_counted_and_end_no_link() {

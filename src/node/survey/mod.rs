@@ -23,7 +23,7 @@ pub use self::report::{BrokenLink, ClusterReport, Problem, ServerMetrics, Server
 use self::summary::Summary;
 use super::Node;
 use super::start::wall_clock;
-use crate::tasks;
+use crate::base::tasks;
 
 /// How long a report is used again.
 const CACHE_TIME: Duration = Duration::from_secs(1);

@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::ServerMetrics;
-use crate::event::MemberState;
-use crate::membership::members::Member;
-use crate::membership::membership::{ListUnlinked, Stage, own_facts};
-use crate::membership::progress::Progress;
-use crate::membership::servers::Unlinked;
+use crate::base::event::MemberState;
+use crate::gossip::actor::{ListUnlinked, Stage, own_facts};
+use crate::gossip::member::Member;
+use crate::gossip::readiness::Progress;
+use crate::gossip::table::Unlinked;
 use crate::node::Node;
-use crate::wire::extensions::Extension;
+use crate::quic::wire::extensions::Extension;
 
 /// A part of this server that does not answer within this time counts as blocked.
 const BLOCKED_TIME: Duration = Duration::from_secs(1);

@@ -11,23 +11,23 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::side::Datagrams;
+use super::unreliable::Datagrams;
 use super::{Ends, LinkHost, Signals};
-use crate::ids::{PeerSlot, Seq};
+use crate::base::clock::offset::{Difference, at_most_now};
+use crate::base::ids::{PeerSlot, Seq};
+use crate::base::tasks;
 use crate::peers::LinkError;
 use crate::peers::frame_reader::FrameReader;
-use crate::peers::held::{Held, Numbered};
 use crate::peers::inbox::Inbox;
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, Tally, count};
-use crate::rooms::clock::{Difference, at_most_now};
-use crate::rooms::local::Update;
-use crate::tasks;
-use crate::wire::extensions::Extension;
-use crate::wire::{
+use crate::peers::reorder::{Held, Numbered};
+use crate::quic::wire::extensions::Extension;
+use crate::quic::wire::{
     BroadcastHead, Head, Heartbeat, LENGTH_BYTES, Op, RequestHead, Resume, RoomsHead, decode_head,
     decode_keys, frame_len, read_head,
 };
+use crate::rooms::local::Update;
 
 /// After this many bytes of numbered frames, an acknowledgement is sent at once. Otherwise the next heartbeat acknowledges the frames.
 const ACK_BYTES: usize = 256 * 1024;

@@ -8,22 +8,22 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::beat::Beat;
+use super::batching::Beat;
 use super::*;
+use crate::base::event::DropReason;
+use crate::base::ids::{Incarnation, NodeId, PeerSlot, RoomKey};
 use crate::engine::tests::{Wire, server};
 use crate::engine::{Engine, everyone};
-use crate::event::DropReason;
-use crate::ids::{Incarnation, NodeId, PeerSlot, RoomKey};
 use crate::peers::actor::{Change, LinkChange, NewLink, PeerActor, REPLACED};
 use crate::peers::frame_reader::FrameReader;
 use crate::peers::handshake::Card;
-use crate::peers::settle::Dialled;
-use crate::transport::endpoint::{Endpoint, QuicConfig};
-use crate::transport::stream::OutStream;
-use crate::transport::tls::ClusterName;
-use crate::transport::tls::tests::linked;
-use crate::wire::extensions::{self, Extensions};
-use crate::wire::{Budget, Frame, Heartbeat, Kind, LENGTH_BYTES, PayloadKind, Resume, encode_head};
+use crate::peers::tiebreak::Dialled;
+use crate::quic::endpoint::{Endpoint, QuicConfig};
+use crate::quic::stream::OutStream;
+use crate::quic::tls::ClusterName;
+use crate::quic::tls::tests::linked;
+use crate::quic::wire::extensions::{self, Extensions};
+use crate::quic::wire::{Budget, Frame, Heartbeat, Kind, LENGTH_BYTES, PayloadKind, Resume, encode_head};
 
 const LONG: Duration = Duration::from_secs(20);
 /// Links do not end within this time, even if the other side is silent.

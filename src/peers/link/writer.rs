@@ -13,17 +13,17 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
-use super::beat::Beat;
-use super::pace::Pace;
+use super::batching::Beat;
+use super::heartbeat::Pace;
 use super::{Ends, LinkHost, Signals};
-use crate::ids::{PeerSlot, Seq};
+use crate::base::ids::{PeerSlot, Seq};
 use crate::peers::LinkError;
 use crate::peers::handshake::connection_error;
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, Taken};
-use crate::transport::stream::OutStream;
-use crate::wire::extensions::Extension;
-use crate::wire::{Frame, Head, Heartbeat, Kind, Resume, encode_head};
+use crate::quic::stream::OutStream;
+use crate::quic::wire::extensions::Extension;
+use crate::quic::wire::{Frame, Head, Heartbeat, Kind, Resume, encode_head};
 
 /// About how many bytes of frames go into one write.
 const WRITE_BYTES: usize = 128 * 1024;

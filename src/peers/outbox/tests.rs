@@ -8,10 +8,10 @@ use arbtest::arbitrary::{Result, Unstructured};
 use bytes::Bytes;
 
 use super::{Gap, Next, Outbox};
-use crate::ids::Seq;
+use crate::base::ids::Seq;
 use crate::peers::inbox::Inbox;
+use crate::quic::wire::{BroadcastHead, Budget, Frame, FrameLimits, Head, Op as Operation, RequestHead};
 use crate::tests::cases;
-use crate::wire::{BroadcastHead, Budget, Frame, FrameLimits, Head, Op as Operation, RequestHead};
 
 const EPOCH: u64 = 7;
 const LIMITS: FrameLimits = FrameLimits { max_frame_bytes: usize::MAX, max_room_bytes: usize::MAX };

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::event::DropReason;
-use crate::wire::Kind;
+use crate::base::event::DropReason;
+use crate::quic::wire::Kind;
 
 /// The counters of one run of a peer.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::wire::{BroadcastHead, Budget, FrameLimits, Head};
+use crate::quic::wire::{BroadcastHead, Budget, FrameLimits, Head};
 
 impl Peer {
     /// Behaves as if there was a link, for tests without a network.
@@ -13,8 +13,8 @@ impl Peer {
 
     /// Behaves as if the peer had named the extensions of this version.
     pub(crate) fn pretend_greeted(&self) {
-        let own = crate::wire::extensions::encode(false);
-        self.extensions.set(crate::wire::extensions::decode(&own).unwrap()).unwrap();
+        let own = crate::quic::wire::extensions::encode(false);
+        self.extensions.set(crate::quic::wire::extensions::decode(&own).unwrap()).unwrap();
     }
 
     /// Behaves as if the peer was of an older version without extensions.

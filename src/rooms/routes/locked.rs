@@ -7,10 +7,10 @@ use smallvec::SmallVec;
 
 use super::Queues;
 use super::shard::{Shard, shard_of};
-use crate::ids::{PeerSlot, RoomKey};
+use crate::base::ids::{PeerSlot, RoomKey};
 use crate::rooms::Scope;
+use crate::rooms::late_join::{Complete, Record};
 use crate::rooms::peer_set::PeerSet;
-use crate::rooms::recent::{Complete, Record};
 
 /// Locked shards with their numbers, in ascending order.
 pub(super) struct Locked<'t>(SmallVec<[(usize, MutexGuard<'t, Shard>); 1]>);

@@ -2,9 +2,9 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use crate::ids::{RoomKey, Seq};
-use crate::rooms::clock::to_own_clock;
-use crate::wire::Heartbeat;
+use crate::base::clock::offset::to_own_clock;
+use crate::base::ids::{RoomKey, Seq};
+use crate::quic::wire::Heartbeat;
 
 /// The most join commands that are remembered separately.
 const MAX_ORDERS: usize = 4096;

@@ -1,9 +1,9 @@
 //! A shard of the route table.
 
-use crate::ids::{PeerSlot, RoomKey};
+use crate::base::ids::{PeerSlot, RoomKey};
 use crate::rooms::RoomMap;
+use crate::rooms::late_join::Recent;
 use crate::rooms::peer_set::{PeerSet, place};
-use crate::rooms::recent::Recent;
 
 /// The number of shards, a power of two.
 pub(super) const SHARDS: usize = 64;

@@ -1,0 +1,174 @@
+//! Acknowledgements: how a client gives one, and how the sender of a message collects them.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use super::{ClientId, Sink};
+use crate::base::clock::active::RunTime;
+use crate::base::hash::HashSet;
+use crate::base::ids::NodeId;
+use crate::engine::{Missing, OpenRequest, Reply};
+pub use crate::quic::wire::AckError;
+use crate::quic::wire::{ANSWER_BYTES, Acknowledged};
+
+/// The most bytes of an answer beside the acknowledgement itself.
+const ANSWER_HEAD_BYTES: usize = 64;
+
+/// The acknowledgement of one client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClientAck {
+    /// The server of the client.
+    pub node: NodeId,
+    /// The number of the client on that server.
+    pub client: ClientId,
+    /// The acknowledgement, or the reason why there is none.
+    pub result: Result<Bytes, AckError>,
+}
+
+/// The acknowledgements of a message, as they come. There is one [`ClientAck`] for each selected client, except for clients on
+/// servers that are [`missing`](Self::missing).
+///
+/// It ends when each server has sent the acknowledgements of all its clients, when their time is over, or when the server has left.
+/// A server sends further acknowledgements only as they are read here, so the memory is limited. If they are not read in time, some
+/// may be lost, and the server is missing. Dropping this value gives up, and nothing is kept.
+#[must_use = "acknowledgements that nobody waits for are given up at once"]
+pub struct Acks {
+    asked: OpenRequest,
+    /// Acknowledgements that have arrived together and are not returned yet.
+    came: VecDeque<ClientAck>,
+}
+
+impl Acks {
+    pub(super) fn new(asked: OpenRequest) -> Self {
+        Self { asked, came: VecDeque::new() }
+    }
+
+    /// Waits for the next acknowledgement. `None` at the end. Cancel safe.
+    pub async fn next(&mut self) -> Option<ClientAck> {
+        poll_fn(|cx| self.poll_next(cx)).await
+    }
+
+    /// As [`next`](Self::next), to implement a stream.
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<ClientAck>> {
+        loop {
+            if let Some(ack) = self.came.pop_front() {
+                return Poll::Ready(Some(ack));
+            }
+            let next = ready!(self.asked.poll_next(cx, Acknowledged::decode));
+            let Some((node, acks)) = next else { return Poll::Ready(None) };
+            let ack = |client, result| ClientAck { node: node.clone(), client: ClientId(client), result };
+            match acks {
+                Acknowledged::Given(client, given) => self.came.push_back(ack(client, Ok(given))),
+                Acknowledged::Failed(why, clients) => {
+                    self.came.extend(clients.into_iter().map(|client| ack(client, Err(why))));
+                }
+            }
+        }
+    }
+
+    /// The servers whose acknowledgements are missing or incomplete so far, with the reason. Complete when [`next`](Self::next) has
+    /// returned `None`.
+    pub fn missing(&self) -> &[Missing] {
+        &self.asked.missing
+    }
+}
+
+impl fmt::Debug for Acks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Acks").field("missing", &self.missing()).finish_non_exhaustive()
+    }
+}
+
+/// Sends the acknowledgement of a client for a message, now or later, on any thread. Dropping it tells the sender that there is
+/// none.
+#[derive(Debug)]
+pub struct AckSender {
+    client: ClientId,
+    to: Option<mpsc::UnboundedSender<Ack>>,
+}
+
+/// The client, and its acknowledgement if it gave one.
+pub(super) type Ack = (ClientId, Option<Bytes>);
+
+impl AckSender {
+    pub(super) fn new(client: ClientId, to: &mpsc::UnboundedSender<Ack>) -> Self {
+        Self { client, to: Some(to.clone()) }
+    }
+
+    /// Sends the acknowledgement. Never waits. It is ignored if the sender of the message does not wait any more.
+    pub fn send(mut self, answer: impl Into<Bytes>) {
+        self.give(Some(answer.into()));
+    }
+
+    /// Whether the sender of the message waits for an acknowledgement.
+    pub fn is_wanted(&self) -> bool {
+        self.to.as_ref().is_some_and(|to| !to.is_closed())
+    }
+
+    fn give(&mut self, answer: Option<Bytes>) {
+        if let Some(to) = self.to.take() {
+            // Fails if nobody waits any more.
+            let _ = to.send((self.client, answer));
+        }
+    }
+}
+
+impl Drop for AckSender {
+    fn drop(&mut self) {
+        self.give(None);
+    }
+}
+
+/// A sink made from a closure that acknowledges.
+pub(super) struct WithAck<F>(pub(super) F);
+
+impl<F: Fn(Bytes, AckSender) + Send + Sync + 'static> Sink for WithAck<F> {
+    fn deliver(&self, message: Bytes) {
+        (self.0)(message, AckSender { client: ClientId(0), to: None });
+    }
+
+    fn deliver_with_ack(&self, message: Bytes, ack: AckSender) {
+        (self.0)(message, ack);
+    }
+}
+
+/// Sends the acknowledgements of the clients on this server to the server that asked, until all have come or their time is over.
+pub(super) async fn collect(
+    mut acks: mpsc::UnboundedReceiver<Ack>,
+    mut waiting: HashSet<ClientId>,
+    timeout: Option<Duration>,
+    run_time: Arc<RunTime>,
+    max_frame_bytes: usize,
+    reply: Reply,
+) {
+    let limit = max_frame_bytes.saturating_sub(ANSWER_HEAD_BYTES);
+    let mut over = pin!(run_time.sleep(timeout.unwrap_or(Duration::MAX)));
+    loop {
+        let next = tokio::select! {
+            biased;
+            next = acks.recv() => next,
+            () = &mut over => break,
+        };
+        let Some((client, given)) = next else { return };
+        waiting.remove(&client);
+        let ack = match given {
+            None => Acknowledged::Failed(AckError::Dropped, vec![client.0]),
+            Some(given) if given.len() > limit => Acknowledged::Failed(AckError::TooLarge, vec![client.0]),
+            Some(given) => Acknowledged::Given(client.0, given),
+        };
+        reply.answer(ack.encode()).await;
+    }
+    let late: Vec<u64> = waiting.into_iter().map(|client| client.0).collect();
+    for part in late.chunks(ANSWER_BYTES / 8) {
+        reply.answer(Acknowledged::Failed(AckError::TimedOut, part.to_vec()).encode()).await;
+    }
+}

@@ -1,0 +1,219 @@
+//! Keeps Socket.IO clients informed of who is in their rooms.
+
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde_json::Value;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+use super::{PresenceChange, PresenceList, Present, own_key};
+use crate::adapters::native::{EmitError, Namespace, SocketInfo};
+use crate::base::event::RoomEvent;
+use crate::base::hash::{HashMap, HashSet};
+use crate::engine::everyone;
+use crate::engine::presence::groups::Key;
+use crate::engine::presence::{GATHER, InformedRoom};
+use crate::quic::wire::BroadcastHead;
+use crate::quic::wire::events::{SocketIoParser, check_name, encode_event};
+
+/// The least time between two events of a room is this, multiplied by the number of clients in the room, and at least [`GATHER`]. So all
+/// clients of a room together get at most 10,000 changes in a second, and a client that keeps asking for the list gets at most 10,000 entries.
+/// The first list of a new client does not wait.
+const PAUSE_PER_CLIENT: Duration = Duration::from_micros(100);
+/// How long the first list of a room waits for the other servers. Clients on slower servers follow as changes.
+const FIRST_TIME: Duration = Duration::from_millis(500);
+
+/// Keeps Socket.IO clients informed of who is in their rooms: see [`Namespace::inform`].
+#[must_use = "nothing is sent before `run`"]
+pub struct Inform {
+    ns: Namespace,
+    event: Arc<str>,
+    rooms: Box<dyn Fn(&str) -> bool + Send + Sync>,
+    key: Key,
+    parser: SocketIoParser,
+}
+
+impl Namespace {
+    /// Keeps Socket.IO clients informed of who is in their room, on all servers. Each server informs its own clients, so call this on every
+    /// server. `rooms` selects rooms by their names. Every client in a selected room sees the name of the room and who is in it.
+    ///
+    /// The event has three arguments: a list of `[key, value]`, whether this list is complete, and the room. A client that joins a room first
+    /// gets the complete list, and then the changes. The value of a key that has left is `null`. A client that emits the name of the event with
+    /// a question mark, such as `people?`, gets the complete lists of its rooms again.
+    ///
+    /// ```no_run
+    /// # async fn doc(node: roomcast::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// // The data of each client is the name of its user: `socket.set_data(name)`.
+    /// let name = |client: &roomcast::SocketInfo| String::from_utf8_lossy(&client.data).into_owned();
+    /// let people = node.namespace("/")?.inform("people", |room| room == "lobby").by(name);
+    /// tokio::spawn(people.run(|person| person.clients.len()));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// ```js
+    /// // A client that is in several of the rooms needs a list for each.
+    /// socket.on("people", (people, isAll, room) => {
+    ///   if (isAll) list.replaceChildren();
+    ///   for (const [name, devices] of people) show(name, devices); // null: has left
+    /// });
+    /// ```
+    pub fn inform(
+        &self,
+        event: impl Into<String>,
+        rooms: impl Fn(&str) -> bool + Send + Sync + 'static,
+    ) -> Inform {
+        let (ns, event, rooms) = (self.clone(), event.into().into(), Box::new(rooms));
+        Inform { ns, event, rooms, key: Arc::new(own_key), parser: SocketIoParser::default() }
+    }
+}
+
+impl Inform {
+    /// Groups clients by a key: see [`Presence::by`](super::Presence::by).
+    pub fn by(mut self, key: impl Fn(&SocketInfo) -> String + Send + Sync + 'static) -> Self {
+        self.key = Arc::new(key);
+        self
+    }
+
+    /// The parser of the servers. Default is the common one.
+    pub fn parser(mut self, parser: SocketIoParser) -> Self {
+        self.parser = parser;
+        self
+    }
+
+    /// Informs clients until this server stops, or until the future is dropped. `value` returns what clients see of an entry. Clients hear
+    /// only of entries whose value has changed. An entry is hidden from them if its value is `null` in JSON, such as `None`, or if `value`
+    /// panics.
+    ///
+    /// # Errors
+    /// [`EmitError::Data`] if the name of the event is reserved.
+    pub async fn run<T: Serialize>(
+        self,
+        value: impl Fn(&Present) -> T + Send + Sync + 'static,
+    ) -> Result<(), EmitError> {
+        check_name(self.event.as_bytes()).map_err(EmitError::Data)?;
+        let value = move |present: &Present| {
+            let made = catch_unwind(AssertUnwindSafe(|| serde_json::to_value(value(present))));
+            let error = match made {
+                Ok(Ok(value)) => return Some(value).filter(|value| !value.is_null()),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "the function panicked".to_owned(),
+            };
+            tracing::error!(
+                key = &*present.key,
+                error,
+                "no value for somebody in a room: clients do not hear of the entry"
+            );
+            None
+        };
+        let (inform, value) = (Arc::new(self), Arc::new(value));
+        // The task of each room. Dropping the set of a room ends its task.
+        let mut rooms = HashMap::<Arc<str>, JoinSet<()>>::default();
+        let engine = inform.ns.inner.engine();
+        engine.presence_events.add(inform.ns.inner.ns().shared_path(), &inform.event);
+        engine.adapters.of(inform.ns.path()).iter().for_each(|adapter| adapter.answer(&inform.event));
+        // Before the rooms are listed, so that none is missed.
+        let mut events = engine.router.room_events.listen().only(inform.ns.path());
+        let begin = |rooms: &mut HashMap<_, _>, room: Arc<str>| {
+            if (inform.rooms)(&room) && !rooms.contains_key(&room) {
+                let mut task = JoinSet::new();
+                task.spawn(Arc::clone(&inform).inform_room(Arc::clone(&room), Arc::clone(&value)));
+                rooms.insert(room, task);
+            }
+        };
+        let all = || engine.adapters.of(inform.ns.path()).into_iter().flat_map(|adapter| adapter.rooms());
+        all().for_each(|room| begin(&mut rooms, room));
+        while let Some(event) = events.recv().await {
+            match event {
+                RoomEvent::RoomCreated { room, .. } => begin(&mut rooms, room),
+                RoomEvent::RoomDeleted { room, .. } => drop(rooms.remove(&room)),
+                RoomEvent::Missed(_) => {
+                    let now: HashSet<_> = all().collect();
+                    rooms.retain(|room, _| now.contains(room));
+                    now.into_iter().for_each(|room| begin(&mut rooms, room));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Informs the clients in a room on this server.
+    async fn inform_room(self: Arc<Self>, room: Arc<str>, value: Arc<impl Fn(&Present) -> Option<Value>>) {
+        let presence = super::Presence { key: Arc::clone(&self.key), ..self.ns.presence(&*room) };
+        let (watch, missing) = match presence.begin(false, Some(FIRST_TIME)).await {
+            Ok(begun) => begun,
+            Err(error) => {
+                let ns = self.ns.path();
+                return tracing::warn!(%ns, %room, %error, "the clients in a room do not hear who is there");
+            }
+        };
+        let mut list = PresenceList { watch, missing, people: super::People::new(presence.key) };
+        let (mut told, own) = (HashMap::<Arc<str>, Value>::default(), &self.ns.inner.router().id);
+        let informed = Arc::new(InformedRoom::new(&room, &self.event));
+        // Changes that the clients have not been told yet, clients that ask for the complete list, and the earliest time to answer both.
+        let (mut news, mut asking, mut due) = (HashMap::<_, _>::default(), Vec::new(), Instant::now());
+        loop {
+            let (changes, newcomers) = list.update();
+            for change in changes {
+                let (key, value) = match change {
+                    PresenceChange::Came(present) | PresenceChange::Changed(present) => {
+                        (Arc::clone(&present.key), value(&present))
+                    }
+                    PresenceChange::Left(key) => (key, None),
+                };
+                let before = match &value {
+                    Some(value) => told.insert(Arc::clone(&key), value.clone()),
+                    None => told.remove(&key),
+                };
+                if before != value {
+                    news.insert(key, value);
+                }
+            }
+            let is_here = |client: &SocketInfo| client.node == *own && client.server.is_some();
+            let mut newcomers: Vec<_> =
+                newcomers.into_iter().filter(is_here).map(|client| client.id).collect();
+            if due <= Instant::now() && (!news.is_empty() || !asking.is_empty()) {
+                if !news.is_empty() {
+                    self.tell(&informed, None, &(news.drain().collect::<Vec<_>>(), false, &*room));
+                }
+                newcomers.append(&mut asking);
+                let clients = u32::try_from(list.people.clients()).unwrap_or(u32::MAX);
+                due = Instant::now() + PAUSE_PER_CLIENT.saturating_mul(clients).max(GATHER);
+            }
+            if !newcomers.is_empty() {
+                self.tell(&informed, Some(&newcomers), &(told.iter().collect::<Vec<_>>(), true, &*room));
+            }
+            tokio::select! {
+                is_running = list.watch.changed() => if !is_running { return },
+                mut clients = informed.asked() => asking.append(&mut clients),
+                () = sleep_until(due), if !news.is_empty() || !asking.is_empty() => {}
+            }
+        }
+    }
+
+    /// Sends the event to clients on this server: see [`Adapter::inform`](crate::engine::Adapter::inform).
+    fn tell(&self, room: &Arc<InformedRoom>, newcomers: Option<&[String]>, data: &impl Serialize) {
+        let (engine, ns) = (self.ns.inner.engine(), self.ns.path());
+        match encode_event(self.parser, &self.event, data) {
+            Ok((kind, (payload, attachments))) => {
+                let head = BroadcastHead { attachments, ..everyone(ns, kind) };
+                let adapters = engine.adapters.of(ns);
+                adapters.iter().for_each(|adapter| adapter.inform(room, newcomers, &head, &payload));
+            }
+            Err(error) => {
+                tracing::warn!(%ns, event = &*self.event, error, "clients do not hear who is in their room")
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Inform {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Inform").field("ns", &self.ns).field("event", &self.event).finish_non_exhaustive()
+    }
+}

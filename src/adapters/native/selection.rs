@@ -1,0 +1,373 @@
+//! Selects clients of the cluster, and sends messages and commands to them.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use bytes::Bytes;
+use smallvec::{SmallVec, smallvec};
+
+use super::{ClientId, Filter, Inner};
+use crate::base::ids::{IdError, NodeId, RoomKey};
+use crate::engine::router::{Receipt, VOLATILE};
+use crate::engine::{Ask, CLOSE, Targets, everyone};
+use crate::quic::wire::{BroadcastHead, FrameError, Names, Op, PayloadKind};
+
+/// The bit for "all but one" in the flags of a frame: the socket in the head is left out. Without this bit, that socket is the only
+/// one selected.
+pub(super) const BROADCAST: u8 = 0x02;
+
+/// Why a message, command or request about clients was not sent. It had no effect on any server.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum EmitError {
+    /// The name of a room cannot be used. Nothing was sent.
+    #[error(transparent)]
+    Id(#[from] IdError),
+    /// There are more rooms than a frame can name. Nothing was sent.
+    #[error("{got} rooms are named: the limit is {limit}")]
+    TooManyRooms {
+        /// The number of rooms.
+        got: usize,
+        /// The limit, for the selected rooms and for the excepted rooms: 65,536.
+        limit: usize,
+    },
+    /// The data cannot be encoded, or the name of the event is reserved, such as `disconnect`. Nothing was sent.
+    #[error("the event cannot be sent: {0}")]
+    Data(String),
+    /// The message is larger than [`crate::node::config::LinkConfig::max_frame_bytes`], and there are other servers. Nothing was sent.
+    #[error("the message is larger than a frame may be: the limit is {limit} bytes")]
+    TooLarge {
+        /// The limit, in bytes.
+        limit: usize,
+    },
+}
+
+impl From<FrameError> for EmitError {
+    fn from(error: FrameError) -> Self {
+        match error {
+            FrameError::TooLarge { limit, .. } => Self::TooLarge { limit },
+            FrameError::Limit { got, limit, .. } => Self::TooManyRooms { got, limit },
+            other => Self::Data(other.to_string()),
+        }
+    }
+}
+
+/// One name of a room, or an array, slice or `Vec` of names. Names are copied only if necessary.
+pub trait Rooms<'a> {
+    /// The names.
+    fn names(self) -> impl Iterator<Item = Cow<'a, str>>;
+}
+
+impl<'a> Rooms<'a> for &'a str {
+    fn names(self) -> impl Iterator<Item = Cow<'a, str>> {
+        std::iter::once(Cow::Borrowed(self))
+    }
+}
+
+impl<'a> Rooms<'a> for &'a String {
+    fn names(self) -> impl Iterator<Item = Cow<'a, str>> {
+        std::iter::once(Cow::Borrowed(self.as_str()))
+    }
+}
+
+impl<'a> Rooms<'a> for String {
+    fn names(self) -> impl Iterator<Item = Cow<'a, str>> {
+        std::iter::once(Cow::Owned(self))
+    }
+}
+
+impl<'a, T: Into<Cow<'a, str>>, const N: usize> Rooms<'a> for [T; N] {
+    fn names(self) -> impl Iterator<Item = Cow<'a, str>> {
+        self.into_iter().map(Into::into)
+    }
+}
+
+impl<'a, T: Into<Cow<'a, str>>> Rooms<'a> for Vec<T> {
+    fn names(self) -> impl Iterator<Item = Cow<'a, str>> {
+        self.into_iter().map(Into::into)
+    }
+}
+
+impl<'a, T: AsRef<str>, const N: usize> Rooms<'a> for &'a [T; N] {
+    fn names(self) -> impl Iterator<Item = Cow<'a, str>> {
+        self.iter().map(|room| Cow::Borrowed(room.as_ref()))
+    }
+}
+
+impl<'a, T: AsRef<str>> Rooms<'a> for &'a [T] {
+    fn names(self) -> impl Iterator<Item = Cow<'a, str>> {
+        self.iter().map(|room| Cow::Borrowed(room.as_ref()))
+    }
+}
+
+impl<'a, T: AsRef<str>> Rooms<'a> for &'a Vec<T> {
+    fn names(self) -> impl Iterator<Item = Cow<'a, str>> {
+        self.iter().map(|room| Cow::Borrowed(room.as_ref()))
+    }
+}
+
+/// Selected clients, anywhere in the cluster.
+///
+/// * Messages: [`emit`](Self::emit), and [`emit_with_ack`](Self::emit_with_ack), which collects acknowledgements.
+/// * Commands: [`join`](Self::join), [`leave`](Self::leave) and [`disconnect`](Self::disconnect).
+/// * Requests: [`sockets`](Self::sockets), [`rooms`](Self::rooms) and [`count`](Self::count). They are cancel safe.
+///
+/// If one of these fails, it had no effect on any server.
+#[must_use = "nothing happens before `emit` or what else is to be done with the selected clients"]
+pub struct Selection<'a> {
+    pub(super) inner: &'a Inner,
+    /// The client of this server that emits, which is left out.
+    pub(super) sender: Option<ClientId>,
+    /// The only selected client, and its server.
+    pub(super) only: Option<(NodeId, ClientId)>,
+    pub(super) everyone: bool,
+    pub(super) rooms: SmallVec<[Cow<'a, str>; 2]>,
+    pub(super) except: SmallVec<[Cow<'a, str>; 1]>,
+    pub(super) local: bool,
+    volatile: bool,
+    #[cfg(feature = "events")]
+    parser: crate::quic::wire::events::SocketIoParser,
+    /// How long requests wait. `None` for the default.
+    pub(super) timeout: Option<Duration>,
+}
+
+impl<'a> Selection<'a> {
+    #[inline]
+    pub(super) fn all(inner: &'a Inner, sender: Option<ClientId>) -> Self {
+        Self {
+            inner,
+            sender,
+            only: None,
+            everyone: true,
+            rooms: smallvec![],
+            except: smallvec![],
+            local: false,
+            volatile: false,
+            #[cfg(feature = "events")]
+            parser: Default::default(),
+            timeout: None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn to(inner: &'a Inner, sender: Option<ClientId>, rooms: impl Rooms<'a>) -> Self {
+        let mut selection = Self::all(inner, sender);
+        selection.everyone = false;
+        rooms.names().for_each(|room| selection.rooms.push(room));
+        selection
+    }
+
+    /// Leaves out the clients in these rooms, even if they are in a selected room. Can be called several times.
+    pub fn except(mut self, rooms: impl Rooms<'a>) -> Self {
+        rooms.names().for_each(|room| self.except.push(room));
+        self
+    }
+
+    /// Selects only clients on this server.
+    pub fn local(mut self) -> Self {
+        self.local = true;
+        self
+    }
+
+    /// Sends the message to another server only if that is possible at once. Otherwise the message is dropped. Clients on this
+    /// server always get it. Only [`emit`](Self::emit) and [`emit_event`](Self::emit_event) to rooms or to all clients can be volatile. Other
+    /// operations ignore this.
+    pub fn volatile(mut self) -> Self {
+        self.volatile = true;
+        self
+    }
+
+    /// Sends a message to the selected clients: first to those on this server, then into the queues of the other servers. Never waits.
+    /// The receipt names servers whose queue did not take the message.
+    pub fn emit(self, message: impl Into<Bytes>) -> Result<Receipt, EmitError> {
+        self.check_names()?;
+        self.send(&message.into())
+    }
+
+    /// Sends a Socket.IO event to the selected sockets. As in socketioxide, a tuple is several arguments, and anything else is one.
+    #[cfg(feature = "events")]
+    pub fn emit_event<T: serde::Serialize + ?Sized>(
+        self,
+        event: &str,
+        data: &T,
+    ) -> Result<Receipt, EmitError> {
+        let encoded =
+            crate::quic::wire::events::encode_event(self.parser, event, data).map_err(EmitError::Data)?;
+        self.emit_encoded(encoded.0, encoded.1)
+    }
+
+    /// The same for an event that is encoded, and whose name is checked.
+    #[cfg(feature = "events")]
+    pub(crate) fn emit_encoded(
+        self,
+        kind: crate::quic::wire::PayloadKind,
+        (payload, attachments): crate::quic::wire::events::Payload,
+    ) -> Result<Receipt, EmitError> {
+        // The number in `only` is that of a client of the native API, which gets no events.
+        if self.is_nobody() || self.only.is_some() {
+            return Ok(Receipt::default());
+        }
+        let (router, engine) = (self.inner.router(), self.inner.engine());
+        let head = BroadcastHead { kind, attachments, ..self.head() };
+        self.check(&head, payload.len() + engine.replay.offset_bytes())?;
+        if self.local {
+            engine.broadcast(&router.id, &head, &payload, None, None);
+            return Ok(Receipt::default());
+        }
+        let (ns, source) = (self.inner.ns(), crate::engine::replay::Source::Event);
+        let rooms = router.event_rooms(ns, &self.rooms);
+        Ok(engine
+            .publish(source, ns, &rooms, &head, &payload, |gate| {
+                engine.broadcast(&router.id, &head, &payload, None, gate)
+            })
+            .1)
+    }
+
+    /// The parser of the servers, for events. Default is the common one.
+    #[cfg(feature = "events")]
+    pub fn parser(mut self, parser: crate::quic::wire::events::SocketIoParser) -> Self {
+        self.parser = parser;
+        self
+    }
+
+    /// As [`emit`](Self::emit), but waits first while many messages wait for other servers, so that a fast sender loses nothing.
+    /// Does not wait for servers without a link. Cancel safe: then nothing is sent.
+    pub async fn emit_wait(self, message: impl Into<Bytes>) -> Result<Receipt, EmitError> {
+        self.check_names()?;
+        let message = message.into();
+        self.check(&self.head(), message.len())?;
+        self.inner.router().has_room().await;
+        self.send(&message)
+    }
+
+    /// Checks the names of the rooms against the limit of the native API.
+    #[inline]
+    pub(super) fn check_names(&self) -> Result<(), EmitError> {
+        let router = self.inner.router();
+        Ok(self.rooms.iter().chain(&self.except).try_for_each(|room| router.check_room(room))?)
+    }
+
+    /// Checks whether the message fits into a frame, if it is for other servers.
+    #[inline]
+    fn check(&self, head: &BroadcastHead<'_>, payload_len: usize) -> Result<(), EmitError> {
+        if self.local || self.is_nobody() {
+            return Ok(());
+        }
+        Ok(self.inner.router().check(head, &[], payload_len)?)
+    }
+
+    fn is_nobody(&self) -> bool {
+        !self.everyone && self.rooms.is_empty()
+    }
+
+    fn send(&self, message: &Bytes) -> Result<Receipt, EmitError> {
+        if self.only.is_some() {
+            return self.command(Op::Deliver, &[], message);
+        }
+        if self.is_nobody() {
+            return Ok(Receipt::default());
+        }
+        let head = self.head();
+        self.check(&head, message.len())?;
+        let filter =
+            Filter { rooms: &head.rooms, except: &head.except, sender: self.sender, ..Filter::default() };
+        self.inner.each(&filter, |client| self.inner.deliver_to(client, message));
+        if self.local {
+            return Ok(Receipt::default());
+        }
+        let (ns, mut rooms) = (self.inner.ns(), SmallVec::<[RoomKey; 4]>::new());
+        self.rooms.iter().for_each(|room| rooms.push(ns.room(room)));
+        self.inner.engine().taps.copy(None, &head, message);
+        Ok(self.inner.router().emit(ns, &rooms, head, message))
+    }
+
+    /// Makes the selected clients join rooms, also Socket.IO sockets. Never waits for other servers. Clients on this server are in
+    /// the rooms when this returns. Other servers execute the command in order with all messages from this server, so later messages
+    /// from this server to the rooms reach the clients. Messages from a third server reach them as soon as it knows of the join.
+    ///
+    /// ```no_run
+    /// # fn doc(chat: &roomcast::Namespace) -> Result<(), roomcast::EmitError> {
+    /// chat.to("lobby").join(["game-7", "players"])?;
+    /// chat.to("game-6").leave("players")?;
+    /// chat.to("banned").disconnect()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn join(self, rooms: impl Rooms<'a>) -> Result<Receipt, EmitError> {
+        self.command_rooms(Op::Join, rooms, &Bytes::new())
+    }
+
+    /// Makes the selected clients leave rooms, in the same way as [`join`](Self::join). Later requests from this server find them
+    /// outside of the rooms.
+    pub fn leave(self, rooms: impl Rooms<'a>) -> Result<Receipt, EmitError> {
+        self.command_rooms(Op::Leave, rooms, &Bytes::new())
+    }
+
+    /// Disconnects the selected clients, also Socket.IO sockets. They first get what this server has sent to them before. See
+    /// [`Client`](super::Client) for the effect on its handle.
+    pub fn disconnect(self) -> Result<Receipt, EmitError> {
+        self.disconnect_with(false)
+    }
+
+    /// As [`disconnect`](Self::disconnect), from all namespaces if `close` is set.
+    pub(crate) fn disconnect_with(self, close: bool) -> Result<Receipt, EmitError> {
+        self.command(Op::Disconnect, if close { &[CLOSE] } else { &[] }, &Bytes::new())
+    }
+
+    pub(crate) fn command_rooms(
+        self,
+        op: Op,
+        rooms: impl Rooms<'a>,
+        payload: &Bytes,
+    ) -> Result<Receipt, EmitError> {
+        let names: SmallVec<[Cow<'a, str>; 4]> = rooms.names().collect();
+        if op == Op::Join {
+            names.iter().try_for_each(|room| self.inner.router().check_room(room))?;
+        }
+        if names.is_empty() {
+            return Ok(Receipt::default());
+        }
+        self.command(op, &borrowed(&names), payload)
+    }
+
+    fn command(&self, op: Op, names: &[&str], message: &Bytes) -> Result<Receipt, EmitError> {
+        let (engine, socket) = (self.inner.engine(), self.socket());
+        let ask = self.request(op, names, socket.as_deref());
+        engine.check(&ask, message.len())?;
+        Ok(engine.command(ask, message))
+    }
+
+    /// The only selected client, or the sender, which is left out.
+    pub(super) fn socket(&self) -> Option<String> {
+        let only = self.only.as_ref().map(|(_, client)| *client);
+        only.or(self.sender).map(|client| client.to_string())
+    }
+
+    /// A request or a command for the selected clients.
+    pub(super) fn request<'s>(&'s self, op: Op, names: &[&'s str], socket: Option<&'s str>) -> Ask<'s> {
+        let (targets, here) = match &self.only {
+            Some((node, _)) if *node == self.inner.router().id => (Targets::Nobody, true),
+            Some((node, _)) if !self.local => (Targets::Servers(std::slice::from_ref(node)), false),
+            None if !self.is_nobody() => (if self.local { Targets::Nobody } else { Targets::All }, true),
+            _ => (Targets::Nobody, false),
+        };
+        Ask { op, names: names.into(), to: BroadcastHead { socket, ..self.head() }, targets, here }
+    }
+
+    fn head(&self) -> BroadcastHead<'_> {
+        let broadcast = if self.only.is_some() { 0 } else { BROADCAST };
+        BroadcastHead {
+            flags: broadcast | if self.volatile { VOLATILE } else { 0 },
+            rooms: borrowed(&self.rooms),
+            except: borrowed(&self.except),
+            ..everyone(self.inner.ns().path(), PayloadKind::Native)
+        }
+    }
+}
+
+/// For the usual single room, pushing is much faster than `collect`.
+#[inline]
+fn borrowed<'s>(rooms: &'s [Cow<'_, str>]) -> Names<'s> {
+    let mut names = SmallVec::new();
+    rooms.iter().for_each(|room| names.push(&**room));
+    names
+}

@@ -1,0 +1,126 @@
+//! Answers requests and executes commands for the clients of the native API, from this server and from others.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use super::acks::{AckSender, collect};
+use super::client::Entry;
+use super::selection::BROADCAST;
+use super::{ClientId, Filter, Inner};
+use crate::base::hash::{HashMap, HashSet};
+use crate::base::ids::NodeId;
+use crate::engine::{Reply, Request};
+use crate::peers::peer::count;
+use crate::quic::wire::{Op, PayloadKind, RoomRecord, SocketRecord, parts};
+
+impl<'a> Filter<'a> {
+    /// `None` if the request is not for clients of the native API on this server.
+    fn of(request: &Request<'a, '_>, own: &NodeId) -> Option<Self> {
+        let (from, to) = (request.from, &request.head.to);
+        if to.kind != PayloadKind::Native || to.server.is_some() {
+            return None;
+        }
+        let (mut sender, mut only) = (None, None);
+        match to.socket {
+            None => {}
+            // The socket is the sender, which is left out. On other servers its number belongs to another client.
+            Some(name) if to.flags & BROADCAST != 0 => {
+                sender = if from == own { name.parse().ok().map(ClientId) } else { None };
+            }
+            Some(name) => only = Some(ClientId(name.parse().ok()?)),
+        }
+        let (rooms, except, late_us) = (&to.rooms[..], &to.except[..], request.late_us);
+        Some(Self { rooms, except, sender, only, late_us, grace_us: 0 })
+    }
+}
+
+impl Inner {
+    /// Serves a request or a command. Runs on the task that reads the link, or that called this API.
+    pub(super) fn serve(&self, request: &Request<'_, '_>, reply: &Reply) {
+        let head = request.head;
+        let Some(filter) = Filter::of(request, &self.router().id) else { return };
+        match head.op {
+            Op::Deliver => self.deliver_with_ack(&filter, request, reply),
+            // Does not fail: the length of the names was checked when the frame was read or made.
+            Op::Join => self.each(&filter, |client| {
+                head.names.iter().for_each(|room| drop(self.join(client, room, request.since_us)));
+            }),
+            Op::Leave => self.each(&filter, |client| {
+                let was_in = |room: &&&str| {
+                    request.late_us.is_none_or(|late_us| client.was_there(&[**room], late_us, 0))
+                };
+                head.names.iter().filter(was_in).for_each(|room| self.leave(client, room));
+            }),
+            Op::Disconnect => self.each(&filter, |client| {
+                if self.disconnect(client) {
+                    self.user_code(client, || client.sink.disconnected());
+                }
+            }),
+            Op::Rooms => {
+                let mut rooms = HashSet::<Arc<str>>::default();
+                self.each(&filter, |client| {
+                    rooms.extend(client.rooms.lock().iter().flat_map(HashMap::keys).cloned())
+                });
+                reply.answer_list(parts(rooms.iter().map(|room| room.to_string()).collect()));
+            }
+            Op::Sockets => {
+                let mut records = Vec::new();
+                self.each(&filter, |client| records.push(client.record()));
+                reply.answer_list(parts(records));
+            }
+            Op::Count => {
+                let mut clients = 0u64;
+                self.each(&filter, |_| clients += 1);
+                reply.answer_value(&clients);
+            }
+            Op::RoomSizes => {
+                let locals = self.locals.read();
+                let sizes = locals.rooms.iter().map(|(room, crowd)| (room.to_string(), crowd.len() as u64));
+                let records = sizes.map(|(room, members)| RoomRecord { room, members }).collect();
+                reply.answer_list(parts(records));
+            }
+            // These are not about clients.
+            Op::ServerEvent | Op::WatchRooms | Op::WatchClients => {}
+        }
+    }
+
+    fn deliver_with_ack(&self, filter: &Filter<'_>, request: &Request<'_, '_>, reply: &Reply) {
+        if !reply.is_wanted() {
+            return self.each(filter, |client| self.deliver_to(client, request.payload));
+        }
+        let (mut clients, (to, acks)) = (Vec::new(), mpsc::unbounded_channel());
+        self.each(filter, |client| clients.push(Arc::clone(client)));
+        let waiting = clients.iter().map(|client| client.id).collect();
+        let limit = self.router().max_message_bytes;
+        // Before the sinks are called, so that a slow sink does not extend the time for acknowledgements.
+        let run_time = Arc::clone(&self.router().rooms.run_time);
+        reply.spawn(collect(acks, waiting, request.head.timeout(), run_time, limit, reply.clone()));
+        for client in &clients {
+            let (message, ack) = (request.payload.clone(), AckSender::new(client.id, &to));
+            self.user_code(client, || client.sink.deliver_with_ack(message, ack));
+        }
+    }
+
+    pub(super) fn deliver_to(&self, client: &Entry, message: &Bytes) {
+        self.user_code(client, || client.sink.deliver(message.clone()));
+    }
+
+    /// Calls a sink. Its panic must not end the task, which may be that of a link.
+    fn user_code(&self, client: &Entry, call: impl FnOnce()) {
+        if catch_unwind(AssertUnwindSafe(call)).is_err() {
+            count(&self.router().counters.client_drops, 1);
+            let (node, ns) = (&self.router().id, self.ns());
+            tracing::error!(%node, %ns, client = %client.id, "a sink panicked: its client may have lost a message");
+        }
+    }
+}
+
+impl Entry {
+    fn record(&self) -> SocketRecord {
+        let rooms = self.rooms.lock().iter().flat_map(HashMap::keys).map(|room| room.to_string()).collect();
+        SocketRecord { rooms, ..self.plain_record() }
+    }
+}

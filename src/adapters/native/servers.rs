@@ -1,0 +1,158 @@
+//! Events that servers send to each other. An event goes to all other servers of the cluster, or to some of them.
+//!
+//! Data and acknowledgements are JSON, so servers of two versions understand each other as far as their types do.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use smallvec::smallvec;
+
+use super::requests::ask;
+use super::{AskError, EmitError, Gathered, Inner, Namespace, ServerEventHandler};
+use crate::base::ids::{IdError, NodeId};
+use crate::engine::router::Receipt;
+use crate::engine::{Ask, Targets, everyone};
+use crate::quic::wire::{Op, PayloadKind};
+
+/// An event from another server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ServerEvent<T> {
+    /// The server that emitted it.
+    pub from: NodeId,
+    /// The data of the event.
+    pub data: T,
+}
+
+/// The other servers, or [some of them](Self::only), to emit an event to.
+#[must_use = "nothing is sent before `emit` or `emit_with_ack`"]
+#[derive(Clone)]
+pub struct Servers<'a> {
+    inner: &'a Inner,
+    targets: Targets<'a>,
+}
+
+impl<'a> Servers<'a> {
+    /// Selects only these servers. This server is ignored if it is named. A server that is no member of the cluster is missing from
+    /// the acknowledgements as [`Left`](crate::MissingReason::Left), or dropped in the receipt as
+    /// [`PeerGone`](crate::DropReason::PeerGone).
+    pub fn only(self, servers: &'a [NodeId]) -> Self {
+        Self { targets: Targets::Servers(servers), ..self }
+    }
+
+    /// Emits an event without acknowledgements. Never waits. The receipt names servers whose queue did not take it.
+    ///
+    /// A server gets the events and messages of another server once, and in the order in which they were sent.
+    pub fn emit<T: Serialize + ?Sized>(self, name: &str, data: &T) -> Result<Receipt, EmitError> {
+        let payload = self.payload(name, data)?;
+        let (engine, event) = (self.inner.engine(), self.event(name));
+        engine.check(&event, payload.len())?;
+        Ok(engine.command(event, &payload))
+    }
+
+    /// Emits an event with `count` arguments, also to this server. `json` is `null` for none, one argument as it is, and several as a list, which is how
+    /// handlers in Rust take them.
+    #[cfg(all(feature = "events", feature = "status"))]
+    pub(crate) fn emit_args(self, name: &str, count: usize, json: &Bytes) -> Result<Receipt, EmitError> {
+        self.inner.engine().check_event(name)?;
+        let digits = count.to_string();
+        let mut event = Ask { here: true, ..self.event(name) };
+        if count != 1 {
+            event.names.push(&digits);
+        }
+        self.inner.engine().check(&event, json.len())?;
+        Ok(self.inner.engine().command(event, json))
+    }
+
+    /// Emits an event, and collects the acknowledgements for at most `timeout`. Does not wait for servers that have left or are dead.
+    /// Servers without a handler send no acknowledgement. A server is missing as [`Failed`](crate::MissingReason::Failed) if its
+    /// handler panics, if the data does not fit the handler, or if the acknowledgement cannot be read as an `R`. The log has the
+    /// details.
+    ///
+    /// Dropping the future ends the wait. Handlers that already run are not cancelled.
+    pub async fn emit_with_ack<R: DeserializeOwned>(
+        self,
+        name: &str,
+        data: &(impl Serialize + ?Sized),
+        timeout: Duration,
+    ) -> Result<Gathered<Vec<(NodeId, R)>>, AskError> {
+        let payload = self.payload(name, data)?;
+        let asked = ask(self.inner.engine(), self.event(name), timeout, &payload)?;
+        let mut value = Vec::new();
+        let missing =
+            asked.all(|ack| serde_json::from_slice(ack), |server, ack| value.push((server, ack))).await;
+        Ok(Gathered { value, missing })
+    }
+
+    fn event<'e>(&'e self, name: &'e str) -> Ask<'e> {
+        let to = everyone(self.inner.ns().path(), PayloadKind::Native);
+        Ask { op: Op::ServerEvent, names: smallvec![name], to, targets: self.targets, here: false }
+    }
+
+    fn payload<T: Serialize + ?Sized>(&self, name: &str, data: &T) -> Result<Bytes, EmitError> {
+        self.inner.engine().check_event(name)?;
+        let payload = serde_json::to_vec(data).map_err(|error| EmitError::Data(error.to_string()))?;
+        Ok(payload.into())
+    }
+}
+
+impl Namespace {
+    /// Registers a handler for the events with this name that other servers emit in this namespace. Its result is the
+    /// acknowledgement, also if it is `()`. The handler is registered until the guard is dropped, or for ever after
+    /// [`ServerEventHandler::detach`].
+    ///
+    /// As in socketioxide, the handler is cloned for each event, so an async closure can own values. If a name has several
+    /// handlers, all run, and the first one sends the acknowledgement. If the data does not fit `T`, the handler does not run, and
+    /// a warning is logged.
+    ///
+    /// Handlers start in the order of the events. Until a handler waits for the first time, it runs on the task that reads the
+    /// link, so it must not block. A panic is logged.
+    ///
+    /// ```no_run
+    /// # async fn example(node: roomcast::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::time::Duration;
+    /// use roomcast::ServerEvent;
+    ///
+    /// let main = node.namespace("/")?;
+    /// let _handler = main.on_server_event("load", async |event: ServerEvent<String>| {
+    ///     println!("{} asks for the load of {}", event.from, event.data);
+    ///     0.25
+    /// })?;
+    ///
+    /// main.servers().emit("reload", "prices")?;
+    ///
+    /// let loads = main.servers().emit_with_ack::<f64>("load", "cpu", Duration::from_secs(1)).await?;
+    /// for (server, load) in loads.iter() {
+    ///     println!("{server}: {load}");
+    /// }
+    /// for missing in &loads.missing {
+    ///     println!("no answer of {missing}");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`IdError::Event`] if the name is longer than [`crate::node::config::LinkConfig::max_room_bytes`].
+    pub fn on_server_event<T, R, F, Fut>(&self, name: &str, handler: F) -> Result<ServerEventHandler, IdError>
+    where
+        T: DeserializeOwned + 'static,
+        R: Serialize + 'static,
+        F: FnOnce(ServerEvent<T>) -> Fut + Clone + Send + Sync + 'static,
+        Fut: Future<Output = R> + Send + 'static,
+    {
+        self.inner.engine().on_event(self.inner.ns(), name, move |from, data| {
+            let event = serde_json::from_slice(data).map(|data| ServerEvent { from: from.clone(), data });
+            let handling =
+                event.map(handler.clone()).map_err(|error| format!("the data does not fit: {error}"));
+            Box::pin(async move { serde_json::to_vec(&handling?.await).map_err(|error| error.to_string()) })
+        })
+    }
+
+    /// The other servers, to emit events that are for servers and not for clients.
+    pub fn servers(&self) -> Servers<'_> {
+        Servers { inner: &self.inner, targets: Targets::All }
+    }
+}

@@ -1,0 +1,209 @@
+//! Acknowledgements of sockets on all servers.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_core::{FusedStream, Stream};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use socketioxide_core::Value;
+use socketioxide_core::adapter::{AckStreamItem, SocketEmitter};
+use tokio::time::{Sleep, sleep};
+
+use super::RoomcastAdapterCtr;
+use crate::base::clock::active::RunTime;
+use crate::base::ids::NamespaceId;
+use crate::engine::{OpenRequest, Reply};
+use crate::quic::wire::acks::{NoAck, decode_ack, encode_ack};
+use crate::quic::wire::{EndStatus, FrameError, Op, PayloadKind};
+
+/// How long acknowledgements that arrived during a pause of this process are read before a timeout counts.
+const READING_TIME: Duration = Duration::from_millis(200);
+
+/// The acknowledgements of a broadcast, from the sockets of all servers, as they come.
+///
+/// It ends when each socket on this server has acknowledged or timed out, and each other server has answered, has left or timed
+/// out. A socket acknowledges at most once. The log names servers whose answers are missing. Dropping the stream ends the wait, and
+/// tells the other servers to stop collecting.
+#[must_use = "acknowledgements come only while it is polled"]
+pub struct AckStream<E: SocketEmitter> {
+    /// The acknowledgements of sockets on this server. `None` when they have ended.
+    here: Option<AfterPause<E::AckStream>>,
+    /// The acknowledgements from other servers. `None` when they have ended.
+    asked: Option<OpenRequest>,
+    /// The format of the parser of this server.
+    kind: PayloadKind,
+    ctr: RoomcastAdapterCtr,
+    ns: NamespaceId,
+}
+
+impl<E: SocketEmitter> AckStream<E> {
+    pub(super) fn new(
+        here: Option<E::AckStream>,
+        asked: Option<OpenRequest>,
+        kind: PayloadKind,
+        ctr: &RoomcastAdapterCtr,
+        ns: &NamespaceId,
+    ) -> Self {
+        let here = here.map(|acks| AfterPause::new(acks, ctr.run_time()));
+        Self { here, asked, kind, ctr: ctr.clone(), ns: ns.clone() }
+    }
+
+    fn poll_asked(&mut self, cx: &mut Context<'_>) -> Poll<Option<AckStreamItem<E::AckError>>> {
+        let Some(asked) = &mut self.asked else { return Poll::Ready(None) };
+        let next = ready!(asked.poll_next(cx, |body| read(body, self.kind)));
+        if next.is_none() {
+            self.ctr.warn_of_missing(&self.ns, Op::Deliver, &asked.missing);
+            self.asked = None;
+        }
+        Poll::Ready(next.map(|(_, ack)| ack))
+    }
+}
+
+impl<E: SocketEmitter> Stream for AckStream<E> {
+    type Item = AckStreamItem<E::AckError>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        if let Some(here) = &mut this.here {
+            match Pin::new(here).poll_next(cx) {
+                Poll::Ready(None) => this.here = None,
+                Poll::Ready(item) => return Poll::Ready(item),
+                Poll::Pending => {}
+            }
+        }
+        match this.poll_asked(cx) {
+            Poll::Ready(None) if this.here.is_some() => Poll::Pending,
+            next => next,
+        }
+    }
+}
+
+impl<E: SocketEmitter> FusedStream for AckStream<E> {
+    fn is_terminated(&self) -> bool {
+        self.here.is_none() && self.asked.is_none()
+    }
+}
+
+/// The acknowledgements of sockets on this server. The timeouts of socketioxide go on while this process is paused, so after a
+/// pause, acknowledgements that have arrived are read before a timeout counts.
+pub(super) struct AfterPause<S> {
+    acks: Pin<Box<S>>,
+    run_time: Arc<RunTime>,
+    /// Runs for [`READING_TIME`] after a pause. Until it ends, no acknowledgement or timeout is returned.
+    reading: Option<Pin<Box<Sleep>>>,
+}
+
+impl<S> AfterPause<S> {
+    pub(super) fn new(acks: S, run_time: Arc<RunTime>) -> Self {
+        Self { acks: Box::pin(acks), run_time, reading: None }
+    }
+}
+
+impl<S: Stream> Stream for AfterPause<S> {
+    type Item = S::Item;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<S::Item>> {
+        if self.reading.is_none() && self.run_time.since_pause().is_some_and(|since| since < READING_TIME) {
+            self.reading = Some(Box::pin(sleep(READING_TIME)));
+        }
+        if let Some(reading) = &mut self.reading {
+            ready!(reading.as_mut().poll(cx));
+            self.reading = None;
+        }
+        self.acks.as_mut().poll_next(cx)
+    }
+}
+
+/// Sends each acknowledgement as it comes, until all have come.
+pub(super) async fn answer_all<A: Serialize>(acks: impl Stream<Item = AckStreamItem<A>>, reply: Reply) {
+    let mut acks = pin!(acks);
+    while let Some((socket, ack)) = poll_fn(|cx| acks.as_mut().poll_next(cx)).await {
+        match encode_ack((socket, ack.map_err(|error| reason(&error)))) {
+            Ok(body) => reply.answer(body).await,
+            Err(_) => reply.end_as(EndStatus::Failed),
+        }
+    }
+}
+
+/// Reads an acknowledgement from another server.
+pub(super) fn read<A: DeserializeOwned>(
+    body: &[u8],
+    kind: PayloadKind,
+) -> Result<AckStreamItem<A>, FrameError> {
+    let (socket, ack) = decode_ack(body)?;
+    let is_bytes = kind == PayloadKind::SocketIoBytes;
+    let ack = match ack {
+        Ok(value) if matches!(value, Value::Bytes(_)) != is_bytes => {
+            return Err(FrameError::Payload("an acknowledgement of another Socket.IO parser"));
+        }
+        Ok(value) => Ok(value),
+        Err(reason) => Err(error(&reason)?),
+    };
+    Ok((socket, ack))
+}
+
+/// Converts an error of socketioxide. The names of its variants in JSON stay the same if their order changes.
+fn reason<A: Serialize>(error: &A) -> NoAck {
+    let reason = serde_json::to_value(error).and_then(serde_json::from_value);
+    reason.unwrap_or_else(|_| NoAck::Decode("an unknown error".into()))
+}
+
+/// The error of socketioxide for a reason.
+fn error<A: DeserializeOwned>(reason: &NoAck) -> Result<A, FrameError> {
+    let error = serde_json::to_value(reason).and_then(serde_json::from_value);
+    error.map_err(|_| FrameError::Payload("an unknown reason for no acknowledgement"))
+}
+
+#[cfg(test)]
+mod tests {
+    use ::socketioxide::{AckError, ParserError};
+    use futures_util::StreamExt;
+    use futures_util::stream::once;
+    use socketioxide_core::Sid;
+    use socketioxide_core::adapter::errors::SocketError;
+    use tokio::sync::oneshot;
+    use tokio::time::{Instant, advance, timeout};
+
+    use super::*;
+    use crate::quic::wire::acks::NotSent;
+    use crate::quic::wire::encode_body;
+
+    #[test]
+    fn every_error_of_socketioxide_arrives() {
+        let errors = [
+            (AckError::Decode(ParserError::new(std::fmt::Error)), NoAck::Decode(std::fmt::Error.to_string())),
+            (AckError::Timeout, NoAck::Timeout),
+            (AckError::Socket(SocketError::InternalChannelFull), NoAck::Socket(NotSent::InternalChannelFull)),
+            (AckError::Socket(SocketError::Closed), NoAck::Socket(NotSent::Closed)),
+        ];
+        for (theirs, ours) in errors {
+            assert_eq!(reason(&theirs), ours);
+            // The first release has the bytes of socketioxide.
+            let released = encode_body(&(Sid::ZERO, Err::<Value, _>(&theirs))).unwrap();
+            assert_eq!(encode_ack((Sid::ZERO, Err(reason(&theirs)))).unwrap(), released, "{ours:?}");
+            let back = error::<AckError>(&ours).unwrap();
+            assert_eq!(std::mem::discriminant(&back), std::mem::discriminant(&theirs), "{ours:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_was_answered_while_this_process_stood_still_counts() {
+        const SECOND: Duration = Duration::from_secs(1);
+        let run_time = Arc::new(RunTime::new(Instant::now()));
+        run_time.watch(true);
+        let (answer, answered) = oneshot::channel();
+        let mut acks = AfterPause::new(once(timeout(SECOND, answered)), Arc::clone(&run_time));
+        assert!(timeout(SECOND / 10, acks.next()).await.is_err());
+        advance(SECOND * 10).await;
+        tokio::spawn(async {
+            sleep(READING_TIME / 4).await;
+            answer.send("yes")
+        });
+        assert_eq!(acks.next().await, Some(Ok(Ok("yes"))));
+        assert!(acks.next().await.is_none());
+    }
+}

@@ -1,0 +1,414 @@
+//! The adapter of a namespace, whose methods socketioxide calls.
+
+use std::any::Any;
+use std::cell::Cell;
+use std::collections::HashSet;
+use std::panic::Location;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use socketioxide_core::adapter::errors::{AdapterError, BroadcastError};
+use socketioxide_core::adapter::{
+    BroadcastFlags, BroadcastOptions, CoreAdapter, CoreLocalAdapter, DefinedAdapter, RemoteSocketData, Room,
+    RoomParam, SocketEmitter,
+};
+use socketioxide_core::packet::Packet;
+use socketioxide_core::parser::Parse;
+use socketioxide_core::{Sid, Uid, Value};
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+use super::acks::AckStream;
+use super::backlog::SocketBacklogs;
+use super::members::RoomMembers;
+use super::replay::room_names;
+use super::{InitRes, RoomcastAdapterCtr};
+use crate::adapters::native::AskError;
+use crate::base::ids::{IdError, NamespaceId};
+use crate::base::tasks;
+use crate::engine::{Attachment, servers};
+use crate::node::error::StartError;
+use crate::quic::wire::{Op, PayloadKind, SocketRecord};
+
+/// How long after the end of a socket its rooms are removed.
+const RECONCILE_PAUSE: Duration = Duration::from_millis(50);
+/// How much longer that takes for each socket that is in a room. Checking a socket takes about 0.3 us, so the checks use at most 2 % of a
+/// core.
+const RECONCILE_PAUSE_PER_SOCKET: Duration = Duration::from_micros(20);
+/// How many sockets are checked before other tasks may run.
+const SOCKETS_PER_TURN: usize = 64;
+
+/// The adapter of a Socket.IO namespace on a server of the cluster.
+///
+/// A broadcast first goes to the sockets on this server, then to the servers that have clients in its rooms, or to the server of
+/// the selected socket. Joins, leaves and disconnections do the same, in order with broadcasts. None of these waits for another
+/// server.
+///
+/// For acknowledgements, rooms and lists of sockets, every server with the namespace is asked. The log names servers whose answers
+/// are missing. With `.local()`, other servers are not asked.
+///
+/// An operation that is too large or names too many rooms fails with an [`AskError`], and has no effect on any server.
+pub struct RoomcastAdapter<E> {
+    pub(super) local: CoreLocalAdapter<E>,
+    pub(super) ctr: RoomcastAdapterCtr,
+    pub(super) ns: NamespaceId,
+    /// The id of the Socket.IO server.
+    pub(super) server: Uid,
+    /// The format of the parser of this server.
+    pub(super) kind: PayloadKind,
+    /// Locked while a socket joins or leaves rooms, so that it changes together with `local`. The replay lock comes before it.
+    pub(super) members: Mutex<RoomMembers>,
+    pub(super) backlogs: SocketBacklogs,
+    me: OnceLock<Weak<Self>>,
+    /// Why the namespace cannot be opened.
+    rejected: Option<IdError>,
+    /// The runtime in which the namespace was opened.
+    runtime: Option<Handle>,
+    /// How many sockets have disconnected since a task began to call [`reconcile`](Self::reconcile). 0 if there is none.
+    going: AtomicUsize,
+}
+
+/// Selects all sockets of the namespace.
+pub(super) fn everyone() -> BroadcastOptions {
+    let mut everyone = BroadcastOptions::default();
+    everyone.add_flag(BroadcastFlags::Broadcast);
+    everyone
+}
+
+thread_local! {
+    /// Set while [`adapter_behind`] runs. Then `get_local` stores its adapter here.
+    static ASKED: Cell<Option<Weak<dyn Any + Send + Sync>>> = const { Cell::new(None) };
+}
+
+/// Returns the adapter whose `get_local` is called by `call`.
+///
+/// socketioxide does not return the adapter of a socket, but the room methods of the socket call `get_local` of its adapter. A map from
+/// paths to adapters would fail while two adapters have the same path.
+pub(super) fn adapter_behind(call: impl FnOnce()) -> Option<Arc<super::Adapter>> {
+    ASKED.set(Some(Weak::<()>::new()));
+    call();
+    ASKED.take()?.upgrade()?.downcast().ok()
+}
+
+impl<E: SocketEmitter> RoomcastAdapter<E> {
+    fn open(self: &Arc<Self>) -> Result<(), StartError> {
+        if let Some(error) = &self.rejected {
+            return Err(error.clone().into());
+        }
+        if self.ctr.keeps {
+            self.ctr.engine.replay.keep().map_err(|reason| StartError::Config(reason.into()))?;
+        }
+        let place = Attachment::new(&self.ctr.engine, &self.ns)?;
+        let _ = self.me.set(Arc::downgrade(self));
+        place.has_server(self.server.as_str(), true);
+        // Even without clients, because socketioxide does not say when the first one connects.
+        place.has_clients(true);
+        place.begin(self.me());
+        self.members.lock().place = Some(place);
+        Ok(())
+    }
+
+    pub(super) fn me(&self) -> Weak<Self> {
+        self.me.get().cloned().unwrap_or_default()
+    }
+
+    /// Makes a socket join rooms. When this returns, broadcasts from every server reach the socket.
+    pub(super) fn join(&self, sid: Sid, rooms: Vec<Room>, since_us: Option<u64>) {
+        let Some(session) = self.session(sid) else { return self.add_to_rooms(sid, rooms, since_us) };
+        let names = room_names(&rooms);
+        session.join(&names, since_us);
+        self.add_to_rooms(sid, rooms, since_us);
+        session.joined(&names);
+    }
+
+    /// A join without replay's part.
+    pub(super) fn add_to_rooms(&self, sid: Sid, rooms: Vec<Room>, since_us: Option<u64>) {
+        let mut members = self.members.lock();
+        // `local` comes first, because a program that gets the event of the join may count the clients in the room at once.
+        self.local.add_all(sid, rooms.clone());
+        members.join(sid, &rooms, since_us);
+    }
+
+    pub(super) fn leave(&self, sid: Sid, rooms: Vec<Room>) {
+        // First, because the page's cursor must not pass messages of a room that it still counts as its own.
+        self.session(sid).inspect(|session| _ = session.leave(&room_names(&rooms)));
+        let mut members = self.members.lock();
+        self.local.del(sid, rooms.clone());
+        let left: HashSet<&str> = rooms.iter().map(AsRef::as_ref).collect();
+        members.keep(sid, |room| !left.contains(room));
+    }
+
+    pub(super) fn leave_all(&self, sid: Sid) {
+        let mut members = self.members.lock();
+        self.local.del_all(sid);
+        members.keep(sid, |_| false);
+    }
+
+    /// Makes the selected sockets of this server join rooms. Sockets that have gone are skipped, because socketioxide would keep
+    /// their rooms for ever.
+    pub(super) fn join_selected(&self, opts: BroadcastOptions, rooms: &[Room], since_us: Option<u64>) {
+        let is_here = |sid: Sid| self.is_here(sid) && !self.is_going(sid);
+        for sid in self.local.sockets(opts).into_iter().filter(|sid| is_here(*sid)) {
+            self.join(sid, rooms.to_vec(), since_us);
+            if !is_here(sid) {
+                self.leave_all(sid);
+            }
+        }
+    }
+
+    pub(super) fn is_here(&self, sid: Sid) -> bool {
+        !self.local.fetch_sockets(BroadcastOptions::new(sid)).is_empty()
+    }
+
+    /// The selected sockets of this server that are connected. The lists of socketioxide also have sockets whose disconnect handler
+    /// still runs.
+    pub(super) fn connected(&self, opts: BroadcastOptions) -> Vec<RemoteSocketData> {
+        let mut sockets = self.local.fetch_sockets(opts);
+        sockets.retain(|socket| !self.is_going(socket.id));
+        sockets
+    }
+
+    pub(super) fn is_going(&self, sid: Sid) -> bool {
+        let known = self.members.lock().known.get(&sid).cloned();
+        // Dropping the last reference to a socket runs code of the user, so the lock is released before.
+        let socket =
+            known.filter(|(_, was_connected)| *was_connected).and_then(|(socket, _)| socket.upgrade());
+        socket.is_some_and(|socket| !socket.is_connected())
+    }
+
+    /// Makes the selected sockets of this server leave rooms, except for rooms that they have joined since `late_us`.
+    pub(super) fn leave_selected(&self, opts: BroadcastOptions, rooms: &[Room], late_us: Option<u64>) {
+        let since_us = late_us.unwrap_or(u64::MAX);
+        for sid in self.local.sockets(opts) {
+            let mut rooms = rooms.to_vec();
+            let members = self.members.lock();
+            rooms.retain(|room| members.first_join_us(sid, std::slice::from_ref(room)) <= Some(since_us));
+            drop(members);
+            self.leave(sid, rooms);
+        }
+    }
+
+    /// The runtime of the caller. Threads without one get the runtime in which the namespace was opened.
+    pub(super) fn runtime(&self) -> Option<Handle> {
+        Handle::try_current().ok().or_else(|| self.runtime.clone())
+    }
+
+    /// Called before a socket joins or leaves rooms with socketioxide's own `SocketRef`.
+    fn bypassed(&self) {
+        let (router, ns) = (&self.ctr.engine.router, &self.ns);
+        if self.members.lock().place.is_some() && router.rooms.want_namespace(ns.everyone()) {
+            tracing::warn!(
+                node = %router.id, %ns,
+                "a handler uses rooms with socketioxide's own `SocketRef`, so this server now gets every broadcast of the \
+                 namespace: take `roomcast::socketioxide::SocketRef` instead",
+            );
+        }
+    }
+
+    /// Called before a socket leaves its rooms because it disconnects. socketioxide does not say which socket it is.
+    fn reconcile_soon(&self) {
+        let Some(runtime) = self.runtime() else { return };
+        if self.going.fetch_add(1, Ordering::AcqRel) > 0 {
+            return;
+        }
+        let sockets = u32::try_from(self.members.lock().sockets.len()).unwrap_or(u32::MAX);
+        let pause = RECONCILE_PAUSE + RECONCILE_PAUSE_PER_SOCKET * sockets;
+        let (adapter, mut seen) = (self.me(), 1);
+        tasks::spawn_on(&runtime, async move {
+            loop {
+                tokio::time::sleep(pause).await;
+                let Some(adapter) = adapter.upgrade() else { return };
+                adapter.reconcile().await;
+                // A socket that disconnected in the pause may leave its rooms only now.
+                match adapter.going.compare_exchange(seen, 0, Ordering::AcqRel, Ordering::Acquire) {
+                    Ok(_) => return,
+                    Err(going) => seen = going,
+                }
+            }
+        });
+    }
+
+    /// Removes the rooms that sockets have left without a call of this adapter.
+    pub(super) async fn reconcile(&self) {
+        let sockets: Vec<Sid> = self.members.lock().sockets.keys().copied().collect();
+        for sockets in sockets.chunks(SOCKETS_PER_TURN) {
+            for sid in sockets {
+                let mut members = self.members.lock();
+                let rooms = self.local.socket_rooms(*sid);
+                members.keep(*sid, |room| rooms.contains(room));
+            }
+            tokio::task::yield_now().await;
+        }
+        self.backlogs.clean_up();
+        let mut members = self.members.lock();
+        members.data.retain(|_, data| data.strong_count() > 0);
+        members.known.retain(|_, (socket, _)| socket.strong_count() > 0);
+        members.sessions.clean_up(|sid| self.is_here(sid));
+    }
+}
+
+impl<E> RoomcastAdapter<E> {
+    fn close_now(&self) {
+        let mut members = self.members.lock();
+        let sockets: Vec<Sid> = members.sockets.keys().copied().collect();
+        sockets.into_iter().for_each(|sid| members.keep(sid, |_| false));
+        if let Some(place) = members.place.take() {
+            place.has_clients(false);
+            place.has_server(self.server.as_str(), false);
+        }
+    }
+}
+
+impl<E> Drop for RoomcastAdapter<E> {
+    fn drop(&mut self) {
+        self.close_now();
+    }
+}
+
+impl<E> DefinedAdapter for RoomcastAdapter<E> {}
+
+impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
+    type Error = AskError;
+    type State = RoomcastAdapterCtr;
+    type AckStream = AckStream<E>;
+    type InitRes = InitRes;
+
+    fn new(state: &Self::State, local: CoreLocalAdapter<E>) -> Self {
+        let (ns, rejected) = match NamespaceId::of_user(local.path()) {
+            Ok(ns) => (ns, None),
+            // A placeholder. `open` fails, so the adapter is never used.
+            Err(error) => (servers(), Some(error)),
+        };
+        let kind = match local.parser().encode_value(&(), None) {
+            Ok(Value::Bytes(_)) => PayloadKind::SocketIoBytes,
+            _ => PayloadKind::SocketIoText,
+        };
+        Self {
+            server: local.server_id(),
+            members: Mutex::new(RoomMembers { server: local.server_id(), ..Default::default() }),
+            local,
+            ctr: state.clone(),
+            ns,
+            kind,
+            backlogs: SocketBacklogs::default(),
+            me: OnceLock::new(),
+            rejected,
+            runtime: Handle::try_current().ok(),
+            going: AtomicUsize::new(0),
+        }
+    }
+
+    fn init(self: Arc<Self>, on_success: impl FnOnce() + Send + 'static) -> Self::InitRes {
+        let result = self.open();
+        match &result {
+            // Called at once, because until then socketioxide makes a dynamic namespace again for every client.
+            Ok(()) => on_success(),
+            // Clients choose the paths of dynamic namespaces, so this is no error of the server.
+            Err(error) if self.ctr.warnings.rejected.is_due() => {
+                tracing::warn!(node = %self.ctr.engine.router.id, %error, "rejected a namespace");
+            }
+            Err(_) => {}
+        }
+        let node = self.ctr.node.clone();
+        InitRes(Box::pin(async move {
+            result?;
+            match node {
+                Some(node) => node.meet().await,
+                None => Ok(()),
+            }
+        }))
+    }
+
+    /// Takes the namespace out of the cluster. It must not wait, because socketioxide polls it only once.
+    async fn close(&self) -> Result<(), Self::Error> {
+        self.close_now();
+        // Disconnect handlers of the last clients are about to run.
+        *self.ctr.engine.closed.lock() = Some(Instant::now());
+        Ok(())
+    }
+
+    /// The number of servers with the namespace, this one included.
+    async fn server_count(&self) -> Result<u16, Self::Error> {
+        let others = self.members.lock().place.as_ref().map_or(0, Attachment::servers_elsewhere);
+        Ok(u16::try_from(others + 1).unwrap_or(u16::MAX))
+    }
+
+    async fn broadcast(&self, packet: Packet, opts: BroadcastOptions) -> Result<(), BroadcastError> {
+        self.emit(packet, &opts)
+    }
+
+    /// Sends an event to the selected sockets on all servers, and collects their acknowledgements.
+    ///
+    /// Each socket has `timeout` (or the `ack_timeout` of its server) to acknowledge, measured on its server. This server waits
+    /// half a second longer for the others. Each of them sends up to 256 acknowledgements ahead, and further ones as the stream is
+    /// read.
+    async fn broadcast_with_ack(
+        &self,
+        packet: Packet,
+        opts: BroadcastOptions,
+        timeout: Option<Duration>,
+    ) -> Result<Self::AckStream, Self::Error> {
+        self.emit_with_ack(packet, &opts, timeout)
+    }
+
+    /// Makes the selected sockets join rooms: those on this server at once, others in order with messages from this server. So
+    /// later broadcasts of this server to these rooms reach them.
+    async fn add_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), Self::Error> {
+        let rooms: Vec<Room> = rooms.into_room_iter().collect();
+        let command = self.prepare(Op::Join, &opts, &rooms)?;
+        self.command(command, &opts, |here| self.join_selected(here, &rooms, None));
+        Ok(())
+    }
+
+    /// Makes the selected sockets leave rooms, in the same way as [`add_sockets`](Self::add_sockets).
+    async fn del_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), Self::Error> {
+        let rooms: Vec<Room> = rooms.into_room_iter().collect();
+        let command = self.prepare(Op::Leave, &opts, &rooms)?;
+        self.command(command, &opts, |here| self.leave_selected(here, &rooms, None));
+        Ok(())
+    }
+
+    /// Disconnects the selected sockets: those on this server at once, others after earlier messages from this server.
+    async fn disconnect_socket(&self, opts: BroadcastOptions) -> Result<(), BroadcastError> {
+        let command = self.prepare(Op::Disconnect, &opts, &[]).map_err(AdapterError::from)?;
+        let errors = self.command(command, &opts, |here| self.disconnect_selected(here)).unwrap_or_default();
+        if errors.is_empty() { Ok(()) } else { Err(BroadcastError::Socket(errors)) }
+    }
+
+    async fn rooms(&self, opts: BroadcastOptions) -> Result<Vec<Room>, Self::Error> {
+        let mut rooms = self.here(&opts).map(|here| self.local.rooms(here)).unwrap_or_default();
+        self.ask_for_lists(Op::Rooms, &opts, |room: String| _ = rooms.insert(room.into())).await?;
+        Ok(rooms.into_iter().collect())
+    }
+
+    async fn fetch_sockets(&self, opts: BroadcastOptions) -> Result<Vec<RemoteSocketData>, Self::Error> {
+        let mut sockets = self.here(&opts).map(|here| self.connected(here)).unwrap_or_default();
+        self.ask_for_lists(Op::Sockets, &opts, |record: SocketRecord| {
+            // Only clients of the native API have no Socket.IO server, and those are not asked for.
+            let (id, server) = (record.id.parse(), record.server.as_deref().map(str::parse));
+            if let (Ok(id), Some(Ok(server_id))) = (id, server) {
+                sockets.push(RemoteSocketData { id, server_id, ns: self.local.path().clone() });
+            }
+        })
+        .await?;
+        Ok(sockets)
+    }
+
+    /// socketioxide calls this before its own methods read or change rooms. The file name of the caller says why: sockets that
+    /// disconnect (`ns.rs`) and lists of local sockets (`operators.rs`). Any other caller may join or leave rooms.
+    #[track_caller]
+    fn get_local(&self) -> &CoreLocalAdapter<E> {
+        if ASKED.take().is_some() {
+            ASKED.set(Some(self.me()));
+        } else {
+            match Location::caller().file().rsplit(['/', '\\']).next() {
+                Some("ns.rs") => self.reconcile_soon(),
+                Some("operators.rs") => {}
+                _ => self.bypassed(),
+            }
+        }
+        &self.local
+    }
+}

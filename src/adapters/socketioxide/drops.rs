@@ -1,0 +1,96 @@
+//! Messages that clients missed because their buffers were full.
+//!
+//! The buffer of a client that has vanished fills up, too, until its connection times out. Such a client misses nothing. So a drop counts
+//! only when the client reads again.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use socketioxide_core::Sid;
+use socketioxide_core::adapter::errors::SocketError;
+use socketioxide_core::adapter::{BroadcastOptions, SocketEmitter};
+use tokio::time::sleep;
+
+use super::adapter::RoomcastAdapter;
+use super::members::Connection;
+use crate::base::tasks;
+
+/// How often the sockets with full buffers are checked.
+const CHECK_PAUSE: Duration = Duration::from_millis(100);
+
+impl<E: SocketEmitter> RoomcastAdapter<E> {
+    /// Notes that some of the selected sockets did not get a message. socketioxide does not say which sockets, so those
+    /// with full buffers are taken. A socket that has disconnected misses nothing, so other errors do not count.
+    pub(super) fn dropped(&self, opts: BroadcastOptions, errors: &[SocketError]) {
+        let drops = errors.iter().filter(|error| matches!(error, SocketError::InternalChannelFull)).count();
+        if drops == 0 {
+            return;
+        }
+        // The sockets that were full before come first, because the message itself may have taken the last place in the buffer of another
+        // one.
+        // Sockets with replay come last, because they get kept messages later.
+        let mut selected = self.local.sockets(opts);
+        {
+            let members = self.members.lock();
+            selected.sort_by_key(|sid| (members.sessions.has(*sid), !members.full.contains_key(sid)));
+        }
+        let full = self.full(selected, drops);
+        let Some(runtime) = self.runtime().filter(|_| !full.is_empty()) else {
+            return self.ctr.count_drops(&self.ns, drops);
+        };
+        // The other sockets have room in their buffers again. So they read, and have missed the message.
+        self.ctr.count_drops(&self.ns, drops - full.len());
+        let mut members = self.members.lock();
+        let is_first = members.full.is_empty();
+        full.into_iter().for_each(|sid| *members.full.entry(sid).or_default() += 1);
+        if is_first {
+            let adapter = self.me();
+            tasks::spawn_on(&runtime, async move {
+                loop {
+                    sleep(CHECK_PAUSE).await;
+                    if adapter.upgrade().is_none_or(|adapter| adapter.count_missed()) {
+                        return;
+                    }
+                }
+            });
+        }
+    }
+
+    /// Up to `most` sockets with full buffers.
+    fn full(&self, sids: Vec<Sid>, most: usize) -> Vec<Sid> {
+        let full = self.connections(sids).into_iter().filter(|(_, socket)| is_full(socket));
+        full.map(|(sid, _)| sid).take(most).collect()
+    }
+
+    /// Counts the drops of sockets that read again, tells their pages, and forgets the drops of sockets that have gone. Returns whether there
+    /// are no others.
+    fn count_missed(&self) -> bool {
+        let full = self.members.lock().full.keys().copied().collect();
+        let decided = self.connections(full).into_iter().filter(|(_, socket)| !is_full(socket));
+        let (reads, gone): (Vec<_>, Vec<_>) = decided.partition(|(_, socket)| is_connected(socket));
+        let mut members = self.members.lock();
+        gone.iter().for_each(|(sid, _)| _ = members.full.remove(sid));
+        let missed = reads.iter().filter_map(|(sid, _)| members.full.remove(sid)).sum();
+        let is_over = members.full.is_empty();
+        drop(members);
+        self.ctr.count_drops(&self.ns, missed);
+        reads.iter().filter_map(|(sid, _)| self.session(*sid)).for_each(|session| session.report_drop());
+        is_over
+    }
+
+    /// The connections of sockets, as far as they are known. No lock is held when they are used, because dropping the last reference to a
+    /// socket runs code of the user.
+    fn connections(&self, sids: Vec<Sid>) -> Vec<(Sid, Weak<dyn Connection>)> {
+        let members = self.members.lock();
+        let known = |sid: Sid| Some((sid, Weak::clone(&members.known.get(&sid)?.0)));
+        sids.into_iter().filter_map(known).collect()
+    }
+}
+
+fn is_connected(socket: &Weak<dyn Connection>) -> bool {
+    socket.upgrade().is_some_and(|socket| socket.is_connected())
+}
+
+fn is_full(socket: &Weak<dyn Connection>) -> bool {
+    socket.upgrade().is_some_and(|socket| socket.is_full())
+}

@@ -1,0 +1,32 @@
+//! Reads data from other servers as the adapter does, for `crate::fuzz`.
+
+use bytes::Bytes;
+use socketioxide::AckError;
+use socketioxide_core::Value;
+
+use super::acks::read;
+use super::serve::selected;
+use crate::quic::wire::events::decode_value;
+use crate::quic::wire::{BroadcastHead, PayloadKind};
+
+const PARSERS: [PayloadKind; 2] = [PayloadKind::SocketIoText, PayloadKind::SocketIoBytes];
+
+/// Reads the selection and the value of a broadcast or a request.
+pub(crate) fn delivery(head: &BroadcastHead<'_>, payload: &Bytes) {
+    let _ = selected(head);
+    for kind in PARSERS {
+        let length = match decode_value(kind, &head.attachments, payload) {
+            Ok(Value::Str(text, attachments)) => {
+                text.len() + attachments.iter().flatten().map(Bytes::len).sum::<usize>()
+            }
+            Ok(Value::Bytes(bytes)) => bytes.len(),
+            Err(_) => continue,
+        };
+        assert_eq!(length, payload.len());
+    }
+}
+
+/// Reads the acknowledgement of a socket. Returns whether it is valid.
+pub(crate) fn acknowledgement(body: &Bytes) -> bool {
+    PARSERS.into_iter().any(|kind| read::<AckError>(body, kind).is_ok())
+}

@@ -1,0 +1,227 @@
+//! The sockets of a namespace on this server, and their rooms. The adapter of socketioxide has them too, but does not say when a
+//! room gets its first socket or loses its last one.
+
+use std::collections::VecDeque;
+use std::future::ready;
+use std::sync::{Arc, Weak};
+
+use ::socketioxide::adapter::Adapter;
+use ::socketioxide::extract::AckSender;
+use ::socketioxide::socket::Socket;
+use ::socketioxide::{SendError, SocketError};
+use bytes::Bytes;
+use serde::ser::{Error, Serialize, Serializer};
+use socketioxide_core::adapter::Room;
+use socketioxide_core::{Sid, Uid};
+
+use super::SocketRef;
+use super::replay::Sessions;
+use crate::base::hash::{HashMap, HashSet};
+use crate::engine::Attachment;
+use crate::engine::presence::InformedRoom;
+use crate::quic::wire::SocketRecord;
+
+/// A presence event of a room, and the sockets that have its complete list and so get its changes.
+pub(super) type Informed = (Arc<InformedRoom>, HashSet<Sid>);
+
+#[derive(Default)]
+pub(super) struct RoomMembers {
+    /// The id of the Socket.IO server.
+    pub(super) server: Uid,
+    /// `None` before the namespace is added and after it is closed. Then joins are ignored.
+    pub(super) place: Option<Attachment>,
+    pub(super) sessions: Sessions,
+    /// The rooms that have sockets, and how many sockets each has.
+    pub(super) rooms: HashMap<Arc<str>, usize>,
+    /// The rooms of each socket that is in any, with the time of each join.
+    pub(super) sockets: HashMap<Sid, HashMap<Arc<str>, u64>>,
+    /// The time of the last join.
+    pub(super) joined_us: u64,
+    /// The values of `SocketRef::set_data`, which the sockets own.
+    pub(super) data: HashMap<Sid, Weak<Bytes>>,
+    /// The newest socket with each id, and whether it was connected at some time. This tells a socket that is disconnecting from one that
+    /// is still in a middleware. A client that returns to a namespace gets its old id.
+    pub(super) known: HashMap<Sid, (Weak<dyn Connection>, bool)>,
+    /// The sockets whose buffers are full, with the number of messages that each did not get.
+    pub(super) full: HashMap<Sid, usize>,
+    /// The sockets that connected last, with the time on the clock of this server.
+    pub(super) newest: VecDeque<(u64, Sid)>,
+    /// The presence events of each room.
+    pub(super) informed: HashMap<Arc<str>, Vec<Informed>>,
+}
+
+/// The most sockets in `newest`.
+const NEWEST: usize = 1 << 16;
+/// How long a socket stays in `newest`, in microseconds. This is twice the default of
+/// [`LinkConfig::resume_window`](crate::node::config::LinkConfig::resume_window), for which messages are kept while a link is down.
+const NEWEST_US: u64 = 30_000_000;
+/// On a busy machine, a socket is noted up to this much later than its client learns that it is connected.
+const SEEN_AFTER_US: u64 = 10_000;
+
+/// A socket with any adapter.
+pub(super) trait Connection: Send + Sync {
+    fn is_connected(&self) -> bool;
+    /// Whether the socket is connected and its buffer is full.
+    fn is_full(&self) -> bool;
+
+    /// Lets the client ask for the lists of an event. A later handler of the application replaces this one. No lock may be held, because this
+    /// waits for a handler that is just being called.
+    fn answer(&self, event: &Arc<str>);
+}
+
+impl<A: Adapter> Connection for Socket<A> {
+    fn is_connected(&self) -> bool {
+        self.connected()
+    }
+
+    fn answer(&self, event: &Arc<str>) {
+        let list = Arc::downgrade(event);
+        self.on(format!("{event}?"), move |socket: SocketRef<A>, ack: AckSender<A>| {
+            if let (Some(adapter), Some(event)) = (socket.adapter(), list.upgrade()) {
+                adapter.members.lock().ask(socket.id, &event);
+            }
+            // A client with the option `retries` sends nothing else before this.
+            let _ = ack.send(&());
+            ready(())
+        });
+    }
+
+    fn is_full(&self) -> bool {
+        // socketioxide takes a place in the buffer before it encodes the data. As that fails, it sends nothing.
+        matches!(self.emit("", &Unsendable), Err(SendError::Socket(SocketError::InternalChannelFull)))
+    }
+}
+
+/// Data that cannot be encoded.
+struct Unsendable;
+
+impl Serialize for Unsendable {
+    fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
+        Err(S::Error::custom("never sent"))
+    }
+}
+
+impl RoomMembers {
+    pub(super) fn connects(&mut self, sid: Sid, now_us: u64) {
+        let is_old = |since_us| since_us + NEWEST_US < now_us;
+        while self.newest.pop_front_if(|(since_us, _)| is_old(*since_us)).is_some() {}
+        if self.newest.len() == NEWEST {
+            self.newest.pop_front();
+        }
+        self.newest.push_back((now_us.saturating_sub(SEEN_AFTER_US), sid));
+    }
+
+    /// A socket without its rooms.
+    pub(super) fn record(&self, sid: Sid) -> SocketRecord {
+        record(self.server, &self.data, sid)
+    }
+
+    /// Sets the data of a socket.
+    pub(super) fn set_data(&mut self, sid: Sid, data: Weak<Bytes>) {
+        self.data.insert(sid, data);
+        if let Some(place) = &self.place {
+            let rooms = self.sockets.get(&sid).into_iter().flat_map(HashMap::keys);
+            rooms.for_each(|room| place.here(room, || self.record(sid)));
+        }
+    }
+
+    /// The sockets that have connected since `time_us`.
+    pub(super) fn connected_since(&self, time_us: u64) -> Vec<Sid> {
+        let newest = self.newest.iter().rev().take_while(|(since_us, _)| *since_us > time_us);
+        newest.map(|(_, sid)| *sid).collect()
+    }
+
+    /// When a socket joined the first of the rooms that it is in. None if it is in none of them.
+    pub(super) fn first_join_us(&self, sid: Sid, rooms: &[Room]) -> Option<u64> {
+        let of_socket = self.sockets.get(&sid)?;
+        rooms.iter().filter_map(|room| of_socket.get(&**room)).min().copied()
+    }
+
+    /// Adds a socket to rooms, from now on or since an earlier time.
+    pub(super) fn join(&mut self, sid: Sid, rooms: &[Room], since_us: Option<u64>) {
+        let Some(place) = self.place.as_ref().filter(|_| !rooms.is_empty()) else { return };
+        let joined_us = since_us.unwrap_or_else(|| place.engine.router.rooms.now_us());
+        self.joined_us = self.joined_us.max(joined_us);
+        let of_socket = self.sockets.entry(sid).or_default();
+        for room in rooms {
+            if let Some(first_us) = of_socket.get_mut(&**room) {
+                // Two servers may order the same, and the later command may arrive first.
+                *first_us = joined_us.min(*first_us);
+                continue;
+            }
+            let known = self.rooms.get_key_value(&**room).map(|(room, _)| Arc::clone(room));
+            let room: Arc<str> = known.unwrap_or_else(|| (&**room).into());
+            let members = self.rooms.entry(Arc::clone(&room)).or_default();
+            *members += 1;
+            place.joined(&room, *members == 1, since_us, || sid.as_str().into());
+            place.here(&room, || record(self.server, &self.data, sid));
+            of_socket.insert(room, joined_us);
+        }
+    }
+
+    /// Removes a socket from all rooms for which `is_in` is false.
+    pub(super) fn keep(&mut self, sid: Sid, is_in: impl Fn(&str) -> bool) {
+        let Some(of_socket) = self.sockets.get_mut(&sid) else { return };
+        for (room, _) in of_socket.extract_if(|room, _| !is_in(room)) {
+            let Some(members) = self.rooms.get_mut(&room) else { continue };
+            *members -= 1;
+            let is_last = *members == 0;
+            if is_last {
+                self.rooms.remove(&room);
+                self.informed.remove(&room);
+            }
+            for (_, told) in self.informed.get_mut(&room).into_iter().flatten() {
+                told.remove(&sid);
+            }
+            if let Some(place) = &self.place {
+                place.left(&room, is_last, || sid.as_str().into());
+                place.gone(&room, || sid.as_str().into());
+            }
+        }
+        if of_socket.is_empty() {
+            self.sockets.remove(&sid);
+        }
+    }
+
+    /// The sockets that get an event about who is in a room: see [`inform`](crate::engine::Adapter::inform). Those that are not here yet
+    /// are still in a middleware, and get the complete list later.
+    pub(super) fn informed(
+        &mut self,
+        room: &Arc<InformedRoom>,
+        newcomers: Option<&[String]>,
+        is_here: impl Fn(Sid) -> bool,
+    ) -> Vec<Sid> {
+        if !self.rooms.contains_key(&room.room) {
+            return Vec::new();
+        }
+        let events = self.informed.entry(Arc::clone(&room.room)).or_default();
+        let place = events.iter().position(|(known, _)| Arc::ptr_eq(known, room)).unwrap_or_else(|| {
+            events.push((Arc::clone(room), HashSet::default()));
+            events.len() - 1
+        });
+        let (_, told) = &mut events[place];
+        let Some(newcomers) = newcomers else { return told.iter().copied().collect() };
+        let is_in = |sid: &Sid| self.sockets.get(sid).is_some_and(|rooms| rooms.contains_key(&room.room));
+        let newcomers = newcomers.iter().filter_map(|id| id.parse().ok()).filter(is_in);
+        let (mut here, later): (Vec<Sid>, Vec<Sid>) = newcomers.partition(|sid| is_here(*sid));
+        later.iter().for_each(|sid| room.ask(sid.to_string()));
+        here.retain(|sid| told.insert(*sid));
+        here
+    }
+
+    /// A client asks for the complete lists of an event. Until it gets them, it gets no changes.
+    fn ask(&mut self, sid: Sid, event: &str) {
+        for room in self.sockets.get(&sid).into_iter().flat_map(HashMap::keys) {
+            for (room, told) in self.informed.get_mut(room).into_iter().flatten() {
+                if *room.event == *event && told.remove(&sid) {
+                    room.ask(sid.to_string());
+                }
+            }
+        }
+    }
+}
+
+fn record(server: Uid, data: &HashMap<Sid, Weak<Bytes>>, sid: Sid) -> SocketRecord {
+    let data = data.get(&sid).and_then(Weak::upgrade).map_or(Vec::new(), |data| data.to_vec());
+    SocketRecord { id: sid.to_string(), server: Some(server.to_string()), rooms: Vec::new(), data }
+}

@@ -1,0 +1,241 @@
+//! Replay for socketioxide: the sessions of sockets, and the delivery of each form of a message to the right ones.
+
+use std::sync::{Arc, Weak};
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use socketioxide_core::adapter::errors::SocketError;
+use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, Room, SocketEmitter};
+use socketioxide_core::packet::{Packet, PacketData};
+use socketioxide_core::parser::Parse;
+use socketioxide_core::{Sid, Value};
+
+use super::adapter::RoomcastAdapter;
+use crate::base::hash::{HashMap, HashSet};
+use crate::engine::JOIN_GRACE_US;
+use crate::engine::replay::offset::{Encoded, Offset};
+use crate::engine::replay::{
+    Admission, Gate, ReplayTarget, ResumeRequest, RoomName, Session, SessionId, Version,
+};
+use crate::quic::wire::PayloadKind;
+use crate::quic::wire::events::encode_value;
+
+/// The most messages in [`Sessions::early`] for one socket.
+const MAX_EARLY: usize = 64;
+
+/// The sockets with replay in a namespace.
+#[derive(Default)]
+pub(super) struct Sessions {
+    /// A socket owns its session.
+    by_socket: HashMap<Sid, (SessionId, Version, Weak<Session>)>,
+    /// How many of them have [`Version::Legacy`], or had at the last cleanup.
+    legacy: usize,
+    /// Whether a middleware shows this adapter each handshake before the socket can get a broadcast.
+    has_middleware: bool,
+    /// Without one: the kept broadcasts that a socket got before its connect handler ran. Its replay leaves them out.
+    early: HashMap<Sid, Vec<Offset>>,
+}
+
+impl Sessions {
+    pub(super) fn has(&self, sid: Sid) -> bool {
+        self.by_socket.contains_key(&sid)
+    }
+
+    /// Forgets the sockets that have gone.
+    pub(super) fn clean_up(&mut self, is_here: impl Fn(Sid) -> bool) {
+        self.by_socket.retain(|_, (.., session)| session.strong_count() > 0);
+        self.legacy = self.by_socket.values().filter(|(_, version, _)| *version == Version::Legacy).count();
+        self.early.retain(|sid, _| is_here(*sid));
+    }
+}
+
+#[derive(Deserialize)]
+struct Auth<T> {
+    roomcast: Option<T>,
+}
+
+/// A socket, for the engine.
+struct Target<E> {
+    adapter: Weak<RoomcastAdapter<E>>,
+    kind: PayloadKind,
+    sid: Sid,
+}
+
+impl<E: SocketEmitter> ReplayTarget for Target<E> {
+    fn kind(&self) -> PayloadKind {
+        self.kind
+    }
+
+    fn send(&self, event: Value, is_control: bool) -> bool {
+        let Some(adapter) = self.adapter.upgrade() else { return true };
+        if !is_control && !adapter.backlogs.has_room(self.sid) {
+            return false;
+        }
+        let packet = Packet::event(adapter.local.path().clone(), event);
+        let sent = adapter.enqueue(packet, BroadcastOptions::new(self.sid));
+        !sent
+            .is_err_and(|errors| errors.iter().any(|error| matches!(error, SocketError::InternalChannelFull)))
+    }
+}
+
+impl<E: SocketEmitter> RoomcastAdapter<E> {
+    /// Begins the session of a socket whose handshake asks for replay. Ends that of an earlier socket with the same id.
+    pub(super) fn open_session(
+        &self,
+        sid: Sid,
+        auth: Option<&Value>,
+        is_connected: bool,
+    ) -> Option<Arc<Session>> {
+        if !self.ctr.keeps {
+            return None;
+        }
+        self.session(sid).inspect(|before| before.close());
+        let session = self.read_field(auth).map(|field| {
+            let target = Box::new(Target { adapter: self.me(), kind: self.kind, sid });
+            Arc::new(
+                Session::open(&self.ctr.engine, &self.ns, sid.as_str(), ResumeRequest::read(&field), target)
+                    .0,
+            )
+        });
+        let early = {
+            let sessions = &mut self.members.lock().sessions;
+            sessions.has_middleware |= !is_connected;
+            sessions.by_socket.remove(&sid);
+            if let Some(session) = &session {
+                sessions.legacy += usize::from(session.version == Version::Legacy);
+                sessions.by_socket.insert(sid, (session.id, session.version, Arc::downgrade(session)));
+            }
+            sessions.early.remove(&sid)
+        };
+        if let (Some(session), Some(early)) = (&session, early) {
+            session.skip(early);
+        }
+        session
+    }
+
+    pub(super) fn session(&self, sid: Sid) -> Option<Arc<Session>> {
+        self.ctr.keeps.then(|| self.members.lock().sessions.by_socket.get(&sid)?.2.upgrade()).flatten()
+    }
+
+    /// Sends a broadcast to the selected sockets of this server. `late_us` is as in [`Adapter::deliver`](crate::engine::Adapter::deliver).
+    pub(super) fn deliver_here(
+        &self,
+        packet: Packet,
+        opts: BroadcastOptions,
+        late_us: Option<u64>,
+        gate: Option<&mut Gate<'_>>,
+    ) -> Result<(), Vec<SocketError>> {
+        if let Some(gate) = gate.filter(|_| self.ctr.keeps) {
+            let may_have_sessions = {
+                let sessions = &self.members.lock().sessions;
+                !sessions.by_socket.is_empty() || (opts.rooms.is_empty() && !sessions.has_middleware)
+            };
+            if may_have_sessions {
+                return self.deliver_through(gate, &packet, opts, late_us);
+            }
+        } else if let Some(escaped) = self.escaped_for_legacy(&packet) {
+            return self.there_before(late_us, JOIN_GRACE_US, opts, |opts| {
+                self.deliver_escaped(&packet, &escaped, opts)
+            });
+        }
+        self.there_before(late_us, JOIN_GRACE_US, opts, |opts| self.enqueue(packet, opts))
+    }
+
+    /// The event for pages of 0.2.0, if one is here and would take its last argument for an offset.
+    pub(super) fn escaped_for_legacy(&self, packet: &Packet) -> Option<Packet> {
+        (self.ctr.keeps && self.members.lock().sessions.legacy > 0).then(|| self.escaped(packet)).flatten()
+    }
+
+    /// The event with an empty offset, if its last argument looks like one.
+    pub(super) fn escaped(&self, packet: &Packet) -> Option<Packet> {
+        let (PacketData::Event(event, None) | PacketData::BinaryEvent(event, None)) = &packet.inner else {
+            return None;
+        };
+        let (payload, attachments) = encode_value(event.clone());
+        let encoded = Encoded { kind: self.kind, attachments: &attachments, payload: &payload };
+        Some(Packet::event(packet.ns.clone(), encoded.value_of(&encoded.escaped()?)?))
+    }
+
+    /// Says that `rejoin` only joins where nothing is kept.
+    pub(super) fn warn_without_replay(&self) {
+        if !self.ctr.keeps && self.ctr.warnings.rejoin.is_due() {
+            let (node, ns) = (&self.ctr.engine.router.id, &self.ns);
+            tracing::warn!(%node, %ns, "`rejoin` only joins: clients get what they missed with `RoomcastAdapterCtr::new(&node).keep_missed()`");
+        }
+    }
+
+    /// Sends a kept message to each socket by itself. socketioxide's broadcast does not say whose buffer was full, and selects the sockets anew.
+    fn deliver_through(
+        &self,
+        gate: &mut Gate<'_>,
+        packet: &Packet,
+        opts: BroadcastOptions,
+        late_us: Option<u64>,
+    ) -> Result<(), Vec<SocketError>> {
+        let newer = late_us.map(|late_us| self.newer(&opts.rooms, late_us, late_us + JOIN_GRACE_US));
+        let newer: HashSet<Sid> = newer.into_iter().flatten().collect();
+        let selected = self.local.sockets(opts.clone());
+        let sessions: Vec<Option<SessionId>> = {
+            let members = &mut *self.members.lock();
+            let is_watched = opts.rooms.is_empty() && !members.sessions.has_middleware;
+            let session = |sid: &Sid| {
+                let id = members.sessions.by_socket.get(sid).map(|(id, ..)| *id);
+                if id.is_none() && is_watched && !newer.contains(sid) && !members.known.contains_key(sid) {
+                    let early = members.sessions.early.entry(*sid).or_default();
+                    early.extend((early.len() < MAX_EARLY).then(|| gate.offset()));
+                }
+                id
+            };
+            selected.iter().map(session).collect()
+        };
+        if newer.is_empty() && !opts.rooms.is_empty() && sessions.iter().all(Option::is_none) {
+            return self.enqueue(packet.clone(), opts);
+        }
+        let mut errors = Vec::new();
+        for (sid, session) in selected.into_iter().zip(sessions) {
+            let has_joined = !newer.contains(&sid);
+            if session.is_none_or(|id| gate.deliver(id, has_joined) == Admission::Plain) && has_joined {
+                errors.extend(
+                    self.enqueue(packet.clone(), BroadcastOptions::new(sid)).err().into_iter().flatten(),
+                );
+            }
+        }
+        if errors.is_empty() { Ok(()) } else { Err(errors) }
+    }
+
+    fn deliver_escaped(
+        &self,
+        plain: &Packet,
+        escaped: &Packet,
+        opts: BroadcastOptions,
+    ) -> Result<(), Vec<SocketError>> {
+        let (is_volatile, mut errors) = (opts.has_flag(BroadcastFlags::Volatile), Vec::new());
+        for sid in self.local.sockets(opts) {
+            let is_legacy = self.session(sid).is_some_and(|session| session.version == Version::Legacy);
+            let mut only = BroadcastOptions::new(sid);
+            if is_volatile {
+                only.add_flag(BroadcastFlags::Volatile);
+            }
+            errors.extend(
+                self.enqueue(if is_legacy { escaped } else { plain }.clone(), only)
+                    .err()
+                    .into_iter()
+                    .flatten(),
+            );
+        }
+        if errors.is_empty() { Ok(()) } else { Err(errors) }
+    }
+
+    /// The field `roomcast` of a handshake. One that is not JSON becomes `false`, which is malformed.
+    fn read_field(&self, auth: Option<&Value>) -> Option<serde_json::Value> {
+        let parser = self.local.parser();
+        match parser.decode_default::<Auth<serde_json::Value>>(auth) {
+            Ok(auth) => auth.roomcast,
+            Err(_) => parser.decode_default::<Auth<IgnoredAny>>(auth).ok()?.roomcast.map(|_| false.into()),
+        }
+    }
+}
+
+pub(super) fn room_names(rooms: &[Room]) -> Vec<RoomName> {
+    rooms.iter().map(|room| Some(Arc::from(&**room))).collect()
+}

@@ -1,0 +1,190 @@
+//! Broadcasts, requests and commands to other servers.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use socketioxide_core::adapter::errors::{AdapterError, BroadcastError};
+use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, Room, SocketEmitter};
+use socketioxide_core::packet::{Packet, PacketData};
+use socketioxide_core::{Sid, Value};
+
+use super::acks::AckStream;
+use super::adapter::RoomcastAdapter;
+use crate::adapters::native::{AskError, EmitError};
+use crate::engine::replay::Source;
+use crate::engine::{Ask, Gate, Targets, everyone, servers};
+use crate::quic::wire::events::{check_encoded, encode_value};
+use crate::quic::wire::{BroadcastHead, Op, decode_body};
+
+impl<E: SocketEmitter> RoomcastAdapter<E> {
+    /// The selection for the sockets on this server. None if it selects none of them.
+    pub(super) fn here(&self, opts: &BroadcastOptions) -> Option<BroadcastOptions> {
+        self.targets(opts).0.then(|| self.by_id(opts.clone()))
+    }
+
+    /// Whether sockets on this server can be selected, and which other servers can have selected sockets, if any.
+    pub(super) fn targets<'a>(&'a self, opts: &'a BroadcastOptions) -> (bool, Option<Targets<'a>>) {
+        let is_one = opts.rooms.is_empty() && !opts.has_flag(BroadcastFlags::Broadcast);
+        match &opts.server_id {
+            _ if opts.has_flag(BroadcastFlags::Local) => (true, None),
+            Some(server) if *server == self.server => (true, None),
+            Some(server) => (false, Some(Targets::SocketIoServer(server.as_str()))),
+            // A socket without the id of its server is on this server.
+            None if is_one => (true, None),
+            None => (true, Some(Targets::All)),
+        }
+    }
+
+    /// Sends a packet to the selected sockets on this server, then into the queues of other servers.
+    pub(super) fn emit(&self, packet: Packet, opts: &BroadcastOptions) -> Result<(), BroadcastError> {
+        self.check_name(&packet).map_err(AdapterError::from)?;
+        let (engine, message) = (&self.ctr.engine, self.message(&packet, opts).map_err(AdapterError::from)?);
+        let deliver = |gate: Option<&mut Gate<'_>>| {
+            self.here(opts).map_or(Ok(()), |here| self.deliver_here(packet, here, None, gate))
+        };
+        let here = match message {
+            None => deliver(None),
+            Some((Ask { to, targets: Targets::SocketIoServer(server), .. }, payload)) => {
+                let (here, servers) = (deliver(None), servers());
+                engine.router.emit(&servers, &[servers.room(server)], to, &payload);
+                here
+            }
+            Some((Ask { to, .. }, payload)) => {
+                let source = if self.ctr.keeps { Source::Adapter } else { Source::Unkept };
+                let rooms = engine.router.event_rooms(&self.ns, &opts.rooms);
+                engine.publish(source, &self.ns, &rooms, &to, &payload, deliver).0
+            }
+        };
+        if let (Err(errors), Some(opts)) = (&here, self.here(opts)) {
+            self.dropped(opts, errors);
+        }
+        match here {
+            Err(errors) if !errors.is_empty() => Err(BroadcastError::Socket(errors)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses an event whose name would disconnect the clients.
+    fn check_name(&self, packet: &Packet) -> Result<(), AskError> {
+        let (PacketData::Event(value, _) | PacketData::BinaryEvent(value, _)) = &packet.inner else {
+            return Ok(());
+        };
+        let encoded = match value {
+            Value::Str(text, _) => text.as_bytes(),
+            Value::Bytes(bytes) => bytes,
+        };
+        Ok(check_encoded(self.kind, encoded).map_err(EmitError::Data)?)
+    }
+
+    /// The message to other servers, checked against all limits. `None` if no other server can have selected sockets.
+    fn message<'a>(
+        &'a self,
+        packet: &Packet,
+        opts: &'a BroadcastOptions,
+    ) -> Result<Option<(Ask<'a>, Bytes)>, AskError> {
+        let Some(mut ask) = self.ask(Op::Deliver, opts, &[]) else { return Ok(None) };
+        let (payload, attachments) = encode_value(event(packet)?);
+        ask.to.attachments = attachments;
+        self.ctr
+            .engine
+            .check(&ask, payload.len() + self.ctr.engine.replay.offset_bytes())
+            .map_err(EmitError::from)?;
+        Ok(Some((ask, payload)))
+    }
+
+    /// Sends a packet to the selected sockets here and on other servers. Returns the stream of all acknowledgements.
+    pub(super) fn emit_with_ack(
+        &self,
+        packet: Packet,
+        opts: &BroadcastOptions,
+        timeout: Option<Duration>,
+    ) -> Result<AckStream<E>, AskError> {
+        self.check_name(&packet)?;
+        // All sockets get the same packet, so it is escaped only while 0.2.0 is involved.
+        let is_for_legacy = self.ctr.keeps && self.ctr.engine.replay.has_legacy_peer();
+        let for_servers = is_for_legacy.then(|| self.escaped(&packet)).flatten();
+        let message = self.message(for_servers.as_ref().unwrap_or(&packet), opts)?;
+        let packet = self.escaped_for_legacy(&packet).unwrap_or(packet);
+        let mut acks = None;
+        let emit_here = || {
+            acks = self.here(opts).map(|here| {
+                self.enqueue_with_ack(packet, here, |packet, here| {
+                    self.local.broadcast_with_ack(packet, here, timeout).0
+                })
+            })
+        };
+        let asked = if let Some((ask, payload)) = message {
+            let timeout = timeout.unwrap_or_else(|| self.local.ack_timeout());
+            Some(self.ctr.engine.ask_after(emit_here, ask, Some(timeout), &payload)?)
+        } else {
+            emit_here();
+            None
+        };
+        Ok(AckStream::new(acks, asked, self.kind, &self.ctr, &self.ns))
+    }
+
+    /// Prepares a request or command for other servers, and checks it against all limits. `None` if no other server can have
+    /// selected sockets. Called before anything changes on this server.
+    pub(super) fn prepare<'a>(
+        &'a self,
+        op: Op,
+        opts: &'a BroadcastOptions,
+        names: &'a [Room],
+    ) -> Result<Option<Ask<'a>>, AskError> {
+        let ask = self.ask(op, opts, names);
+        ask.iter().try_for_each(|ask| self.ctr.engine.check(ask, 0)).map_err(EmitError::from)?;
+        Ok(ask)
+    }
+
+    /// Executes a prepared command for the selected sockets on this server, then sends it to other servers. Clients may connect to them
+    /// meanwhile, so the command has the time from before.
+    pub(super) fn command<T>(
+        &self,
+        command: Option<Ask<'_>>,
+        opts: &BroadcastOptions,
+        execute: impl FnOnce(BroadcastOptions) -> T,
+    ) -> Option<T> {
+        let (engine, at_us) = (&self.ctr.engine, self.ctr.engine.router.rooms.now_us());
+        let executed = self.here(opts).map(execute);
+        command.into_iter().for_each(|command| _ = engine.command_at(at_us, command, &Bytes::new()));
+        executed
+    }
+
+    /// Requests lists about the selected sockets from other servers.
+    pub(super) async fn ask_for_lists<T: DeserializeOwned>(
+        &self,
+        op: Op,
+        opts: &BroadcastOptions,
+        mut each: impl FnMut(T),
+    ) -> Result<(), AskError> {
+        let Some(ask) = self.prepare(op, opts, &[])? else { return Ok(()) };
+        let engine = &self.ctr.engine;
+        let asked = engine.ask(ask, Some(engine.config.timeout), &Bytes::new())?;
+        let missing =
+            asked.all(|body| decode_body(body), |_, list: Vec<T>| list.into_iter().for_each(&mut each));
+        self.ctr.warn_of_missing(&self.ns, op, &missing.await);
+        Ok(())
+    }
+
+    /// A request or command without checks. `None` if no other server can have selected sockets.
+    fn ask<'a>(&'a self, op: Op, opts: &'a BroadcastOptions, names: &'a [Room]) -> Option<Ask<'a>> {
+        let targets = self.targets(opts).1?;
+        let to = BroadcastHead {
+            flags: opts.flags(),
+            rooms: opts.rooms.iter().map(AsRef::as_ref).collect(),
+            except: opts.except.iter().map(AsRef::as_ref).collect(),
+            server: opts.server_id.as_ref().map(|server| server.as_str()),
+            socket: opts.sid.as_ref().map(Sid::as_str),
+            ..everyone(self.ns.path(), self.kind)
+        };
+        Some(Ask { op, names: names.iter().map(AsRef::as_ref).collect(), to, targets, here: false })
+    }
+}
+
+fn event(packet: &Packet) -> Result<Value, EmitError> {
+    match &packet.inner {
+        PacketData::Event(value, None) | PacketData::BinaryEvent(value, None) => Ok(value.clone()),
+        _ => Err(EmitError::Data("only events can be broadcast to other servers".to_owned())),
+    }
+}

@@ -1,0 +1,397 @@
+//! Broadcasts, requests and commands from other servers.
+
+use std::borrow::Cow;
+use std::collections::{HashMap, HashSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use smallvec::smallvec;
+use socketioxide_core::Sid;
+use socketioxide_core::adapter::errors::SocketError;
+use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, Room, SocketEmitter};
+use socketioxide_core::packet::Packet;
+use tokio::runtime::Handle;
+
+use super::acks::{AfterPause, answer_all};
+use super::adapter::{RoomcastAdapter, everyone};
+use super::members::RoomMembers;
+use crate::engine::presence::{InformedRoom, Listing};
+use crate::engine::{Adapter, Ask, CLOSE, Gate, Reply, Request, Targets, everyone as everyone_in};
+use crate::peers::peer::count;
+use crate::quic::wire::events::{check_encoded, decode_value};
+use crate::quic::wire::{
+    BroadcastHead, EndStatus, FrameError, Op, PayloadKind, RoomRecord, SocketRecord, parts,
+};
+
+impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
+    fn deliver(
+        &self,
+        head: &BroadcastHead<'_>,
+        payload: &Bytes,
+        late_us: Option<u64>,
+        gate: Option<&mut Gate<'_>>,
+    ) {
+        if !self.is_meant(head) || head.kind == PayloadKind::Native {
+            return;
+        }
+        let broadcast =
+            self.packet(head, payload).and_then(|packet| Ok((packet, self.by_id(options(head)?))));
+        match broadcast {
+            Ok((packet, opts)) => {
+                let delivered = self.deliver_here(packet, opts, late_us, gate);
+                if let (Err(errors), Ok(opts)) = (delivered, options(head)) {
+                    self.dropped(self.by_id(opts), &errors);
+                }
+            }
+            Err(error) => self.warn_of_unreadable(&error),
+        }
+    }
+
+    fn has_small_buffers(&self) -> bool {
+        true
+    }
+
+    fn clients(&self) -> usize {
+        self.local.sockets(everyone()).len()
+    }
+
+    fn request(&self, request: &Request<'_, '_>, reply: &Reply) {
+        if !self.is_meant(&request.head.to) {
+            return;
+        }
+        if let Err(error) = self.serve(request, reply) {
+            self.warn_of_unreadable(&error);
+            reply.end_as(EndStatus::Failed);
+        }
+    }
+
+    fn rooms(&self) -> Vec<Arc<str>> {
+        self.members.lock().rooms.keys().cloned().collect()
+    }
+
+    fn list(&self, room: &str, listing: &Listing) {
+        if !listing.only_size() {
+            let members = self.members.lock();
+            let mut opts = BroadcastOptions::default();
+            opts.rooms.push(Cow::Owned(room.to_owned()));
+            // `local` can also have sockets that joined with socketioxide's own `SocketRef`, whose leaves are not reported.
+            let is_in = |sid: &Sid| members.sockets.get(sid).is_some_and(|rooms| rooms.contains_key(room));
+            self.local
+                .sockets(opts)
+                .iter()
+                .filter(|sid| is_in(sid))
+                .for_each(|sid| listing.add(members.record(*sid)));
+        }
+    }
+
+    fn kind(&self) -> Option<PayloadKind> {
+        Some(self.kind)
+    }
+
+    fn size(&self, room: &str) -> u64 {
+        self.members.lock().rooms.get(room).map_or(0, |members| *members as u64)
+    }
+
+    fn answer(&self, event: &Arc<str>) {
+        let sockets: Vec<_> =
+            self.members.lock().known.values().filter_map(|(socket, _)| socket.upgrade()).collect();
+        sockets.iter().for_each(|socket| socket.answer(event));
+    }
+
+    fn inform(
+        &self,
+        room: &Arc<InformedRoom>,
+        newcomers: Option<&[String]>,
+        head: &BroadcastHead<'_>,
+        payload: &Bytes,
+    ) {
+        let packet = match self.packet(head, payload) {
+            Ok(packet) => packet,
+            Err(error) => return self.warn_of_unreadable(&error),
+        };
+        // Locked until all is sent, so that nobody gets a change before the complete list, or after leaving.
+        let mut members = self.members.lock();
+        let sockets = members.informed(room, newcomers, |sid| self.is_here(sid));
+        if sockets.is_empty() {
+            return;
+        }
+        let mut everyone = BroadcastOptions::default();
+        everyone.rooms.push(owned(&room.room));
+        // Encoded once for the whole room, from which the sockets without a list are left out.
+        let mut others = self.local.sockets(everyone.clone());
+        let sockets: HashSet<Sid> = sockets.into_iter().collect();
+        others.retain(|sid| !sockets.contains(sid));
+        let mut opts = everyone.clone();
+        let (aside, selects) = if others.len() <= sockets.len() {
+            (others, &mut opts.except)
+        } else {
+            opts.rooms.clear();
+            (sockets.into_iter().collect(), &mut opts.rooms)
+        };
+        let apart = self.put_aside(&aside);
+        selects.push(apart.clone());
+        let errors = self.local.broadcast(packet, opts).err().unwrap_or_default();
+        aside.into_iter().for_each(|sid| self.put_back(sid, &apart, &members));
+        drop(members);
+        self.dropped(everyone, &errors);
+    }
+}
+
+impl<E: SocketEmitter> RoomcastAdapter<E> {
+    /// Whether a message is for this Socket.IO server. Another one with the same namespace may share the node.
+    fn is_meant(&self, head: &BroadcastHead<'_>) -> bool {
+        head.server.is_none_or(|server| server == self.server.as_str())
+    }
+
+    fn serve(&self, request: &Request<'_, '_>, reply: &Reply) -> Result<(), FrameError> {
+        let Some(opts) = selected(&request.head.to)?.map(|opts| self.by_id(opts)) else { return Ok(()) };
+        self.there_before(request.late_us, 0, opts, |opts| self.serve_selected(opts, request, reply))
+    }
+
+    /// Calls `action` for the selected sockets that were there before `late_us`, if this time is set: see [`Request::late_us`]. Newer sockets
+    /// are put into a temporary room, which is excepted. Joins up to `grace_us` later count as earlier ones.
+    pub(super) fn there_before<T>(
+        &self,
+        late_us: Option<u64>,
+        grace_us: u64,
+        mut opts: BroadcastOptions,
+        action: impl FnOnce(BroadcastOptions) -> T,
+    ) -> T {
+        let newer =
+            late_us.map(|late_us| self.newer(&opts.rooms, late_us, late_us + grace_us)).unwrap_or_default();
+        if newer.is_empty() {
+            return action(opts);
+        }
+        let room = self.put_aside(&newer);
+        if opts.rooms.is_empty() && !opts.has_flag(BroadcastFlags::Broadcast) {
+            // With a single selected socket, excepted rooms are ignored.
+            opts.sid = opts.sid.filter(|sid| !newer.contains(sid));
+        }
+        opts.except.push(room.clone());
+        let done = action(opts);
+        newer.into_iter().for_each(|sid| self.put_back(sid, &room, &self.members.lock()));
+        done
+    }
+
+    /// Puts sockets into a temporary room. Its name is returned.
+    fn put_aside(&self, sids: &[Sid]) -> Room {
+        static LAST: AtomicU64 = AtomicU64::new(0);
+        let room: Room = format!("\0aside {}", LAST.fetch_add(1, Ordering::Relaxed)).into();
+        sids.iter().for_each(|sid| self.local.add_all(*sid, room.clone()));
+        room
+    }
+
+    /// Removes a socket from a temporary room. The members are locked, so that the socket joins no other room meanwhile.
+    fn put_back(&self, sid: Sid, room: &Room, _members: &RoomMembers) {
+        self.local.del(sid, room.clone());
+        if self.local.socket_rooms(sid).is_empty() {
+            // If it has disconnected, socketioxide would keep its entry for ever.
+            self.local.del_all(sid);
+        }
+    }
+
+    /// The sockets that connected after `connected_us`, or joined the first of these rooms after `joined_us`.
+    pub(super) fn newer(&self, rooms: &[Room], connected_us: u64, joined_us: u64) -> Vec<Sid> {
+        let members = self.members.lock();
+        let mut newer = members.connected_since(connected_us);
+        if !rooms.is_empty() && members.joined_us > joined_us {
+            let mut opts = BroadcastOptions::default();
+            opts.rooms = rooms.iter().cloned().collect();
+            let has_joined = |sid: &Sid| members.first_join_us(*sid, rooms) > Some(joined_us);
+            newer.extend(self.local.sockets(opts).into_iter().filter(has_joined));
+        }
+        newer
+    }
+
+    fn serve_selected(
+        &self,
+        opts: BroadcastOptions,
+        request: &Request<'_, '_>,
+        reply: &Reply,
+    ) -> Result<(), FrameError> {
+        let (head, to) = (request.head, &request.head.to);
+        let names = || -> Vec<Room> { head.names.iter().map(|name| owned(name)).collect() };
+        match head.op {
+            // Only for clients of the native API.
+            Op::Deliver if to.kind == PayloadKind::Native => {}
+            Op::Deliver => {
+                let packet = self.packet(to, request.payload)?;
+                // Beside a 0.2.0 server, the sender has escaped it.
+                let escaped =
+                    self.escaped_for_legacy(&packet).filter(|_| !self.ctr.engine.replay.has_legacy_peer());
+                let packet = escaped.unwrap_or(packet);
+                // The packet is sent at once, in order with broadcasts. A task collects the acknowledgements.
+                let (acks, _) = self.enqueue_with_ack(packet, opts, |packet, opts| {
+                    self.local.broadcast_with_ack(packet, opts, head.timeout())
+                });
+                reply.spawn(answer_all(AfterPause::new(acks, self.ctr.run_time()), reply.clone()));
+            }
+            Op::Join => self.join_selected(opts, &names(), request.since_us),
+            Op::Leave => self.leave_selected(opts, &names(), request.late_us),
+            Op::Disconnect => {
+                let close = request.head.names.contains(&CLOSE);
+                let sids = if close { self.local.sockets(opts.clone()) } else { Vec::new() };
+                self.disconnect_selected(opts);
+                self.disconnect_elsewhere(&sids);
+            }
+            Op::Rooms => {
+                let rooms = self.local.rooms(opts).into_iter().map(Cow::into_owned).collect();
+                reply.answer_list(parts::<String>(rooms));
+            }
+            Op::Sockets => reply.answer_list(parts(self.records(opts, to.kind))),
+            Op::Count => reply.answer_value(&(self.connected(opts).len() as u64)),
+            Op::RoomSizes => reply.answer_list(parts(self.room_sizes())),
+            Op::ServerEvent | Op::WatchRooms | Op::WatchClients => {}
+        }
+        Ok(())
+    }
+
+    /// In Node.js each socket is in a room with its own id, and a broadcast to that room is for the socket. So a room with the id
+    /// of a socket here selects this socket, unless another socket has joined a room with that name.
+    pub(super) fn by_id(&self, opts: BroadcastOptions) -> BroadcastOptions {
+        let [room] = &opts.rooms[..] else { return opts };
+        let Ok(sid) = room.parse::<Sid>() else { return opts };
+        if self.members.lock().rooms.contains_key(&**room) || opts.sid == Some(sid) {
+            return opts;
+        }
+        // Sockets may have joined it with socketioxide's own `SocketRef`.
+        let mut in_room = BroadcastOptions::default();
+        in_room.rooms.push(room.clone());
+        if !self.local.sockets(in_room).is_empty() {
+            return opts;
+        }
+        let rooms = self.local.socket_rooms(sid);
+        if opts.except.iter().any(|room| rooms.contains(room)) {
+            // The socket is excepted, and the room itself is empty.
+            return opts;
+        }
+        let mut only = BroadcastOptions::new(sid);
+        if opts.has_flag(BroadcastFlags::Volatile) {
+            only.add_flag(BroadcastFlags::Volatile);
+        }
+        only
+    }
+
+    fn packet(&self, head: &BroadcastHead<'_>, payload: &Bytes) -> Result<Packet, FrameError> {
+        if head.kind != self.kind {
+            return Err(FrameError::Payload("of another Socket.IO parser: all servers must use the same"));
+        }
+        if check_encoded(head.kind, payload).is_err() {
+            return Err(FrameError::Payload(
+                "the event has a reserved name and would disconnect the clients",
+            ));
+        }
+        Ok(Packet::event(self.local.path().clone(), decode_value(head.kind, &head.attachments, payload)?))
+    }
+
+    fn warn_of_unreadable(&self, error: &FrameError) {
+        let is_missed = !self.local.sockets(everyone()).is_empty();
+        count(&self.ctr.engine.router.counters.client_drops, is_missed.into());
+        if self.ctr.warnings.unreadable.is_due() {
+            let (node, ns) = (&self.ctr.engine.router.id, &self.ns);
+            tracing::warn!(%node, %ns, %error, "dropped a message of another server");
+        }
+    }
+
+    /// Disconnects the selected sockets of this server. Logs the errors, and returns them. Each disconnection runs code of the user. A panic
+    /// in it must not keep the other sockets connected.
+    pub(super) fn disconnect_selected(&self, opts: BroadcastOptions) -> Vec<SocketError> {
+        // socketioxide runs disconnect handlers as tasks.
+        let runtime = self.runtime();
+        let _entered = runtime.as_ref().map(Handle::enter);
+        let mut errors = Vec::new();
+        for sid in self.local.sockets(opts) {
+            let disconnect = || self.local.disconnect_socket(BroadcastOptions::new(sid));
+            let (node, ns) = (&self.ctr.engine.router.id, &self.ns);
+            match catch_unwind(AssertUnwindSafe(disconnect)) {
+                Ok(Ok(())) => {}
+                Ok(Err(failed)) => {
+                    tracing::warn!(%node, %ns, %sid, errors = ?failed, "a socket was not disconnected");
+                    errors.extend(failed);
+                }
+                Err(_) => tracing::error!(%node, %ns, %sid, "a disconnect handler panicked"),
+            }
+        }
+        errors
+    }
+
+    /// Disconnects clients from the other namespaces of this server, where their sockets have the same ids. Then the official client ends its
+    /// connection, which socketioxide itself cannot do.
+    fn disconnect_elsewhere(&self, sids: &[Sid]) {
+        let engine = &self.ctr.engine;
+        let elsewhere = engine.adapters.all().into_iter().filter(|(ns, _)| **ns != *self.ns.path());
+        for ((ns, _), sid) in elsewhere.flat_map(|other| sids.iter().map(move |sid| (other.clone(), sid))) {
+            let to = BroadcastHead { rooms: smallvec![sid.as_str()], ..everyone_in(&ns, self.kind) };
+            let targets = Targets::Servers(&[]);
+            engine.command(
+                Ask { op: Op::Disconnect, names: smallvec![], to, targets, here: true },
+                &Bytes::new(),
+            );
+        }
+    }
+
+    fn records(&self, opts: BroadcastOptions, asked_by: PayloadKind) -> Vec<SocketRecord> {
+        let record = |sid: Sid| {
+            let (id, server) = (sid.to_string(), Some(self.server.to_string()));
+            if asked_by != PayloadKind::Native {
+                // Other Socket.IO servers use only the ids.
+                return SocketRecord { id, server, rooms: Vec::new(), data: Vec::new() };
+            }
+            let rooms = self.local.socket_rooms(sid).into_iter().map(Cow::into_owned).collect();
+            SocketRecord { rooms, ..self.members.lock().record(sid) }
+        };
+        self.connected(opts).into_iter().map(|socket| record(socket.id)).collect()
+    }
+
+    fn room_sizes(&self) -> Vec<RoomRecord> {
+        let mut sizes: HashMap<Room, u64> = HashMap::new();
+        for sid in self.connected(everyone()).into_iter().map(|socket| socket.id) {
+            for room in self.local.socket_rooms(sid) {
+                *sizes.entry(room).or_default() += 1;
+            }
+        }
+        sizes.into_iter().map(|(room, members)| RoomRecord { room: room.into_owned(), members }).collect()
+    }
+}
+
+/// The selected sockets. `None` if the message is only for clients of the native API.
+pub(super) fn selected(to: &BroadcastHead<'_>) -> Result<Option<BroadcastOptions>, FrameError> {
+    if to.kind != PayloadKind::Native {
+        return options(to).map(Some);
+    }
+    let mut to = to.clone();
+    // The native API selects or excepts a client by its number, which is no socket.
+    if to.socket.is_some_and(|socket| socket.parse::<Sid>().is_err()) {
+        if to.rooms.is_empty() && to.flags & BroadcastFlags::Broadcast as u8 == 0 {
+            return Ok(None);
+        }
+        to.socket = None;
+    }
+    let mut opts = options(&to)?;
+    if opts.rooms.is_empty() && opts.sid.is_none() {
+        // In the native API, no rooms means all clients, whatever the flags.
+        opts.add_flag(BroadcastFlags::Broadcast);
+    }
+    Ok(Some(opts))
+}
+
+/// The options of the other server, without flags that this version does not know.
+pub(super) fn options(head: &BroadcastHead<'_>) -> Result<BroadcastOptions, FrameError> {
+    let id = |sid: &str| sid.parse::<Sid>().map_err(|_| FrameError::Payload("not the id of a socket"));
+    let mut opts = BroadcastOptions::default();
+    opts.rooms = head.rooms.iter().map(|room| owned(room)).collect();
+    opts.except = head.except.iter().map(|room| owned(room)).collect();
+    opts.sid = head.socket.map(id).transpose()?;
+    for flag in [BroadcastFlags::Broadcast, BroadcastFlags::Volatile] {
+        if head.flags & flag as u8 != 0 {
+            opts.add_flag(flag);
+        }
+    }
+    Ok(opts)
+}
+
+fn owned(room: &str) -> Room {
+    Cow::Owned(room.to_owned())
+}

@@ -1,0 +1,11 @@
+//! What every other module uses: ids, events, clocks, value parsers, tasks and traces. It knows nothing about the cluster.
+
+pub(crate) mod clock;
+pub(crate) mod event;
+pub(crate) mod hash;
+pub(crate) mod ids;
+pub mod parse;
+pub(crate) mod tasks;
+#[cfg(feature = "status")]
+pub(crate) mod tcp_port;
+pub mod trace;

@@ -1,0 +1,78 @@
+//! Traces that span several servers. When a server emits within a sampled trace, it sends the [`TraceContext`] along, so that the
+//! work of other servers is part of the same trace. Tracing is off until [`NodeBuilder::tracer`](crate::NodeBuilder::tracer) gets a
+//! [`Tracer`].
+//!
+//! The feature `opentelemetry` has a tracer for spans of the crate `tracing`: [`OpenTelemetry`]. A context goes with broadcasts
+//! (also volatile ones), requests, commands and server events, also those of emitters. It does not go with answers and
+//! acknowledgements, because the server that asked measures these itself.
+
+mod context;
+#[cfg(feature = "opentelemetry")]
+mod opentelemetry;
+
+use std::any::Any;
+
+pub use self::context::{TraceContext, TraceError};
+#[cfg(feature = "opentelemetry")]
+pub use self::opentelemetry::OpenTelemetry;
+use crate::base::ids::NodeId;
+
+/// Connects a server to a system that records traces. It is called on the threads that emit and on the threads that read links, and
+/// never while roomcast holds a lock. It must not block, and it may emit.
+pub trait Tracer: Send + Sync + 'static {
+    /// The trace context of the current thread. `None` if there is none, or if its trace is not sampled. Called for every emit to
+    /// other servers, so it should be fast.
+    fn current(&self) -> Option<TraceContext>;
+
+    /// Called before something is sent to other servers as a part of a sampled trace. `parent` is the result of
+    /// [`current`](Self::current). An implementation may begin a span, which other servers then see as the parent of their spans.
+    /// By default there is no such span, and other servers see `parent`.
+    fn emit(&self, parent: TraceContext, what: &Traced<'_>) -> EmitSpan {
+        let _ = what;
+        EmitSpan::new(parent)
+    }
+
+    /// Called when something has come from another server as a part of a trace. Calls `deliver`, which passes it to the clients
+    /// here, in a span under `parent`. If an implementation does not call `deliver`, or panics before, roomcast does.
+    fn deliver(&self, parent: TraceContext, what: &Traced<'_>, deliver: &mut dyn FnMut());
+}
+
+/// The operation that is traced.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Traced<'a> {
+    /// The server or emitter on which it happens.
+    pub node: &'a NodeId,
+    /// The server or emitter that sent it. `None` on the sending side.
+    pub peer: Option<&'a NodeId>,
+    /// The namespace. It is `!rooms` for `watch_rooms`, and `!presence` for `watch_clients`.
+    pub ns: &'a str,
+    /// `broadcast`, or the name of a request or command: `deliver` (a broadcast with acknowledgement), `join`, `leave`,
+    /// `disconnect`, `rooms`, `sockets`, `count`, `room_sizes`, `server_event`, `watch_rooms`, `watch_clients`.
+    pub operation: &'static str,
+}
+
+/// The span of an emit. It is dropped when the emit is in the queues of all servers that get it.
+#[derive(Debug)]
+pub struct EmitSpan {
+    context: TraceContext,
+    /// Ends the span when it is dropped.
+    _guard: Option<Box<dyn Any>>,
+}
+
+impl EmitSpan {
+    /// A span that other servers see as the parent of theirs. If `context` is not sampled, nothing is sent to them.
+    pub fn new(context: TraceContext) -> Self {
+        Self { context, _guard: None }
+    }
+
+    /// Keeps a value until the span is dropped, for example a guard that ends it.
+    pub fn keeping(self, guard: impl Any) -> Self {
+        Self { _guard: Some(Box::new(guard)), ..self }
+    }
+
+    /// The context that other servers see.
+    pub fn context(&self) -> TraceContext {
+        self.context
+    }
+}

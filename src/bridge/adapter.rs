@@ -1,0 +1,122 @@
+//! What comes for the clients of Node.js: messages and requests, which are put into the queue of JavaScript.
+
+use std::sync::Arc;
+use std::thread;
+
+use bytes::Bytes;
+use serde_json::json;
+
+use super::Door;
+use crate::engine::presence::Listing;
+use crate::engine::{Adapter, Gate, Reply, Request};
+use crate::quic::wire::{BroadcastHead, EndStatus, Op, PayloadKind};
+
+impl Adapter for Door {
+    fn kind(&self) -> Option<PayloadKind> {
+        Some(self.kind)
+    }
+
+    fn deliver(
+        &self,
+        head: &BroadcastHead<'_>,
+        payload: &Bytes,
+        late_us: Option<u64>,
+        gate: Option<&mut Gate<'_>>,
+    ) {
+        let is_other = head.server.is_some_and(|server| server != self.server);
+        if is_other || head.kind == PayloadKind::Native {
+            return;
+        }
+        // The message may wait for JavaScript, and must not reach clients that connect meanwhile.
+        let before_us = late_us.unwrap_or_else(|| self.now_us());
+        let mut rooms = head.rooms.clone();
+        {
+            let state = self.state.lock();
+            if state.joins.is_empty() {
+                // A message may name thousands of rooms, and JavaScript only needs those with clients here.
+                rooms.retain(|room| state.rooms.contains(*room));
+            }
+        }
+        let is_wanted = head.rooms.is_empty() || !rooms.is_empty();
+        if is_wanted && !self.is_reserved(head.kind, payload) {
+            // JavaScript reads a list in half the time of an object with names.
+            let (receiver, kind, flags, except) = (self.receiver, head.kind, head.flags, &head.except);
+            let held = |gate: &Gate<'_>| gate.held().map_or(json!(true), |ids| json!(ids));
+            let kept = gate.as_deref().map(|gate| (gate.offset().to_string(), held(gate)));
+            let head =
+                (receiver, kind, flags, rooms, except, head.socket, &head.attachments, before_us, kept);
+            let is_lost = !self.put(&head, payload);
+            self.count_missed(is_lost);
+            if let Some(gate) = gate.filter(|_| is_lost) {
+                gate.lose();
+            }
+        }
+    }
+
+    fn clients(&self) -> usize {
+        self.state.lock().clients
+    }
+
+    /// Where recovery is off, no message is marked for it.
+    fn recovers(&self) -> bool {
+        true
+    }
+
+    fn request(&self, request: &Request<'_, '_>, reply: &Reply) {
+        let (head, to) = (request.head, &request.head.to);
+        let is_other = to.server.is_some_and(|server| server != self.server);
+        let is_own = *self.asking.lock() == Some(thread::current().id());
+        let is_refused = || to.kind == PayloadKind::Native || self.is_reserved(to.kind, request.payload);
+        if is_other || is_own || (head.op == Op::Deliver && is_refused()) {
+            return;
+        }
+        let mut since_us = request.since_us;
+        let number = {
+            let mut state = self.state.lock();
+            if state.is_closed {
+                // Nobody would answer. When `reply` is dropped, the other server knows that this one has finished.
+                return;
+            }
+            state.last = state.last.wrapping_add(1);
+            let number = state.last;
+            if head.op == Op::Join {
+                // JavaScript joins later, but messages that are emitted from now on are for the clients.
+                let begun_us = self.place.engine.router.rooms.begin_joins(since_us);
+                state.joins.insert(number, begun_us);
+                since_us = Some(begun_us);
+            }
+            state.open.insert(number, (head.op, to.kind, reply.clone()));
+            number
+        };
+        let wanted = reply.is_wanted();
+        let before_us = request.late_us.unwrap_or_else(|| self.now_us());
+        let message = json!({
+            "receiver": self.receiver,
+            "reply": number,
+            "wanted": wanted,
+            "sinceUs": since_us,
+            "beforeUs": before_us,
+            "request": head,
+        });
+        if !self.put(&message, request.payload) {
+            self.count_missed(head.op.is_for_clients());
+            self.end(number, Some(EndStatus::Busy));
+        }
+    }
+
+    fn rooms(&self) -> Vec<Arc<str>> {
+        self.state.lock().rooms.iter().cloned().collect()
+    }
+
+    fn list(&self, room: &str, listing: &Listing) {
+        self.list_clients(room, listing);
+    }
+
+    fn watch_ended(&self, room: &str) {
+        self.wants_less(room);
+    }
+
+    fn size(&self, room: &str) -> u64 {
+        self.size_of(room)
+    }
+}

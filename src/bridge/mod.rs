@@ -1,0 +1,515 @@
+//! The interface for the Node.js addon (`src/nodejs`). It is no part of the API, and changes without notice.
+//!
+//! Both sides exchange messages with a head in JSON and a payload. A request from another server contains its `RequestHead` of `wire`.
+
+mod adapter;
+mod forwarding;
+mod presence;
+mod replay;
+mod sockets;
+mod start;
+
+use std::any::Any;
+use std::error::Error;
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread::{self, ThreadId};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::{from_slice, json, to_string};
+use smallvec::SmallVec;
+
+pub use self::forwarding::accept::{is_elsewhere, name_session, take_requests, while_running};
+pub use self::forwarding::{Asker, Detour, ask, ask_upgrade};
+pub use self::presence::DoorWatch;
+use self::presence::cache::Mirror;
+pub use self::replay::ReplaySession;
+pub use self::sockets::Connection;
+pub use self::start::{
+    ask_event_loop, config, count_unreadable, displaced, flushed, has_older, linked, meet, memory,
+    report_backlog, start_emitter, start_replay, told,
+};
+use crate::adapters::native::EmitError;
+use crate::base::hash::{HashMap, HashSet};
+use crate::base::ids::{NamespaceId, RunId};
+use crate::base::tasks;
+use crate::engine::replay::Source;
+use crate::engine::replay::offset::Offset;
+use crate::engine::{Adapter, Ask, Attachment, Engine, MissingReason, OpenRequest, Reply, Targets, everyone};
+use crate::node::Node;
+use crate::peers::link::LinkHost;
+use crate::peers::peer::count;
+use crate::quic::wire::acks::{NoAck, decode_ack, encode_ack};
+use crate::quic::wire::events::{Payload, check_encoded, decode_value, encode_value};
+use crate::quic::wire::{
+    BroadcastHead, EndStatus, Op, PayloadKind, RoomRecord, SocketRecord, decode_body, parts,
+};
+
+/// The error is a sentence for the caller in JavaScript.
+pub type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
+
+/// Passes messages to JavaScript.
+pub trait Mailbox: Send + Sync + 'static {
+    /// Puts a message into the queue of JavaScript, without waiting. If the queue is full, the message is lost and the result is
+    /// false. A message that is `owed` is queued even then.
+    fn put(&self, head: &str, payload: &[u8], owed: bool) -> bool;
+
+    /// Whether the queue is so full that messages which can wait should come later.
+    fn is_full(&self) -> bool {
+        false
+    }
+}
+
+/// The adapter of a namespace of a Socket.IO server. If several Socket.IO servers share a node, each treats the others like servers
+/// elsewhere.
+pub struct Door {
+    place: Attachment,
+    /// The number of the adapter in JavaScript. Messages to it begin with this number.
+    receiver: u32,
+    /// The format of events, which the parser of the Socket.IO server gives.
+    kind: PayloadKind,
+    /// The id of the Socket.IO server.
+    server: String,
+    mailbox: Arc<dyn Mailbox>,
+    /// The origin of the kept broadcasts of JavaScript.
+    origin: OnceLock<RunId>,
+    state: Mutex<State>,
+    mirror: Mutex<Mirror>,
+    /// The thread on which this adapter sends a request. A request that reaches it on the same thread meanwhile is its own, and is ignored.
+    /// Other threads of this process send requests, too: those for `POST /emit`.
+    asking: Mutex<Option<ThreadId>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Whether the namespace has left the cluster.
+    is_closed: bool,
+    clients: usize,
+    rooms: HashSet<Arc<str>>,
+    /// Requests and commands that JavaScript has not finished, by their numbers.
+    open: HashMap<u32, (Op, PayloadKind, Reply)>,
+    /// The number of the last request or command.
+    last: u32,
+    /// The open commands that make sockets join rooms, by their numbers, with the time since when the joins count. Until they are
+    /// finished, it is not known which rooms have clients.
+    joins: HashMap<u32, u64>,
+}
+
+/// A message from JavaScript.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Order {
+    Emit(To),
+    /// A kept broadcast, with the number from [`Door::stamp`].
+    Publish(u64, To),
+    /// A request or a command: its number (0 for a command), the timeout in milliseconds, the operation, its names, and the
+    /// selected clients.
+    Ask(u64, u64, Op, Vec<String>, To),
+    /// An answer to the request with this number: the socket that answers, and the lengths of the attachments.
+    Answer(u32, String, Vec<u32>),
+    /// The request with this number is finished. The flag says whether it failed.
+    End(u32, bool),
+    /// A report about the clients in a room that is watched, and whether it has their data.
+    Present(String, bool),
+}
+
+#[derive(Deserialize)]
+struct To {
+    kind: PayloadKind,
+    flags: u8,
+    rooms: Vec<String>,
+    except: Vec<String>,
+    attachments: Vec<u32>,
+    /// The only Socket.IO server that is asked.
+    #[serde(default)]
+    server: Option<String>,
+    /// When the user gave a command: a time of [`Door::now_us`].
+    #[serde(default)]
+    at_us: Option<u64>,
+}
+
+/// A socket in an answer, with its data as text.
+#[derive(Serialize, Deserialize)]
+struct Socket {
+    id: String,
+    server: Option<String>,
+    rooms: Vec<String>,
+    data: String,
+}
+
+impl Door {
+    /// Adds a namespace to the cluster, which `keeps` messages for clients that come back. Fails if the path is invalid, or if there are too
+    /// many namespaces.
+    pub fn open(
+        node: &Node,
+        ns: &str,
+        server: &str,
+        receiver: u32,
+        is_binary: bool,
+        keeps: bool,
+        mailbox: Arc<dyn Mailbox>,
+    ) -> Result<Arc<Self>> {
+        if keeps {
+            node.engine().replay.keep()?;
+        }
+        let place = Attachment::new(node.engine(), &NamespaceId::of_user(ns)?)?;
+        place.has_server(server, true);
+        // Always, because `serverCount()` counts the servers that have the namespace.
+        place.has_clients(true);
+        count_servers(&place, 1);
+        let door = Arc::new(Self {
+            place,
+            receiver,
+            kind: if is_binary { PayloadKind::SocketIoBytes } else { PayloadKind::SocketIoText },
+            server: server.to_owned(),
+            mailbox,
+            origin: OnceLock::new(),
+            state: Mutex::default(),
+            mirror: Mutex::default(),
+            asking: Mutex::default(),
+        });
+        if keeps && !door.place.others().is_empty() {
+            door.use_own_origin();
+        }
+        let adapter: Weak<dyn Adapter> = Arc::<Self>::downgrade(&door);
+        door.place.begin(adapter);
+        Ok(door)
+    }
+
+    /// A room has a client here, since `since_us` if a command gave this time, otherwise since now.
+    pub fn join(&self, room: &str, since_us: Option<u64>) {
+        let (mut state, room) = (self.state.lock(), Arc::<str>::from(room));
+        if state.is_closed {
+            return;
+        }
+        if state.rooms.insert(Arc::clone(&room)) {
+            self.place.joined(&room, true, since_us, || "".into());
+        } else {
+            self.place.engine.router.rooms.adjust(self.place.ns.room(&room), 0, since_us);
+        }
+    }
+
+    /// A room has no clients here any more.
+    pub fn leave(&self, room: &str) {
+        let mut state = self.state.lock();
+        if let Some(room) = state.rooms.take(room) {
+            self.place.left(&room, true, || "".into());
+        }
+    }
+
+    /// Lets this server get the messages to a room, also those of the last 200 ms.
+    pub fn hold(&self, room: &str) {
+        self.join(room, Some(self.now_us().saturating_sub(200_000)));
+    }
+
+    /// Takes the namespace out of the cluster, so that no more messages come here. JavaScript can still send messages, because the
+    /// disconnect handlers of clients may emit.
+    pub fn close(&self) {
+        let closed = State { is_closed: true, ..State::default() };
+        let State { is_closed, rooms, joins, open, .. } = std::mem::replace(&mut *self.state.lock(), closed);
+        if is_closed {
+            return;
+        }
+        // Dropping the replies tells other servers that this one has finished.
+        drop(open);
+        joins.values().for_each(|since_us| self.place.engine.router.rooms.end_joins(*since_us));
+        rooms.iter().for_each(|room| self.place.left(room, true, || "".into()));
+        self.close_mirror();
+        self.place.has_clients(false);
+        self.place.has_server(&self.server, false);
+        count_servers(&self.place, -1);
+        self.place.end();
+    }
+
+    /// Sets the number of clients. Returns [`now_us`](Self::now_us). JavaScript notes it as the time when a client connected.
+    pub fn set_clients(&self, clients: usize) -> u64 {
+        self.state.lock().clients = clients;
+        self.now_us()
+    }
+
+    /// The current time on the clock of this server, in microseconds.
+    pub fn now_us(&self) -> u64 {
+        self.place.engine.router.rooms.now_us()
+    }
+
+    /// The number of Socket.IO servers with this namespace, this one included.
+    pub fn servers(&self) -> usize {
+        self.place.servers_elsewhere() + servers_here(&self.place)
+    }
+
+    /// Checks whether other servers can take a request or a command of JavaScript. Called before clients here get it, so that it reaches
+    /// all servers or none.
+    pub fn check(&self, head: &[u8], payload_len: usize) -> Result<()> {
+        let Order::Ask(.., names, to) = from_slice(head)? else { return Ok(()) };
+        self.check_head(&names, &self.head(&to), payload_len)
+    }
+
+    fn check_head(&self, names: &[String], to: &BroadcastHead<'_>, payload_len: usize) -> Result<()> {
+        let names: SmallVec<[&str; 1]> = names.iter().map(String::as_str).collect();
+        let checked = self.place.engine.router.check(to, &names, payload_len);
+        Ok(checked.map_err(EmitError::from)?)
+    }
+
+    /// Executes a message from JavaScript. Must be called in the runtime of the server. After an error, nothing was done.
+    pub fn order(&self, head: &[u8], payload: &Bytes) -> Result<()> {
+        let engine = &self.place.engine;
+        match from_slice(head)? {
+            Order::Emit(to) => self.publish(Source::Unkept, &to, payload)?,
+            Order::Publish(number, to) => {
+                let published =
+                    self.publish(Source::Numbered(Offset { origin: self.origin(), number }), &to, payload);
+                engine.release_stamp(number);
+                published?;
+            }
+            Order::Ask(id, timeout_ms, op, names, to) => {
+                let (at_us, to) = (to.at_us, self.head(&to));
+                self.check_head(&names, &to, payload.len())?;
+                let names = names.iter().map(String::as_str).collect();
+                let targets = to.server.map_or(Targets::All, Targets::SocketIoServer);
+                let ask = Ask { op, names, to, targets, here: !self.place.others().is_empty() };
+                *self.asking.lock() = Some(thread::current().id());
+                let asked = if id == 0 {
+                    engine.command_at(at_us.unwrap_or_else(|| self.now_us()), ask, payload);
+                    None
+                } else {
+                    Some(engine.ask(ask, Some(Duration::from_millis(timeout_ms)), payload))
+                };
+                *self.asking.lock() = None;
+                if let Some(asked) = asked {
+                    tasks::spawn(collect(Arc::clone(engine), Arc::clone(&self.mailbox), id, op, asked?));
+                }
+            }
+            Order::Answer(to, socket, attachments) => {
+                let answered = self.answer(to, &socket, &attachments, payload);
+                if answered.is_err()
+                    && let Some((_, _, reply)) = self.state.lock().open.get(&to)
+                {
+                    reply.end_as(EndStatus::Failed);
+                }
+                answered?;
+            }
+            Order::End(to, failed) => self.end(to, failed.then_some(EndStatus::Failed)),
+            Order::Present(room, has_data) => self.told_clients(&room, has_data, payload)?,
+        }
+        Ok(())
+    }
+
+    /// Sends a broadcast that JavaScript has delivered to its own clients.
+    fn publish(&self, source: Source, to: &To, payload: &Bytes) -> Result<()> {
+        let (engine, ns, head) = (&self.place.engine, &self.place.ns, self.head(to));
+        self.check_head(&[], &head, payload.len())?;
+        let (rooms, others) = (engine.router.event_rooms(ns, &to.rooms), self.place.others());
+        engine.publish(source, ns, &rooms, &head, payload, |mut gate| {
+            others.iter().for_each(|other| other.deliver(&head, payload, None, gate.as_deref_mut()));
+        });
+        Ok(())
+    }
+
+    fn answer(&self, to: u32, socket: &str, attachments: &[u32], payload: &Bytes) -> Result<()> {
+        let open = self.state.lock().open.get(&to).cloned();
+        let Some((op, kind, reply)) = open else { return Ok(()) };
+        let answer = |body| {
+            let answering = reply.clone();
+            reply.spawn(async move { answering.answer(body).await });
+        };
+        match op {
+            Op::Deliver => {
+                // Without a payload, the client did not acknowledge in time.
+                let ack = if payload.is_empty() {
+                    Err(NoAck::Timeout)
+                } else {
+                    Ok(decode_value(kind, attachments, payload)?)
+                };
+                // A client of version 2 of Socket.IO can have an id that Rust servers cannot read. Its answer counts all the same.
+                answer(encode_ack((socket.parse().unwrap_or_default(), ack))?);
+            }
+            Op::Count => reply.answer_value(&from_slice::<u64>(payload)?),
+            Op::Rooms => reply.answer_list(parts::<String>(from_slice(payload)?)),
+            Op::RoomSizes => reply.answer_list(parts::<RoomRecord>(from_slice(payload)?)),
+            Op::Sockets => {
+                let record = |Socket { id, server, rooms, data }| SocketRecord {
+                    id,
+                    server,
+                    rooms,
+                    data: String::into_bytes(data),
+                };
+                let sockets = from_slice::<Vec<Socket>>(payload)?.into_iter().map(record).collect();
+                reply.answer_list(parts(sockets));
+            }
+            _ => answer(payload.clone()),
+        }
+        Ok(())
+    }
+
+    fn end(&self, number: u32, status: Option<EndStatus>) {
+        let mut state = self.state.lock();
+        let rooms = &self.place.engine.router.rooms;
+        state.joins.remove(&number).into_iter().for_each(|since_us| rooms.end_joins(since_us));
+        if let Some((_, _, reply)) = state.open.remove(&number) {
+            status.into_iter().for_each(|status| reply.end_as(status));
+        }
+    }
+
+    fn head<'a>(&'a self, to: &'a To) -> BroadcastHead<'a> {
+        let names = |names: &'a [String]| names.iter().map(String::as_str).collect();
+        let attachments = SmallVec::from_slice(&to.attachments);
+        BroadcastHead {
+            kind: to.kind,
+            flags: to.flags,
+            rooms: names(&to.rooms),
+            except: names(&to.except),
+            server: to.server.as_deref(),
+            attachments,
+            ..everyone(self.place.ns.path(), to.kind)
+        }
+    }
+
+    /// Whether an event from another server would disconnect the clients here. Such an event is counted as dropped.
+    fn is_reserved(&self, kind: PayloadKind, payload: &[u8]) -> bool {
+        let is_reserved = check_encoded(kind, payload).is_err();
+        self.count_missed(is_reserved);
+        is_reserved
+    }
+
+    fn put(&self, head: &impl Serialize, payload: &[u8]) -> bool {
+        to_string(head).is_ok_and(|head| self.mailbox.put(&head, payload, false))
+    }
+
+    /// Counts a message for clients of this server if it `is_dropped`.
+    fn count_missed(&self, is_dropped: bool) {
+        let is_missed = is_dropped && self.clients() > 0;
+        count(&self.place.engine.router.counters.client_drops, is_missed.into());
+    }
+}
+
+/// Tells the other nodes how many Socket.IO servers with this namespace are on this node. For the second server and each further one,
+/// the node joins a room: see [`Attachment::node_with`].
+fn count_servers(place: &Attachment, change: i32) {
+    let count = servers_here(place);
+    if count > 1 {
+        place.engine.router.rooms.adjust(place.node_with(count), change, None);
+    }
+}
+
+/// The number of Socket.IO servers with the namespace on this node, the one of this adapter included. For a moment, `POST /emit` has an
+/// adapter, too.
+fn servers_here(place: &Attachment) -> usize {
+    let is_server = |other: &&Arc<dyn Adapter>| (&***other as &dyn Any).is::<Door>();
+    place.others().iter().filter(is_server).count() + 1
+}
+
+impl Drop for Door {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+/// Passes the answers to a request to JavaScript, then the names of the servers whose answers are missing.
+async fn collect(engine: Arc<Engine>, mailbox: Arc<dyn Mailbox>, id: u64, op: Op, asked: OpenRequest) {
+    let read = |body: &Bytes| match op {
+        Op::Deliver => decode_ack(body).map(|(_, ack)| ack.ok().map(encode_value)),
+        Op::Sockets => decode_body::<Vec<SocketRecord>>(body).map(|records| {
+            let socket = |SocketRecord { id, server, rooms, data }| Socket {
+                id,
+                server,
+                rooms,
+                data: String::from_utf8_lossy(&data).into(),
+            };
+            let sockets: Vec<_> = records.into_iter().map(socket).collect();
+            serde_json::to_vec(&sockets).ok().map(|sockets| (sockets.into(), SmallVec::new()))
+        }),
+        Op::Rooms => decode_body::<Vec<String>>(body)
+            .map(|rooms| serde_json::to_vec(&rooms).ok().map(|rooms| (rooms.into(), SmallVec::new()))),
+        Op::Count => decode_body::<u64>(body).map(|count| Some((count.to_string().into(), SmallVec::new()))),
+        _ => Ok(Some((body.clone(), SmallVec::new()))),
+    };
+    let take = |_, answer: Option<Payload>| {
+        let (payload, attachments) = answer.unzip();
+        let head = json!({ "answerTo": id, "failed": payload.is_none(), "attachments": attachments });
+        mailbox.put(&head.to_string(), &payload.unwrap_or_default(), true);
+    };
+    // A server that has left has no clients, so no answer of it is missing. While this server leaves, all others seem to have left.
+    let mut missing = asked.all(read, take).await;
+    missing.retain(|missing| missing.reason != MissingReason::Left || engine.is_leaving());
+    let missing: Vec<_> = missing.iter().map(|missing| missing.node.as_str()).collect();
+    mailbox.put(&json!({ "answerTo": id, "missing": missing }).to_string(), &[], true);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::tests::{Wire, server};
+
+    /// Keeps the heads of messages. If it has a node, all clients are disconnected from another thread before the first message is taken.
+    #[derive(Default)]
+    struct Heads {
+        heads: Mutex<Vec<String>>,
+        node: Mutex<Option<Node>>,
+    }
+
+    impl Mailbox for Heads {
+        fn put(&self, head: &str, _: &[u8], _: bool) -> bool {
+            self.heads.lock().push(head.to_owned());
+            let node = self.node.lock().take();
+            if let Some(node) = node {
+                let disconnect = move || node.namespace("/").unwrap().all().disconnect().map(drop);
+                thread::spawn(disconnect).join().unwrap().unwrap();
+            }
+            true
+        }
+    }
+
+    /// Otherwise the clients would miss what other servers emit until JavaScript has carried out the command.
+    #[tokio::test]
+    async fn clients_are_in_a_room_from_the_command_on() {
+        let (node, heads) = (Node::builder().listen("127.0.0.1:0").start().await.unwrap(), Arc::default());
+        let _door = Door::open(&node, "/", "io", 1, false, false, Arc::<Heads>::clone(&heads)).unwrap();
+        node.namespace("/").unwrap().all().join("room").unwrap();
+        let rooms = &node.engine().router.rooms;
+        let command: serde_json::Value = from_slice(heads.heads.lock()[0].as_bytes()).unwrap();
+        assert!(command["sinceUs"].as_u64().unwrap() <= rooms.now_us());
+    }
+
+    /// The name of the room could be the id of a socket on a Rust server.
+    #[tokio::test]
+    async fn an_event_to_a_room_with_16_characters_goes_to_servers_with_members_only() {
+        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        let elsewhere = ["with-member", "without"].map(|id| server(id, 9, 9));
+        let door = Door::open(&node, "/", "io", 1, false, false, Arc::<Heads>::default()).unwrap();
+        let places = elsewhere.each_ref().map(|engine| Attachment::new(engine, &door.place.ns).unwrap());
+        places.iter().for_each(|place| place.has_clients(true));
+        places[0].joined(&"general-chat-001".into(), true, None, || "".into());
+        let wires = elsewhere.each_ref().map(|engine| Wire::new(node.engine(), engine));
+        wires.iter().for_each(|wire| wire.tell(1));
+        let emit = r#"{"emit":{"kind":"SocketIoText","flags":2,"rooms":["general-chat-001"],"except":[],"attachments":[]}}"#;
+        door.order(emit.as_bytes(), &Bytes::from_static(br#"["said"]"#)).unwrap();
+        assert_eq!(wires.each_ref().map(|wire| wire.carry(0)), [1, 0]);
+    }
+
+    #[tokio::test]
+    async fn a_command_of_another_thread_is_not_taken_for_an_own_one() {
+        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        let (asks, other) = (Arc::new(Heads::default()), Arc::new(Heads::default()));
+        *other.node.lock() = Some(node.clone());
+        let open = |receiver: u32, mailbox: &Arc<Heads>| {
+            let mailbox = Arc::<Heads>::clone(mailbox);
+            Door::open(&node, "/", &receiver.to_string(), receiver, false, false, mailbox).unwrap()
+        };
+        let (door, _other) = (open(1, &asks), open(2, &other));
+        let all = r#"{"kind":"SocketIoText","flags":2,"rooms":[],"except":[],"attachments":[]}"#;
+        let leave = format!(r#"{{"ask":[0,0,"Leave",["room"],{all}]}}"#);
+        door.order(leave.as_bytes(), &Bytes::new()).unwrap();
+
+        let ops = |mailbox: &Heads| {
+            let heads = mailbox.heads.lock();
+            let op = |head: &String| {
+                from_slice::<serde_json::Value>(head.as_bytes()).unwrap()["request"]["op"].clone()
+            };
+            heads.iter().map(op).collect::<Vec<_>>()
+        };
+        assert_eq!(ops(&other), ["Leave", "Disconnect"]);
+        assert_eq!(ops(&asks), ["Disconnect"]);
+    }
+}

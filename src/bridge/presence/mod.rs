@@ -1,0 +1,94 @@
+//! The rooms that JavaScript watches: calls it when their clients change on any server, and hands over the changes.
+
+pub(crate) mod cache;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::task::AbortHandle;
+
+use super::{Door, Result};
+use crate::base::tasks;
+use crate::engine::presence::{MAX_LONG_NAMES, MAX_WATCHES, PresenceWatch};
+
+impl Door {
+    /// Watches the clients in a room on all servers, or only their number. JavaScript is called with `number` when the first list is complete,
+    /// or after the timeout, and then for changes. Must be called in the runtime of the server.
+    pub fn watch(&self, room: &str, only_size: bool, number: u32, timeout_ms: u32) -> Result<DoorWatch> {
+        let engine = &self.place.engine;
+        let watch = engine.watch_clients(self.place.ns.shared_path(), room, only_size);
+        let watch = watch.ok_or_else(|| {
+            let long = engine.router.config.limits.max_room_bytes;
+            format!(
+                "the room is not watched: at most {MAX_WATCHES} rooms are, and names of rooms that are over {long} bytes have at most \
+                 {MAX_LONG_NAMES} together"
+            )
+        })?;
+        let watch = Arc::new(watch);
+        let (mailbox, receiver) = (Arc::clone(&self.mailbox), self.receiver);
+        let (watched, is_called) = (Arc::clone(&watch), Arc::new(AtomicBool::new(true)));
+        let called = Arc::clone(&is_called);
+        let task = tasks::spawn(async move {
+            let call = |what: &str, value: serde_json::Value| {
+                mailbox.put(
+                    &json!({ "receiver": receiver, "watch": number, what: value }).to_string(),
+                    &[],
+                    true,
+                );
+            };
+            let missing = watched.complete(Duration::from_millis(timeout_ms.into())).await;
+            call("missing", missing.iter().map(|server| server.as_str()).collect());
+            while watched.changed().await {
+                // Once until JavaScript takes the changes.
+                if !called.swap(true, Ordering::AcqRel) {
+                    call("isChanged", true.into());
+                }
+            }
+            call("isOver", true.into());
+        });
+        Ok(DoorWatch { watch, is_called, task: task.abort_handle() })
+    }
+}
+
+/// A room that JavaScript watches on all servers. Dropping it ends the watch.
+pub struct DoorWatch {
+    watch: Arc<PresenceWatch>,
+    /// Whether JavaScript is called, and has not taken the changes yet.
+    is_called: Arc<AtomicBool>,
+    task: AbortHandle,
+}
+
+impl DoorWatch {
+    /// Takes the changes since the last call, as a JSON list. The first call returns the clients in the room. Each change is
+    /// `[key, id, hasLeft, now]`: a number for the server, the id of the client, whether the client has left since the last call, and
+    /// `[server, Socket.IO server, data]` if it is in the room now, otherwise null.
+    pub fn take(&self) -> String {
+        self.is_called.store(false, Ordering::Release);
+        let changes = self.watch.take().into_iter().filter_map(|((key, id), change)| {
+            let now = match change.now {
+                // If the server of the client has just left, the next changes remove the client.
+                Some(client) => {
+                    let data = String::from_utf8_lossy(&client.data);
+                    Some(json!([self.watch.server(key)?.as_str(), client.server, data]))
+                }
+                None => None,
+            };
+            Some(json!([key, &*id, change.has_left, now]))
+        });
+        serde_json::Value::from(changes.collect::<Vec<_>>()).to_string()
+    }
+
+    /// The number of clients, if only this is watched.
+    pub fn size(&self) -> u64 {
+        self.is_called.store(false, Ordering::Release);
+        self.watch.size()
+    }
+}
+
+impl Drop for DoorWatch {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}

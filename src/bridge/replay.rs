@@ -1,0 +1,202 @@
+//! Replay for Node.js.
+//!
+//! Replayed messages and controls go through the queue of JavaScript, in order with the broadcasts of other servers. JavaScript delivers its own
+//! broadcasts before the engine knows them, so it keeps a small gate for these: it holds them back until it reads that a room has opened, and
+//! then [takes](ReplaySession::take_local) those that the log has meanwhile.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use serde_json::json;
+use socketioxide_core::Value;
+
+use super::{Door, Mailbox};
+use crate::base::ids::{Incarnation, NodeId, RunId};
+use crate::engine::replay::offset::origin_name;
+use crate::engine::replay::{ReplayTarget, ResumeRequest, RoomName, Session};
+use crate::quic::wire::PayloadKind;
+use crate::quic::wire::events::encode_value;
+
+/// Later than any client has connected: JavaScript drops messages from before that. The largest exact integer there.
+const ALWAYS_US: u64 = (1 << 53) - 1;
+/// The most bytes of a replay that JavaScript may hold for a client beside what its transport is writing. `lib/replay/session.ts` credits
+/// them in halves.
+const WINDOW_BYTES: usize = 128 << 10;
+
+/// The session of a socket in Node.js.
+pub struct ReplaySession {
+    session: Session,
+    target: Target,
+    /// Whether broadcasts to the whole namespace were gated at the start.
+    pub is_gated: bool,
+}
+
+/// A socket, for the engine.
+#[derive(Clone)]
+struct Target {
+    mailbox: Arc<dyn Mailbox>,
+    receiver: u32,
+    kind: PayloadKind,
+    origin: RunId,
+    id: Arc<str>,
+    /// The bytes that were sent, and that JavaScript has not credited yet.
+    unwritten: Arc<AtomicUsize>,
+}
+
+impl Door {
+    /// The origin in the offsets that JavaScript makes.
+    pub fn origin_name(&self) -> String {
+        origin_name(self.origin())
+    }
+
+    /// The number of the next kept broadcast, which JavaScript has to publish.
+    pub fn stamp(&self) -> u64 {
+        self.place.engine.reserve_stamp()
+    }
+
+    /// Records a broadcast from a source that keeps nothing. No rooms stands for everybody.
+    pub fn unkept(&self, rooms: &[String]) {
+        self.place
+            .engine
+            .record_unkept(&self.place.ns, &rooms.iter().map(String::as_str).collect::<Vec<_>>());
+    }
+
+    /// Whether a server is linked whose pages take a last argument that looks like an offset for one.
+    pub fn needs_escape(&self) -> bool {
+        self.place.engine.replay.has_legacy_peer()
+    }
+
+    /// Begins the session of a socket. `field` is `auth.roomcast` in JSON.
+    pub fn session(&self, id: &str, field: &str) -> ReplaySession {
+        let request = ResumeRequest::read(&serde_json::from_str(field).unwrap_or_default());
+        let (mailbox, receiver) = (Arc::clone(&self.mailbox), self.receiver);
+        let target = Target {
+            mailbox,
+            receiver,
+            kind: self.kind,
+            origin: self.origin(),
+            id: id.into(),
+            unwritten: Arc::default(),
+        };
+        let (session, is_gated) =
+            Session::open(&self.place.engine, &self.place.ns, id, request, Box::new(target.clone()));
+        ReplaySession { session, target, is_gated }
+    }
+
+    /// Gives this Socket.IO server an origin of its own. Its clients get the messages of the others on this node later than its own, so one
+    /// number cannot say what they have seen of both.
+    pub(super) fn use_own_origin(&self) {
+        if let Ok(id) = NodeId::new(&*self.server) {
+            let _ = self.origin.set(RunId::new(&id, Incarnation(0)));
+        }
+    }
+
+    pub(super) fn origin(&self) -> RunId {
+        *self.origin.get_or_init(|| self.place.engine.replay.origin())
+    }
+}
+
+impl ReplaySession {
+    /// The version of the client protocol.
+    pub fn version(&self) -> u32 {
+        self.session.version as u32
+    }
+
+    /// The client has got its CONNECT packet.
+    pub fn connected(&self) {
+        self.session.connected();
+    }
+
+    /// The client is about to join rooms, now or since a time of [`Door::now_us`].
+    pub fn join(&self, rooms: Vec<String>, since_us: Option<u64>) {
+        self.session.join(&names(rooms), since_us);
+    }
+
+    /// The client is about to join rooms, and asks for a replay from the Unix time `since_ms` on. The request `id` ends with the reason as
+    /// `missing` if it is incomplete. Returns the rooms that are gated.
+    pub fn rejoin(&self, id: u64, rooms: Vec<String>, since_ms: Option<u64>) -> Vec<String> {
+        let mailbox = Arc::clone(&self.target.mailbox);
+        let since = since_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
+        let gated = self.session.rejoin(&names(rooms), since, move |verdict| {
+            let missing = Vec::from_iter(verdict.err().map(|reason| reason.name()));
+            mailbox.put(&json!({ "answerTo": id, "missing": missing }).to_string(), &[], true);
+        });
+        gated.into_iter().flatten().map(|room| room.to_string()).collect()
+    }
+
+    /// The cluster has been told of a join.
+    pub fn joined(&self, rooms: Vec<String>) {
+        self.session.joined(&names(rooms));
+    }
+
+    /// The client leaves a room, or would if it were a member. Returns whether the page has to give up a ticket.
+    pub fn left(&self, room: String) -> bool {
+        self.session.leave(&[Some(room.into())])
+    }
+
+    /// The broadcasts of JavaScript that the client has missed since these rooms opened, as records. `None` is the whole namespace.
+    pub fn take_local(&self, rooms: Vec<Option<String>>) -> Vec<(String, Bytes)> {
+        let rooms: Vec<RoomName> = rooms.into_iter().map(|room| room.map(Arc::from)).collect();
+        self.session.take_local(&rooms).into_iter().map(|event| self.target.record(event)).collect()
+    }
+
+    /// The record with the tickets of new memberships, which JavaScript writes before anything else.
+    pub fn take_new_tickets(&self) -> Option<(String, Bytes)> {
+        self.session.take_new_tickets().map(|event| self.target.record(event))
+    }
+
+    /// So many bytes of direct records have reached the transport.
+    pub fn written(&self, bytes: usize) {
+        let rest = |unwritten: usize| Some(unwritten.saturating_sub(bytes));
+        let _ = self.target.unwritten.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest);
+    }
+
+    /// The socket has gone.
+    pub fn close(&self) {
+        self.session.close();
+    }
+}
+
+impl Target {
+    /// The head and the payload of a finished event for this socket.
+    fn record(&self, event: Value) -> (String, Bytes) {
+        let ((payload, attachments), nobody) = (encode_value(event), [(); 0]);
+        let head =
+            json!([self.receiver, self.kind, 0, [&*self.id], nobody, null, attachments, ALWAYS_US, "direct"]);
+        (head.to_string(), payload)
+    }
+}
+
+impl ReplayTarget for Target {
+    fn kind(&self) -> PayloadKind {
+        self.kind
+    }
+
+    fn send(&self, event: Value, is_control: bool) -> bool {
+        if !is_control && (self.unwritten.load(Ordering::Relaxed) >= WINDOW_BYTES || self.mailbox.is_full()) {
+            return false;
+        }
+        let (head, payload) = self.record(event);
+        self.unwritten.fetch_add(payload.len(), Ordering::Relaxed);
+        self.mailbox.put(&head, &payload, true)
+    }
+
+    fn local_origin(&self) -> Option<RunId> {
+        Some(self.origin)
+    }
+
+    fn opened(&self, rooms: &[RoomName]) {
+        let rooms: Vec<_> = rooms.iter().map(Option::as_deref).collect();
+        self.mailbox.put(
+            &json!({ "receiver": self.receiver, "client": &*self.id, "opened": rooms }).to_string(),
+            &[],
+            true,
+        );
+    }
+}
+
+fn names(rooms: Vec<String>) -> Vec<RoomName> {
+    rooms.into_iter().map(|room| Some(room.into())).collect()
+}

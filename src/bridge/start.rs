@@ -1,0 +1,131 @@
+//! Starts a server or an emitter for Node.js, and selects the events that JavaScript gets.
+
+use std::result::Result;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use serde_json::{Value, json};
+use tokio::sync::{oneshot, watch};
+
+use crate::base::event::Event;
+use crate::base::ids::NodeId;
+use crate::engine::router::Pushes;
+use crate::ingress::emitter::{ConnectError, Emitter};
+use crate::node::config::Config;
+use crate::node::error::StartError;
+use crate::node::{Node, NodeBuilder};
+use crate::peers::peer::count;
+use crate::quic::wire::extensions::Extension;
+
+/// The configuration of a builder.
+pub fn config(builder: &mut NodeBuilder) -> &mut Config {
+    &mut builder.config
+}
+
+/// Starts an emitter, without waiting until it is linked to the servers.
+pub async fn start_emitter(builder: NodeBuilder) -> Result<(Node, Emitter), StartError> {
+    let node = builder.start_as(true).await?;
+    Ok((node.clone(), Emitter { node }))
+}
+
+/// Switches replay on. If that is not possible, stops the server and says what to set.
+pub async fn start_replay(node: &Node) -> Result<(), StartError> {
+    let Err(reason) = node.engine().replay.keep() else { return Ok(()) };
+    node.stop().await;
+    Err(StartError::Config(reason.into()))
+}
+
+/// Waits until an emitter is linked to every server. After an error, the emitter keeps trying.
+pub async fn linked(emitter: &Emitter) -> Result<(), ConnectError> {
+    emitter.linked().await
+}
+
+/// Waits until a new server is linked to the others, because its clients would miss their messages. If the others refuse it, it
+/// stops, and its port is free.
+pub async fn meet(node: &Node) -> Result<(), StartError> {
+    let met = node.meet().await;
+    if met.is_err() {
+        node.stop().await;
+    }
+    met
+}
+
+/// Waits until every other server has received everything that this one has sent. Called when the process exits.
+pub async fn flushed(node: &Node) {
+    let router = &node.engine().router;
+    router.rooms.routes.leave(&Pushes::new(router));
+    // Lost messages are reported as events.
+    let _ = Emitter { node: node.clone() }.flush().await;
+}
+
+/// Makes `/livez` also ask the event loop, which answers by dropping the sender.
+pub fn ask_event_loop(node: &Node, ask: impl Fn() -> oneshot::Receiver<()> + Send + Sync + 'static) {
+    let _ = node.inner.event_loop.set(Box::new(ask));
+}
+
+/// Returns a function that gives the most memory that messages for other servers have used since its last call, in bytes. It
+/// returns `None` when the server has ended.
+pub fn memory(node: &Node) -> impl Fn() -> Option<usize> + Send + use<> {
+    let budget = Arc::downgrade(&node.engine().router.budget);
+    move || budget.upgrade().map(|budget| budget.take_most())
+}
+
+/// Counts an unreadable message as one that the clients of this server missed.
+pub fn count_unreadable(node: &Node) {
+    count(&node.engine().router.counters.client_drops, u64::from(node.engine().clients() > 0));
+}
+
+/// Notes the memory of the messages that wait for clients, and the backlogs of the clients that JavaScript has disconnected.
+pub fn report_backlog(node: &Node, bytes: usize, evicted: impl Iterator<Item = usize>) {
+    let backlogs = &node.engine().backlogs;
+    backlogs.bytes.store(bytes, Ordering::Relaxed);
+    evicted.for_each(|bytes| backlogs.count_eviction(bytes));
+}
+
+/// Says whether the cluster has replaced this process with a newer one of the same id.
+pub fn displaced(node: &Node) -> watch::Receiver<bool> {
+    node.engine().is_displaced.subscribe()
+}
+
+/// Whether a server of version 0.1.0 is linked, or was a moment ago.
+pub fn has_older(node: &Node) -> bool {
+    node.engine().router.peers().iter().any(|peer| !peer.is_dead() && peer.lacks(Extension::LongHeads))
+}
+
+/// Returns an event as JSON for JavaScript, and whether it must arrive even if the queue is full. That is so for lost messages, because
+/// applications repair them. `None` for events that JavaScript does not get.
+pub fn told(own: &NodeId, event: &Event) -> Option<(Value, bool)> {
+    let lost = |id: &NodeId, messages: u64, outgoing: bool| {
+        (json!({ "event": "lost", "id": id.as_str(), "messages": messages, "outgoing": outgoing }), true)
+    };
+    Some(match event {
+        Event::MemberJoined { id, addr, .. } | Event::MemberRestarted { id, addr, .. } => {
+            (json!({ "event": "join", "id": id.as_str(), "address": addr.to_string() }), false)
+        }
+        Event::MemberState { id, state, .. } => {
+            (json!({ "event": "state", "id": id.as_str(), "state": state.name() }), false)
+        }
+        Event::MemberLeft { id, .. } => (json!({ "event": "leave", "id": id.as_str() }), false),
+        Event::Gap { peer, frames, outgoing, .. } => lost(peer, *frames, *outgoing),
+        // Each of the missed events may have been a gap.
+        Event::Missed(events) => lost(own, *events, false),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn javascript_hears_of_every_loss() {
+        let (own, peer) = (NodeId::new("a").unwrap(), NodeId::new("b").unwrap());
+        let gap = Event::Gap { peer, frames: 3, numbers: 4..7, outgoing: false };
+        let lost = |id: &str, messages: u64| {
+            Some((json!({ "event": "lost", "id": id, "messages": messages, "outgoing": false }), true))
+        };
+        assert_eq!(told(&own, &gap), lost("b", 3));
+        // Each of the missed events may have been a gap.
+        assert_eq!(told(&own, &Event::Missed(2)), lost("a", 2));
+    }
+}

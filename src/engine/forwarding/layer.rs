@@ -1,0 +1,433 @@
+//! Lets any server take any request. A request whose session is on another server is passed on to that server.
+
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+
+use axum::body::{Body, to_bytes};
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::header::{ACCEPT_ENCODING, CONTENT_LENGTH};
+use axum::http::uri::PathAndQuery;
+use axum::http::{HeaderValue, Method, StatusCode, Uri};
+use axum::middleware::{FromFn, Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use hyper::upgrade::{OnUpgrade, on as upgrade_of};
+use hyper_util::rt::TokioIo;
+use tokio::sync::{oneshot, watch};
+use tokio::time::sleep;
+use tower_layer::Layer;
+
+use super::backlogs::{Sessions, close_request};
+use super::polls::Polls;
+use crate::base::ids::RunId;
+use crate::base::tasks;
+use crate::engine::Engine;
+use crate::engine::forwarding::{Detours, STALL_TIME, carry, count_stuck};
+use crate::engine::router::Router;
+
+/// The longest answer to a handshake, in bytes. That of engineioxide has about 120.
+const MAX_HANDSHAKE_BYTES: u64 = 4096;
+
+/// The layer of [`any_server`](crate::any_server).
+#[derive(Clone)]
+pub struct AnyServer {
+    detours: Arc<Detours>,
+    polls: Arc<Polls>,
+    sessions: Arc<Sessions>,
+    is_displaced: watch::Receiver<bool>,
+}
+
+type Answer = Pin<Box<dyn Future<Output = Response> + Send>>;
+type Handler = fn(State<AnyServer>, Request, Next) -> Answer;
+
+impl<S> Layer<S> for AnyServer {
+    type Service = FromFn<Handler, Self, S, (State<Self>, Request)>;
+
+    fn layer(&self, inner: S) -> Self::Service {
+        let handler: Handler =
+            |State(own), request, next| Box::pin(async move { own.answer(request, next).await });
+        from_fn_with_state(self.clone(), handler).layer(inner)
+    }
+}
+
+impl std::fmt::Debug for AnyServer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AnyServer").finish_non_exhaustive()
+    }
+}
+
+impl AnyServer {
+    pub(crate) fn new(detours: &Arc<Detours>, engine: &Engine) -> Self {
+        Self {
+            detours: Arc::clone(detours),
+            polls: Arc::default(),
+            sessions: Arc::new(Sessions::new(Arc::clone(&engine.backlogs))),
+            is_displaced: engine.is_displaced.subscribe(),
+        }
+    }
+
+    async fn answer(self, mut request: Request, next: Next) -> Response {
+        let query = request.uri().query().unwrap_or_default();
+        if parameter(query, "EIO").is_none() {
+            return next.run(request).await;
+        }
+        if *self.is_displaced.borrow() {
+            return (StatusCode::SERVICE_UNAVAILABLE, "a newer process has the id of this server")
+                .into_response();
+        }
+        let Some(id) = parameter(query, "sid") else { return self.handshake(request, next).await };
+        match self.detours.ids.read(id) {
+            // Other servers only send requests that name this one, so no request is passed on twice.
+            Some((session, owner)) if owner == self.detours.owner() => {
+                let is_poll = is_poll(&request);
+                let text = parameter(query, "t").filter(|_| is_poll);
+                let is_repeated = text.is_some_and(|text| self.polls.is_repeated(session, text));
+                let session = session.to_owned();
+                if let Some(uri) = with_session(request.uri(), id, &session) {
+                    *request.uri_mut() = uri;
+                }
+                if !is_repeated {
+                    return self.sessions.serve(session, is_poll, request, next).await;
+                }
+                // The client has to notice that it misses messages, so its session is closed, as by itself.
+                let (head, body) = request.into_parts();
+                next.clone().run(close_request(head.clone())).await;
+                next.run(Request::from_parts(head, body)).await
+            }
+            Some((_, owner)) => {
+                let id = id.to_owned();
+                let (head, body) = request.into_parts();
+                let passed = self.clone().pass_on(owner, id, Request::from_parts(head.clone(), body));
+                let answer = if head.method == Method::POST { detached(passed).await } else { passed.await };
+                match answer {
+                    Ok(response) => response,
+                    Err(error) => {
+                        tracing::debug!(error, "the detour of a request has failed");
+                        // engineioxide answers that it does not know the id, because of its length.
+                        next.run(Request::from_parts(head, Body::empty())).await
+                    }
+                }
+            }
+            None => {
+                let (id, is_poll) = (id.to_owned(), is_poll(&request));
+                let response = self.sessions.serve(id, is_poll, request, next).await;
+                if response.status() == StatusCode::BAD_REQUEST {
+                    self.detours.unknown();
+                }
+                response
+            }
+        }
+    }
+
+    /// Begins a session. The adapter finds its backlog in the extensions of the request.
+    async fn handshake(&self, request: Request, next: Next) -> Response {
+        let is_polling = is_poll(&request);
+        let (mut head, body) = request.into_parts();
+        let backlog = self.sessions.all.open();
+        if !is_polling {
+            head.extensions.insert(Arc::clone(&backlog));
+            let response = next.run(Request::from_parts(head, body)).await;
+            if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                self.sessions.all.offer_upgrade(&backlog);
+            }
+            return response;
+        }
+        // The answer has to be readable here, also with a layer that compresses between this one and that of socketioxide.
+        head.headers.remove(ACCEPT_ENCODING);
+        let mut request = Request::from_parts(head.clone(), body);
+        request.extensions_mut().insert(Arc::clone(&backlog));
+        let response = next.clone().run(request).await;
+        let begin = |id: &str| {
+            self.polls.begin(id, parameter(head.uri.query().unwrap_or_default(), "t").unwrap_or_default());
+            self.sessions.begin_polling(id, &backlog, head, next);
+        };
+        self.name_session(response, begin).await
+    }
+
+    /// Adds the name of this server to the session id in the answer to a handshake, `0{"sid":"...",...}`. `begin` gets the plain id.
+    async fn name_session(&self, response: Response, begin: impl FnOnce(&str)) -> Response {
+        let length: Option<u64> =
+            response.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+        if response.status() != StatusCode::OK || length.is_none_or(|length| length > MAX_HANDSHAKE_BYTES) {
+            return response;
+        }
+        let (mut parts, body) = response.into_parts();
+        let Ok(mut body) = to_bytes(body, MAX_HANDSHAKE_BYTES as usize).await else {
+            return Response::from_parts(parts, Body::empty());
+        };
+        let named = std::str::from_utf8(&body).ok().and_then(|body| {
+            let (id, rest) = body.strip_prefix(r#"0{"sid":""#)?.split_once('"')?;
+            begin(id);
+            Some(format!(r#"0{{"sid":"{}"{rest}"#, self.detours.name(id)))
+        });
+        if let Some(named) = named {
+            parts.headers.insert(CONTENT_LENGTH, HeaderValue::from(named.len()));
+            body = named.into();
+        }
+        Response::from_parts(parts, Body::from(body))
+    }
+
+    /// Passes a request on to another server, and returns its answer.
+    async fn pass_on(self, owner: RunId, id: String, mut request: Request) -> Result<Response, String> {
+        let client = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
+        let upgrade = upgrade_of(&mut request);
+        let mut response = self.detours.pass_on(owner, id, client, request).await?;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let router = Arc::downgrade(&self.detours.router);
+            tasks::spawn(join(upgrade, upgrade_of(&mut response), router));
+        }
+        Ok(response)
+    }
+}
+
+/// Goes on if the caller is cancelled because the client has left: what a client sends arrives, also if it does not wait for the answer.
+async fn detached(
+    answer: impl Future<Output = Result<Response, String>> + Send + 'static,
+) -> Result<Response, String> {
+    let (mut tell, answered) = oneshot::channel();
+    tasks::spawn(async move {
+        let is_late = async {
+            tell.closed().await;
+            sleep(STALL_TIME).await;
+        };
+        let answer = tokio::select! {
+            answer = answer => answer,
+            () = is_late => return,
+        };
+        _ = tell.send(answer);
+    });
+    answered.await.unwrap_or_else(|_| Err("this server ends".into()))
+}
+
+/// Whether a request begins a session with long-polling, or asks for its messages.
+fn is_poll(request: &Request) -> bool {
+    let query = request.uri().query().unwrap_or_default();
+    request.method() == Method::GET && parameter(query, "transport") == Some("polling")
+}
+
+/// The value of a query parameter, read as in engineioxide.
+fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
+    query.split('&').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
+}
+
+/// The same address with the session id that engineioxide knows.
+fn with_session(uri: &Uri, id: &str, session: &str) -> Option<Uri> {
+    let mut parts = uri.clone().into_parts();
+    let path = parts.path_and_query?.as_str().replacen(&format!("sid={id}"), &format!("sid={session}"), 1);
+    parts.path_and_query = Some(PathAndQuery::try_from(path).ok()?);
+    Uri::from_parts(parts).ok()
+}
+
+/// Copies the data of a WebSocket between client and server until one of them ends it.
+async fn join(client: OnUpgrade, server: OnUpgrade, router: Weak<Router>) {
+    let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
+    if !carry(TokioIo::new(client), TokioIo::new(server)).await.unwrap_or(true) {
+        count_stuck(&router);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+    use std::time::Duration;
+
+    use axum::Router;
+    use axum::serve::ListenerExt;
+    use hyper::client::conn::http1::handshake;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::connections::Connections;
+    use crate::engine::forwarding::tests::two;
+    use crate::quic::endpoint::MAX_DETOURS;
+    use crate::{Node, any_server};
+
+    async fn serve(node: &Node, app: Router) -> (SocketAddr, Connections) {
+        let app = app.layer(any_server(node)).into_make_service_with_connect_info::<SocketAddr>();
+        let (listener, connections) =
+            (TcpListener::bind("127.0.0.1:0").await.unwrap(), Connections::of(node));
+        let addr = listener.local_addr().unwrap();
+        let listener = connections.listener(listener).tap_io(|_| {});
+        tokio::spawn(async move { axum::serve(listener, app).await });
+        (addr, connections)
+    }
+
+    #[tokio::test]
+    async fn requests_that_are_passed_on_end_with_their_clients_and_have_a_limit() {
+        let [a, b] = two().await;
+        let (_, on_a) = serve(&a, Router::new().fallback(std::future::pending::<()>)).await;
+        let (addr, on_b) = serve(&b, Router::new().fallback(async || StatusCode::BAD_REQUEST)).await;
+        let id = a.detours().name("AAAAAAAAAAAAAAAA");
+        let request = format!("GET /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\n\r\n");
+        let ask = async || {
+            let mut client = TcpStream::connect(addr).await.unwrap();
+            client.write_all(request.as_bytes()).await.unwrap();
+            client
+        };
+        let peer = &b.engine().router.peers()[0];
+        let streams = || MAX_DETOURS as usize - peer.detour_places.available_permits();
+        let until = async |clients: usize| {
+            while [on_a.count(), on_b.count(), streams()] != [clients; 3] {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        let mut clients = Vec::new();
+        for _ in 0..50 {
+            clients.push(ask().await);
+        }
+        until(50).await;
+        drop(clients);
+        until(0).await;
+
+        let all = Arc::clone(&peer.detour_places).acquire_many_owned(MAX_DETOURS).await.unwrap();
+        let mut answer = [0; 12];
+        ask().await.read_exact(&mut answer).await.unwrap();
+        assert_eq!(&answer, b"HTTP/1.1 400", "that of this server to an unknown session");
+        drop(all);
+        let failed = &b.engine().router.counters.detours_failed;
+        assert_eq!(failed.load(std::sync::atomic::Ordering::Relaxed), 1);
+    }
+
+    #[tokio::test]
+    async fn a_message_arrives_if_its_client_does_not_wait_for_the_answer() {
+        let [a, b] = two().await;
+        let (heard, mut hears) = tokio::sync::mpsc::unbounded_channel();
+        let app = Router::new().fallback(async move |body: String| heard.send(body).unwrap());
+        serve(&a, app).await;
+        let (addr, _) = serve(&b, Router::new()).await;
+        let id = a.detours().name("AAAAAAAAAAAAAAAA");
+        for number in 0..20 {
+            let mut client = TcpStream::connect(addr).await.unwrap();
+            let request = format!(
+                "POST /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\nContent-Length: 2\r\n\r\n{number:02}"
+            );
+            client.write_all(request.as_bytes()).await.unwrap();
+            drop(client);
+            assert_eq!(hears.recv().await.unwrap(), format!("{number:02}"));
+        }
+
+        // One that breaks off ends the session, as on its own server.
+        let mut client = TcpStream::connect(addr).await.unwrap();
+        let request = format!(
+            "POST /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\nContent-Length: 2\r\n\r\n4"
+        );
+        client.write_all(request.as_bytes()).await.unwrap();
+        drop(client);
+        assert_eq!(hears.recv().await.unwrap(), "1");
+    }
+
+    #[tokio::test]
+    async fn requests_of_a_session_share_connections_to_its_server() {
+        let [a, b] = two().await;
+        // The address of the client is said once for each connection.
+        let answer = async |ConnectInfo(client): ConnectInfo<SocketAddr>, body: String| {
+            ([("keep-alive", "timeout=5")], format!("{client} {body}"))
+        };
+        let (_, on_a) = serve(&a, Router::new().fallback(answer)).await;
+        let (addr, _) = serve(&b, Router::new()).await;
+        let mut clients = HashSet::new();
+        for number in 0..12 {
+            let id = a.detours().name(["AAAAAAAAAAAAAAAA", "BBBBBBBBBBBBBBBB"][number % 2]);
+            let method = ["GET", "POST"][number / 2 % 2];
+            let request = format!(
+                "{method} /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{number:02}"
+            );
+            let (mut tcp, mut answer) = (TcpStream::connect(addr).await.unwrap(), String::new());
+            tcp.write_all(request.as_bytes()).await.unwrap();
+            tcp.read_to_string(&mut answer).await.unwrap();
+            let (client, body) = answer.lines().last().unwrap().split_once(' ').unwrap();
+            assert_eq!(body, format!("{number:02}"));
+            assert!(!answer.contains("timeout=5"), "only for the connection between the servers: {answer}");
+            clients.insert(client.to_owned());
+        }
+        assert_eq!((clients.len(), on_a.count()), (4, 4), "one for each session and method");
+        let detours = &b.engine().router.counters.detours;
+        assert_eq!(detours.load(std::sync::atomic::Ordering::Relaxed), 12);
+    }
+
+    #[tokio::test]
+    async fn a_request_that_was_not_sent_over_an_old_connection_takes_a_new_one() {
+        let [a, b] = two().await;
+        serve(&a, Router::new().fallback(async |body: String| body)).await;
+        let (own, id) = (any_server(&b), a.detours().name("AAAAAAAAAAAAAAAA"));
+        let (near, far) = duplex(64);
+        let (connection, driver) = handshake(TokioIo::new(near)).await.unwrap();
+        tokio::spawn(driver);
+        while !connection.is_ready() {
+            tokio::task::yield_now().await;
+        }
+        b.detours().idle.keep((id.clone(), None, Method::POST), connection);
+        // When the request is sent, no task has noticed yet that the connection has ended.
+        drop(far);
+        let request = Request::post("/").body(Body::from("hello")).unwrap();
+        let response = own.pass_on(a.detours().owner(), id, request).await.unwrap();
+        assert_eq!(to_bytes(response.into_body(), 100).await.unwrap(), "hello");
+    }
+
+    #[tokio::test]
+    async fn a_session_ends_when_a_request_for_messages_is_repeated() {
+        let [a, b] = two().await;
+        let heard = Arc::new(parking_lot::Mutex::new(Vec::new()));
+        let hears = Arc::clone(&heard);
+        let app = Router::new().fallback(async move |method: Method, body: String| {
+            hears.lock().push(format!("{method} {body}"));
+        });
+        let (on_a, _) = serve(&a, app).await;
+        let (on_b, _) = serve(&b, Router::new()).await;
+        let id = a.detours().name("AAAAAAAAAAAAAAAA");
+        // The answer to the third one was lost.
+        for (addr, method, text) in
+            [(on_b, "GET", "t1"), (on_a, "POST", "t1"), (on_b, "GET", "t2"), (on_a, "GET", "t2")]
+        {
+            let request = format!(
+                "{method} /?EIO=4&transport=polling&t={text}&sid={id} HTTP/1.1\r\nHost: b\r\nConnection: close\r\n\r\n"
+            );
+            let (mut tcp, mut answer) = (TcpStream::connect(addr).await.unwrap(), String::new());
+            tcp.write_all(request.as_bytes()).await.unwrap();
+            tcp.read_to_string(&mut answer).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(*heard.lock(), ["GET ", "POST ", "GET ", "POST 1", "GET "]);
+    }
+
+    #[tokio::test]
+    async fn it_works_in_a_nested_router_and_around_compression() {
+        let [a, b] = two().await;
+        let compresses = async |headers: axum::http::HeaderMap| {
+            let is_readable = !headers.contains_key(ACCEPT_ENCODING);
+            let body =
+                if is_readable { r#"0{"sid":"AAAAAAAAAAAAAAAA","upgrades":[]}"# } else { "\u{1f}\u{8b}" };
+            ([(CONTENT_LENGTH, body.len())], body)
+        };
+        let mut servers = Vec::new();
+        for node in [&a, &b] {
+            let app = Router::new().fallback(compresses).layer(any_server(node));
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            servers.push(listener.local_addr().unwrap());
+            let listener = Connections::of(node).listener(listener);
+            let app = Router::new().nest_service("/api", app);
+            tokio::spawn(async move { axum::serve(listener, app).await });
+        }
+        let ask = async |server: SocketAddr, query: &str| {
+            let request = format!(
+                "GET /api/socket.io/?EIO=4&transport=polling{query} HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip\r\nConnection: close\r\n\r\n"
+            );
+            let (mut tcp, mut answer) = (TcpStream::connect(server).await.unwrap(), Vec::new());
+            tcp.write_all(request.as_bytes()).await.unwrap();
+            tcp.read_to_end(&mut answer).await.unwrap();
+            String::from_utf8_lossy(&answer).into_owned()
+        };
+        let answer = ask(servers[0], "").await;
+        let id = answer.split('"').nth(3).unwrap();
+        assert_eq!(
+            a.detours().ids.read(id).map(|(session, _)| session),
+            Some("AAAAAAAAAAAAAAAA"),
+            "{answer}"
+        );
+        let answer = ask(servers[1], &format!("&sid={id}")).await;
+        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        let detours = &b.engine().router.counters.detours;
+        assert_eq!(detours.load(std::sync::atomic::Ordering::Relaxed), 1);
+    }
+}

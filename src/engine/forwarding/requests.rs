@@ -1,0 +1,176 @@
+//! Passes requests of clients on, over connections of HTTP/1.1 between servers.
+
+use std::error::Error;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Once;
+
+use axum::body::{Body, HttpBody, to_bytes};
+use axum::extract::{OriginalUri, Request};
+use axum::http::header::{CONTENT_LENGTH, HOST, UPGRADE};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Version};
+use axum::response::Response;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::Detours;
+use super::Stream;
+use super::pool::Way;
+use crate::base::ids::RunId;
+use crate::base::tasks;
+use crate::peers::peer::count;
+
+/// Up to this size, the body of a request or an answer is passed on as a whole.
+const SMALL_BYTES: u64 = 16 << 10;
+/// Headers that are only for a single connection (RFC 9110, section 7.6.1). `Keep-Alive` and `Proxy-Connection` are of older standards.
+const CONNECTION_HEADERS: [&str; 4] = ["connection", "keep-alive", "proxy-connection", "transfer-encoding"];
+/// The packet of Engine.IO that ends a session.
+pub(crate) const CLOSE: &str = "1";
+
+impl Detours {
+    /// Passes a request on to another server, for a client with this address, and returns the answer.
+    pub(crate) async fn pass_on(
+        &self,
+        owner: RunId,
+        id: String,
+        client: Option<SocketAddr>,
+        mut request: Request,
+    ) -> Result<Response, String> {
+        let way = (id, client.map(|client| client.ip()), request.method().clone());
+        as_http1(&mut request);
+        if request.headers().contains_key(UPGRADE) && !self.upgrades.begin() {
+            return Err("this server leaves, and its client goes on with long-polling".into());
+        }
+        let (mut head, body) = request.into_parts();
+        let (body, broken) = match at_once(body).await {
+            Ok(body) => (body, None),
+            // The client has broken off. Its session ends, as on its own server.
+            Err(error) if head.method == Method::POST => {
+                head.headers.remove(CONTENT_LENGTH);
+                (Body::from(CLOSE), Some(error.to_string()))
+            }
+            Err(error) => return Err(error.to_string()),
+        };
+        let request = Request::from_parts(head, body);
+        let (connection, response) = self.ask(owner, client, &way, request).await?;
+        if let Some(error) = broken {
+            return Err(error);
+        }
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(response);
+        }
+        let (mut head, body) = response.into_parts();
+        let body = at_once(body).await.map_err(|error| {
+            self.failed();
+            error.to_string()
+        })?;
+        self.idle.keep(way, connection);
+        remove_connection_headers(&mut head.headers);
+        Ok(Response::from_parts(head, body))
+    }
+
+    /// Sends a request over a connection that was kept, or else over a new one.
+    async fn ask(
+        &self,
+        owner: RunId,
+        client: Option<SocketAddr>,
+        way: &Way,
+        mut request: Request,
+    ) -> Result<(SendRequest<Body>, Response), String> {
+        let failed = |error: hyper::Error| {
+            self.refused(error.source().and_then(|cause| cause.downcast_ref()));
+            error.to_string()
+        };
+        if let Some(mut connection) = self.idle.take(way) {
+            match connection.try_send_request(request).await {
+                Ok(response) => {
+                    count(&self.router.counters.detours, 1);
+                    return Ok((connection, response.map(Body::new)));
+                }
+                Err(mut error) => match error.take_message() {
+                    // The connection has ended before anything was sent.
+                    Some(unsent) => request = unsent,
+                    None => return Err(failed(error.into_error())),
+                },
+            }
+        }
+        let stream = self.open(owner, client).await.map_err(|error| error.to_string())?;
+        let (mut connection, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
+        // This task ends when `connection` is dropped. If the client disconnects before its answer, this function is cancelled, which drops
+        // it.
+        tasks::spawn(async move { _ = driver.with_upgrades().await });
+        let response = connection.send_request(request).await.map_err(failed)?;
+        Ok((connection, response.map(Body::new)))
+    }
+
+    /// Sends all bytes of a request for a WebSocket to another server. Returns the stream, and the first bytes of the answer.
+    pub(crate) async fn upgrade(
+        &self,
+        owner: RunId,
+        client: Option<SocketAddr>,
+        request: &[u8],
+    ) -> Result<(Stream, Vec<u8>), String> {
+        let mut stream = self.open(owner, client).await.map_err(|error| error.to_string())?;
+        let mut answer = Vec::with_capacity(4096);
+        let answered = async {
+            stream.write_all(request).await?;
+            stream.read_buf(&mut answer).await
+        };
+        match answered.await {
+            Ok(1..) => Ok((stream, answer)),
+            Ok(0) => {
+                self.refused(None);
+                Err("the other server has ended the connection".into())
+            }
+            Err(error) => {
+                self.refused(Some(&error));
+                Err(error.to_string())
+            }
+        }
+    }
+
+    /// Counts a request that another server has not answered. Logs, once in this process, if it refuses all.
+    fn refused(&self, cause: Option<&io::Error>) {
+        static WARNED: Once = Once::new();
+        self.failed();
+        if cause.is_some_and(|cause| cause.kind() == io::ErrorKind::ConnectionReset) {
+            WARNED.call_once(|| {
+                tracing::warn!(
+                    "another server refuses requests of its clients that come through this one: its log says why. \
+                     More are only counted, in the metric roomcast_detours_failed_total"
+                );
+            });
+        }
+    }
+}
+
+/// Waits for all of a small body, so that it is written together with its head. hyper writes a head at once if the body is not there.
+async fn at_once(body: Body) -> Result<Body, axum::Error> {
+    let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BYTES);
+    if is_small { Ok(Body::from(to_bytes(body, SMALL_BYTES as usize).await?)) } else { Ok(body) }
+}
+
+fn remove_connection_headers(headers: &mut HeaderMap) {
+    for name in CONNECTION_HEADERS {
+        headers.remove(name);
+    }
+}
+
+/// Turns a request into one of HTTP/1.1 for another connection. HTTP/2 has the host in the address instead of a header.
+fn as_http1(request: &mut Request) {
+    *request.version_mut() = Version::HTTP_11;
+    if !request.headers().contains_key(UPGRADE) {
+        // They may ask to close the connection of the client. The connection to the other server is kept.
+        remove_connection_headers(request.headers_mut());
+    }
+    let host = request.uri().authority().and_then(|host| HeaderValue::from_str(host.as_str()).ok());
+    if let Some(host) = host {
+        request.headers_mut().entry(HOST).or_insert(host);
+    }
+    // In a nested router, the address lacks the path of that router.
+    let uri = request.extensions().get().map_or(request.uri(), |OriginalUri(uri)| uri);
+    if let Some(path) = uri.path_and_query().cloned() {
+        *request.uri_mut() = path.into();
+    }
+}

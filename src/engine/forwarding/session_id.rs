@@ -1,0 +1,117 @@
+//! Session ids that contain the server of the session (pure).
+//!
+//! Two parts of 6 bytes each are appended to the id of Engine.IO, as base64url. The first part is the owner, a hash of the server's id and
+//! run. The second part is a checksum, HMAC-SHA256 with a key of the cluster. So every server knows where a request belongs, and can reject
+//! invalid ids, without asking other servers.
+
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64URL;
+use ring::hmac;
+use subtle::ConstantTimeEq;
+
+use crate::base::ids::RunId;
+
+/// Makes and decodes session ids.
+#[derive(Debug)]
+pub(crate) struct SessionIds {
+    /// The keys for the checksum. New ids use the first key. The others are accepted while the secret of the cluster is replaced.
+    keys: Vec<hmac::Key>,
+}
+
+/// The bytes of one part.
+const PART_BYTES: usize = RunId::BYTES;
+/// The characters of one part.
+const PART: usize = 8;
+
+impl SessionIds {
+    pub(crate) fn new(keys: Vec<hmac::Key>) -> Self {
+        Self { keys }
+    }
+
+    /// Makes the id for clients from the Engine.IO id of a session on the server `own`.
+    pub(crate) fn name(&self, session: &str, own: RunId) -> String {
+        let mut id = session.to_owned();
+        BASE64URL.encode_string(own.0, &mut id);
+        if let Some(key) = self.keys.first() {
+            let sum = hmac::sign(key, id.as_bytes());
+            BASE64URL.encode_string(&sum.as_ref()[..PART_BYTES], &mut id);
+        }
+        id
+    }
+
+    /// Splits an id into the Engine.IO id and the server of the session. None if no server of the cluster has made the id.
+    pub(crate) fn read<'a>(&self, id: &'a str) -> Option<(&'a str, RunId)> {
+        let (named, sum) = id.split_at_checked(id.len().checked_sub(PART)?)?;
+        let (session, owner) = named.split_at_checked(named.len().checked_sub(PART)?)?;
+        let part = |text| -> Option<[u8; PART_BYTES]> { BASE64URL.decode(text).ok()?.try_into().ok() };
+        let (sum, owner) = (part(sum)?, RunId(part(owner)?));
+        let is_valid = |key| hmac::sign(key, named.as_bytes()).as_ref()[..PART_BYTES].ct_eq(&sum).into();
+        self.keys.iter().any(is_valid).then_some((session, owner))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::alphabet::URL_SAFE;
+
+    use super::*;
+    use crate::base::ids::{Incarnation, NodeId};
+    use crate::tests::cases;
+
+    fn ids(keys: &[&str]) -> SessionIds {
+        SessionIds::new(keys.iter().map(|key| hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes())).collect())
+    }
+
+    fn owner(name: &str, run: u64) -> RunId {
+        RunId::new(&NodeId::new(name).unwrap(), Incarnation(run))
+    }
+
+    #[test]
+    fn an_id_names_its_session_and_one_run_of_a_server() {
+        let (ids, a) = (ids(&["key"]), owner("a", 1));
+        let id = ids.name("AAAAAAAAAAAAAAHs", a);
+        assert_eq!(id.len(), 32);
+        assert!(
+            id.chars().all(|digit| URL_SAFE.as_str().contains(digit)),
+            "{id} needs no escapes in an address"
+        );
+        assert_eq!(ids.read(&id), Some(("AAAAAAAAAAAAAAHs", a)));
+        assert_ne!(a, owner("b", 1));
+        assert_ne!(a, owner("a", 2), "another run");
+        // Servers of all versions have to make and read the same ids.
+        assert_eq!(id, "AAAAAAAAAAAAAAHsbsVy7viKX_LVzAu-");
+    }
+
+    #[test]
+    fn ids_stay_good_while_the_secret_changes() {
+        let (old, both, new) = (ids(&["old"]), ids(&["new", "old"]), ids(&["new"]));
+        let name = |ids: &SessionIds| ids.name("session", owner("a", 1));
+        assert!(both.read(&name(&old)).is_some() && both.read(&name(&new)).is_some());
+        assert!(new.read(&name(&both)).is_some());
+        assert!(new.read(&name(&old)).is_none());
+    }
+
+    #[test]
+    fn wrong_ids_are_known_at_once() {
+        let (ids, a) = (ids(&["key"]), owner("a", 1));
+        cases(200, |u| {
+            let session: String = u.arbitrary()?;
+            let id = ids.name(&session, a);
+            assert_eq!(ids.read(&id), Some((&*session, a)));
+            // Replaces one character.
+            let (at, other) = (u.choose_index(id.len())?, *u.choose(URL_SAFE.as_str().as_bytes())?);
+            let mut wrong = id.clone().into_bytes();
+            if wrong[at] != other && wrong[at].is_ascii() {
+                wrong[at] = other;
+                assert_eq!(ids.read(std::str::from_utf8(&wrong).unwrap()), None, "{id}");
+            }
+            let nonsense: String = u.arbitrary()?;
+            assert_eq!(ids.read(&nonsense), None);
+            Ok(())
+        });
+        for wrong in ["", "AAAAAAAAAAAAAAHs", "é", "ééééééééé", "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"]
+        {
+            assert_eq!(ids.read(wrong), None, "{wrong}");
+        }
+    }
+}

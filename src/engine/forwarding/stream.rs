@@ -1,0 +1,161 @@
+//! A stream between two servers for one connection of a client.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use quinn::RecvStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, split};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+
+use crate::quic::stream::OutStream;
+
+/// After one direction of a connection has ended, how long the other direction may take to end.
+const GOODBYE_TIME: Duration = Duration::from_secs(5);
+/// How long one side of a connection may read nothing. Longer than a client may take for a ping by default (45 s), so that its session has
+/// ended by then. Otherwise the connection would keep its stream and its memory.
+pub(crate) const STALL_TIME: Duration = Duration::from_secs(60);
+
+/// The connection of a client that has reached another server. If the stream is dropped before it is shut down, it is reset.
+#[derive(Debug)]
+pub(crate) struct Stream {
+    send: OutStream,
+    recv: RecvStream,
+    /// Set when an HTTP server uses the stream. It ends a connection by dropping it, and what it has written must still be sent, as over TCP.
+    pub(crate) is_served: bool,
+    /// Counts for the limit of streams to the other server. None on the server that accepts the stream.
+    _place: Option<OwnedSemaphorePermit>,
+}
+
+impl Stream {
+    /// Begins a stream by sending the head. Its first byte is the length of the rest. Then comes the address of the client as text, after
+    /// one byte for its length. The length is 0 if the address is not known. Later versions may append fields.
+    pub(super) async fn begin(
+        (send, recv): (quinn::SendStream, RecvStream),
+        client: Option<SocketAddr>,
+        place: OwnedSemaphorePermit,
+    ) -> io::Result<Self> {
+        let mut stream = Self { send: send.into(), recv, is_served: false, _place: Some(place) };
+        let client = client.map(|client| client.to_string()).unwrap_or_default();
+        // The text of an address has at most 58 bytes.
+        let mut head = vec![client.len() as u8 + 1, client.len() as u8];
+        head.extend_from_slice(client.as_bytes());
+        AsyncWriteExt::write_all(&mut stream, &head).await?;
+        Ok(stream)
+    }
+
+    /// Reads the head of a stream that another server has opened, with the address of the client.
+    pub(super) async fn accept(
+        (send, recv): (quinn::SendStream, RecvStream),
+    ) -> io::Result<(Self, Option<SocketAddr>)> {
+        let mut stream = Self { send: send.into(), recv, is_served: false, _place: None };
+        let length = stream.read_u8().await?;
+        let mut head = vec![0; usize::from(length)];
+        AsyncReadExt::read_exact(&mut stream, &mut head).await?;
+        let client = head.split_first().and_then(|(length, rest)| rest.get(..usize::from(*length)));
+        let client = client.and_then(|client| std::str::from_utf8(client).ok());
+        Ok((stream, client.and_then(|client| client.parse().ok())))
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        if self.is_served {
+            let _ = self.send.finish();
+        }
+    }
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        AsyncRead::poll_read(Pin::new(&mut self.recv), cx, buf)
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        AsyncWrite::poll_write(Pin::new(&mut *self.send), cx, buf)
+    }
+
+    /// Does nothing, because QUIC sends written data at once.
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(self.send.finish().map_err(io::Error::from))
+    }
+}
+
+/// Copies the data of a connection between client and server until one of them ends it. Returns false if one has read nothing for too long.
+///
+/// # Errors
+/// One of the connections has broken.
+pub(crate) async fn carry(
+    client: impl AsyncRead + AsyncWrite,
+    server: impl AsyncRead + AsyncWrite,
+) -> io::Result<bool> {
+    let (mut from_client, mut to_client) = split(client);
+    let (mut from_server, mut to_server) = split(server);
+    let up = copy(&mut from_client, &mut to_server);
+    let down = copy(&mut from_server, &mut to_client);
+    tokio::pin!(up, down);
+    // The other side gets a deadline, because a client that has vanished does not end its side.
+    tokio::select! {
+        is_over = &mut up => {
+            if is_over? {
+                let _ = timeout(GOODBYE_TIME, down).await;
+                return Ok(true);
+            }
+        }
+        is_over = &mut down => {
+            if is_over? {
+                let _ = timeout(GOODBYE_TIME, up).await;
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// Copies until the end. Returns false if the reader stands still.
+async fn copy(from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + Unpin)) -> io::Result<bool> {
+    let mut bytes = vec![0; 8192];
+    let end = loop {
+        match from.read(&mut bytes).await {
+            Ok(0) => break Ok(true),
+            Ok(length) => match timeout(STALL_TIME, to.write_all(&bytes[..length])).await {
+                Ok(written) => written?,
+                Err(_) => break Ok(false),
+            },
+            Err(error) => break Err(error),
+        }
+    };
+    // What was sent arrives, also if the connection breaks right after that.
+    to.shutdown().await?;
+    end
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::duplex;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_reads_nothing_loses_its_connection() {
+        let ((client, _stands_still), (mut session, server)) = (duplex(64), duplex(64));
+        tokio::spawn(async move { while session.write_all(&[0; 64]).await.is_ok() {} });
+        let begin = Instant::now();
+        assert!(!carry(client, server).await.unwrap());
+        assert_eq!(begin.elapsed(), STALL_TIME);
+    }
+}

@@ -1,0 +1,32 @@
+//! Lists and numbers of the clients in a room, on all servers of the cluster.
+//!
+//! A server whose users watch rooms sends one request to each server. The request stays open, and commands name the rooms. Each server answers
+//! with its clients in these rooms, and then with the changes ([`tell`]). [`listen`] receives the answers, and [`watches`] has the result for
+//! the users. A *watch* is what a user of this server holds. A *subscription* is its counterpart on each server that answers.
+//!
+//! The clients of servers that do not know [`Extension::Presence`](crate::quic::wire::extensions::Extension::Presence) are missing.
+
+pub(crate) mod groups;
+mod publisher;
+mod push;
+pub(crate) mod room_index;
+pub(crate) mod room_watch;
+pub(crate) mod roster;
+mod socket_info;
+mod subscriber;
+mod watches;
+
+use std::time::Duration;
+
+#[cfg(test)]
+pub(crate) use self::publisher::MAX_LEFT;
+pub(crate) use self::publisher::{Listing, MAX_WATCHES, Subscriptions};
+pub(crate) use self::push::{InformedRoom, PresenceEvents};
+pub use self::socket_info::SocketInfo;
+pub(crate) use self::watches::{PresenceWatch, Watches};
+
+/// The most bytes of all names over `max_room_bytes` among the watched rooms. After a lost message, a server gets all names again at once,
+/// and they have to fit into the memory for messages. For shorter names, [`MAX_WATCHES`] is enough.
+pub(crate) const MAX_LONG_NAMES: usize = 4 << 20;
+/// Changes are gathered for this time before they are sent.
+pub(crate) const GATHER: Duration = Duration::from_millis(50);

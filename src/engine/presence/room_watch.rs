@@ -1,0 +1,176 @@
+//! Watches the rooms of the whole cluster. A watch sends a request to each server. The server answers with the names of its rooms, and then
+//! with each room that is created or deleted. The watch reports when a room opens on the first server, and when it is closed on the last
+//! one.
+//!
+//! Without a watch, servers only tell each other hashes of room names, which is enough for routing.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, mpsc};
+
+use crate::base::event::RoomEvent;
+use crate::engine::presence::room_index::{OpenRooms, ServerKey};
+use crate::engine::rpc::fan_in::{Followed, Follower, Runs, follow_all};
+use crate::engine::{Ask, Engine, Reply};
+use crate::quic::wire::{FrameError, Op, decode_body, encode_body, parts};
+
+/// The namespace in requests for the rooms of all namespaces. Socket.IO paths begin with `/`, so they cannot clash with it.
+const ALL: &str = "!rooms";
+/// The most rooms in a watch. Further rooms are left out, which is logged. Cost: about 100 bytes for each room.
+const MAX_ROOMS: usize = 4_000_000;
+/// The most events that wait for the listener. If there are more, the watch takes no further answers until the listener has taken some.
+const WAITING: usize = 256;
+
+/// An answer of a server. The index of the variant is on the wire, so new variants go to the end.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum RoomNews<'a> {
+    /// Begins the list of all rooms. Earlier rooms that are not in the list are closed.
+    Begin,
+    /// Rooms of a namespace that have clients.
+    Rooms {
+        ns: &'a str,
+        #[serde(borrow)]
+        rooms: Vec<&'a str>,
+    },
+    /// Ends the list of all rooms. Changes follow.
+    End,
+    /// The last client has left a room.
+    Deleted { ns: &'a str, room: &'a str },
+}
+
+impl Engine {
+    /// Answers a request of a watch until the watch ends.
+    pub(in crate::engine) async fn tell_rooms(self: Arc<Self>, reply: Reply) {
+        // Encoding cannot fail, because each part is far below the limit of an answer.
+        let tell = async |told: RoomNews<'_>| reply.answer(encode_body(&told).unwrap_or_default()).await;
+        'anew: loop {
+            // Listens before it lists the rooms, so that no change is missed.
+            let mut events = self.router.room_events.listen();
+            tell(RoomNews::Begin).await;
+            for (ns, adapter) in self.adapters.all() {
+                let rooms = adapter.rooms();
+                for rooms in parts(rooms.iter().map(|room| &**room).collect()) {
+                    tell(RoomNews::Rooms { ns: &ns, rooms }).await;
+                }
+            }
+            tell(RoomNews::End).await;
+            while let Some(event) = events.recv().await {
+                match &event {
+                    RoomEvent::RoomCreated { ns, room } => {
+                        tell(RoomNews::Rooms { ns, rooms: vec![room] }).await
+                    }
+                    RoomEvent::RoomDeleted { ns, room } => tell(RoomNews::Deleted { ns, room }).await,
+                    // The watch was too slow, and some changes were dropped.
+                    RoomEvent::Missed(_) => continue 'anew,
+                    _ => {}
+                }
+            }
+            return;
+        }
+    }
+}
+
+/// The rooms of the cluster: [`RoomEvent::RoomOpened`] and [`RoomEvent::RoomClosed`], from
+/// [`Node::watch_rooms`](crate::Node::watch_rooms). Dropping it ends the watch.
+#[derive(Debug)]
+pub struct RoomWatch {
+    events: mpsc::Receiver<RoomEvent>,
+}
+
+impl RoomWatch {
+    /// The next event. None after the server has stopped. A slow listener does not slow the server: it gets events later, and may miss
+    /// rooms that were opened and closed in the meantime.
+    ///
+    /// Cancel safe: no event is lost when the future is dropped.
+    pub async fn recv(&mut self) -> Option<RoomEvent> {
+        self.events.recv().await
+    }
+}
+
+/// Makes a watch, and the future that keeps it up to date. The caller runs this future until the server stops.
+pub(crate) fn watch(engine: &Arc<Engine>) -> (RoomWatch, impl Future<Output = ()> + Send + use<>) {
+    let (listener, events) = mpsc::channel(WAITING);
+    let rooms = Mutex::new(OpenRooms::new(MAX_ROOMS));
+    let watcher = Arc::new(Watcher { engine: Arc::clone(engine), runs: Runs::default(), rooms, listener });
+    let run = async move {
+        tokio::select! {
+            () = watcher.listener.closed() => {}
+            () = follow_all(&watcher) => {}
+        }
+    };
+    (RoomWatch { events }, run)
+}
+
+struct Watcher {
+    engine: Arc<Engine>,
+    runs: Runs<()>,
+    rooms: Mutex<OpenRooms>,
+    listener: mpsc::Sender<RoomEvent>,
+}
+
+impl Follower for Watcher {
+    type Own = ();
+
+    fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
+    fn runs(&self) -> &Runs<()> {
+        &self.runs
+    }
+
+    async fn ask(self: &Arc<Self>, run: &Followed<()>) {
+        // If this server has reached its limit of requests, it asks again after the pause.
+        let ask = Ask::to_run(Op::WatchRooms, ALL, run.peer.as_ref());
+        let Ok(mut asked) = self.engine.ask(ask, None, &Bytes::new()) else { return };
+        while let Some((_, told)) = asked.next(|body| Ok::<_, FrameError>(body.clone())).await {
+            if let Err(error) = self.change(|rooms, out| apply(rooms, run.key, &told, out)).await {
+                let (node, peer) = (&self.engine.router.id, &run.id);
+                tracing::warn!(%node, %peer, %error, "the rooms of another server cannot be decoded: asking again");
+                return;
+            }
+        }
+    }
+
+    async fn gone(&self, run: &Followed<()>) {
+        self.change(|rooms, out| rooms.gone(run.key, out)).await;
+        self.runs.remove(run.key);
+    }
+}
+
+impl Watcher {
+    /// Changes the rooms, and sends the events to the listener.
+    async fn change<T>(&self, change: impl FnOnce(&mut OpenRooms, &mut Vec<RoomEvent>) -> T) -> T {
+        // Locked until the events are sent, so that they keep their order.
+        let (mut rooms, mut out) = (self.rooms.lock().await, Vec::new());
+        let was_full = rooms.refused > 0;
+        let changed = change(&mut rooms, &mut out);
+        if !was_full && rooms.refused > 0 {
+            let (node, limit) = (&self.engine.router.id, MAX_ROOMS);
+            tracing::warn!(%node, limit, "the cluster has more rooms than a watch holds: others are left out");
+        }
+        for event in out {
+            // Fails if the listener was dropped. Then this task ends soon.
+            let _ = self.listener.send(event).await;
+        }
+        changed
+    }
+}
+
+/// Applies an answer of a server. Fails if it cannot be decoded.
+pub(crate) fn apply(
+    open: &mut OpenRooms,
+    server: ServerKey,
+    body: &[u8],
+    out: &mut Vec<RoomEvent>,
+) -> Result<(), FrameError> {
+    match decode_body(body)? {
+        RoomNews::Begin => open.begin(server),
+        RoomNews::Rooms { ns, rooms } => rooms.into_iter().for_each(|room| open.add(server, ns, room, out)),
+        RoomNews::End => open.end(server, out),
+        RoomNews::Deleted { ns, room } => open.remove(server, ns, room, out),
+    }
+    Ok(())
+}

@@ -1,0 +1,216 @@
+//! The clients in a room, as several servers report them (pure).
+
+use std::hash::Hash;
+use std::sync::Arc;
+
+use hashbrown::hash_map::Entry;
+
+use crate::base::hash::{HashMap, HashSet};
+pub(crate) use crate::engine::presence::room_index::ServerKey;
+use crate::quic::wire::{RoomChange, SocketRecord};
+
+/// A client of any server.
+pub(crate) type ClientKey = (ServerKey, Arc<str>);
+
+/// A change of one client in a room.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Step {
+    Came(Arc<SocketRecord>),
+    /// The client is in the room. It may have come, or its data may have changed.
+    Here(Arc<SocketRecord>),
+    Left,
+}
+
+/// How a client has changed since the last call of [`Changes::take`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Change {
+    /// Whether the client was not in the room at the last call.
+    is_new: bool,
+    /// Whether the client has left the room. It may have come back.
+    pub(crate) has_left: bool,
+    /// The client, if it is in the room.
+    pub(crate) now: Option<Arc<SocketRecord>>,
+}
+
+/// The changes of the clients in a room that the reader has not taken yet.
+///
+/// Each client has at most one entry. A client that [came](Step::Came) after the last call of [`take`](Self::take) and has left again has
+/// none, so the changes need no more memory than the clients at the last call and the clients now.
+#[derive(Debug, Default)]
+pub(crate) struct Changes<K>(HashMap<K, Change>);
+
+impl<K: Hash + Eq> Changes<K> {
+    pub(crate) fn add(&mut self, client: K, step: Step) {
+        match (self.0.entry(client), step) {
+            (Entry::Occupied(place), Step::Left) if place.get().is_new => _ = place.remove(),
+            (place, Step::Left) => _ = place.insert(Change { has_left: true, ..Change::default() }),
+            (place, Step::Here(record)) => place.or_default().now = Some(record),
+            (place, Step::Came(record)) => {
+                place.or_insert(Change { is_new: true, ..Change::default() }).now = Some(record);
+            }
+        }
+    }
+
+    /// Takes all changes, in no particular order.
+    pub(crate) fn take(&mut self) -> HashMap<K, Change> {
+        std::mem::take(&mut self.0)
+    }
+}
+
+impl Changes<Arc<str>> {
+    /// Takes all changes, to report them to another server. If `is_list` is true, they are a list of all clients.
+    pub(crate) fn tell(&mut self, watch: u32, is_list: bool) -> RoomChange {
+        let (mut left, mut here) = (Vec::new(), Vec::new());
+        for (id, change) in self.take() {
+            if change.has_left && !is_list {
+                left.push(id.to_string());
+            }
+            here.extend(change.now.map(Arc::unwrap_or_clone));
+        }
+        RoomChange { watch, is_first: is_list, is_last: is_list, size: 0, left, here }
+    }
+}
+
+/// The clients in a room on all servers.
+///
+/// [`apply`](Self::apply) takes the messages of a server in order, and [`gone`](Self::gone) removes a server. Both pass on what happens to
+/// each client. Data is not compared here: the readers do that, because they also see clients that left and came back.
+#[derive(Debug)]
+pub(crate) struct Roster {
+    servers: HashMap<ServerKey, OnServer>,
+    /// The number of clients in all lists.
+    clients: usize,
+    max_clients: usize,
+}
+
+#[derive(Debug, Default)]
+struct OnServer {
+    clients: HashMap<Arc<str>, Arc<SocketRecord>>,
+    /// Set while a new list of all clients arrives: clients of the last list that were not named yet.
+    unnamed: Option<HashSet<Arc<str>>>,
+    /// Whether a whole list, or a number of clients, has arrived.
+    is_known: bool,
+    size: u64,
+}
+
+impl Roster {
+    pub(crate) fn new(max_clients: usize) -> Self {
+        Self { servers: HashMap::default(), clients: 0, max_clients }
+    }
+
+    /// Applies a message of a server. Returns how many clients were left out because of `max_clients`.
+    pub(crate) fn apply(
+        &mut self,
+        server: ServerKey,
+        change: RoomChange,
+        mut changed: impl FnMut(ClientKey, Step),
+    ) -> u64 {
+        let (on_server, mut left_out) = (self.servers.entry(server).or_default(), 0);
+        on_server.size = change.size;
+        if change.is_first {
+            on_server.unnamed = Some(on_server.clients.keys().cloned().collect());
+        }
+        for id in &change.left {
+            if let Some((id, _)) = on_server.clients.remove_entry(&**id) {
+                self.clients -= 1;
+                changed((server, id), Step::Left);
+            }
+        }
+        for record in change.here {
+            if let Some(unnamed) = &mut on_server.unnamed {
+                unnamed.remove(&*record.id);
+            }
+            let is_new = !on_server.clients.contains_key(&*record.id);
+            if is_new && self.clients >= self.max_clients {
+                left_out += 1;
+                continue;
+            }
+            let (id, record) = (Arc::<str>::from(&*record.id), Arc::new(record));
+            on_server.clients.insert(Arc::clone(&id), Arc::clone(&record));
+            self.clients += usize::from(is_new);
+            changed((server, id), if is_new { Step::Came(record) } else { Step::Here(record) });
+        }
+        if change.is_last {
+            on_server.is_known = true;
+            for id in on_server.unnamed.take().into_iter().flatten() {
+                if on_server.clients.remove(&id).is_some() {
+                    self.clients -= 1;
+                    changed((server, id), Step::Left);
+                }
+            }
+        }
+        left_out
+    }
+
+    /// Removes a server with its clients.
+    pub(crate) fn gone(&mut self, server: ServerKey, mut changed: impl FnMut(ClientKey, Step)) {
+        let clients = self.servers.remove(&server).map(|server| server.clients).unwrap_or_default();
+        self.clients -= clients.len();
+        clients.into_keys().for_each(|id| changed((server, id), Step::Left));
+    }
+
+    /// Whether a server has reported all its clients.
+    pub(crate) fn knows(&self, server: ServerKey) -> bool {
+        self.servers.get(&server).is_some_and(|server| server.is_known)
+    }
+
+    /// All clients.
+    pub(crate) fn clients(&self) -> impl Iterator<Item = (ClientKey, &Arc<SocketRecord>)> {
+        self.servers.iter().flat_map(|(server, on_server)| {
+            on_server.clients.iter().map(|(id, record)| ((*server, Arc::clone(id)), record))
+        })
+    }
+
+    /// The number of clients, if only this is known.
+    pub(crate) fn size(&self) -> u64 {
+        self.servers.values().map(|server| server.size).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(id: &str) -> SocketRecord {
+        SocketRecord { id: id.into(), server: None, rooms: Vec::new(), data: Vec::new() }
+    }
+
+    #[test]
+    fn who_comes_and_leaves_between_two_looks_needs_no_memory() {
+        let mut changes = Changes::default();
+        changes.add(0, Step::Left);
+        for client in 1..1000 {
+            changes.add(client, Step::Came(Arc::new(record("x"))));
+            changes.add(client, Step::Here(Arc::new(record("y"))));
+            changes.add(client, Step::Left);
+        }
+        changes.add(0, Step::Came(Arc::new(record("x"))));
+        changes.add(0, Step::Left);
+        let left = Change { has_left: true, ..Change::default() };
+        assert_eq!(changes.take().into_iter().collect::<Vec<_>>(), [(0, left)]);
+    }
+
+    #[test]
+    fn a_full_room_leaves_clients_out_and_counts_them() {
+        let mut room = Roster::new(2);
+        let mut apply = |server, left: &[&str], here: &[&str]| {
+            let left = left.iter().map(|id| id.to_string()).collect();
+            let here = here.iter().map(|id| record(id)).collect();
+            let mut steps = Vec::new();
+            let change = RoomChange { left, here, ..RoomChange::default() };
+            let left_out = room.apply(server, change, |(server, id), step| {
+                steps.push((server, id.to_string(), step != Step::Left));
+            });
+            (left_out, steps)
+        };
+        let is = |server, id: &str, is_here| (server, id.to_owned(), is_here);
+        assert_eq!(apply(1, &[], &["a", "b", "c"]), (1, vec![is(1, "a", true), is(1, "b", true)]));
+        assert_eq!(apply(2, &[], &["a"]), (1, vec![]));
+        // Nobody knows the client that was left out.
+        assert_eq!(apply(1, &["c"], &[]), (0, vec![]));
+        assert_eq!(apply(1, &["b"], &[]), (0, vec![is(1, "b", false)]));
+        assert_eq!(apply(2, &[], &["b"]), (0, vec![is(2, "b", true)]));
+        room.gone(1, |_, _| {});
+        assert_eq!(room.clients, 1);
+    }
+}

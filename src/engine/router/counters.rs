@@ -1,0 +1,214 @@
+//! The counters of this server since its start.
+
+use std::collections::{BTreeMap, HashMap};
+use std::mem::Discriminant;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::samples::{Sample, Samples};
+use crate::base::event::{Event, MemberState};
+use crate::base::ids::NodeId;
+use crate::peers::LinkError;
+use crate::peers::peer::count;
+
+/// The first lost message is logged after this time, together with the messages that were lost in the meantime.
+const LOST_LOG_MS: u64 = 1_000;
+/// The pause between two log lines while further messages are lost.
+const LOST_LOG_PAUSE_MS: u64 = 10_000;
+/// The least time between two warnings of a kind, because clients and servers can cause any number of them.
+const WARNING_PAUSE: Duration = Duration::from_secs(60);
+/// The verdicts of a replay: complete, and then the reasons of `Incomplete` in their order.
+pub(crate) const REPLAY_VERDICTS: [&str; 7] =
+    ["complete", "expired", "evicted", "lost", "unkept", "invalid", "pending"];
+
+#[derive(Debug, Default)]
+pub(crate) struct Counters {
+    /// Broadcasts of this server that are not volatile.
+    pub(crate) ordinary: AtomicU64,
+    /// Volatile broadcasts of this server.
+    pub(crate) volatile: AtomicU64,
+    /// Messages that were too large for a peer.
+    pub(crate) drops: AtomicU64,
+    /// Messages of other servers that were delivered to adapters.
+    pub(crate) delivered: AtomicU64,
+    /// Messages of other servers for a namespace that this server does not have.
+    pub(crate) no_namespace: AtomicU64,
+    /// Messages that clients of this server did not get, because their buffers were full or Node.js could not decode the message.
+    pub(crate) client_drops: AtomicU64,
+    /// Connections that were closed because their clients did not read.
+    pub(crate) stuck_clients: AtomicU64,
+    /// Clients that were disconnected because the messages that wait for clients exceeded their limit.
+    pub(crate) slow_clients: AtomicU64,
+    /// Requests of clients that were passed on to the server with their session.
+    pub(crate) detours: AtomicU64,
+    /// Requests of clients that could not be passed on.
+    pub(crate) detours_failed: AtomicU64,
+    /// Orders of emitters for Redis that were carried out, and those that could not be.
+    pub(crate) orders: AtomicU64,
+    pub(crate) orders_refused: AtomicU64,
+    /// Connections to the port for these emitters that came while it was full.
+    pub(crate) redis_overflows: AtomicU64,
+    /// Requests of other servers that were rejected because of a limit.
+    pub(crate) requests_rejected: AtomicU64,
+    /// Requests of this server that timed out before every server had answered.
+    pub(crate) requests_timed_out: AtomicU64,
+    /// Watches of rooms that were refused, because users of this server watch too many.
+    pub(crate) watches_refused: AtomicU64,
+    /// How often a client was left out of the list of a watched room, because the list was full.
+    pub(crate) clients_left_out: AtomicU64,
+    /// Replays of a room, by [`REPLAY_VERDICTS`].
+    pub(crate) replays: [AtomicU64; REPLAY_VERDICTS.len()],
+    /// Handshakes with a malformed `roomcast` field.
+    pub(crate) replay_malformed: AtomicU64,
+    /// Links that ended because the other server broke the protocol.
+    pub(crate) violations: AtomicU64,
+    /// Incoming connections that were rejected.
+    pub(crate) rejected: AtomicU64,
+    pub(crate) dials_failed: AtomicU64,
+    pub(crate) links_up: AtomicU64,
+    pub(crate) links_down: AtomicU64,
+    /// Lost frames of all peers, including peers that have gone: first sent frames, then received ones.
+    pub(crate) lost: [AtomicU64; 2],
+    /// Changes of member states, by [`MemberState`]. The last three are for members that joined, restarted and left.
+    pub(crate) members: [AtomicU64; MemberState::ALL.len() + 3],
+    pub(crate) gossip_drops: AtomicU64,
+    /// Messages of surveys that were dropped at a limit, or could not be read or sent.
+    pub(crate) survey_drops: AtomicU64,
+    pub(crate) samples: Mutex<Samples>,
+    /// The number of emitters with a link. It is updated a moment after a link has ended.
+    pub(crate) emitters: AtomicU64,
+    /// The number of rooms with clients on this server.
+    pub(crate) rooms: AtomicI64,
+    pub(crate) lost_log: LostLog,
+    pub(crate) rejections: Rejections,
+}
+
+impl Counters {
+    pub(crate) fn sample(&self, at_ms: u64) -> Sample {
+        let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        Sample {
+            at_ms,
+            emits: get(&self.ordinary) + get(&self.volatile),
+            delivered: get(&self.delivered),
+            lost: self.lost.iter().map(get).sum(),
+            dropped: get(&self.drops) + get(&self.client_drops),
+        }
+    }
+
+    pub(crate) fn count_event(&self, event: &Event) {
+        let members = MemberState::ALL.len();
+        match event {
+            Event::MemberState { state, .. } => count(&self.members[*state as usize], 1),
+            Event::MemberJoined { .. } => count(&self.members[members], 1),
+            Event::MemberRestarted { .. } => count(&self.members[members + 1], 1),
+            Event::MemberLeft { .. } => count(&self.members[members + 2], 1),
+            Event::LinkUp { .. } => count(&self.links_up, 1),
+            Event::LinkDown { .. } => count(&self.links_down, 1),
+            Event::Gap { .. } | Event::LinkSynced { .. } | Event::Missed(_) => {}
+        }
+    }
+}
+
+/// When a warning was last logged.
+#[derive(Debug, Default)]
+pub(crate) struct Warning(pub(crate) Mutex<Option<Instant>>);
+
+impl Warning {
+    /// Whether to log the warning now. True at most once in [`WARNING_PAUSE`].
+    pub(crate) fn is_due(&self) -> bool {
+        let (mut last, now) = (self.0.lock(), Instant::now());
+        let is_due = last.is_none_or(|last| now - last >= WARNING_PAUSE);
+        if is_due {
+            *last = Some(now);
+        }
+        is_due
+    }
+}
+
+/// Lost messages that are not logged yet, separately for messages to and from (`incoming`) each server. They are added up, so that a slow
+/// server does not fill the log.
+#[derive(Debug, Default)]
+pub(crate) struct LostLog(Mutex<BTreeMap<(NodeId, bool), Unlogged>>);
+
+#[derive(Debug)]
+struct Unlogged {
+    frames: u64,
+    due_ms: u64,
+}
+
+impl LostLog {
+    /// Adds lost messages.
+    pub(crate) fn add(&self, peer: &NodeId, incoming: bool, frames: u64, now_ms: u64) {
+        let mut unlogged = self.0.lock();
+        let new = || Unlogged { frames: 0, due_ms: now_ms + LOST_LOG_MS };
+        unlogged.entry((peer.clone(), incoming)).or_insert_with(new).frames += frames;
+    }
+
+    /// Takes the messages to log now. The caller repeats this regularly. When the server stops, it passes `u64::MAX` to get all messages.
+    pub(crate) fn take(&self, now_ms: u64) -> Vec<(NodeId, bool, u64)> {
+        let mut due = Vec::new();
+        self.0.lock().retain(|(peer, incoming), unlogged| {
+            if now_ms < unlogged.due_ms {
+                return true;
+            }
+            unlogged.due_ms = now_ms.saturating_add(LOST_LOG_PAUSE_MS);
+            let frames = std::mem::take(&mut unlogged.frames);
+            if frames > 0 {
+                due.push((peer.clone(), *incoming, frames));
+            }
+            // Nothing was lost since the last line.
+            frames > 0
+        });
+        due
+    }
+}
+
+/// The last reason for which connections from an address were rejected. The same reason is not logged again, so that other processes cannot
+/// fill the log.
+#[derive(Debug, Default)]
+pub(crate) struct Rejections(Mutex<HashMap<IpAddr, Discriminant<LinkError>>>);
+
+impl Rejections {
+    const MAX_ADDRESSES: usize = 1024;
+
+    /// Whether to log the reason, because it differs from the last one for this address.
+    pub(crate) fn is_new(&self, addr: IpAddr, error: &LinkError) -> bool {
+        let mut known = self.0.lock();
+        if known.len() >= Self::MAX_ADDRESSES && !known.contains_key(&addr) {
+            return false;
+        }
+        let kind = std::mem::discriminant(error);
+        known.insert(addr, kind) != Some(kind)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_loss_is_logged_for_its_server_and_all_of_it() {
+        let [a, b] = ["a", "b"].map(|id| NodeId::new(id).unwrap());
+        let (log, sent, received) = (LostLog::default(), false, true);
+        log.add(&a, sent, 5, 100);
+        log.add(&b, sent, 7, 200);
+        log.add(&b, received, 1, 300);
+        log.add(&a, sent, 1, 900);
+        assert_eq!(log.take(1_099), []);
+        assert_eq!(log.take(1_400), [(a.clone(), sent, 6), (b.clone(), sent, 7), (b.clone(), received, 1)]);
+
+        // Further losses are logged after the pause.
+        log.add(&a, sent, 77, 1_500);
+        assert_eq!(log.take(11_399), []);
+        assert_eq!(log.take(11_400), [(a.clone(), sent, 77)]);
+        assert_eq!(log.take(30_000), []);
+        assert!(log.0.lock().is_empty());
+
+        log.add(&b, sent, 2, 30_000);
+        assert_eq!(log.take(u64::MAX), [(b, sent, 2)], "the server stops");
+    }
+}

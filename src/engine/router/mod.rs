@@ -1,0 +1,482 @@
+//! Sends the broadcasts of this server to the peers that need them.
+
+pub(crate) mod counters;
+pub(crate) mod room_events;
+pub(crate) mod samples;
+mod tracing;
+
+use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use parking_lot::Mutex;
+#[cfg(feature = "events")]
+use smallvec::SmallVec;
+use tokio::sync::broadcast;
+
+use self::counters::Counters;
+use self::room_events::RoomFeed;
+use crate::base::event::{DropReason, Event};
+use crate::base::ids::{IdError, Incarnation, NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
+use crate::base::trace::Tracer;
+use crate::peers::outbox::Gap;
+use crate::peers::peer::{Peer, count};
+use crate::quic::wire::extensions::Extension;
+use crate::quic::wire::{
+    BroadcastHead, Budget, Frame, FrameError, FrameLimits, Head, LEAST_FRAME_BYTES, header_size,
+};
+use crate::rooms::Scope;
+use crate::rooms::actor::RegistryHost;
+use crate::rooms::late_join::Complete;
+use crate::rooms::peer_set::PeerSet;
+use crate::rooms::routes::{Queues, RoutesConfig};
+use crate::rooms::state::Rooms;
+
+/// The bit of a volatile message in the flags of a broadcast.
+pub(crate) const VOLATILE: u8 = 0x04;
+/// Broadcasts that are kept for late joins may take a quarter of the memory for frames.
+const RECENT_PART: usize = 4;
+/// When frames take more memory than they may, 1/256 of the limit is freed in addition. Otherwise every further emit would have to free
+/// memory.
+const FREED_PART: usize = 256;
+
+/// The result of a broadcast, as far as this server knows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Receipt {
+    /// The number of other servers that may have members of the rooms.
+    pub targeted: usize,
+    /// The number of these servers for which the message was queued, or sent if it is volatile.
+    pub queued: usize,
+    /// The other targeted servers, which do not get the message, with the reasons.
+    pub dropped: Vec<(NodeId, DropReason)>,
+}
+
+/// How many replay logs have to get a broadcast, beside those of servers with members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(not(feature = "events"), expect(dead_code, reason = "only events are kept"))]
+pub(crate) enum Copies {
+    /// That of this server at most.
+    One,
+    /// One more, in case this server crashes.
+    Two,
+    /// All, because this server has handed its own log over.
+    Everywhere,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct RouterConfig {
+    pub(crate) limits: FrameLimits,
+    /// The most memory that the frames for all peers may take together, in bytes.
+    pub(crate) memory_bytes: usize,
+    pub(crate) max_rooms_per_peer: usize,
+    pub(crate) event_buffer: usize,
+}
+
+pub(crate) struct Router {
+    /// The id of this server.
+    pub(crate) id: NodeId,
+    /// The incarnation at the start, which is the time on the wall clock. The first member has the current one.
+    pub(crate) incarnation: Incarnation,
+    pub(crate) config: RouterConfig,
+    /// The largest message of a user with its head, in bytes. Other frames can be larger.
+    pub(crate) max_message_bytes: usize,
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) rooms: Rooms,
+    /// The peers, each at the index of its slot.
+    peers: ArcSwap<Vec<Option<Arc<Peer>>>>,
+    /// Whether there are no peers.
+    is_alone: AtomicBool,
+    /// Held while `peers` is changed.
+    changes: Mutex<()>,
+    /// Held while frames are dropped to free memory.
+    freeing: Mutex<()>,
+    pub(crate) counters: Counters,
+    pub(crate) events: broadcast::Sender<Event>,
+    pub(crate) room_events: RoomFeed,
+    /// Set at the start of the server, if the user has given one.
+    pub(crate) tracer: OnceLock<Box<dyn Tracer>>,
+}
+
+impl Router {
+    pub(crate) fn new(id: NodeId, incarnation: Incarnation, mut config: RouterConfig) -> Arc<Self> {
+        let max_message_bytes = config.limits.max_frame_bytes;
+        config.limits.max_frame_bytes = max_message_bytes.max(LEAST_FRAME_BYTES);
+        let routes = RoutesConfig {
+            max_rooms_per_peer: config.max_rooms_per_peer,
+            recent_bytes: config.memory_bytes / RECENT_PART,
+            silent_us: 4_000_000,
+        };
+        Arc::new(Self {
+            id,
+            incarnation,
+            max_message_bytes,
+            budget: Budget::new(config.memory_bytes),
+            rooms: Rooms::new(routes, incarnation),
+            peers: ArcSwap::default(),
+            is_alone: AtomicBool::new(true),
+            changes: Mutex::default(),
+            freeing: Mutex::new(()),
+            counters: Counters::default(),
+            events: broadcast::channel(config.event_buffer).0,
+            room_events: RoomFeed::new(config.event_buffer),
+            tracer: OnceLock::new(),
+            config,
+        })
+    }
+
+    /// Checks that a message, or a request with `names`, fits into a frame. The caller does this before clients of this server get the
+    /// message, so that it reaches all servers or none.
+    #[inline]
+    pub(crate) fn check(
+        &self,
+        to: &BroadcastHead<'_>,
+        names: &[&str],
+        payload_len: usize,
+    ) -> Result<(), FrameError> {
+        let (limits, limit) = (&self.config.limits, self.max_message_bytes);
+        let is_short = |bytes: usize| names.is_empty() && bytes + payload_len <= limit;
+        if header_size::short_bytes(to, limits).is_some_and(is_short) {
+            return Ok(());
+        }
+        let got = header_size::measure(to, names, limits)?.bytes + payload_len;
+        if got > limit && !self.is_alone.load(Ordering::Relaxed) {
+            return Err(FrameError::TooLarge { got, limit });
+        }
+        Ok(())
+    }
+
+    /// Sends a message to every other server that may have members of `rooms`, or clients of the whole namespace if `rooms` is empty. Never
+    /// waits. The frame is encoded once for all servers.
+    pub(crate) fn emit(
+        &self,
+        ns: &NamespaceId,
+        rooms: &[RoomKey],
+        head: BroadcastHead<'_>,
+        payload: &Bytes,
+    ) -> Receipt {
+        self.emit_copies(ns, rooms, head, payload, Copies::One).0
+    }
+
+    /// As [`emit`](Self::emit), and also to servers that only keep a copy. Also returns whether a server with a replay log gets the message.
+    pub(crate) fn emit_copies(
+        &self,
+        ns: &NamespaceId,
+        rooms: &[RoomKey],
+        mut head: BroadcastHead<'_>,
+        payload: &Bytes,
+        copies: Copies,
+    ) -> (Receipt, bool) {
+        let is_volatile = head.flags & VOLATILE != 0;
+        count(if is_volatile { &self.counters.volatile } else { &self.counters.ordinary }, 1);
+        if self.is_alone.load(Ordering::Relaxed) {
+            return (Receipt::default(), false);
+        }
+        let scope = Scope { namespace: ns.everyone(), rooms };
+        let span = self.begin_span(head.ns, "broadcast");
+        head.trace = span.as_ref().map(|span| span.context());
+        let frame = Frame::new(&Head::Broadcast(head), payload, &self.config.limits, &self.budget);
+        let pushes = Pushes { copies, ..Pushes::new(self) };
+        let targets = match frame {
+            Ok(frame) if !is_volatile => {
+                self.rooms.routes.send(scope, frame, || self.rooms.now_us(), &pushes)
+            }
+            frame => {
+                let targets = self.rooms.routes.lookup(scope.namespace, rooms);
+                match frame {
+                    Ok(frame) => self.send_volatile(&frame, &targets, &pushes),
+                    Err(_) => self.each(&targets, |peer| pushes.dropped(peer, DropReason::TooLarge)),
+                }
+                targets
+            }
+        };
+        self.free_memory();
+        let dropped = pushes.dropped.into_inner();
+        (
+            Receipt { targeted: targets.len(), queued: targets.len() - dropped.len(), dropped },
+            pushes.has_replica.get(),
+        )
+    }
+
+    /// The rooms that an event is sent to. Empty if the only room may be the id of a socket. No server says which sockets it has, so all
+    /// servers have to get the event.
+    #[cfg(feature = "events")]
+    pub(crate) fn event_rooms<T: AsRef<str>>(&self, ns: &NamespaceId, rooms: &[T]) -> SmallVec<[RoomKey; 4]> {
+        let key = |room: &T| ns.room(room.as_ref());
+        if let [room] = rooms
+            && room.as_ref().parse::<socketioxide_core::Sid>().is_ok()
+            && !self.rooms.is_open(key(room))
+        {
+            return SmallVec::new();
+        }
+        rooms.iter().map(key).collect()
+    }
+
+    fn send_volatile(&self, frame: &Frame, targets: &PeerSet, pushes: &Pushes<'_>) {
+        let bytes = frame.to_bytes();
+        self.each(targets, |peer| {
+            if frame.is_long && peer.lacks(Extension::LongHeads) {
+                return pushes.dropped(peer, DropReason::TooLarge);
+            }
+            // The link comes first, because the extensions are known when there is one.
+            let link = peer.link().ok_or(DropReason::NotWritable);
+            let after = || peer.knows(Extension::Placed).then(|| peer.last());
+            let sent = link.and_then(|link| link.send_volatile(bytes.clone(), after()));
+            match sent {
+                Ok(()) => count(&peer.counters.volatile_sent, 1),
+                Err(reason) => pushes.dropped(peer, reason),
+            }
+        });
+    }
+
+    fn each(&self, targets: &PeerSet, mut action: impl FnMut(&Arc<Peer>)) {
+        let peers = self.peers.load();
+        let peer = |slot: PeerSlot| peers.get(usize::from(slot.0))?.as_ref();
+        targets.iter().filter_map(peer).for_each(&mut action);
+    }
+
+    /// If frames take too much memory, drops the oldest frames of the peers with the longest queues.
+    ///
+    /// The queues share frames, and the memory of a frame is free only when all queues have dropped it. So all peers with more than half of
+    /// the longest queue lose the same fraction of their frames.
+    pub(crate) fn free_memory(&self) {
+        if self.budget.used() <= self.budget.limit {
+            return;
+        }
+        let Some(_freeing) = self.freeing.try_lock() else { return };
+        let (peers, aim) = (self.peers(), self.budget.limit - self.budget.limit / FREED_PART);
+        loop {
+            let used = self.budget.used();
+            let mut queues: Vec<_> = peers.iter().map(|peer| (peer.depth().1, peer)).collect();
+            queues.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
+            let longest = queues.first().map_or(0, |(bytes, _)| *bytes);
+            if used <= aim || longest == 0 {
+                return;
+            }
+            for (bytes, peer) in queues.into_iter().take_while(|(bytes, _)| *bytes > longest / 2) {
+                let part = bytes / (used / (used - aim)) + 1;
+                let gap = peer.shrink(bytes.saturating_sub(part), || self.budget.used() <= aim);
+                self.lost(peer, &gap, None);
+            }
+        }
+    }
+
+    /// Counts a message that was not queued for a peer. Clients miss it only if it is too large: volatile messages may be dropped, and a peer
+    /// that has gone has no clients, or counts what it missed when it is back.
+    pub(crate) fn count_drop(&self, peer: &Peer, reason: DropReason) {
+        peer.count_drop(reason);
+        count(&self.counters.drops, u64::from(reason == DropReason::TooLarge));
+    }
+
+    /// Counts and reports messages that were lost on the way to a peer, or on the way from it to the `clients` here. If there are none, only
+    /// handlers of server events may have missed something, and listen for the event.
+    pub(crate) fn lost(&self, peer: &Peer, gap: &Gap, clients: Option<usize>) {
+        let (Gap { numbers, frames, .. }, outgoing) = (gap.clone(), clients.is_none());
+        if frames == 0 {
+            return;
+        }
+        if clients != Some(0) {
+            count(if outgoing { &peer.counters.lost_sent } else { &peer.counters.lost_received }, frames);
+            count(&self.counters.lost[usize::from(!outgoing)], frames);
+            self.counters.lost_log.add(&peer.id, !outgoing, frames, self.rooms.now_ms());
+        }
+        self.event(Event::Gap { peer: peer.id.clone(), frames, numbers, outgoing });
+    }
+
+    /// Logs lost frames: at most one line for each server and direction. `no_link` says why a server has no link, if that is known.
+    pub(crate) fn log_lost(&self, now_ms: u64, no_link: impl Fn(&NodeId) -> Option<String>) {
+        let node = &self.id;
+        for (peer, incoming, messages) in self.counters.lost_log.take(now_ms) {
+            if incoming {
+                ::tracing::warn!(%node, %peer, messages,
+                    "messages from another server were lost: clients of this server did not get them");
+            } else {
+                ::tracing::warn!(%node, %peer, messages, no_link = no_link(&peer),
+                    "messages to another server were lost: its clients have missed them, unless they reconnect with replay or connection state recovery");
+            }
+        }
+    }
+
+    /// The number of rooms with clients on this server.
+    pub(crate) fn room_count(&self) -> u64 {
+        // The counter can be below 0 for a moment, when a room is opened and closed by two threads.
+        u64::try_from(self.counters.rooms.load(Ordering::Relaxed)).unwrap_or(0)
+    }
+
+    /// Adds a peer in a free slot. It gets every broadcast until its rooms are known.
+    pub(crate) fn add_peer(&self, make: impl FnOnce(PeerSlot) -> Peer) -> Arc<Peer> {
+        let _changes = self.changes.lock();
+        let mut peers = Vec::clone(&self.peers.load());
+        let index = peers.iter().position(Option::is_none).unwrap_or(peers.len());
+        if index == peers.len() {
+            peers.push(None);
+        }
+        let slot = PeerSlot(u16::try_from(index).unwrap_or(u16::MAX));
+        let mut peer = make(slot);
+        peer.added_us = self.rooms.now_us();
+        let peer = Arc::new(peer);
+        peers[index] = Some(Arc::clone(&peer));
+        // Queue before route: every slot in the route table then has a queue.
+        self.set_peers(peers);
+        self.rooms.routes.add(slot);
+        peer
+    }
+
+    /// Removes a peer that has gone. After this, another peer can get its slot.
+    pub(crate) fn remove_peer(&self, peer: &Peer) {
+        let _changes = self.changes.lock();
+        self.rooms.routes.remove(peer.slot);
+        let mut peers = Vec::clone(&self.peers.load());
+        if let Some(place) = peers.get_mut(usize::from(peer.slot.0)) {
+            *place = None;
+        }
+        self.set_peers(peers);
+    }
+
+    fn set_peers(&self, peers: Vec<Option<Arc<Peer>>>) {
+        self.is_alone.store(peers.iter().all(Option::is_none), Ordering::Relaxed);
+        self.peers.store(Arc::new(peers));
+    }
+
+    /// Waits until the queue of every linked peer takes less than an eighth of the memory for frames. Cancel safe.
+    pub(crate) async fn has_room(&self) {
+        let bytes = self.config.memory_bytes / 8;
+        for peer in self.peers() {
+            tokio::select! {
+                () = peer.has_room(|outbox| outbox.bytes, bytes) => {}
+                () = peer.unlinked() => {}
+            }
+        }
+    }
+
+    /// All peers, in the order of their slots.
+    pub(crate) fn peers(&self) -> Vec<Arc<Peer>> {
+        self.peers.load().iter().flatten().cloned().collect()
+    }
+
+    pub(crate) fn peer(&self, slot: PeerSlot) -> Option<Arc<Peer>> {
+        self.peers.load().get(usize::from(slot.0)).cloned().flatten()
+    }
+
+    /// Counts an event and sends it to the listeners.
+    pub(crate) fn event(&self, event: Event) {
+        self.counters.count_event(&event);
+        // Fails if there are no listeners.
+        let _ = self.events.send(event);
+    }
+
+    /// Wakes all links, because they have something to send.
+    pub(crate) fn wake_links(&self) {
+        self.peers.load().iter().flatten().for_each(|peer| peer.wake.notify_one());
+    }
+
+    /// Reports a loss if a peer has missed broadcasts, and not all of them could be sent late.
+    pub(crate) fn caught_up(&self, slot: PeerSlot, Complete(is_complete): Complete) {
+        if !is_complete && let Some(peer) = self.peer(slot) {
+            // The true number is not known.
+            self.lost(&peer, &peer.miss(1, self.rooms.now_ms()), None);
+        }
+    }
+
+    /// Checks the length of a room name.
+    pub(crate) fn check_room(&self, room: &str) -> Result<(), IdError> {
+        let limit = self.config.limits.max_room_bytes;
+        if room.len() > limit { Err(IdError::Room { len: room.len(), limit }) } else { Ok(()) }
+    }
+}
+
+impl RegistryHost for Router {
+    fn node_id(&self) -> &NodeId {
+        &self.id
+    }
+
+    fn rooms(&self) -> &Rooms {
+        &self.rooms
+    }
+
+    fn sweep_silent_peers(&self) {
+        for (slot, complete) in self.rooms.routes.sweep(self.rooms.now_us(), &Pushes::new(self)) {
+            self.caught_up(slot, complete);
+        }
+    }
+
+    fn wake_links(&self) {
+        Self::wake_links(self);
+    }
+}
+
+/// Queues frames for peers, and remembers the peers that do not get them.
+pub(crate) struct Pushes<'r> {
+    router: &'r Router,
+    copies: Copies,
+    has_replica: Cell<bool>,
+    dropped: RefCell<Vec<(NodeId, DropReason)>>,
+}
+
+impl<'r> Pushes<'r> {
+    pub(crate) fn new(router: &'r Router) -> Self {
+        Self { router, copies: Copies::One, has_replica: Cell::new(false), dropped: RefCell::default() }
+    }
+
+    fn dropped(&self, peer: &Peer, reason: DropReason) {
+        self.router.count_drop(peer, reason);
+        self.dropped.borrow_mut().push((peer.id.clone(), reason));
+    }
+}
+
+impl Queues for Pushes<'_> {
+    fn push(&self, peers: &PeerSet, frame: Frame, number: u64, at_us: Option<u64>) {
+        let rooms = &self.router.rooms;
+        let push = |peer: &Peer, mut frame: Frame| {
+            // The peer may hold newer messages back until this one arrives.
+            if let Some(Seq(than)) = at_us.and_then(|_| peer.first_after(number))
+                && let Ok(marked) = frame.behind(&Head::Earlier { than, place: number }, &self.router.budget)
+            {
+                frame = marked;
+            }
+            let at_ms = at_us.map(|at_us| rooms.to_ms(at_us));
+            if let Err(reason) = peer.push(frame, number, at_ms, || rooms.now_ms()) {
+                self.dropped(peer, reason);
+            }
+        };
+        frame.queued(peers.len());
+        // Loaded only now, while the route table is locked. So the list has a queue for every slot in `peers`.
+        let all = self.router.peers.load();
+        let mut last = None;
+        for peer in peers.iter().filter_map(|slot| all.get(usize::from(slot.0))?.as_ref()) {
+            if let Some(before) = last.replace(peer) {
+                push(before, frame.clone());
+            }
+        }
+        if let Some(last) = last {
+            push(last, frame);
+        }
+    }
+
+    fn notices_late(&self, peer: PeerSlot) -> bool {
+        self.router.peer(peer).is_none_or(|peer| !peer.lacks(Extension::Emitted))
+    }
+
+    fn add_replicas(&self, room: RoomKey, targets: &mut PeerSet) {
+        if self.copies == Copies::One {
+            return;
+        }
+        let peers = self.router.peers.load();
+        let replicas = || peers.iter().flatten().filter(|peer| peer.is_replica());
+        let is_replica =
+            |slot: PeerSlot| matches!(peers.get(usize::from(slot.0)), Some(Some(peer)) if peer.is_replica());
+        if self.copies == Copies::Everywhere {
+            replicas().for_each(|peer| _ = targets.insert(peer.slot));
+        } else if !targets.iter().any(is_replica) {
+            // The same peer for a room each time, and another one for the next room.
+            let place = room.0.checked_rem(replicas().count() as u64);
+            if let Some(peer) = place.and_then(|place| replicas().nth(place as usize)) {
+                targets.insert(peer.slot);
+            }
+        }
+        self.has_replica.set(targets.iter().any(is_replica));
+    }
+}

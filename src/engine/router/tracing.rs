@@ -1,0 +1,47 @@
+//! Spans for messages between servers. A message carries the context of its trace, so that its delivery on another server belongs to the
+//! same trace.
+
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::Router;
+use crate::base::ids::NodeId;
+use crate::base::trace::{EmitSpan, TraceContext, Traced};
+
+impl Router {
+    /// Begins the span of a message that is sent. None if there is no sampled trace. Calls code of the user, so the caller must not hold
+    /// locks.
+    #[inline]
+    pub(crate) fn begin_span(&self, ns: &str, operation: &'static str) -> Option<EmitSpan> {
+        let tracer = self.tracer.get()?;
+        let parent = tracer.current().filter(TraceContext::is_sampled)?;
+        let span = tracer.emit(parent, &Traced { node: &self.id, peer: None, ns, operation });
+        Some(span).filter(|span| span.context().is_sampled())
+    }
+
+    /// Calls `deliver` for a message of another server, in a span that belongs to the trace of the message.
+    #[inline]
+    pub(crate) fn in_span(
+        &self,
+        trace: Option<TraceContext>,
+        from: &NodeId,
+        ns: &str,
+        operation: &'static str,
+        deliver: impl FnOnce(),
+    ) {
+        let Some((trace, tracer)) = trace.zip(self.tracer.get()) else { return deliver() };
+        let deliver = Cell::new(Some(deliver));
+        let mut once = || {
+            if let Some(deliver) = deliver.take() {
+                deliver();
+            }
+        };
+        let what = Traced { node: &self.id, peer: Some(from), ns, operation };
+        // A panic must not end the task, which is that of a link.
+        if catch_unwind(AssertUnwindSafe(|| tracer.deliver(trace, &what, &mut once))).is_err() {
+            ::tracing::error!(node = %self.id, "the tracer panicked: its trace may lack a span");
+        }
+        // If the tracer did not call `once`, only the span is lost, not the message.
+        once();
+    }
+}

@@ -1,0 +1,103 @@
+//! Follows all servers: keeps a request open to each run of one, from its start until it has gone. The watches of rooms and of clients do so.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::base::ids::NodeId;
+use crate::engine::Engine;
+use crate::engine::presence::room_index::ServerKey;
+use crate::peers::peer::Peer;
+
+/// The pause before a server is asked again after a failure.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// A run of a server that is followed. `T` is what the follower keeps for it.
+pub(in crate::engine) struct Followed<T> {
+    pub(in crate::engine) key: ServerKey,
+    pub(in crate::engine) id: NodeId,
+    /// None for this server.
+    pub(in crate::engine) peer: Option<Arc<Peer>>,
+    pub(in crate::engine) own: T,
+}
+
+/// The runs that are followed.
+#[derive(Default)]
+pub(in crate::engine) struct Runs<T>(Mutex<(Vec<Arc<Followed<T>>>, ServerKey)>);
+
+impl<T: Default> Runs<T> {
+    pub(in crate::engine) fn all(&self) -> Vec<Arc<Followed<T>>> {
+        self.0.lock().0.clone()
+    }
+
+    /// The id of a server. None if it has gone.
+    pub(in crate::engine) fn id(&self, key: ServerKey) -> Option<NodeId> {
+        let runs = &self.0.lock().0;
+        Some(runs[runs.binary_search_by_key(&key, |run| run.key).ok()?].id.clone())
+    }
+
+    /// Adds those that are not followed yet.
+    pub(in crate::engine) fn add_new(&self, engine: &Engine) {
+        let (runs, last) = &mut *self.0.lock();
+        // A dead server stays a peer for a while. If it comes back, an event reports it.
+        let others = engine.router.peers().into_iter().filter(|peer| !peer.is_dead()).map(Some);
+        for peer in others.chain([None]) {
+            let address = |peer: &Option<Arc<Peer>>| peer.as_ref().map(Arc::as_ptr);
+            if runs.iter().all(|run| address(&run.peer) != address(&peer)) {
+                *last += 1;
+                let id = peer.as_ref().map_or(&engine.router.id, |peer| &peer.id).clone();
+                runs.push(Arc::new(Followed { key: *last, id, peer, own: T::default() }));
+            }
+        }
+    }
+
+    pub(in crate::engine) fn remove(&self, key: ServerKey) {
+        self.0.lock().0.retain(|run| run.key != key);
+    }
+}
+
+/// Has to know what is on every server.
+pub(in crate::engine) trait Follower: Send + Sync + 'static {
+    type Own: Default + Send + Sync;
+
+    fn engine(&self) -> &Engine;
+    fn runs(&self) -> &Runs<Self::Own>;
+    /// Asks a server, and takes its answers until the request ends, for example because messages were lost.
+    fn ask(self: &Arc<Self>, run: &Followed<Self::Own>) -> impl Future<Output = ()> + Send;
+    /// Forgets a server that has gone, and removes it from [`runs`](Self::runs).
+    fn gone(&self, run: &Followed<Self::Own>) -> impl Future<Output = ()> + Send;
+}
+
+/// Follows every server until the future is dropped.
+pub(in crate::engine) async fn follow_all<F: Follower>(follower: &Arc<F>) {
+    let mut events = follower.engine().router.events.subscribe();
+    let (mut tasks, mut last) = (JoinSet::new(), 0);
+    loop {
+        follower.runs().add_new(follower.engine());
+        let runs = follower.runs().all();
+        let (new, newest) =
+            (runs.iter().filter(|run| run.key > last), runs.last().map_or(last, |run| run.key));
+        for run in new {
+            tasks.spawn(follow(Arc::clone(follower), Arc::clone(run)));
+        }
+        last = newest;
+        tokio::select! {
+            Some(_) = tasks.join_next() => {}
+            // There may be a new server.
+            _ = events.recv() => {}
+        }
+    }
+}
+
+async fn follow<F: Follower>(follower: Arc<F>, run: Arc<Followed<F::Own>>) {
+    loop {
+        follower.ask(&run).await;
+        if run.peer.as_deref().is_some_and(Peer::is_dead) {
+            return follower.gone(&run).await;
+        }
+        sleep(RETRY).await;
+    }
+}

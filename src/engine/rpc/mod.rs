@@ -1,0 +1,441 @@
+//! Requests to other servers, which have answers, and commands, which have none.
+//!
+//! A request is one frame to each server. Each server sends any number of answers, then one [`Head::End`]. If a server leaves or dies
+//! before that, the request does not wait for it, and the result names it. The server that has sent the request is the asker. It limits how
+//! many answers a server may send before the asker takes them, so the number of answers in memory is limited, too.
+
+pub(crate) mod fan_in;
+pub(crate) mod reply;
+pub(crate) mod responses;
+pub(crate) mod server_events;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+use tokio::sync::mpsc;
+
+use super::rpc::reply::Serving;
+use super::rpc::responses::Response;
+use super::{Engine, Missing, MissingReason, OpenRequest, Reply, Request, TooManyRequests};
+use crate::base::event::DropReason;
+use crate::base::hash::HashMap;
+use crate::base::ids::{NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
+use crate::engine::router::{Pushes, Receipt};
+use crate::peers::peer::{LinkState, Peer, count};
+use crate::quic::wire::extensions::Extension;
+use crate::quic::wire::{
+    BroadcastHead, EndStatus, Frame, FrameError, Head, Names, Op, PayloadKind, RequestHead,
+};
+use crate::rooms::Scope;
+
+/// Added to the timeout for acknowledgements of clients. The servers of the clients apply the timeout, and their last answers need time to
+/// arrive.
+pub(super) const ANSWER_GRACE: Duration = Duration::from_millis(500);
+/// How many acknowledgements a server may send before the asker takes them.
+const ACK_CREDIT: u32 = 256;
+/// How many other answers, for example parts of a list, a server may send before the asker takes them.
+pub(super) const CREDIT: u32 = 16;
+/// The namespace in which each Socket.IO server has a room with its id. So a request to one server is routed like a message to a room.
+/// Socket.IO paths begin with `/`, so they cannot clash with it.
+const SERVERS: &str = "!server";
+
+/// Limits for requests to other servers.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct RequestsConfig {
+    /// How long a request waits for answers if the call has no timeout of its own. Default is 5 s. After this time, servers that have not
+    /// answered count as missing.
+    pub timeout: Duration,
+    /// The most requests of this server that wait for answers at the same time. The same limit applies to requests of other servers that
+    /// this server is answering, and to server events that it is handling. Default is 16,384. Further requests fail, and events
+    /// without an answer are dropped. Cost: about 300 bytes for each request, and the memory of waiting answers and of handlers.
+    pub max_requests: usize,
+    /// The longest data that can be set for a client, in bytes. Default is 1,024. Cost: the memory for this data.
+    pub max_data_bytes: usize,
+}
+
+impl Default for RequestsConfig {
+    fn default() -> Self {
+        Self { timeout: Duration::from_secs(5), max_requests: 16_384, max_data_bytes: 1024 }
+    }
+}
+
+/// The other servers that a request is for.
+#[derive(Clone, Copy)]
+pub(crate) enum Targets<'a> {
+    Nobody,
+    /// The server on which the Socket.IO server with this id runs.
+    SocketIoServer(&'a str),
+    /// All servers, including those without the namespace.
+    All,
+    /// The servers with these ids. The id of this server is ignored.
+    Servers(&'a [NodeId]),
+    /// This run of a server.
+    Run(&'a Arc<Peer>),
+}
+
+/// A request or a command.
+pub(crate) struct Ask<'a> {
+    pub(crate) op: Op,
+    /// The rooms to join or to leave, or the name of a server event.
+    pub(crate) names: Names<'a>,
+    /// The selected clients.
+    pub(crate) to: BroadcastHead<'a>,
+    pub(crate) targets: Targets<'a>,
+    /// Whether the request is for this server, too.
+    pub(crate) here: bool,
+}
+
+impl<'a> Ask<'a> {
+    /// A request or a command for all clients of a namespace on one run of a server. None stands for this server.
+    pub(super) fn to_run(op: Op, ns: &'a str, peer: Option<&'a Arc<Peer>>) -> Self {
+        let (names, to) = (SmallVec::new(), everyone(ns, PayloadKind::Native));
+        Self { op, names, to, targets: peer.map_or(Targets::Nobody, Targets::Run), here: peer.is_none() }
+    }
+}
+
+/// Receives the messages of servers about a request.
+pub(super) type Answers = mpsc::UnboundedSender<(PeerSlot, Response)>;
+
+/// The requests of this server and of other servers that are not finished.
+#[derive(Default)]
+pub(super) struct Requests {
+    /// The number of the last request of this server.
+    pub(super) last_id: AtomicU64,
+    /// The requests of this server that wait for answers, by their numbers.
+    pub(super) pending: Mutex<HashMap<u64, Answers>>,
+    pub(super) serving: Serving,
+}
+
+impl Engine {
+    /// Checks that all target servers can take a request: see [`Router::check`].
+    pub(crate) fn check(&self, ask: &Ask<'_>, payload_len: usize) -> Result<(), FrameError> {
+        if matches!(ask.targets, Targets::Nobody) {
+            return Ok(());
+        }
+        self.router.check(&ask.to, &ask.names, payload_len)
+    }
+
+    /// Sends a request. Without a `timeout`, it waits for answers without a limit. After an error, no server has got the request.
+    pub(crate) fn ask(
+        self: &Arc<Self>,
+        ask: Ask<'_>,
+        timeout: Option<Duration>,
+        payload: &Bytes,
+    ) -> Result<OpenRequest, TooManyRequests> {
+        self.ask_after(|| (), ask, timeout, payload)
+    }
+
+    /// As [`ask`](Self::ask), but calls `first` before other servers get the request. After an error, it was not called.
+    pub(crate) fn ask_after(
+        self: &Arc<Self>,
+        first: impl FnOnce(),
+        ask: Ask<'_>,
+        timeout: Option<Duration>,
+        payload: &Bytes,
+    ) -> Result<OpenRequest, TooManyRequests> {
+        let Ask { op, names, to, targets, here } = ask;
+        let (mut peers, missing) = self.select(targets);
+        let (credit, grace) =
+            if op == Op::Deliver { (ACK_CREDIT, ANSWER_GRACE) } else { (CREDIT, Duration::ZERO) };
+        let servers = here.then_some(None).into_iter().chain(peers.iter().cloned().map(Some));
+        let longest = timeout.map(|timeout| timeout.saturating_add(grace));
+        let mut asked = OpenRequest::new(self, servers, missing, longest, credit)?;
+        // The states are checked after the request was registered, so that `no_answers` reports all later changes. A server whose link has
+        // ended a moment ago gets the request over the next link.
+        peers.retain(|peer| {
+            let reason = match peer.state() {
+                LinkState::Unreachable => MissingReason::Unreachable,
+                LinkState::Dead | LinkState::Gone => MissingReason::Left,
+                LinkState::New | LinkState::Down | LinkState::Syncing | LinkState::Up => return true,
+            };
+            asked.skip(peer.slot, reason);
+            false
+        });
+        let timeout_ms = timeout.map_or(0, |t| u32::try_from(t.as_millis()).unwrap_or(u32::MAX).max(1));
+        let at_us = self.router.rooms.now_us();
+        let head = RequestHead { id: asked.id, op, timeout_ms, credit, at_us, names, to };
+        // This server first, because it does not depend on the others.
+        first();
+        if op == Op::Deliver && !matches!(targets, Targets::Nobody) {
+            self.taps.copy(None, &head.to, payload);
+        }
+        if here {
+            self.request(None, &head, payload, None);
+        }
+        for (peer, reason) in self.push(&peers, head, payload) {
+            let has_left = reason == DropReason::PeerGone;
+            asked.end(peer.slot, Some(if has_left { MissingReason::Left } else { MissingReason::Failed }));
+        }
+        Ok(asked)
+    }
+
+    /// Sends a command. It has no answers.
+    pub(crate) fn command(self: &Arc<Self>, ask: Ask<'_>, payload: &Bytes) -> Receipt {
+        self.command_at(self.router.rooms.now_us(), ask, payload)
+    }
+
+    /// Sends a command that the user gave at `at_us`. It is not for clients that have connected, or joined the selected rooms, since then.
+    pub(crate) fn command_at(self: &Arc<Self>, at_us: u64, ask: Ask<'_>, payload: &Bytes) -> Receipt {
+        let Ask { op, names, to, targets, here } = ask;
+        let head = RequestHead { id: 0, op, timeout_ms: 0, credit: 0, at_us, names, to };
+        if here {
+            self.request(None, &head, payload, None);
+        }
+        let (peers, missing) = self.select(targets);
+        let targeted = peers.len() + missing.len();
+        let gone = missing.into_iter().map(|missing| (missing.node, DropReason::PeerGone));
+        let dropped = self.push(&peers, head, payload);
+        let dropped = dropped.into_iter().map(|(peer, reason)| (peer.id.clone(), reason));
+        let dropped: Vec<_> = gone.chain(dropped).collect();
+        Receipt { targeted, queued: targeted - dropped.len(), dropped }
+    }
+
+    /// Queues a request or command for some peers. Returns the peers that do not get it.
+    fn push<'p>(
+        &self,
+        peers: &'p [Arc<Peer>],
+        mut head: RequestHead<'_>,
+        payload: &Bytes,
+    ) -> Vec<(&'p Arc<Peer>, DropReason)> {
+        if peers.is_empty() {
+            return Vec::new();
+        }
+        self.catch_up(peers, &head);
+        let number = self.router.rooms.routes.next_number();
+        let ns = NamespaceId::new(head.to.ns).ok().filter(|_| head.op == Op::Join);
+        let joined: Option<Vec<RoomKey>> = ns.map(|ns| head.names.iter().map(|room| ns.room(room)).collect());
+        let span = self.router.begin_span(head.to.ns, head.op.name());
+        head.to.trace = span.as_ref().map(|span| span.context());
+        let at_us = head.at_us;
+        let frame =
+            Frame::new(&Head::Request(head), payload, &self.router.config.limits, &self.router.budget);
+        let push = |peer: &'p Arc<Peer>| {
+            let frame = frame.clone().map_err(|_| DropReason::TooLarge);
+            match frame.and_then(|frame| peer.push(frame, number, None, || self.router.rooms.now_ms())) {
+                Ok(seq) => {
+                    if let Some(joined) = &joined {
+                        // Broadcasts to these rooms must not overtake earlier ones, which `catch_up` has queued only for some peers.
+                        let rooms = if peer.lacks(Extension::Emitted) { &[][..] } else { &joined[..] };
+                        self.router.rooms.routes.ordered(peer.slot, rooms, seq, at_us);
+                    }
+                    None
+                }
+                Err(reason) => {
+                    self.router.count_drop(peer, reason);
+                    Some((peer, reason))
+                }
+            }
+        };
+        let dropped = peers.iter().filter_map(push).collect();
+        self.router.free_memory();
+        dropped
+    }
+
+    /// Queues broadcasts that the request must not overtake. These are earlier broadcasts to rooms in which the peers have not reported any
+    /// members yet. Otherwise a client could leave a room, or be disconnected, before it gets a message that was emitted before.
+    fn catch_up(&self, peers: &[Arc<Peer>], head: &RequestHead<'_>) {
+        let names = match head.op {
+            // Not for messages to the whole namespace. Each of them would cause the broadcasts to all rooms to be sent to every server.
+            Op::Deliver if head.to.rooms.is_empty() => return,
+            Op::Deliver => &[][..],
+            // After this command, broadcasts to the new rooms go to the peers at once, so earlier broadcasts must be queued first.
+            Op::Join if !head.to.rooms.is_empty() => &head.names,
+            Op::Join => &[],
+            Op::Leave => &head.names,
+            Op::Disconnect => &[],
+            _ => return,
+        };
+        let Ok(ns) = NamespaceId::new(head.to.ns) else { return };
+        // A client that is disconnected leaves all its rooms, so the broadcasts to all rooms are needed.
+        let selected = if head.op == Op::Disconnect { &[][..] } else { &head.to.rooms };
+        let rooms: SmallVec<[RoomKey; 4]> = selected.iter().chain(names).map(|room| ns.room(room)).collect();
+        let scope = Scope { namespace: ns.everyone(), rooms: &rooms };
+        let slots = peers.iter().map(|peer| peer.slot);
+        self.router.rooms.routes.catch_up(slots, scope, &Pushes::new(&self.router));
+    }
+
+    /// Sends a message about a request to a server. `None` stands for this server. Fails if the frame is too large, but not if the server
+    /// has gone.
+    pub(super) fn say(
+        &self,
+        to: Option<&Arc<Peer>>,
+        head: &Head<'_>,
+        body: &Bytes,
+    ) -> Result<(), FrameError> {
+        match to {
+            None => self.heard(None, head, body),
+            Some(peer) => {
+                let mut limits = self.router.config.limits;
+                if peer.lacks(Extension::LongHeads) {
+                    // Servers of 0.1.0 take no larger frames.
+                    limits.max_frame_bytes = self.router.max_message_bytes;
+                }
+                let frame = Frame::new(head, body, &limits, &self.router.budget)?;
+                let _ = peer.push(frame, 0, None, || self.router.rooms.now_ms());
+            }
+        }
+        Ok(())
+    }
+
+    /// As [`say`](Self::say), but without a body. Such a frame is never too large.
+    pub(super) fn tell(&self, to: Option<&Arc<Peer>>, head: &Head<'_>) {
+        let _ = self.say(to, head, &Bytes::new());
+    }
+
+    /// Handles a message of a server about a request. `None` stands for this server.
+    pub(super) fn heard(&self, from: Option<&Arc<Peer>>, head: &Head<'_>, body: &Bytes) {
+        let (id, said) = match *head {
+            Head::Credit { id, answers } => return self.requests.serving.grant(from, id, answers),
+            Head::Cancel { id } => return self.requests.serving.cancel(from, id),
+            // Copied, because the original keeps the whole buffer of the link in memory.
+            Head::Answer { id } => (id, Response::Answer(Bytes::copy_from_slice(body))),
+            Head::End { id, status } => {
+                let reason = match status {
+                    EndStatus::Done => None,
+                    EndStatus::Busy => Some(MissingReason::Busy),
+                    EndStatus::Failed => Some(MissingReason::Failed),
+                };
+                (id, Response::End(reason))
+            }
+            _ => return,
+        };
+        let answers = self.requests.pending.lock().get(&id).cloned();
+        if let Some(answers) = answers {
+            let _ = answers.send((from.map_or(PeerSlot::SELF, |peer| peer.slot), said));
+        }
+    }
+
+    /// The peers for a request, and the servers that are named but are not in the cluster.
+    fn select(&self, targets: Targets<'_>) -> (Vec<Arc<Peer>>, Vec<Missing>) {
+        match targets {
+            Targets::Nobody => (Vec::new(), Vec::new()),
+            Targets::All => (self.router.peers(), Vec::new()),
+            Targets::Run(peer) => (vec![Arc::clone(peer)], Vec::new()),
+            Targets::SocketIoServer(server) => {
+                let ns = servers();
+                let slots = self.router.rooms.routes.lookup(ns.everyone(), &[ns.room(server)]);
+                (slots.iter().filter_map(|slot| self.router.peer(slot)).collect(), Vec::new())
+            }
+            Targets::Servers(nodes) => {
+                let mut peers = self.router.peers();
+                peers.retain(|peer| nodes.contains(&peer.id));
+                let is_unknown =
+                    |node: &&NodeId| **node != self.router.id && peers.iter().all(|peer| peer.id != **node);
+                let missing = |node: &NodeId| Missing { node: node.clone(), reason: MissingReason::Left };
+                let missing = nodes.iter().filter(is_unknown).map(missing).collect();
+                (peers, missing)
+            }
+        }
+    }
+
+    /// Ends the wait of all requests for the answers of a peer.
+    pub(crate) fn no_answers(&self, peer: &Peer, reason: MissingReason) {
+        for answers in self.requests.pending.lock().values() {
+            // Requests that do not wait for this peer ignore the message.
+            let _ = answers.send((peer.slot, Response::End(Some(reason))));
+        }
+    }
+
+    /// Ends the wait for the answers of a peer to the requests among the frames up to `until`.
+    pub(super) fn lost_answers(&self, peer: &Peer, until: Seq) {
+        for answers in self.requests.pending.lock().values() {
+            let _ = answers.send((peer.slot, Response::Lost(until)));
+        }
+    }
+
+    /// Executes a request on this server.
+    fn serve(self: &Arc<Self>, request: &Request<'_, '_>, reply: &Reply) {
+        match request.head.op {
+            Op::WatchRooms => return reply.spawn(Arc::clone(self).tell_rooms(reply.clone())),
+            Op::WatchClients if reply.is_wanted() => {
+                return reply.spawn(Arc::clone(self).tell_clients(reply.clone(), reply.more()));
+            }
+            Op::ServerEvent => self.handle(request, reply),
+            _ => {}
+        }
+        self.adapters.of(request.head.to.ns).iter().for_each(|adapter| adapter.request(request, reply));
+        if let (Op::Join, Ok(ns), Some(_)) =
+            (request.head.op, NamespaceId::new(request.head.to.ns), request.since_us)
+        {
+            // Another server may have sent the same command later, but its frame arrived first. The joins count since the first command.
+            let rooms = request.head.names.iter().map(|name| ns.room(name));
+            rooms.for_each(|room| _ = self.router.rooms.adjust(room, 0, request.since_us));
+        }
+    }
+
+    /// Handles a request or command of a server. `None` stands for this server. `late_us` is when a command was given, or set if a request
+    /// is late.
+    pub(super) fn request(
+        self: &Arc<Self>,
+        from: Option<&Arc<Peer>>,
+        head: &RequestHead<'_>,
+        payload: &Bytes,
+        late_us: Option<u64>,
+    ) {
+        let id = head.id;
+        // Belongs to an earlier request, whose number comes first in the payload: see `Op::WatchClients`.
+        if head.op == Op::WatchClients && id == 0 {
+            if let Some((number, changes)) = payload.split_first_chunk() {
+                let changes = Bytes::copy_from_slice(changes);
+                self.requests.serving.pass(from, u64::from_le_bytes(*number), changes);
+            }
+            return;
+        }
+        let reply = if id == 0 { Some(Reply::nobody()) } else { Reply::new(self, from, id, head.credit) };
+        let Some(reply) = reply else {
+            count(&self.router.counters.requests_rejected, 1);
+            return self.tell(from, &Head::End { id, status: EndStatus::Busy });
+        };
+        let Some(peer) = from else {
+            let request = Request { from: &self.router.id, head, payload, since_us: None, late_us: None };
+            return self.serve(&request, &reply);
+        };
+        match (head.op, &head.names[..]) {
+            (Op::ServerEvent, [super::tap::REQUEST]) => return self.serve_tap(&head.to, &reply),
+            (Op::Deliver, _) if peer.slot == PeerSlot::EMITTER => {
+                self.taps.copy(Some(&peer.id), &head.to, payload)
+            }
+            #[cfg(feature = "events")]
+            (Op::ServerEvent, [super::replay::REQUEST]) => return self.serve_replay(peer, payload, &reply),
+            #[cfg(feature = "events")]
+            (Op::ServerEvent, [super::replay::LEGACY_REQUEST]) => return self.serve_legacy(payload, &reply),
+            _ => {}
+        }
+        let since_us = self.router.rooms.routes.to_own_clock(peer.slot, head.at_us);
+        // The clock of an emitter is not compared exactly: `late_us` may be some milliseconds too late.
+        let since_us = since_us.or(late_us.map(|late_us| late_us.saturating_sub(EMITTER_US)));
+        // Messages behind the command reach the new members, even if the difference between the clocks is not exact.
+        let since_us = since_us.map(|since_us| since_us.min(self.router.rooms.now_us()));
+        // For other requests, it does not matter whether they are late.
+        let late_us = late_us.filter(|_| head.op.is_for_clients());
+        let request = Request { from: &peer.id, head, payload, since_us, late_us };
+        let serve = || self.serve(&request, &reply);
+        self.router.in_span(head.to.trace, &peer.id, head.to.ns, head.op.name(), serve);
+    }
+
+    /// The number of requests that wait for answers, and of requests that this server is answering.
+    pub(crate) fn counts(&self) -> (usize, usize) {
+        (self.requests.pending.lock().len(), self.requests.serving.len())
+    }
+}
+
+/// Selects all clients of a namespace.
+pub(crate) fn everyone(ns: &str, kind: PayloadKind) -> BroadcastHead<'_> {
+    BroadcastHead { ns, kind, flags: 0x02, ..BroadcastHead::default() }
+}
+
+/// By how much the time of a command from an emitter may be too late, in microseconds.
+const EMITTER_US: u64 = 50_000;
+
+/// The name in a command that disconnects clients from all namespaces.
+pub(crate) const CLOSE: &str = "close";
+
+/// The namespace in which each Socket.IO server has a room with its id.
+pub(crate) fn servers() -> NamespaceId {
+    NamespaceId::new(SERVERS).expect("it is short and not empty")
+}

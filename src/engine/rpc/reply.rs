@@ -1,0 +1,237 @@
+//! Sends the answers to a request. The asker limits how many are sent in advance: see [`requests`](super).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::Serialize;
+use tokio::sync::{Semaphore, mpsc};
+
+use crate::base::tasks;
+use crate::engine::Engine;
+use crate::peers::peer::{Peer, count};
+use crate::quic::wire::{EndStatus, Head, encode_body};
+
+/// Answers wait while the queue for the asker has more than this many bytes of answers, so that they leave memory for broadcasts.
+const QUEUED_BYTES: usize = 1 << 20;
+
+/// The most answers that an asker can allow at a time.
+const MAX_CREDIT: u32 = 1 << 20;
+
+/// The most parts of lists that wait to be sent, with about 32 KiB each. Further requests for lists fail with [`EndStatus::Busy`]. A single
+/// list may have more parts.
+pub(in crate::engine) const MAX_PARTS: u32 = 2048;
+
+/// The most messages to a running request that wait to be read, each of about 32 KiB. The names of all rooms that a server can watch fit.
+const MAX_MORE: usize = 4096;
+
+/// The requests that this server is answering, by asker and number. The map is ordered because the key contains an address, whose
+/// hash would differ between two runs of a simulation.
+#[derive(Default)]
+pub(in crate::engine) struct Serving(Mutex<BTreeMap<(usize, u64), Weak<Answering>>>);
+
+/// The key of a request. The asker `None` is this server.
+fn key(asker: Option<&Arc<Peer>>, id: u64) -> (usize, u64) {
+    (asker.map_or(0, |peer| Arc::as_ptr(peer) as usize), id)
+}
+
+impl Serving {
+    pub(in crate::engine) fn len(&self) -> usize {
+        self.0.lock().len()
+    }
+
+    /// Allows more answers to a request.
+    pub(in crate::engine) fn grant(&self, asker: Option<&Arc<Peer>>, id: u64, answers: u32) {
+        if let Some(answering) = self.get(asker, id) {
+            let left = (MAX_CREDIT as usize).saturating_sub(answering.credit.available_permits());
+            answering.credit.add_permits(left.min(answers as usize));
+        }
+    }
+
+    /// Passes another message of the asker to a request: see [`Reply::more`]. If too many wait, this and all further ones are dropped.
+    pub(in crate::engine) fn pass(&self, asker: Option<&Arc<Peer>>, id: u64, body: Bytes) {
+        if let Some(answering) = self.get(asker, id) {
+            let mut more = answering.more.lock();
+            if more.as_ref().is_some_and(|more| more.try_send(body).is_err()) {
+                *more = None;
+            }
+        }
+    }
+
+    /// Cancels a request.
+    pub(in crate::engine) fn cancel(&self, asker: Option<&Arc<Peer>>, id: u64) {
+        if let Some(answering) = self.get(asker, id) {
+            answering.close();
+        }
+    }
+
+    /// Cancels all requests of an asker. Returns whether there were any.
+    pub(in crate::engine) fn cancel_all(&self, asker: &Arc<Peer>) -> bool {
+        let (of, _) = key(Some(asker), 0);
+        let keys = (of, 0)..=(of, u64::MAX);
+        let all: Vec<_> =
+            self.0.lock().extract_if(keys, |_, _| true).map(|(_, answering)| answering).collect();
+        all.iter().filter_map(Weak::upgrade).map(|answering| answering.close()).count() > 0
+    }
+
+    fn get(&self, asker: Option<&Arc<Peer>>, id: u64) -> Option<Arc<Answering>> {
+        self.0.lock().get(&key(asker, id)).and_then(Weak::upgrade)
+    }
+}
+
+/// Sends answers to a request. When the last clone is dropped, the asker gets the end of the answers.
+#[derive(Clone)]
+pub(crate) struct Reply(Option<Arc<Answering>>);
+
+struct Answering {
+    engine: Arc<Engine>,
+    /// None if this server is the asker.
+    asker: Option<Arc<Peer>>,
+    /// The number of the request.
+    id: u64,
+    /// One permit for each answer that may be sent. Closed when the request is cancelled.
+    credit: Semaphore,
+    /// Has no permits. Closed with `credit`, so waiting on it means waiting for cancellation.
+    wanted: Semaphore,
+    status: Mutex<EndStatus>,
+    /// Takes further messages of the asker.
+    more: Mutex<Option<mpsc::Sender<Bytes>>>,
+}
+
+impl Reply {
+    /// The reply to a command. It drops all answers.
+    pub(crate) fn nobody() -> Self {
+        Self(None)
+    }
+
+    /// The reply to a new request of a peer, or of this server. None if there are too many requests, or if the number is in use.
+    pub(in crate::engine) fn new(
+        engine: &Arc<Engine>,
+        asker: Option<&Arc<Peer>>,
+        id: u64,
+        credit: u32,
+    ) -> Option<Self> {
+        let mut serving = engine.requests.serving.0.lock();
+        let is_full = asker.is_some() && serving.len() >= engine.config.max_requests;
+        if is_full || serving.contains_key(&key(asker, id)) {
+            return None;
+        }
+        let answering = Arc::new(Answering {
+            engine: Arc::clone(engine),
+            asker: asker.cloned(),
+            id,
+            credit: Semaphore::new(credit.clamp(1, MAX_CREDIT) as usize),
+            wanted: Semaphore::new(0),
+            status: Mutex::new(EndStatus::Done),
+            more: Mutex::default(),
+        });
+        serving.insert(key(asker, id), Arc::downgrade(&answering));
+        Some(Self(Some(answering)))
+    }
+
+    /// The further messages of the asker to this request. They end if the asker sends them too fast.
+    pub(in crate::engine) fn more(&self) -> mpsc::Receiver<Bytes> {
+        let (sender, receiver) = mpsc::channel(MAX_MORE);
+        if let Some(answering) = &self.0 {
+            *answering.more.lock() = Some(sender);
+        }
+        receiver
+    }
+
+    /// Whether the asker waits for answers.
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.0.as_ref().is_some_and(|answering| !answering.credit.is_closed())
+    }
+
+    /// Runs a task that answers the request. It is dropped if the request is cancelled.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let Some(answering) = self.0.clone() else { return };
+        tasks::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = answering.wanted.acquire() => {}
+                () = task => {}
+            }
+        });
+    }
+
+    /// Sends an answer as soon as the asker allows it and the queue has room. Cancel safe: if the future is dropped, the answer is not
+    /// sent.
+    pub(crate) async fn answer(&self, body: Bytes) {
+        let Some(answering) = &self.0 else { return };
+        let Ok(permit) = answering.credit.acquire().await else {
+            // The request is cancelled. `spawn` drops the task at this point.
+            return tokio::task::yield_now().await;
+        };
+        if let Some(peer) = &answering.asker {
+            peer.has_room(|outbox| outbox.answer_bytes, QUEUED_BYTES).await;
+        }
+        permit.forget();
+        answering.send(&body);
+    }
+
+    /// Sends the only answer to a request. Does not have to wait, because every request allows at least one answer.
+    pub(crate) fn answer_value<T: Serialize>(&self, value: &T) {
+        let Some(answering) = &self.0 else { return };
+        match (answering.credit.try_acquire(), encode_body(value)) {
+            (Ok(permit), Ok(body)) => {
+                permit.forget();
+                answering.send(&body);
+            }
+            _ => self.end_as(EndStatus::Failed),
+        }
+    }
+
+    /// Sends the parts of a list, as fast as the asker allows. Each part is encoded right before it is sent.
+    pub(crate) fn answer_list<T>(&self, parts: Vec<Vec<T>>)
+    where
+        T: Serialize + Send + Sync + 'static,
+    {
+        let Some(answering) = self.0.as_ref().filter(|_| !parts.is_empty()) else { return };
+        let places = u32::try_from(parts.len()).unwrap_or(MAX_PARTS).min(MAX_PARTS);
+        let Ok(held) = Arc::clone(&answering.engine.list_parts).try_acquire_many_owned(places) else {
+            count(&answering.engine.router.counters.requests_rejected, 1);
+            return self.end_as(EndStatus::Busy);
+        };
+        let reply = self.clone();
+        self.spawn(async move {
+            let _held = held;
+            for part in parts {
+                let Ok(body) = encode_body(&part) else { return reply.end_as(EndStatus::Failed) };
+                reply.answer(body).await;
+            }
+        });
+    }
+
+    /// Sets the final status for the asker, if the answers are not complete.
+    pub(crate) fn end_as(&self, status: EndStatus) {
+        if let Some(answering) = &self.0 {
+            *answering.status.lock() = status;
+        }
+    }
+}
+
+impl Answering {
+    fn close(&self) {
+        self.credit.close();
+        self.wanted.close();
+    }
+
+    fn send(&self, body: &Bytes) {
+        if let Err(error) = self.engine.say(self.asker.as_ref(), &Head::Answer { id: self.id }, body) {
+            tracing::warn!(node = %self.engine.router.id, %error, "an answer to another server cannot be sent");
+            *self.status.lock() = EndStatus::Failed;
+        }
+    }
+}
+
+impl Drop for Answering {
+    fn drop(&mut self) {
+        self.engine.requests.serving.0.lock().remove(&key(self.asker.as_ref(), self.id));
+        if !self.credit.is_closed() {
+            let end = Head::End { id: self.id, status: *self.status.lock() };
+            self.engine.tell(self.asker.as_ref(), &end);
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! The answers to a request of this server.
+
+use std::fmt::{self, Display};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+use tokio::sync::mpsc;
+
+use super::ANSWER_GRACE;
+use crate::base::ids::{NodeId, PeerSlot, Seq};
+use crate::engine::Engine;
+use crate::peers::peer::{Peer, count};
+use crate::quic::wire::Head;
+
+/// Why the answers of a server to a request are missing or incomplete.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
+#[non_exhaustive]
+pub enum MissingReason {
+    /// The server left, died or restarted before it had sent all answers.
+    #[error("it left or died")]
+    Left,
+    /// There was no link to the server for some seconds, or at the end of the timeout. It may have executed the request.
+    #[error("it is unreachable")]
+    Unreachable,
+    /// The server did not answer in time. It may have executed the request.
+    #[error("it did not answer in time")]
+    TimedOut,
+    /// Frames to or from the server were lost. It may have executed the request.
+    #[error("messages were lost")]
+    Lost,
+    /// The server has reached its limit of requests, and did not execute this one.
+    #[error("it is busy")]
+    Busy,
+    /// The server could not execute the request. Its log has the reason.
+    #[error("it failed")]
+    Failed,
+}
+
+/// A server whose answers to a request are missing or incomplete.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Missing {
+    /// The id of the server.
+    pub node: NodeId,
+    /// Why its answers are missing.
+    pub reason: MissingReason,
+}
+
+impl fmt::Display for Missing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.node, self.reason)
+    }
+}
+
+/// Too many requests of this server wait for answers. The new request was not sent. The others are not affected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+#[error("{limit} requests wait for answers of other servers, which is the limit")]
+pub struct TooManyRequests {
+    /// [`max_requests`](crate::node::config::RequestsConfig::max_requests).
+    pub limit: usize,
+}
+
+/// A message of a server about a request.
+pub(in crate::engine) enum Response {
+    Answer(Bytes),
+    /// The server has finished. The reason is set if its answers are incomplete.
+    End(Option<MissingReason>),
+    /// Answers to requests among the frames up to this one may be lost, or the requests themselves.
+    Lost(Seq),
+}
+
+/// A request that waits for answers. Dropping it cancels the request on all servers.
+pub(crate) struct OpenRequest {
+    engine: Arc<Engine>,
+    /// The number of the request.
+    pub(in crate::engine) id: u64,
+    said: mpsc::UnboundedReceiver<(PeerSlot, Response)>,
+    /// The servers that have not finished their answers.
+    pending: SmallVec<[Pending; 4]>,
+    /// The servers whose answers are missing. The list is complete when there are no more answers.
+    pub(crate) missing: Vec<Missing>,
+    /// Ends at the timeout. Time in which this process stands still does not count, because answers then wait in the socket.
+    deadline: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+    /// After this many answers of a server, it may send as many more.
+    grant_at: u32,
+}
+
+/// A server that has not finished its answers.
+struct Pending {
+    /// None for this server.
+    peer: Option<Arc<Peer>>,
+    /// The number of answers since the server was last allowed to send more.
+    taken: u32,
+    /// The frame with the request, or one shortly before it.
+    sent: Seq,
+}
+
+impl Pending {
+    /// A request that is about to be queued for this server.
+    fn new(peer: Option<Arc<Peer>>) -> Self {
+        let sent = peer.as_ref().map_or(Seq(0), |peer| peer.last().next());
+        Self { peer, taken: 0, sent }
+    }
+
+    fn slot(&self) -> PeerSlot {
+        self.peer.as_ref().map_or(PeerSlot::SELF, |peer| peer.slot)
+    }
+}
+
+impl OpenRequest {
+    /// Registers a request to these servers. `None` stands for this server.
+    pub(in crate::engine) fn new(
+        engine: &Arc<Engine>,
+        servers: impl Iterator<Item = Option<Arc<Peer>>>,
+        missing: Vec<Missing>,
+        timeout: Option<Duration>,
+        credit: u32,
+    ) -> Result<Self, TooManyRequests> {
+        let deadline = timeout.map(|timeout| -> Pin<Box<dyn Future<Output = ()> + Send + Sync>> {
+            Box::pin(Arc::clone(&engine.router.rooms.run_time).sleep(timeout))
+        });
+        let id = engine.requests.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        let (to, said) = mpsc::unbounded_channel();
+        let (mut pending, limit) = (engine.requests.pending.lock(), engine.config.max_requests);
+        if pending.len() >= limit {
+            return Err(TooManyRequests { limit });
+        }
+        pending.insert(id, to);
+        drop(pending);
+        Ok(Self {
+            engine: Arc::clone(engine),
+            id,
+            said,
+            pending: servers.map(Pending::new).collect(),
+            missing,
+            deadline,
+            grant_at: (credit / 2).max(1),
+        })
+    }
+
+    /// The next answer, decoded by `read`, with the server that sent it. None if all servers have finished, or after the timeout.
+    pub(crate) fn poll_next<T, E: Display>(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut read: impl FnMut(&Bytes) -> Result<T, E>,
+    ) -> Poll<Option<(NodeId, T)>> {
+        while !self.pending.is_empty() {
+            let Poll::Ready(Some((slot, said))) = self.said.poll_recv(cx) else {
+                // In one turn of a task, tokio hands out only so many messages. The others have come in time, too.
+                if !self.said.is_empty() {
+                    return Poll::Pending;
+                }
+                let Some(deadline) = &mut self.deadline else { return Poll::Pending };
+                ready!(deadline.as_mut().poll(cx));
+                count(&self.engine.router.counters.requests_timed_out, 1);
+                self.give_up();
+                break;
+            };
+            let Some(place) = self.pending.iter().position(|server| server.slot() == slot) else { continue };
+            match said {
+                Response::Answer(body) => {
+                    self.extend(cx);
+                    self.take(place);
+                    let server = self.name(&self.pending[place]);
+                    match read(&body) {
+                        Ok(answer) => return Poll::Ready(Some((server, answer))),
+                        Err(error) => self.unreadable(server, &error),
+                    }
+                }
+                Response::End(reason) => self.end(slot, reason),
+                // A request that was not sent yet goes on. One without a timeout ends in any case, because its caller asks again.
+                Response::Lost(until) => {
+                    if self.deadline.is_none() || self.pending[place].sent <= until {
+                        self.end(slot, Some(MissingReason::Lost));
+                    }
+                }
+            }
+        }
+        Poll::Ready(None)
+    }
+
+    /// As [`poll_next`](Self::poll_next). Cancel safe.
+    pub(crate) async fn next<T, E: Display>(
+        &mut self,
+        mut read: impl FnMut(&Bytes) -> Result<T, E>,
+    ) -> Option<(NodeId, T)> {
+        poll_fn(|cx| self.poll_next(cx, &mut read)).await
+    }
+
+    /// Passes all answers to `take`. Returns the servers whose answers are missing.
+    pub(crate) async fn all<T, E: Display>(
+        mut self,
+        mut read: impl FnMut(&Bytes) -> Result<T, E>,
+        mut take: impl FnMut(NodeId, T),
+    ) -> Vec<Missing> {
+        while let Some((server, answer)) = self.next(&mut read).await {
+            take(server, answer);
+        }
+        std::mem::take(&mut self.missing)
+    }
+
+    /// Removes a server that does not get the request.
+    pub(in crate::engine) fn skip(&mut self, slot: PeerSlot, reason: MissingReason) {
+        if let Some(server) = self.remove(slot) {
+            self.miss(self.name(&server), reason);
+        }
+    }
+
+    /// Ends the wait for a server. If there is a reason, its answers are incomplete.
+    pub(in crate::engine) fn end(&mut self, slot: PeerSlot, reason: Option<MissingReason>) {
+        let Some(server) = self.remove(slot) else { return };
+        if let Some(reason) = reason {
+            self.miss(self.name(&server), reason);
+            // The server may still be working on its answers.
+            self.engine.tell(server.peer.as_ref(), &Head::Cancel { id: self.id });
+        }
+    }
+
+    fn remove(&mut self, slot: PeerSlot) -> Option<Pending> {
+        let place = self.pending.iter().position(|server| server.slot() == slot)?;
+        Some(self.pending.swap_remove(place))
+    }
+
+    fn name(&self, server: &Pending) -> NodeId {
+        server.peer.as_ref().map_or(&self.engine.router.id, |peer| &peer.id).clone()
+    }
+
+    /// Adds a server to the list of missing answers, unless it is there already. Returns whether it was added.
+    fn miss(&mut self, node: NodeId, reason: MissingReason) -> bool {
+        let is_first = self.missing.iter().all(|missing| missing.node != node);
+        if is_first {
+            self.missing.push(Missing { node, reason });
+        }
+        is_first
+    }
+
+    fn unreadable(&mut self, peer: NodeId, error: &dyn Display) {
+        if self.miss(peer.clone(), MissingReason::Failed) {
+            let node = &self.engine.router.id;
+            tracing::warn!(%node, %peer, %error, "dropped an answer of another server that cannot be decoded");
+        }
+    }
+
+    /// Counts an answer. After [`grant_at`](Self::grant_at) answers, allows the server to send more.
+    fn take(&mut self, place: usize) {
+        let server = &mut self.pending[place];
+        server.taken += 1;
+        if server.taken >= self.grant_at {
+            let answers = std::mem::take(&mut server.taken);
+            self.engine.tell(server.peer.as_ref(), &Head::Credit { id: self.id, answers });
+        }
+    }
+
+    /// Extends a timeout that is over, because an answer was there: a server waits with further ones until this one has read those before.
+    fn extend(&mut self, cx: &mut Context<'_>) {
+        if let Some(deadline) = &mut self.deadline
+            && deadline.as_mut().poll(cx).is_ready()
+        {
+            *deadline = Box::pin(Arc::clone(&self.engine.router.rooms.run_time).sleep(ANSWER_GRACE));
+        }
+    }
+
+    /// Ends the wait for all servers.
+    fn give_up(&mut self) {
+        while let Some(server) = self.pending.first() {
+            let is_away = server.peer.as_ref().is_some_and(|peer| !peer.state().is_linked());
+            let reason = if is_away { MissingReason::Unreachable } else { MissingReason::TimedOut };
+            self.end(server.slot(), Some(reason));
+        }
+    }
+}
+
+impl Drop for OpenRequest {
+    fn drop(&mut self) {
+        self.engine.requests.pending.lock().remove(&self.id);
+        self.give_up();
+    }
+}

@@ -1,0 +1,171 @@
+//! Handlers for server events. These are events for the servers themselves, not for clients. The handlers work with bytes. The native API
+//! converts them to types.
+
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tracing::Instrument;
+
+use crate::base::ids::{IdError, NamespaceId, NodeId};
+use crate::base::tasks;
+use crate::engine::{Engine, Reply, Request};
+use crate::peers::peer::count;
+use crate::quic::wire::EndStatus;
+
+/// The future of a handler. It returns the answer, or an error text.
+pub(crate) type Handling = Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>>;
+
+/// Called with the server that has sent the event, and the data of the event.
+type Handler = dyn Fn(&NodeId, &Bytes) -> Handling + Send + Sync;
+
+/// The handlers of this server.
+pub(crate) struct ServerEvents {
+    /// The handlers in the order of their registration.
+    handlers: Mutex<Vec<Registered>>,
+    last_id: AtomicU64,
+    /// Limits the number of events that are handled at the same time.
+    running: Arc<Semaphore>,
+}
+
+struct Registered {
+    id: u64,
+    ns: NamespaceId,
+    name: Box<str>,
+    handler: Arc<Handler>,
+}
+
+impl ServerEvents {
+    /// Without handlers. At most `limit` events are handled at the same time.
+    pub(in crate::engine) fn new(limit: usize) -> Self {
+        Self {
+            handlers: Mutex::default(),
+            last_id: AtomicU64::new(0),
+            running: Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS))),
+        }
+    }
+
+    /// Drops the handlers, because the server stops.
+    pub(crate) fn stop(&self) {
+        let handlers = std::mem::take(&mut *self.handlers.lock());
+        // Not under the lock, because this drops closures of the user.
+        drop(handlers);
+    }
+}
+
+/// A registered handler for server events. Dropping this value unregisters the handler. An event that arrives at the same time may still be
+/// handled, and handlers that have begun run to their end.
+#[derive(Debug)]
+#[must_use = "a handler that is dropped is unregistered at once: keep it, or `detach` it"]
+pub struct ServerEventHandler {
+    engine: Weak<Engine>,
+    id: u64,
+}
+
+impl ServerEventHandler {
+    /// Keeps the handler registered until the server stops.
+    ///
+    /// If the handler owns a clone of its [`Node`](crate::Node), the node does not stop when all other clones are dropped. Then call
+    /// [`Node::stop`](crate::Node::stop).
+    pub fn detach(mut self) {
+        self.engine = Weak::new();
+    }
+}
+
+impl Drop for ServerEventHandler {
+    fn drop(&mut self) {
+        let Some(engine) = self.engine.upgrade() else { return };
+        let mut handlers = engine.server_events.handlers.lock();
+        let place = handlers.iter().position(|registered| registered.id == self.id);
+        let registered = place.map(|place| handlers.remove(place));
+        drop(handlers);
+        // Not under the lock, because this drops a closure of the user.
+        drop(registered);
+    }
+}
+
+impl Engine {
+    /// Adds a handler for the events with a name in a namespace. Fails if the name is too long.
+    pub(crate) fn on_event(
+        self: &Arc<Self>,
+        ns: &NamespaceId,
+        name: &str,
+        handler: impl Fn(&NodeId, &Bytes) -> Handling + Send + Sync + 'static,
+    ) -> Result<ServerEventHandler, IdError> {
+        self.check_event(name)?;
+        let id = self.server_events.last_id.fetch_add(1, Ordering::Relaxed);
+        let registered = Registered { id, ns: ns.clone(), name: name.into(), handler: Arc::new(handler) };
+        self.server_events.handlers.lock().push(registered);
+        Ok(ServerEventHandler { engine: Arc::downgrade(self), id })
+    }
+
+    /// Checks the length of an event name. The limit is that of room names, because frames have the same field for both.
+    pub(crate) fn check_event(&self, name: &str) -> Result<(), IdError> {
+        let (len, limit) = (name.len(), self.router.config.limits.max_room_bytes);
+        if len > limit { Err(IdError::Event { len, limit }) } else { Ok(()) }
+    }
+
+    /// Runs the handlers for an event of another server. Only the first handler answers.
+    pub(in crate::engine) fn handle(&self, request: &Request<'_, '_>, reply: &Reply) {
+        let (ns, name) = (request.head.to.ns, request.head.names.first().copied().unwrap_or_default());
+        let matches = |other: &&Registered| other.ns.path() == ns && *other.name == *name;
+        let handlers: Vec<Arc<Handler>> = {
+            let all = self.server_events.handlers.lock();
+            all.iter().filter(matches).map(|registered| Arc::clone(&registered.handler)).collect()
+        };
+        if handlers.is_empty() {
+            return;
+        }
+        let Ok(permit) = Arc::clone(&self.server_events.running).try_acquire_owned() else {
+            count(&self.router.counters.requests_rejected, 1);
+            return reply.end_as(EndStatus::Busy);
+        };
+        let permit = Arc::new(permit);
+        for (place, handler) in handlers.into_iter().enumerate() {
+            let (permit, reply) =
+                (Arc::clone(&permit), if place == 0 { reply.clone() } else { Reply::nobody() });
+            let (node, peer, data) = (self.router.id.clone(), request.from.clone(), request.payload.clone());
+            let (ns, name) = (ns.to_owned(), name.to_owned());
+            let task = async move {
+                let _permit = permit;
+                match caught(|| handler(&peer, &data)).await {
+                    Ok(answer) => reply.answer(answer.into()).await,
+                    Err(error) => {
+                        // Cut off, because the text may contain long data.
+                        let error = format!("{error:.512}");
+                        tracing::error!(%node, %peer, ns, event = name, error, "a handler of server events failed");
+                        reply.end_as(EndStatus::Failed);
+                    }
+                }
+            };
+            // The whole task belongs to the trace of the event, even the part that runs later.
+            start(task.in_current_span());
+        }
+    }
+}
+
+/// Runs a handler. A panic is returned as an error.
+async fn caught(handler: impl Fn() -> Handling) -> <Handling as Future>::Output {
+    // The block calls the handler and drops its future, so panics there are caught, too.
+    let mut handling = pin!(async { handler().await });
+    poll_fn(|cx| {
+        let poll = || handling.as_mut().poll(cx);
+        catch_unwind(AssertUnwindSafe(poll)).unwrap_or_else(|_| Poll::Ready(Err("it panicked".to_owned())))
+    })
+    .await
+}
+
+/// Runs a task up to its first wait before this function returns, so that handlers begin in the order of the events. The rest runs in the
+/// background.
+fn start(task: impl Future<Output = ()> + Send + 'static) {
+    let mut task = Box::pin(task);
+    if task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+        tasks::spawn(task);
+    }
+}

@@ -1,0 +1,137 @@
+//! What `Membership` keeps for each run of another server.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use actix::Addr;
+use tokio::runtime::Handle;
+
+use crate::base::ids::Incarnation;
+use crate::base::tasks;
+use crate::gossip::table::Run;
+use crate::peers::actor::PeerActor;
+use crate::peers::handshake::CloseCode;
+use crate::peers::link::{IDLE_PAUSE_MS, Link};
+use crate::peers::peer::Peer;
+use crate::platform::Platform;
+use crate::platform::port_probe::is_refused;
+
+/// After this many ticks without an answer, this server knocks at the port of the other one.
+const UNANSWERED_TICKS: u32 = 2;
+
+/// The actor of one incarnation of another server.
+pub(super) struct Entry {
+    pub(super) actor: Addr<PeerActor>,
+    pub(super) peer: Arc<Peer>,
+    /// When the server last had a link or was a member.
+    pub(super) needed_ms: u64,
+    unanswered: Unanswered,
+    /// Whether [`knock`] has closed the link.
+    has_crashed: Arc<AtomicBool>,
+    /// Whether a firewall refuses knocks, although the server runs.
+    is_guarded: bool,
+}
+
+/// Counts the ticks in which a packet should have come over a link, and none did.
+#[derive(Default)]
+struct Unanswered {
+    /// How many packets the link had sent and received when it was last looked at.
+    packets: (u64, u64),
+    ticks: u32,
+}
+
+impl Unanswered {
+    /// Returns whether it is time to knock. A packet should come if one was sent, or if a heartbeat is missing. Sent packets alone are not
+    /// enough: after slow answers, QUIC repeats a heartbeat so rarely that the link would end first.
+    fn tick(&mut self, (sent, received): (u64, u64), lacks_heartbeat: bool) -> bool {
+        let (sent_before, received_before) = std::mem::replace(&mut self.packets, (sent, received));
+        if received != received_before {
+            self.ticks = 0;
+        } else if sent != sent_before || lacks_heartbeat {
+            self.ticks += 1;
+            return self.ticks == UNANSWERED_TICKS;
+        }
+        false
+    }
+}
+
+impl Entry {
+    pub(super) fn new(actor: Addr<PeerActor>, peer: Arc<Peer>, now_ms: u64) -> Self {
+        let (unanswered, has_crashed, is_guarded) = Default::default();
+        Self { actor, peer, needed_ms: now_ms, unanswered, has_crashed, is_guarded }
+    }
+
+    pub(super) fn run(&self) -> Run {
+        Run { id: self.peer.id.clone(), incarnation: self.peer.incarnation, addr: self.peer.advertise }
+    }
+
+    pub(super) fn is_linked(&self) -> bool {
+        self.peer.link().is_some()
+    }
+
+    /// Whether the last link has ended because the process of this incarnation had ended.
+    pub(super) fn has_crashed(&self, incarnation: Incarnation) -> bool {
+        self.peer.incarnation == incarnation && self.has_crashed.load(Ordering::Acquire)
+    }
+
+    /// A link is up. If the process was taken for dead, it was a mistake, which must not happen again.
+    pub(super) fn link_up(&mut self, incarnation: Incarnation) {
+        if self.has_crashed(incarnation) {
+            self.has_crashed.store(false, Ordering::Release);
+            self.is_guarded = true;
+        }
+    }
+
+    /// If the server does not answer, begins to [`knock`]. To be called at each tick.
+    pub(super) fn check(&mut self, now_ms: u64, runtime: &Handle, platform: &Arc<dyn Platform>) {
+        // An idle link is looked at only when a heartbeat is missing: with many servers, the numbers of QUIC take noticeable time.
+        let Some(link) = self.peer.link().filter(|_| self.peer.is_quiet(now_ms, 0)) else {
+            self.unanswered.ticks = 0;
+            return;
+        };
+        let lacks_heartbeat = now_ms.saturating_sub(self.peer.heard_ms()) >= IDLE_PAUSE_MS;
+        let is_due = self.unanswered.tick(link.packets(), lacks_heartbeat);
+        let addr = self.peer.advertise;
+        // Behind a router, another address may be closed for all but the link.
+        let is_direct = (link.remote().ip().to_canonical(), link.remote().port()) == (addr.ip(), addr.port());
+        if is_due && is_direct && !self.is_guarded {
+            let (peer, has_crashed) = (Arc::clone(&self.peer), Arc::clone(&self.has_crashed));
+            let platform = Arc::clone(platform);
+            tasks::spawn_on(runtime, async move {
+                // The only packet that the other system refuses in a second has to be a knock, not a message or gossip.
+                link.pause(true);
+                knock(&*platform, addr, &link, &has_crashed).await;
+                link.pause(false);
+                peer.wake.notify_one();
+            });
+        }
+    }
+}
+
+/// Closes a link without answers if the process of the server has ended. Otherwise only the silence would tell, which takes seconds.
+async fn knock(platform: &dyn Platform, addr: SocketAddr, link: &Link, has_crashed: &AtomicBool) {
+    let (_, received) = link.packets();
+    if is_refused(platform, addr, || link.packets().1 != received || link.is_closed()).await {
+        has_crashed.store(true, Ordering::Release);
+        link.close(CloseCode::Silent, "nobody listens at the port");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_knocks_once_when_packets_are_unanswered_or_a_heartbeat_is_missing() {
+        let knocks = |ticks: [(u64, u64); 4], lacks_heartbeat| {
+            let mut unanswered = Unanswered::default();
+            ticks.map(|packets| unanswered.tick(packets, lacks_heartbeat))
+        };
+        let once = [false, false, true, false];
+        assert_eq!(knocks([(1, 1), (2, 1), (3, 1), (4, 1)], false), once);
+        assert_eq!(knocks([(1, 1); 4], true), once, "QUIC repeats nothing in time");
+        assert_eq!(knocks([(1, 1); 4], false), [false; 4], "QUIC has acknowledged all");
+        assert_eq!(knocks([(1, 1), (2, 1), (3, 2), (4, 2)], true), [false; 4], "the server answers");
+    }
+}

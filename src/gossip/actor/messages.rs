@@ -1,0 +1,184 @@
+//! The messages that `Membership` handles, and the inputs that they become.
+
+use actix::{Addr, AsyncContext, Context, Handler, Message};
+
+use super::entry::Entry;
+use super::peers::end_detours;
+use super::{Membership, NEWS, Stage};
+use crate::base::event::Event;
+use crate::base::ids::{NodeId, PeerSlot};
+use crate::gossip::readiness::Progress;
+use crate::gossip::table::{Gossiped, Input, Run, Unlinked};
+use crate::peers::LinkError;
+use crate::peers::actor::{Change, LinkChange, PeerActor};
+use crate::peers::handshake::{Card, CloseCode};
+use crate::peers::link::Ended;
+use crate::peers::peer::count;
+use crate::quic::wire::MemberRecord;
+use crate::rooms::actor::Ping;
+
+/// A server has greeted on a new connection. The answer is the peer that takes the connection as its link, or the reason to refuse
+/// it.
+pub(crate) struct Offer(pub(crate) Card);
+
+impl Message for Offer {
+    type Result = Result<Addr<PeerActor>, LinkError>;
+}
+
+impl Handler<Offer> for Membership {
+    type Result = Result<Addr<PeerActor>, LinkError>;
+
+    fn handle(&mut self, Offer(card): Offer, ctx: &mut Self::Context) -> Self::Result {
+        if self.stage() >= Stage::Draining {
+            return Err(LinkError::Stopping);
+        }
+        let Card { id, incarnation, advertise: addr, is_emitter, .. } = card;
+        let run = Run { id: id.clone(), incarnation, addr };
+        if is_emitter {
+            return self.peers.admit_emitter(run, self.parts.link.max_emitters, ctx);
+        }
+        let peer = self.peers.servers.get(&id).map(|entry| entry.peer.incarnation);
+        if let Some(known) = self.servers.newest(&id).max(peer).filter(|known| incarnation < *known) {
+            #[cfg(feature = "events")]
+            self.parts.engine.replay_displaced(crate::base::ids::RunId::new(&id, incarnation));
+            return Err(LinkError::Stale { id, got: incarnation, known });
+        }
+        if id == self.router().id {
+            self.apply(Input::Rival(incarnation, Some(addr)), ctx);
+            return Err(LinkError::Taken(id));
+        }
+        self.peers.expect(&run, ctx);
+        // Not only when the server is a member: the next server that connects has to find it in the list.
+        self.set_directory();
+        self.peers.servers.get(&id).map(|entry| entry.actor.clone()).ok_or(LinkError::Stopping)
+    }
+}
+
+impl Handler<LinkChange> for Membership {
+    type Result = ();
+
+    fn handle(&mut self, LinkChange { peer, change }: LinkChange, ctx: &mut Self::Context) {
+        let run = Run { id: peer.id.clone(), incarnation: peer.incarnation, addr: self.addr(&peer) };
+        match change {
+            Change::Down(Ended { error: LinkError::Left, .. }) if peer.slot == PeerSlot::EMITTER => {
+                self.peers.retire(&run.id, run.incarnation, CloseCode::Left);
+            }
+            _ if peer.slot == PeerSlot::EMITTER => {}
+            Change::Up => self.link_up(run, ctx),
+            Change::Down(Ended { mut error, was_useful }) => {
+                let entry = self.peers.servers.get(&run.id);
+                let has_crashed = entry.is_some_and(|entry| entry.has_crashed(run.incarnation));
+                if has_crashed {
+                    error = LinkError::Lost("the process of the other server has ended".into());
+                    end_detours(peer, CloseCode::Stale);
+                }
+                tracing::info!(node = %self.router().id, peer = %run.id, reason = %error, "link down");
+                match error {
+                    LinkError::Violation(_) => count(&self.router().counters.violations, 1),
+                    LinkError::Replaced { newer } => self.apply(Input::Rival(newer, None), ctx),
+                    _ => {}
+                }
+                self.router().event(Event::LinkDown { peer: run.id.clone(), reason: error.to_string() });
+                self.apply(Input::LinkDown { run, error, was_useful, has_crashed }, ctx);
+                self.dial(ctx);
+            }
+            Change::Over => {
+                self.router().remove_peer(&peer);
+                self.apply(Input::Retired(run), ctx);
+            }
+        }
+    }
+}
+
+impl Membership {
+    fn link_up(&mut self, run: Run, ctx: &mut Context<Self>) {
+        let (node, &Run { ref id, incarnation, addr }) = (&self.parts.card.id, &run);
+        self.peers.servers.get_mut(id).into_iter().for_each(|entry| entry.link_up(incarnation));
+        if self.servers.get(id).is_some_and(|member| member.linked && member.incarnation == incarnation) {
+            tracing::debug!(%node, peer = %id, "another connection is the link now");
+        } else {
+            tracing::info!(%node, peer = %id, %addr, "link up");
+            if addr == self.parts.card.advertise && !(addr.ip().is_loopback() && self.parts.own_ip.is_some())
+            {
+                tracing::warn!(%node, peer = %id, %addr,
+                    "another server advertises the address of this one, so some servers cannot reach each other: \
+                     give each its own address as ROOMCAST_ADVERTISE or with `advertise`");
+            }
+        }
+        if self.exchanges.is_none() {
+            self.exchanges = Some(0);
+            ctx.run_later(NEWS, Self::look);
+        }
+        self.apply(Input::LinkUp(run.clone()), ctx);
+        self.router().event(Event::LinkUp { peer: run.id, incarnation });
+    }
+}
+
+/// The list of members that another server sends when its link has come up. An emitter gets it again after each change.
+pub(crate) struct NamedMembers {
+    pub(crate) by: NodeId,
+    pub(crate) members: Vec<MemberRecord>,
+}
+
+impl Message for NamedMembers {
+    type Result = ();
+}
+
+impl Handler<NamedMembers> for Membership {
+    type Result = ();
+
+    fn handle(&mut self, NamedMembers { by, members }: NamedMembers, ctx: &mut Self::Context) {
+        let members = members.into_iter().filter_map(Gossiped::told);
+        if self.parts.card.is_emitter {
+            self.take(Some(members.collect()), ctx);
+            // Every server of the list has a peer now, with or without a link.
+            self.parts.progress.send_replace(Progress::Met);
+        } else if self.peers.servers.contains_key(&by) {
+            self.apply(Input::Members { by, members: members.map(|said| said.run()).collect() }, ctx);
+            self.check_ready(ctx);
+            self.dial(ctx);
+        }
+    }
+}
+
+/// Asks which addresses were tried in vain, with the reasons.
+pub(crate) struct Tried;
+
+impl Message for Tried {
+    type Result = Option<String>;
+}
+
+impl Handler<Tried> for Membership {
+    type Result = Option<String>;
+
+    fn handle(&mut self, _: Tried, _: &mut Self::Context) -> Self::Result {
+        self.servers.dialer().tried(&self.parts.discovery.seeds(), self.parts.card.advertise)
+    }
+}
+
+/// Asks for the servers without a working link.
+pub(crate) struct ListUnlinked;
+
+impl Message for ListUnlinked {
+    type Result = Vec<Unlinked>;
+}
+
+impl Handler<ListUnlinked> for Membership {
+    type Result = Vec<Unlinked>;
+
+    fn handle(&mut self, _: ListUnlinked, _: &mut Self::Context) -> Self::Result {
+        let is_linked = |id: &NodeId| self.peers.servers.get(id).is_some_and(Entry::is_linked);
+        self.servers.unlinked(
+            &self.parts.discovery.seeds(),
+            self.parts.card.advertise,
+            &is_linked,
+            self.now_ms(),
+        )
+    }
+}
+
+impl Handler<Ping> for Membership {
+    type Result = ();
+
+    fn handle(&mut self, _: Ping, _: &mut Self::Context) {}
+}

@@ -1,0 +1,304 @@
+//! The actor `Membership` turns messages and ticks into inputs for the table of other servers, and carries out its outputs.
+
+mod entry;
+mod messages;
+mod peers;
+mod ready;
+mod tick;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::{Actor, ActorFutureExt, AsyncContext, Context, WrapFuture};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use self::entry::Entry;
+#[cfg(feature = "status")]
+pub(crate) use self::messages::ListUnlinked;
+pub(crate) use self::messages::{NamedMembers, Offer, Tried};
+use self::peers::Peers;
+use self::ready::ALONE_MS;
+use crate::base::event::{Event, MemberState};
+use crate::base::ids::{Incarnation, NodeId};
+use crate::engine::Engine;
+use crate::engine::router::Router;
+use crate::gossip::chitchat::{Facts, Gossip};
+use crate::gossip::connect::{dial, dial_and_probe};
+use crate::gossip::discovery::Discovery;
+use crate::gossip::member::{Member, MembersConfig};
+use crate::gossip::readiness::Progress;
+use crate::gossip::table::{Input, Now, Output, Own, Servers};
+use crate::peers::LinkError;
+use crate::peers::config::LinkConfig;
+use crate::peers::handshake::Card;
+use crate::peers::peer::{LinkState, Peer, count};
+use crate::platform::Platform;
+use crate::quic::endpoint::Endpoint;
+use crate::quic::own_address::OwnIp;
+use crate::quic::wire::MemberRecord;
+
+/// How often the actor does its periodic work.
+const TICK: Duration = Duration::from_millis(200);
+/// How long after the start, and after the first of several new links, the actor reads gossip. The first messages have usually arrived
+/// by then.
+const NEWS: Duration = Duration::from_millis(20);
+/// How many exchanges of gossip this server begins within [`NEWS`] for new links. When many servers start at once, these few are enough to
+/// tell everybody of everybody.
+const EXCHANGES: usize = 3;
+
+/// What the actor needs from the node.
+pub(crate) struct Parts {
+    pub(crate) engine: Arc<Engine>,
+    /// `None` for an emitter.
+    pub(crate) gossip: Option<Arc<Gossip>>,
+    pub(crate) endpoint: Arc<Endpoint>,
+    pub(crate) card: Card,
+    /// `None` if the address to advertise is given.
+    pub(crate) own_ip: Option<OwnIp>,
+    pub(crate) discovery: Arc<Discovery>,
+    pub(crate) runtime: Handle,
+    pub(crate) config: MembersConfig,
+    pub(crate) gossip_interval: Duration,
+    pub(crate) link: LinkConfig,
+    pub(crate) stage: watch::Receiver<Stage>,
+    pub(crate) published: watch::Sender<Arc<Vec<Member>>>,
+    pub(crate) progress: watch::Sender<Progress>,
+    pub(crate) random_seed: u64,
+    pub(crate) platform: Arc<dyn Platform>,
+}
+
+pub(crate) struct Membership {
+    parts: Parts,
+    servers: Servers,
+    peers: Peers,
+    /// When to warn that this server is alone.
+    warn_ms: u64,
+    ticks: u64,
+    /// Which of the rooms of servers this one is in: see [`update_rooms`](Self::update_rooms).
+    in_rooms: [bool; 2],
+    /// How many exchanges of gossip this server has begun since the first of several new links came up. `None` after it has read gossip,
+    /// which it does within [`NEWS`].
+    exchanges: Option<usize>,
+}
+
+/// The stages in the life of this server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stage {
+    Running,
+    /// The server has announced that it leaves. It dials only to restore links.
+    Leaving,
+    /// The server takes no new links, and sends what is queued.
+    Draining,
+    Stopped,
+}
+
+impl Membership {
+    pub(crate) fn new(parts: Parts) -> Self {
+        let own = Own::new(parts.card.id.clone(), parts.card.incarnation, parts.card.is_emitter);
+        let interval_ms = u64::try_from(parts.gossip_interval.as_millis()).unwrap_or(u64::MAX);
+        let servers = Servers::new(own, parts.config.clone(), interval_ms, parts.random_seed);
+        let peers = Peers::new(&parts);
+        let (warn_ms, ticks, in_rooms, exchanges) = (ALONE_MS, 0, [false; 2], None);
+        let new = Self { parts, servers, peers, warn_ms, ticks, in_rooms, exchanges };
+        new.set_directory();
+        new
+    }
+
+    fn router(&self) -> &Arc<Router> {
+        &self.parts.engine.router
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.router().rooms.now_ms()
+    }
+
+    fn stage(&self) -> Stage {
+        *self.parts.stage.borrow()
+    }
+
+    /// Gives an input to the table, and carries out its outputs.
+    fn apply(&mut self, input: Input, ctx: &mut Context<Self>) {
+        let now = Now {
+            ms: self.now_ms(),
+            addr: self.parts.card.advertise,
+            is_linked: &|id| self.peers.servers.get(id).is_some_and(Entry::is_linked),
+            peers: &|| self.peers.servers.values().map(Entry::run).collect(),
+            can_dial: &|addr| self.parts.discovery.why_not_dialled(addr).is_none(),
+        };
+        for output in self.servers.handle(input, &now) {
+            match output {
+                Output::Dial(addr) => self.spawn_dial(addr, ctx),
+                Output::DialFailed { addr, error, is_new } => self.dial_failed(addr, &error, is_new),
+                Output::Tell(addr) => self.exchange(addr),
+                Output::Expect(run) => self.peers.expect(&run, ctx),
+                Output::Mark(id, incarnation, state) => self.peers.mark(&id, incarnation, state),
+                Output::Retire(id, incarnation, code) => self.peers.retire(&id, incarnation, code),
+                Output::Renumber { known, new } => self.renumber(known, new),
+                Output::Event(event) => self.announce(event),
+                Output::Publish => self.publish(),
+            }
+        }
+    }
+
+    fn spawn_dial(&mut self, addr: SocketAddr, ctx: &mut Context<Self>) {
+        tracing::debug!(node = %self.router().id, %addr, "dialling");
+        self.parts.card.nonce += 1;
+        let (router, endpoint, card) =
+            (Arc::clone(self.router()), self.parts.endpoint.quinn(), self.parts.card.clone());
+        let (limit, membership) = (self.parts.link.handshake_timeout, ctx.address());
+        let (platform, begun_ms) = (Arc::clone(&self.parts.platform), self.now_ms());
+        let dialling = self.parts.runtime.spawn(async move {
+            let dial = dial(&endpoint, addr, &card, &router, limit, &membership);
+            dial_and_probe(dial, &*platform, addr).await
+        });
+        ctx.spawn(dialling.into_actor(self).map(move |result, own, ctx| {
+            let result = result.unwrap_or_else(|error| Err(LinkError::Lost(error.to_string())));
+            let before = own.parts.card.incarnation;
+            own.apply(Input::Dialled { addr, begun_ms, result }, ctx);
+            // With a new incarnation, this server is alone only until it has dialled again.
+            if own.parts.card.incarnation == before {
+                own.check_ready(ctx);
+            }
+            own.dial(ctx);
+        }));
+    }
+
+    fn dial_failed(&self, addr: SocketAddr, error: &LinkError, is_new: bool) {
+        count(&self.router().counters.dials_failed, 1);
+        let node = &self.router().id;
+        if error.is_usual() {
+            tracing::debug!(%node, %addr, %error, "failed to link");
+        } else if is_new {
+            tracing::warn!(%node, %addr, %error, "failed to link");
+        }
+    }
+
+    /// Begins an exchange of gossip, unless there were [`EXCHANGES`] already.
+    fn exchange(&mut self, addr: SocketAddr) {
+        let exchanges = self.exchanges.get_or_insert_default();
+        if let Some(gossip) = self.parts.gossip.as_ref().filter(|_| *exchanges < EXCHANGES) {
+            *exchanges += 1;
+            gossip.contact(addr);
+        }
+    }
+
+    fn renumber(&mut self, known: Incarnation, new: Incarnation) {
+        let old = std::mem::replace(&mut self.parts.card.incarnation, new);
+        tracing::warn!(node = %self.parts.card.id, %old, %known, %new,
+            "the clock went back since the last run of this server, or another process uses its id: this run takes a higher incarnation");
+        self.publish();
+        self.peers.give_up_all();
+    }
+
+    /// Logs the event of a member, and sends it to the listeners.
+    fn announce(&self, event: Event) {
+        let node = &self.router().id;
+        match &event {
+            Event::MemberJoined { id, incarnation, addr } => {
+                tracing::info!(%node, peer = %id, %addr, %incarnation, "member joined");
+            }
+            Event::MemberRestarted { id, incarnation, addr } => {
+                tracing::info!(%node, peer = %id, %addr, %incarnation, "member restarted");
+            }
+            Event::MemberState { id, state: MemberState::Dead, .. } if self.servers.get(id).is_none() => {
+                // It has left in order. Programs may clean up when a server is dead, so they get this event, too.
+                let _ = self.router().events.send(event);
+                return;
+            }
+            // A server that leaves ends its links, and so suspects all others.
+            Event::MemberState { .. } if self.stage() >= Stage::Draining => {}
+            Event::MemberState { id, state: MemberState::Dead, .. } => {
+                tracing::warn!(%node, peer = %id, reason = self.why_dead(id), "another server is dead");
+            }
+            Event::MemberState { id, state, .. } => {
+                tracing::info!(%node, peer = %id, state = state.name(), "member state changed");
+            }
+            Event::MemberLeft { id, .. } => tracing::info!(%node, peer = %id, "member left"),
+            _ => {}
+        }
+        self.router().event(event);
+    }
+
+    /// Publishes the members, this server first. A conflict that began, changed or ended is logged once.
+    fn publish(&self) {
+        let router = self.router();
+        let mut own = own_member(&self.parts.engine, &self.parts.card, self.stage());
+        own.conflict = self.servers.conflict().cloned();
+        let members: Vec<Member> = std::iter::once(own).chain(self.servers.iter().cloned()).collect();
+        let before = self.parts.published.borrow().clone();
+        if *before == members {
+            return;
+        }
+        match &members[0].conflict {
+            now if *now == before[0].conflict => {}
+            Some(conflict) => {
+                tracing::error!(node = %router.id, "{}", conflict.reason(&router.id, members[0].incarnation))
+            }
+            None => {
+                tracing::info!(node = %router.id, "no newer process uses the id of this server any more")
+            }
+        }
+        let is_displaced = members[0].conflict.is_some();
+        self.parts
+            .engine
+            .is_displaced
+            .send_if_modified(|was| std::mem::replace(was, is_displaced) != is_displaced);
+        self.set_directory();
+        self.parts.published.send_replace(Arc::new(members));
+    }
+
+    /// Updates the list of servers that is sent to emitters, and to each server when its link comes up.
+    fn set_directory(&self) {
+        let card = &self.parts.card;
+        let record = |id: &NodeId, Incarnation(incarnation), addr| MemberRecord {
+            id: id.as_str().into(),
+            incarnation,
+            addr,
+        };
+        let known = |entry: &Entry| record(&entry.peer.id, entry.peer.incarnation, self.addr(&entry.peer));
+        let is_dead = |entry: &&Entry| entry.peer.state() == LinkState::Dead;
+        let (dead, live): (Vec<_>, Vec<_>) = self.peers.servers.values().partition(is_dead);
+        let mut members: Vec<_> = live.into_iter().map(known).collect();
+        members.push(record(&card.id, card.incarnation, card.advertise));
+        // A server that is only cut off, or stands still, seems dead, too.
+        let away = dead.into_iter().filter(|entry| !entry.has_crashed(entry.peer.incarnation));
+        self.parts.engine.set_directory(members, away.map(known).collect());
+        // Emitters get the new list at once: until an emitter has a link to a new server, the clients there miss its messages.
+        self.peers.emitters.values().for_each(|emitter| emitter.peer.wake.notify_one());
+    }
+
+    /// The address of a server, which may have moved since it was met.
+    fn addr(&self, peer: &Peer) -> SocketAddr {
+        self.servers.addr(&peer.id, peer.incarnation).unwrap_or(peer.advertise)
+    }
+}
+
+/// The entry of this server in its own list of members.
+pub(crate) fn own_member(engine: &Engine, card: &Card, stage: Stage) -> Member {
+    let router = &engine.router;
+    Member {
+        id: router.id.clone(),
+        incarnation: card.incarnation,
+        addr: card.advertise,
+        state: if stage == Stage::Running { MemberState::Live } else { MemberState::Leaving },
+        linked: true,
+        since_ms: 0,
+        facts: own_facts(engine),
+        conflict: None,
+    }
+}
+
+pub(crate) fn own_facts(engine: &Engine) -> Facts {
+    Facts { clients: engine.clients() as u64, rooms: engine.router.room_count() }
+}
+
+impl Actor for Membership {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        self.tick(ctx);
+        ctx.run_later(NEWS, Self::look);
+    }
+}

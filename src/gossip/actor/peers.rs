@@ -1,0 +1,199 @@
+//! Starts and ends the peers of other servers and emitters. They own queues, links and actors, so they are not in the pure table.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use actix::{Actor, Addr, AsyncContext, Context};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tokio::runtime::Handle;
+
+use super::{Entry, Membership, Parts};
+use crate::base::hash::HashMap;
+use crate::base::ids::{Incarnation, NodeId, PeerSlot};
+use crate::engine::{Engine, MissingReason};
+use crate::gossip::table::Run;
+use crate::peers::LinkError;
+use crate::peers::actor::{PeerActor, Retire};
+use crate::peers::handshake::CloseCode;
+use crate::peers::peer::{LinkState, Memory, Peer};
+
+/// The most servers that are remembered. Each pod that crashes adds one, and most never come back. The oldest is forgotten first.
+const MAX_GIVEN_UP: usize = 1024;
+
+pub(super) struct Peers {
+    engine: Arc<Engine>,
+    runtime: Handle,
+    rng: StdRng,
+    pub(super) servers: HashMap<NodeId, Entry>,
+    pub(super) emitters: HashMap<(NodeId, Incarnation), Entry>,
+    /// What is left of the peers that were given up. If a server comes back, both sides report how many messages it missed.
+    given_up: VecDeque<GivenUp>,
+}
+
+/// An incarnation that was given up.
+struct GivenUp {
+    id: NodeId,
+    incarnation: Incarnation,
+    /// The number of broadcasts, without volatile ones, when it was given up.
+    broadcasts: u64,
+    /// Whether the server had open requests, which have ended without its knowledge.
+    waited: bool,
+    memory: Memory,
+}
+
+/// Closes the connection for detours to a server. Otherwise their clients would learn that it has gone only when this
+/// connection times out.
+pub(super) fn end_detours(peer: Arc<Peer>, code: CloseCode) {
+    actix::spawn(async move {
+        if let Some(for_detours) = peer.for_detours.lock().await.take() {
+            code.close(&for_detours, "the server has gone");
+        }
+    });
+}
+
+impl Peers {
+    pub(super) fn new(parts: &Parts) -> Self {
+        let (engine, runtime) = (Arc::clone(&parts.engine), parts.runtime.clone());
+        let (servers, emitters, given_up) = Default::default();
+        Self { engine, runtime, rng: StdRng::seed_from_u64(!parts.random_seed), servers, emitters, given_up }
+    }
+
+    pub(super) fn is_alone(&self) -> bool {
+        !self.servers.values().any(Entry::is_linked)
+    }
+
+    /// Makes sure that a server has a peer. From then on messages are queued for it, whether it has a link or not.
+    pub(super) fn expect(&mut self, run: &Run, ctx: &mut Context<Membership>) {
+        // An actor that has panicked is replaced.
+        let is_current = |entry: &Entry| entry.peer.incarnation >= run.incarnation && entry.actor.connected();
+        if self.servers.get(&run.id).is_some_and(is_current) {
+            return;
+        }
+        if let Some(old) = self.servers.remove(&run.id) {
+            let peer = Arc::clone(&old.peer);
+            self.give_up(old);
+            if peer.incarnation < run.incarnation {
+                self.engine.peer_ended(&peer);
+            }
+        }
+        let entry = self.start(run, ctx);
+        self.servers.insert(run.id.clone(), entry);
+    }
+
+    /// Sets the state of a peer, unless it has a link.
+    pub(super) fn mark(&self, id: &NodeId, incarnation: Incarnation, state: LinkState) {
+        let peer = self.servers.get(id).map(|entry| &entry.peer);
+        let Some(peer) = peer.filter(|peer| peer.incarnation == incarnation) else { return };
+        if peer.without_link(state) && state != LinkState::Down {
+            // Requests do not wait for this server any more. Messages stay queued, in case it comes back.
+            let is_dead = state == LinkState::Dead;
+            let reason = if is_dead { MissingReason::Left } else { MissingReason::Unreachable };
+            self.engine.no_answers(peer, reason);
+            #[cfg(feature = "events")]
+            if is_dead {
+                self.engine.check_stranded(peer);
+            }
+        }
+    }
+
+    /// Returns the peer for an emitter that has greeted.
+    pub(super) fn admit_emitter(
+        &mut self,
+        run: Run,
+        limit: usize,
+        ctx: &mut Context<Membership>,
+    ) -> Result<Addr<PeerActor>, LinkError> {
+        let key = (run.id.clone(), run.incarnation);
+        if let Some(entry) = self.emitters.get(&key) {
+            return Ok(entry.actor.clone());
+        }
+        if self.emitters.len() >= limit {
+            return Err(LinkError::TooManyEmitters { limit });
+        }
+        let epoch = self.rng.random::<u64>() | 1;
+        let peer = Peer::new(run.id, run.incarnation, PeerSlot::EMITTER, run.addr, epoch);
+        let entry = self.entry(Arc::new(peer), ctx);
+        self.engine.add_emitter(&entry.peer);
+        Ok(self.emitters.entry(key).or_insert(entry).actor.clone())
+    }
+
+    /// Ends a peer or an emitter. Messages that it had not confirmed are lost.
+    pub(super) fn retire(&mut self, id: &NodeId, incarnation: Incarnation, code: CloseCode) {
+        let is_peer = self.servers.get(id).is_some_and(|entry| entry.peer.incarnation == incarnation);
+        let entry =
+            if is_peer { self.servers.remove(id) } else { self.emitters.remove(&(id.clone(), incarnation)) };
+        match entry {
+            Some(entry) if is_peer && code == CloseCode::Stale => self.give_up(entry),
+            Some(entry) => _ = self.close(entry, code),
+            None => {}
+        }
+    }
+
+    pub(super) fn give_up_all(&mut self) {
+        std::mem::take(&mut self.servers).into_values().for_each(|entry| self.give_up(entry));
+    }
+
+    /// Ends the peer of a server that may come back.
+    fn give_up(&mut self, entry: Entry) {
+        let peer = Arc::clone(&entry.peer);
+        let waited = self.close(entry, CloseCode::Stale);
+        if let Some(memory) = peer.take_memory() {
+            let (id, incarnation, broadcasts) = (peer.id.clone(), peer.incarnation, self.broadcasts());
+            self.given_up.retain(|before| before.id != id);
+            if self.given_up.len() >= MAX_GIVEN_UP {
+                self.given_up.pop_front();
+            }
+            self.given_up.push_back(GivenUp { id, incarnation, broadcasts, waited, memory });
+        }
+    }
+
+    /// Ends the peer of a server. Returns whether the server still waited for answers.
+    fn close(&self, entry: Entry, code: CloseCode) -> bool {
+        let Entry { actor, peer, .. } = entry;
+        let engine = Arc::clone(&self.engine);
+        let waited = engine.gone(&peer, code == CloseCode::Left);
+        actix::spawn(async move {
+            // The actor reports `Change::Over` when its last link has ended, which frees the slot. An actor that has panicked cannot do so.
+            if actor.send(Retire(code)).await.is_err() {
+                engine.router.remove_peer(&peer);
+            }
+            end_detours(peer, code);
+        });
+        waited
+    }
+
+    /// Starts the peer of an incarnation that is new, or that was given up before.
+    fn start(&mut self, &Run { ref id, incarnation, addr }: &Run, ctx: &mut Context<Membership>) -> Entry {
+        let now = self.broadcasts();
+        let place = self.given_up.iter().position(|before| before.id == *id);
+        let mut given_up = place.and_then(|place| self.given_up.remove(place));
+        given_up.take_if(|before| before.incarnation != incarnation);
+        // An upper limit, because nobody knows how many of the broadcasts were for rooms of this server.
+        let missed =
+            given_up.as_mut().map(|before| before.memory.miss(now - before.broadcasts, before.waited));
+        let epoch = self.rng.random::<u64>() | 1;
+        let peer = self.engine.router.add_peer(|slot| {
+            let peer = Peer::new(id.clone(), incarnation, slot, addr, epoch);
+            if let Some(before) = given_up { peer.with_memory(before.memory) } else { peer }
+        });
+        if let Some(missed) = missed {
+            // Broadcasts that were emitted before the peer was in the route table are lost, too.
+            let late = peer.miss(self.broadcasts() - now, self.engine.router.rooms.now_ms());
+            [missed, late].iter().for_each(|gap| self.engine.router.lost(&peer, gap, None));
+        }
+        self.entry(peer, ctx)
+    }
+
+    fn entry(&self, peer: Arc<Peer>, ctx: &mut Context<Membership>) -> Entry {
+        let (router, host) = (&self.engine.router, Arc::clone(&self.engine) as Arc<_>);
+        let (own, runtime) = (router.id.clone(), self.runtime.clone());
+        let actor = PeerActor::new(own, Arc::clone(&peer), host, runtime, ctx.address().recipient()).start();
+        Entry::new(actor, peer, router.rooms.now_ms())
+    }
+
+    fn broadcasts(&self) -> u64 {
+        self.engine.router.counters.ordinary.load(Ordering::Relaxed)
+    }
+}

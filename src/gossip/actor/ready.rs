@@ -1,0 +1,121 @@
+//! Tells the node how far a new server has come, and warns when it finds no other.
+
+use std::net::SocketAddr;
+
+use actix::Context;
+
+use super::{Membership, Parts, Stage};
+use crate::gossip::readiness::{Alone, Progress, REACHING_MS, UNLISTED_MS};
+use crate::gossip::table::Input;
+use crate::peers::LinkError;
+use crate::peers::peer::LinkState;
+use crate::quic::own_address::ip_towards;
+
+/// How long a server is alone before it logs a warning, and how long before it logs the next one.
+pub(super) const ALONE_MS: u64 = 10_000;
+const STILL_ALONE_MS: u64 = 600_000;
+
+impl Membership {
+    /// Decides whether this server is ready for clients.
+    pub(super) fn check_ready(&mut self, ctx: &mut Context<Self>) {
+        let (now_ms, is_alone) = (self.now_ms(), self.peers.is_alone());
+        let (servers, dialer, parts) = (&self.servers, self.servers.dialer(), &self.parts);
+        let own = parts.card.advertise;
+        let alone = || {
+            let seeds = parts.discovery.seeds();
+            let is_unlisted = parts.discovery.is_behind(own.ip());
+            let strangers = dialer.strangers(&seeds, own).map(LinkError::to_string);
+            match strangers.or_else(|| parts.hidden()) {
+                // The addresses in an old answer may be silent by now, or belong to pods of another cluster.
+                _ if is_unlisted && parts.discovery.has_answers() && now_ms < UNLISTED_MS => Alone::Unlisted,
+                Some(reason) => Alone::Refused(reason),
+                None if parts.discovery.only_own(|addr| *addr == own || dialer.is_own(addr)) => Alone::First,
+                None if dialer.is_silence(&seeds, own) => {
+                    Alone::Unanswered(dialer.tried(&seeds, own).unwrap_or_default())
+                }
+                None if is_unlisted => Alone::Unlisted,
+                None => Alone::Looking,
+            }
+        };
+        let is_reaching = dialer.dials > 0 && now_ms < REACHING_MS;
+        let has_met = !is_alone && !is_reaching && servers.has_met(now_ms, dialer.is_busy(now_ms));
+        let (before, card) = (parts.progress.borrow().clone(), &parts.card);
+        let is_pod = parts.discovery.lists_own;
+        let progress =
+            before.clone().next(now_ms, has_met, card.is_emitter, is_pod, is_alone.then_some(alone));
+        let node = &card.id;
+        if progress != before {
+            match (&before, &progress) {
+                (_, Progress::Refused(reason)) => tracing::error!(%node, reason, "cannot join the cluster"),
+                (Progress::Unanswered(reason), Progress::Met) if is_alone => {
+                    tracing::error!(%node, reason, "starts alone: its clients and those of other servers may miss each other's messages");
+                }
+                (_, Progress::Unlisted) => tracing::info!(%node, "not ready: {}", Progress::UNLISTED),
+                _ => {}
+            }
+            if progress == Progress::Met {
+                self.await_absent(ctx);
+            }
+            self.parts.progress.send_replace(progress);
+        }
+        if has_met {
+            self.apply(Input::Met, ctx);
+        }
+        self.warn_if_alone(now_ms);
+    }
+
+    /// Keeps messages for the servers that others have named and that have not answered. They may only be cut off for a moment, and
+    /// their clients must not miss what the clients of this new server say meanwhile.
+    fn await_absent(&mut self, ctx: &mut Context<Self>) {
+        for run in self.servers.named() {
+            if !self.peers.servers.contains_key(&run.id) {
+                self.peers.expect(&run, ctx);
+                // Requests do not wait for it.
+                self.peers.servers.get(&run.id).inspect(|entry| _ = entry.peer.without_link(LinkState::Dead));
+            }
+        }
+    }
+
+    /// Logs a warning when this server has seeds and is still alone, and again from time to time.
+    fn warn_if_alone(&mut self, now_ms: u64) {
+        let progress = self.parts.progress.borrow().clone();
+        let own = self.parts.card.advertise;
+        let waits_for_dns = progress == Progress::Unlisted
+            || progress == Progress::Looking && self.parts.discovery.is_behind(own.ip());
+        if !self.peers.is_alone() && self.parts.discovery.lists_own {
+            // After the others have left, the DNS lists them for a while.
+            self.warn_ms = now_ms + UNLISTED_MS;
+        } else if !self.peers.is_alone() || waits_for_dns {
+            self.warn_ms = now_ms + ALONE_MS;
+        }
+        if now_ms < self.warn_ms || self.stage() != Stage::Running || self.servers.conflict().is_some() {
+            return;
+        }
+        let Some(tried) = self.servers.dialer().tried(&self.parts.discovery.seeds(), own) else { return };
+        self.warn_ms = now_ms + STILL_ALONE_MS;
+        let node = &self.router().id;
+        if let Progress::Unanswered(reason) = progress {
+            tracing::warn!(%node, addr = %own, "not ready: {reason}");
+        } else {
+            tracing::warn!(%node, addr = %own, tried,
+                "still alone: if other servers run, their clients and those of this one miss each other's messages. Check the names, \
+                 addresses and ports of the seeds, and that UDP is let through. This server keeps trying");
+        }
+    }
+}
+
+impl Parts {
+    /// If a seed is on another machine and this server advertises a loopback address, explains that others cannot dial it.
+    fn hidden(&self) -> Option<String> {
+        let own = Some(self.card.advertise).filter(|own| own.ip().is_loopback() && self.own_ip.is_none())?;
+        let seeds = self.discovery.addresses().into_iter();
+        // If the seed is on this machine, both ends have the same address.
+        let is_elsewhere =
+            |seed: SocketAddr| Some((seed, ip_towards(seed.ip()).filter(|ip| *ip != seed.ip())?));
+        let (seed, ip) = seeds.filter_map(is_elsewhere).next()?;
+        Some(format!(
+            "the seed {seed} is on another machine, and nobody there can dial {own}: listen on 0.0.0.0 (ROOMCAST_LISTEN) and \
+             advertise {ip} (ROOMCAST_ADVERTISE)"
+        ))
+    }
+}

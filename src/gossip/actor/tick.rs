@@ -1,0 +1,221 @@
+//! The periodic work of `Membership`.
+
+use std::sync::atomic::Ordering;
+
+use actix::{ActorContext, AsyncContext, Context};
+
+use super::{Membership, Parts, Stage, TICK, own_facts};
+use crate::base::event::MemberState;
+use crate::base::ids::NodeId;
+use crate::engine::servers;
+use crate::gossip::chitchat::Gossip;
+use crate::gossip::readiness::Progress;
+use crate::gossip::table::{Gossiped, Input};
+use crate::peers::handshake::CloseCode;
+use crate::quic::wire::extensions::Extension;
+use crate::rooms::peer_set::PeerSet;
+
+/// How many ticks lie between two lookups of the seed names. There are more lookups while this server is alone.
+const LOOKUP_TICKS: u64 = 25;
+const LOOKUP_TICKS_ALONE: u64 = 5;
+/// How many ticks lie between two checks of the seeds and of remembered addresses. They are checked at each tick while this server
+/// is alone.
+const SEED_TICKS: u64 = 10;
+/// How many ticks lie between two updates of the numbers of clients and rooms in gossip.
+const FACTS_TICKS: u64 = 25;
+/// How many ticks lie between two checks of the own address. It is checked at each tick while this server is alone.
+const ADDR_TICKS: u64 = 5;
+/// How many ticks lie between two looks at gossip while the cluster is calm. When a link becomes quiet, the cluster is no longer calm.
+const CALM_TICKS: u64 = 10;
+/// A server is suspect when its link is quiet for this long: see [`Peer::is_quiet`](crate::peers::peer::Peer::is_quiet).
+const QUIET_MS: u64 = 1_800;
+/// How long after the end of its server a client is back on another one. The official client waits for up to 1.5 s.
+const CLIENTS_BACK_MS: u64 = 1_500;
+/// Two rooms of servers: those that have clients, and those without connection state recovery. All other rooms in the namespace of the
+/// servers are named after a Socket.IO server, whose id is longer.
+const ROOMS: [&str; 2] = ["clients", "no-recovery"];
+/// After this process was paused, gossip hears the other servers again within this many gossip intervals.
+const WAKING_INTERVALS: u32 = 5;
+
+impl Membership {
+    pub(super) fn tick(&mut self, ctx: &mut Context<Self>) {
+        if self.stage() == Stage::Stopped {
+            return ctx.stop();
+        }
+        self.follow_addr();
+        let now_ms = self.now_ms();
+        let [with_clients, without_recovery] = self.update_rooms();
+        let mut quiet = Vec::new();
+        // A quiet server stays suspect when its link ends. Otherwise it would be live for a moment before it is dead.
+        for entry in self.peers.servers.values_mut().filter(|entry| entry.is_linked()) {
+            quiet.push(Input::Quiet(entry.run(), entry.peer.is_quiet(now_ms, QUIET_MS)));
+            let knows = entry.peer.knows(Extension::Missed);
+            let has = |servers: &PeerSet| servers.contains(entry.peer.slot);
+            entry.peer.set_clients(!knows || has(&with_clients), knows && !has(&without_recovery));
+            entry.check(now_ms, &self.parts.runtime, &self.parts.platform);
+        }
+        quiet.into_iter().for_each(|input| self.apply(input, ctx));
+        // A server that still meets the others has to hear of them soon, also if those that it knows are calm.
+        let has_met = *self.parts.progress.borrow() == Progress::Met;
+        let is_calm = has_met && self.stage() == Stage::Running && self.servers.are_calm(now_ms);
+        if let Some(gossip) = &self.parts.gossip {
+            if self.stage() != Stage::Running || self.ticks.is_multiple_of(FACTS_TICKS) {
+                self.tell_facts(gossip);
+            }
+            gossip.set_calm(is_calm);
+            if self.ticks.is_multiple_of(SEED_TICKS) {
+                // The first gossip message to these servers, or its answer, was lost.
+                self.servers.unheard().for_each(|addr| gossip.contact(addr));
+            }
+        }
+        self.expire(now_ms);
+        #[cfg(feature = "events")]
+        self.parts.engine.report_stranded();
+        #[cfg(feature = "events")]
+        self.parts.engine.report_earlier();
+        self.router().log_lost(now_ms, |id| self.why_no_link(id));
+        let lookup_ticks = if self.peers.is_alone() { LOOKUP_TICKS_ALONE } else { LOOKUP_TICKS };
+        if self.ticks.is_multiple_of(lookup_ticks) {
+            let unlisted = self.peers.is_alone().then(|| self.parts.card.advertise.ip());
+            self.parts.discovery.look_up(&self.parts.runtime, unlisted);
+        }
+        self.router().counters.samples.lock().add(self.router().counters.sample(now_ms));
+        self.router().counters.emitters.store(self.peers.emitters.len() as u64, Ordering::Relaxed);
+        if !is_calm || self.ticks.is_multiple_of(CALM_TICKS) {
+            self.look(ctx);
+        }
+        self.ticks += 1;
+        ctx.run_later(self.router().rooms.until_beat(TICK), Self::tick);
+    }
+
+    /// Notices that this machine has another address now, as after a start without a network.
+    fn follow_addr(&mut self) {
+        let is_due = self.peers.is_alone() || self.ticks.is_multiple_of(ADDR_TICKS);
+        let Parts { card, discovery, own_ip, .. } = &mut self.parts;
+        let Some(own_ip) = own_ip.as_mut().filter(|_| is_due) else { return };
+        if !own_ip.follow(discovery.addresses()) {
+            return;
+        }
+        let old = card.advertise;
+        card.advertise.set_ip(own_ip.ip);
+        tracing::info!(node = %card.id, %old, new = %card.advertise, "the address of this server has changed");
+        self.parts.gossip.iter().for_each(|gossip| self.tell_facts(gossip));
+        self.publish();
+    }
+
+    /// Joins or leaves the [`ROOMS`] of this server, which other servers know within milliseconds. Returns the other servers in each room. A
+    /// server whose rooms are not known yet is in both.
+    fn update_rooms(&mut self) -> [PeerSet; 2] {
+        let engine = &self.parts.engine;
+        // Counting the clients takes time, so only every 25th tick checks whether the last one has gone.
+        let has_clients = self.in_rooms[0] && !self.ticks.is_multiple_of(FACTS_TICKS) || engine.clients() > 0;
+        let is_in = [has_clients, !engine.recovers()];
+        let was_in = std::mem::replace(&mut self.in_rooms, is_in);
+        std::array::from_fn(|which| {
+            let room = servers().room(ROOMS[which]);
+            if is_in[which] != was_in[which] {
+                engine.router.rooms.adjust(room, if is_in[which] { 1 } else { -1 }, None);
+            }
+            engine.router.rooms.routes.lookup(servers().everyone(), &[room])
+        })
+    }
+
+    fn tell_facts(&self, gossip: &Gossip) {
+        let is_leaving = self.stage() != Stage::Running;
+        gossip.tell(own_facts(&self.parts.engine), is_leaving, self.parts.card.advertise);
+    }
+
+    /// Looks what gossip knows, and dials the servers that are due.
+    pub(super) fn look(&mut self, ctx: &mut Context<Self>) {
+        self.exchanges = None;
+        let view = self.parts.gossip.as_ref().and_then(|gossip| gossip.view());
+        self.take(view, ctx);
+        self.check_ready(ctx);
+    }
+
+    /// Updates the members from `view`, if there is one, and dials the servers that are due.
+    pub(super) fn take(&mut self, view: Option<Vec<Gossiped>>, ctx: &mut Context<Self>) {
+        let input = view.map_or(Input::Tick, |view| {
+            let since_pause = self.router().rooms.run_time.since_pause();
+            let waking = self.parts.gossip_interval.saturating_mul(WAKING_INTERVALS);
+            let is_waking = since_pause.is_some_and(|since_pause| since_pause < waking);
+            let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());
+            let own = view.iter().filter(|said| said.id == self.parts.card.id);
+            let newest = own.map(|said| said.incarnation).max();
+            self.apply(Input::OwnRun { newest, links_ms: links.map(|link| link.since_ms).collect() }, ctx);
+            Input::Gossip { view, is_waking }
+        });
+        self.apply(input, ctx);
+        self.dial(ctx);
+    }
+
+    /// Dials the servers that are due.
+    pub(super) fn dial(&mut self, ctx: &mut Context<Self>) {
+        if self.stage() >= Stage::Draining {
+            return;
+        }
+        let looks_over = self.peers.is_alone() || self.ticks.is_multiple_of(SEED_TICKS);
+        let seeds = (looks_over && self.stage() == Stage::Running).then(|| {
+            let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());
+            (self.parts.discovery.addresses(), links.map(|link| link.remote()).collect())
+        });
+        self.apply(Input::MayDial(seeds), ctx);
+    }
+
+    /// Drops messages that wait too long for a peer without a link, and ends peers that are not members any more.
+    fn expire(&mut self, now_ms: u64) {
+        let window_ms = u64::try_from(self.parts.link.resume_window.as_millis()).unwrap_or(u64::MAX);
+        let mut gone = Vec::new();
+        for entry in self.peers.servers.values_mut().chain(self.peers.emitters.values_mut()) {
+            let peer = &entry.peer;
+            if !entry.is_linked() {
+                let back_ms = peer.heard_ms() + CLIENTS_BACK_MS;
+                if entry.has_crashed(peer.incarnation) && now_ms >= back_ms {
+                    peer.ended(back_ms);
+                }
+                if entry.has_crashed(peer.incarnation) || self.servers.has_run_ended(&entry.run()) {
+                    self.parts.engine.peer_ended(peer);
+                }
+                // The cluster takes nothing more from a displaced process, which may be killed soon: its losses are reported at once.
+                let is_displaced = *self.parts.engine.is_displaced.borrow();
+                let gap = peer.expire(now_ms, if is_displaced { 0 } else { window_ms });
+                self.parts.engine.router.lost(peer, &gap, None);
+            }
+            let is_member = || {
+                self.servers.get(&peer.id).is_some_and(|member| {
+                    member.incarnation == peer.incarnation && member.state != MemberState::Dead
+                })
+            };
+            if entry.is_linked() || is_member() {
+                entry.needed_ms = now_ms;
+            } else if now_ms.saturating_sub(entry.needed_ms) >= window_ms {
+                gone.push((peer.id.clone(), peer.incarnation));
+            }
+        }
+        for (id, incarnation) in gone {
+            self.peers.retire(&id, incarnation, CloseCode::Stale);
+        }
+    }
+
+    /// Why a server has no link: it is gone, or the last dial has failed.
+    fn why_no_link(&self, id: &NodeId) -> Option<String> {
+        let Some(entry) = self.peers.servers.get(id) else { return Some(self.why_dead(id).into()) };
+        let peer = (!entry.is_linked()).then_some(&entry.peer)?;
+        let addr = self.addr(peer);
+        let never = self.parts.discovery.why_not_dialled(&addr).map(str::to_owned);
+        let error = never.or_else(|| self.servers.dialer().failed(&addr).map(ToString::to_string));
+        error.map(|error| format!("{addr}: {error}"))
+    }
+
+    /// Why a server is taken for dead.
+    pub(super) fn why_dead(&self, id: &NodeId) -> &'static str {
+        if self.servers.conflict().is_some() {
+            "it refuses this server, because another process uses the same id"
+        } else if self.servers.has_ended(id) {
+            "its process has ended without leaving the cluster"
+        } else {
+            // A process that is restarted at once binds the port again before a probe finds it closed.
+            "it does not answer: its process is stalled or was restarted, or its machine or network has failed"
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Gossip tells each server which servers are in the cluster. The crate chitchat implements it. Its messages travel over the links.
+
+pub(crate) mod transport;
+
+use std::collections::HashSet;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use chitchat::{
+    ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, Heartbeat, spawn_chitchat,
+};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+use self::transport::{LinkTransport, MAX_COUNT};
+use crate::base::ids::{Incarnation, NodeId};
+use crate::gossip::discovery::can_be_dialled;
+use crate::gossip::table::Gossiped;
+use crate::peers::handshake::Card;
+
+/// The chitchat key that holds a server's [`Facts`] and whether it is leaving. Short, because every server gets it.
+const KEY: &str = "f";
+/// The chitchat key that holds the address of a server whose address has changed. In chitchat itself, a server keeps its first one.
+const MOVED: &str = "a";
+/// How long to wait before chitchat is started again after it has ended by itself.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// How often servers gossip, and how long they remember dead ones.
+#[derive(Clone, Debug)]
+pub struct GossipConfig {
+    /// How often a server gossips, each time with up to three others. At least 10 ms. A server counts as dead when it was silent
+    /// for about five intervals. Cost of an interval: three messages out and three in, with 40 bytes and the name of each server.
+    /// Default is 1 s.
+    pub interval: Duration,
+    /// How long a dead incarnation is remembered. It is part of every gossip message for half of this time, so servers that restart
+    /// often make the messages larger. Default is 120 s.
+    pub dead_node_grace: Duration,
+}
+
+impl Default for GossipConfig {
+    fn default() -> Self {
+        Self { interval: Duration::from_secs(1), dead_node_grace: Duration::from_secs(120) }
+    }
+}
+
+/// Counts that each server tells the others, for their status pages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Facts {
+    /// The clients of the server.
+    pub clients: u64,
+    /// The rooms that have clients on the server.
+    pub rooms: u64,
+}
+
+/// Sends gossip messages over the links.
+pub(crate) trait Carrier: Send + Sync + 'static {
+    /// Sends a message to the server at `to`, without waiting. A message that the link does not take is dropped and counted: gossip
+    /// repeats itself.
+    fn send(&self, to: SocketAddr, message: Bytes);
+
+    /// Counts an incoming message that was ignored.
+    fn ignored(&self);
+}
+
+/// Gossip messages from the links, each with the address of its sender.
+pub(crate) type Incoming = mpsc::Receiver<(SocketAddr, Bytes)>;
+
+/// The gossip of one server.
+pub(crate) struct Gossip {
+    carrier: Box<dyn Carrier>,
+    incoming: tokio::sync::Mutex<Incoming>,
+    /// Empty while chitchat does not run.
+    chitchat: Mutex<Weak<ChitchatHandle>>,
+    /// How many incarnations each message lists, this one included.
+    incarnations: AtomicUsize,
+    /// See [`set_calm`](Self::set_calm).
+    is_calm: AtomicBool,
+    /// The servers that have moved: the address that chitchat knows, and the current one. Several may have had the same address at first, for
+    /// example before there was a network.
+    moved: Mutex<Vec<(SocketAddr, SocketAddr)>>,
+}
+
+impl Gossip {
+    pub(crate) fn new(carrier: Box<dyn Carrier>, incoming: Incoming) -> Arc<Self> {
+        Arc::new(Self {
+            carrier,
+            incoming: tokio::sync::Mutex::new(incoming),
+            chitchat: Mutex::default(),
+            incarnations: AtomicUsize::new(0),
+            is_calm: AtomicBool::new(false),
+            moved: Mutex::default(),
+        })
+    }
+
+    /// Runs the gossip of the server that `card` describes, until the future is dropped. It sends nothing before
+    /// [`contact`](Self::contact) is called or a message comes in.
+    ///
+    /// A server with the cluster's secret can make chitchat panic. Then chitchat is started again, and takes about a second to see
+    /// that the other servers are alive. Members whose link works stay live for that time.
+    pub(crate) async fn run(self: Arc<Self>, config: GossipConfig, card: Card) {
+        let mut before = None;
+        loop {
+            let ended = self.run_once(&config, &card, &mut before).await;
+            let error = ended.err().map_or_else(|| "it stopped".to_owned(), |error| error.to_string());
+            tracing::error!(node = %card.id, error, "gossip has ended, and is restarted");
+            tokio::time::sleep(RESTART_DELAY).await;
+        }
+    }
+
+    /// Runs chitchat once. `before` holds the heartbeat and the version that the previous run had reached.
+    async fn run_once(
+        self: &Arc<Self>,
+        config: &GossipConfig,
+        card: &Card,
+        before: &mut Option<(Heartbeat, u64)>,
+    ) -> anyhow::Result<()> {
+        let interval = config.interval.max(Duration::from_millis(10));
+        let config = ChitchatConfig {
+            chitchat_id: ChitchatId::new(card.id.as_str(), card.incarnation.0, card.advertise),
+            cluster_id: card.cluster.to_string(),
+            gossip_interval: interval,
+            listen_addr: card.advertise,
+            // `Discovery` finds the seeds: chitchat would look names up once a minute, and does not know which dials failed.
+            seed_nodes: Vec::new(),
+            failure_detector_config: FailureDetectorConfig {
+                phi_threshold: 4.5,
+                initial_interval: interval.mul_f64(0.6),
+                dead_node_grace_period: config.dead_node_grace,
+                // Costs 8 bytes for each sample and incarnation.
+                sampling_window_size: 200,
+                ..FailureDetectorConfig::default()
+            },
+            marked_for_deletion_grace_period: config.dead_node_grace,
+            catchup_callback: None,
+            extra_liveness_predicate: None,
+        };
+        let handle = spawn_chitchat(config, Vec::new(), &LinkTransport(Arc::clone(self))).await?;
+        if let Some((heartbeat, version)) = *before {
+            // Both continue from their last values, because other servers ignore smaller ones.
+            let mut chitchat = handle.chitchat().lock_owned().await;
+            chitchat.self_node_state().try_set_heartbeat(heartbeat);
+            chitchat.self_node_state().set_max_version(version);
+        }
+        // chitchat stops when this handle is dropped.
+        let handle = Arc::new(handle);
+        *self.chitchat.lock() = Arc::downgrade(&handle);
+        let ended = handle.termination_watcher().await;
+        let mut chitchat = handle.chitchat().lock_owned().await;
+        let state = chitchat.self_node_state();
+        *before = Some((state.heartbeat(), state.max_version().min(MAX_COUNT)));
+        ended
+    }
+
+    /// Every incarnation that gossip knows, alive or not, without this one. Left out are incarnations with an unusable name or address,
+    /// and incarnations that have been dead for more than half of [`GossipConfig::dead_node_grace`]. `None` while chitchat is busy or
+    /// restarts.
+    pub(crate) fn view(&self) -> Option<Vec<Gossiped>> {
+        let chitchat = self.handle()?.chitchat().try_lock_owned().ok()?;
+        let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
+        let doomed: HashSet<&ChitchatId> = chitchat.scheduled_for_deletion_nodes().collect();
+        let listed = chitchat.node_states().iter().filter(|(incarnation, _)| !doomed.contains(incarnation));
+        self.incarnations.store(listed.clone().count(), Ordering::Relaxed);
+        let others = listed.filter(|(incarnation, _)| *incarnation != chitchat.self_chitchat_id());
+        let mut all_moved = self.moved.lock();
+        all_moved.clear();
+        let line = |(incarnation, state): (&ChitchatId, &chitchat::NodeState)| {
+            let mut said = state.get(KEY).unwrap_or_default().split(' ');
+            let mut number = || said.next().and_then(|number| number.parse().ok()).unwrap_or(0);
+            let moved = state.get(MOVED).and_then(|addr| addr.parse().ok());
+            all_moved.extend(moved.map(|addr| (incarnation.gossip_advertise_addr, addr)));
+            Some(Gossiped {
+                id: NodeId::new(&incarnation.node_id).ok()?,
+                incarnation: Incarnation(incarnation.generation_id),
+                addr: moved.or(Some(incarnation.gossip_advertise_addr)).filter(can_be_dialled)?,
+                has_moved: moved.is_some(),
+                alive: live.contains(incarnation),
+                heartbeat: state.heartbeat().into(),
+                facts: Facts { clients: number(), rooms: number() },
+                leaving: said.next().is_some(),
+            })
+        };
+        Some(others.filter_map(line).collect())
+    }
+
+    /// Sends gossip to an address now.
+    pub(crate) fn contact(&self, addr: SocketAddr) {
+        self.set_calm(false);
+        if let Some(chitchat) = self.handle() {
+            // Fails only while chitchat restarts.
+            let _ = chitchat.gossip(addr);
+        }
+    }
+
+    /// Tells the cluster the facts and the address of this server, and whether it is leaving. Does nothing while chitchat is busy or
+    /// restarts.
+    pub(crate) fn tell(&self, facts: Facts, is_leaving: bool, addr: SocketAddr) {
+        let Some(chitchat) = self.handle() else { return };
+        let Ok(mut chitchat) = chitchat.chitchat().try_lock_owned() else { return };
+        let text = format!("{} {}{}", facts.clients, facts.rooms, if is_leaving { " leaving" } else { "" });
+        let has_moved = chitchat.self_chitchat_id().gossip_advertise_addr != addr;
+        let state = chitchat.self_node_state();
+        for (key, text, is_needed) in [(KEY, text, true), (MOVED, addr.to_string(), has_moved)] {
+            // A faulty server may have raised the version of this server's state, and `set` would overflow.
+            if state.max_version() <= MAX_COUNT && state.get(key).map_or(is_needed, |told| told != text) {
+                state.set(key, text);
+            }
+        }
+    }
+
+    /// Sets whether the cluster is calm: all members have links, and none has changed for a while. Gossip then has no news, so this server
+    /// gossips less often.
+    pub(crate) fn set_calm(&self, is_calm: bool) {
+        self.is_calm.store(is_calm, Ordering::Relaxed);
+    }
+
+    /// How many incarnations each gossip message lists, this one included.
+    pub(crate) fn incarnations(&self) -> usize {
+        self.incarnations.load(Ordering::Relaxed)
+    }
+
+    fn handle(&self) -> Option<Arc<ChitchatHandle>> {
+        self.chitchat.lock().upgrade()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,144 @@
+//! Handshakes with other servers, for dialled and for accepted connections. `Membership` decides which connections become links.
+//! The others are closed with a reason.
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::Addr;
+use tokio::time::{Instant, sleep};
+
+use crate::base::tasks;
+use crate::engine::forwarding::Detours;
+use crate::engine::router::Router;
+use crate::gossip::actor::{Membership, Offer};
+use crate::gossip::table::Run;
+use crate::peers::LinkError;
+use crate::peers::actor::{NewLink, PeerActor};
+use crate::peers::config::LinkConfig;
+use crate::peers::handshake::{self, Card, CloseCode, Greeted};
+use crate::peers::peer::count;
+use crate::platform::Platform;
+use crate::platform::port_probe::is_refused;
+
+/// How much longer than its limit a handshake may take when it is refused, so that the other server still hears the reason.
+const REFUSAL: Duration = Duration::from_secs(2);
+/// How long a dial goes on before this server asks whether anybody listens there. Most servers answer within milliseconds.
+const PROBE_AFTER: Duration = Duration::from_millis(200);
+
+/// Dials an address. The connection becomes a link if `Membership` accepts it.
+pub(super) async fn dial(
+    endpoint: &quinn::Endpoint,
+    addr: SocketAddr,
+    card: &Card,
+    router: &Router,
+    limit: Duration,
+    membership: &Addr<Membership>,
+) -> Result<Run, LinkError> {
+    let connecting = endpoint.connect(addr, &card.cluster.server_name());
+    let greeting = handshake::greet(connecting, card, router.config.limits, false);
+    let greeted = tokio::time::timeout(limit, greeting).await;
+    let greeted =
+        greeted.map_err(|_| LinkError::Lost(format!("no answer within {} s", limit.as_secs())))??;
+    let Card { id, incarnation, advertise, .. } = greeted.theirs.clone();
+    let refuse = |error: &LinkError| CloseCode::Refused.close(&greeted.conn, &error.to_string());
+    let peer = ask(membership, &greeted).await.inspect_err(refuse)?;
+    let _ = peer.send(NewLink(greeted)).await;
+    Ok(Run { id, incarnation, addr: advertise })
+}
+
+/// Waits for the end of a dial. If it has no answer because nobody listens at the address, the error says so.
+pub(super) async fn dial_and_probe(
+    dial: impl Future<Output = Result<Run, LinkError>>,
+    platform: &dyn Platform,
+    addr: SocketAddr,
+) -> Result<Run, LinkError> {
+    let mut dial = pin!(dial);
+    let probing = async {
+        sleep(PROBE_AFTER).await;
+        is_refused(platform, addr, || false).await
+    };
+    let is_refused = tokio::select! {
+        dialled = &mut dial => return dialled,
+        is_refused = probing => is_refused,
+    };
+    dial.await.map_err(|error| match error {
+        LinkError::Lost(_) if is_refused => LinkError::Deserted,
+        error => error,
+    })
+}
+
+async fn ask(membership: &Addr<Membership>, greeted: &Greeted) -> Result<Addr<PeerActor>, LinkError> {
+    membership.send(Offer(greeted.theirs.clone())).await.unwrap_or(Err(LinkError::Stopping))
+}
+
+/// Accepts connections until the endpoint is closed.
+pub(crate) async fn accept_all(
+    detours: Arc<Detours>,
+    endpoint: quinn::Endpoint,
+    membership: Addr<Membership>,
+    config: LinkConfig,
+) {
+    let LinkConfig { max_handshakes, handshake_timeout, .. } = config;
+    let slots = Arc::new(tokio::sync::Semaphore::new(max_handshakes));
+    while let Some(incoming) = endpoint.accept().await {
+        // Under load an address has to prove that it is real (a QUIC retry), so that packets with forged addresses cannot take the
+        // last slots.
+        let is_busy = slots.available_permits() < max_handshakes.div_ceil(2);
+        if is_busy && !incoming.remote_address_validated() && incoming.may_retry() {
+            let _ = incoming.retry();
+            continue;
+        }
+        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
+            count(&detours.router.counters.rejected, 1);
+            incoming.refuse();
+            continue;
+        };
+        let (detours, membership) = (Arc::clone(&detours), membership.clone());
+        tasks::spawn(async move {
+            let (router, remote, card) = (&detours.router, incoming.remote_address(), (detours.card)());
+            let deadline = Instant::now() + handshake_timeout;
+            let accepted = accept(incoming, router, &card, &membership, deadline);
+            let outcome = tokio::time::timeout_at(deadline + REFUSAL, accepted).await;
+            drop(slot);
+            let error = match outcome {
+                Ok(Ok(None)) => return,
+                Ok(Ok(Some(greeted))) => return detours.accept(greeted).await,
+                Ok(Err(error)) => error,
+                Err(_) => LinkError::Lost("the handshake took too long".into()),
+            };
+            count(&router.counters.rejected, 1);
+            if error.is_usual() {
+                tracing::debug!(node = %router.id, %remote, %error, "incoming connection not used");
+            } else if router.counters.rejections.is_new(remote.ip(), &error) {
+                tracing::warn!(node = %router.id, %remote, %error, "rejected an incoming connection");
+            }
+        });
+    }
+}
+
+/// Performs the handshake of an accepted connection. Returns the connection if it is for detours and not a link.
+async fn accept(
+    incoming: quinn::Incoming,
+    router: &Router,
+    card: &Card,
+    membership: &Addr<Membership>,
+    deadline: Instant,
+) -> Result<Option<Greeted>, LinkError> {
+    let mut greeted = handshake::accept(incoming, card, router.config.limits, deadline).await?;
+    if greeted.extensions.is_for_detours {
+        return Ok(Some(greeted));
+    }
+    match ask(membership, &greeted).await {
+        Ok(peer) => {
+            greeted.welcome(card).await?;
+            let _ = peer.send(NewLink(greeted)).await;
+            Ok(None)
+        }
+        Err(error) => {
+            greeted.refuse(&error).await;
+            Err(error)
+        }
+    }
+}

@@ -1,0 +1,613 @@
+//! Discovery finds addresses at which other servers may be. A seed is an address, or a name or function that is looked up again and again.
+//!
+//! A server stays a member when its address is no longer found.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use async_trait::async_trait;
+use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::base::ids::NodeId;
+use crate::base::parse::{MAX_PORTS, each_port, list};
+use crate::base::tasks;
+
+/// The most addresses used of one name; others are ignored. Cost: a dial of each address, again and again while this server is
+/// alone.
+const MAX_ADDRESSES: usize = 256;
+/// How long a lookup may take. A system whose first name server is dead asks the second one after 5 s, each time.
+const LOOKUP_TIME: Duration = Duration::from_secs(30);
+/// After this time, a lookup that goes on counts as failed, so that users learn of it.
+const SLOW_TIME: Duration = Duration::from_secs(5);
+/// How often [`Discovery::first_addresses`] checks the lookups.
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
+/// Prefixes for the name of a headless service, each with the age of a pod from which on it is tried.
+///
+/// A pod starts a second or two before Kubernetes publishes its address, and CoreDNS then caches its first answer for 30 s, including
+/// NXDOMAIN. It serves the same addresses under the name of the service's port, in any of these spellings, each with its own cache entry.
+const FRESH_NAMES: [(Duration, &str); 4] = [
+    (Duration::from_secs(2), "_roomcast._udp."),
+    (Duration::from_secs(4), "roomcast.udp."),
+    (Duration::from_secs(7), "_roomcast.udp."),
+    (Duration::from_secs(12), "roomcast._udp."),
+];
+/// The age of a pod at which the DNS has dropped every answer from before its start.
+pub(super) const CACHED_TIME: Duration = Duration::from_secs(40);
+/// Why a server that listens on an IPv4 address cannot dial an IPv6 address.
+const ONLY_IPV6: &str = "it has only IPv6 addresses, and this server listens on IPv4 only: listen on [::]";
+/// Why a server that listens on one IPv6 address cannot dial an IPv4 address.
+const ONLY_IPV4: &str =
+    "it has only IPv4 addresses, and this server listens on one IPv6 address: listen on [::]";
+
+/// Turns names into addresses.
+#[async_trait]
+pub trait Resolver: Send + Sync + 'static {
+    /// Returns all addresses of a name, with the port. A name without addresses is no error.
+    ///
+    /// # Errors [`NotFound`](io::ErrorKind::NotFound) says that there is no such name. After any other error, a new server expects that
+    /// others run, and waits longer for them.
+    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>>;
+}
+
+/// The resolver of the operating system.
+pub(crate) struct SystemResolver;
+
+#[async_trait]
+impl Resolver for SystemResolver {
+    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        let ((send, found), host) = (oneshot::channel(), host.to_owned());
+        // A lookup can take half a minute. tokio would wait for its own threads when the program ends.
+        std::thread::Builder::new().name("roomcast-dns".into()).spawn(move || {
+            let _ = send.send(look_up(&host, port));
+        })?;
+        found.await.map_err(io::Error::other)?
+    }
+}
+
+/// Asks the system. The errors of `to_socket_addrs` do not tell an unknown name from a DNS that does not answer. On macOS, both are
+/// [`NotFound`](io::ErrorKind::NotFound).
+fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    let hints = AddrInfoHints { socktype: SockType::DGram.into(), ..AddrInfoHints::default() };
+    let found = getaddrinfo(Some(host), Some(&port.to_string()), Some(hints));
+    let found = found.map_err(|error| match error.kind() {
+        LookupErrorKind::NoName | LookupErrorKind::NoData => {
+            io::Error::new(io::ErrorKind::NotFound, "there is no such name, or it has no address")
+        }
+        LookupErrorKind::Again => io::Error::other("the DNS gives no answer"),
+        _ => error.into(),
+    })?;
+    found.map(|info| Ok(info?.sockaddr)).collect()
+}
+
+type SeedTexts = Pin<Box<dyn Future<Output = io::Result<Vec<String>>> + Send>>;
+
+/// Gives the current seeds, as they are written in the settings.
+#[derive(Clone)]
+pub(crate) struct SeedFunction(pub(crate) Arc<dyn Fn() -> SeedTexts + Send + Sync>);
+
+impl fmt::Debug for SeedFunction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SeedFunction")
+    }
+}
+
+/// Where the addresses of a seed come from, unless they are given.
+#[derive(Clone, Debug)]
+enum Query {
+    /// A host and a port.
+    Name(String, u16),
+    Function(SeedFunction),
+}
+
+/// The result of the last lookup of a seed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Answer {
+    /// Nothing: it has not ended, or has failed. Other servers may run.
+    None,
+    /// There is no such name.
+    Unknown,
+    /// All addresses, of which there may be none. A seed that is an address needs no lookup.
+    Addresses,
+}
+
+/// An address or a name at which to look for other servers, and the outcome of its last lookup.
+#[derive(Clone, Debug)]
+pub(crate) struct Seed {
+    /// The seed as it was configured.
+    pub(crate) source: String,
+    /// `None` if the seed is an address.
+    query: Option<Query>,
+    /// The addresses that the last successful lookup gave. They may include the address of this server.
+    pub(crate) addresses: BTreeSet<SocketAddr>,
+    /// Whether that lookup also gave IPv6 addresses, and this server can dial only IPv4.
+    pub(crate) has_ignored: bool,
+    /// Why the last lookup failed. `None` if it succeeded.
+    pub(crate) last_error: Option<String>,
+    pub(super) answer: Answer,
+    /// The lookup that was started last.
+    lookup: Option<AbortHandle>,
+}
+
+impl Seed {
+    /// Whether the seed is an address, and no name.
+    pub(crate) fn is_fixed(&self) -> bool {
+        self.query.is_none() && self.source.parse::<SocketAddr>().is_ok()
+    }
+
+    /// Reads `10.0.0.7:7946`, `[fd00::7]:7946` or `peers.example.:7946`. Returns `None` for any other text.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let source = text.trim().to_owned();
+        let (query, addresses) = match source.parse() {
+            Ok(addr) => (None, BTreeSet::from([Some(addr).filter(can_be_dialled)?])),
+            Err(_) => {
+                let (host, port) = source.rsplit_once(':')?;
+                let is_allowed =
+                    |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+                // The system would take `10.7` for 10.0.0.7.
+                let is_number = host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+                let is_name = !is_number && host.bytes().all(is_allowed);
+                let port = port.parse().ok().filter(|port| *port != 0 && is_name)?;
+                (Some(Query::Name(host.to_owned(), port)), BTreeSet::new())
+            }
+        };
+        Some(Self::new(source, query, addresses))
+    }
+
+    /// Reads a seed that may have a range of ports.
+    pub(crate) fn parse_range(text: &str) -> Result<Vec<Self>, String> {
+        let seeds: Option<Vec<Self>> = each_port(text).iter().map(|address| Self::parse(address)).collect();
+        seeds.ok_or_else(|| {
+            format!(
+                "invalid seed {text:?}: expected host:port, like 10.0.0.7:7946, [fd00::7]:7946 or peers.example.:7946, or up to \
+                 {MAX_PORTS} ports, like 127.0.0.1:7946-7953"
+            )
+        })
+    }
+
+    pub(crate) fn of_function(function: SeedFunction) -> Self {
+        Self::new("the seed function".to_owned(), Some(Query::Function(function)), BTreeSet::new())
+    }
+
+    fn new(source: String, query: Option<Query>, addresses: BTreeSet<SocketAddr>) -> Self {
+        let answer = if query.is_none() { Answer::Addresses } else { Answer::None };
+        Self { source, query, addresses, has_ignored: false, last_error: None, answer, lookup: None }
+    }
+
+    fn is_name(&self) -> bool {
+        matches!(self.query, Some(Query::Name(..)))
+    }
+
+    /// Notes the result of a lookup. Addresses that this server cannot dial are ignored. Each change is logged once.
+    fn take(&mut self, found: io::Result<Vec<SocketAddr>>, node: &NodeId, listen: IpAddr) {
+        let count = found.as_ref().map_or(0, Vec::len);
+        let found = found.and_then(|mut found| {
+            let why_not = found.iter().find_map(|addr| why_not_dialled(listen, addr));
+            found.retain(|addr| why_not_dialled(listen, addr).is_none());
+            why_not.filter(|_| found.is_empty()).map_or(Ok(found), |why_not| Err(io::Error::other(why_not)))
+        });
+        self.answer = match &found {
+            Ok(_) => Answer::Addresses,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Answer::Unknown,
+            Err(_) => Answer::None,
+        };
+        let error = match found {
+            Ok(found) if found.is_empty() && matches!(self.query, Some(Query::Function(_))) => {
+                "it lists no servers".to_owned()
+            }
+            Ok(found) if found.is_empty() => "the name has no addresses".to_owned(),
+            Ok(found) => {
+                let ignored = count - found.len();
+                let found: BTreeSet<SocketAddr> = found.into_iter().collect();
+                let found = found.into_iter().take(MAX_ADDRESSES).collect();
+                if self.last_error.take().is_some() || found != self.addresses {
+                    tracing::info!(%node, seed = self.source, addresses = ?found, ignored, "seed resolved");
+                }
+                (self.addresses, self.has_ignored) = (found, ignored > 0 && listen.is_ipv4());
+                return;
+            }
+            Err(error) => error.to_string(),
+        };
+        if self.last_error.is_none() {
+            // Not a warning: at the first start of a cluster, no server may be in the DNS yet.
+            tracing::info!(%node, seed = self.source, error, "failed to resolve a seed");
+        }
+        self.last_error = Some(error);
+    }
+}
+
+/// Whether a server can be at this address.
+pub(crate) fn can_be_dialled(addr: &SocketAddr) -> bool {
+    addr.port() != 0 && !addr.ip().is_unspecified() && !addr.ip().is_multicast()
+}
+
+/// Why a server that listens on `listen` cannot dial this address. Only `[::]` dials both families.
+fn why_not_dialled(listen: IpAddr, addr: &SocketAddr) -> Option<&'static str> {
+    match listen {
+        IpAddr::V4(_) => addr.is_ipv6().then_some(ONLY_IPV6),
+        IpAddr::V6(ip) if ip.is_unspecified() || ip.to_ipv4_mapped().is_some() => None,
+        IpAddr::V6(_) => addr.is_ipv4().then_some(ONLY_IPV4),
+    }
+}
+
+/// The seeds of a server.
+pub(crate) struct Discovery {
+    node: NodeId,
+    resolver: Arc<dyn Resolver>,
+    /// The address that this server listens on.
+    listen: IpAddr,
+    /// Whether the names of the seeds should resolve to this server, too, as the headless service of a pod does.
+    pub(super) lists_own: bool,
+    started: Instant,
+    seeds: Mutex<Vec<Seed>>,
+}
+
+impl Discovery {
+    pub(crate) fn new(
+        node: NodeId,
+        resolver: Arc<dyn Resolver>,
+        mut seeds: Vec<Seed>,
+        listen: IpAddr,
+        lists_own: bool,
+    ) -> Arc<Self> {
+        let is_useless = |addr: &SocketAddr| why_not_dialled(listen, addr).is_some();
+        for seed in seeds.iter_mut().filter(|seed| seed.addresses.iter().any(is_useless)) {
+            let addresses = std::mem::take(&mut seed.addresses).into_iter().collect();
+            seed.take(Ok(addresses), &node, listen);
+        }
+        Arc::new(Self {
+            node,
+            resolver,
+            listen,
+            lists_own,
+            started: Instant::now(),
+            seeds: Mutex::new(seeds),
+        })
+    }
+
+    /// Adds addresses at which to look for other servers. They replace those of the last call with the same `source`, which names their
+    /// origin.
+    pub(crate) fn add(&self, source: &str, addresses: Vec<SocketAddr>) {
+        let mut seeds = self.seeds.lock();
+        let place = seeds.iter().position(|seed| seed.source == source).unwrap_or_else(|| {
+            seeds.push(Seed::new(source.to_owned(), None, BTreeSet::new()));
+            seeds.len() - 1
+        });
+        seeds[place].take(Ok(addresses), &self.node, self.listen);
+    }
+
+    /// Why this server cannot dial an address. `None` if it can.
+    pub(crate) fn why_not_dialled(&self, addr: &SocketAddr) -> Option<&'static str> {
+        why_not_dialled(self.listen, addr)
+    }
+
+    /// Starts a lookup of each name or function, unless its last lookup is still under way. So a slow name does not delay the others. A pod that
+    /// still looks for its cluster passes its address as `unlisted`, and gets around cached answers that lack it.
+    pub(crate) fn look_up(self: &Arc<Self>, runtime: &Handle, unlisted: Option<IpAddr>) {
+        for (index, seed) in self.seeds.lock().iter_mut().enumerate() {
+            let is_idle = seed.lookup.as_ref().is_none_or(AbortHandle::is_finished);
+            let Some(query) = seed.query.clone().filter(|_| is_idle) else { continue };
+            let own = Arc::clone(self);
+            let lookup = tasks::spawn_on(runtime, async move {
+                let take = |found| own.seeds.lock()[index].take(found, &own.node, own.listen);
+                let late = |time| Err(io::Error::other(format!("no answer within {time:?}")));
+                let mut looking = pin!(async {
+                    match &query {
+                        Query::Name(host, port) => own.resolve(host, *port, unlisted).await,
+                        Query::Function(function) => own.call(function).await,
+                    }
+                });
+                let mut found = timeout(SLOW_TIME, &mut looking).await;
+                if found.is_err() {
+                    // With addresses from before, a slow answer is no news.
+                    if own.seeds.lock()[index].addresses.is_empty() {
+                        take(late(SLOW_TIME));
+                    }
+                    found = timeout(LOOKUP_TIME - SLOW_TIME, looking).await;
+                }
+                take(found.unwrap_or_else(|_| late(LOOKUP_TIME)));
+            });
+            seed.lookup = Some(lookup.abort_handle());
+        }
+    }
+
+    /// Looks a name up. If the answer lacks the address `own`, and one of the [`FRESH_NAMES`] has it, that one is newer.
+    async fn resolve(&self, host: &str, port: u16, own: Option<IpAddr>) -> io::Result<Vec<SocketAddr>> {
+        let found = self.resolver.resolve(host, port).await;
+        let Some(own) = own.filter(|_| self.lists_own) else { return found };
+        let is_stale = |found: &io::Result<Vec<SocketAddr>>| match found {
+            Ok(addresses) => addresses.iter().all(|addr| addr.ip() != own),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        let age = self.started.elapsed();
+        let prefix = FRESH_NAMES.iter().rfind(|(from, _)| (*from..CACHED_TIME).contains(&age));
+        let Some((_, prefix)) = prefix.filter(|_| is_stale(&found)) else { return found };
+        match timeout(SLOW_TIME / 2, self.resolver.resolve(&format!("{prefix}{host}"), port)).await {
+            Ok(fresh @ Ok(_)) if !is_stale(&fresh) => fresh,
+            _ => found,
+        }
+    }
+
+    /// Calls a seed function, and looks up the names that it gives. One that does not exist is left out, because a registry may still list a
+    /// server that has ended. Any other error fails the whole lookup, so that a part of the list is never taken for all servers.
+    async fn call(&self, function: &SeedFunction) -> io::Result<Vec<SocketAddr>> {
+        let (mut found, mut unknown) = (Vec::new(), None);
+        let texts: Vec<String> =
+            function.0().await?.iter().flat_map(|text| list(text)).take(MAX_ADDRESSES).collect();
+        for text in texts {
+            for seed in Seed::parse_range(&text).map_err(io::Error::other)? {
+                found.extend(seed.addresses);
+                let Some(Query::Name(host, port)) = seed.query else { continue };
+                match self.resolver.resolve(&host, port).await {
+                    Ok(addresses) => found.extend(addresses),
+                    Err(error) => {
+                        let error = io::Error::new(error.kind(), format!("{host}: {error}"));
+                        if error.kind() != io::ErrorKind::NotFound {
+                            return Err(error);
+                        }
+                        unknown = Some(error);
+                    }
+                }
+            }
+        }
+        unknown.filter(|_| found.is_empty()).map_or(Ok(found), Err)
+    }
+
+    /// Waits until a seed has an address or the lookups of all names have ended, at most for `limit`. Returns the addresses. A function may
+    /// need the thread that waits here.
+    pub(crate) async fn first_addresses(self: &Arc<Self>, limit: Duration) -> Vec<SocketAddr> {
+        self.look_up(&Handle::current(), None);
+        let is_idle =
+            |seed: &Seed| !seed.is_name() || seed.lookup.as_ref().is_none_or(AbortHandle::is_finished);
+        let first = async {
+            while self.addresses().is_empty() && !self.seeds.lock().iter().all(is_idle) {
+                sleep(FIRST_PAUSE).await;
+            }
+        };
+        let _ = timeout(limit, first).await;
+        self.addresses()
+    }
+
+    /// The seeds, in the order in which they were given.
+    pub(crate) fn seeds(&self) -> Vec<Seed> {
+        self.seeds.lock().clone()
+    }
+
+    /// The last known addresses of all seeds.
+    pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
+        self.seeds.lock().iter().flat_map(|seed| &seed.addresses).copied().collect()
+    }
+
+    /// Whether the answers about the seeds are older than this server, because they should list it and do not. The DNS may give an old
+    /// answer for half a minute, also that there is no such name.
+    pub(crate) fn is_behind(&self, own: IpAddr) -> bool {
+        let seeds = self.seeds.lock();
+        let names = || seeds.iter().filter(|seed| seed.is_name());
+        let is_listed = names().flat_map(|seed| &seed.addresses).any(|addr| addr.ip() == own);
+        self.lists_own && names().next().is_some() && !is_listed
+    }
+
+    /// Whether the DNS has answered for every seed. NXDOMAIN counts as an answer.
+    pub(crate) fn has_answers(&self) -> bool {
+        self.seeds.lock().iter().all(|seed| seed.answer != Answer::None)
+    }
+
+    /// Whether the seeds lead to no other server: each is an address of this server, or its last lookup gave no other address.
+    pub(crate) fn only_own(&self, is_own: impl Fn(&SocketAddr) -> bool) -> bool {
+        self.seeds
+            .lock()
+            .iter()
+            .all(|seed| seed.answer == Answer::Addresses && seed.addresses.iter().all(&is_own))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{HashMap, VecDeque};
+
+    use super::*;
+
+    #[test]
+    fn seeds_are_host_and_port() {
+        for text in ["10.0.0.7:7946", "[fd00::7]:7946"] {
+            let seed = Seed::parse(text).unwrap();
+            assert_eq!((seed.source.as_str(), seed.is_fixed()), (text, true));
+            assert_eq!(seed.addresses, BTreeSet::from([text.parse().unwrap()]));
+        }
+        for host in ["peers.default.svc.cluster.local.", "my_peer-0"] {
+            let seed = Seed::parse(&format!(" {host}:7946 ")).unwrap();
+            assert_eq!(seed.source, format!("{host}:7946"));
+            assert!(matches!(seed.query, Some(Query::Name(name, 7946)) if name == host));
+        }
+        let no_port = ["", "peer", "peer:", "10.0.0.7", "[fd00::7]", "peer:0", "peer:65536", "peer:http"];
+        let no_host = [
+            ":7946",
+            "7946:7946",
+            "10.0.7:7946",
+            "fd00::7",
+            "[peer]:7946",
+            "a b:1",
+            "http://a:1",
+            "0.0.0.0:1",
+            "[::]:1",
+            "224.0.0.1:1",
+        ];
+        for text in no_port.into_iter().chain(no_host) {
+            assert!(Seed::parse(text).is_none(), "{text}");
+        }
+    }
+
+    type Answers = VecDeque<Result<Vec<SocketAddr>, &'static str>>;
+
+    /// Gives the answers of each name in turn, and repeats the last one. Without an answer, the lookup never ends.
+    struct Script(Mutex<HashMap<String, Answers>>);
+
+    #[async_trait]
+    impl Resolver for Script {
+        async fn resolve(&self, host: &str, _port: u16) -> io::Result<Vec<SocketAddr>> {
+            let answer = {
+                let mut names = self.0.lock();
+                let answers = names.get_mut(host).unwrap();
+                if answers.len() > 1 { answers.pop_front() } else { answers.front().cloned() }
+            };
+            match answer {
+                Some(answer) => answer.map_err(io::Error::other),
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    fn addr(port: u16) -> SocketAddr {
+        SocketAddr::from(([10, 0, 0, 1], port))
+    }
+
+    fn discovery<const N: usize>(seeds: &[&str], names: [(&str, Answers); N]) -> Arc<Discovery> {
+        let names = names.into_iter().map(|(name, answers)| (name.to_owned(), answers)).collect();
+        let seeds = seeds.iter().map(|seed| Seed::parse(seed).unwrap()).collect();
+        Discovery::new(
+            NodeId::new("own").unwrap(),
+            Arc::new(Script(Mutex::new(names))),
+            seeds,
+            [0; 4].into(),
+            true,
+        )
+    }
+
+    /// Starts the lookups, and waits for a second.
+    async fn round(discovery: &Arc<Discovery>) -> Vec<SocketAddr> {
+        discovery.look_up(&Handle::current(), None);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        discovery.addresses()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_name_that_fails_keeps_its_addresses_and_holds_up_nobody() {
+        let flaky = VecDeque::from([Ok(vec![addr(2)]), Err("no such host"), Ok(vec![]), Ok(vec![addr(3)])]);
+        let names = [("flaky", flaky), ("hung", VecDeque::new())];
+        let discovery = discovery(&["flaky:1", "hung:1", "10.0.0.1:1"], names);
+        let mut errors = Vec::new();
+        for found in [2, 2, 2, 3, 3, 3] {
+            assert_eq!(round(&discovery).await, [addr(found), addr(1)]);
+            errors.push(discovery.seeds()[0].last_error.clone().unwrap_or_default());
+        }
+        assert_eq!(errors, ["", "no such host", "the name has no addresses", "", "", ""]);
+        assert_eq!(discovery.seeds()[1].last_error.as_deref(), Some("no answer within 5s"));
+        tokio::time::sleep(LOOKUP_TIME).await;
+        assert_eq!(discovery.seeds()[1].last_error.as_deref(), Some("no answer within 30s"));
+    }
+
+    /// The first answer is from before the pods were published: no such name, or the addresses of pods that have gone.
+    #[tokio::test(start_paused = true)]
+    async fn a_new_pod_gets_around_a_cached_answer() {
+        /// Publishes two pods after 3 s, and keeps the first answer for each name.
+        struct Caching(Instant, Option<SocketAddr>, Mutex<HashMap<String, Vec<SocketAddr>>>);
+
+        #[async_trait]
+        impl Resolver for Caching {
+            async fn resolve(&self, host: &str, _: u16) -> io::Result<Vec<SocketAddr>> {
+                let is_published = self.0.elapsed() >= Duration::from_secs(3);
+                let now = if is_published { vec![pod(1), pod(2)] } else { Vec::from_iter(self.1) };
+                let found = self.2.lock().entry(host.to_owned()).or_insert(now).clone();
+                if found.is_empty() { Err(io::ErrorKind::NotFound.into()) } else { Ok(found) }
+            }
+        }
+
+        fn pod(number: u8) -> SocketAddr {
+            SocketAddr::from(([10, 0, 0, number], 1))
+        }
+
+        for (before, is_pod) in [(None, true), (Some(pod(9)), true), (None, false)] {
+            let resolver = Arc::new(Caching(Instant::now(), before, Mutex::default()));
+            let (node, seeds) = (NodeId::new("own").unwrap(), vec![Seed::parse("peers:1").unwrap()]);
+            let discovery = Discovery::new(node, resolver, seeds, [0; 4].into(), is_pod);
+            for _ in 0..5 {
+                assert!(!discovery.addresses().contains(&pod(1)));
+                discovery.look_up(&Handle::current(), Some(pod(1).ip()));
+                sleep(Duration::from_secs(1)).await;
+            }
+            assert_eq!(discovery.addresses(), if is_pod { vec![pod(1), pod(2)] } else { vec![] });
+        }
+    }
+
+    /// The system asks its second name server after 5 s.
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_answer_counts() {
+        struct Slow;
+
+        #[async_trait]
+        impl Resolver for Slow {
+            async fn resolve(&self, _: &str, _: u16) -> io::Result<Vec<SocketAddr>> {
+                sleep(Duration::from_secs(6)).await;
+                Ok(vec![addr(1)])
+            }
+        }
+
+        let seeds = vec![Seed::parse("slow:1").unwrap()];
+        let discovery =
+            Discovery::new(NodeId::new("own").unwrap(), Arc::new(Slow), seeds, [0; 4].into(), false);
+        assert_eq!(discovery.first_addresses(Duration::from_secs(10)).await, [addr(1)]);
+        assert_eq!(discovery.seeds()[0].last_error, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn of_a_name_with_very_many_addresses_the_first_are_taken() {
+        let many = (1..=1_000).rev().map(addr).collect();
+        let discovery = discovery(&["many:1"], [("many", VecDeque::from([Ok(many)]))]);
+        assert_eq!(round(&discovery).await, (1..=256).map(addr).collect::<Vec<_>>());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_is_alone_when_every_answer_says_so() {
+        let answer = |answer| [("peers", VecDeque::from([answer]))];
+        let none = discovery(&[], []);
+        let itself = discovery(&["10.0.0.1:9", "peers:1"], answer(Ok(vec![addr(9)])));
+        let empty = discovery(&["peers:1"], answer(Ok(vec![])));
+        let other = discovery(&["10.0.0.1:8"], []);
+        // Like `localhost`, on a server that listens on IPv4 only.
+        let both = discovery(&["peers:1"], answer(Ok(vec!["[::1]:9".parse().unwrap(), addr(9)])));
+        let ipv6 = discovery(&["[fd00::7]:1"], []);
+        assert!(ipv6.seeds()[0].last_error.as_ref().unwrap().contains("listen on [::]"));
+        let failing = discovery(&["peers:1"], answer(Err("no such host")));
+        let hung = discovery(&["peers:1"], [("peers", VecDeque::new())]);
+        let is_own = |other: &SocketAddr| *other == addr(9);
+        assert!(!itself.only_own(is_own), "it has not begun");
+        for (discovery, is_alone, is_behind) in [
+            (none, true, false),
+            (itself, true, false),
+            (empty, true, true),
+            (both, true, false),
+            (ipv6, false, false),
+            (other, false, false),
+            (failing, false, true),
+            (hung, false, true),
+        ] {
+            round(&discovery).await;
+            assert_eq!(discovery.only_own(is_own), is_alone, "{:?}", discovery.seeds());
+            assert_eq!(discovery.is_behind(addr(9).ip()), is_behind, "{:?}", discovery.seeds());
+        }
+    }
+
+    #[test]
+    fn only_the_ipv6_wildcard_dials_both_families() {
+        let addresses = [addr(1), "[fd00::7]:1".parse().unwrap()];
+        for (listen, expected) in [("::", [true; 2]), ("fd00::1", [false, true]), ("10.0.0.1", [true, false])]
+        {
+            let can_dial = |addr| why_not_dialled(listen.parse().unwrap(), &addr).is_none();
+            assert_eq!(addresses.map(can_dial), expected, "{listen}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_system_resolver_knows_localhost() {
+        let found = SystemResolver.resolve("localhost", 7).await.unwrap();
+        assert!(found.iter().all(|addr| addr.ip().is_loopback() && addr.port() == 7) && !found.is_empty());
+    }
+}

@@ -1,0 +1,146 @@
+//! Decides when a new server is ready for clients: when it has met all others, or finds none (pure).
+
+/// How long after the start to wait for dials that are under way.
+pub(super) const REACHING_MS: u64 = 200;
+/// After this time, a server that finds no other is ready.
+const LONELY_MS: u64 = 10_000;
+/// The limit that applies instead while the DNS gives [old answers](crate::gossip::discovery::Discovery::is_behind).
+pub(super) const UNLISTED_MS: u64 = super::discovery::CACHED_TIME.as_secs() * 1000;
+/// The limit while others may run and do not answer, because a firewall drops packets or a machine has gone. During a rolling update, each
+/// new server would otherwise become a cluster of its own.
+const SILENCE_MS: u64 = 120_000;
+/// The same in a pod. Kubernetes reports a rolling update as failed after 10 minutes, and replaces the pods of a machine that has gone.
+const POD_SILENCE_MS: u64 = 900_000;
+
+/// How far a new server has come.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// It has found no other server yet.
+    #[default]
+    Looking,
+    /// It is a pod, and waits until the DNS lists it.
+    Unlisted,
+    /// Others may run, and do not answer. The sentence says what to do.
+    Unanswered(String),
+    /// It has found servers, and waits until it has met all that these have named.
+    Meeting,
+    /// It has met all others, or is the first server. This is final.
+    Met,
+    /// No server that it found can link to it, for this reason.
+    Refused(String),
+}
+
+/// What a server without a link knows about the others.
+pub(crate) enum Alone {
+    /// No server that it found can link to it, for this reason.
+    Refused(String),
+    /// The only address to look at is its own.
+    First,
+    /// The DNS does not list this server yet, so other new servers may be missing there, too.
+    Unlisted,
+    /// Others may run, and do not answer. The text says what was tried.
+    Unanswered(String),
+    /// It may still find another server.
+    Looking,
+}
+
+impl Progress {
+    /// What [`Unlisted`](Self::Unlisted) means to an operator.
+    pub(crate) const UNLISTED: &str = "the DNS does not list this pod yet, so it may lack other new pods, too; it can repeat an old answer for 30 s";
+
+    /// Returns the next stage of the start. `has_met` says whether it has met all others that were named. `alone` is called
+    /// if no other server has a link to this one. In a pod, it waits longer for an answer.
+    ///
+    /// If all others refuse this server, a setting is wrong. Then it does not become ready, because it would take clients that belong
+    /// to the cluster.
+    pub(crate) fn next(
+        self,
+        now_ms: u64,
+        has_met: bool,
+        is_emitter: bool,
+        is_pod: bool,
+        alone: Option<impl FnOnce() -> Alone>,
+    ) -> Self {
+        if self == Self::Met || is_emitter && alone.is_none() {
+            return self;
+        }
+        let silence_ms = if is_pod { POD_SILENCE_MS } else { SILENCE_MS };
+        match alone.map(|alone| alone()) {
+            None if has_met => Self::Met,
+            None => Self::Meeting,
+            Some(Alone::Refused(reason)) => Self::Refused(reason),
+            Some(_) if is_emitter => Self::Looking,
+            Some(Alone::First) => Self::Met,
+            Some(Alone::Unlisted) if now_ms < UNLISTED_MS => Self::Unlisted,
+            Some(_) if now_ms < LONELY_MS => Self::Looking,
+            Some(Alone::Unanswered(tried)) if now_ms < silence_ms => Self::Unanswered(format!(
+                "other servers may run, but none answers: {tried}; let UDP and DNS through, or remove seeds without a server; alone, this \
+                 one is ready {} minutes after its start",
+                silence_ms / 60_000
+            )),
+            Some(_) => Self::Met,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_without_a_link_is_the_first_one_or_looks_for_others() {
+        let decide = |is_emitter, now_ms, alone| {
+            Progress::Looking.next(now_ms, false, is_emitter, false, Some(|| alone))
+        };
+        assert_eq!(decide(false, 0, Alone::First), Progress::Met);
+        assert_eq!(decide(false, LONELY_MS - 1, Alone::Looking), Progress::Looking);
+        assert_eq!(decide(false, LONELY_MS, Alone::Looking), Progress::Met);
+        assert_eq!(decide(false, UNLISTED_MS - 1, Alone::Unlisted), Progress::Unlisted);
+        assert_eq!(decide(false, UNLISTED_MS, Alone::Unlisted), Progress::Met);
+        assert_eq!(decide(true, 0, Alone::First), Progress::Looking);
+        assert_eq!(decide(true, LONELY_MS, Alone::Looking), Progress::Looking);
+        let refused = Progress::Refused("another secret".into());
+        for before in [Progress::Looking, refused.clone()] {
+            let alone = || Alone::Refused("another secret".into());
+            assert_eq!(before.next(2 * LONELY_MS, false, false, false, Some(alone)), refused);
+        }
+    }
+
+    /// Silence may come from a firewall, and then a rolling update must not go on. A machine that has gone is silent, too, so there is a limit.
+    #[test]
+    fn a_server_waits_longer_for_others_that_do_not_answer() {
+        for (is_pod, limit_ms) in [(false, SILENCE_MS), (true, POD_SILENCE_MS)] {
+            let alone = || Alone::Unanswered("10.0.0.1:1 (no answer)".into());
+            let decide = |before: Progress, now_ms| before.next(now_ms, false, false, is_pod, Some(alone));
+            assert_eq!(decide(Progress::Looking, LONELY_MS - 1), Progress::Looking);
+            for now_ms in [LONELY_MS, limit_ms - 1] {
+                let Progress::Unanswered(reason) = decide(Progress::Looking, now_ms) else {
+                    panic!("{now_ms}")
+                };
+                let limit = format!("ready {} minutes after", limit_ms / 60_000);
+                assert!(reason.contains("10.0.0.1:1 (no answer)") && reason.contains(&limit), "{reason}");
+            }
+            assert_eq!(decide(Progress::Looking, limit_ms), Progress::Met);
+            assert_eq!(
+                decide(Progress::Met, LONELY_MS),
+                Progress::Met,
+                "a server that was ready stays ready"
+            );
+            // Then it is known that nobody is there.
+            let waiting = decide(Progress::Looking, LONELY_MS);
+            let looking = || Alone::Looking;
+            assert_eq!(waiting.next(LONELY_MS, false, false, is_pod, Some(looking)), Progress::Met);
+            let emitter = Progress::Looking.next(POD_SILENCE_MS, false, true, is_pod, Some(alone));
+            assert_eq!(emitter, Progress::Looking);
+        }
+    }
+
+    #[test]
+    fn a_server_with_a_link_is_ready_when_it_has_met_all() {
+        let decide =
+            |before: Progress, has_met| before.next(10, has_met, false, false, None::<fn() -> Alone>);
+        assert_eq!(decide(Progress::Looking, false), Progress::Meeting);
+        assert_eq!(decide(Progress::Meeting, true), Progress::Met);
+        assert_eq!(decide(Progress::Met, false), Progress::Met, "this is final");
+    }
+}

@@ -1,0 +1,309 @@
+//! Decides when a new server has met all others, so that clients may connect to it (pure).
+//!
+//! Clients of a server miss what is emitted on servers to which it has no link. So a new server waits until every server that others
+//! name is linked and has sent its own list. A server adds a new one to its list before it sends the list, so of two servers that start at
+//! the same time, at least one hears of the other. Lists also name servers that are cut off, so that the new one keeps messages for them.
+
+use std::net::SocketAddr;
+
+use super::{LinkSignal, MAX_NAMED, Now, Run, Server, Servers};
+use crate::base::ids::NodeId;
+
+/// A named server counts as dead when its answer takes this many times as long as the slowest answer so far, and at least
+/// [`PATIENCE_MS`].
+const PATIENCE: u64 = 4;
+const PATIENCE_MS: u64 = 1_000;
+/// How long to wait for a server that gossip hears, but to which no link comes up.
+const LONGEST_MS: u64 = 30_000;
+/// How long to wait for any server while the machines are busy.
+const LONGEST_BUSY_MS: u64 = 300_000;
+/// Gossip hears a server if its heartbeat has grown within this time. The failure detector of chitchat would take seconds to notice that
+/// a server has died.
+const HEARD_MS: u64 = 1_000;
+/// Two servers count as started at the same time if their start times (incarnations) differ by less than this, in microseconds.
+const STARTS_US: u64 = 10_000_000;
+
+/// How far this server has met another one, which a third one has named or a dial has found.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Meeting {
+    pub(super) contact: Contact,
+    /// Since when this server waits for the other one: since it was named, since the first dial, or since its link ended.
+    pub(super) since_ms: u64,
+    /// Whether the other server will dial this one.
+    pub(super) dials: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Contact {
+    /// This server has not dialled it yet.
+    Named,
+    /// This server has dialled it, or has a link to it.
+    Dialled,
+    /// The server has sent its list of members.
+    Listed,
+    /// The server is not at its address.
+    Absent,
+}
+
+impl Meeting {
+    /// Whether the server still has to send its list.
+    pub(super) fn is_waiting(&self) -> bool {
+        matches!(self.contact, Contact::Named | Contact::Dialled)
+    }
+
+    /// This server dials the other one, or has a link to it. The time for the answer begins with the first dial.
+    pub(super) fn dialled(&mut self, now_ms: u64) {
+        if self.contact == Contact::Named {
+            (self.contact, self.since_ms) = (Contact::Dialled, now_ms);
+        }
+    }
+}
+
+impl Servers {
+    /// Another server has named this run, which has to be met.
+    pub(super) fn must_meet(&mut self, run: &Run, is_linked: bool, now: &Now<'_>) {
+        // Another id at the address of this server belongs to an earlier server, which has ended.
+        if run.id == self.own.id || run.addr == now.addr || self.own.is_emitter {
+            return;
+        }
+        // Of two servers that start at the same time, the one with the smaller id dials.
+        let dials = run.id < self.own.id && run.incarnation.0.abs_diff(self.own.incarnation.0) < STARTS_US;
+        let is_dialled = is_linked || self.dialer.is_dialled(&run.addr);
+        let contact = if is_dialled { Contact::Dialled } else { Contact::Named };
+        self.name(run, Meeting { contact, since_ms: now.ms, dials });
+    }
+
+    /// A server has to be met, because another one has named it or a dial has found it. It may have been named before.
+    pub(super) fn name(&mut self, run @ &Run { ref id, addr, .. }: &Run, meeting: Meeting) {
+        let before = self.servers.get(id).and_then(|server| Some((server.addr, server.meeting?)));
+        let Some(server) = self.server(run, meeting.since_ms) else {
+            // The list is older than what is known: the newer run has to be met.
+            if let Some(server) = self.servers.get_mut(id) {
+                server.meeting.get_or_insert(meeting);
+            }
+            return;
+        };
+        // A server that was met stays met, because its link may use another address than the one it advertises.
+        if before.is_none_or(|(known, before)| known != addr && before.contact != Contact::Listed) {
+            server.meeting = Some(meeting);
+            if server.link != LinkSignal::Up {
+                server.addr = addr;
+            }
+        }
+    }
+
+    /// Notes that this server dials an address. The time for the answer begins now.
+    pub(super) fn dialled(&mut self, addr: SocketAddr, now_ms: u64) {
+        self.meetings_at(addr).for_each(|(_, meeting)| meeting.dialled(now_ms));
+    }
+
+    /// Notes which server a dial has found at an address, if any. Other servers that were named with this address are absent.
+    pub(super) fn found(&mut self, addr: SocketAddr, there: Option<&NodeId>) {
+        for (id, meeting) in self.meetings_at(addr) {
+            if Some(id) != there && meeting.is_waiting() {
+                meeting.contact = Contact::Absent;
+            }
+        }
+    }
+
+    fn meetings_at(&mut self, addr: SocketAddr) -> impl Iterator<Item = (&NodeId, &mut Meeting)> {
+        let there = self.servers.iter_mut().filter(move |(_, server)| server.addr == addr);
+        there.filter_map(|(id, server)| Some((id, server.meeting.as_mut()?)))
+    }
+
+    /// Notes that a server has sent its list of members. Only the first list says how fast the server answers: it sends another one whenever
+    /// a new connection takes the place of its link.
+    pub(super) fn listed(&mut self, id: &NodeId, now_ms: u64) {
+        let meeting = self.servers.get_mut(id).and_then(|server| server.meeting.as_mut());
+        if let Some(meeting) = meeting.filter(|meeting| meeting.contact != Contact::Listed) {
+            meeting.contact = Contact::Listed;
+            self.slowest_ms = self.slowest_ms.max(now_ms.saturating_sub(meeting.since_ms));
+        }
+    }
+
+    /// Whether this server has met all others that were named, or waits for them no longer. False if it has found nobody. On a busy
+    /// machine, even live servers take long to answer.
+    pub(crate) fn has_met(&self, now_ms: u64, is_busy: bool) -> bool {
+        let mut named = self.servers.values().filter_map(|server| Some((server, server.meeting?))).peekable();
+        let is_over = |(server, meeting): (&Server, Meeting)| {
+            let is_heard = server.link == LinkSignal::Up || now_ms < server.heartbeat.1 + HEARD_MS;
+            let limit_ms = if is_busy {
+                // Dials and heartbeats are late then, also those of live servers.
+                LONGEST_BUSY_MS
+            } else if is_heard || meeting.contact == Contact::Named {
+                LONGEST_MS
+            } else {
+                (self.slowest_ms * PATIENCE).clamp(PATIENCE_MS, LONGEST_MS)
+            };
+            !meeting.is_waiting() || now_ms.saturating_sub(meeting.since_ms) >= limit_ms
+        };
+        named.peek().is_some() && named.all(is_over)
+    }
+
+    /// The servers that were named, except those that have ended.
+    pub(crate) fn named(&self) -> impl Iterator<Item = Run> {
+        let named = self.servers.iter().filter(|(_, it)| it.meeting.is_some() && it.end.is_none());
+        let run =
+            |(id, it): (&NodeId, &Server)| Run { id: id.clone(), incarnation: it.incarnation, addr: it.addr };
+        named.take(MAX_NAMED).map(run)
+    }
+
+    /// No server has to be met any more.
+    pub(super) fn end_meeting(&mut self) {
+        self.servers.values_mut().for_each(|server| server.meeting = None);
+        self.slowest_ms = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::table::Gossiped;
+    use crate::gossip::table::tests::{at, down, hear, id, run, said, servers, up};
+
+    fn named(since_ms: u64, dials: bool) -> Meeting {
+        Meeting { contact: Contact::Named, since_ms, dials }
+    }
+
+    fn name(servers: &mut Servers, name: &str, port: u16, now_ms: u64) {
+        servers.name(&run(name, 1, port), named(now_ms, false));
+    }
+
+    /// A server that has met `a`, which has named `b`.
+    fn named_b(met_ms: u64) -> Servers {
+        let mut servers = servers();
+        name(&mut servers, "a", 1, 0);
+        name(&mut servers, "b", 2, met_ms);
+        servers.dialled(at(2), met_ms);
+        servers.listed(&id("a"), met_ms);
+        servers
+    }
+
+    #[test]
+    fn all_that_were_named_have_to_send_their_list() {
+        assert!(!servers().has_met(0, false), "it has found nobody");
+        let mut servers = named_b(10);
+        assert!(!servers.has_met(10, false));
+        assert_eq!(servers.to_dial(10, 10), [(&id("b"), at(2))]);
+        name(&mut servers, "c", 3, 15);
+        servers.listed(&id("b"), 20);
+        assert!(!servers.has_met(20, false));
+        servers.listed(&id("c"), 25);
+        assert!(servers.has_met(25, false));
+    }
+
+    #[test]
+    fn a_dead_server_is_waited_for_as_long_as_the_others_make_likely() {
+        for (met_ms, patience_ms) in [(10, 1_000), (2_000, 8_000), (20_000, 30_000)] {
+            let servers = named_b(met_ms);
+            assert!(!servers.has_met(met_ms + patience_ms - 1, false), "{met_ms}");
+            assert!(servers.has_met(met_ms + patience_ms, false), "{met_ms}");
+        }
+    }
+
+    #[test]
+    fn a_server_that_starts_at_the_same_time_is_dialled_later_and_waited_for() {
+        let mut servers = named_b(10);
+        servers.name(&run("c", 1, 3), named(10, true));
+        servers.listed(&id("b"), 10);
+        assert!(servers.to_dial(109, 100).is_empty());
+        assert_eq!(servers.to_dial(110, 100), [(&id("c"), at(3))]);
+        assert!(!servers.has_met(9_000, false), "nobody has dialled it");
+        servers.dialled(at(3), 9_000);
+        servers.dialled(at(3), 9_500);
+        assert!(!servers.has_met(9_999, false) && servers.has_met(10_000, false));
+    }
+
+    #[test]
+    fn a_busy_machine_waits_longer() {
+        let mut servers = named_b(10);
+        name(&mut servers, "c", 3, 10);
+        assert!(!servers.has_met(9 + LONGEST_BUSY_MS, true) && servers.has_met(10 + LONGEST_BUSY_MS, true));
+        assert!(!servers.has_met(9 + LONGEST_MS, false));
+        up(&mut servers, "c", 1, 3, 10 + LONGEST_MS);
+        assert!(!servers.has_met(10 + LONGEST_MS, false), "it will send its list");
+        servers.listed(&id("c"), 10 + LONGEST_MS);
+        assert!(servers.has_met(10 + LONGEST_MS, false));
+    }
+
+    #[test]
+    fn a_server_with_a_link_is_not_taken_for_dead() {
+        let mut servers = named_b(10);
+        up(&mut servers, "b", 1, 2, 10);
+        assert!(!servers.has_met(9 + LONGEST_MS, false) && servers.has_met(10 + LONGEST_MS, false));
+        down(&mut servers, "b", 1, 5_000);
+        assert!(!servers.has_met(4_999 + PATIENCE_MS, false) && servers.has_met(5_000 + PATIENCE_MS, false));
+    }
+
+    #[test]
+    fn a_second_list_does_not_prolong_the_wait_for_a_dead_server() {
+        let mut servers = named_b(10);
+        servers.listed(&id("a"), 900);
+        assert!(servers.has_met(10 + PATIENCE_MS, false));
+    }
+
+    #[test]
+    fn a_server_that_gossip_hears_is_waited_for() {
+        let beat = |servers: &mut Servers, heartbeat, now_ms| {
+            hear(servers, &[Gossiped { heartbeat, ..said("b", 1, 2, true) }], now_ms);
+        };
+        let mut servers = named_b(10);
+        for at_ms in (10..10 + LONGEST_MS).step_by(500) {
+            beat(&mut servers, at_ms, at_ms);
+            assert!(!servers.has_met(at_ms, false));
+        }
+        assert!(servers.has_met(10 + LONGEST_MS, false));
+        // Its heartbeat grows no more.
+        let mut servers = named_b(10);
+        for (heartbeat, at_ms) in [(1, 100), (2, 600), (2, 1_100)] {
+            beat(&mut servers, heartbeat, at_ms);
+        }
+        assert!(!servers.has_met(599 + HEARD_MS, false) && servers.has_met(600 + HEARD_MS, false));
+    }
+
+    /// If a port is forwarded, a server can be reached at another address than the one that it advertises.
+    #[test]
+    fn a_server_that_was_met_is_met_at_any_address() {
+        let mut servers = servers();
+        name(&mut servers, "a", 1, 10);
+        servers.listed(&id("a"), 10);
+        name(&mut servers, "a", 7, 0);
+        servers.found(at(7), None);
+        assert!(servers.has_met(10, false));
+    }
+
+    #[test]
+    fn the_newest_run_of_a_server_has_to_be_met() {
+        for (first, second) in [(1, 2), (2, 1)] {
+            let mut servers = servers();
+            name(&mut servers, "a", 1, 0);
+            servers.listed(&id("a"), 10);
+            for incarnation in [first, second] {
+                servers.name(&run("b", incarnation, 2), named(10, false));
+            }
+            assert!(!servers.has_met(10, false));
+            servers.listed(&id("b"), 20);
+            assert!(servers.has_met(20, false));
+        }
+        // Gossip or a link may have told of it before.
+        let mut servers = servers();
+        name(&mut servers, "a", 1, 0);
+        servers.listed(&id("a"), 10);
+        up(&mut servers, "b", 2, 2, 10);
+        servers.name(&run("b", 1, 2), named(10, false));
+        assert!(!servers.has_met(10, false));
+    }
+
+    #[test]
+    fn an_address_where_somebody_else_is_settles_it() {
+        let mut servers = named_b(10);
+        servers.found(at(2), Some(&id("b")));
+        assert!(!servers.has_met(10, false));
+        // It has restarted elsewhere.
+        servers.name(&run("b", 2, 3), named(15, false));
+        servers.found(at(2), None);
+        assert!(!servers.has_met(20, false));
+        servers.found(at(3), Some(&id("c")));
+        assert!(servers.has_met(20, false));
+    }
+}

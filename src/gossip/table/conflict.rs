@@ -1,0 +1,137 @@
+//! Other runs with the id of this server: an earlier one whose clock was ahead, or a process that uses the same id (pure).
+
+use std::net::SocketAddr;
+
+use rand::RngExt;
+
+use super::{Now, Output, Servers};
+use crate::base::event::MemberState;
+use crate::base::ids::{Incarnation, NodeId};
+use crate::gossip::member::Conflict;
+
+/// How long gossip may still mention an earlier run after another server has accepted this one.
+const NEW_MS: u64 = 5_000;
+/// How far the new incarnation is above the known one, at most. It is random, because an earlier run may have done the same, and not every
+/// server knows of that.
+const STEP_US: u64 = 1_000;
+/// A server that knows a newer incarnation of this one closes the link at once. So when a link has lasted for this long since the
+/// last notice of a newer incarnation, the newer one has ended.
+const ACCEPTED_MS: u64 = 5_000;
+/// Without other servers, a conflict is over when no dial in either direction has confirmed it for this long.
+const UNCONFIRMED_MS: u64 = 60_000;
+
+/// This run of this server.
+pub(crate) struct Own {
+    pub(super) id: NodeId,
+    pub(super) incarnation: Incarnation,
+    pub(super) is_emitter: bool,
+    /// When another server first accepted this one. `None` until then.
+    pub(super) accepted_ms: Option<u64>,
+    /// When a newer incarnation of this server was last noticed.
+    conflict_seen_ms: u64,
+}
+
+impl Own {
+    pub(crate) fn new(id: NodeId, incarnation: Incarnation, is_emitter: bool) -> Self {
+        Self { id, incarnation, is_emitter, accepted_ms: None, conflict_seen_ms: 0 }
+    }
+}
+
+impl Servers {
+    /// The newest other process that uses the id of this server and has a newer incarnation, if one is known.
+    pub(crate) fn conflict(&self) -> Option<&Conflict> {
+        self.conflict.as_ref()
+    }
+
+    /// Notes a newer incarnation of this server's id. Returns whether this process has taken a higher one.
+    pub(super) fn rival(&mut self, known: Incarnation, addr: Option<SocketAddr>, now: &Now<'_>) -> bool {
+        let is_renumbered = self.outnumber(known, now);
+        if !is_renumbered {
+            self.own.conflict_seen_ms = now.ms;
+            self.own_run(known, addr);
+        }
+        is_renumbered
+    }
+
+    /// Ends a conflict if the other servers accept this one, and outnumbers an earlier run that gossip lists.
+    pub(super) fn check_rivals(&mut self, newest: Option<Incarnation>, links_ms: &[u64], now: &Now<'_>) {
+        let is_accepted = |&up_ms: &u64| up_ms > self.own.conflict_seen_ms && now.ms >= up_ms + ACCEPTED_MS;
+        if links_ms.iter().any(is_accepted) || now.ms >= self.own.conflict_seen_ms + UNCONFIRMED_MS {
+            // If the other process is still in gossip, the conflict is noted again at once.
+            self.conflict = None;
+        }
+        // Otherwise the others would take this run for an older one.
+        if let Some(newest) = newest {
+            self.outnumber(newest, now);
+        }
+    }
+
+    /// An incarnation of the own id is in use. It is a conflict if it is newer than this process.
+    pub(super) fn own_run(&mut self, incarnation: Incarnation, addr: Option<SocketAddr>) {
+        match &mut self.conflict {
+            Some(known) if known.incarnation == incarnation => known.addr = known.addr.or(addr),
+            Some(known) if known.incarnation > incarnation => {}
+            _ if incarnation > self.own.incarnation => self.conflict = Some(Conflict { incarnation, addr }),
+            _ => {}
+        }
+    }
+
+    /// If this process has just started, and `known` is the incarnation of a run that began in its future, the clock went back. Then this
+    /// process takes a higher incarnation, and meets the other servers with it. Returns whether it did.
+    ///
+    /// A process that has started after this one is no reason, because its incarnation is not in the future. So two processes with the same
+    /// id do not outnumber each other in turns.
+    fn outnumber(&mut self, known: Incarnation, now: &Now<'_>) -> bool {
+        let is_new = self.own.accepted_ms.is_none_or(|accepted_ms| now.ms - accepted_ms < NEW_MS);
+        // Another process has run for at least 1 ms when this one hears of it.
+        let is_future = known.0 > self.own.incarnation.0.saturating_add(now.ms.max(1) * 1000);
+        if !is_new || !is_future || known.0 > u64::MAX - STEP_US || self.own.is_emitter {
+            return false;
+        }
+        let new = Incarnation(known.0 + self.rng.random_range(1..=STEP_US));
+        (self.own.incarnation, self.conflict) = (new, None);
+        self.end_meeting();
+        let mut peers = (now.peers)();
+        peers.iter().for_each(|run| self.must_meet(run, false, now));
+        self.out.push(Output::Renumber { known, new });
+        // Members get new queues at once. Otherwise they would miss the broadcasts until their next link.
+        peers.retain(|run| self.get(&run.id).is_some_and(|member| member.state != MemberState::Dead));
+        self.out.extend(peers.into_iter().map(Output::Expect));
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::table::Input;
+    use crate::gossip::table::tests::{at, run, servers, up};
+
+    #[test]
+    fn a_conflict_without_witnesses_ends_when_the_other_process_stays_silent() {
+        let mut servers = servers();
+        let mut has_conflict_after = |input, ms| {
+            servers.handle(
+                input,
+                &Now { ms, addr: at(0), is_linked: &|_| false, peers: &Vec::new, can_dial: &|_| true },
+            );
+            servers.conflict().is_some()
+        };
+        let look = || Input::OwnRun { newest: None, links_ms: Vec::new() };
+        assert!(has_conflict_after(Input::Rival(Incarnation(6), None), 1_000));
+        assert!(has_conflict_after(look(), 999 + UNCONFIRMED_MS));
+        assert!(!has_conflict_after(look(), 1_000 + UNCONFIRMED_MS));
+    }
+
+    #[test]
+    fn members_have_a_queue_again_right_after_a_new_incarnation() {
+        let mut servers = servers();
+        up(&mut servers, "a", 1, 1, 0);
+        let peers = || vec![run("a", 1, 1), run("unlisted", 1, 2)];
+        let now = Now { ms: 1, addr: at(0), is_linked: &|_| true, peers: &peers, can_dial: &|_| true };
+        let outputs = servers.handle(Input::Rival(Incarnation(1_000_000), None), &now);
+        assert!(
+            matches!(&outputs[..], [Output::Renumber { .. }, Output::Expect(run)] if run.id.as_str() == "a")
+        );
+    }
+}

@@ -1,0 +1,511 @@
+//! Decides which addresses to dial, and when (pure).
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use crate::base::hash::HashMap;
+use crate::base::ids::NodeId;
+use crate::gossip::discovery::{Answer, Seed};
+use crate::peers::LinkError;
+use crate::peers::tiebreak::Backoff;
+use crate::quic::tls::OTHER_PROTOCOL;
+
+/// The most addresses that are remembered. The one that was dialled longest ago is forgotten first.
+const MAX_ADDRESSES: usize = 4096;
+/// The most dials at the same time.
+const MAX_DIALS: usize = 64;
+/// The most young dials at the same time. A dial is young while it may still get a quick answer. If many servers start at once on a busy
+/// machine, more dials would only delay each other.
+const MAX_YOUNG: usize = 8;
+/// How long a dial is young. Most servers answer within milliseconds, so after this time there is probably no server at the address.
+const YOUNG_MS: u64 = 500;
+/// If a dial takes longer than this and succeeds, this machine or the other one is busy.
+const SLOW_MS: u64 = 500;
+/// If dials take longer than this and succeed, fewer are begun at a time. Servers on different continents take less.
+const TOO_SLOW_MS: u64 = 1_000;
+/// How long after a slow dial the machines count as busy.
+const BUSY_MS: u64 = 5_000;
+/// How long a dial is young on a busy machine.
+const BUSY_YOUNG_MS: u64 = 3_000;
+/// How often [`MAX_YOUNG`] can be halved on a busy machine. When 100 servers start at once on two processors, eight dials of each would all
+/// take longer than their limit, and be repeated for ever.
+const MAX_HALVINGS: u32 = 3;
+/// How long to wait before dialling an address again that led to this server itself.
+const OWN_PAUSE_MS: u64 = 30_000;
+/// After a link has lived for this long, its address may be dialled again at once.
+const USEFUL_MS: u64 = 5_000;
+/// How long an address is still dialled after the link to its server has ended. So both sides of a long network split find each other
+/// again, even if they have removed each other from their lists of members.
+const REMEMBERED_MS: u64 = 24 * 3600 * 1000;
+/// How much longer than usual the pause between two dials of such an address is.
+const REVISIT_MS: u64 = 15_000;
+/// The most addresses in the warning that this server is alone.
+const MAX_TRIED: usize = 8;
+
+/// All addresses that were dialled or linked, with the outcome.
+#[derive(Debug, Default)]
+pub(crate) struct Dialer {
+    addresses: HashMap<SocketAddr, Address>,
+    /// How many dials are under way.
+    pub(crate) dials: usize,
+    /// When the last dial ended that took longer than [`SLOW_MS`] and succeeded.
+    slow_ms: Option<u64>,
+    /// How often [`MAX_YOUNG`] is halved while the machines are busy: once more after a dial that took longer than [`TOO_SLOW_MS`], and once
+    /// less after any other that succeeded.
+    halvings: u32,
+}
+
+#[derive(Debug, Default)]
+struct Address {
+    backoff: Backoff,
+    /// When the dial began that is under way.
+    dialled_ms: Option<u64>,
+    /// The server that was last found at the address.
+    reached: Option<NodeId>,
+    /// When the last link to that server came up.
+    up_ms: u64,
+    /// When that link ended. `None` while it is up, and before the first link.
+    down_ms: Option<u64>,
+    /// Why the last dial failed. `None` if it succeeded.
+    failed: Option<LinkError>,
+    /// When the first of the dials ended that have failed in a row.
+    failing_ms: u64,
+    /// Whether the seeds have ever listed the address.
+    was_seed: bool,
+    /// Whether the server that was last found here is known to have ended.
+    has_ended: bool,
+}
+
+/// What is known of an address without a link.
+pub(crate) struct Vacancy<'a> {
+    /// The server that was last linked there, and when that link ended.
+    pub(crate) last: Option<(&'a NodeId, u64)>,
+    /// Why the last dial has failed, and since when dials fail.
+    pub(crate) failed: Option<(&'a LinkError, u64)>,
+    pub(crate) was_seed: bool,
+    pub(crate) has_ended: bool,
+}
+
+impl Dialer {
+    /// Chooses the addresses of `wanted` to dial now, and marks them as being dialled. The address that has waited longest comes
+    /// first, so that many dead addresses do not delay a live one. Of addresses that have waited equally long, those greater than `own`
+    /// come first, so that servers that start at the same time do not all dial the same one.
+    pub(crate) fn begin(
+        &mut self,
+        mut wanted: Vec<SocketAddr>,
+        now_ms: u64,
+        own: SocketAddr,
+    ) -> Vec<SocketAddr> {
+        let is_busy = self.is_busy(now_ms);
+        wanted.sort_unstable();
+        wanted.dedup();
+        let mut due: Vec<(u64, bool, SocketAddr)> = Vec::new();
+        for addr in wanted {
+            let address = self.at(addr);
+            if address.dialled_ms.is_none() && address.backoff.next_ms <= now_ms {
+                due.push((address.backoff.next_ms, addr < own, addr));
+            }
+        }
+        due.sort_unstable();
+        let (max_young, young_ms) =
+            if is_busy { (MAX_YOUNG >> self.halvings, BUSY_YOUNG_MS) } else { (MAX_YOUNG, YOUNG_MS) };
+        let is_young = |begun_ms: u64| now_ms.saturating_sub(begun_ms) < young_ms;
+        let dialled = self.addresses.values().filter_map(|address| address.dialled_ms);
+        let young = dialled.filter(|begun_ms| is_young(*begun_ms)).count();
+        due.truncate(max_young.saturating_sub(young).min(MAX_DIALS.saturating_sub(self.dials)));
+        self.dials += due.len();
+        for (.., addr) in &due {
+            self.at(*addr).dialled_ms = Some(now_ms);
+        }
+        due.into_iter().map(|(.., addr)| addr).collect()
+    }
+
+    /// Notes the outcome of a dial: the server that was there, or an error. Returns whether the error differs from the previous
+    /// one.
+    pub(crate) fn ended(
+        &mut self,
+        addr: SocketAddr,
+        result: Result<NodeId, LinkError>,
+        now_ms: u64,
+        jitter: f64,
+    ) -> bool {
+        self.dials = self.dials.saturating_sub(1);
+        let Some(address) = self.addresses.get_mut(&addr) else { return false };
+        let took_ms = address.dialled_ms.take().map_or(0, |begun_ms| now_ms.saturating_sub(begun_ms));
+        if result.is_ok() {
+            self.halvings = if took_ms > TOO_SLOW_MS {
+                MAX_HALVINGS.min(self.halvings + 1)
+            } else {
+                self.halvings.saturating_sub(1)
+            };
+            if took_ms > SLOW_MS {
+                self.slow_ms = Some(now_ms);
+            }
+        }
+        // The next dial waits until the link has proved useful.
+        address.backoff.failed(now_ms, jitter);
+        match result {
+            Ok(id) => {
+                address.reached = Some(id);
+                address.failed = None;
+                false
+            }
+            Err(error) => {
+                if error == LinkError::Own {
+                    // Dialled again later: a load balancer may lead to another server then.
+                    address.backoff.next_ms = now_ms + OWN_PAUSE_MS;
+                }
+                if address.failed.is_none() {
+                    address.failing_ms = now_ms;
+                }
+                let kind = std::mem::discriminant(&error);
+                let is_new = address.failed.as_ref().is_none_or(|last| std::mem::discriminant(last) != kind);
+                // To another machine, the system refuses only about one packet a second, so many dials of an empty port have no answer.
+                let is_silent = matches!(error, LinkError::Lost(_));
+                if !is_silent || address.failed != Some(LinkError::Deserted) {
+                    address.failed = Some(error);
+                }
+                is_new
+            }
+        }
+    }
+
+    /// Whether even live servers take long to answer, for example because many start on one machine.
+    pub(crate) fn is_busy(&self, now_ms: u64) -> bool {
+        self.slow_ms.is_some_and(|slow_ms| now_ms.saturating_sub(slow_ms) < BUSY_MS)
+    }
+
+    /// Notes that a link came up to the server that advertises this address.
+    pub(crate) fn link_up(&mut self, addr: SocketAddr, id: &NodeId, now_ms: u64) {
+        let address = self.at(addr);
+        (address.up_ms, address.down_ms, address.reached) = (now_ms, None, Some(id.clone()));
+        (address.failed, address.has_ended) = (None, false);
+    }
+
+    /// Notes that the server at this address has crashed, or was leaving when its link ended.
+    pub(crate) fn server_ended(&mut self, addr: SocketAddr) {
+        self.addresses.get_mut(&addr).into_iter().for_each(|address| address.has_ended = true);
+    }
+
+    /// Notes the addresses that the seeds list now.
+    pub(crate) fn seeds(&mut self, seeds: &[SocketAddr]) {
+        for addr in seeds {
+            self.addresses.get_mut(addr).into_iter().for_each(|address| address.was_seed = true);
+        }
+    }
+
+    /// The addresses whose link has ended, or whose last dial has failed.
+    pub(crate) fn vacancies(&self) -> BTreeMap<SocketAddr, Vacancy<'_>> {
+        let vacant = self.addresses.iter().filter(|(_, it)| it.down_ms.is_some() || it.failed.is_some());
+        vacant
+            .map(|(addr, address)| {
+                let last = address.reached.as_ref().zip(address.down_ms);
+                let failed = address.failed.as_ref().map(|error| (error, address.failing_ms));
+                (*addr, Vacancy { last, failed, was_seed: address.was_seed, has_ended: address.has_ended })
+            })
+            .collect()
+    }
+
+    /// Notes that the link to this address has ended. The next dial may begin at once if the link was useful or lived for
+    /// [`USEFUL_MS`].
+    pub(crate) fn link_down(&mut self, addr: SocketAddr, was_useful: bool, now_ms: u64) {
+        let address = self.at(addr);
+        address.down_ms = Some(now_ms);
+        if was_useful || now_ms.saturating_sub(address.up_ms) >= USEFUL_MS {
+            address.backoff = Backoff::default();
+        }
+    }
+
+    /// A new server is at this address, so earlier failures say nothing about it. A dial from before it listened may not retry for seconds, so
+    /// another one can begin beside it.
+    pub(crate) fn start_anew(&mut self, addr: SocketAddr) {
+        if let Some(address) = self.addresses.get_mut(&addr) {
+            (address.backoff, address.dialled_ms) = (Backoff::default(), None);
+        }
+    }
+
+    /// Forgets an address because its server has left on purpose.
+    pub(crate) fn left(&mut self, addr: SocketAddr) {
+        self.addresses.remove(&addr);
+    }
+
+    /// Addresses to dial again because a server was there until its link ended.
+    pub(crate) fn remembered(&self, now_ms: u64) -> Vec<SocketAddr> {
+        let is_due = |address: &Address| {
+            let away_ms = address.down_ms.map(|down_ms| now_ms.saturating_sub(down_ms));
+            away_ms.is_some_and(|away_ms| away_ms < REMEMBERED_MS)
+                && now_ms >= address.backoff.next_ms.saturating_add(REVISIT_MS)
+        };
+        self.addresses.iter().filter(|(_, address)| is_due(address)).map(|(addr, _)| *addr).collect()
+    }
+
+    /// Why every server at the seeds refuses this one. `None` while a server of this cluster may be among them, which includes
+    /// servers of another protocol version during a rolling update.
+    pub(crate) fn strangers(&self, seeds: &[Seed], own: SocketAddr) -> Option<&LinkError> {
+        let mut reason = None;
+        for addr in seeds.iter().flat_map(|seed| &seed.addresses).filter(|addr| **addr != own) {
+            match &self.addresses.get(addr)?.failed {
+                Some(LinkError::Own) => {}
+                Some(error @ LinkError::Cluster { .. }) => reason = Some(error),
+                Some(error @ LinkError::Tls(text)) if text != OTHER_PROTOCOL => reason = Some(error),
+                _ => return None,
+            }
+        }
+        reason.filter(|_| seeds.iter().all(|seed| seed.answer == Answer::Addresses))
+    }
+
+    /// Whether another server may be at the seeds and only be cut off: the DNS does not answer, or an address neither answers nor refuses
+    /// packets.
+    pub(crate) fn is_silence(&self, seeds: &[Seed], own: SocketAddr) -> bool {
+        let is_silent =
+            |addr: &SocketAddr| *addr != own && matches!(self.failed(addr), None | Some(LinkError::Lost(_)));
+        seeds.iter().any(|seed| seed.answer == Answer::None || seed.addresses.iter().any(is_silent))
+    }
+
+    /// Whether a dial of the address is under way.
+    pub(crate) fn is_dialled(&self, addr: &SocketAddr) -> bool {
+        self.addresses.get(addr).is_some_and(|address| address.dialled_ms.is_some())
+    }
+
+    /// Whether the last dial of the address reached this server itself.
+    pub(crate) fn is_own(&self, addr: &SocketAddr) -> bool {
+        self.failed(addr) == Some(&LinkError::Own)
+    }
+
+    /// Why the last dial of the address has failed. None if it succeeded.
+    pub(crate) fn failed(&self, addr: &SocketAddr) -> Option<&LinkError> {
+        self.addresses.get(addr)?.failed.as_ref()
+    }
+
+    /// The server that the last dial of the address reached.
+    pub(crate) fn reached(&self, addr: SocketAddr) -> Option<&NodeId> {
+        self.addresses.get(&addr)?.reached.as_ref()
+    }
+
+    /// Lists the seeds that were tried in vain, with the reasons. `None` if they lead only to this server itself.
+    pub(crate) fn tried(&self, seeds: &[Seed], own: SocketAddr) -> Option<String> {
+        let mut tried = Vec::new();
+        for seed in seeds {
+            if let Some(error) = &seed.last_error {
+                tried.push(format!("{} ({error})", seed.source));
+            }
+            let before = tried.len();
+            for addr in seed.addresses.iter().filter(|addr| **addr != own) {
+                let name = match addr.to_string() {
+                    text if text == seed.source => text,
+                    text => format!("{} at {text}", seed.source),
+                };
+                match self.failed(addr) {
+                    Some(LinkError::Own) => {}
+                    Some(error) => tried.push(format!("{name} ({error})")),
+                    None => tried.push(format!("{name} (no answer yet)")),
+                }
+            }
+            if seed.has_ignored && tried.len() > before {
+                tried.push(format!("{} (not at its IPv6 addresses: for these, listen on [::])", seed.source));
+            }
+        }
+        let more = tried.len().saturating_sub(MAX_TRIED);
+        tried.truncate(MAX_TRIED);
+        if more > 0 {
+            tried.push(format!("{more} more"));
+        }
+        (!tried.is_empty()).then(|| tried.join(", "))
+    }
+
+    fn at(&mut self, addr: SocketAddr) -> &mut Address {
+        if self.addresses.len() >= MAX_ADDRESSES && !self.addresses.contains_key(&addr) {
+            let idle = self.addresses.iter().filter(|(_, address)| address.dialled_ms.is_none());
+            let oldest = idle.min_by_key(|(_, address)| address.backoff.next_ms).map(|(addr, _)| *addr);
+            oldest.and_then(|addr| self.addresses.remove(&addr));
+        }
+        self.addresses.entry(addr).or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    #[test]
+    fn a_new_server_is_dialled_at_once_whatever_its_address_did_before() {
+        let (mut dialer, [own, addr]) =
+            (Dialer::default(), [1, 2].map(|port| SocketAddr::from(([10, 0, 0, 1], port))));
+        assert_eq!(dialer.begin(vec![addr], 0, own), [addr]);
+        assert_eq!(dialer.begin(vec![addr], 1, own), [], "a dial is under way");
+        dialer.start_anew(addr);
+        assert_eq!(dialer.begin(vec![addr], 1, own), [addr]);
+        (0..2).for_each(|_| _ = dialer.ended(addr, Err(LinkError::Deserted), 2, 0.0));
+        assert_eq!((dialer.dials, dialer.begin(vec![addr], 3, own)), (0, vec![]));
+        dialer.start_anew(addr);
+        assert_eq!(dialer.begin(vec![addr], 3, own), [addr]);
+    }
+
+    fn addr(port: u16) -> SocketAddr {
+        SocketAddr::from(([10, 0, 0, 1], port))
+    }
+
+    fn seed(source: &str, ports: &[u16], error: Option<&str>) -> Seed {
+        let mut seed = Seed::parse(source).unwrap();
+        seed.addresses = ports.iter().map(|port| addr(*port)).collect();
+        seed.last_error = error.map(str::to_owned);
+        seed
+    }
+
+    #[test]
+    fn everyone_has_a_turn_however_many_are_dead() {
+        let (mut dialer, mut dialled, mut now_ms) = (Dialer::default(), Vec::new(), 0);
+        let mut under_way = VecDeque::new();
+        loop {
+            assert!(now_ms < 60_000, "{dialled:?}");
+            while under_way.front().is_some_and(|(end_ms, _)| *end_ms <= now_ms) {
+                let (_, dead) = under_way.pop_front().unwrap();
+                dialer.ended(dead, Err(LinkError::Lost("no answer".into())), now_ms, 0.5);
+                dialled.push(dead);
+            }
+            if dialled.contains(&addr(200)) {
+                break;
+            }
+            let dials = dialer.begin((1..=200).map(addr).collect(), now_ms, addr(0));
+            assert!(dials.len() <= MAX_YOUNG && dialer.dials <= MAX_DIALS);
+            assert!(dialer.begin(dials.clone(), now_ms, addr(0)).is_empty(), "they are being dialled");
+            under_way.extend(dials.into_iter().map(|addr| (now_ms + 5_000, addr)));
+            now_ms += 100;
+        }
+        assert_eq!(now_ms, 20_000, "200 addresses are four rounds of 64");
+    }
+
+    #[test]
+    fn servers_that_start_together_dial_different_ones_and_few_at_a_time() {
+        let all = || (1..=20).filter(|port| *port != 15).map(addr).collect();
+        let mut dialer = Dialer::default();
+        let begun = dialer.begin(all(), 0, addr(15));
+        assert_eq!(begun, [16, 17, 18, 19, 20, 1, 2, 3].map(addr));
+        dialer.ended(addr(16), Ok(NodeId::new("a").unwrap()), 2 * SLOW_MS, 0.5);
+        assert!(dialer.begin(all(), 2 * SLOW_MS, addr(15)).len() == 1, "the others may still answer");
+        assert_eq!(dialer.begin(all(), 2 * SLOW_MS + BUSY_MS, addr(15)).len(), MAX_YOUNG);
+    }
+
+    #[test]
+    fn a_busy_machine_has_fewer_dials_at_a_time() {
+        let (mut dialer, mut next) = (Dialer::default(), (1..=100).map(addr));
+        let mut begun = Vec::new();
+        // Ends the dials that are under way, and returns how many begin then.
+        let mut step = |now_ms| {
+            for addr in begun.drain(..) {
+                dialer.ended(addr, Ok(NodeId::new("a").unwrap()), now_ms, 0.5);
+            }
+            begun = dialer.begin(next.by_ref().take(MAX_YOUNG).collect(), now_ms, addr(0));
+            begun.len()
+        };
+        assert_eq!([0, 1_100, 2_200].map(&mut step), [MAX_YOUNG, 1, 1], "dials take long");
+        assert_eq!([2_900, 3_600, 4_300].map(&mut step), [2, MAX_YOUNG, MAX_YOUNG], "as between continents");
+    }
+
+    #[test]
+    fn links_that_come_up_and_die_at_once_are_dialled_less_and_less() {
+        let (mut dialer, id) = (Dialer::default(), NodeId::new("a").unwrap());
+        let mut dials = |times: u32, lives_ms, is_useful| {
+            let (begun_ms, mut now_ms) = (1_000_000, 1_000_000);
+            for _ in 0..times {
+                while dialer.begin(vec![addr(1)], now_ms, addr(0)).is_empty() {
+                    now_ms += 10;
+                }
+                dialer.ended(addr(1), Ok(id.clone()), now_ms, 1.0);
+                dialer.link_up(addr(1), &id, now_ms);
+                now_ms += lives_ms;
+                dialer.link_down(addr(1), is_useful, now_ms);
+            }
+            now_ms - begun_ms
+        };
+        assert_eq!(dials(5, 10, true), 50);
+        assert_eq!(dials(5, 5_000, false), 25_000);
+        // Pauses of 100, 200, 400 and 800 ms.
+        assert_eq!(dials(5, 10, false), 1_510);
+    }
+
+    #[test]
+    fn only_when_all_are_strangers_are_there_only_strangers() {
+        let mut dialer = Dialer::default();
+        let mut seeds = vec![seed("10.0.0.1:1", &[1, 9], None), seed("10.0.0.1:2", &[2], None)];
+        let mut found = |port, error, seeds: &[Seed]| {
+            dialer.begin(vec![addr(port)], u64::MAX, addr(0));
+            dialer.ended(addr(port), Err(error), 0, 0.5);
+            dialer.strangers(seeds, addr(9)).cloned()
+        };
+        let stranger = || LinkError::Tls("another secret".into());
+        assert_eq!(found(1, stranger(), &seeds), None, "nobody knows yet who the second one is");
+        assert_eq!(found(2, stranger(), &seeds), Some(stranger()));
+        assert_eq!(found(2, LinkError::Tls(OTHER_PROTOCOL.into()), &seeds), None);
+        assert_eq!(found(2, LinkError::Lost("no answer".into()), &seeds), None);
+        assert_eq!(found(2, LinkError::Own, &seeds), Some(stranger()));
+        seeds[1].answer = Answer::None;
+        assert_eq!(found(1, stranger(), &seeds), None, "more may come");
+    }
+
+    #[test]
+    fn silence_is_not_absence() {
+        let mut dialer = Dialer::default();
+        let mut seeds = vec![seed("10.0.0.1:1", &[1], None), seed("peers.:7", &[2, 9], None)];
+        seeds[1].answer = Answer::Addresses;
+        let mut is_silence = |port, error, seeds: &[Seed]| {
+            dialer.begin(vec![addr(port)], u64::MAX, addr(0));
+            dialer.ended(addr(port), Err(error), 0, 0.5);
+            dialer.is_silence(seeds, addr(9))
+        };
+        assert!(
+            is_silence(1, LinkError::Deserted, &seeds),
+            "nobody knows yet whether the second one is there"
+        );
+        assert!(is_silence(2, LinkError::Lost("no answer".into()), &seeds));
+        assert!(!is_silence(2, LinkError::Deserted, &seeds));
+        assert!(!is_silence(2, LinkError::Lost("no answer".into()), &seeds), "not every packet is refused");
+        assert!(!is_silence(2, LinkError::Own, &seeds));
+        for (answer, is_silent) in [(Answer::Unknown, false), (Answer::None, true)] {
+            seeds[1].answer = answer;
+            assert_eq!(is_silence(1, LinkError::Deserted, &seeds), is_silent, "{answer:?}");
+        }
+    }
+
+    #[test]
+    fn lost_servers_are_remembered_and_those_that_left_are_not() {
+        let (mut dialer, id) = (Dialer::default(), NodeId::new("a").unwrap());
+        [1, 2].into_iter().for_each(|port| dialer.link_up(addr(port), &id, 0));
+        assert!(dialer.remembered(20_000).is_empty());
+        [1, 2].into_iter().for_each(|port| dialer.link_down(addr(port), true, 20_000));
+        dialer.left(addr(2));
+        assert_eq!(dialer.remembered(20_000), [addr(1)]);
+        assert!(dialer.remembered(20_000 + REMEMBERED_MS).is_empty());
+    }
+
+    #[test]
+    fn what_was_tried_names_seeds_and_reasons() {
+        let mut dialer = Dialer::default();
+        dialer.at(addr(1)).failed = Some(LinkError::Lost("no answer within 5 s".into()));
+        dialer.at(addr(2)).failed = Some(LinkError::Own);
+        let mut seeds = [
+            seed("10.0.0.1:1", &[1], None),
+            seed("10.0.0.1:2", &[2], None),
+            seed("peers.:7", &[3, 9], None),
+            seed("none.:7", &[], Some("no such name")),
+        ];
+        assert_eq!(
+            dialer.tried(&seeds, addr(9)).unwrap(),
+            "10.0.0.1:1 (connection lost: no answer within 5 s), peers.:7 at 10.0.0.1:3 (no answer yet), none.:7 (no such name)"
+        );
+        seeds.iter_mut().for_each(|seed| seed.has_ignored = true);
+        assert_eq!(dialer.tried(&seeds[1..2], addr(9)), None, "it leads to this server");
+        assert_eq!(dialer.failed(&addr(2)), Some(&LinkError::Own));
+        dialer.link_up(addr(1), &NodeId::new("a").unwrap(), 0);
+        assert_eq!(dialer.failed(&addr(1)), None);
+        let tried = dialer.tried(&seeds[2..3], addr(9)).unwrap();
+        assert!(
+            tried.ends_with(", peers.:7 (not at its IPv6 addresses: for these, listen on [::])"),
+            "{tried}"
+        );
+        let ports: Vec<u16> = (10..40).collect();
+        assert!(dialer.tried(&[seed("many.:7", &ports, None)], addr(9)).unwrap().ends_with(", 22 more"));
+    }
+}

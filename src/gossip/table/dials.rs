@@ -1,0 +1,110 @@
+//! Decides which servers and seeds to dial, and takes the results (pure). The `Dialer` decides when an address has its turn.
+
+use std::cell::LazyCell;
+use std::collections::HashSet;
+use std::net::SocketAddr;
+
+use rand::RngExt;
+
+use super::bootstrap::{Contact, Meeting};
+use super::{LinkSignal, Now, Output, Run, Server, Servers};
+use crate::base::event::MemberState;
+use crate::base::ids::NodeId;
+use crate::peers::LinkError;
+
+/// How long a server waits for the dial of another one with a smaller id, before it dials itself.
+const YIELD_MS: u64 = 200;
+/// The same on a busy machine, where a dial takes long.
+const BUSY_YIELD_MS: u64 = 2_000;
+
+impl Servers {
+    pub(super) fn begin_dials(&mut self, seeds: Option<(Vec<SocketAddr>, Vec<SocketAddr>)>, now: &Now<'_>) {
+        let is_busy = self.dialer.is_busy(now.ms);
+        // Nobody dials an emitter.
+        let yield_ms = if self.own.is_emitter { 0 } else { [YIELD_MS, BUSY_YIELD_MS][usize::from(is_busy)] };
+        let servers = self.to_dial(now.ms, yield_ms).into_iter();
+        let mut wanted: Vec<_> =
+            servers.filter(|(id, _)| !(now.is_linked)(id)).map(|(_, addr)| addr).collect();
+        if let Some((seeds, linked)) = seeds {
+            self.dialer.seeds(&seeds);
+            // Another server can answer at the own address, if both were given the same one by mistake.
+            let is_own =
+                |addr: &SocketAddr| *addr == now.addr && (!linked.is_empty() || self.dialer.is_own(addr));
+            let is_reached = |addr: &SocketAddr| {
+                is_own(addr) || self.dialer.reached(*addr).is_some_and(now.is_linked) || linked.contains(addr)
+            };
+            let hints = seeds.into_iter().chain(self.dialer.remembered(now.ms));
+            wanted.extend(hints.filter(|addr| !is_reached(addr)));
+        }
+        wanted.retain(now.can_dial);
+        for addr in self.dialer.begin(wanted, now.ms, now.addr) {
+            self.dialled(addr, now.ms);
+            self.out.push(Output::Dial(addr));
+        }
+    }
+
+    pub(super) fn end_dial(
+        &mut self,
+        addr: SocketAddr,
+        begun_ms: u64,
+        result: Result<Run, LinkError>,
+        now: &Now<'_>,
+    ) {
+        let is_renumbered =
+            matches!(result, Err(LinkError::Replaced { newer }) if self.rival(newer, None, now));
+        match &result {
+            Ok(run) => {
+                self.found(addr, Some(&run.id));
+                if !self.own.is_emitter {
+                    let meeting = Meeting { contact: Contact::Dialled, since_ms: begun_ms, dials: false };
+                    self.name(run, meeting);
+                }
+            }
+            // The server may be there, and answer later.
+            Err(LinkError::Duplicate | LinkError::Lost(_)) => {}
+            Err(_) if is_renumbered => {}
+            Err(_) => self.found(addr, None),
+        }
+        let error = result.as_ref().err().cloned();
+        let is_new = self.dialer.ended(addr, result.map(|run| run.id), now.ms, self.rng.random());
+        if is_renumbered {
+            // The address may be dialled again at once.
+            self.dialer.left(addr);
+        } else if let Some(error) = error {
+            self.out.push(Output::DialFailed { addr, error, is_new });
+        }
+    }
+
+    /// The servers to dial, in the order of their ids. These are the servers in gossip without a link, whether they are members or not, and
+    /// those that this one still has to meet. Dead members are included until they are removed, so that the end of a network split is
+    /// noticed.
+    ///
+    /// The server with the smaller id dials first, and the other one does so after `yield_ms`. Left out are servers that are leaving, and
+    /// removed ones without a sign of life since. A server that is not live is also left out if another id has a link at the same address,
+    /// as when a pod address is used again: a dial would reach that other server.
+    pub(super) fn to_dial(&self, now_ms: u64, yield_ms: u64) -> Vec<(&NodeId, SocketAddr)> {
+        let taken: LazyCell<HashSet<SocketAddr>, _> = LazyCell::new(|| {
+            self.servers.values().filter(|it| it.link == LinkSignal::Up).map(|it| it.addr).collect()
+        });
+        let is_wanted = |(id, server): &(&NodeId, &Server)| {
+            let waits = |since_ms: u64| now_ms.saturating_sub(since_ms) < yield_ms;
+            let is_due = |meeting: Meeting| !meeting.dials || !waits(meeting.since_ms);
+            if server.meeting.is_some_and(|meeting| meeting.is_waiting() && is_due(meeting)) {
+                return true;
+            }
+            let (LinkSignal::Never { since_ms } | LinkSignal::Lost { at_ms: since_ms }) = server.link else {
+                return false;
+            };
+            let is_live = server.member.as_ref().is_some_and(|member| {
+                member.incarnation == server.incarnation
+                    && matches!(member.state, MemberState::Live | MemberState::Unreachable)
+            });
+            (self.own.id < **id || !waits(since_ms))
+                && server.in_gossip
+                && !server.forgotten
+                && !server.leaving
+                && (is_live || !taken.contains(&server.addr))
+        };
+        self.servers.iter().filter(is_wanted).map(|(id, server)| (id, server.addr)).collect()
+    }
+}

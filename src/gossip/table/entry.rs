@@ -1,0 +1,213 @@
+//! What is known of one server, and the member that is listed for it (pure).
+
+use std::net::SocketAddr;
+
+use super::bootstrap::Meeting;
+use super::{Output, Run};
+use crate::base::event::{Event, MemberState};
+use crate::base::ids::{Incarnation, NodeId};
+use crate::gossip::chitchat::Facts;
+use crate::gossip::member::{Member, MembersConfig};
+use crate::peers::handshake::CloseCode;
+use crate::peers::peer::LinkState;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LinkSignal {
+    /// No link came up since the incarnation became known.
+    Never {
+        since_ms: u64,
+    },
+    Up,
+    Lost {
+        at_ms: u64,
+    },
+}
+
+/// The last result of the failure detector for an incarnation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Detector {
+    /// It has not called the server alive yet, or a new link has reset it.
+    Never,
+    Alive,
+    /// It called the server alive before, and does not any more.
+    Gone,
+}
+
+/// How a server has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum End {
+    /// Its process ended without a goodbye.
+    Crash,
+    Goodbye,
+}
+
+/// What is known of the newest incarnation of an id, and the member that is listed under the id.
+#[derive(Debug)]
+pub(super) struct Server {
+    pub(super) incarnation: Incarnation,
+    pub(super) addr: SocketAddr,
+    /// Whether gossip lists the incarnation.
+    pub(super) in_gossip: bool,
+    pub(super) detector: Detector,
+    /// The heartbeat in gossip, and when it last grew or a link came up.
+    pub(super) heartbeat: (u64, u64),
+    pub(super) link: LinkSignal,
+    /// Whether the link is up, but nothing has come over it for longer than usual.
+    pub(super) quiet: bool,
+    pub(super) leaving: bool,
+    pub(super) facts: Facts,
+    /// The incarnation was a member and was removed. It is dialled again only after a sign of life.
+    pub(super) forgotten: bool,
+    /// Set when the server has ended. Gossip may still call it alive for a moment.
+    pub(super) end: Option<End>,
+    /// How far this server has met it. None if it does not have to.
+    pub(super) meeting: Option<Meeting>,
+    /// The listed member. It is an older incarnation while the newest one is unconfirmed.
+    pub(super) member: Option<Member>,
+}
+
+impl Server {
+    pub(super) fn new(incarnation: Incarnation, addr: SocketAddr, now_ms: u64) -> Self {
+        Self {
+            incarnation,
+            addr,
+            facts: Facts::default(),
+            in_gossip: false,
+            detector: Detector::Never,
+            heartbeat: (0, now_ms),
+            link: LinkSignal::Never { since_ms: now_ms },
+            quiet: false,
+            leaving: false,
+            forgotten: false,
+            end: None,
+            meeting: None,
+            member: None,
+        }
+    }
+
+    pub(super) fn link_up(&mut self, addr: SocketAddr, now_ms: u64) {
+        (self.addr, self.link, self.quiet, self.end) = (addr, LinkSignal::Up, false, None);
+        self.heartbeat.1 = now_ms;
+        if self.detector == Detector::Gone {
+            self.detector = Detector::Never;
+        }
+        self.meeting.iter_mut().for_each(|meeting| meeting.dialled(now_ms));
+    }
+
+    /// Does nothing if the link was not up, unless the server has ended.
+    pub(super) fn link_down(&mut self, end: Option<End>, now_ms: u64) {
+        if self.link == LinkSignal::Up {
+            // The server was there a moment ago, so it gets as much time as a new one.
+            self.meeting.iter_mut().for_each(|meeting| meeting.since_ms = now_ms);
+        } else if end.is_none() {
+            return;
+        }
+        self.link = LinkSignal::Lost { at_ms: now_ms };
+        if end.is_some() {
+            self.detector = Detector::Gone;
+            self.leaving |= end == Some(End::Goodbye);
+            self.end = self.end.max(end);
+        }
+    }
+
+    /// Notes whether the failure detector calls the server alive. While it `may_err`, only a yes counts.
+    pub(super) fn detected(&mut self, alive: bool, may_err: bool) {
+        if alive {
+            self.detector = Detector::Alive;
+        } else if self.detector == Detector::Alive && !may_err {
+            self.detector = Detector::Gone;
+        }
+    }
+
+    /// The state of the newest incarnation if it is a member.
+    fn state(&self, now_ms: u64, still_ms: u64, config: &MembersConfig) -> MemberState {
+        let state = match (self.link, self.detector) {
+            (LinkSignal::Up, _) if self.quiet => MemberState::Suspect,
+            (LinkSignal::Never { since_ms: at_ms } | LinkSignal::Lost { at_ms }, Detector::Alive)
+                if now_ms.saturating_sub(at_ms) >= config.unreachable_ms =>
+            {
+                MemberState::Unreachable
+            }
+            (LinkSignal::Lost { .. }, Detector::Alive) => MemberState::Suspect,
+            (LinkSignal::Up, _) | (LinkSignal::Never { .. }, Detector::Alive) => MemberState::Live,
+            (LinkSignal::Lost { at_ms }, Detector::Never)
+                if now_ms.saturating_sub(at_ms) < config.unheard_ms
+                    && (self.heartbeat.0 == 0 || now_ms.saturating_sub(self.heartbeat.1) < still_ms) =>
+            {
+                MemberState::Suspect
+            }
+            _ => MemberState::Dead,
+        };
+        if self.leaving && state != MemberState::Dead { MemberState::Leaving } else { state }
+    }
+
+    /// Updates the listed member, and adds what has to be done to `out`.
+    pub(super) fn settle(
+        &mut self,
+        id: &NodeId,
+        now_ms: u64,
+        still_ms: u64,
+        config: &MembersConfig,
+        out: &mut Vec<Output>,
+    ) {
+        let (id, incarnation, addr) = (id.clone(), self.incarnation, self.addr);
+        let (linked, facts, state) =
+            (self.link == LinkSignal::Up, self.facts, self.state(now_ms, still_ms, config));
+        let superseded = self.member.as_ref().is_some_and(|member| member.incarnation < incarnation);
+        if (self.member.is_none() || superseded) && (linked || self.detector == Detector::Alive) {
+            let (since_ms, conflict) = (now_ms, None);
+            let member =
+                Member { id: id.clone(), incarnation, addr, state, linked, since_ms, facts, conflict };
+            out.push(Output::Expect(Run { id: id.clone(), incarnation, addr }));
+            out.push(Output::Event(match self.member.replace(member) {
+                None => Event::MemberJoined { id, incarnation, addr },
+                Some(_) => Event::MemberRestarted { id, incarnation, addr },
+            }));
+            self.forgotten = false;
+            return;
+        }
+        let Some(member) = &mut self.member else { return };
+        let incarnation = member.incarnation;
+        member.linked = linked;
+        // A superseded member keeps its address and its counts: the new ones belong to the newer incarnation.
+        if !superseded {
+            (member.addr, member.facts) = (addr, facts);
+        }
+        let state = if superseded { MemberState::Dead } else { state };
+        // The goodbye of a server that was leaving may have been lost.
+        let has_left = self.end.map_or(self.leaving, |end| end == End::Goodbye);
+        let has_left = has_left && !superseded && state == MemberState::Dead;
+        if has_left && !matches!(member.state, MemberState::Leaving | MemberState::Dead) {
+            // The server never announced that it leaves, so the goodbye stands for both events.
+            let state = MemberState::Leaving;
+            out.push(Output::Event(Event::MemberState { id: id.clone(), incarnation, state }));
+        }
+        if std::mem::replace(&mut member.state, state) != state {
+            member.since_ms = now_ms;
+            if state != MemberState::Dead {
+                // The peer may have been given up while the member was dead.
+                out.push(Output::Expect(Run { id: id.clone(), incarnation, addr }));
+            }
+            let means = match state {
+                MemberState::Dead => LinkState::Dead,
+                MemberState::Unreachable => LinkState::Unreachable,
+                // A suspect server may still answer in time.
+                _ => LinkState::Down,
+            };
+            out.push(Output::Mark(id.clone(), incarnation, means));
+            out.push(Output::Event(Event::MemberState { id: id.clone(), incarnation, state }));
+        }
+        // Only a member that left on purpose is removed at once.
+        let linger_ms = if has_left { 0 } else { config.dead_linger_ms.max(1) };
+        if state == MemberState::Dead && now_ms.saturating_sub(member.since_ms) >= linger_ms {
+            // The newer incarnation was never a member: it may still be dialled.
+            if !superseded {
+                self.forgotten = true;
+                self.link = LinkSignal::Never { since_ms: now_ms };
+            }
+            self.member = None;
+            out.push(Output::Retire(id.clone(), incarnation, CloseCode::Stale));
+            out.push(Output::Event(Event::MemberLeft { id, incarnation }));
+        }
+    }
+}

@@ -1,0 +1,406 @@
+//! What this server knows of the others (pure).
+//!
+//! There is one [`Server`] for each id, and one function from an input to what has to be done: [`Servers::handle`].
+
+mod bootstrap;
+mod conflict;
+mod dials;
+mod entry;
+mod unlinked;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+pub(crate) use self::conflict::Own;
+use self::entry::{Detector, End, LinkSignal, Server};
+#[cfg(feature = "status")]
+pub(crate) use self::unlinked::Absence;
+pub(crate) use self::unlinked::Unlinked;
+use crate::base::event::{Event, MemberState};
+use crate::base::ids::{Incarnation, NodeId};
+use crate::gossip::chitchat::Facts;
+use crate::gossip::member::{Conflict, Member, MembersConfig};
+use crate::gossip::table::dialer::Dialer;
+use crate::peers::LinkError;
+use crate::peers::handshake::CloseCode;
+use crate::peers::peer::LinkState;
+use crate::quic::wire::MemberRecord;
+
+/// One run of a server, and the address that it advertises.
+#[derive(Clone)]
+pub(crate) struct Run {
+    pub(crate) id: NodeId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) addr: SocketAddr,
+}
+
+/// An input of the table. The list of members is updated by `Gossip`, `LinkUp`, `LinkDown`, `Retired` and `Tick`; others show with the next of these.
+#[derive(Clone)]
+pub(crate) enum Input {
+    /// Everything that gossip knows. `is_waking` is true shortly after this process was paused, when the failure detector takes live servers
+    /// for dead.
+    Gossip { view: Vec<Gossiped>, is_waking: bool },
+    /// The newest incarnation of the own id in gossip, and when each link came up. Comes before [`Gossip`](Self::Gossip), because
+    /// [`Output::Renumber`] gives up all peers.
+    OwnRun { newest: Option<Incarnation>, links_ms: Vec<u64> },
+    /// A link has come up.
+    LinkUp(Run),
+    /// A link has ended. If the server has left or crashed, it is dead at once, whatever gossip says.
+    LinkDown { run: Run, error: LinkError, was_useful: bool, has_crashed: bool },
+    /// The last link of a retired peer has ended.
+    Retired(Run),
+    /// Only time has passed.
+    Tick,
+    /// Whether nothing has come over a link for longer than usual. Ignored if the link is not up.
+    Quiet(Run, bool),
+    /// A server has sent its list of members.
+    Members { by: NodeId, members: Vec<Run> },
+    /// No server has to be met any more.
+    Met,
+    /// Dials may begin. If it is time to look at the seeds, these are their addresses, and the remote addresses of all links.
+    MayDial(Option<(Vec<SocketAddr>, Vec<SocketAddr>)>),
+    /// A dial has found a server, or has failed.
+    Dialled { addr: SocketAddr, begun_ms: u64, result: Result<Run, LinkError> },
+    /// A greeting or a refusal has named a newer incarnation of the own id.
+    Rival(Incarnation, Option<SocketAddr>),
+}
+
+/// An action for the actor.
+pub(crate) enum Output {
+    /// Dial the address, and report the end with [`Input::Dialled`].
+    Dial(SocketAddr),
+    /// Count and log a failed dial. `is_new` if the previous dial of the address ended in another way.
+    DialFailed { addr: SocketAddr, error: LinkError, is_new: bool },
+    /// Begin an exchange of gossip, which tells both servers what the other knows.
+    Tell(SocketAddr),
+    /// Make sure that the run has a peer, so that messages are queued for it.
+    Expect(Run),
+    /// Set the state of the peer, unless it has a link.
+    Mark(NodeId, Incarnation, LinkState),
+    /// End the peer, and close its link.
+    Retire(NodeId, Incarnation, CloseCode),
+    /// Take the `new` incarnation, because `known` is in use, and give up all peers.
+    Renumber { known: Incarnation, new: Incarnation },
+    /// Log the event of a member, and send it to the listeners.
+    Event(Event),
+    /// Publish the list of members, which may have changed.
+    Publish,
+}
+
+/// The state of this server at the moment of an input.
+pub(crate) struct Now<'a> {
+    /// If the time goes back, waits get longer.
+    pub(crate) ms: u64,
+    /// The address that this server advertises.
+    pub(crate) addr: SocketAddr,
+    /// Whether a server has a link. This is ahead of [`Input::LinkUp`] and [`Input::LinkDown`], which wait in a mailbox.
+    pub(crate) is_linked: &'a dyn Fn(&NodeId) -> bool,
+    /// The runs that have a peer.
+    pub(crate) peers: &'a dyn Fn() -> Vec<Run>,
+    pub(crate) can_dial: &'a dyn Fn(&SocketAddr) -> bool,
+}
+
+/// What gossip says of one incarnation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Gossiped {
+    pub id: NodeId,
+    pub incarnation: Incarnation,
+    /// The address that the server advertises.
+    pub addr: SocketAddr,
+    /// Whether the server had another address before.
+    pub has_moved: bool,
+    /// Whether the failure detector says that the server is alive. It says so after a few messages.
+    pub alive: bool,
+    /// Grows several times a second while the server runs, as fast as gossip brings the news.
+    pub heartbeat: u64,
+    /// Whether the server has announced that it is leaving.
+    pub leaving: bool,
+    pub facts: Facts,
+}
+
+impl Gossiped {
+    /// A member that another server has named. `None` if its id is invalid.
+    pub(crate) fn told(MemberRecord { id, incarnation, addr }: MemberRecord) -> Option<Self> {
+        let (id, incarnation) = (NodeId::new(id).ok()?, Incarnation(incarnation));
+        let (has_moved, heartbeat, leaving, facts) = Default::default();
+        Some(Self { id, incarnation, addr, has_moved, alive: true, heartbeat, leaving, facts })
+    }
+
+    pub(crate) fn run(&self) -> Run {
+        Run { id: self.id.clone(), incarnation: self.incarnation, addr: self.addr }
+    }
+}
+
+/// The most servers that are taken from one list. Gossip finds the rest.
+const MAX_NAMED: usize = 1024;
+/// The cluster is calm when no member has changed for this long.
+const CALM_MS: u64 = 5_000;
+/// A cluster with this many other servers is large.
+const LARGE: usize = 10;
+/// The lower limit of [`Servers::still_ms`], which is four intervals of gossip.
+const STILL_MS: u64 = 4_000;
+
+/// The members, as this server sees them.
+///
+/// While data comes over its link, a member is live. Otherwise two sources say whether it is gone: its link, and the failure detector of
+/// gossip. If one of them says so, the member is suspect. If both do, it is dead.
+///
+/// * The link says so when it was up and has ended. A link that never came up has no say: then the detector alone decides.
+/// * The detector says so when it took the server for alive and does not any more, or no longer lists it. While the link
+///   works, it is not asked: servers gossip rarely in a calm cluster, and the detector then takes live ones for dead. A link that comes up
+///   resets the detector.
+///
+/// Only the newest known incarnation of an id counts. While it is known from gossip or lists only, and not confirmed by a link or
+/// the detector, the older one stays listed as dead.
+///
+/// [`handle`](Self::handle) makes every change. The other methods that the actor can call are getters.
+///
+/// Memory: one entry for each id that gossip lists, that has a link, that is a member or that has to be met.
+pub(crate) struct Servers {
+    own: Own,
+    config: MembersConfig,
+    /// A server whose link has ended is gone if its heartbeat has not grown in gossip for this long. The failure detector needs longer to
+    /// notice that after a calm time, because it is used to rare gossip.
+    still_ms: u64,
+    servers: BTreeMap<NodeId, Server>,
+    /// Addresses have their own table, because a seed has no id.
+    dialer: Dialer,
+    conflict: Option<Conflict>,
+    /// The longest time that a server took to send its list of members.
+    slowest_ms: u64,
+    rng: StdRng,
+    /// The outputs of the current input.
+    out: Vec<Output>,
+}
+
+impl Servers {
+    /// An empty list. This server is never in the list itself.
+    pub(crate) fn new(own: Own, config: MembersConfig, gossip_interval_ms: u64, random_seed: u64) -> Self {
+        let (servers, dialer, conflict, slowest_ms, out) = Default::default();
+        let still_ms = STILL_MS.max(gossip_interval_ms.saturating_mul(4));
+        let rng = StdRng::seed_from_u64(random_seed);
+        Self { own, config, still_ms, servers, dialer, conflict, slowest_ms, rng, out }
+    }
+
+    /// Takes an input, and returns what has to be done, in this order. Events of members come in the order of the ids. A dead server stays
+    /// in the list, unless it has left on purpose.
+    pub(crate) fn handle(&mut self, input: Input, now: &Now<'_>) -> Vec<Output> {
+        match input {
+            Input::OwnRun { newest, links_ms } => self.check_rivals(newest, &links_ms, now),
+            Input::Gossip { view, is_waking } => {
+                self.gossip(&view, is_waking, now.ms);
+                self.settle(now.ms);
+            }
+            Input::LinkUp(run) => self.link_up(&run, now.ms),
+            Input::LinkDown { run, error, was_useful, has_crashed } => {
+                self.dialer.link_down(run.addr, was_useful, now.ms);
+                if has_crashed || self.known(&run).is_some_and(|server| server.leaving) {
+                    self.dialer.server_ended(run.addr);
+                }
+                let mut end = has_crashed.then_some(End::Crash);
+                if error == LinkError::Left {
+                    end = Some(End::Goodbye);
+                    self.dialer.left(run.addr);
+                    self.out.push(Output::Retire(run.id.clone(), run.incarnation, CloseCode::Left));
+                }
+                self.link_down(&run, end, now.ms);
+                if self.own.accepted_ms.is_none() && matches!(error, LinkError::Closed(_)) {
+                    // The other server dialled this one, and refused it. It names the reason, such as a higher incarnation of this server,
+                    // only when it is dialled.
+                    self.must_meet(&run, (now.is_linked)(&run.id), now);
+                }
+            }
+            // A link that ended because a newer run came is not reported in another way.
+            Input::Retired(run) if (now.is_linked)(&run.id) => {}
+            Input::Retired(run) => self.link_down(&run, None, now.ms),
+            Input::Tick => self.settle(now.ms),
+            Input::Quiet(run, quiet) => {
+                if let Some(server) = self.known(&run).filter(|it| it.link == LinkSignal::Up) {
+                    server.quiet = quiet;
+                }
+            }
+            Input::Members { by, members } => {
+                self.own.accepted_ms.get_or_insert(now.ms);
+                for run in members.iter().take(MAX_NAMED) {
+                    self.must_meet(run, (now.is_linked)(&run.id), now);
+                }
+                self.listed(&by, now.ms);
+            }
+            Input::Met => self.end_meeting(),
+            Input::MayDial(seeds) => self.begin_dials(seeds, now),
+            Input::Dialled { addr, begun_ms, result } => self.end_dial(addr, begun_ms, result, now),
+            Input::Rival(incarnation, addr) => _ = self.rival(incarnation, addr, now),
+        }
+        std::mem::take(&mut self.out)
+    }
+
+    /// All members in the order of their ids, dead ones included, without this server.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Member> {
+        self.servers.values().filter_map(|server| server.member.as_ref())
+    }
+
+    /// The member with this id.
+    pub(crate) fn get(&self, id: &NodeId) -> Option<&Member> {
+        self.servers.get(id)?.member.as_ref()
+    }
+
+    /// Whether all known servers are live members with a link, and have been for a while. False in a small cluster, where gossip and the
+    /// list cost little.
+    pub(crate) fn are_calm(&self, now_ms: u64) -> bool {
+        let is_calm = |member: &Member| {
+            member.linked
+                && member.state == MemberState::Live
+                && now_ms.saturating_sub(member.since_ms) >= CALM_MS
+        };
+        self.servers.len() >= LARGE
+            && self.servers.values().all(|server| {
+                server.in_gossip && !server.quiet && server.member.as_ref().is_some_and(is_calm)
+            })
+    }
+
+    /// Whether the process of a server is known to have ended.
+    pub(crate) fn has_ended(&self, id: &NodeId) -> bool {
+        self.servers.get(id).is_some_and(|server| server.end.is_some())
+    }
+
+    /// The same for one incarnation.
+    pub(crate) fn has_run_ended(&self, run: &Run) -> bool {
+        self.addr(&run.id, run.incarnation).is_some() && self.has_ended(&run.id)
+    }
+
+    /// The addresses of servers that have a link and are not in gossip yet.
+    pub(crate) fn unheard(&self) -> impl Iterator<Item = SocketAddr> {
+        self.servers.values().filter(|it| it.link == LinkSignal::Up && !it.in_gossip).map(|it| it.addr)
+    }
+
+    /// The address of this incarnation.
+    pub(crate) fn addr(&self, id: &NodeId, incarnation: Incarnation) -> Option<SocketAddr> {
+        self.servers.get(id).filter(|server| server.incarnation == incarnation).map(|server| server.addr)
+    }
+
+    /// The newest known incarnation of this id, confirmed or not. For the own id, that of this process.
+    pub(crate) fn newest(&self, id: &NodeId) -> Option<Incarnation> {
+        if *id == self.own.id {
+            return Some(self.own.incarnation);
+        }
+        self.servers.get(id).map(|server| server.incarnation)
+    }
+
+    pub(crate) fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
+    /// Updates the list of members, and forgets the servers of which nothing is known any more.
+    fn settle(&mut self, now_ms: u64) {
+        self.servers.retain(|id, server| {
+            server.settle(id, now_ms, self.still_ms, &self.config, &mut self.out);
+            let is_known = server.in_gossip || server.meeting.is_some();
+            is_known || server.link == LinkSignal::Up || server.member.is_some()
+        });
+        self.out.push(Output::Publish);
+    }
+
+    fn link_up(&mut self, run @ &Run { ref id, incarnation, addr }: &Run, now_ms: u64) {
+        let is_heard = |server: &mut Server| server.in_gossip && server.detector != Detector::Gone;
+        if self.own.id < *id && !self.known(run).is_some_and(is_heard) {
+            self.out.push(Output::Tell(addr));
+        }
+        self.dialer.link_up(addr, id, now_ms);
+        if *id == self.own.id {
+            self.own_run(incarnation, Some(addr));
+        } else if let Some(server) = self.server(run, now_ms) {
+            server.link_up(addr, now_ms);
+        }
+        self.settle(now_ms);
+    }
+
+    fn link_down(&mut self, run: &Run, end: Option<End>, now_ms: u64) {
+        if let Some(server) = self.known(run) {
+            server.link_down(end, now_ms);
+        }
+        self.settle(now_ms);
+    }
+
+    fn gossip(&mut self, view: &[Gossiped], is_waking: bool, now_ms: u64) {
+        let mut newest: BTreeMap<&NodeId, &Gossiped> = BTreeMap::new();
+        for said in view {
+            if said.id == self.own.id {
+                // Gossip lists an earlier run of this server for a while after its end. That is no conflict.
+                if said.alive {
+                    self.own_run(said.incarnation, Some(said.addr));
+                }
+                continue;
+            }
+            let current = self.servers.get(&said.id).map(|server| server.addr);
+            let slot = newest.entry(&said.id).or_insert(said);
+            if rank(said, current) > rank(slot, current) {
+                *slot = said;
+            }
+        }
+        let still_ms = self.still_ms;
+        for (id, server) in &mut self.servers {
+            if newest.get(id).is_none_or(|said| said.incarnation < server.incarnation) {
+                server.in_gossip = false;
+                server.detected(false, is_waking);
+            }
+        }
+        for said in newest.into_values() {
+            if let Some(server) = self.server(&said.run(), now_ms) {
+                if !server.in_gossip && server.member.is_none() && server.link != LinkSignal::Up {
+                    // It may have been named long ago. The time to reach it begins now.
+                    server.link = LinkSignal::Never { since_ms: now_ms };
+                }
+                server.in_gossip = true;
+                (server.leaving, server.facts) = (said.leaving, said.facts);
+                // While the link is up, gossip knows the address better only if it has changed since.
+                if server.link != LinkSignal::Up || said.has_moved {
+                    server.addr = said.addr;
+                }
+                // A list for an emitter has no heartbeats.
+                if said.heartbeat == 0 || said.heartbeat > server.heartbeat.0 {
+                    server.heartbeat = (said.heartbeat, now_ms);
+                }
+                let is_still = matches!(server.link, LinkSignal::Lost { .. })
+                    && now_ms.saturating_sub(server.heartbeat.1) >= still_ms;
+                let link_works = server.link == LinkSignal::Up && !server.quiet;
+                server.detected(
+                    said.alive && !is_still && server.end.is_none(),
+                    link_works || is_waking && server.end.is_none(),
+                );
+            }
+        }
+    }
+
+    /// The entry of this incarnation, if it is the newest known one.
+    fn known(&mut self, run: &Run) -> Option<&mut Server> {
+        self.servers.get_mut(&run.id).filter(|server| server.incarnation == run.incarnation)
+    }
+
+    /// The entry of this incarnation, which is created if it is new. `None` if a newer incarnation is known.
+    fn server(&mut self, &Run { ref id, incarnation, addr }: &Run, now_ms: u64) -> Option<&mut Server> {
+        let new = || Server::new(incarnation, addr, now_ms);
+        // Nobody dials an emitter, and the address may be a seed that has refused it for long.
+        if self.own.is_emitter && self.servers.get(id).is_none_or(|known| known.incarnation < incarnation) {
+            self.dialer.start_anew(addr);
+        }
+        let server = self.servers.entry(id.clone()).or_insert_with(new);
+        if incarnation > server.incarnation {
+            // The old member stays listed until `settle`.
+            *server = Server { member: server.member.take(), meeting: server.meeting, ..new() };
+        }
+        Some(server).filter(|server| server.incarnation == incarnation)
+    }
+}
+
+/// Orders the entries that gossip has for one id. The highest one is used, whatever their order in gossip. A newer incarnation ranks
+/// higher. If an incarnation has several addresses, a live one ranks highest, then the address in use, then the lowest address.
+fn rank(said: &Gossiped, current: Option<SocketAddr>) -> impl Ord {
+    (said.incarnation, said.alive, Some(said.addr) == current, std::cmp::Reverse(said.addr))
+}
+
+pub(crate) mod dialer;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,132 @@
+//! The servers to which this one should have a working link, and has none (pure).
+//!
+//! The list of members forgets a silent server after a minute. A split can last longer, so the addresses of the dialer count, too.
+
+use std::net::{IpAddr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+
+use super::{LinkSignal, Server, Servers};
+use crate::base::event::MemberState;
+use crate::base::ids::NodeId;
+use crate::gossip::discovery::Seed;
+use crate::gossip::table::dialer::Vacancy;
+use crate::peers::LinkError;
+
+/// How long a server that has fallen silent is expected back, if no seed lists its address. It may have been switched off for good.
+const EXPECTED_MS: u64 = 15 * 60_000;
+/// How long an address from the DNS may fail before it counts. The DNS can list that of a pod for 30 s after its end.
+const STALE_SEED_MS: u64 = 45_000;
+
+/// Why a server has no working link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Absence {
+    /// The server is new, and its first link is being made.
+    Connecting,
+    /// It has announced that it leaves.
+    Leaving,
+    /// Its process has ended, or the seeds have dropped its address.
+    Ended,
+    /// Nothing arrives over its link.
+    Silent,
+    /// It may still run. Values of later versions are read as this one.
+    #[serde(other)]
+    Down,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Unlinked {
+    /// `None` for a seed at which no server is known.
+    pub(crate) id: Option<String>,
+    pub(crate) address: SocketAddr,
+    pub(crate) absence: Absence,
+    /// How long this has lasted.
+    pub(crate) age_ms: u64,
+    /// Why the last dial has failed.
+    pub(crate) error: Option<String>,
+}
+
+impl Servers {
+    /// `own` is the address of this server.
+    pub(crate) fn unlinked(
+        &self,
+        seeds: &[Seed],
+        own: SocketAddr,
+        is_linked: &dyn Fn(&NodeId) -> bool,
+        now_ms: u64,
+    ) -> Vec<Unlinked> {
+        let mut vacancies = self.dialer.vacancies();
+        let is_listed = |addr: &SocketAddr| seeds.iter().any(|seed| seed.addresses.contains(addr));
+        let is_fixed =
+            |addr: &SocketAddr| seeds.iter().any(|seed| seed.is_fixed() && seed.addresses.contains(addr));
+        let has_ended = |addr: &SocketAddr, vacancy: &Vacancy<'_>| {
+            vacancy.has_ended
+                || matches!(vacancy.failed, Some((LinkError::Deserted | LinkError::Own, _)))
+                || vacancy.was_seed && !is_listed(addr)
+        };
+        let entry =
+            |id: Option<&NodeId>, address, absence, since_ms, vacancy: Option<&Vacancy<'_>>| Unlinked {
+                id: id.map(ToString::to_string),
+                address,
+                absence,
+                age_ms: now_ms.saturating_sub(since_ms),
+                error: vacancy.and_then(|vacancy| vacancy.failed).map(|(error, _)| error.to_string()),
+            };
+        let mut unlinked = Vec::new();
+        for (id, server) in self.servers.iter().filter(|(_, server)| server.member.is_some()) {
+            let vacancy = vacancies.remove(&server.addr);
+            let is_replaced =
+                self.dialer.reached(server.addr).is_some_and(|there| there != id && is_linked(there));
+            let has_ended = is_replaced || vacancy.as_ref().is_some_and(|it| has_ended(&server.addr, it));
+            if let Some((absence, since_ms)) = self.absence(server, has_ended, now_ms) {
+                unlinked.push(entry(Some(id), server.addr, absence, since_ms, vacancy.as_ref()));
+            }
+        }
+        let is_reachable = |ip: IpAddr| {
+            ip != own.ip() && self.servers.values().any(|it| it.link == LinkSignal::Up && it.addr.ip() == ip)
+        };
+        for (addr, vacancy) in vacancies.iter().filter(|(addr, it)| **addr != own && !has_ended(addr, it)) {
+            let is_seed = is_listed(addr);
+            match (vacancy.last, vacancy.failed) {
+                // The server has another address now.
+                (Some((id, _)), _) if self.get(id).is_some() || *id == self.own.id => {}
+                (Some((id, down_ms)), _) if is_seed || now_ms < down_ms + EXPECTED_MS => {
+                    unlinked.push(entry(Some(id), *addr, Absence::Down, down_ms, Some(vacancy)));
+                }
+                (None, Some((LinkError::Duplicate, _))) => {}
+                // Perhaps an unused port of a range, whose refusal is filtered. The servers on that machine know better.
+                (None, Some((LinkError::Lost(_), _))) if is_reachable(addr.ip()) => {}
+                (None, Some((_, since_ms)))
+                    if is_fixed(addr) || is_seed && now_ms >= since_ms + STALE_SEED_MS =>
+                {
+                    unlinked.push(entry(None, *addr, Absence::Down, since_ms, Some(vacancy)));
+                }
+                _ => {}
+            }
+        }
+        unlinked
+    }
+
+    /// Why a member has no working link, and since when. `None` if it has one.
+    fn absence(&self, server: &Server, has_ended: bool, now_ms: u64) -> Option<(Absence, u64)> {
+        let member = server.member.as_ref()?;
+        Some(match server.link {
+            LinkSignal::Up if member.state == MemberState::Suspect => (Absence::Silent, member.since_ms),
+            LinkSignal::Up => return None,
+            LinkSignal::Never { since_ms } if now_ms < since_ms + self.config.unreachable_ms => {
+                (Absence::Connecting, since_ms)
+            }
+            LinkSignal::Never { since_ms } | LinkSignal::Lost { at_ms: since_ms } => {
+                let absence = if server.leaving {
+                    Absence::Leaving
+                } else if has_ended || server.end.is_some() {
+                    Absence::Ended
+                } else {
+                    Absence::Down
+                };
+                (absence, since_ms)
+            }
+        })
+    }
+}

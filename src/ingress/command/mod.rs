@@ -1,0 +1,123 @@
+//! What programs that are no servers may ask of the cluster: one list for `POST /emit`, the port for Redis emitters and the command
+//! line.
+
+mod event;
+pub(super) mod from_json;
+pub(super) mod msgpack;
+mod to_json;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use ring::hmac;
+use tokio::time::timeout;
+
+pub(crate) use self::event::Event;
+use crate::adapters::native::{EmitError, Namespace};
+use crate::engine::router::Receipt;
+use crate::node::Node;
+use crate::quic::wire::Op;
+use crate::quic::wire::events::SocketIoParser;
+
+/// How long an order waits until this server has met the others. A new server meets them within milliseconds.
+const MEETING_TIME: Duration = Duration::from_secs(2);
+
+/// An order for clients, or for servers.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Order {
+    pub namespace: String,
+    /// The rooms of the clients. None stands for all clients.
+    pub rooms: Option<Vec<String>>,
+    pub except: Vec<String>,
+    pub action: Action,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Action {
+    Emit {
+        event: Event,
+        volatile: bool,
+        parser: SocketIoParser,
+    },
+    /// An event for the servers, which ignores the rooms.
+    ServerEvent(Event),
+    Join {
+        rooms: Vec<String>,
+        /// The rooms as a JSON list, if some are numbers. In Node.js, the room `42` is not the room `"42"`.
+        values: Option<Bytes>,
+    },
+    Leave(Vec<String>),
+    Disconnect {
+        /// Whether to disconnect the clients from all namespaces.
+        close: bool,
+    },
+}
+
+impl Order {
+    /// The path of the namespace. In the names of Socket.IO, the first slash may be missing. Namespaces of the native API need none, and get no
+    /// events.
+    pub(crate) fn path(&self) -> String {
+        let is_short = matches!(self.action, Action::Emit { .. })
+            && !self.namespace.starts_with('/')
+            && !self.namespace.is_empty();
+        format!("{}{}", if is_short { "/" } else { "" }, self.namespace)
+    }
+
+    /// Carries out the order in [its namespace](Self::path).
+    pub(crate) fn carry_out(&self, namespace: &Namespace) -> Result<Receipt, EmitError> {
+        let clients = self.rooms.as_ref().map_or_else(|| namespace.all(), |rooms| namespace.to(rooms));
+        let clients = clients.except(&self.except);
+        let max_bytes = namespace.max_message_bytes();
+        match &self.action {
+            Action::Emit { event, volatile, parser } => {
+                let (kind, payload) = event.for_clients(*parser, max_bytes).map_err(EmitError::Data)?;
+                if *volatile { clients.volatile() } else { clients }.emit_encoded(kind, payload)
+            }
+            Action::ServerEvent(event) => {
+                let (count, json) = event.for_servers(max_bytes).map_err(EmitError::Data)?;
+                namespace.servers().emit_args(event.name(), count, &json)
+            }
+            Action::Join { rooms, values } => {
+                clients.command_rooms(Op::Join, rooms, &values.clone().unwrap_or_default())
+            }
+            Action::Leave(rooms) => clients.leave(rooms),
+            Action::Disconnect { close } => clients.disconnect_with(*close),
+        }
+    }
+}
+
+/// Waits until this server has met the others, or returns the reason why what it emits may not reach them.
+pub(crate) async fn met(node: &Node) -> Result<(), String> {
+    let _ = timeout(MEETING_TIME, node.until(|| node.why_unheard().is_none())).await;
+    node.why_unheard()
+        .map_or(Ok(()), |reason| Err(format!("ask another server: this one is not ready, because {reason}")))
+}
+
+/// Compares in constant time, so that the time says nothing about the token.
+pub(crate) fn is_token(given: &[u8], token: &str) -> bool {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes());
+    hmac::verify(&key, given, hmac::sign(&key, token.as_bytes()).as_ref()).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_slash_of_a_namespace_may_be_missing_for_events() {
+        let event = || Action::Emit {
+            event: Event::from_json("hi", []).unwrap(),
+            volatile: false,
+            parser: SocketIoParser::Common,
+        };
+        for (namespace, action, path) in [
+            ("admin", event(), "/admin"),
+            ("/admin", event(), "/admin"),
+            ("", event(), ""),
+            ("chat", Action::Join { rooms: vec!["vip".into()], values: None }, "chat"),
+        ] {
+            let order = Order { namespace: namespace.into(), rooms: None, except: vec![], action };
+            assert_eq!(order.path(), path);
+        }
+    }
+}

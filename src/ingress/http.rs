@@ -1,0 +1,138 @@
+//! `POST /emit`: programs in any language send events to clients of the whole cluster, move these clients between rooms, or
+//! disconnect them.
+
+use axum::Json;
+use axum::body::to_bytes;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use serde::{Deserialize, Deserializer};
+use serde_json::json;
+use serde_json::value::RawValue;
+
+use crate::base::parse::plain;
+use crate::engine::router::Receipt;
+use crate::ingress::command::{Action, Event, Order, is_token, met};
+use crate::node::Node;
+use crate::quic::wire::events::SocketIoParser;
+
+/// The longest body, in bytes. The limit on frames also applies.
+const MAX_BODY_BYTES: usize = 1 << 20;
+
+/// The body of a request. An unknown field is an error, because a misspelt `except` would reach more clients than intended.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+struct Body<'a> {
+    #[serde(default = "main_namespace")]
+    namespace: String,
+    #[serde(default, deserialize_with = "given")]
+    rooms: Option<Vec<String>>,
+    #[serde(default)]
+    except: Vec<String>,
+    event: Option<String>,
+    server_event: Option<String>,
+    #[serde(borrow, default, deserialize_with = "given")]
+    data: Option<&'a RawValue>,
+    #[serde(borrow)]
+    args: Option<Vec<&'a RawValue>>,
+    #[serde(default)]
+    volatile: bool,
+    /// Whether the servers use the MessagePack parser. Needed only if this server has no clients.
+    #[serde(default)]
+    msgpack: bool,
+    join: Option<Vec<String>>,
+    leave: Option<Vec<String>>,
+    #[serde(default)]
+    disconnect: bool,
+    #[serde(default)]
+    close: bool,
+}
+
+pub(crate) async fn emit(
+    State(node): State<Node>,
+    request: Request,
+) -> Result<Json<serde_json::Value>, (StatusCode, String)> {
+    let Some(token) = &node.inner.emit_token else {
+        let reason = "emitting over HTTP is off: set ROOMCAST_EMIT_TOKEN for this server";
+        return Err((StatusCode::NOT_FOUND, reason.to_owned()));
+    };
+    // Checked before the body is read, so that strangers cannot fill the memory.
+    if !has_token(request.headers(), token) {
+        let reason = "the token is missing or wrong: send the header `Authorization: Bearer TOKEN`";
+        return Err((StatusCode::UNAUTHORIZED, reason.to_owned()));
+    }
+    met(&node).await.map_err(|reason| (StatusCode::SERVICE_UNAVAILABLE, reason))?;
+    let limit = MAX_BODY_BYTES.min(node.config().link.max_frame_bytes);
+    let body = to_bytes(request.into_body(), limit).await;
+    let body =
+        body.map_err(|_| (StatusCode::PAYLOAD_TOO_LARGE, format!("the body has more than {limit} bytes")))?;
+    let body: Result<Body<'_>, _> = serde_json::from_slice(&body);
+    let order = body.map_err(|error| format!("unusable JSON: {error}")).and_then(|body| body.order(&node));
+    let receipt = order.and_then(|order| {
+        let namespace = node.namespace(order.path()).map_err(|error| error.to_string())?;
+        order.carry_out(&namespace).map_err(|error| error.to_string())
+    });
+    let Receipt { queued, dropped, .. } = receipt.map_err(|error| (StatusCode::BAD_REQUEST, error))?;
+    let missing: Vec<String> = dropped.iter().map(|(server, reason)| format!("{server}: {reason}")).collect();
+    Ok(Json(json!({ "servers": queued + 1, "missing": missing })))
+}
+
+/// Programs may send the token with the quotes of their settings.
+fn has_token(headers: &HeaderMap, token: &str) -> bool {
+    let given = headers.get(header::AUTHORIZATION).and_then(|value| str::from_utf8(value.as_bytes()).ok());
+    let given = given.and_then(|given| given.strip_prefix("Bearer ")).map(plain);
+    given.is_some_and(|given| is_token(given.as_bytes(), token))
+}
+
+impl Body<'_> {
+    fn order(self, node: &Node) -> Result<Order, String> {
+        if self.rooms.as_ref().is_some_and(Vec::is_empty) {
+            return Err("`rooms` is empty: name a room, or leave the field out to mean all clients".into());
+        }
+        let args = match (self.data, self.args) {
+            (Some(_), Some(_)) => {
+                return Err("expected `data`, which is one argument, or `args`, not both".into());
+            }
+            (Some(data), None) => Some(vec![data]),
+            (None, args) => args,
+        };
+        let is_event = self.event.is_some() || self.server_event.is_some();
+        let event = |name: String| Event::from_json(&name, args.iter().flatten().map(|arg| arg.get()));
+        let action = match (self.event, self.server_event, self.join, self.leave, self.disconnect) {
+            (Some(name), None, None, None, false) => {
+                let parser =
+                    if self.msgpack { SocketIoParser::MsgPack } else { node.engine().adapters.parser() };
+                Action::Emit { event: event(name)?, volatile: self.volatile, parser }
+            }
+            (None, Some(name), None, None, false) if self.rooms.is_none() && self.except.is_empty() => {
+                Action::ServerEvent(event(name)?)
+            }
+            (None, Some(_), None, None, false) => {
+                return Err("`serverEvent` is for servers, which are in no rooms".into());
+            }
+            (None, None, Some(rooms), None, false) => Action::Join { rooms, values: None },
+            (None, None, None, Some(rooms), false) => Action::Leave(rooms),
+            (None, None, None, None, true) => Action::Disconnect { close: self.close },
+            _ => {
+                let reason = "expected one of `event` (with `data` or `args`), `serverEvent`, `join`, `leave` and `disconnect`";
+                return Err(reason.into());
+            }
+        };
+        if (args.is_some() || self.volatile) && !is_event {
+            return Err("`data`, `args` and `volatile` are for events".into());
+        }
+        if self.close && !self.disconnect {
+            return Err("`close` is for `disconnect`".into());
+        }
+        Ok(Order { namespace: self.namespace, rooms: self.rooms, except: self.except, action })
+    }
+}
+
+fn main_namespace() -> String {
+    "/".to_owned()
+}
+
+/// Reads a field that must have a value if it is present. So `null` for `rooms` is an error and does not mean all clients, and
+/// `null` for `data` is a value.
+fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(deserializer).map(Some)
+}

@@ -1,0 +1,438 @@
+//! A port that speaks as much of the protocol of Redis as Socket.IO emitters need, so that they go on without Redis.
+//!
+//! An error as an answer to `PUBLISH` ends the process of an emitter in Node.js. So an order that cannot be carried out is answered with 0
+//! servers; the log and a metric say what was wrong.
+
+pub(crate) mod emitter_payloads;
+pub(crate) mod resp;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+
+use self::emitter_payloads::{excerpt, published, streamed};
+use self::resp::{Answer, Command, Decoder, Limits};
+use super::command::{Action, Order, is_token, met};
+use crate::base::parse;
+use crate::base::tcp_port::{Connections, Proof};
+use crate::engine::router::counters::Warning;
+use crate::node::Node;
+use crate::peers::peer::count;
+
+/// The most connections. For a further one, the oldest without the token is closed. If all have it, the new one gets an error, as with Redis.
+const MAX_CONNECTIONS: usize = 1024;
+/// A connection without the token is closed after this time.
+const AUTH_TIME: Duration = Duration::from_secs(10);
+/// The largest command before the token is known, and after that. The limit on frames also applies.
+const STRANGER: Limits = Limits { args: 10, bytes: 16 << 10 };
+const EMITTER: Limits = Limits { args: 64, bytes: 16 << 20 };
+/// Answers are gathered up to this length, in bytes.
+const MAX_ANSWERS: usize = 64 << 10;
+/// After this time without a packet, the system asks whether the other side is still there.
+const KEEPALIVE: Duration = Duration::from_secs(60);
+/// How often a new server looks whether it can take emitters.
+const READY_PAUSE: Duration = Duration::from_millis(50);
+
+/// The answer to `INFO`, which clients read before they send anything.
+const INFO: &str = "# Server\r\nredis_version:7.0.0\r\nredis_mode:standalone\r\nloading:0\r\n# Replication\r\nrole:master\r\n";
+
+struct Port {
+    node: Box<dyn Fn() -> Option<Node> + Send + Sync>,
+    /// The number of connections and of entries for streams so far.
+    numbered: AtomicU64,
+    warning: Warning,
+    old_emitters: Warning,
+}
+
+/// Takes orders on an address until the server stops. It does not keep the server running.
+pub(crate) fn serve_until_stopped(node: &Node, addr: &str) -> io::Result<()> {
+    serve(node, parse::bind(addr.strip_prefix("redis://").unwrap_or(addr))?, MAX_CONNECTIONS)
+}
+
+fn serve(node: &Node, listener: std::net::TcpListener, max_connections: usize) -> io::Result<()> {
+    tracing::info!(node = %node.id(), addr = %listener.local_addr()?, "the port for Redis emitters listens");
+    let listener = TcpListener::from_std(listener)?;
+    let port = Arc::new(Port {
+        node: Box::new(node.downgrade()),
+        numbered: AtomicU64::new(0),
+        warning: Warning::default(),
+        old_emitters: Warning::default(),
+    });
+    node.run_until_stopped(port.accept(listener, max_connections));
+    Ok(())
+}
+
+impl Port {
+    async fn accept(self: Arc<Self>, listener: TcpListener, max_connections: usize) {
+        // Before this server has met the others, it takes no orders. Emitters wait with theirs.
+        while (self.node)().is_some_and(|node| node.why_unheard().is_some()) {
+            sleep(READY_PAUSE).await;
+        }
+        // Dropped with the listener, which ends all connections.
+        let mut connections = Connections::default();
+        loop {
+            tokio::select! {
+                accepted = listener.accept() => match accepted {
+                    Ok((stream, _)) => self.admit(stream, &mut connections, max_connections).await,
+                    // The process may have too many open files.
+                    Err(_) => connections.make_room().await,
+                },
+                Some(()) = connections.end_of_one() => {}
+            }
+        }
+    }
+
+    async fn admit(
+        self: &Arc<Self>,
+        mut stream: TcpStream,
+        connections: &mut Connections,
+        max_connections: usize,
+    ) {
+        if connections.len() >= max_connections
+            && let Some(node) = (self.node)()
+        {
+            count(&node.engine().router.counters.redis_overflows, 1);
+        }
+        while connections.len() >= max_connections {
+            if !connections.has_unproven() {
+                // The buffer of a new connection is empty, so this does not wait.
+                let _ = stream.write_all(b"-ERR max number of clients reached\r\n").await;
+                return;
+            }
+            connections.make_room().await;
+        }
+        connections.spawn(|proof| Arc::clone(self).serve(stream, proof));
+    }
+
+    async fn serve(self: Arc<Self>, mut stream: TcpStream, proof: Proof) {
+        let _ = stream.set_nodelay(true);
+        let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
+        let id = self.next_number();
+        let mut emitter = Emitter {
+            port: &self,
+            id,
+            decoder: Decoder::default(),
+            version: 2,
+            is_known: false,
+            is_warned: false,
+            is_over: false,
+        };
+        let (mut received, mut answers) = (BytesMut::new(), Vec::new());
+        let greeting = async {
+            while !emitter.is_known && emitter.exchange(&mut stream, &mut received, &mut answers).await {}
+            emitter.is_known
+        };
+        if !timeout(AUTH_TIME, greeting).await.unwrap_or(false) {
+            return;
+        }
+        proof.give();
+        while emitter.exchange(&mut stream, &mut received, &mut answers).await {}
+    }
+
+    fn next_number(&self) -> u64 {
+        self.numbered.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Carries out an order from a stream. The answer is the id of its entry.
+    async fn add_entry(&self, order: Result<Order, String>) -> Answer {
+        let servers = self.carry_out(order).await;
+        Answer::text(format!("{}-{servers}", self.next_number()))
+    }
+
+    /// Carries out an order. Returns the number of servers that take part.
+    async fn carry_out(&self, order: Result<Order, String>) -> u64 {
+        let Some(node) = (self.node)() else { return 0 };
+        let done = match order {
+            Ok(order) => carry_out(&node, order).await,
+            Err(error) => Err(error),
+        };
+        let counters = &node.engine().router.counters;
+        done.unwrap_or_else(|error| {
+            count(&counters.orders_refused, 1);
+            if self.warning.is_due() {
+                tracing::warn!(node = %node.id(), error, "an emitter for Redis sent something that cannot be carried out");
+            }
+            0
+        })
+    }
+}
+
+async fn carry_out(node: &Node, mut order: Order) -> Result<u64, String> {
+    met(node).await?;
+    let engine = node.engine();
+    if let Action::Emit { parser, .. } = &mut order.action {
+        *parser = engine.adapters.parser();
+    }
+    // While many messages wait for other servers, the emitter waits, too.
+    engine.router.has_room().await;
+    let namespace = node.namespace(order.path()).map_err(|error| error.to_string())?;
+    let receipt = order.carry_out(&namespace).map_err(|error| error.to_string())?;
+    count(&engine.router.counters.orders, 1);
+    Ok(receipt.queued as u64 + 1)
+}
+
+/// A connection.
+struct Emitter<'p> {
+    port: &'p Port,
+    id: u64,
+    decoder: Decoder,
+    /// Of the protocol: 2 or 3.
+    version: u8,
+    /// Whether the emitter has given the token.
+    is_known: bool,
+    /// Whether the log has named its version.
+    is_warned: bool,
+    is_over: bool,
+}
+
+impl Emitter<'_> {
+    /// Answers the commands that have arrived, or waits for more. Returns whether the connection goes on.
+    async fn exchange(
+        &mut self,
+        stream: &mut TcpStream,
+        received: &mut BytesMut,
+        answers: &mut Vec<u8>,
+    ) -> bool {
+        let limits = if self.is_known { EMITTER } else { STRANGER };
+        let answer = match self.decoder.next(received, limits) {
+            Ok(Some(Command::Whole(command))) => {
+                let Some((name, args)) = command.split_first() else { return true };
+                Some(self.answer(&excerpt(name).to_ascii_uppercase(), args, stream).await)
+            }
+            Ok(Some(Command::TooLarge(name))) => Some(self.too_large(&name, limits).await),
+            Ok(None) => None,
+            Err(error) => Some(self.protocol_error(&error)),
+        };
+        if let Some(answer) = answer {
+            answer.write(self.version, answers);
+            if !self.is_over && answers.len() < MAX_ANSWERS {
+                return true;
+            }
+        }
+        if !answers.is_empty() {
+            let written = stream.write_all(answers).await;
+            answers.clear();
+            answers.shrink_to(2 * MAX_ANSWERS);
+            return written.is_ok() && !self.is_over;
+        }
+        stream.read_buf(received).await.is_ok_and(|bytes| bytes > 0)
+    }
+
+    fn protocol_error(&mut self, error: &str) -> Answer {
+        self.is_over = true;
+        Answer::Error(format!("ERR Protocol error: {error}"))
+    }
+
+    /// A message above the limit is refused like any other, and the connection goes on.
+    async fn too_large(&mut self, command: &[u8], limits: Limits) -> Answer {
+        let error = format!("a command may have {} bytes", limits.bytes);
+        match &*excerpt(command).to_ascii_uppercase() {
+            _ if !self.is_known => self.protocol_error(&error),
+            "PUBLISH" | "SPUBLISH" => Answer::Number(self.port.carry_out(Err(error)).await),
+            "XADD" => self.port.add_entry(Err(error)).await,
+            _ => Answer::Error(format!("ERR {error}")),
+        }
+    }
+
+    async fn answer(&mut self, command: &str, args: &[Bytes], stream: &TcpStream) -> Answer {
+        match (command, args) {
+            ("AUTH", [.., token]) => {
+                self.is_known = self.has_token(token);
+                return if self.is_known { Answer::Done } else { wrong_token() };
+            }
+            ("HELLO", _) => return self.hello(args),
+            ("QUIT", _) => {
+                self.is_over = true;
+                return Answer::Done;
+            }
+            _ if !self.is_known => return Answer::Error("NOAUTH Authentication required.".into()),
+            _ => {}
+        }
+        match (command, args) {
+            ("PUBLISH" | "SPUBLISH", [channel, message]) => {
+                let order = published(&String::from_utf8_lossy(channel), message, |text| {
+                    if !std::mem::replace(&mut self.is_warned, true) && self.port.old_emitters.is_due() {
+                        tracing::warn!("{text}");
+                    }
+                });
+                Answer::Number(self.port.carry_out(order).await)
+            }
+            ("XADD", [_, fields @ ..]) => {
+                // Options for the length of the stream come before the id of the entry.
+                let id = fields.iter().position(|field| field == "*").unwrap_or(0);
+                self.port.add_entry(streamed(fields.get(id + 1..).unwrap_or_default())).await
+            }
+            ("PING", []) => Answer::Simple("PONG"),
+            ("PING" | "ECHO", [text]) => Answer::Text(text.clone()),
+            ("INFO", _) => Answer::text(INFO),
+            ("SELECT", _) => Answer::Done,
+            ("COMMAND", _) => Answer::List(Vec::new()),
+            ("GET", [_]) => Answer::Nothing,
+            ("CLIENT", [subcommand, ..]) => match &*excerpt(subcommand).to_ascii_uppercase() {
+                "SETINFO" | "SETNAME" => Answer::Done,
+                "ID" => Answer::Number(self.id),
+                other => Answer::Error(format!("ERR unknown subcommand '{other}'")),
+            },
+            ("CLUSTER", [subcommand, ..]) => match &*excerpt(subcommand).to_ascii_uppercase() {
+                "INFO" => Answer::text("cluster_state:ok\r\n"),
+                "SLOTS" => own_slots(stream),
+                other => Answer::Error(format!("ERR unknown subcommand '{other}'")),
+            },
+            _ => Answer::Error(format!(
+                "ERR unknown command '{command}', or wrong arguments: this port of roomcast only takes what Socket.IO emitters send"
+            )),
+        }
+    }
+
+    fn hello(&mut self, args: &[Bytes]) -> Answer {
+        let version = match args.first().map(|version| &version[..]) {
+            None => self.version,
+            Some(b"2") => 2,
+            Some(b"3") => 3,
+            Some(_) => return Answer::Error("NOPROTO unsupported protocol version".into()),
+        };
+        if let Some(at) = args.iter().position(|arg| arg.eq_ignore_ascii_case(b"AUTH")) {
+            self.is_known = args.get(at + 2).is_some_and(|token| self.has_token(token));
+            if !self.is_known {
+                return wrong_token();
+            }
+        }
+        if !self.is_known {
+            return Answer::Error(
+                "NOAUTH HELLO must be called with AUTH and the token, or after AUTH".into(),
+            );
+        }
+        self.version = version;
+        let text = Answer::text;
+        Answer::Map(vec![
+            ("server", text("redis")),
+            ("version", text("7.0.0")),
+            ("proto", Answer::Number(version.into())),
+            ("id", Answer::Number(self.id)),
+            ("mode", text("standalone")),
+            ("role", text("master")),
+            ("modules", Answer::List(Vec::new())),
+        ])
+    }
+
+    fn has_token(&self, given: &[u8]) -> bool {
+        let node = (self.port.node)();
+        let token = node.as_ref().and_then(|node| node.inner.emit_token.as_deref());
+        token.is_some_and(|token| is_token(given, token))
+    }
+}
+
+fn wrong_token() -> Answer {
+    Answer::Error("WRONGPASS the password of this port is ROOMCAST_EMIT_TOKEN of the server".into())
+}
+
+/// For clients that are set up for a Redis Cluster: this port has all slots.
+fn own_slots(stream: &TcpStream) -> Answer {
+    let Ok(own) = stream.local_addr() else { return Answer::List(Vec::new()) };
+    let node = vec![
+        Answer::text(own.ip().to_canonical().to_string()),
+        Answer::Number(own.port().into()),
+        Answer::text("0".repeat(40)),
+    ];
+    Answer::List(vec![Answer::List(vec![Answer::Number(0), Answer::Number(16383), Answer::List(node)])])
+}
+
+/// Reads commands of Redis emitters, for `crate::fuzz`.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn decode(bytes: &[u8]) {
+    use crate::ingress::command::Action;
+    use crate::quic::wire::events::SocketIoParser;
+
+    let (mut received, limits) = (bytes.into(), resp::Limits { args: 64, bytes: 16 << 20 });
+    let mut decoder = resp::Decoder::default();
+    while let Ok(Some(command)) = decoder.next(&mut received, limits) {
+        let resp::Command::Whole(command) = command else { continue };
+        let [_, channel, message, ..] = &command[..] else { continue };
+        let orders = [published(&String::from_utf8_lossy(channel), message, |_| ()), streamed(&command[2..])];
+        for Order { action, .. } in orders.into_iter().flatten() {
+            if let Action::Emit { event, .. } | Action::ServerEvent(event) = action {
+                let _ = event.for_servers(limits.bytes);
+                let _ = [SocketIoParser::Common, SocketIoParser::MsgPack]
+                    .map(|it| event.for_clients(it, limits.bytes));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::UdpSocket;
+
+    use super::*;
+    use crate::ClusterSecret;
+
+    #[tokio::test]
+    async fn emitters_wait_for_a_server_that_has_not_met_the_others() {
+        let secret = ClusterSecret::generate().unwrap();
+        let builder = |addr| Node::builder().listen(addr).secret(secret.clone());
+        // Somebody is there, and does not answer yet.
+        let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let addr = silent.local_addr().unwrap().to_string();
+        let node = builder("127.0.0.1:0").emit_token("token").seeds([&addr]).start().await.unwrap();
+        let listener = parse::bind("127.0.0.1:0").unwrap();
+        let mut emitter = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        serve(&node, listener, MAX_CONNECTIONS).unwrap();
+        emitter.write_all(b"AUTH token\r\n").await.unwrap();
+        let mut answer = [0; 5];
+        let early = timeout(4 * READY_PAUSE, emitter.read_exact(&mut answer)).await;
+        assert!(early.is_err(), "{answer:?}");
+        drop(silent);
+        let _other = builder(&*addr).start().await.unwrap();
+        emitter.read_exact(&mut answer).await.unwrap();
+        assert_eq!(&answer, b"+OK\r\n");
+    }
+
+    /// A server with the port, and a function that connects to it.
+    async fn start(max_connections: usize) -> (Node, impl AsyncFn() -> TcpStream) {
+        let builder = Node::builder().listen("127.0.0.1:0").secret(ClusterSecret::generate().unwrap());
+        let node = builder.emit_token("token").start().await.unwrap();
+        let listener = parse::bind("127.0.0.1:0").unwrap();
+        let addr = listener.local_addr().unwrap();
+        serve(&node, listener, max_connections).unwrap();
+        (node, async move || TcpStream::connect(addr).await.unwrap())
+    }
+
+    async fn expect(stream: &mut TcpStream, sent: &[u8], expected: &[u8]) {
+        stream.write_all(sent).await.unwrap();
+        let mut answer = vec![0; expected.len()];
+        stream.read_exact(&mut answer).await.unwrap();
+        assert_eq!(answer.escape_ascii().to_string(), expected.escape_ascii().to_string());
+    }
+
+    #[tokio::test]
+    async fn connections_without_the_token_make_room_for_emitters() {
+        let (node, connect) = start(3).await;
+        let mut emitters = vec![connect().await];
+        expect(&mut emitters[0], b"AUTH token\r\n", b"+OK\r\n").await;
+        let _idle = [connect().await, connect().await];
+        for _ in 0..2 {
+            let mut emitter = connect().await;
+            expect(&mut emitter, b"AUTH token\r\n", b"+OK\r\n").await;
+            emitters.push(emitter);
+        }
+        expect(&mut connect().await, b"", b"-ERR max number of clients reached\r\n").await;
+        for emitter in &mut emitters {
+            expect(emitter, b"PING\r\n", b"+PONG\r\n").await;
+        }
+        assert_eq!(node.engine().router.counters.redis_overflows.load(Ordering::Relaxed), 3);
+    }
+
+    #[tokio::test]
+    async fn echo_returns_any_bytes() {
+        let (_node, connect) = start(1).await;
+        let sent = b"AUTH token\r\n*2\r\n$4\r\nECHO\r\n$4\r\n\0\xff\x80\xc3\r\n";
+        expect(&mut connect().await, sent, b"+OK\r\n$4\r\n\0\xff\x80\xc3\r\n").await;
+    }
+}

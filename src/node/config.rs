@@ -1,0 +1,203 @@
+//! The settings of a server, put together from those of its parts.
+
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+
+#[cfg(feature = "events")]
+pub use crate::engine::MissedConfig;
+pub use crate::engine::RequestsConfig;
+pub use crate::gossip::chitchat::GossipConfig;
+#[deprecated(note = "use `MembershipConfig`, whose fields are of the type `Duration`")]
+pub use crate::gossip::member::MembersConfig;
+pub use crate::peers::config::LinkConfig;
+pub use crate::quic::endpoint::QuicConfig;
+
+/// The largest `event_buffer`, because tokio reserves memory for all places at once.
+const MOST_EVENTS: usize = 1 << 20;
+/// The longest time in the settings. Programs write `Duration::MAX` for "no limit", but no clock can reach a time so far ahead.
+const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// The settings of a server beyond names and addresses. The defaults suit a cluster in one data centre.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Config {
+    /// The most memory for all messages to other servers, in bytes. Default is 64 MiB. At the limit, the servers with the longest
+    /// queues lose their oldest messages, which is reported. The memory is used when other servers are slow or away. A message to
+    /// several servers counts once. Recent broadcasts, which are kept for clients that are just joining a room, use up to a quarter.
+    pub memory_bytes: usize,
+    /// The most memory for messages that wait for slow clients, for all clients together, in bytes. Default is 64 MiB. At the limit, the
+    /// client with the longest backlog is disconnected, and reconnects by itself. A message to several clients counts once. In Rust, this
+    /// needs the layer `any_server`, a listener of `Connections::of`, and roomcast's `SocketRef` in the connect handler or a middleware.
+    #[doc(alias = "backlog")]
+    pub client_memory_bytes: usize,
+    /// The most rooms of another server that are stored here. Default is 2,000,000. A server with more rooms gets every broadcast.
+    /// Cost: about 32 bytes for each room of another server.
+    pub max_rooms_per_peer: usize,
+    /// The most namespaces on this server. Default is 16,384. Further ones are rejected. With dynamic namespaces, clients decide
+    /// how many there are, because socketioxide keeps each of them. Cost: about 1 KiB for each.
+    pub max_namespaces: usize,
+    /// How many events may wait for a slow listener before it misses some. Default is 4,096. Cost: about 100 bytes for each.
+    pub event_buffer: usize,
+    /// How long [`Node::drain`](crate::Node::drain) waits until the other servers have received everything. Default is 5 s.
+    pub drain_timeout: Duration,
+    /// Links to other servers.
+    pub link: LinkConfig,
+    /// Requests to other servers.
+    pub requests: RequestsConfig,
+    /// QUIC and UDP.
+    pub quic: QuicConfig,
+    /// Gossip.
+    pub gossip: GossipConfig,
+    /// When members become unreachable or dead, and when they are removed.
+    pub membership: MembershipConfig,
+    /// The fields of `membership` in milliseconds. A value that differs from its default here takes the place of that in
+    /// `membership`.
+    #[deprecated(note = "use `membership`, whose fields are of the type `Duration`")]
+    pub members: MembersConfig,
+    /// How clients are closed when the server leaves.
+    pub drain: DrainConfig,
+    /// What is kept for clients that come back, with `RoomcastAdapterCtr::keep_missed`.
+    #[cfg(feature = "events")]
+    pub missed: MissedConfig,
+}
+
+impl Default for Config {
+    #[expect(deprecated, reason = "programs may still set `members`")]
+    fn default() -> Self {
+        Self {
+            memory_bytes: 64 << 20,
+            client_memory_bytes: 64 << 20,
+            max_rooms_per_peer: 2_000_000,
+            max_namespaces: 16_384,
+            event_buffer: 4096,
+            drain_timeout: Duration::from_secs(5),
+            link: LinkConfig::default(),
+            requests: RequestsConfig::default(),
+            quic: QuicConfig::default(),
+            gossip: GossipConfig::default(),
+            membership: MembershipConfig::default(),
+            members: MembersConfig::default(),
+            drain: DrainConfig::default(),
+            #[cfg(feature = "events")]
+            missed: MissedConfig::default(),
+        }
+    }
+}
+
+impl Config {
+    /// Replaces settings that would cause a panic, or keep servers from linking.
+    pub(crate) fn limit(&mut self) {
+        #[cfg(feature = "events")]
+        {
+            self.missed.time = MissedConfig::LONGEST.min(self.missed.time);
+        }
+        let Self { event_buffer, drain_timeout, link, quic, .. } = self;
+        for time in [drain_timeout, &mut link.handshake_timeout, &mut quic.idle_timeout] {
+            *time = LONGEST.min(*time);
+        }
+        if quic.idle_timeout.is_zero() {
+            // In QUIC, 0 means "no limit".
+            quic.idle_timeout = LONGEST;
+        }
+        link.max_frame_bytes = link.max_frame_bytes.min(i32::MAX as usize);
+        link.max_handshakes = link.max_handshakes.min(Semaphore::MAX_PERMITS);
+        // A channel has at least one place.
+        *event_buffer = (*event_buffer).clamp(1, MOST_EVENTS);
+    }
+
+    /// The name of a setting with which no other server can be linked.
+    pub(crate) fn keeps_alone(&self) -> Option<&'static str> {
+        let Self { link, quic, .. } = self;
+        if link.handshake_timeout.is_zero() {
+            Some("link.handshake_timeout")
+        } else if quic.window_bytes == 0 {
+            Some("quic.window_bytes")
+        } else {
+            None
+        }
+    }
+
+    /// The times of `membership`, unless `members` says otherwise.
+    #[expect(deprecated, reason = "programs may still set `members`")]
+    pub(crate) fn members(&self) -> MembersConfig {
+        let (times, given, default) = (&self.membership, &self.members, MembersConfig::default());
+        let choose = |time: Duration, given: u64, default: u64| {
+            if given == default { u64::try_from(time.as_millis()).unwrap_or(u64::MAX) } else { given }
+        };
+        MembersConfig {
+            dead_linger_ms: choose(times.dead_linger, given.dead_linger_ms, default.dead_linger_ms),
+            unheard_ms: choose(times.unheard, given.unheard_ms, default.unheard_ms),
+            unreachable_ms: choose(times.unreachable, given.unreachable_ms, default.unreachable_ms),
+        }
+    }
+}
+
+/// Time limits for members of the cluster.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct MembershipConfig {
+    /// How long a dead member stays in the list and is still dialled. Default is 60 s.
+    pub dead_linger: Duration,
+    /// How long a member without a link stays suspect if gossip never said that it is alive. Then it is dead. If gossip has heard of it and
+    /// hears nothing new, it is dead after four intervals of gossip. Default is 10 s.
+    pub unheard: Duration,
+    /// How long a member may be without a link while gossip says that it is alive. Then it is unreachable. Default is 3 s.
+    pub unreachable: Duration,
+}
+
+impl Default for MembershipConfig {
+    fn default() -> Self {
+        let MembersConfig { dead_linger_ms, unheard_ms, unreachable_ms } = MembersConfig::default();
+        Self {
+            dead_linger: Duration::from_millis(dead_linger_ms),
+            unheard: Duration::from_millis(unheard_ms),
+            unreachable: Duration::from_millis(unreachable_ms),
+        }
+    }
+}
+
+/// How a server that leaves closes its clients.
+#[derive(Debug, Clone)]
+pub struct DrainConfig {
+    /// How many clients are closed at a time. Default is 50. Slices are larger if that is needed to close all clients within
+    /// `clients_timeout`. The other servers get this many handshakes at once.
+    pub clients_per_slice: usize,
+    /// The time between two slices. Default is 200 ms.
+    pub interval: Duration,
+    /// The longest time for closing all clients. Default is 15 s. Together with
+    /// [`Config::drain_timeout`](crate::Config::drain_timeout) it should be well below the time after which the process is killed.
+    pub clients_timeout: Duration,
+}
+
+impl Default for DrainConfig {
+    fn default() -> Self {
+        Self {
+            clients_per_slice: 50,
+            interval: Duration::from_millis(200),
+            clients_timeout: Duration::from_secs(15),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[expect(deprecated, reason = "programs may still set `members`")]
+    fn times_of_members_are_set_in_either_way() {
+        let times = |config: &Config| {
+            let MembersConfig { dead_linger_ms, unheard_ms, unreachable_ms } = config.members();
+            [dead_linger_ms, unheard_ms, unreachable_ms]
+        };
+        let mut config = Config::default();
+        assert_eq!(times(&config), [60_000, 10_000, 3_000]);
+        config.membership.dead_linger = Duration::from_secs(1);
+        config.membership.unheard = Duration::MAX;
+        assert_eq!(times(&config), [1_000, u64::MAX, 3_000]);
+        config.members =
+            MembersConfig { dead_linger_ms: 2_000, unreachable_ms: 5, ..MembersConfig::default() };
+        assert_eq!(times(&config), [2_000, u64::MAX, 5]);
+    }
+}

@@ -1,0 +1,293 @@
+//! Connections of clients for servers on axum, with or without Socket.IO. A connection ends when its client stops reading, and all
+//! connections can be closed in slices when the server leaves.
+//!
+//! ```no_run
+//! # async fn doc(node: roomcast::Node, app: axum::Router) -> std::io::Result<()> {
+//! use roomcast::connections::Connections;
+//!
+//! let connections = Connections::of(&node);
+//! let listener = connections.listener(tokio::net::TcpListener::bind("0.0.0.0:3000").await?);
+//! tokio::spawn(async move { axum::serve(listener, app).await });
+//! // Later, when the process has to end:
+//! node.leave();
+//! connections.stop_accepting();
+//! connections.close_in_slices(&node).await;
+//! node.drain().await;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! A client that stops reading can keep its TCP connection open. Its Socket.IO server then waits for ever to write to it, and keeps
+//! all messages for it. Here such a connection ends after [20 s](Connections::write_timeout).
+//!
+//! For the client, a connection that is closed here looks like a network error, so it reconnects by itself. The official Socket.IO
+//! client does so after a `transport close`, but not after a disconnection by the server (`io server disconnect`).
+
+mod halves;
+mod listener;
+
+use std::collections::BTreeMap;
+use std::mem::take;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use axum::serve::Listener;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::{oneshot, watch};
+use tokio::time::{sleep, timeout};
+use tokio_util::either::Either;
+
+pub use self::halves::{Connection, Reader, Writer};
+pub use self::listener::Tracked;
+use crate::engine::Engine;
+use crate::engine::forwarding::{Detours, Stream};
+use crate::engine::router::Router;
+use crate::engine::router::counters::Warning;
+use crate::node::Node;
+use crate::peers::peer::count;
+
+/// How long a client may read nothing. socketioxide waits as long for the answer to a ping.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
+/// In a shorter time, the process could not tell a client that reads nothing from a pause of its own.
+const LEAST_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long [`Connections::close_in_slices`] waits for the disconnect handlers of the last clients, and how often it looks.
+const HANDLERS_TIME: Duration = Duration::from_secs(1);
+const LOOK_PAUSE: Duration = Duration::from_millis(5);
+
+/// The open connections of one or several listeners. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Connections {
+    open: Arc<Mutex<Open>>,
+    /// Whether the listeners are closed.
+    closed: Arc<watch::Sender<bool>>,
+    write_timeout: Duration,
+    /// For the metrics.
+    router: Weak<Router>,
+    /// Receives the connections that other servers pass on.
+    detours: Weak<Detours>,
+    /// Has the backlogs of the clients, and says when this server is displaced.
+    engine: Weak<Engine>,
+}
+
+/// The open connections, the oldest first.
+#[derive(Debug, Default)]
+struct Open {
+    next: u64,
+    closers: BTreeMap<u64, oneshot::Sender<()>>,
+    /// How many connections ended because their clients read nothing, since the last warning about them.
+    stuck: u64,
+    warning: Warning,
+}
+
+impl Default for Connections {
+    fn default() -> Self {
+        Self {
+            open: Arc::default(),
+            closed: Arc::default(),
+            write_timeout: WRITE_TIMEOUT,
+            router: Weak::new(),
+            detours: Weak::new(),
+            engine: Weak::new(),
+        }
+    }
+}
+
+impl Connections {
+    /// Starts without connections. Clients that read nothing are in the log, but in no metric.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Starts without connections. Clients that read nothing are in the log, and in the metric `roomcast_stuck_clients_total` of
+    /// `node`. The connections also end if a newer process takes the id of `node`, and with [`any_server`](crate::any_server) at
+    /// [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
+    pub fn of(node: &Node) -> Self {
+        let (router, detours) = (&node.engine().router, node.detours());
+        Self {
+            router: Arc::downgrade(router),
+            detours: Arc::downgrade(detours),
+            engine: Arc::downgrade(node.engine()),
+            ..Self::default()
+        }
+    }
+
+    /// How long a client may read nothing of what is written to it. Then its connection ends, and the memory of its messages
+    /// becomes free. Default is 20 s, like the `ping_timeout` of socketioxide: change both together. At least 100 ms.
+    ///
+    /// The value applies to listeners that are made afterwards. A client that reads slowly keeps its connection.
+    ///
+    /// It applies to every connection of the listener, not only to Socket.IO: a download also ends if its user pauses it for
+    /// longer. If the app has downloads, set a longer time, or serve them on a listener without `Connections`. Clients
+    /// that stop reading then use memory for longer.
+    pub fn write_timeout(self, write_timeout: Duration) -> Self {
+        Self { write_timeout: write_timeout.max(LEAST_TIMEOUT), ..self }
+    }
+
+    /// A listener whose connections are tracked here. Cost: about 270 bytes for each connection.
+    ///
+    /// If the app uses `ConnectInfo`, add `.tap_io(|_| {})` of `axum::serve::ListenerExt`: axum knows the addresses of its own listeners
+    /// only.
+    ///
+    /// After [`of`](Self::of), the first listener in use also returns connections that other servers [pass on](crate::any_server).
+    /// For each of them, the `accept` of `listener` is cancelled and called again, so a listener with TLS should do its handshakes
+    /// in tasks.
+    pub fn listener<L: Listener>(&self, listener: L) -> Tracked<L> {
+        Tracked::new(listener, self)
+    }
+
+    /// The number of open connections.
+    pub fn count(&self) -> usize {
+        self.open.lock().closers.len()
+    }
+
+    /// Closes the listeners. Open connections stay, and the system refuses new ones. Requests for sessions of this server that come
+    /// through other servers are accepted until [`Node::drain`].
+    pub fn stop_accepting(&self) {
+        self.closed.send_replace(true);
+    }
+
+    /// Closes up to `count` connections, the oldest first. Returns how many.
+    ///
+    /// What was written to a connection is still sent. Messages that wait in a server above it are not.
+    pub fn close(&self, count: usize) -> usize {
+        let mut open = self.open.lock();
+        let count = count.min(open.closers.len());
+        let closers: Vec<_> = (0..count).filter_map(|_| open.closers.pop_first()).collect();
+        drop(open);
+        // Dropping the closers wakes the readers, which then end.
+        closers.len()
+    }
+
+    /// Closes all connections in slices, as [`Config::drain`](crate::Config::drain) says. Connections that were opened meanwhile
+    /// are closed at the end. Then it waits until the disconnect handlers of the clients have ended, but for at most a second.
+    ///
+    /// With [`any_server`](crate::any_server), it first waits for up to a second until clients of other servers have changed to
+    /// their WebSockets.
+    pub async fn close_in_slices(&self, node: &Node) {
+        node.detours().upgrades.end().await;
+        let mut slices = node.client_slices(self.count());
+        while let Some(slice) = slices.next().await {
+            let clients = self.close(slice);
+            tracing::info!(node = %node.id(), clients, left = self.count(), "closed a slice of clients");
+        }
+        self.close(usize::MAX);
+        // A client that used long-polling stays in its rooms until a ping is due.
+        let gone = async {
+            while node.engine().clients() > 0 {
+                sleep(LOOK_PAUSE).await;
+            }
+        };
+        let _ = timeout(HANDLERS_TIME, gone).await;
+    }
+
+    fn track<I: AsyncRead + AsyncWrite>(&self, io: Either<I, Stream>) -> Connection<I> {
+        let (closer, closing) = oneshot::channel();
+        let mut open = self.open.lock();
+        let number = open.next;
+        open.next += 1;
+        open.closers.insert(number, closer);
+        drop(open);
+        halves::split(io, closing, number, self)
+    }
+
+    /// Closes a connection whose client reads nothing.
+    fn give_up(&self, number: u64) {
+        let mut open = self.open.lock();
+        // Dropping the closer wakes the reader, which then ends.
+        open.closers.remove(&number);
+        open.stuck += 1;
+        let clients = if open.warning.is_due() { take(&mut open.stuck) } else { 0 };
+        drop(open);
+        let router = self.router.upgrade();
+        if let Some(router) = &router {
+            count(&router.counters.stuck_clients, 1);
+        }
+        if clients > 0 {
+            let node = router.as_ref().map(|router| tracing::field::display(&router.id));
+            let seconds = self.write_timeout.as_secs_f32();
+            tracing::warn!(
+                node,
+                clients,
+                seconds,
+                "closed connections of clients that read nothing for too long"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::pin::pin;
+    use std::sync::atomic::Ordering;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio::time::{Instant, advance, timeout};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connections_end_when_they_are_closed_here_the_oldest_first() {
+        let connections = Connections::new();
+        let mut listener = connections.listener(TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let addr = listener.local_addr().unwrap();
+        let (mut near, mut far) = (Vec::new(), Vec::new());
+        for _ in 0..3 {
+            near.push(TcpStream::connect(addr).await.unwrap());
+            far.push(listener.accept().await.0);
+        }
+        near[0].write_all(b"a").await.unwrap();
+        assert_eq!(far[0].read_u8().await.unwrap(), b'a');
+        assert_eq!((connections.count(), connections.close(2), connections.count()), (3, 2, 1));
+        for closed in &mut far[..2] {
+            assert_eq!(closed.read(&mut [0; 8]).await.unwrap(), 0);
+            closed.write_all(b"last words").await.unwrap();
+        }
+        near[2].write_all(b"b").await.unwrap();
+        assert_eq!(far[2].read_u8().await.unwrap(), b'b', "the others go on");
+        drop(far);
+        assert_eq!((connections.count(), connections.close(usize::MAX)), (0, 0));
+        let mut said = String::new();
+        near[1].read_to_string(&mut said).await.unwrap();
+        assert_eq!(said, "last words");
+
+        connections.stop_accepting();
+        assert!(timeout(Duration::from_millis(50), listener.accept()).await.is_err());
+        assert!(TcpStream::connect(addr).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_takes_nothing_is_let_go() {
+        let engine = crate::engine::tests::server("a", 100, 100);
+        let connections = Connections { router: Arc::downgrade(&engine.router), ..Connections::new() };
+        let (mut near, far) = duplex(4);
+        let mut far = connections.track(Either::Left(far));
+        far.write_all(b"full").await.unwrap();
+
+        // The client reads slowly, but it reads.
+        for _ in 0..3 {
+            let slow = async {
+                sleep(WRITE_TIMEOUT * 3 / 4).await;
+                near.read_u8().await.unwrap()
+            };
+            tokio::join!(slow, async { far.write_all(b"!").await.unwrap() });
+        }
+        // This process is paused for a minute, not the client.
+        {
+            let mut write = pin!(far.write_all(b"?"));
+            assert!(timeout(WRITE_TIMEOUT / 2, &mut write).await.is_err());
+            advance(Duration::from_secs(60)).await;
+            assert!(timeout(WRITE_TIMEOUT / 4, &mut write).await.is_err());
+        }
+        let since = Instant::now();
+        assert_eq!(far.write_all(b"more").await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert!(since.elapsed() <= WRITE_TIMEOUT, "{:?}", since.elapsed());
+
+        assert_eq!(far.read(&mut [0; 8]).await.unwrap(), 0, "whoever reads hears of it");
+        far.write_all(b"what waits in a queue above").await.unwrap();
+        assert_eq!(connections.count(), 0);
+        assert_eq!(engine.router.counters.stuck_clients.load(Ordering::Relaxed), 1);
+    }
+}

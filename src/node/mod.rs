@@ -1,0 +1,586 @@
+//! A server of the cluster, from its start to its end.
+
+mod actors;
+mod advertise;
+#[cfg(feature = "status")]
+pub(crate) mod any_server;
+mod builder;
+pub mod config;
+#[cfg(feature = "status")]
+pub mod connections;
+mod drain;
+pub(crate) mod error;
+pub(crate) mod files;
+mod start;
+#[cfg(feature = "status")]
+pub(crate) mod survey;
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, UNIX_EPOCH};
+
+use tokio::sync::{Mutex, oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use self::actors::Actors;
+pub use self::builder::NodeBuilder;
+pub use self::drain::batches::ClientSlices;
+use crate::base::event::{Events, RoomEvents};
+use crate::base::ids::{Incarnation, NodeId};
+use crate::base::tasks;
+use crate::engine::Engine;
+use crate::engine::forwarding::Detours;
+use crate::engine::presence::room_watch::{self, RoomWatch};
+use crate::gossip::actor::Stage;
+use crate::gossip::chitchat::Gossip;
+use crate::gossip::discovery::Discovery;
+use crate::gossip::member::Member;
+use crate::gossip::readiness::Progress;
+use crate::node::config::Config;
+use crate::node::error::StartError;
+use crate::peers::handshake::CloseCode;
+use crate::quic::endpoint::Endpoint;
+use crate::quic::tls::ClusterName;
+
+/// How long after its start a server holds clients back while it finds no other server.
+const LOOKING_TIME: Duration = Duration::from_millis(500);
+/// How long a server that has found others holds clients back until it is linked to all of them.
+const MEETING_TIME: Duration = Duration::from_secs(10);
+/// How long [`Node::stop`] waits at most. The port is usually free within a few milliseconds after the other servers know of the end.
+const STOPPING_TIME: Duration = Duration::from_millis(1_500);
+
+/// A server of the cluster. Cheap to clone. It stops when the last clone is dropped.
+#[derive(Clone)]
+pub struct Node {
+    pub(crate) inner: Arc<Inner>,
+}
+
+pub(crate) struct Inner {
+    engine: Arc<Engine>,
+    config: Config,
+    cluster: ClusterName,
+    endpoint: Arc<Endpoint>,
+    detours: Arc<Detours>,
+    /// `None` for an emitter.
+    pub(crate) gossip: Option<Arc<Gossip>>,
+    pub(crate) actors: Actors,
+    members: watch::Receiver<Arc<Vec<Member>>>,
+    progress: watch::Receiver<Progress>,
+    pub(crate) discovery: Arc<Discovery>,
+    /// The token for `POST /emit` of the status endpoint. `None` switches that path off.
+    pub(crate) emit_token: Option<String>,
+    /// Asks whether the event loop of Node.js runs. Only set in Node.js.
+    pub(crate) event_loop: OnceLock<EventLoop>,
+    #[cfg(feature = "status")]
+    surveys: survey::Surveys,
+    /// Whether this server has [drained](Node::drain). Locked while it does.
+    has_drained: Mutex<bool>,
+    local: SocketAddr,
+    stage: watch::Sender<Stage>,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+type EventLoop = Box<dyn Fn() -> oneshot::Receiver<()> + Send + Sync>;
+
+impl Node {
+    /// A builder with the defaults: the cluster `roomcast`, a random id, a free UDP port, and no seeds.
+    pub fn builder() -> NodeBuilder {
+        NodeBuilder::new()
+    }
+
+    /// The name of this server.
+    pub fn id(&self) -> &NodeId {
+        &self.inner.engine.router.id
+    }
+
+    /// The incarnation of this server, which identifies this run of it. It changes if the cluster remembers a higher one from before the
+    /// clock went back.
+    pub fn incarnation(&self) -> Incarnation {
+        self.inner.members.borrow()[0].incarnation
+    }
+
+    /// The name of the cluster.
+    pub fn cluster(&self) -> &str {
+        self.inner.cluster.as_str()
+    }
+
+    /// The UDP address that this server listens on.
+    pub fn local_addr(&self) -> SocketAddr {
+        self.inner.local
+    }
+
+    /// The UDP address that other servers dial.
+    pub fn advertise_addr(&self) -> SocketAddr {
+        self.inner.members.borrow()[0].addr
+    }
+
+    /// Adds addresses at which to look for other servers. They replace those of the last call with the same `source`. Only for the npm
+    /// package.
+    #[doc(hidden)]
+    pub fn look_at(&self, source: &str, addresses: Vec<SocketAddr>) {
+        self.inner.discovery.add(source, addresses);
+    }
+
+    /// The settings.
+    pub fn config(&self) -> &Config {
+        &self.inner.config
+    }
+
+    /// The members of the cluster as this server sees them, this server first.
+    pub fn members(&self) -> Vec<Member> {
+        self.inner.members.borrow().as_ref().clone()
+    }
+
+    /// The events from the moment of the call: members, links, lost messages.
+    pub fn events(&self) -> Events {
+        Events { receiver: self.inner.engine.router.events.subscribe() }
+    }
+
+    /// The events of the rooms of this server from the moment of the call, in all namespaces. For one namespace use
+    /// [`RoomEvents::only`].
+    pub fn room_events(&self) -> RoomEvents {
+        self.inner.engine.router.room_events.listen()
+    }
+
+    /// Watches all rooms of the cluster: when a room gets its first client anywhere, and when it loses its last one. The first
+    /// events are about the rooms that are open. This has a cost on every server, because each sends the names of its rooms to this
+    /// one. Rooms over 4,000,000 are left out. Must be called in a tokio runtime.
+    pub fn watch_rooms(&self) -> RoomWatch {
+        let (watch, watcher) = room_watch::watch(&self.inner.engine);
+        self.run_until_stopped(watcher);
+        watch
+    }
+
+    /// Whether clients may be sent to this server. It is not ready while it leaves, while a newer process uses its id, or until it
+    /// is linked to every server that the others know. If it finds no other server, it is ready after 10 s, or in a pod that the DNS
+    /// does not list yet, after 40 s. If others may run and do not answer, it is ready after 2 minutes, and in a pod after 15. It does not
+    /// become ready if all others refuse it or cannot dial it.
+    pub fn is_ready(&self) -> bool {
+        self.why_not_ready().is_none()
+    }
+
+    /// Why this server is not ready. `None` when it is.
+    pub fn why_not_ready(&self) -> Option<String> {
+        if *self.inner.stage.borrow() != Stage::Running {
+            return Some("it leaves, or has stopped".to_owned());
+        }
+        if let Some(part) = self.ended() {
+            return Some(format!(
+                "its {part} has ended after an error, which is in the log: restart the process"
+            ));
+        }
+        if let Some(conflict) = self.members().first().and_then(|own| own.conflict.clone()) {
+            return Some(conflict.reason(self.id(), self.incarnation()));
+        }
+        match self.progress() {
+            Progress::Met => None,
+            Progress::Unanswered(reason) => Some(reason),
+            Progress::Looking => Some("it has not found the other servers yet".to_owned()),
+            Progress::Unlisted => Some(Progress::UNLISTED.to_owned()),
+            Progress::Meeting => Some("it is not linked to all the other servers yet".to_owned()),
+            Progress::Refused(reason) => Some(StartError::Refused(reason).to_string()),
+        }
+    }
+
+    /// The name of a part of this server that has ended. None of them ends while it runs, except by an error.
+    fn ended(&self) -> Option<&'static str> {
+        let has_lost_task = self.inner.tasks.iter().any(JoinHandle::is_finished);
+        self.inner.actors.ended().or_else(|| has_lost_task.then_some("work in the background"))
+    }
+
+    /// Why other servers may not get what this one emits now. `None` when they do, also while it leaves.
+    pub(crate) fn why_unheard(&self) -> Option<String> {
+        self.why_not_ready().filter(|_| *self.inner.stage.borrow() != Stage::Leaving)
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        self.inner.progress.borrow().clone()
+    }
+
+    /// Waits until [`is_ready`](Self::is_ready). Waits for ever if the server leaves before, or if its id stays taken. Cancel safe.
+    pub async fn ready(&self) {
+        self.until(|| self.is_ready()).await;
+    }
+
+    /// Waits until a condition holds that depends on the members, their links and the progress.
+    pub(crate) async fn until(&self, holds: impl Fn() -> bool) {
+        let mut events = self.inner.engine.router.events.subscribe();
+        let (mut members, mut progress) = (self.inner.members.clone(), self.inner.progress.clone());
+        while !holds() {
+            tokio::select! {
+                _ = events.recv() => {}
+                Ok(()) = members.changed() => {}
+                Ok(()) = progress.changed() => {}
+            }
+        }
+    }
+
+    /// Waits until this server is linked to the others, because its clients would miss messages of servers without a link. Gives up
+    /// after [`LOOKING_TIME`] if it finds no other server, and after [`MEETING_TIME`] if some servers are missing.
+    ///
+    /// # Errors
+    /// [`StartError::Refused`].
+    pub(crate) async fn meet(&self) -> Result<(), StartError> {
+        let mut progress = self.inner.progress.clone();
+        let age = Duration::from_millis(self.engine().router.rooms.now_ms());
+        let found = progress
+            .wait_for(|now| !matches!(now, Progress::Looking | Progress::Unlisted | Progress::Refused(_)));
+        if timeout(LOOKING_TIME.saturating_sub(age), found).await.is_ok() {
+            let _ = timeout(MEETING_TIME, progress.wait_for(|now| *now != Progress::Meeting)).await;
+        }
+        self.refused()
+    }
+
+    pub(crate) fn refused(&self) -> Result<(), StartError> {
+        match self.progress() {
+            Progress::Refused(reason) => Err(StartError::Refused(reason)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Asks the actors of this server whether they run, and waits at most 5 s. The result does not depend on other servers.
+    ///
+    /// # Errors
+    /// Names the part that does not run.
+    pub async fn check_live(&self) -> Result<(), String> {
+        if *self.inner.stage.borrow() == Stage::Stopped {
+            return Err("the server has stopped".to_owned());
+        }
+        self.check_event_loop().await?;
+        if let Some(part) = self.ended() {
+            return Err(format!("the {part} has ended"));
+        }
+        match self.inner.actors.stuck().await {
+            Some(actor) => Err(format!("the {actor} does not answer")),
+            None => Ok(()),
+        }
+    }
+
+    /// Asks the event loop of Node.js whether it runs, and waits at most 5 s.
+    pub(crate) async fn check_event_loop(&self) -> Result<(), String> {
+        if let Some(ask) = self.inner.event_loop.get()
+            && timeout(actors::ANSWER_TIME, ask()).await.is_err()
+        {
+            return Err("the event loop of Node.js does not answer: something blocks it".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Announces that this server leaves. It is not ready any more, other servers list it as leaving, and it looks for no other
+    /// servers. Its links stay up and everything works until [`drain`](Self::drain), so that your clients can leave before: see
+    /// [`client_slices`](Self::client_slices).
+    pub fn leave(&self) {
+        if self.inner.enter(Stage::Leaving) {
+            tracing::info!(node = %self.id(), "leaving the cluster");
+            #[cfg(feature = "events")]
+            self.engine().request_checkpoint();
+        }
+    }
+
+    /// Says when to close how many of your clients, according to [`Config::drain`]. They leave in slices, so that they do not all
+    /// reconnect to the other servers at once. For servers on axum, `roomcast::connections::Connections` does this.
+    ///
+    /// ```no_run
+    /// # async fn doc(node: roomcast::Node, mut clients: Vec<tokio::net::TcpStream>) {
+    /// let mut slices = node.client_slices(clients.len());
+    /// while let Some(count) = slices.next().await {
+    ///     clients.drain(..count);
+    /// }
+    /// # }
+    /// ```
+    pub fn client_slices(&self, clients: usize) -> ClientSlices {
+        ClientSlices::new(&self.inner.config.drain, clients)
+    }
+
+    /// Stops the server at once: closes the links and the socket. Queued messages are lost, so call [`drain`](Self::drain) before.
+    /// Afterwards, another server can take the port.
+    pub async fn stop(&self) {
+        self.inner.shut_down();
+        let _ = timeout(STOPPING_TIME, self.inner.endpoint.closed()).await;
+    }
+
+    /// Whether this server is leaving or has left.
+    pub fn is_draining(&self) -> bool {
+        *self.inner.stage.borrow() != Stage::Running
+    }
+
+    /// The number of the last frame to each other server, as in [`Event::Gap`](crate::Event::Gap). Tests find out with it which
+    /// messages a gap is about.
+    #[doc(hidden)]
+    pub fn last_frames(&self) -> Vec<(NodeId, Incarnation, u64)> {
+        let peers = self.inner.engine.router.peers();
+        peers.iter().map(|peer| (peer.id.clone(), peer.incarnation, peer.last().0)).collect()
+    }
+
+    pub(crate) fn detours(&self) -> &Arc<Detours> {
+        &self.inner.detours
+    }
+
+    pub(crate) fn engine(&self) -> &Arc<Engine> {
+        &self.inner.engine
+    }
+
+    /// Returns a function that gives a clone while another clone exists. It does not keep the server running.
+    pub(crate) fn downgrade(&self) -> impl Fn() -> Option<Self> + Send + 'static + use<> {
+        let inner = Arc::downgrade(&self.inner);
+        move || inner.upgrade().map(|inner| Self { inner })
+    }
+
+    /// Runs a task until the server stops. The task must not keep the server running.
+    pub(crate) fn run_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut stage = self.inner.stage.subscribe();
+        tasks::spawn(async move {
+            tokio::select! {
+                () = task => {}
+                _ = stage.wait_for(|stage| *stage == Stage::Stopped) => {}
+            }
+        });
+    }
+
+    pub(crate) fn certificate_expires_unix_ms(&self) -> u64 {
+        let since = self.inner.endpoint.not_after().duration_since(UNIX_EPOCH).unwrap_or_default();
+        since.as_secs() * 1000
+    }
+}
+
+impl std::fmt::Debug for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Node").field("id", self.id()).field("incarnation", &self.incarnation()).finish()
+    }
+}
+
+impl Inner {
+    /// Moves on to a later stage. Returns whether the server was in an earlier one.
+    fn enter(&self, stage: Stage) -> bool {
+        self.stage.send_if_modified(|now| {
+            let before = *now;
+            *now = before.max(stage);
+            before < stage
+        })
+    }
+
+    fn shut_down(&self) {
+        if !self.enter(Stage::Stopped) {
+            return;
+        }
+        for task in &self.tasks {
+            task.abort();
+        }
+        self.endpoint.quinn().close(quinn::VarInt::from_u32(CloseCode::Left as u32), b"the server stops");
+        self.actors.stop();
+        self.engine.router.room_events.stop();
+        self.engine.server_events.stop();
+        let has_drained = self.has_drained.try_lock().is_ok_and(|drained| *drained);
+        for peer in self.engine.router.peers() {
+            // After `drain`, only messages about the end itself are queued. They do not count as lost.
+            self.engine.gone(&peer, has_drained);
+            // The handle of this connection would keep the socket open.
+            drop(peer.for_detours.try_lock().map(|mut for_detours| for_detours.take()));
+        }
+        self.engine.router.log_lost(u64::MAX, |_| None);
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.shut_down();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+
+    use super::*;
+    use crate::gossip::discovery::Resolver;
+    use crate::quic::endpoint;
+    use crate::quic::tls::ClusterSecret;
+
+    #[tokio::test]
+    async fn a_server_without_one_of_its_actors_is_not_ready_and_can_leave() {
+        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        node.ready().await;
+        node.inner.actors.end_registry().await;
+        while node.is_ready() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        assert!(node.why_not_ready().unwrap().contains("room registry has ended"));
+        assert!(node.check_live().await.is_err());
+        // Both end, though nobody answers.
+        node.drain().await;
+        node.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_server_that_accepts_no_links_any_more_is_not_alive() {
+        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        node.ready().await;
+        node.check_live().await.unwrap();
+        // As after an error of the UDP socket.
+        node.inner.endpoint.quinn().close(0_u32.into(), b"");
+        while node.is_ready() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        assert_eq!(node.check_live().await, Err("the work in the background has ended".to_owned()));
+    }
+
+    /// As `localhost` may be: an address of this server, and one that it does not listen on.
+    struct Both;
+
+    #[async_trait::async_trait]
+    impl Resolver for Both {
+        async fn resolve(&self, _: &str, port: u16) -> std::io::Result<Vec<SocketAddr>> {
+            Ok(vec![
+                (std::net::Ipv6Addr::LOCALHOST, port).into(),
+                (std::net::Ipv4Addr::LOCALHOST, port).into(),
+            ])
+        }
+    }
+
+    #[tokio::test]
+    async fn a_server_that_finds_only_itself_does_not_wait_for_others() {
+        let free = std::net::UdpSocket::bind("0.0.0.0:0").unwrap().local_addr().unwrap();
+        let builder = Node::builder().listen(free).secret(ClusterSecret::generate().unwrap());
+        let seed = format!("localhost:{}", free.port());
+        let node = builder.seeds([seed]).resolver(Arc::new(Both)).start().await.unwrap();
+        node.ready().await;
+        assert!(node.engine().router.rooms.now_ms() < 10_000, "that is how long it would wait for others");
+        let dials = node.engine().router.counters.dials_failed.load(Ordering::Relaxed);
+        assert!(dials <= 1, "{dials} dials: IPv6 is not dialled");
+    }
+
+    /// One environment file was copied to both machines.
+    #[tokio::test]
+    async fn servers_with_the_same_advertised_address_find_each_other() {
+        let secret = ClusterSecret::generate().unwrap();
+        let builder = |id: &str| Node::builder().id(id).listen("127.0.0.1:0").secret(secret.clone());
+        for [first, second] in [["a", "b"], ["b", "a"]] {
+            let first = builder(first).start().await.unwrap();
+            let addr = first.advertise_addr();
+            let second = builder(second).advertise(addr.to_string()).seeds([addr]).start().await.unwrap();
+            for node in [&first, &second] {
+                while node.members().iter().filter(|member| member.linked).count() < 2 {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+            }
+        }
+    }
+
+    /// The workers of one machine, of which each takes a free port.
+    #[tokio::test]
+    async fn servers_with_the_same_settings_share_a_range_of_ports() {
+        let free = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().min(65_000);
+        let (ports, secret) = (format!("127.0.0.1:{free}-{}", free + 20), ClusterSecret::generate().unwrap());
+        let start = || Node::builder().listen(&ports).seeds([&ports]).secret(secret.clone()).start();
+        let nodes = [start().await.unwrap(), start().await.unwrap(), start().await.unwrap()];
+        for node in &nodes {
+            while node.members().iter().filter(|member| member.linked).count() < nodes.len() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        }
+        // Servers and emitters outside the range find a server in it that starts later.
+        let later = free + 30;
+        let ports = format!("127.0.0.1:{later}-{}", later + 20);
+        let elsewhere = Node::builder()
+            .listen("127.0.0.1:0")
+            .seeds([&ports])
+            .secret(secret.clone())
+            .start()
+            .await
+            .unwrap();
+        let emitter = Node::builder().seeds([&ports]).secret(secret.clone()).connect();
+        let server = async {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            Node::builder().listen(&ports).seeds([&ports]).secret(secret.clone()).start().await.unwrap()
+        };
+        let (emitter, _server) = tokio::join!(emitter, server);
+        emitter.unwrap();
+        while !elsewhere.members().iter().any(|member| member.linked && member.id != *elsewhere.id()) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        for wrong in ["127.0.0.1:10-9", "127.0.0.1:1000-1100", "127.0.0.1:1-x"] {
+            let error = Node::builder().listen(wrong).start().await.unwrap_err().to_string();
+            assert!(error.contains("up to 64 ports, like 0.0.0.0:7946-7953"), "{error}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_port_of_a_server_that_has_stopped_is_free() {
+        let secret = ClusterSecret::generate().unwrap();
+        let other = Node::builder().listen("127.0.0.1:0").secret(secret.clone()).start().await.unwrap();
+        let _streams = other.detours().listen();
+        let mut listen: SocketAddr = "127.0.0.1:0".parse().unwrap();
+        for _ in 0..20 {
+            let builder = Node::builder().listen(listen).secret(secret.clone());
+            let node = builder.seeds([other.local_addr()]).start().await.unwrap();
+            listen = node.local_addr();
+            node.ready().await;
+            node.detours().open(other.detours().owner(), None).await.unwrap();
+            node.stop().await;
+            std::net::UdpSocket::bind(listen).unwrap();
+        }
+    }
+
+    /// Otherwise a computer whose clock went back would be cut off for minutes, and two processes would throw each other out in turns.
+    #[tokio::test]
+    async fn of_two_processes_with_one_id_the_last_one_wins_whatever_its_clock_says() {
+        let secret = ClusterSecret::generate().unwrap();
+        let socket = || std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let start = async |clock_us, socket, seeds: &[SocketAddr]| {
+            let socket = endpoint::async_socket(socket).unwrap();
+            let builder = Node::builder().id("same").secret(secret.clone()).seeds(seeds);
+            builder.simulated(socket, clock_us, Incarnation(clock_us)).start().await.unwrap()
+        };
+        let test = async {
+            let found = socket();
+            let hub = Node::builder().id("hub").listen("127.0.0.1:0").secret(secret.clone());
+            let hub = hub.seeds([found.local_addr().unwrap()]).start().await.unwrap();
+            let seeds = [hub.local_addr()];
+            let mut last = start(4_000_000_000, socket(), &seeds).await;
+            last.until(|| last.members().len() == 2 && last.is_ready()).await;
+            // The second one has no seeds, and is dialled.
+            for (clock_us, socket, seeds) in
+                [(2_000_000_000, found, &[][..]), (1_000_000_000, socket(), &seeds)]
+            {
+                let next = start(clock_us, socket, seeds).await;
+                last.until(|| last.members()[0].conflict.is_some()).await;
+                next.until(|| next.members().len() == 2 && next.is_ready()).await;
+                assert!(next.incarnation() > last.incarnation());
+                let before = std::mem::replace(&mut last, next);
+                // It keeps trying.
+                let (refused, dials) = (&before.engine().router.counters.dials_failed, 3);
+                let end = refused.load(Ordering::Relaxed) + dials;
+                while refused.load(Ordering::Relaxed) < end {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+                assert!(last.is_ready() && !before.is_ready());
+                before.stop().await;
+            }
+        };
+        tokio::task::LocalSet::new().run_until(test).await;
+    }
+
+    #[tokio::test]
+    async fn a_server_that_the_others_do_not_let_in_is_told_so() {
+        let start = async |secret: &str, seeds: Vec<String>| {
+            let secret = ClusterSecret::parse(&secret.repeat(32)).unwrap();
+            Node::builder().listen("127.0.0.1:0").seeds(seeds).secret(secret).start().await.unwrap()
+        };
+        let first = start("5f", vec![]).await;
+        let seed = first.advertise_addr().to_string();
+        let stranger = start("a7", vec![seed.clone()]).await;
+        while stranger.refused().is_ok() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        let error = stranger.meet().await.unwrap_err().to_string();
+        assert!(error.contains("another cluster secret"), "{error}");
+        assert_eq!(stranger.why_not_ready(), Some(error));
+
+        // One of its seeds is enough.
+        let member = start("5f", vec![stranger.advertise_addr().to_string(), seed]).await;
+        member.ready().await;
+        member.meet().await.unwrap();
+        assert!(member.is_ready());
+    }
+}

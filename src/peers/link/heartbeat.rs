@@ -1,0 +1,101 @@
+//! Decides when a link sends heartbeats.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::peers::config::LinkConfig;
+use crate::rooms::state::Rooms;
+
+/// The pause between two heartbeats of an idle link. The peer must hear from this server before its `silence_limit` is over, even if this
+/// process stands still for two seconds.
+pub(crate) const IDLE_PAUSE_MS: u64 = 2_000;
+/// The pause after the first heartbeat of a link. It grows with the age of the link until it is [`LinkConfig::heartbeat`], so that both
+/// servers soon know how their clocks differ.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+/// The longest pause while messages arrive. If they were acknowledged later, the peer would take this server for suspect.
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// After this time a link is no longer new.
+const NEW: Duration = Duration::from_secs(1);
+
+pub(super) struct Pace {
+    pause: Duration,
+    idle_pause: Duration,
+    begun: Instant,
+    last: Instant,
+}
+
+impl Pace {
+    /// The pace of a link that begins now.
+    pub(super) fn new(config: &LinkConfig, now: Instant) -> Self {
+        let longest = config.silence_limit / 2;
+        let pause = config.heartbeat.min(LONGEST_PAUSE).min(longest).max(Duration::from_millis(1));
+        let idle_pause = Duration::from_millis(IDLE_PAUSE_MS).min(longest).max(pause);
+        Self { pause, idle_pause, begun: now, last: now }
+    }
+
+    /// Whether to answer a heartbeat of the peer. An answer goes into the same packet as the acknowledgement of QUIC.
+    pub(super) fn may_answer(&self, now: Instant) -> bool {
+        now >= self.last + self.pause / 2
+    }
+
+    /// When the next heartbeat is due.
+    pub(super) fn next(&self, is_idle: bool, rooms: &Rooms) -> Instant {
+        let age = self.last - self.begun;
+        if age < NEW {
+            return self.last + FIRST_PAUSE.max(age).min(self.pause);
+        }
+        let pause = if is_idle { self.idle_pause } else { self.pause };
+        rooms.next_beat(pause, self.last + self.pause / 2)
+    }
+
+    pub(super) fn sent(&mut self, now: Instant) {
+        self.last = now;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::Incarnation;
+    use crate::rooms::routes::RoutesConfig;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_has_fewer_heartbeats_when_it_is_older_and_when_it_is_idle() {
+        let routes = RoutesConfig { max_rooms_per_peer: 1, recent_bytes: 1, silent_us: 1 };
+        let start = Instant::now();
+        // Started 100 ms after the beginning of a minute.
+        let rooms = Rooms::new(routes, Incarnation(60_100_000));
+        let mut pace = Pace::new(&LinkConfig::default(), start);
+        let mut times = |count: usize, is_idle| -> Vec<u128> {
+            let mut next = || {
+                pace.sent(pace.next(is_idle, &rooms));
+                (pace.last - start).as_millis()
+            };
+            (0..count).map(|_| next()).collect()
+        };
+        assert_eq!(times(6, true), [50, 100, 200, 400, 800, 1_300]);
+        assert_eq!(times(3, true), [1_900, 3_900, 5_900]);
+        assert_eq!(times(3, false), [6_400, 6_900, 7_400]);
+        let ms = Duration::from_millis;
+        pace.sent(start + ms(7_700));
+        let next = [false, true].map(|is_idle| (pace.next(is_idle, &rooms) - start).as_millis());
+        assert_eq!(next, [8_400, 9_900]);
+        assert!(!pace.may_answer(start + ms(7_900)) && pace.may_answer(start + ms(8_000)));
+    }
+
+    /// The peer would take this server for suspect, or end the link.
+    #[tokio::test(start_paused = true)]
+    async fn no_setting_makes_a_server_silent_for_long() {
+        let routes = RoutesConfig { max_rooms_per_peer: 1, recent_bytes: 1, silent_us: 1 };
+        let rooms = Rooms::new(routes, Incarnation(1));
+        for heartbeat in [Duration::from_secs(3), Duration::MAX] {
+            let mut pace = Pace::new(&LinkConfig { heartbeat, ..LinkConfig::default() }, Instant::now());
+            for _ in 0..20 {
+                let next = pace.next(false, &rooms);
+                assert!(next - pace.last <= Duration::from_millis(1_500));
+                pace.sent(next);
+            }
+        }
+    }
+}

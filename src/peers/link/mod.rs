@@ -1,0 +1,232 @@
+//! A link: the QUIC connection to a peer. Frames use one stream in each direction. Volatile messages and gossip do not use this stream, and
+//! are dropped if they cannot be sent at once.
+
+mod batching;
+mod heartbeat;
+mod reader;
+#[cfg(test)]
+mod tests;
+mod unreliable;
+mod writer;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quinn::Connection;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+
+pub(crate) use self::batching::Load;
+pub(crate) use self::heartbeat::IDLE_PAUSE_MS;
+use self::reader::Reader;
+use self::unreliable::Datagrams;
+use self::writer::Writer;
+use crate::peers::LinkError;
+use crate::peers::config::LinkConfig;
+use crate::peers::handshake::{CloseCode, Greeted, connection_error};
+use crate::peers::outbox::Gap;
+use crate::peers::peer::{Peer, count};
+use crate::quic::wire::{FrameLimits, Head, RoomsPart};
+use crate::rooms::local::Update;
+use crate::rooms::state::Rooms;
+
+/// How long to wait for the peer to close the connection with a reason, after a stream has ended. Servers of older versions need a second.
+const GOODBYE_TIME: Duration = Duration::from_millis(1_500);
+
+/// The functions of the server that links call.
+pub(crate) trait LinkHost: Send + Sync + 'static {
+    fn rooms(&self) -> &Rooms;
+    fn config(&self) -> &LinkConfig;
+    fn limits(&self) -> FrameLimits;
+    /// Whether this server is leaving. Then links end when everything is sent.
+    fn is_leaving(&self) -> bool;
+    /// Handles a new frame. Runs on the task of the link, so it must not wait. A [late](crate::base::clock::offset::Difference::late_since) message
+    /// was emitted before `late_us` on the clock of this server. Returns whether the message goes to clients with small buffers.
+    fn deliver(&self, from: &Arc<Peer>, head: &Head<'_>, payload: Bytes, late_us: Option<u64>) -> bool;
+    /// Handles a gossip message. Must not wait.
+    fn gossip(&self, from: &Peer, message: Bytes);
+    /// Handles a message of a survey. Must not wait.
+    fn survey(&self, _from: &Arc<Peer>, _message: Bytes) {}
+    /// Handles a message of a peer about its rooms: see [`Routes::interest`](crate::rooms::routes::Routes::interest).
+    fn interest(&self, from: &Peer, part: RoomsPart, rooms: Update);
+    /// Called when the rooms of a peer are known.
+    fn synced(&self, peer: &Peer);
+    /// Called when frames to a peer (`outgoing`) or from it are lost.
+    fn lost(&self, peer: &Arc<Peer>, gap: &Gap, outgoing: bool);
+    /// Called when the clock of this server or of a peer has jumped.
+    fn jumped(&self);
+    /// How busy this server is. None before the server has started.
+    fn load(&self) -> Option<&Load>;
+    /// The frame with the members of the cluster for an emitter or a server, if it has changed since `seen`. `seen` is the number of the last
+    /// one, and is updated.
+    fn members(&self, for_emitter: bool, seen: &mut u64) -> Option<Bytes>;
+}
+
+/// The connection of a link, for volatile messages and gossip.
+#[derive(Debug)]
+pub(crate) struct Link {
+    conn: Connection,
+    /// When the link came up, in milliseconds on the clock of this server.
+    pub(crate) since_ms: u64,
+    streams: unreliable::Streams,
+    /// Whether messages wait: see [`pause`](Self::pause).
+    is_paused: AtomicBool,
+}
+
+impl Link {
+    pub(crate) fn new(conn: Connection, since_ms: u64, peer: &Arc<Peer>, runtime: Handle) -> Self {
+        Self {
+            conn,
+            since_ms,
+            streams: unreliable::Streams::new(peer, runtime),
+            is_paused: AtomicBool::new(false),
+        }
+    }
+
+    /// Lets messages wait, and drops volatile ones and gossip, so that nearly nothing but heartbeats is sent. Without `is_paused`, sends
+    /// everything again.
+    pub(crate) fn pause(&self, is_paused: bool) {
+        self.is_paused.store(is_paused, Ordering::Release);
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn close(&self, code: CloseCode, reason: &str) {
+        code.close(&self.conn, reason);
+    }
+
+    /// The smoothed round-trip time.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.conn.rtt()
+    }
+
+    /// How many packets were sent and received.
+    pub(crate) fn packets(&self) -> (u64, u64) {
+        let stats = self.conn.stats();
+        (stats.udp_tx.datagrams, stats.udp_rx.datagrams)
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.conn.close_reason().is_some()
+    }
+
+    pub(crate) fn remote(&self) -> SocketAddr {
+        self.conn.remote_address()
+    }
+}
+
+/// The shared state of the tasks of a link.
+#[derive(Clone)]
+struct Ends {
+    peer: Arc<Peer>,
+    host: Arc<dyn LinkHost>,
+    signals: Arc<Signals>,
+}
+
+/// Signals from the reader to the writer.
+#[derive(Default)]
+struct Signals {
+    /// Send a heartbeat now, because it acknowledges frames.
+    ack: AtomicBool,
+    /// The peer has sent a heartbeat. If the next heartbeat of this server is due soon, it is sent now, in one packet with the
+    /// acknowledgement of QUIC.
+    heard: AtomicBool,
+    /// The next heartbeat acknowledges frames, so it must not wait for long.
+    owes: AtomicBool,
+    /// The peer has acknowledged a frame over this link.
+    progress: AtomicBool,
+    /// Send [`Head::Await`] with this time. 0 if there is nothing to send.
+    asks_us: AtomicU64,
+}
+
+/// The end of a link.
+pub(crate) struct Ended {
+    pub(crate) error: LinkError,
+    /// Whether the peer has acknowledged a frame over this link.
+    pub(crate) was_useful: bool,
+}
+
+/// Runs a link until it ends. After that, none of its tasks is left.
+pub(crate) async fn run(greeted: Greeted, peer: Arc<Peer>, host: Arc<dyn LinkHost>) -> Ended {
+    let Greeted { conn, send, reader, .. } = greeted;
+    let own_resume = peer.own_resume();
+    let Some(inbox) = peer.inbox.lock().take() else {
+        peer.link_down(host.rooms().now_ms());
+        let error = LinkError::Violation("another link to this peer still reads".into());
+        return Ended { error, was_useful: false };
+    };
+    count(&peer.counters.links, 1);
+    peer.applied.store(0, Ordering::Release);
+    let signals = Arc::new(Signals::default());
+    let ends = Ends { peer: Arc::clone(&peer), host: Arc::clone(&host), signals: Arc::clone(&signals) };
+    let (resume_tx, resume_rx) = oneshot::channel();
+    let datagrams = Datagrams::new(conn.clone(), ends.clone());
+    let read = Reader::new(reader, datagrams, inbox, ends.clone(), resume_tx);
+    let write = Writer::new(send, ends.clone());
+    let mut tasks = JoinSet::new();
+    let (read_conn, write_conn) = (conn.clone(), conn.clone());
+    // One task for both directions, so that an answer can be written without waking another task.
+    tasks.spawn(async move {
+        tokio::select! {
+            end = async { with_reason(read.run().await, &read_conn).await } => end,
+            end = async { unless_closed(write.run(own_resume, resume_rx).await, &write_conn).await } => end,
+        }
+    });
+    let side_conn = conn.clone();
+    tasks.spawn(async move {
+        unless_closed(unreliable::read_streams(side_conn.clone(), ends).await, &side_conn).await
+    });
+
+    let mut error = match tasks.join_next().await {
+        Some(Ok(Err(error))) => error,
+        Some(Err(panic)) => LinkError::Lost(format!("a task of the link failed: {panic}")),
+        Some(Ok(Ok(()))) | None => LinkError::Lost("a task of the link ended".into()),
+    };
+    // The connection has the best information about the reason.
+    if let Some(closed) = conn.close_reason()
+        && matches!(error, LinkError::Lost(_))
+    {
+        error = connection_error(&closed);
+    }
+    if matches!(error, LinkError::Rejected(_)) {
+        peer.reject();
+    }
+    let code = match &error {
+        LinkError::Violation(_) => CloseCode::Violation,
+        LinkError::Silent(_) => CloseCode::Silent,
+        LinkError::Stopping => CloseCode::Left,
+        _ => CloseCode::Refused,
+    };
+    code.close(&conn, &error.to_string());
+    tasks.shutdown().await;
+    peer.link_down(host.rooms().now_ms());
+    let was_useful = signals.progress.load(Ordering::Acquire);
+    Ended { error, was_useful }
+}
+
+/// Does not return if the connection was closed: the reader ends the link then, after it has read what came before. A server that leaves reads
+/// nothing more.
+async fn unless_closed(end: Result<(), LinkError>, conn: &Connection) -> Result<(), LinkError> {
+    let end = with_reason(end, conn).await;
+    if conn.close_reason().is_some() && !matches!(end, Err(LinkError::Stopping)) {
+        std::future::pending::<()>().await;
+    }
+    end
+}
+
+/// Waits for the reason of the peer after one stream has ended. The peer closes the connection with the reason a moment after it has ended
+/// the stream. In the meantime the stream in the other direction goes on.
+async fn with_reason(end: Result<(), LinkError>, conn: &Connection) -> Result<(), LinkError> {
+    if matches!(end, Err(LinkError::Lost(_)))
+        && let Ok(closed) = tokio::time::timeout(GOODBYE_TIME, conn.closed()).await
+    {
+        return Err(connection_error(&closed));
+    }
+    end
+}

@@ -1,0 +1,502 @@
+//! The shared state of one run of another server: its queue of frames, its link and its counters.
+
+pub(crate) mod counters;
+mod state;
+
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
+
+pub(crate) use self::counters::{PeerCounters, Tally, count};
+pub(crate) use self::state::LinkState;
+use crate::base::clock::offset::Difference;
+use crate::base::event::DropReason;
+use crate::base::ids::{Incarnation, NodeId, PeerSlot, Seq};
+use crate::peers::inbox::Inbox;
+use crate::peers::link::{IDLE_PAUSE_MS, Link};
+use crate::peers::outbox::{Gap, Next, Outbox};
+use crate::peers::reorder::Held;
+use crate::quic::endpoint::MAX_DETOURS;
+use crate::quic::wire::extensions::{Extension, Extensions};
+use crate::quic::wire::{Frame, Kind, Resume};
+
+/// Another server, or an emitter.
+pub(crate) struct Peer {
+    pub(crate) id: NodeId,
+    pub(crate) incarnation: Incarnation,
+    /// The slot of the peer in the route table. Emitters get no broadcasts, and all have [`PeerSlot::EMITTER`].
+    pub(crate) slot: PeerSlot,
+    /// The address at which the peer can be dialled.
+    pub(crate) advertise: std::net::SocketAddr,
+    /// The protocol extensions that the peer knows. Not set before the first link.
+    extensions: OnceLock<Extensions>,
+    outbox: Mutex<Outbox>,
+    /// None while a link uses the inbox.
+    pub(super) inbox: Mutex<Option<Inbox>>,
+    /// Messages of the last link that wait for older ones. Taken by the next link.
+    pub(crate) held: Mutex<Held>,
+    /// What the last link has measured of the clocks.
+    pub(crate) last_difference: Mutex<Difference>,
+    /// A [`LinkState`].
+    state: AtomicU8,
+    link: ArcSwapOption<Link>,
+    /// Whether the peer has a replay log, and whether it has begun to hand that over.
+    has_log: AtomicBool,
+    is_handing_over: AtomicBool,
+    /// Since when broadcasts are queued for the peer, in microseconds on the clock of this server.
+    pub(crate) added_us: u64,
+    /// The last frame of the peer that this server has applied.
+    pub(crate) applied: AtomicU64,
+    /// When data last arrived from the peer, in milliseconds on the clock of this server.
+    heard_ms: AtomicU64,
+    /// The difference between the two clocks that heartbeats report to the peer, in microseconds. `i64::MAX` if it is not known.
+    pub(crate) difference_us: AtomicI64,
+    /// The connection for requests of clients whose sessions are on the peer. It is dialled with the first request.
+    pub(crate) for_detours: tokio::sync::Mutex<Option<quinn::Connection>>,
+    /// Limits the number of streams on this connection.
+    pub(crate) detour_places: Arc<Semaphore>,
+    /// Wakes the writer of the link.
+    pub(crate) wake: Notify,
+    /// Wakes the writer of the link for broadcasts, which can [wait](crate::peers::link::Load).
+    pub(super) has_broadcasts: Notify,
+    /// Wakes tasks that wait in [`until`](Self::until).
+    changed: Notify,
+    pub(crate) counters: Arc<PeerCounters>,
+}
+
+/// The state of a peer that was given up. It is kept in case the peer comes back. Then the numbers of the frames continue, so both servers
+/// find out which frames were lost, and no frame arrives twice.
+#[derive(Debug)]
+pub(crate) struct Memory {
+    outbox: Outbox,
+    inbox: Inbox,
+    counters: Arc<PeerCounters>,
+}
+
+impl Memory {
+    /// Counts messages for the peer that were lost after its queue was closed. If the peer also `waits` for answers, it notices a gap even
+    /// without messages, and asks again.
+    pub(crate) fn miss(&mut self, messages: u64, waits: bool) -> Gap {
+        if waits {
+            self.outbox.skip();
+        }
+        self.outbox.miss(messages, 0)
+    }
+}
+
+/// The result of [`Peer::take`], beside the frames.
+pub(crate) struct Taken {
+    /// Set if a gap follows the taken frames: the number of the first frame after the gap, and the gap.
+    pub(crate) start: Option<(Seq, Gap)>,
+    /// The latest time at which one of the frames was queued. None if no frame was taken.
+    pub(crate) last_ms: Option<u64>,
+}
+
+impl Peer {
+    /// `epoch` must differ from all earlier epochs for the same peer.
+    pub(crate) fn new(
+        id: NodeId,
+        incarnation: Incarnation,
+        slot: PeerSlot,
+        advertise: std::net::SocketAddr,
+        epoch: u64,
+    ) -> Self {
+        Self {
+            id,
+            incarnation,
+            slot,
+            advertise,
+            extensions: OnceLock::new(),
+            outbox: Mutex::new(Outbox::new(epoch)),
+            inbox: Mutex::new(Some(Inbox::default())),
+            held: Mutex::default(),
+            last_difference: Mutex::default(),
+            state: AtomicU8::new(LinkState::New as u8),
+            link: ArcSwapOption::empty(),
+            has_log: AtomicBool::new(false),
+            is_handing_over: AtomicBool::new(false),
+            added_us: 0,
+            applied: AtomicU64::new(0),
+            heard_ms: AtomicU64::new(0),
+            difference_us: AtomicI64::new(i64::MAX),
+            for_detours: tokio::sync::Mutex::default(),
+            detour_places: Arc::new(Semaphore::new(MAX_DETOURS as usize)),
+            wake: Notify::new(),
+            has_broadcasts: Notify::new(),
+            changed: Notify::new(),
+            counters: Arc::default(),
+        }
+    }
+
+    /// Continues with the state of an earlier queue for the same run of the peer.
+    pub(crate) fn with_memory(self, Memory { outbox, inbox, counters }: Memory) -> Self {
+        Self { outbox: Mutex::new(outbox), inbox: Mutex::new(Some(inbox)), counters, ..self }
+    }
+
+    /// Takes the state of a closed queue. None while a link still uses it.
+    pub(crate) fn take_memory(&self) -> Option<Memory> {
+        let inbox = self.inbox.lock().take()?;
+        let outbox = std::mem::replace(&mut *self.outbox.lock(), Outbox::new(0));
+        Some(Memory { outbox, inbox, counters: Arc::clone(&self.counters) })
+    }
+
+    /// Counts messages for the peer that were lost before they were queued, and reports them to the peer.
+    pub(crate) fn miss(&self, frames: u64, now_ms: u64) -> Gap {
+        let gap = {
+            let mut outbox = self.outbox.lock();
+            if self.state() == LinkState::Gone { Gap::default() } else { outbox.miss(frames, now_ms) }
+        };
+        self.wake.notify_one();
+        gap
+    }
+
+    /// Queues a frame: see [`Outbox::push`]. Returns the number of the frame. Fails with [`DropReason::PeerGone`], or with
+    /// [`DropReason::TooLarge`] if the peer cannot read the frame.
+    pub(crate) fn push(
+        &self,
+        frame: Frame,
+        number: u64,
+        at_ms: Option<u64>,
+        now_ms: impl FnOnce() -> u64,
+    ) -> Result<Seq, DropReason> {
+        let is_broadcast = frame.kind() == Kind::Broadcast;
+        let (was_idle, seq) = {
+            let mut outbox = self.outbox.lock();
+            // Checked under the lock, because `close` counts the frames in the queue.
+            if self.state() == LinkState::Gone || outbox.is_over {
+                return Err(DropReason::PeerGone);
+            }
+            if frame.is_long && self.lacks(Extension::LongHeads) {
+                return Err(DropReason::TooLarge);
+            }
+            (!outbox.has_unsent(), outbox.push(frame, number, at_ms, now_ms))
+        };
+        if !is_broadcast {
+            self.wake.notify_one();
+        } else if was_idle {
+            self.has_broadcasts.notify_one();
+        }
+        Ok(seq)
+    }
+
+    /// As [`Outbox::first_after`]. None if the peer does not know [`Extension::Order`].
+    pub(crate) fn first_after(&self, number: u64) -> Option<Seq> {
+        if self.knows(Extension::Order) { self.outbox.lock().first_after(number) } else { None }
+    }
+
+    /// Takes no more frames, because this server leaves. Returns false if a frame still has to be sent.
+    pub(crate) fn end_queue(&self) -> bool {
+        let mut outbox = self.outbox.lock();
+        outbox.is_over = !outbox.has_unsent();
+        outbox.is_over
+    }
+
+    /// Counts a frame that was not queued.
+    pub(crate) fn count_drop(&self, reason: DropReason) {
+        count(&self.counters.dropped[reason as usize], 1);
+    }
+
+    /// Notes that the link takes the next frames in a moment: see [`Outbox::gathers`]. Returns the number of the last frame.
+    pub(crate) fn gathers(&self, now_ms: u64) -> Seq {
+        let mut outbox = self.outbox.lock();
+        outbox.gathers(now_ms);
+        outbox.last
+    }
+
+    /// Takes about `max_bytes` of the next frames to send. They were queued within `max_ms` of the first one, and there is no gap between
+    /// them.
+    pub(crate) fn take(
+        &self,
+        max_bytes: usize,
+        max_ms: u64,
+        now_ms: impl FnOnce() -> u64,
+        frames: &mut Vec<Frame>,
+    ) -> Taken {
+        let (mut outbox, mut bytes, mut tally) = (self.outbox.lock(), 0, Tally::default());
+        outbox.gathered(now_ms);
+        let (mut start, mut first_ms, mut last_ms, mut known) = (None, None, None, Seq(0));
+        while bytes < max_bytes && start.is_none() {
+            if outbox.sent >= known
+                && let Some((since_ms, last)) = outbox.unsent_since()
+            {
+                // Frames are not always in the order of time, because a broadcast for a late join has its original time.
+                if since_ms.abs_diff(*first_ms.get_or_insert(since_ms)) > max_ms {
+                    break;
+                }
+                last_ms = last_ms.max(Some(since_ms));
+                known = last;
+            }
+            match outbox.take() {
+                None => break,
+                Some(Next::Start(first, gap)) => start = Some((first, gap)),
+                Some(Next::Frame(frame)) => {
+                    bytes += frame.len();
+                    tally.add(frame.kind(), frame.len(), &self.counters.sent);
+                    if !frames.last_mut().is_some_and(|last| last.append(frame)) {
+                        frames.push(frame.clone());
+                    }
+                }
+            }
+        }
+        tally.flush(&self.counters.sent);
+        Taken { start, last_ms }
+    }
+
+    /// Notes that the link may not take the next frames soon: see [`Outbox::gathered`].
+    pub(crate) fn gathered(&self, now_ms: impl FnOnce() -> u64) {
+        self.outbox.lock().gathered(now_ms);
+    }
+
+    /// Removes the frames up to `seq`, because the peer has applied them. Returns whether this is new.
+    pub(crate) fn ack(&self, seq: Seq) -> bool {
+        let is_new = self.outbox.lock().ack(seq);
+        if is_new {
+            self.changed.notify_waiters();
+        }
+        is_new
+    }
+
+    /// Begins a link. Returns the number of its first frame: see [`Outbox::resume`].
+    pub(crate) fn resume(&self, theirs: &Resume) -> Seq {
+        let (first, rejected) = self.outbox.lock().resume(theirs);
+        if let Some(frame) = rejected {
+            let (kind, bytes) = (Kind::NAMES[frame.kind() as usize], frame.len());
+            tracing::error!(peer = %self.id, kind, bytes, "dropped a frame that the other server has rejected twice");
+        }
+        self.changed.notify_waiters();
+        first
+    }
+
+    /// The [`Resume`] to send to the peer on a new link.
+    pub(crate) fn own_resume(&self) -> Resume {
+        let epoch = self.outbox.lock().epoch;
+        let inbox = self.inbox.lock();
+        inbox.as_ref().map_or(Resume { epoch, received: None }, |inbox| inbox.resume(epoch))
+    }
+
+    /// Notes that data has arrived from the peer. This can be a part of a frame.
+    pub(crate) fn heard(&self, now_ms: u64) {
+        self.heard_ms.store(now_ms, Ordering::Relaxed);
+    }
+
+    /// When data last arrived from the peer.
+    pub(crate) fn heard_ms(&self) -> u64 {
+        self.heard_ms.load(Ordering::Relaxed)
+    }
+
+    /// Whether the peer has sent nothing for `quiet_ms`, although a frame has waited as long for its acknowledgement. If no frame waits,
+    /// the peer may be silent for [`IDLE_PAUSE_MS`] longer, because an idle link has few heartbeats.
+    pub(crate) fn is_quiet(&self, now_ms: u64, quiet_ms: u64) -> bool {
+        let silent_ms = now_ms.saturating_sub(self.heard_ms());
+        let has_waited = |since_ms| now_ms.saturating_sub(since_ms) >= quiet_ms;
+        silent_ms >= quiet_ms
+            && (silent_ms >= quiet_ms + IDLE_PAUSE_MS || self.depth().2.is_some_and(has_waited))
+    }
+
+    /// Notes whether the peer has clients, and whether these recover elsewhere what they miss.
+    pub(crate) fn set_clients(&self, has_clients: bool, recovers: bool) {
+        let mut outbox = self.outbox.lock();
+        (outbox.is_idle, outbox.recovers) = (!has_clients, recovers);
+    }
+
+    /// Notes that the process of the peer has ended: see [`Outbox::ended`].
+    pub(crate) fn ended(&self, since_ms: u64) {
+        self.outbox.lock().ended(since_ms);
+    }
+
+    /// Whether a message to the peer gets into a replay log that will last.
+    pub(crate) fn is_replica(&self) -> bool {
+        self.has_log.load(Ordering::Relaxed)
+            && !self.is_handing_over.load(Ordering::Relaxed)
+            && matches!(self.state(), LinkState::Syncing | LinkState::Up)
+    }
+
+    #[cfg(feature = "events")]
+    pub(crate) fn set_replica(&self, has_log: bool) {
+        self.has_log.fetch_or(has_log, Ordering::Relaxed);
+    }
+
+    #[cfg(feature = "events")]
+    pub(crate) fn end_replica(&self) {
+        self.is_handing_over.store(true, Ordering::Relaxed);
+    }
+
+    /// Gives up frames that have waited too long without a link: see [`Outbox::expire`].
+    pub(crate) fn expire(&self, now_ms: u64, window_ms: u64) -> Gap {
+        let gap = self.outbox.lock().expire(now_ms, window_ms);
+        self.changed.notify_waiters();
+        gap
+    }
+
+    /// Gives up the oldest frames until at most `bytes` are left in the queue, or until `is_enough` is true.
+    pub(crate) fn shrink(&self, bytes: usize, is_enough: impl Fn() -> bool) -> Gap {
+        let (mut outbox, mut lost) = (self.outbox.lock(), Gap::default());
+        while outbox.bytes > bytes && !is_enough() {
+            let Some(gap) = outbox.drop_oldest() else { break };
+            if gap.frames > 0 {
+                let start = if lost.frames > 0 { lost.numbers.start } else { gap.numbers.start };
+                lost = Gap { numbers: start..gap.numbers.end, frames: lost.frames + gap.frames, ..gap };
+            }
+        }
+        drop(outbox);
+        self.wake.notify_one();
+        lost
+    }
+
+    /// Notes that the peer ends the link because of a frame: see [`Outbox::reject`].
+    pub(crate) fn reject(&self) {
+        self.outbox.lock().reject();
+    }
+
+    /// Closes the queue, because the peer has gone for good. Returns the frames that were still in it.
+    pub(crate) fn close(&self) -> Gap {
+        let gap = {
+            let mut outbox = self.outbox.lock();
+            self.state.store(LinkState::Gone as u8, Ordering::Release);
+            outbox.clear()
+        };
+        self.changed.notify_waiters();
+        gap
+    }
+
+    pub(crate) fn state(&self) -> LinkState {
+        LinkState::ALL[usize::from(self.state.load(Ordering::Acquire))]
+    }
+
+    /// Sets the state of a peer without a link to [`Down`](LinkState::Down), [`Unreachable`](LinkState::Unreachable) or
+    /// [`Dead`](LinkState::Dead). Returns false, and does nothing, if there is a link or the peer has gone.
+    pub(crate) fn without_link(&self, new: LinkState) -> bool {
+        let next = |state| match LinkState::ALL[usize::from(state)] {
+            // The first link is still being made.
+            LinkState::New if new == LinkState::Down => Some(state),
+            LinkState::New | LinkState::Down | LinkState::Unreachable | LinkState::Dead => Some(new as u8),
+            LinkState::Syncing | LinkState::Up | LinkState::Gone => None,
+        };
+        self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, next).is_ok()
+    }
+
+    /// Notes that the rooms of the peer are known. Returns whether this is new.
+    pub(crate) fn synced(&self) -> bool {
+        let (from, to) = (LinkState::Syncing as u8, LinkState::Up as u8);
+        self.state.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    }
+
+    pub(crate) fn link(&self) -> Option<Arc<Link>> {
+        self.link.load_full()
+    }
+
+    /// The protocol extensions that the peer knows. None before its first link.
+    pub(crate) fn extensions(&self) -> Option<&Extensions> {
+        self.extensions.get()
+    }
+
+    /// Whether the peer knows an extension.
+    pub(crate) fn knows(&self, extension: Extension) -> bool {
+        self.extensions().is_some_and(|extensions| extensions.has(extension))
+    }
+
+    /// Whether the peer does not know an extension. False before its first link.
+    pub(crate) fn lacks(&self, extension: Extension) -> bool {
+        self.extensions().is_some_and(|extensions| !extensions.has(extension))
+    }
+
+    /// Whether the peer is dead or has gone for good. A dead peer may come back.
+    pub(crate) fn is_dead(&self) -> bool {
+        matches!(self.state(), LinkState::Dead | LinkState::Gone)
+    }
+
+    /// Sets the link, and the extensions that the peer has named in its hello.
+    pub(crate) fn link_up(&self, link: Arc<Link>, extensions: &Extensions) {
+        // Fails after the first link. All links to one run of a peer have the same extensions.
+        let _ = self.extensions.set(extensions.clone());
+        let mut outbox = self.outbox.lock();
+        if self.lacks(Extension::LongHeads) {
+            // Long frames may have been queued before the extensions were known.
+            outbox.give_up(|frame| frame.is_long);
+        }
+        // The hello of the peer has just arrived, so the link is not silent.
+        self.heard(link.since_ms);
+        if self.state() != LinkState::Gone {
+            self.state.store(LinkState::Syncing as u8, Ordering::Release);
+        }
+        self.link.store(Some(link));
+        self.changed.notify_waiters();
+    }
+
+    /// Removes the link after its tasks have ended.
+    pub(crate) fn link_down(&self, now_ms: u64) {
+        {
+            let mut outbox = self.outbox.lock();
+            outbox.link_ended(now_ms);
+            if self.state() != LinkState::Gone {
+                self.state.store(LinkState::Down as u8, Ordering::Release);
+            }
+            self.link.store(None);
+        }
+        self.changed.notify_waiters();
+    }
+
+    /// The frames and bytes in the queue, and the time of the oldest frame.
+    pub(crate) fn depth(&self) -> (usize, usize, Option<u64>) {
+        let outbox = self.outbox.lock();
+        (outbox.len(), outbox.bytes, outbox.oldest_ms())
+    }
+
+    /// The number of the last frame for the peer.
+    pub(crate) fn last(&self) -> Seq {
+        self.outbox.lock().last
+    }
+
+    /// The number of the last frame that any link has sent.
+    pub(crate) fn reached(&self) -> Seq {
+        self.outbox.lock().reached
+    }
+
+    /// Whether the frames up to `seq` are acknowledged or given up.
+    pub(crate) fn has_confirmed(&self, seq: Seq) -> bool {
+        !self.outbox.lock().holds(seq)
+    }
+
+    /// Waits until all frames that are in the queue now are acknowledged or given up. Cancel safe.
+    pub(crate) async fn flushed(&self) {
+        self.confirmed(self.last()).await;
+    }
+
+    /// Waits until the frames up to `seq` are acknowledged or given up. Cancel safe.
+    pub(crate) async fn confirmed(&self, seq: Seq) {
+        self.until(|| self.has_confirmed(seq)).await;
+    }
+
+    /// Waits until there is a link. Cancel safe.
+    pub(crate) async fn linked(&self) {
+        self.until(|| self.link.load().is_some()).await;
+    }
+
+    /// Waits until there is no link. Cancel safe.
+    pub(crate) async fn unlinked(&self) {
+        self.until(|| self.link.load().is_none()).await;
+    }
+
+    /// Waits until the queue has less than `bytes`, as `size` counts them. Cancel safe.
+    pub(crate) async fn has_room(&self, size: fn(&Outbox) -> usize, bytes: usize) {
+        self.until(|| size(&self.outbox.lock()) < bytes).await;
+    }
+
+    /// Waits for a condition, or until the peer has gone.
+    async fn until(&self, condition: impl Fn() -> bool) {
+        loop {
+            let mut changed = std::pin::pin!(self.changed.notified());
+            changed.as_mut().enable();
+            if condition() || self.state() == LinkState::Gone {
+                return;
+            }
+            changed.await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,95 @@
+//! The task of each connection, which handles its packets and sends them.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::io;
+use std::net::UdpSocket;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+use std::time::Instant;
+
+use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
+
+use super::coalesce::Coalescer;
+use super::mtu::with_largest;
+
+thread_local! {
+    /// The turn of the last connection that was dialled or accepted on this thread.
+    static NEWEST: RefCell<Turn> = RefCell::default();
+}
+
+/// When the task of a connection runs: at once, or after all other tasks that are ready.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Turn(Arc<AtomicBool>);
+
+impl Turn {
+    /// The turn of the connection that was just dialled or accepted on this thread.
+    pub(crate) fn of_newest() -> Self {
+        NEWEST.with_borrow(Clone::clone)
+    }
+
+    /// Lets the task run last, so that what the others write goes out in fewer packets. That pays off where many tasks write to one
+    /// connection. On a link, one task writes nearly everything, and waiting would only delay answers.
+    pub(crate) fn gather(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Runs QUIC on tokio.
+#[derive(Debug)]
+pub(super) struct Drivers;
+
+impl Runtime for Drivers {
+    fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
+        TokioRuntime.new_timer(at)
+    }
+
+    fn spawn(&self, mut driver: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        let turn = Turn::default();
+        NEWEST.set(turn.clone());
+        let (mut waits, mut largest, mut coalescer) = (false, 0, Coalescer::default());
+        tokio::spawn(poll_fn(move |cx| {
+            waits = !waits && turn.0.load(Ordering::Relaxed);
+            if waits {
+                // tokio puts a task that wakes itself at the end of the queue.
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            with_largest(&mut largest, || coalescer.turn(cx, |cx| driver.as_mut().poll(cx)))
+        }));
+    }
+
+    fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        TokioRuntime.wrap_udp_socket(socket)
+    }
+
+    fn now(&self) -> Instant {
+        TokioRuntime.now()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::Mutex;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_connection_that_gathers_runs_after_the_tasks_that_write() {
+        let order = Arc::new(Mutex::new(Vec::new()));
+        let note = |what| {
+            let order = Arc::clone(&order);
+            async move { order.lock().push(what) }
+        };
+        Drivers.spawn(Box::pin(note("gathers")));
+        Turn::of_newest().gather();
+        Drivers.spawn(Box::pin(note("another connection")));
+        tokio::spawn(note("writes"));
+        while order.lock().len() < 3 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(*order.lock(), ["another connection", "writes", "gathers"]);
+    }
+}

@@ -1,0 +1,360 @@
+//! The UDP socket and the QUIC endpoint of a server. One port serves dialled and accepted connections.
+
+use std::io::{self, IoSliceMut};
+use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use parking_lot::Mutex;
+use quinn::congestion::CubicConfig;
+use quinn::udp::{RecvMeta, Transmit};
+use quinn::{
+    AckFrequencyConfig, AsyncUdpSocket, ConnectError, Connecting, EndpointConfig, IdleTimeout,
+    NoneTokenStore, Runtime, TokioRuntime, TransportConfig, UdpPoller, ValidationTokenConfig, VarInt,
+};
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::time::{sleep, timeout};
+
+use super::driver::{Drivers, Turn};
+use super::mtu::Search;
+use super::tls::{Identity, Tls};
+
+/// How many packets the other server may leave without an acknowledgement. It waits up to 25 ms for data that it can send in the same packet,
+/// because an acknowledgement alone costs both servers as much as a small message.
+const UNANSWERED_PACKETS: u16 = 4;
+/// How many packets of the largest size may be on their way when a connection is new. If they were no more than [`UNANSWERED_PACKETS`], a
+/// large message would wait 25 ms for an acknowledgement. This is twice as much as needed, because QUIC lowers the limit after a loss.
+const FIRST_PACKETS: u16 = 2 * (UNANSWERED_PACKETS + 1);
+/// How many bytes may be on their way at least when a connection is new, so that most messages need only one round trip.
+const FIRST_BYTES: u64 = 64 << 10;
+/// How many later packets may arrive before a packet. The default of QUIC is three: some routes reorder more, and each packet that counts
+/// as lost slows the link down. Lost packets are still noticed by time, after an eighth more than a round trip.
+const MAX_OVERTAKING: u32 = 1_000;
+/// The most volatile messages of a link that wait to be sent, and that wait to be read, in bytes. The oldest are dropped first.
+const DATAGRAM_BYTES: usize = 1 << 20;
+/// The most bytes of volatile messages and gossip that may be on their way over a link. They do not use the stream of the frames.
+pub(crate) const SIDE_BYTES: u32 = 1 << 20;
+/// The most bytes that another server may send on the stream of one client before the client has read them.
+const DETOUR_BYTES: u32 = 64 << 10;
+/// The most bytes that clients may send to this server by way of another one before it has read them.
+pub(crate) const DETOURS_BYTES: u32 = 256 << 20;
+/// The most detours to another server at a time. A WebSocket uses one for its whole life.
+pub(crate) const MAX_DETOURS: u32 = 16_384;
+/// The most incoming connections that wait to be accepted.
+const MAX_INCOMING: usize = 256;
+/// The most memory for the first packets of one of these connections, in bytes.
+const INCOMING_BYTES: u64 = 16 << 10;
+/// The most memory for the first packets of all these connections together, in bytes.
+const INCOMING_TOTAL_BYTES: u64 = 2 << 20;
+
+/// How long [`Endpoint::closed`] waits until the other servers know of the end.
+const GOODBYE_TIME: Duration = Duration::from_secs(1);
+/// How often it then checks the socket.
+const CLOSED_PAUSE: Duration = Duration::from_millis(1);
+
+/// The limits and times of QUIC. Both sides of a link use the same.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuicConfig {
+    /// How long nothing may arrive over a link until it counts as lost. Also the limit of a handshake. Default is 5 s. An idle link
+    /// sends a small packet twice in this period. A shorter time breaks links when a busy machine pauses; with a longer time,
+    /// a dead server is noticed later.
+    pub idle_timeout: Duration,
+    /// The size of the receive buffer and of the send buffer of the UDP socket, in bytes. Default is 4 MiB. Linux grants at most
+    /// `net.core.rmem_max` and `net.core.wmem_max`. Cost: this much kernel memory for each when full. With less, bursts from many
+    /// servers are dropped and sent again.
+    pub udp_buffer_bytes: usize,
+    /// The most bytes that are on their way over a link, in each direction. Default is 4 MiB, which fills 10 Gbit/s at a round trip
+    /// of 3 ms: a link carries at most this much in one round trip. Cost: up to five times this much memory for each server that
+    /// reads nothing while this one reads nothing.
+    pub window_bytes: u32,
+    /// Whether the system cuts large writes into packets (GSO). Default is true. Without it, each packet costs a system call.
+    /// Switch it off if a network driver or a virtual network has errors with it.
+    pub segmentation_offload: bool,
+}
+
+impl Default for QuicConfig {
+    fn default() -> Self {
+        Self {
+            idle_timeout: Duration::from_secs(5),
+            udp_buffer_bytes: 4 << 20,
+            window_bytes: 4 << 20,
+            segmentation_offload: true,
+        }
+    }
+}
+
+impl QuicConfig {
+    /// The QUIC settings of links, dialled and accepted.
+    fn transport(&self, search: Search) -> TransportConfig {
+        let mut transport = TransportConfig::default();
+        search.set(&mut transport);
+        let mut acks = AckFrequencyConfig::default();
+        // A packet that arrives out of order is acknowledged immediately, as without this extension of QUIC.
+        acks.ack_eliciting_threshold(UNANSWERED_PACKETS.into()).reordering_threshold(1u8.into());
+        let mut congestion = CubicConfig::default();
+        congestion.initial_window(FIRST_BYTES.max(search.bytes_of(FIRST_PACKETS)));
+        let beside = u64::from(self.window_bytes) + u64::from(SIDE_BYTES);
+        transport
+            .keep_alive_interval(Some(self.idle_timeout / 2))
+            .max_idle_timeout(IdleTimeout::try_from(self.idle_timeout).ok())
+            // The stream window of the other side limits the frames. quinn counts acknowledged data until it frees the buffer, so
+            // frames may take two windows here. The rest stays free for volatile messages and gossip.
+            .send_window(u64::from(self.window_bytes) + beside)
+            .stream_receive_window(self.window_bytes.into())
+            // Room for a full stream, and for volatile messages and gossip. quinn grants new room in steps of an eighth.
+            .receive_window(VarInt::from_u64(beside * 8 / 7).unwrap_or(VarInt::MAX))
+            .datagram_receive_buffer_size(Some(DATAGRAM_BYTES))
+            .datagram_send_buffer_size(DATAGRAM_BYTES)
+            // One stream carries the frames. Each gossip message has a stream of its own.
+            .max_concurrent_bidi_streams(1u8.into())
+            .max_concurrent_uni_streams(64u8.into())
+            .ack_frequency_config(Some(acks))
+            .congestion_controller_factory(Arc::new(congestion))
+            .enable_segmentation_offload(self.segmentation_offload)
+            .packet_threshold(MAX_OVERTAKING)
+            // A lost first packet is sent again after 30 ms. With the default of QUIC, servers would wait a second before they
+            // meet.
+            .initial_rtt(Duration::from_millis(10));
+        transport
+    }
+
+    /// The QUIC settings of dialled connections for detours. Each stream can fill only its own window, so a client that
+    /// reads slowly delays neither other clients nor links.
+    fn detours_transport(&self, search: Search) -> TransportConfig {
+        let mut transport = self.transport(search);
+        transport
+            .stream_receive_window(DETOUR_BYTES.into())
+            .receive_window((MAX_DETOURS * DETOUR_BYTES).into())
+            .max_concurrent_bidi_streams(0u8.into())
+            .max_concurrent_uni_streams(0u8.into())
+            .datagram_receive_buffer_size(None);
+        transport
+    }
+}
+
+/// Opens the UDP port of a server. An IPv6 wildcard address accepts IPv4 as well.
+pub(crate) fn bind(listen: SocketAddr, config: &QuicConfig) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
+    if listen.ip() == Ipv6Addr::UNSPECIFIED {
+        // The default differs between systems.
+        socket.set_only_v6(false)?;
+    }
+    // Linux reduces a size over its limit, and other systems refuse it. The server runs with what it gets.
+    let _ = socket.set_recv_buffer_size(config.udp_buffer_bytes);
+    let _ = socket.set_send_buffer_size(config.udp_buffer_bytes);
+    socket.bind(&listen.into())?;
+    Ok(socket.into())
+}
+
+/// Wraps a bound socket for [`Endpoint`]. Simulations use a socket of their own.
+pub(crate) fn async_socket(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+    TokioRuntime.wrap_udp_socket(socket)
+}
+
+/// The QUIC endpoint of a server. Its certificate is renewed while it runs.
+///
+/// A dialler does not have to prove its address first: certificates authenticate it, and until its address has answered QUIC sends
+/// at most three times as much as it received (RFC 9000, section 8.1). Under load, `accept_all` asks for the proof (Retry).
+pub(crate) struct Endpoint {
+    config: QuicConfig,
+    pub(crate) identity: Identity,
+    /// Whether it accepts connections. An emitter does not.
+    accepts: bool,
+    search: Search,
+    socket: Weak<dyn AsyncUdpSocket>,
+    /// The endpoint, and when its current certificate expires.
+    current: Mutex<(quinn::Endpoint, SystemTime)>,
+    /// How to dial connections for detours with the current certificate.
+    for_detours: Mutex<Option<quinn::ClientConfig>>,
+}
+
+impl Endpoint {
+    /// Starts QUIC on a socket, on a machine whose smallest MTU is `mtu`. Must be called in a tokio runtime.
+    pub(crate) fn new(
+        socket: Arc<dyn AsyncUdpSocket>,
+        mtu: Option<u16>,
+        config: QuicConfig,
+        identity: Identity,
+        accepts: bool,
+        now: SystemTime,
+    ) -> anyhow::Result<Self> {
+        let mut own = EndpointConfig::default();
+        let search = Search::new(socket.local_addr()?.ip(), mtu);
+        own.max_udp_payload_size(search.accepted)?;
+        let socket = search.limit(socket);
+        let limited = Arc::downgrade(&socket);
+        let quinn = quinn::Endpoint::new_with_abstract_socket(own, None, socket, Arc::new(Drivers))?;
+        let endpoint = Self {
+            config,
+            identity,
+            accepts,
+            search,
+            socket: limited,
+            current: Mutex::new((quinn, UNIX_EPOCH)),
+            for_detours: Mutex::default(),
+        };
+        endpoint.renew(now)?;
+        Ok(endpoint)
+    }
+
+    /// Takes a new certificate into use if one is due, and returns whether it did. New handshakes use it; open connections stay as
+    /// they are. After an error the old certificate stays in use.
+    ///
+    /// If the identity [reads files](Identity::reads_files), this must not run on a thread that serves tasks. Every 10 s is often enough.
+    pub(crate) fn renew(&self, now: SystemTime) -> anyhow::Result<bool> {
+        let Some(Tls { mut server, mut client, not_after }) = self.identity.renew(self.not_after(), now)?
+        else {
+            return Ok(false);
+        };
+        let mut no_tokens = ValidationTokenConfig::default();
+        no_tokens.sent(0);
+        server
+            .transport_config(Arc::new(self.config.transport(self.search)))
+            .validation_token_config(no_tokens)
+            .max_incoming(MAX_INCOMING)
+            .incoming_buffer_size(INCOMING_BYTES)
+            .incoming_buffer_size_total(INCOMING_TOTAL_BYTES);
+        client
+            .transport_config(Arc::new(self.config.transport(self.search)))
+            .token_store(Arc::new(NoneTokenStore));
+        let mut for_detours = client.clone();
+        for_detours.transport_config(Arc::new(self.config.detours_transport(self.search)));
+        *self.for_detours.lock() = Some(for_detours);
+        let mut current = self.current.lock();
+        current.0.set_server_config(self.accepts.then_some(server));
+        current.0.set_default_client_config(client);
+        current.1 = not_after;
+        Ok(true)
+    }
+
+    /// The endpoint, which dials with the current certificate.
+    pub(crate) fn quinn(&self) -> quinn::Endpoint {
+        self.current.lock().0.clone()
+    }
+
+    /// Dials a connection for detours.
+    pub(crate) fn dial_for_detours(
+        &self,
+        addr: SocketAddr,
+        server_name: &str,
+    ) -> Result<Connecting, ConnectError> {
+        let config = self.for_detours.lock().clone().ok_or(ConnectError::NoDefaultClientConfig)?;
+        let connecting = self.quinn().connect_with(config, addr, server_name)?;
+        Turn::of_newest().gather();
+        Ok(connecting)
+    }
+
+    /// When the current certificate expires.
+    pub(crate) fn not_after(&self) -> SystemTime {
+        self.current.lock().1
+    }
+
+    /// Waits until the connections of a closed endpoint have told the other servers that they end. Then it closes the socket, and waits until
+    /// the port is free.
+    pub(crate) async fn closed(&self) {
+        let quinn = self.quinn();
+        let _ = timeout(GOODBYE_TIME, quinn.wait_idle()).await;
+        // quinn keeps the socket before the current one.
+        for _ in 0..2 {
+            let _ = quinn.rebind_abstract(Arc::new(NoSocket));
+        }
+        // A connection that has ended keeps the socket until its last handle is dropped.
+        while self.socket.strong_count() > 0 {
+            sleep(CLOSED_PAUSE).await;
+        }
+    }
+}
+
+/// Takes the place of a socket that is closed.
+#[derive(Debug)]
+struct NoSocket;
+
+impl AsyncUdpSocket for NoSocket {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(Self)
+    }
+
+    fn try_send(&self, _: &Transmit<'_>) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn poll_recv(
+        &self,
+        _: &mut Context<'_>,
+        _: &mut [IoSliceMut<'_>],
+        _: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        Poll::Pending
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok((Ipv6Addr::UNSPECIFIED, 0).into())
+    }
+}
+
+impl UdpPoller for NoSocket {
+    fn poll_writable(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+    use crate::quic::tls::tests::{linked, linked_to};
+
+    #[tokio::test]
+    async fn two_endpoints_pass_a_stream_and_a_datagram() {
+        for segmentation_offload in [true, false] {
+            let config = QuicConfig { segmentation_offload, ..Default::default() };
+            let (_nodes, [dialed, accepted]) = linked(&config).await;
+            // More than a window, so that the receiver has to grant new room.
+            let sent: Vec<u8> = (0..config.window_bytes + 2_000_000).map(|i| i as u8).collect();
+            let mut stream = dialed.open_uni().await.unwrap();
+            let data = sent.clone();
+            let writer = tokio::spawn(async move {
+                stream.write_all(&data).await.unwrap();
+                stream.finish().unwrap();
+                stream.stopped().await.unwrap();
+            });
+            let received = accepted.accept_uni().await.unwrap().read_to_end(sent.len()).await.unwrap();
+            assert!(received == sent);
+            writer.await.unwrap();
+            let packets = dialed.stats().path.current_mtu;
+            assert!(packets > 1472, "this machine takes larger packets than {packets} bytes from itself");
+
+            accepted.send_datagram(bytes::Bytes::from_static(b"volatile")).unwrap();
+            assert_eq!(&dialed.read_datagram().await.unwrap()[..], b"volatile");
+        }
+    }
+
+    #[tokio::test]
+    async fn packets_are_as_large_as_the_other_server_accepts() {
+        let on_loopback = if cfg!(target_os = "linux") { 33_000 } else { 8953 };
+        for (listen, largest) in [(Ipv4Addr::LOCALHOST, on_loopback), (Ipv4Addr::UNSPECIFIED, 8953)] {
+            let (_nodes, [dialed, accepted]) = linked_to(listen, &QuicConfig::default()).await;
+            let growth = async {
+                while dialed.stats().path.current_mtu != largest {
+                    let mut stream = dialed.open_uni().await.unwrap();
+                    stream.write_all(&[0; 100_000]).await.unwrap();
+                    stream.finish().unwrap();
+                    accepted.accept_uni().await.unwrap().read_to_end(100_000).await.unwrap();
+                }
+            };
+            let grown = tokio::time::timeout(Duration::from_secs(30), growth).await;
+            grown.unwrap_or_else(|_| panic!("{listen}: {}", dialed.stats().path.current_mtu));
+        }
+    }
+
+    #[tokio::test]
+    async fn streams_over_the_limit_wait() {
+        let (_nodes, [dialed, _accepted]) = linked(&QuicConfig::default()).await;
+        let _one = dialed.open_bi().await.unwrap();
+        let second = tokio::time::timeout(Duration::from_millis(100), dialed.open_bi()).await;
+        assert!(second.is_err());
+    }
+}

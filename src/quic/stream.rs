@@ -1,0 +1,73 @@
+//! A QUIC stream that the receiver only takes for complete if it was finished.
+
+use std::ops::{Deref, DerefMut};
+
+use quinn::{SendStream, VarInt};
+
+/// A stream that is reset when it is dropped before [`finish`](Self::finish). quinn alone would finish a dropped stream, and the
+/// receiver would take a part of the message for the whole.
+#[derive(Debug)]
+pub(crate) struct OutStream {
+    stream: SendStream,
+    is_finished: bool,
+}
+
+impl OutStream {
+    /// Ends the stream after everything was written.
+    pub(crate) fn finish(&mut self) -> Result<(), quinn::ClosedStream> {
+        self.is_finished = true;
+        self.stream.finish()
+    }
+}
+
+impl From<SendStream> for OutStream {
+    fn from(stream: SendStream) -> Self {
+        Self { stream, is_finished: false }
+    }
+}
+
+impl Deref for OutStream {
+    type Target = SendStream;
+
+    fn deref(&self) -> &SendStream {
+        &self.stream
+    }
+}
+
+impl DerefMut for OutStream {
+    fn deref_mut(&mut self) -> &mut SendStream {
+        &mut self.stream
+    }
+}
+
+impl Drop for OutStream {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            // Fails if the stream is closed already.
+            let _ = self.stream.reset(VarInt::from_u32(0));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::endpoint::QuicConfig;
+    use crate::quic::tls::tests::linked;
+
+    #[tokio::test]
+    async fn a_stream_that_is_dropped_is_no_whole_message() {
+        let (_nodes, [dialed, accepted]) = linked(&QuicConfig::default()).await;
+        for is_whole in [false, true] {
+            let mut stream = OutStream::from(dialed.open_uni().await.unwrap());
+            stream.write_all(b"half of it").await.unwrap();
+            let mut received = accepted.accept_uni().await.unwrap();
+            if is_whole {
+                stream.finish().unwrap();
+            }
+            drop(stream);
+            let read = received.read_to_end(100).await;
+            assert_eq!(read.is_ok(), is_whole, "{read:?}");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Protocol extensions. A server lists the extensions that it knows after the head of its Hello.
+//!
+//! Each extension has a number, a length and bytes, so a server can skip extensions that it does not know. A link uses a feature if both
+//! servers have named its extension. The first servers with protocol 3 know no extensions, and ignore the bytes after the head of a Hello.
+
+use super::{BINCODE, FrameError};
+
+/// An extension that this server knows. The numbers are on the wire. A new extension gets the next number, and numbers are never used
+/// again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum Extension {
+    /// The bytes are the version of roomcast, as text.
+    Version = 1,
+    /// The server can read [long heads](super::header_size).
+    LongHeads = 2,
+    /// The server can read [`Head::Emitted`](super::Head::Emitted).
+    Emitted = 3,
+    /// The server accepts detours: streams with requests of clients whose sessions it has. On a link, this extension has no bytes. With the bytes
+    /// [`FOR_DETOURS`], the connection is for detours, and is not a link.
+    Detours = 4,
+    /// Messages keep their order for a client that has just joined a room: [`Head::Await`](super::Head::Await).
+    Order = 5,
+    /// The server answers [`Op::WatchClients`](super::Op::WatchClients).
+    Presence = 6,
+    /// A datagram ends with the number of the last frame that was emitted before it, in 8 bytes, the lowest first.
+    Placed = 7,
+    /// The server can read [`Head::Missed`](super::Head::Missed).
+    Missed = 8,
+    /// The server answers the backfills of replay with a logical clock and a ledger, and flags the broadcasts that end with an offset.
+    Replay = 9,
+    /// The server answers and relays surveys of the cluster's status, which have streams of their own.
+    Survey = 10,
+    /// The server answers requests for copies of the events of a room.
+    Tap = 11,
+}
+
+/// The bytes of [`Extension::Detours`] on a connection for detours.
+const FOR_DETOURS: &[u8] = &[1];
+
+/// The extensions in the Hello of a peer.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Extensions {
+    /// The numbers of the extensions, as bits. Numbers above 63 are skipped.
+    bits: u64,
+    /// The version of roomcast. None if the peer has not named it.
+    pub(crate) version: Option<String>,
+    /// Whether the connection is for streams, and is not a link.
+    pub(crate) is_for_detours: bool,
+}
+
+/// The most extensions in a Hello.
+const MAX_EXTENSIONS: usize = 256;
+/// The most bytes of an extension.
+const MAX_EXTENSION_BYTES: usize = 1024;
+/// The longest version of roomcast, in bytes.
+const MAX_VERSION_BYTES: usize = 64;
+
+impl Extensions {
+    pub(crate) fn has(&self, extension: Extension) -> bool {
+        self.bits & (1 << extension as u8) != 0
+    }
+}
+
+/// Encodes the extensions of this server.
+pub(crate) fn encode(is_for_detours: bool) -> Vec<u8> {
+    let mut out = Vec::new();
+    for (extension, bytes) in [
+        (Extension::Version, env!("CARGO_PKG_VERSION").as_bytes()),
+        (Extension::Detours, if is_for_detours { FOR_DETOURS } else { b"" }),
+        (Extension::LongHeads, b""),
+        (Extension::Emitted, b""),
+        (Extension::Order, b""),
+        (Extension::Presence, b""),
+        (Extension::Placed, b""),
+        (Extension::Missed, b""),
+        (Extension::Replay, b""),
+        #[cfg(feature = "status")]
+        (Extension::Survey, b""),
+        (Extension::Tap, b""),
+    ] {
+        if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
+            out.extend_from_slice(&encoded);
+        }
+    }
+    out
+}
+
+/// Decodes the extensions of a peer. Fails if one is incomplete or over a limit.
+pub(crate) fn decode(mut bytes: &[u8]) -> Result<Extensions, FrameError> {
+    let (mut extensions, mut count) = (Extensions::default(), 0);
+    while !bytes.is_empty() {
+        let ((number, value), used): ((u64, &[u8]), _) =
+            bincode::borrow_decode_from_slice(bytes, BINCODE.with_limit::<{ 2 * MAX_EXTENSION_BYTES }>())
+                .map_err(|_| FrameError::Payload("an extension that is cut off or too long"))?;
+        bytes = &bytes[used..];
+        count += 1;
+        super::limit("extensions", count, MAX_EXTENSIONS)?;
+        super::limit("extension", value.len(), MAX_EXTENSION_BYTES)?;
+        if number < u64::from(u64::BITS) {
+            extensions.bits |= 1 << number;
+        }
+        if number == Extension::Detours as u64 {
+            extensions.is_for_detours = value.starts_with(FOR_DETOURS);
+        }
+        if number == Extension::Version as u64 {
+            super::limit("version", value.len(), MAX_VERSION_BYTES)?;
+            extensions.version = std::str::from_utf8(value).ok().map(str::to_owned);
+        }
+    }
+    Ok(extensions)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn own_extensions_are_read_again() {
+        for is_for_detours in [false, true] {
+            let extensions = decode(&encode(is_for_detours)).unwrap();
+            assert!(extensions.has(Extension::Detours));
+            assert_eq!(extensions.is_for_detours, is_for_detours);
+        }
+        let extensions = decode(&encode(false)).unwrap();
+        assert!(extensions.has(Extension::Version));
+        assert_eq!(extensions.version.as_deref(), Some(env!("CARGO_PKG_VERSION")));
+        assert_eq!(decode(b"").unwrap(), Extensions::default(), "a server that knows none");
+    }
+
+    #[test]
+    fn unknown_extensions_are_skipped_and_broken_ones_are_errors() {
+        let mut bytes = vec![60, 3, b'a', b'b', b'c', 251, 0, 1, 0];
+        bytes.extend(encode(false));
+        let extensions = decode(&bytes).unwrap();
+        assert!(extensions.has(Extension::Version) && extensions.version.is_some());
+        assert!(decode(&bytes[..4]).is_err(), "cut off");
+        assert!(decode(&[5, 251, 1, 4]).is_err(), "longer than the bytes that are there");
+        let many = [5, 0].repeat(MAX_EXTENSIONS + 1);
+        assert!(decode(&many).is_err() && decode(&many[2..]).is_ok());
+        assert!(decode(&[&[1, 65][..], &[b'1'; 65]].concat()).is_err(), "a long version");
+    }
+}

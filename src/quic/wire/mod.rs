@@ -1,0 +1,269 @@
+//! Encodes and decodes frames. Only this module uses bincode.
+//!
+//! The bytes of a frame are `length (u32, little endian) | head (bincode) | payload`. The length counts head and payload. [`Head`] and the
+//! types in it have every field. `docs/protocol.md` in the repository describes the life of a link.
+//!
+//! bincode writes the fields of a type in their order:
+//!
+//! ```text
+//! unsigned number   below 251 one byte; else 251 and 2 bytes, 252 and 4, 253 and 8, little endian
+//! signed number n   the unsigned number 2n, or -2n - 1 if negative
+//! u8, bool          one byte
+//! text, list        the length as a number, then the bytes or items
+//! option            0, or 1 and the value
+//! enum              the index of the variant as a number, then its fields
+//! ```
+//!
+//! So this is "hi" for the room `lobby` of `/chat`, from the native API:
+//!
+//! ```text
+//! 17 00 00 00                      23 bytes follow
+//! 06  05 2f 63 68 61 74            Broadcast, "/chat"
+//! 00  02                           native payload; for everyone but the named socket, and none is named
+//! 01  05 6c 6f 62 62 79            one room, "lobby"
+//! 00  00  00  00  00               no excepted room, server, socket, attachment, trace
+//! 68 69                            the payload
+//! ```
+
+#[cfg(any(feature = "nodejs", feature = "socketioxide"))]
+pub(crate) mod acks;
+mod broadcast;
+#[cfg(feature = "events")]
+pub(crate) mod events;
+pub(crate) mod extensions;
+mod frame;
+mod header;
+pub(crate) mod header_size;
+pub(crate) mod list;
+mod presence;
+mod response;
+
+use bincode::config::Configuration;
+use bytes::{BufMut, Bytes};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::frame::{Budget, Frame};
+pub(crate) use self::header::{
+    BroadcastHead, EndStatus, Head, Heartbeat, Hello, Kind, Names, Op, PayloadKind, Refusal, RefusalKind,
+    RequestHead, Resume, RoomsHead, RoomsPart,
+};
+pub(crate) use self::presence::{RoomChange, WatchChange};
+pub use self::response::AckError;
+pub(crate) use self::response::{ANSWER_BYTES, Acknowledged, MemberRecord, RoomRecord, SocketRecord, parts};
+use crate::base::ids::{NamespaceId, NodeId, RoomKey};
+
+/// The version of the protocol. Servers with different versions do not link.
+pub(crate) const PROTOCOL: u16 = 3;
+/// The largest head that every server can read, in bytes. Only [`long`] heads are larger.
+pub(crate) const MAX_HEAD_BYTES: usize = 64 * 1024;
+/// The smallest limit for frames that a server uses, in bytes. Servers tell each other their rooms and clients in frames of up to about half
+/// this size, however small the largest message may be.
+pub(crate) const LEAST_FRAME_BYTES: usize = 512 * 1024;
+/// The most rooms, the most excepted rooms and the most attachments in one frame. For servers of older versions, the limits in [`long`]
+/// apply.
+pub(crate) const MAX_ROOMS: usize = 65_536;
+/// The highest number of the first frame on a link. With this limit, the numbers of frames cannot overflow.
+pub(crate) const MAX_FIRST: u64 = 1 << 62;
+/// The size of the length field before each frame.
+pub(crate) const LENGTH_BYTES: usize = 4;
+/// The largest payload of an answer, in bytes.
+const MAX_BODY_BYTES: usize = 16 << 20;
+
+/// Why a frame cannot be read or sent. If a peer sends an invalid frame, only the link to this peer ends.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FrameError {
+    /// The frame is over the limit.
+    #[error("the frame has {got} bytes: the limit is {limit}")]
+    TooLarge {
+        /// The length of the frame.
+        got: usize,
+        /// The limit.
+        limit: usize,
+    },
+    /// A field is over its limit.
+    #[error("{field}: {got}, and the limit is {limit}")]
+    Limit {
+        /// The field.
+        field: &'static str,
+        /// Its length or value.
+        got: usize,
+        /// The limit.
+        limit: usize,
+    },
+    /// The head cannot be read.
+    #[error("unreadable frame head: {0}")]
+    Head(String),
+    /// The payload does not fit the head.
+    #[error("unreadable payload: {0}")]
+    Payload(&'static str),
+}
+
+/// The limits for frames from and to peers.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FrameLimits {
+    /// The largest frame (head and payload), in bytes.
+    pub(crate) max_frame_bytes: usize,
+    /// The longest name of a room in a short head, in bytes.
+    pub(crate) max_room_bytes: usize,
+}
+
+/// The configuration without a limit, because the size of a frame is checked before it is decoded. A limit of bincode would count more
+/// bytes than there are (n + 8 for a text of n bytes), and so reject valid frames.
+const BINCODE: Configuration = bincode::config::standard();
+
+/// Appends the length field and the head of a frame whose payload has `payload_len` bytes. Fails if the frame is over 4 GiB. Then `out` is
+/// unchanged.
+pub(crate) fn encode_head(head: &Head<'_>, payload_len: usize, out: &mut Vec<u8>) -> Result<(), FrameError> {
+    let start = out.len();
+    out.put_u32_le(0);
+    let encoded = match head {
+        Head::Broadcast(head) => {
+            broadcast::write(head, out);
+            Ok(())
+        }
+        head => bincode::serde::encode_into_std_write(head, out, BINCODE).map(drop),
+    };
+    let head_len = out.len() - start - LENGTH_BYTES;
+    let length = u32::try_from(head_len + payload_len);
+    let error = match (encoded, length) {
+        (Ok(()), Ok(length)) => {
+            out[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+            return Ok(());
+        }
+        (Err(error), _) => FrameError::Head(error.to_string()),
+        (Ok(()), Err(_)) => FrameError::TooLarge { got: head_len + payload_len, limit: u32::MAX as usize },
+    };
+    out.truncate(start);
+    Err(error)
+}
+
+/// The length of the frame at the start of `buf`. None if the length field is not complete. Fails if the frame is over the limit, before
+/// the rest of it has to be read.
+#[inline]
+pub(crate) fn frame_len(buf: &[u8], limits: &FrameLimits) -> Result<Option<usize>, FrameError> {
+    let Some(length) = buf.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
+    let length = u32::from_le_bytes(*length) as usize;
+    if length > limits.max_frame_bytes {
+        return Err(FrameError::TooLarge { got: length, limit: limits.max_frame_bytes });
+    }
+    Ok(Some(length))
+}
+
+/// Decodes the head of a frame, given without its length field. Also returns where the payload begins.
+pub(crate) fn decode_head(frame: &[u8]) -> Result<(Head<'_>, usize), FrameError> {
+    let mut head = Head::Broadcast(BroadcastHead::default());
+    let used = read_head(frame, &mut head)?;
+    Ok((head, used))
+}
+
+/// As [`decode_head`], but writes the fields of a broadcast to where they stay, if `head` is an empty one. To copy them takes a twentieth of
+/// the time of a server that receives small messages (a profile of `cargo bench -p roomcast-testing --bench peers -- --systems roomcast --case
+/// 256`).
+#[inline]
+pub(crate) fn read_head<'a>(frame: &'a [u8], head: &mut Head<'a>) -> Result<usize, FrameError> {
+    let used = if let Head::Broadcast(head) = head
+        && frame.first() == Some(&broadcast::INDEX)
+    {
+        let invalid = "a field of a broadcast is cut off, invalid or over its limit";
+        broadcast::read(frame, head).ok_or_else(|| FrameError::Head(invalid.into()))?
+    } else {
+        let used;
+        (*head, used) = bincode::serde::borrow_decode_from_slice(frame, BINCODE)
+            .map_err(|error| FrameError::Head(error.to_string()))?;
+        used
+    };
+    check(head, frame.len() - used)?;
+    Ok(used)
+}
+
+/// Decodes the payload of [`Head::Rooms`]: the keys of opened and of closed rooms.
+pub(crate) fn decode_keys(opened: u32, payload: &[u8]) -> Result<(Vec<RoomKey>, Vec<RoomKey>), FrameError> {
+    let (keys, rest) = payload.as_chunks::<8>();
+    let key = |bytes: &[u8; 8]| RoomKey(u64::from_le_bytes(*bytes));
+    match keys.split_at_checked(opened as usize).filter(|_| rest.is_empty()) {
+        Some((opened, closed)) => Ok((opened.iter().map(key).collect(), closed.iter().map(key).collect())),
+        None => Err(FrameError::Payload("room keys")),
+    }
+}
+
+/// Encodes a whole frame of [`Head::Rooms`].
+pub(crate) fn encode_rooms(
+    part: RoomsPart,
+    since_us: u64,
+    opened: &[RoomKey],
+    closed: &[RoomKey],
+) -> Result<Bytes, FrameError> {
+    let payload_len = (opened.len() + closed.len()) * 8;
+    let mut frame = Vec::with_capacity(32 + payload_len);
+    let opened_len = u32::try_from(opened.len()).unwrap_or(u32::MAX);
+    encode_head(&Head::Rooms(RoomsHead { part, since_us, opened: opened_len }), payload_len, &mut frame)?;
+    opened.iter().chain(closed).for_each(|key| frame.put_u64_le(key.0));
+    Ok(frame.into())
+}
+
+/// Encodes a whole frame with a value as its payload.
+pub(crate) fn encode_frame<T: Serialize>(head: &Head<'_>, value: &T) -> Result<Bytes, FrameError> {
+    let payload = encode_body(value)?;
+    let mut frame = Vec::with_capacity(16 + payload.len());
+    encode_head(head, payload.len(), &mut frame)?;
+    frame.extend_from_slice(&payload);
+    Ok(frame.into())
+}
+
+/// Encodes a value as the payload of an answer. Fails if it is over 16 MiB.
+pub(crate) fn encode_body<T: Serialize>(value: &T) -> Result<Bytes, FrameError> {
+    let body = bincode::serde::encode_to_vec(value, BINCODE).map_err(|_| FrameError::Payload("a value"))?;
+    if body.len() > MAX_BODY_BYTES { Err(FrameError::Payload("a value")) } else { Ok(body.into()) }
+}
+
+/// The number of bytes that a value takes in a payload.
+fn encoded_len<T: Serialize>(value: &T) -> usize {
+    bincode::serde::encode_into_std_write(value, &mut std::io::sink(), BINCODE).unwrap_or_default()
+}
+
+/// Decodes the payload of an answer, which must be exactly one value.
+pub(crate) fn decode_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, FrameError> {
+    // bincode counts up to 8 bytes for each byte of the body.
+    let config = BINCODE.with_limit::<{ 8 * MAX_BODY_BYTES }>();
+    let decoded = bincode::serde::borrow_decode_from_slice::<T, _>(body, config);
+    let (value, used) = decoded.map_err(|_| FrameError::Payload("not a value"))?;
+    if used == body.len() { Ok(value) } else { Err(FrameError::Payload("more than a value")) }
+}
+
+fn check(head: &Head<'_>, payload_len: usize) -> Result<(), FrameError> {
+    match head {
+        Head::Broadcast(broadcast) => check_broadcast(broadcast, payload_len),
+        Head::Request(request) => check_broadcast(&request.to, payload_len),
+        Head::Start { first } if *first > MAX_FIRST => {
+            Err(FrameError::Head("a first number over the limit".into()))
+        }
+        Head::Hello(hello) => {
+            limit("cluster name", hello.cluster.len(), 255)?;
+            limit("node id", hello.node.len(), NodeId::MAX_LEN)?;
+            limit("advertised address", hello.advertise.len(), 64)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks the fields of a broadcast, except for the lengths of lists, which are checked while they are decoded.
+#[inline]
+fn check_broadcast(broadcast: &BroadcastHead<'_>, payload_len: usize) -> Result<(), FrameError> {
+    limit("namespace", broadcast.ns.len(), NamespaceId::MAX_LEN)?;
+    let attached: u64 = broadcast.attachments.iter().map(|len| u64::from(*len)).sum();
+    if attached > payload_len as u64 {
+        return Err(FrameError::Payload("attachments are longer than the payload"));
+    }
+    match &broadcast.trace {
+        Some(trace) if !trace.is_valid() => Err(FrameError::Head("an empty trace context".into())),
+        _ => Ok(()),
+    }
+}
+
+#[inline]
+fn limit(field: &'static str, got: usize, limit: usize) -> Result<(), FrameError> {
+    if got > limit { Err(FrameError::Limit { field, got, limit }) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,90 @@
+//! The payloads with which servers tell each other which clients are in a room: see [`Op::WatchClients`](super::Op::WatchClients).
+//!
+//! The first answer for each room is a list of all clients, and changes follow. If messages are lost, the request ends, and the asker sends a
+//! new one.
+
+use serde::{Deserialize, Serialize};
+
+use super::encoded_len;
+use super::response::{ANSWER_BYTES, SocketRecord, parts};
+
+/// A change of the rooms that a server watches. Lists of these changes are in the payloads of commands: see
+/// [`Op::WatchClients`](super::Op::WatchClients).
+///
+/// The index of the variant is on the wire, so new variants go to the end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum WatchChange<'a> {
+    /// The sender watches another room, which has this number in the answers.
+    Begin {
+        watch: u32,
+        ns: &'a str,
+        room: &'a str,
+        /// Whether only the number of clients is wanted.
+        only_size: bool,
+    },
+    /// The sender does not watch the room any more.
+    End { watch: u32 },
+}
+
+/// Changes of the clients in a room. Answers to [`Op::WatchClients`](super::Op::WatchClients) are lists of these.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RoomChange {
+    /// The number of the room.
+    pub(crate) watch: u32,
+    /// Whether this begins a list of all clients.
+    pub(crate) is_first: bool,
+    /// Whether this ends the list. Clients that are not in the list have left.
+    pub(crate) is_last: bool,
+    /// The number of clients on this server. 0 if a list is wanted.
+    pub(crate) size: u64,
+    /// Clients that have left, even if they have come back.
+    pub(crate) left: Vec<String>,
+    /// Clients that have come or have new data. Their rooms are empty.
+    pub(crate) here: Vec<SocketRecord>,
+}
+
+impl RoomChange {
+    /// Divides a change into several of about [`ANSWER_BYTES`].
+    pub(crate) fn divide(self) -> Vec<Self> {
+        if encoded_len(&self) <= ANSWER_BYTES {
+            return vec![self];
+        }
+        let (watch, size) = (self.watch, self.size);
+        let part = |left, here| Self { watch, is_first: false, is_last: false, size, left, here };
+        let left = parts(self.left).into_iter().map(|left| part(left, Vec::new()));
+        let here = parts(self.here).into_iter().map(|here| part(Vec::new(), here));
+        let mut all: Vec<Self> = left.chain(here).collect();
+        all.first_mut().into_iter().for_each(|first| first.is_first = self.is_first);
+        all.last_mut().into_iter().for_each(|last| last.is_last = self.is_last);
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_change_is_divided_and_nothing_is_lost() {
+        let record = |id: usize| SocketRecord {
+            id: id.to_string(),
+            server: None,
+            rooms: Vec::new(),
+            data: vec![7; 1000],
+        };
+        let left: Vec<String> = (0..10_000).map(|id| format!("left {id}")).collect();
+        let here: Vec<SocketRecord> = (0..100).map(record).collect();
+        let change = RoomChange { watch: 3, is_first: true, is_last: true, size: 0, left, here };
+        let parts = change.clone().divide();
+        assert!(
+            parts.len() > 5
+                && parts.iter().all(|part| part.watch == 3 && encoded_len(part) < ANSWER_BYTES + 100)
+        );
+        assert!(parts.iter().enumerate().all(|(at, part)| part.is_first == (at == 0)));
+        assert!(parts.iter().rev().enumerate().all(|(at, part)| part.is_last == (at == 0)));
+        assert!(parts.iter().flat_map(|part| &part.left).eq(&change.left));
+        assert!(parts.iter().flat_map(|part| &part.here).eq(&change.here));
+        let empty = RoomChange { is_last: true, ..RoomChange::default() };
+        assert_eq!(empty.clone().divide(), [empty]);
+    }
+}

@@ -1,0 +1,169 @@
+//! The payloads of answers to requests.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+
+use super::{FrameError, encoded_len};
+
+/// Lists are divided into answers of about this size.
+pub(crate) const ANSWER_BYTES: usize = 32 * 1024;
+
+/// A client. Answers to [`Op::Sockets`](super::Op::Sockets) are lists of these.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SocketRecord {
+    /// The Socket.IO id, or the number of a client of the native API.
+    pub(crate) id: String,
+    /// The id of the Socket.IO server. None for a client of the native API.
+    pub(crate) server: Option<String>,
+    /// The rooms of the client. Empty if a Socket.IO server has asked.
+    pub(crate) rooms: Vec<String>,
+    /// The data that the user has set for the client. Empty if a Socket.IO server has asked.
+    pub(crate) data: Vec<u8>,
+}
+
+/// A room. Answers to [`Op::RoomSizes`](super::Op::RoomSizes) are lists of these.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RoomRecord {
+    pub(crate) room: String,
+    /// The number of members on the server that answers.
+    pub(crate) members: u64,
+}
+
+/// Acknowledgements of clients of the native API, in answers to [`Op::Deliver`](super::Op::Deliver).
+///
+/// The first byte is 0 for [`Given`](Self::Given), and otherwise the [`AckError`]. Then come the numbers of the clients, with 8 bytes
+/// each (little endian). With [`Given`](Self::Given), the data of the acknowledgement follows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Acknowledged {
+    /// A client has acknowledged the message with this data.
+    Given(u64, Bytes),
+    /// These clients have not acknowledged the message.
+    Failed(AckError, Vec<u64>),
+}
+
+/// Why a client gave no acknowledgement. Other clients are not affected.
+// The values are on the wire.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
+#[non_exhaustive]
+pub enum AckError {
+    /// The client did not acknowledge in time. It has the message. A later acknowledgement is ignored.
+    #[error("it did not acknowledge in time")]
+    TimedOut = 1,
+    /// The sink of the client dropped the [`AckSender`](crate::AckSender), or panicked. The client may have the message.
+    #[error("it gave no acknowledgement")]
+    Dropped = 2,
+    /// The acknowledgement is larger than [`crate::node::config::LinkConfig::max_frame_bytes`] of that server, and is lost. The client
+    /// has the message.
+    #[error("its acknowledgement is too large")]
+    TooLarge = 3,
+}
+
+impl Acknowledged {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut body = BytesMut::new();
+        match self {
+            Self::Given(member, given) => {
+                body.reserve(9 + given.len());
+                body.put_u8(0);
+                body.put_u64_le(*member);
+                body.put_slice(given);
+            }
+            Self::Failed(why, members) => {
+                body.reserve(1 + 8 * members.len());
+                body.put_u8(*why as u8);
+                members.iter().for_each(|member| body.put_u64_le(*member));
+            }
+        }
+        body.freeze()
+    }
+
+    pub(crate) fn decode(body: &Bytes) -> Result<Self, FrameError> {
+        let unreadable = FrameError::Payload("not an acknowledgement");
+        let Some((which, rest)) = body.split_first() else { return Err(unreadable) };
+        let why = match which {
+            0 => {
+                let member = rest.first_chunk().ok_or(unreadable)?;
+                return Ok(Self::Given(u64::from_le_bytes(*member), body.slice(9..)));
+            }
+            1 => AckError::TimedOut,
+            2 => AckError::Dropped,
+            3 => AckError::TooLarge,
+            _ => return Err(unreadable),
+        };
+        let (members, odd) = rest.as_chunks();
+        if !odd.is_empty() {
+            return Err(unreadable);
+        }
+        Ok(Self::Failed(why, members.iter().map(|member| u64::from_le_bytes(*member)).collect()))
+    }
+}
+
+/// A server of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct MemberRecord {
+    pub(crate) id: String,
+    pub(crate) incarnation: u64,
+    pub(crate) addr: std::net::SocketAddr,
+}
+
+/// Divides a list into parts of about [`ANSWER_BYTES`], each for one answer. An empty list has no parts.
+pub(crate) fn parts<T: Serialize>(items: Vec<T>) -> Vec<Vec<T>> {
+    let mut parts: Vec<Vec<T>> = Vec::new();
+    let mut room = 0;
+    for item in items {
+        let bytes = encoded_len(&item);
+        match parts.last_mut().filter(|_| bytes <= room) {
+            Some(part) => part.push(item),
+            None => {
+                parts.push(vec![item]);
+                room = ANSWER_BYTES;
+            }
+        }
+        room = room.saturating_sub(bytes);
+    }
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn acknowledgements_are_read_as_they_were_written() {
+        let all = [
+            Acknowledged::Given(7, Bytes::from_static(b"yes")),
+            Acknowledged::Given(u64::MAX, Bytes::new()),
+            Acknowledged::Failed(AckError::TimedOut, vec![1, 2, u64::MAX]),
+            Acknowledged::Failed(AckError::Dropped, vec![]),
+            Acknowledged::Failed(AckError::TooLarge, vec![3]),
+        ];
+        for one in all {
+            assert_eq!(Acknowledged::decode(&one.encode()), Ok(one));
+        }
+        // The bytes must not change, because other versions read them.
+        assert_eq!(
+            Acknowledged::Given(258, Bytes::from_static(b"x")).encode()[..],
+            *b"\0\x02\x01\0\0\0\0\0\0x"
+        );
+    }
+
+    #[test]
+    fn what_is_no_acknowledgement_is_an_error() {
+        for bad in [&b""[..], b"\0", b"\x001234567", b"\x01123456789", b"\x0412345678", b"\xff"] {
+            let unreadable = Err(FrameError::Payload("not an acknowledgement"));
+            assert_eq!(Acknowledged::decode(&Bytes::copy_from_slice(bad)), unreadable, "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn lists_are_cut_by_size_and_keep_their_order() {
+        assert!(parts(Vec::<u8>::new()).is_empty());
+        // Each takes 32 bytes, with its length.
+        let items: Vec<String> = (0..10_000).map(|item| format!("{item:031}")).collect();
+        let cut = parts(items.clone());
+        assert!(cut.len() == 10 && cut.iter().all(|part| part.len() <= ANSWER_BYTES / 32), "{}", cut.len());
+        assert_eq!(cut.concat(), items);
+        let large = ["a", "b"].map(|letter| letter.repeat(10 * ANSWER_BYTES));
+        assert_eq!(parts(large.to_vec()), large.map(|item| [item]));
+    }
+}

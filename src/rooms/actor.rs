@@ -1,0 +1,111 @@
+//! `RoomRegistry`: the actor with the periodic work for rooms. It sends updates to the peers, and looks for peers that are silent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::fut::wrap_future;
+use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message};
+
+use super::state::Rooms;
+use crate::base::clock::active::LONG_PAUSE;
+use crate::base::ids::NodeId;
+
+/// The pause between two updates to the peers. The first change after a pause is sent at once.
+const FLUSH_PAUSE: Duration = Duration::from_millis(5);
+/// The pause between two searches for silent peers.
+const SWEEP_PAUSE: Duration = Duration::from_millis(200);
+
+/// What the actor needs from the router, which owns the peers.
+pub(crate) trait RegistryHost: Send + Sync {
+    fn node_id(&self) -> &NodeId;
+
+    fn rooms(&self) -> &Rooms;
+
+    /// Sends the late-join buffer to the peers that have fallen silent, and reports what they have lost.
+    fn sweep_silent_peers(&self);
+
+    /// Wakes all links, because they have interest updates to send.
+    fn wake_links(&self);
+}
+
+pub(crate) struct RoomRegistry {
+    host: Arc<dyn RegistryHost>,
+    /// How long this process had stood still in total, at the last sweep.
+    stood_still: Duration,
+}
+
+impl RoomRegistry {
+    pub(crate) fn new(host: Arc<dyn RegistryHost>) -> Self {
+        Self { host, stood_still: Duration::ZERO }
+    }
+
+    fn sweep(&mut self, ctx: &mut Context<Self>) {
+        let (host, rooms) = (&self.host, self.host.rooms());
+        let stood_still = rooms.run_time.stood_still();
+        let pause = stood_still - std::mem::replace(&mut self.stood_still, stood_still);
+        // After a pause, the heartbeats that came meanwhile are not read yet, so the peers only seem to be silent.
+        if pause.is_zero() {
+            host.sweep_silent_peers();
+        } else if pause >= LONG_PAUSE {
+            tracing::warn!(node = %host.node_id(), ms = pause.as_millis(),
+                "this process stood still: its machine or container was paused or overloaded");
+        }
+        if rooms.routes.keeps_many() {
+            host.wake_links();
+        }
+        ctx.run_later(rooms.until_beat(SWEEP_PAUSE), Self::sweep);
+    }
+}
+
+impl Actor for RoomRegistry {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        self.host.rooms().run_time.watch(true);
+        self.sweep(ctx);
+        let host = Arc::clone(&self.host);
+        // Ends with the actor.
+        ctx.spawn(wrap_future(async move {
+            loop {
+                host.rooms().changed.notified().await;
+                host.rooms().flush();
+                host.wake_links();
+                tokio::time::sleep(FLUSH_PAUSE).await;
+            }
+        }));
+    }
+}
+
+impl Drop for RoomRegistry {
+    fn drop(&mut self) {
+        self.host.rooms().run_time.watch(false);
+    }
+}
+
+/// Checks that an actor runs.
+pub(crate) struct Ping;
+
+impl Message for Ping {
+    type Result = ();
+}
+
+impl Handler<Ping> for RoomRegistry {
+    type Result = ();
+
+    fn handle(&mut self, _: Ping, _: &mut Self::Context) {}
+}
+
+/// Stops the actor.
+pub(crate) struct Stop;
+
+impl Message for Stop {
+    type Result = ();
+}
+
+impl Handler<Stop> for RoomRegistry {
+    type Result = ();
+
+    fn handle(&mut self, _: Stop, ctx: &mut Self::Context) {
+        ctx.stop();
+    }
+}

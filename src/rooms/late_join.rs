@@ -1,0 +1,237 @@
+//! The last broadcasts of this server, which are kept for late joins (pure).
+//!
+//! A join is late if this server hears of it after it has sent a broadcast to the room. Then the peer of the new member has missed the
+//! broadcast, and gets it from here. `docs/design/rooms.md` in the repository explains this.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::base::ids::{PeerSlot, RoomKey};
+use crate::quic::wire::Frame;
+use crate::rooms::peer_set::PeerSet;
+use crate::rooms::{RoomMap, Scope};
+
+/// The memory for a broadcast and one of its rooms, without the frame, in bytes.
+pub(crate) const RECORD_BYTES: usize = 200;
+
+/// A broadcast that did not go to every peer.
+#[derive(Debug)]
+pub(crate) struct Record {
+    /// The place of the broadcast among all messages of this server.
+    pub(crate) number: u64,
+    pub(crate) at_us: u64,
+    pub(crate) namespace: RoomKey,
+    pub(crate) frame: Frame,
+    /// Whether the broadcast has only one room, or is for a whole namespace.
+    is_for_one: bool,
+    /// The peers that do not need the broadcast any more.
+    went_to: Mutex<PeerSet>,
+}
+
+impl Record {
+    pub(crate) fn new(number: u64, at_us: u64, scope: Scope<'_>, frame: Frame, went_to: PeerSet) -> Self {
+        let Scope { namespace, rooms } = scope;
+        Self { number, at_us, namespace, frame, is_for_one: rooms.len() < 2, went_to: Mutex::new(went_to) }
+    }
+
+    /// Marks the broadcast as sent to a peer. Returns whether this is new.
+    fn goes_to(&self, slot: PeerSlot) -> bool {
+        self.went_to.lock().insert(slot)
+    }
+}
+
+/// The last broadcasts to some rooms, from the oldest to the newest.
+///
+/// Inputs: [`add`](Self::add) in the order of time, [`forget_before`](Self::forget_before) for broadcasts that no peer can need, and
+/// [`drop_oldest`](Self::drop_oldest) at the memory limit. Outputs: [`find`](Self::find) and [`find_all`](Self::find_all) for broadcasts
+/// that a peer has missed.
+#[derive(Debug, Default)]
+pub(crate) struct Recent {
+    /// One entry for each room of a broadcast. Entries are numbered, and the numbers are not used again.
+    entries: VecDeque<Entry>,
+    /// The memory that the entries take.
+    pub(crate) bytes: usize,
+    /// The number of the first entry.
+    first: u64,
+    /// The last entry of each room, even if it was dropped.
+    newest: RoomMap<Position>,
+    /// Broadcasts before this time are forgotten, because no peer can need them.
+    forgotten_us: u64,
+    /// The time of the newest broadcast that was dropped because of the memory limit.
+    dropped_us: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    room: RoomKey,
+    /// The entry before this one for the same room.
+    previous: Option<Position>,
+    record: Arc<Record>,
+    bytes: usize,
+}
+
+/// The number of an entry and the time of its broadcast. The entry may be gone.
+#[derive(Debug, Clone, Copy)]
+struct Position {
+    entry: u64,
+    at_us: u64,
+}
+
+/// Whether all missed broadcasts were found. If not, some were dropped because of the memory limit.
+#[must_use]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Complete(pub(crate) bool);
+
+impl Recent {
+    /// Adds a broadcast to a room. `bytes` is the memory that it takes.
+    pub(crate) fn add(&mut self, room: RoomKey, record: &Arc<Record>, bytes: usize) {
+        let position = Position { entry: self.first + self.entries.len() as u64, at_us: record.at_us };
+        let previous = self.newest.insert(room, position);
+        self.entries.push_back(Entry { room, previous, record: Arc::clone(record), bytes });
+        self.bytes += bytes;
+    }
+
+    /// Adds to `found` the broadcasts to a room since a time that a peer did not get, and marks them as sent to the peer. Older broadcasts
+    /// to this room alone are marked, too. Otherwise a further update could send them out of order.
+    pub(crate) fn find(
+        &self,
+        room: RoomKey,
+        since_us: u64,
+        slot: PeerSlot,
+        found: &mut Vec<Arc<Record>>,
+    ) -> Complete {
+        let since_us = since_us.max(self.forgotten_us);
+        let mut next = self.newest.get(&room).copied();
+        while let Some(position) = next {
+            let is_wanted = position.at_us >= since_us;
+            let index = position.entry.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
+            let Some(entry) = index.and_then(|index| self.entries.get(index)) else {
+                return Complete(!is_wanted);
+            };
+            if is_wanted && entry.record.goes_to(slot) {
+                found.push(Arc::clone(&entry.record));
+            } else if !is_wanted && entry.record.is_for_one {
+                entry.record.goes_to(slot);
+            }
+            next = entry.previous;
+        }
+        Complete(true)
+    }
+
+    /// As [`find`](Self::find), for all rooms of a namespace, or for all rooms if `namespace` is none.
+    pub(crate) fn find_all(
+        &self,
+        namespace: Option<RoomKey>,
+        since_us: u64,
+        slot: PeerSlot,
+        found: &mut Vec<Arc<Record>>,
+    ) -> Complete {
+        let newer = self.entries.iter().rev().take_while(|entry| entry.record.at_us >= since_us);
+        for Entry { record, .. } in newer {
+            if namespace.is_none_or(|namespace| namespace == record.namespace) && record.goes_to(slot) {
+                found.push(Arc::clone(record));
+            }
+        }
+        Complete(self.dropped_us.is_none_or(|dropped| dropped < since_us))
+    }
+
+    /// Forgets the broadcasts before a time. Returns their memory in bytes.
+    pub(crate) fn forget_before(&mut self, time_us: u64) -> usize {
+        self.forgotten_us = self.forgotten_us.max(time_us);
+        let mut bytes = 0;
+        while let Some(entry) = self.entries.pop_front_if(|entry| entry.record.at_us < time_us) {
+            if self.newest.get(&entry.room).is_some_and(|newest| newest.entry == self.first) {
+                self.newest.remove(&entry.room);
+            }
+            self.first += 1;
+            bytes += entry.bytes;
+        }
+        if self.dropped_us.take_if(|dropped| *dropped < time_us).is_some() {
+            self.newest.retain(|_, position| position.at_us >= time_us);
+        }
+        if self.entries.capacity() > 1024 && self.entries.len() < self.entries.capacity() / 8 {
+            self.entries.shrink_to(self.entries.len() * 2);
+            self.newest.shrink_to(self.newest.len() * 2);
+        }
+        self.bytes -= bytes;
+        bytes
+    }
+
+    /// Drops the oldest entry, although a peer may still need it. Returns its memory in bytes.
+    pub(crate) fn drop_oldest(&mut self) -> Option<usize> {
+        let entry = self.entries.pop_front()?;
+        self.first += 1;
+        self.dropped_us = Some(entry.record.at_us);
+        self.bytes -= entry.bytes;
+        Some(entry.bytes)
+    }
+
+    /// Prepares a slot for another peer, which did not get the broadcasts.
+    pub(crate) fn free(&self, slot: PeerSlot) {
+        self.entries.iter().for_each(|entry| _ = entry.record.went_to.lock().remove(slot));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::wire::Budget;
+    use crate::rooms::tests::frame;
+
+    const ROOM: RoomKey = RoomKey(1);
+    const OTHER: RoomKey = RoomKey(2);
+    const PEER: PeerSlot = PeerSlot(3);
+
+    fn recent(times: impl IntoIterator<Item = u64>) -> Recent {
+        let (mut recent, frame) = (Recent::default(), frame(0, 0, &Budget::new(usize::MAX)));
+        for at_us in times {
+            let room = if at_us % 2 == 0 { ROOM } else { OTHER };
+            let scope = Scope { namespace: room, rooms: &[room] };
+            let record = Record::new(at_us, at_us, scope, frame.clone(), PeerSet::default());
+            recent.add(room, &Arc::new(record), 10);
+        }
+        recent
+    }
+
+    fn numbers(found: &[Arc<Record>]) -> Vec<u64> {
+        found.iter().map(|record| record.number).collect()
+    }
+
+    #[test]
+    fn a_peer_is_given_what_it_missed_once() {
+        let mut recent = recent(0..10);
+        let mut found = Vec::new();
+        assert_eq!(recent.find(ROOM, 4, PEER, &mut found), Complete(true));
+        assert_eq!(numbers(&found), [8, 6, 4]);
+        assert_eq!(recent.find(ROOM, 1, PEER, &mut found), Complete(true));
+        assert_eq!(found.len(), 3, "2 would come after 8");
+        assert_eq!(recent.find_all(None, 5, PEER, &mut found), Complete(true));
+        assert_eq!(numbers(&found), [8, 6, 4, 9, 7, 5]);
+        recent.free(PEER);
+        found.clear();
+        assert_eq!(recent.find_all(Some(OTHER), 0, PEER, &mut found), Complete(true));
+        assert_eq!(numbers(&found), [9, 7, 5, 3, 1]);
+        recent.free(PEER);
+        assert_eq!(recent.forget_before(7), 70);
+        found.clear();
+        assert_eq!(recent.find(ROOM, 0, PEER, &mut found), Complete(true));
+        assert_eq!(numbers(&found), [8]);
+    }
+
+    #[test]
+    fn only_rooms_whose_broadcasts_were_dropped_are_incomplete() {
+        let mut recent = recent(0..10);
+        assert_eq!(recent.drop_oldest(), Some(10));
+        assert_eq!((recent.drop_oldest(), recent.drop_oldest()), (Some(10), Some(10)));
+        let mut found = Vec::new();
+        assert_eq!(recent.find(OTHER, 2, PEER, &mut found), Complete(true));
+        assert_eq!(recent.find(ROOM, 2, PEER, &mut found), Complete(false));
+        assert_eq!(recent.find(ROOM, 3, PEER, &mut found), Complete(true));
+        assert_eq!(recent.find_all(None, 2, PEER, &mut found), Complete(false));
+        assert_eq!(recent.find_all(None, 3, PEER, &mut found), Complete(true));
+        assert_eq!(recent.forget_before(100), 70);
+        assert!(recent.newest.is_empty() && recent.dropped_us.is_none());
+    }
+}

@@ -1,0 +1,395 @@
+//! The rooms of the other servers: which peers need a broadcast (pure).
+//!
+//! The table is divided into shards by room. Each shard has its own lock. A broadcast is looked up, queued for the peers and recorded while
+//! the shards of its rooms are locked. When a peer reports its rooms, the same shards are locked while its rooms change and the broadcasts
+//! that it missed are queued. So no broadcast falls between the two, and the broadcasts to a room keep their order.
+//!
+//! As long as the rooms of a peer are not known, the peer gets every broadcast.
+
+mod locked;
+mod peer;
+mod shard;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+
+use self::locked::{Locked, deliver};
+use self::peer::PeerRooms;
+use self::shard::{SHARDS, Shard, shard_of};
+use crate::base::clock::offset::to_own_clock;
+use crate::base::ids::{PeerSlot, RoomKey, Seq};
+use crate::quic::wire::{Frame, Heartbeat, RoomsPart};
+use crate::rooms::Scope;
+use crate::rooms::late_join::{Complete, RECORD_BYTES, Record};
+use crate::rooms::local::Update;
+use crate::rooms::peer_set::PeerSet;
+
+/// The most rooms of a peer that are known only because of join commands of this server. Broadcasts to further rooms reach the peer when it
+/// reports these rooms.
+const MAX_EXPECTED: usize = 4096;
+/// When the broadcasts that are kept for late joins reach their limit, each shard still keeps this part of it. So a busy room does not cost
+/// the others their broadcasts. All shards together can exceed the limit by an eighth.
+const SHARD_PART: usize = 8 * SHARDS;
+
+/// Limits of [`Routes`].
+#[derive(Debug, Clone)]
+pub(crate) struct RoutesConfig {
+    /// The most rooms of one peer. A peer with more rooms gets every broadcast.
+    pub(crate) max_rooms_per_peer: usize,
+    /// The most bytes of broadcasts that are kept for late joins, except for the [`SHARD_PART`] of each shard.
+    pub(crate) recent_bytes: usize,
+    /// A peer that has not reported its joins for this time, in microseconds, gets every broadcast until it does.
+    pub(crate) silent_us: u64,
+}
+
+/// The queues for the peers. The functions are called while shards are locked. So they must not wait, and must not call [`Routes`].
+pub(crate) trait Queues {
+    /// Queues a frame for peers. `number` is its place among all messages of this server. `at_us` is the time of a broadcast that is sent
+    /// late, on the clock of this server.
+    fn push(&self, peers: &PeerSet, frame: Frame, number: u64, at_us: Option<u64>);
+
+    /// Whether a peer knows that a broadcast is late. Otherwise clients get it, too, that have connected since, for example because they
+    /// have moved there from another server, where they got it before.
+    fn notices_late(&self, _peer: PeerSlot) -> bool {
+        true
+    }
+
+    /// Adds the peers that get a broadcast to `room` only to keep a copy of it.
+    fn add_replicas(&self, _room: RoomKey, _targets: &mut PeerSet) {}
+}
+
+/// The route table. All functions can be called from any thread.
+///
+/// Broadcasts: [`send`](Self::send) and [`lookup`](Self::lookup). Peers: [`add`](Self::add) first and [`remove`](Self::remove) last. In
+/// between, [`interest`](Self::interest) and [`heard`](Self::heard) for their messages, and [`sweep`](Self::sweep) several times a second.
+///
+/// Locks are taken in this order: `peers`, then the shards by their numbers, then the locks of [`Queues`].
+#[derive(Debug)]
+pub(crate) struct Routes {
+    config: RoutesConfig,
+    shards: Box<[Mutex<Shard>]>,
+    peers: Mutex<BTreeMap<PeerSlot, PeerRooms>>,
+    /// The number of messages so far.
+    sent: AtomicU64,
+    /// The bytes of the broadcasts that are kept for late joins.
+    recent_bytes: AtomicUsize,
+}
+
+impl Routes {
+    pub(crate) fn new(config: RoutesConfig) -> Self {
+        Self {
+            config,
+            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
+            peers: Mutex::default(),
+            sent: AtomicU64::new(0),
+            recent_bytes: AtomicUsize::new(0),
+        }
+    }
+
+    /// Queues a broadcast for every peer that may have members of its rooms, and keeps it for late joins at other peers. `now_us`
+    /// reads the clock while the rooms are locked. Returns the peers.
+    pub(crate) fn send(
+        &self,
+        scope: Scope<'_>,
+        frame: Frame,
+        now_us: impl FnOnce() -> u64,
+        queues: &impl Queues,
+    ) -> PeerSet {
+        let (mut shards, mut targets) = (self.lock(scope.keys()), PeerSet::default());
+        shards.add_targets(scope, &mut targets);
+        queues.add_replicas(scope.keys()[0], &mut targets);
+        let number = self.next_number();
+        if !targets.contains_all(&shards.any().present) {
+            let record = Arc::new(Record::new(number, now_us(), scope, frame.clone(), targets.clone()));
+            self.record(&mut shards, scope.keys(), &record);
+        }
+        queues.push(&targets, frame, number, None);
+        targets
+    }
+
+    fn record(&self, shards: &mut Locked<'_>, rooms: &[RoomKey], record: &Arc<Record>) {
+        let mut bytes = record.frame.len() + RECORD_BYTES;
+        for room in rooms {
+            let recent = &mut shards.shard_mut(*room).recent;
+            recent.add(*room, record, bytes);
+            let mut held = self.recent_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+            while held > self.config.recent_bytes
+                && recent.bytes > self.config.recent_bytes / SHARD_PART
+                && let Some(dropped) = recent.drop_oldest()
+            {
+                held = self.recent_bytes.fetch_sub(dropped, Ordering::Relaxed) - dropped;
+            }
+            // The frame counts only once.
+            bytes = RECORD_BYTES;
+        }
+    }
+
+    /// The place of the next message among all messages of this server.
+    pub(crate) fn next_number(&self) -> u64 {
+        self.sent.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// The peers that may have members of some rooms, or clients of the whole namespace if there are no `rooms`.
+    pub(crate) fn lookup(&self, namespace: RoomKey, rooms: &[RoomKey]) -> PeerSet {
+        let scope = Scope { namespace, rooms };
+        let mut targets = PeerSet::default();
+        self.lock(scope.keys()).add_targets(scope, &mut targets);
+        targets
+    }
+
+    /// The number of peers that have told that they have members of a room. Those with too many rooms to tell count for every room.
+    pub(crate) fn peers_with(&self, room: RoomKey) -> usize {
+        let (peers, shards) = (self.peers.lock(), self.lock(&[room]));
+        let has_room = |(slot, peer): &(&PeerSlot, &PeerRooms)| {
+            peer.is_over_limit || shards.shard(room).has(room, **slot)
+        };
+        peers.iter().filter(has_room).count()
+    }
+
+    /// Whether a peer has told that it has members of a room.
+    pub(crate) fn is_open(&self, room: RoomKey) -> bool {
+        self.lock(&[room]).shard(room).is_open(room)
+    }
+
+    /// Whether a peer has told that it has clients in a namespace, and does not want every broadcast.
+    pub(crate) fn has_clients(&self, slot: PeerSlot, namespace: RoomKey) -> bool {
+        let shards = self.lock(&[namespace]);
+        shards.any().knows_rooms(namespace, slot) && shards.shard(namespace).has(namespace, slot)
+    }
+
+    /// Adds a peer. It gets every broadcast until its rooms are known.
+    pub(crate) fn add(&self, slot: PeerSlot) {
+        self.peers.lock().insert(slot, PeerRooms::default());
+        for shard in self.lock_all().iter_mut() {
+            shard.present.insert(slot);
+            shard.unknown.insert(slot);
+        }
+    }
+
+    /// Removes a peer. After this, another peer can get its slot.
+    pub(crate) fn remove(&self, slot: PeerSlot) {
+        let mut peers = self.peers.lock();
+        let Some(peer) = peers.remove(&slot) else { return };
+        for shard in &self.shards {
+            let mut shard = shard.lock();
+            shard.present.remove(slot);
+            shard.unknown.remove(slot);
+            shard.recent.free(slot);
+            shard.forget_rooms(slot, peer.rooms > 0);
+        }
+    }
+
+    /// Applies a message of a peer about its rooms, with times on its own clock: see [`RoomsPart`]. Queues the broadcasts that the peer has
+    /// missed. Also returns whether the peer has too many rooms now. Such a peer gets every broadcast until its next snapshot.
+    pub(crate) fn interest(
+        &self,
+        slot: PeerSlot,
+        part: RoomsPart,
+        Update { since_us, opened, closed }: Update,
+        queues: &impl Queues,
+    ) -> (Complete, bool) {
+        let (mut peers, mut complete) = (self.peers.lock(), Complete(true));
+        let Some(peer) = peers.get_mut(&slot) else { return (complete, false) };
+        match part {
+            RoomsPart::Snapshot { first: false, .. } | RoomsPart::Update | RoomsPart::Namespaces
+                if peer.is_over_limit => {}
+            RoomsPart::Snapshot { first, last } => {
+                if first {
+                    complete = self.make_unknown(slot, peer, queues);
+                    for shard in &self.shards {
+                        shard.lock().forget_rooms(slot, peer.rooms > 0);
+                    }
+                    *peer = peer.with_new_snapshot();
+                }
+                self.open(slot, peer, opened);
+                peer.has_snapshot |= last;
+            }
+            RoomsPart::Update => {
+                let mut shards = self.lock(&[&opened[..], &closed].concat());
+                let mut missed = Vec::new();
+                if let Some(since_us) = peer.since(since_us) {
+                    complete = shards.find(&opened, since_us, slot, &mut missed);
+                }
+                for room in opened.iter().chain(&closed) {
+                    peer.expected.remove(room);
+                }
+                for room in opened {
+                    peer.rooms += usize::from(shards.shard_mut(room).open(room, slot));
+                }
+                for room in closed {
+                    peer.rooms -= usize::from(shards.shard_mut(room).close(room, slot));
+                }
+                deliver(slot, missed, queues);
+            }
+            RoomsPart::Namespaces => {
+                let mut shards = self.lock_all();
+                for namespace in opened {
+                    shards.iter_mut().for_each(|shard| shard.want_all(namespace, slot));
+                    if let Some(since_us) = peer.since(since_us) {
+                        complete.0 &= shards.deliver_all(slot, Some(namespace), since_us, queues).0;
+                    }
+                }
+            }
+        }
+        let has_too_many = peer.rooms > self.config.max_rooms_per_peer;
+        if has_too_many {
+            complete.0 &= self.make_unknown(slot, peer, queues).0;
+            self.shards.iter().for_each(|shard| shard.lock().forget_rooms(slot, true));
+            (peer.rooms, peer.has_snapshot, peer.is_over_limit) = (0, false, true);
+        }
+        (complete, has_too_many)
+    }
+
+    /// Applies a heartbeat of a peer. Returns whether its rooms are known.
+    pub(crate) fn heard(&self, slot: PeerSlot, heartbeat: &Heartbeat, now_us: u64) -> bool {
+        let mut peers = self.peers.lock();
+        let Some(peer) = peers.get_mut(&slot) else { return false };
+        for room in peer.heard(heartbeat) {
+            let was_open = self.shards[shard_of(room)].lock().close(room, slot);
+            peer.rooms -= usize::from(was_open);
+        }
+        let is_fresh = now_us.saturating_sub(peer.complete_us) < self.config.silent_us;
+        if !peer.is_known && peer.has_snapshot && peer.difference_us.is_some() && is_fresh {
+            peer.is_known = true;
+            self.lock_all().iter_mut().for_each(|shard| _ = shard.unknown.remove(slot));
+        }
+        let is_known = peer.is_known;
+        self.forget(&peers, now_us);
+        is_known
+    }
+
+    /// Queues earlier broadcasts that a command must not overtake. These are the broadcasts to the rooms of `scope` that were not sent to
+    /// the peers, because the peers had not reported members.
+    pub(crate) fn catch_up(
+        &self,
+        slots: impl Iterator<Item = PeerSlot>,
+        scope: Scope<'_>,
+        queues: &impl Queues,
+    ) {
+        let peers = self.peers.lock();
+        let shards = if scope.rooms.is_empty() { self.lock_all() } else { self.lock(scope.rooms) };
+        for slot in slots.filter(|slot| queues.notices_late(*slot)) {
+            // A peer whose rooms are not known got every broadcast.
+            let Some(peer) = peers.get(&slot).filter(|peer| peer.is_known) else { continue };
+            // Broadcasts that are not kept any more count as lost later, when the peer reports its members.
+            if scope.rooms.is_empty() {
+                let _ = shards.deliver_all(slot, Some(scope.namespace), peer.complete_us, queues);
+            } else {
+                let mut missed = Vec::new();
+                let _ = shards.find(scope.rooms, peer.complete_us, slot, &mut missed);
+                deliver(slot, missed, queues);
+            }
+        }
+    }
+
+    /// Notes a command of this server that makes clients of a peer join rooms. `order` is the number of its frame. From now on broadcasts
+    /// to these rooms go to the peer.
+    pub(crate) fn ordered(&self, slot: PeerSlot, rooms: &[RoomKey], order: Seq, now_us: u64) {
+        let mut peers = self.peers.lock();
+        let Some(peer) = peers.get_mut(&slot) else { return };
+        peer.ordered(order, now_us);
+        if !peer.is_known {
+            return;
+        }
+        for room in rooms.iter().take(MAX_EXPECTED.saturating_sub(peer.expected.len())) {
+            let is_new = self.shards[shard_of(*room)].lock().open(*room, slot);
+            if is_new || peer.expected.contains_key(room) {
+                peer.expected.insert(*room, order);
+            }
+            peer.rooms += usize::from(is_new);
+        }
+    }
+
+    /// This server leaves, so it cannot send anything late. Queues the kept broadcasts for every peer that [notices](Queues::notices_late)
+    /// that they are late. From now on these peers get every broadcast.
+    pub(crate) fn leave(&self, queues: &impl Queues) {
+        for (slot, peer) in self.peers.lock().iter_mut().filter(|(slot, _)| queues.notices_late(**slot)) {
+            // Broadcasts that were dropped because of the limit are not reported again.
+            let _ = self.make_unknown(*slot, peer, queues);
+            peer.has_snapshot = false;
+        }
+    }
+
+    /// Converts a time on the clock of a peer to the clock of this server. The result is never later than the true time. Returns none if
+    /// the difference between the clocks is not known.
+    pub(crate) fn to_own_clock(&self, slot: PeerSlot, peer_us: u64) -> Option<u64> {
+        Some(to_own_clock(peer_us, self.peers.lock().get(&slot)?.difference_us?))
+    }
+
+    /// How much later than the clock of this server that of a peer is, or a little less. None if this is not known.
+    pub(crate) fn difference_us(&self, slot: PeerSlot) -> Option<i64> {
+        self.peers.lock().get(&slot)?.difference_us
+    }
+
+    /// Finds peers that have become silent, and queues the broadcasts that they may have missed. Returns these peers. [`Complete`] says
+    /// whether all of the broadcasts were still there.
+    pub(crate) fn sweep(&self, now_us: u64, queues: &impl Queues) -> Vec<(PeerSlot, Complete)> {
+        let mut silent = Vec::new();
+        let mut peers = self.peers.lock();
+        for (slot, peer) in peers.iter_mut() {
+            if peer.is_known && now_us.saturating_sub(peer.complete_us) >= self.config.silent_us {
+                silent.push((*slot, self.make_unknown(*slot, peer, queues)));
+            }
+        }
+        self.forget(&peers, now_us);
+        silent
+    }
+
+    /// Forgets broadcasts that no late join can need.
+    fn forget(&self, peers: &BTreeMap<PeerSlot, PeerRooms>, now_us: u64) {
+        if self.recent_bytes() == 0 {
+            return;
+        }
+        let known = peers.values().filter(|peer| peer.is_known);
+        let needed_us = known.map(|peer| peer.complete_us).min().unwrap_or(now_us);
+        for shard in &self.shards {
+            let bytes = shard.lock().recent.forget_before(needed_us);
+            self.recent_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// The number of rooms of a peer.
+    pub(crate) fn rooms(&self, slot: PeerSlot) -> usize {
+        self.peers.lock().get(&slot).map_or(0, |peer| peer.rooms)
+    }
+
+    /// The bytes of the broadcasts that are kept for late joins.
+    pub(crate) fn recent_bytes(&self) -> usize {
+        self.recent_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether so many broadcasts are kept for late joins that the peers should say soon which of their joins they have told.
+    pub(crate) fn keeps_many(&self) -> bool {
+        self.recent_bytes() > self.config.recent_bytes / 8
+    }
+
+    /// From now on the peer gets every broadcast. Queues the broadcasts that it may have missed, too.
+    fn make_unknown(&self, slot: PeerSlot, peer: &mut PeerRooms, queues: &impl Queues) -> Complete {
+        if !std::mem::take(&mut peer.is_known) {
+            return Complete(true);
+        }
+        let mut shards = self.lock_all();
+        shards.iter_mut().for_each(|shard| _ = shard.unknown.insert(slot));
+        shards.deliver_all(slot, None, peer.complete_us, queues)
+    }
+
+    /// Adds rooms from a snapshot. Until the snapshot is complete, the peer gets every broadcast, so it misses none.
+    fn open(&self, slot: PeerSlot, peer: &mut PeerRooms, mut rooms: Vec<RoomKey>) {
+        rooms.sort_unstable_by_key(|room| shard_of(*room));
+        for rooms in rooms.chunk_by(|a, b| shard_of(*a) == shard_of(*b)) {
+            let mut shard = self.shards[shard_of(rooms[0])].lock();
+            peer.rooms += rooms.iter().filter(|room| shard.open(**room, slot)).count();
+        }
+    }
+
+    fn lock(&self, rooms: &[RoomKey]) -> Locked<'_> {
+        Locked::new(&self.shards, rooms)
+    }
+
+    fn lock_all(&self) -> Locked<'_> {
+        Locked::all(&self.shards)
+    }
+}

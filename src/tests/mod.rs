@@ -1,0 +1,121 @@
+//! Checks two rules for the source code: a module uses only modules of lower layers, and a file whose documentation says "(pure)" uses no
+//! clocks, sockets or tasks. Also runs tests with random input.
+
+#[cfg(feature = "socketioxide")]
+mod recorded;
+
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use arbtest::arbitrary::{Result, Unstructured};
+use arbtest::arbtest;
+
+/// Runs a test `count` times, each time with new random bytes. A failed run prints its seed, and `ARBTEST_SEED=0x... cargo test NAME`
+/// repeats it.
+#[expect(clippy::disallowed_methods, reason = "the seed is printed")]
+pub(crate) fn cases(count: u32, mut test: impl FnMut(&mut Unstructured<'_>) -> Result<()>) {
+    if env::var_os("ARBTEST_SEED").is_some() {
+        return arbtest(test).run();
+    }
+    for _ in 0..count {
+        // The upper half is the random seed, which must not be 0. The lower half is the number of random bytes.
+        let seed = u64::from(rand::random::<u32>().max(1)) << 32 | 4_096;
+        arbtest(&mut test).seed(seed).run();
+    }
+}
+
+/// The layers of modules, the lowest first. Modules of the same layer do not use each other.
+const LAYERS: &[&[&str]] = &[
+    &["base"],
+    &["quic"],
+    &["platform", "rooms"],
+    &["peers"],
+    &["engine"],
+    &["gossip"],
+    &["node"],
+    &["adapters"],
+    &["ingress"],
+    &["status"],
+    &["bridge", "env", "cli"],
+    &["lib", "fuzz", "nodejs"],
+];
+
+/// Text that must not occur in the code of a pure file, because it stands for clocks, sockets, tasks or files.
+const IMPURE: &[&str] = &[
+    "Instant::now",
+    "SystemTime::now",
+    "tokio::",
+    "actix::",
+    "quinn::",
+    "std::net::Udp",
+    "std::fs",
+    "std::env",
+];
+
+/// The files in `src` except tests, each with its module, its path and its text.
+fn files() -> Vec<(String, PathBuf, String)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let (mut folders, mut files) = (vec![root.clone()], Vec::new());
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(folder).unwrap() {
+            let path = entry.unwrap().path();
+            let name = path.file_stem().unwrap().to_str().unwrap();
+            if name == "tests" {
+                continue;
+            }
+            if path.is_dir() {
+                folders.push(path);
+            } else if path.extension().is_some_and(|extension| extension == "rs") {
+                let inner = path.strip_prefix(&root).unwrap().to_owned();
+                let module = inner.components().next().unwrap().as_os_str().to_str().unwrap();
+                let text = fs::read_to_string(&path).unwrap();
+                files.push((module.trim_end_matches(".rs").to_owned(), inner, text));
+            }
+        }
+    }
+    assert!(files.len() > 50);
+    files
+}
+
+/// The lines of a file without comments, and without the test module at its end.
+fn code(text: &str) -> impl Iterator<Item = &str> {
+    let text = text.split("\n#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    text.lines().filter(|line| !line.trim_start().starts_with("//"))
+}
+
+#[test]
+fn no_import_points_up() {
+    let layer = |module: &str| LAYERS.iter().position(|layer| layer.contains(&module));
+    for (module, path, text) in files() {
+        let own = layer(&module).unwrap_or_else(|| panic!("{module} is in no layer"));
+        for line in code(&text) {
+            for used in line.split("crate::").skip(1) {
+                let used = used.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
+                // Other names are re-exports of `lib.rs`, which belong to no layer.
+                let Some(other) = layer(used) else { continue };
+                assert!(
+                    other < own || used == module,
+                    "{} uses {used}, which is not below it: {line}",
+                    path.display()
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn pure_files_are_pure() {
+    let mut pure = 0;
+    for (_, path, text) in files() {
+        let doc: String = text.lines().take_while(|line| line.starts_with("//!")).collect();
+        if !doc.contains("(pure)") {
+            continue;
+        }
+        pure += 1;
+        for line in code(&text) {
+            let found = IMPURE.iter().find(|impure| line.contains(**impure));
+            assert_eq!(found, None, "{} is called pure: {line}", path.display());
+        }
+    }
+    assert!(pure >= 10, "{pure} files are called pure");
+}
