@@ -464,10 +464,7 @@ export class RoomcastAdapter extends ServingAdapter {
   /** With connection state recovery, what is emitted to one socket comes here, too. */
   protected isOwn({ rooms }: BroadcastOptions): boolean {
     const [room] = rooms;
-    if (rooms.size !== 1 || !this.recovery || !this.sids.has(room)) {
-      return false;
-    }
-    return this.recovery.socketEmits.isEmitting(room) || !this.nsp.sockets.has(room);
+    return rooms.size === 1 && this.sids.has(room) && !!this.recovery?.socketEmits.isEmitting(room);
   }
 
   /** The clients for other servers. `left` are rooms that these clients leave. */

@@ -82,6 +82,23 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
     assert.deepEqual(await host.receives(3), ["for the host", "live", "in the gap"]);
   });
 
+  test("in a room that is named after a socket whose recovery waits in a middleware", async (t) => {
+    const [a, b] = await start(t, 2, { connectionStateRecovery: { skipMiddlewares: false } });
+    const host = await Page.open(t, a, []);
+    const room = host.client.id;
+    const guest = await Page.open(t, b, [room]);
+    a.io.to(room).emit("said", "before");
+    await host.receives(1);
+    await host.drop(a);
+    a.io.use((socket, next) => {
+      a.io.to(room).emit("said", `recovered: ${socket.recovered}`);
+      next();
+    });
+    await host.connect(a);
+    assert.deepEqual(await guest.receives(2), ["before", "recovered: true"]);
+    assert.deepEqual(await host.receives(2), guest.texts);
+  });
+
   test("when an `onAnyOutgoing` listener throws or broadcasts", async (t) => {
     const [server] = await start(t, 1);
     const [first, second] = [await Page.open(t, server, ["talk"]), await Page.open(t, server, ["talk"])];
