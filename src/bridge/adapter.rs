@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::Door;
 use crate::engine::presence::Listing;
+use crate::engine::presence::PresenceSource;
 use crate::engine::{Adapter, Gate, Reply, Request};
 use crate::quic::wire::{BroadcastHead, EndStatus, Op, PayloadKind};
 
@@ -103,7 +104,9 @@ impl Adapter for Door {
             self.end(number, Some(EndStatus::Busy));
         }
     }
+}
 
+impl PresenceSource for Door {
     fn rooms(&self) -> Vec<Arc<str>> {
         self.state.lock().rooms.iter().cloned().collect()
     }

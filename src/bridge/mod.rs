@@ -185,7 +185,7 @@ impl Door {
             return;
         }
         if state.rooms.insert(Arc::clone(&room)) {
-            self.place.joined(&room, true, since_us, || "".into());
+            self.place.joined(&room, true, since_us, None);
         } else {
             self.place.engine.router.rooms.adjust(self.place.ns.room(&room), 0, since_us);
         }
@@ -195,7 +195,7 @@ impl Door {
     pub fn leave(&self, room: &str) {
         let mut state = self.state.lock();
         if let Some(room) = state.rooms.take(room) {
-            self.place.left(&room, true, || "".into());
+            self.place.left(&room, true, None);
         }
     }
 
@@ -215,7 +215,7 @@ impl Door {
         // Dropping the replies tells other servers that this one has finished.
         drop(open);
         joins.values().for_each(|since_us| self.place.engine.router.rooms.end_joins(*since_us));
-        rooms.iter().for_each(|room| self.place.left(room, true, || "".into()));
+        rooms.iter().for_each(|room| self.place.left(room, true, None));
         self.close_mirror();
         self.place.has_clients(false);
         self.place.has_server(&self.server, false);
@@ -231,7 +231,7 @@ impl Door {
 
     /// The current time on the clock of this server, in microseconds.
     pub fn now_us(&self) -> u64 {
-        self.place.engine.router.rooms.now_us()
+        self.place.engine.router.clock.now_us()
     }
 
     /// The number of Socket.IO servers with this namespace, this one included.
@@ -260,7 +260,7 @@ impl Door {
             Order::Publish(number, to) => {
                 let published =
                     self.publish(Source::Numbered(Offset { origin: self.origin(), number }), &to, payload);
-                engine.release_stamp(number);
+                engine.replay.release_stamp(number);
                 published?;
             }
             Order::Ask(id, timeout_ms, op, names, to) => {
@@ -271,10 +271,10 @@ impl Door {
                 let ask = Ask { op, names, to, targets, here: !self.place.others().is_empty() };
                 *self.asking.lock() = Some(thread::current().id());
                 let asked = if id == 0 {
-                    engine.command_at(at_us.unwrap_or_else(|| self.now_us()), ask, payload);
+                    engine.rpc.command_at(at_us.unwrap_or_else(|| self.now_us()), ask, payload);
                     None
                 } else {
-                    Some(engine.ask(ask, Some(Duration::from_millis(timeout_ms)), payload))
+                    Some(engine.rpc.ask(ask, Some(Duration::from_millis(timeout_ms)), payload))
                 };
                 *self.asking.lock() = None;
                 if let Some(asked) = asked {
@@ -301,7 +301,7 @@ impl Door {
         let (engine, ns, head) = (&self.place.engine, &self.place.ns, self.head(to));
         self.check_head(&[], &head, payload.len())?;
         let (rooms, others) = (engine.router.event_rooms(ns, &to.rooms), self.place.others());
-        engine.publish(source, ns, &rooms, &head, payload, |mut gate| {
+        engine.replay.publish(source, ns, &rooms, &head, payload, |mut gate| {
             others.iter().for_each(|other| other.deliver(&head, payload, None, gate.as_deref_mut()));
         });
         Ok(())
@@ -467,9 +467,9 @@ mod tests {
         let (node, heads) = (Node::builder().listen("127.0.0.1:0").start().await.unwrap(), Arc::default());
         let _door = Door::open(&node, "/", "io", 1, false, false, Arc::<Heads>::clone(&heads)).unwrap();
         node.namespace("/").unwrap().all().join("room").unwrap();
-        let rooms = &node.engine().router.rooms;
+        let clock = &node.engine().router.clock;
         let command: serde_json::Value = from_slice(heads.heads.lock()[0].as_bytes()).unwrap();
-        assert!(command["sinceUs"].as_u64().unwrap() <= rooms.now_us());
+        assert!(command["sinceUs"].as_u64().unwrap() <= clock.now_us());
     }
 
     /// The name of the room could be the id of a socket on a Rust server.
@@ -480,7 +480,7 @@ mod tests {
         let door = Door::open(&node, "/", "io", 1, false, false, Arc::<Heads>::default()).unwrap();
         let places = elsewhere.each_ref().map(|engine| Attachment::new(engine, &door.place.ns).unwrap());
         places.iter().for_each(|place| place.has_clients(true));
-        places[0].joined(&"general-chat-001".into(), true, None, || "".into());
+        places[0].joined(&"general-chat-001".into(), true, None, None);
         let wires = elsewhere.each_ref().map(|engine| Wire::new(node.engine(), engine));
         wires.iter().for_each(|wire| wire.tell(1));
         let emit = r#"{"emit":{"kind":"SocketIoText","flags":2,"rooms":["general-chat-001"],"except":[],"attachments":[]}}"#;

@@ -53,13 +53,14 @@ impl Door {
 
     /// The number of the next kept broadcast, which JavaScript has to publish.
     pub fn stamp(&self) -> u64 {
-        self.place.engine.reserve_stamp()
+        self.place.engine.replay.reserve_stamp()
     }
 
     /// Records a broadcast from a source that keeps nothing. No rooms stands for everybody.
     pub fn unkept(&self, rooms: &[String]) {
         self.place
             .engine
+            .replay
             .record_unkept(&self.place.ns, &rooms.iter().map(String::as_str).collect::<Vec<_>>());
     }
 
@@ -81,7 +82,7 @@ impl Door {
             unwritten: Arc::default(),
         };
         let (session, is_gated) =
-            Session::open(&self.place.engine, &self.place.ns, id, request, Box::new(target.clone()));
+            Session::open(&self.place.engine.replay, &self.place.ns, id, request, Box::new(target.clone()));
         ReplaySession { session, target, is_gated }
     }
 

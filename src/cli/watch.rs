@@ -31,7 +31,7 @@ pub(super) async fn run(emitter: &Emitter, namespace: &str, room: &str) -> Resul
         io::Result::Ok(())
     });
     let printed = tokio::select! {
-        () = subscribe(engine, &path, room, sender) => Ok(()),
+        () = subscribe(&engine.rpc, &path, room, sender) => Ok(()),
         printed = printing => printed?,
     };
     emitter.node.drain().await;

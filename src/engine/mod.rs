@@ -1,12 +1,16 @@
-//! The engine of a server: its adapters, its requests to other servers, and the functions that links call.
+//! The engine of a server: everything between its adapters and its links.
+//!
+//! [`Engine`] only holds the parts together. Each feature owns its state, registers its request handlers with [`rpc`], and does not know the
+//! engine. From the lowest part to the highest: [`router`] sends broadcasts, [`rpc`] sends and serves requests, [`presence`], `replay`,
+//! [`forwarding`] and [`tap`] are the features, and [`adapter`] is the interface to the code that serves clients.
 
 mod adapter;
-mod adapters;
 #[cfg_attr(
     not(all(feature = "socketioxide", feature = "status")),
     expect(dead_code, reason = "adapters charge, and listeners credit")
 )]
 pub(crate) mod backlog;
+mod directory;
 pub(crate) mod forwarding;
 mod link_host;
 pub(crate) mod presence;
@@ -18,35 +22,30 @@ pub(crate) mod tap;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::net::SocketAddr;
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
-use parking_lot::Mutex;
-use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::Instant;
+use tokio::sync::watch;
 
-pub(crate) use self::adapter::{Adapter, Attachment, Gate, JOIN_GRACE_US, Request};
-use self::adapters::Adapters;
+use self::adapter::Adapters;
+pub(crate) use self::adapter::{Adapter, Attachment, Gate, JOIN_GRACE_US};
 use self::backlog::Backlogs;
-use self::presence::{Subscriptions, Watches};
+use self::directory::Directory;
+use self::link_host::Links;
+use self::presence::Presence;
 #[cfg(feature = "events")]
 pub use self::replay::{Incomplete, MissedConfig};
-use self::rpc::Requests;
+use self::router::Router;
 pub use self::rpc::RequestsConfig;
-pub(crate) use self::rpc::reply::Reply;
+use self::rpc::Rpc;
 pub(crate) use self::rpc::responses::OpenRequest;
 pub use self::rpc::responses::{Missing, MissingReason, TooManyRequests};
-use self::rpc::server_events::ServerEvents;
-pub(crate) use self::rpc::{Ask, CLOSE, Targets, everyone, servers};
+pub(crate) use self::rpc::{Ask, CLOSE, Reply, Request, Targets, everyone, servers};
 use crate::base::ids::NodeId;
-use crate::engine::router::Router;
 use crate::peers::config::LinkConfig;
-use crate::peers::link::Load;
-use crate::peers::peer::Peer;
-use crate::quic::wire::MemberRecord;
+use crate::peers::peer::{Peer, count};
+use crate::quic::wire::BroadcastHead;
 
 /// The data for a client is too long. The earlier data is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -59,54 +58,19 @@ pub struct DataError {
     pub limit: usize,
 }
 
-/// The shared state of a server, held by its adapters and its links.
+/// The parts of a server, held by its adapters and its links.
 pub(crate) struct Engine {
-    me: Weak<Self>,
     pub(crate) router: Arc<Router>,
-    pub(crate) config: RequestsConfig,
-    link: LinkConfig,
-    pub(crate) adapters: Adapters,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) adapters: Arc<Adapters>,
+    pub(crate) presence: Arc<Presence>,
+    #[cfg(feature = "events")]
+    pub(crate) replay: Arc<replay::Replay>,
     pub(crate) backlogs: Arc<Backlogs>,
+    pub(crate) directory: Directory,
+    pub(crate) links: Links,
     /// Whether the cluster has replaced this process with a newer one of the same id. Then it serves no clients.
     pub(crate) is_displaced: watch::Sender<bool>,
-    requests: Requests,
-    /// Limits the parts of lists that wait to be sent: see [`rpc::reply::MAX_PARTS`].
-    list_parts: Arc<Semaphore>,
-    pub(crate) server_events: ServerEvents,
-    /// The rooms whose clients on this server are watched, by any server.
-    pub(crate) subscriptions: Subscriptions,
-    /// The rooms that users of this server watch, with their clients on all servers.
-    pub(crate) watches: Watches,
-    pub(crate) presence_events: presence::PresenceEvents,
-    pub(crate) taps: tap::Taps,
-    #[cfg(feature = "events")]
-    pub(crate) replay: replay::Replay,
-    /// Held while the native API opens a namespace.
-    pub(crate) opening: Mutex<()>,
-    /// Receives gossip messages, with the address of the sender. Set before the first link.
-    pub(crate) gossip: OnceLock<mpsc::Sender<(SocketAddr, Bytes)>>,
-    /// Receives the messages of surveys, with the peer whose link has brought them.
-    pub(crate) surveys: OnceLock<mpsc::Sender<(Arc<Peer>, Bytes)>>,
-    directory: ArcSwap<Directory>,
-    /// Receives the members that another server has sent, with the id of that server. Set before the first link.
-    pub(crate) told_members: OnceLock<mpsc::Sender<(NodeId, Vec<MemberRecord>)>>,
-    /// How busy this server is. Set before the first link.
-    pub(crate) load: OnceLock<Load>,
-    is_leaving: AtomicBool,
-    /// The peers of the emitters that have linked to this server.
-    emitters: Mutex<Vec<Weak<Peer>>>,
-    /// When a Socket.IO server has closed last. Its disconnect handlers may still emit then.
-    pub(crate) closed: Mutex<Option<Instant>>,
-}
-
-/// The frames with the members of the cluster.
-#[derive(Default)]
-struct Directory {
-    /// Counts the changes.
-    version: u64,
-    for_emitters: Bytes,
-    /// With the servers that may come back, for which a new server has to keep messages.
-    for_servers: Bytes,
 }
 
 impl Engine {
@@ -116,43 +80,57 @@ impl Engine {
         link: LinkConfig,
         max_namespaces: usize,
     ) -> Arc<Self> {
-        #[cfg(feature = "events")]
-        let replay = replay::Replay::new(
-            crate::base::ids::RunId::new(&router.id, router.incarnation),
-            router.incarnation.0,
-        );
-        Arc::new_cyclic(|me| Self {
-            backlogs: Backlogs::new(&router),
-            is_displaced: watch::Sender::new(false),
-            emitters: Mutex::default(),
-            me: me.clone(),
+        let rpc = Rpc::new(Arc::clone(&router), config);
+        let adapters = Arc::new(Adapters::new(max_namespaces));
+        rpc.handlers.on_op(None, &adapters, |adapters, request, reply| {
+            adapters.of(request.head.to.ns).iter().for_each(|adapter| adapter.request(request, reply));
+        });
+        tap::register(&rpc);
+        Arc::new(Self {
+            presence: Presence::new(&rpc, Arc::<Adapters>::clone(&adapters)),
             #[cfg(feature = "events")]
-            replay,
+            replay: replay::Replay::new(&rpc, link.clone()),
+            backlogs: Backlogs::new(&router),
+            directory: Directory::default(),
+            links: Links::new(link),
+            is_displaced: watch::Sender::new(false),
             router,
-            link,
-            adapters: Adapters::new(max_namespaces),
-            requests: Requests::default(),
-            list_parts: Arc::new(Semaphore::new(rpc::reply::MAX_PARTS as usize)),
-            server_events: ServerEvents::new(config.max_requests),
-            subscriptions: Subscriptions::default(),
-            watches: Watches::default(),
-            presence_events: Default::default(),
-            taps: Default::default(),
-            opening: Mutex::default(),
-            gossip: OnceLock::new(),
-            surveys: OnceLock::new(),
-            directory: ArcSwap::default(),
-            told_members: OnceLock::new(),
-            load: OnceLock::new(),
-            is_leaving: AtomicBool::new(false),
-            closed: Mutex::default(),
-            config,
+            rpc,
+            adapters,
         })
+    }
+
+    /// Ends all links when everything is sent, because this server leaves.
+    pub(crate) fn leave(&self) {
+        self.links.is_leaving.store(true, Ordering::Release);
+        self.router.wake_links();
+        self.directory.emitters().iter().for_each(|emitter| emitter.wake.notify_one());
+    }
+
+    /// Delivers a message to the adapters of its namespace. A late message was emitted before `late_us`. Returns whether an adapter has
+    /// clients with small buffers.
+    pub(crate) fn broadcast(
+        &self,
+        from: &NodeId,
+        head: &BroadcastHead<'_>,
+        payload: &Bytes,
+        late_us: Option<u64>,
+        mut gate: Option<&mut Gate<'_>>,
+    ) -> bool {
+        let adapters = self.adapters.of(head.ns);
+        self.router.in_span(head.trace, from, head.ns, "broadcast", || {
+            adapters.iter().for_each(|adapter| adapter.deliver(head, payload, late_us, gate.as_deref_mut()));
+        });
+        if *from != self.router.id {
+            let counters = &self.router.counters;
+            count(if adapters.is_empty() { &counters.no_namespace } else { &counters.delivered }, 1);
+        }
+        adapters.iter().any(|adapter| adapter.has_small_buffers())
     }
 
     /// Checks and copies the data that a user sets for a client. The copy keeps no larger buffer in memory.
     pub(crate) fn client_data(&self, data: &[u8]) -> Result<Bytes, DataError> {
-        let (got, limit) = (data.len(), self.config.max_data_bytes);
+        let (got, limit) = (data.len(), self.rpc.config.max_data_bytes);
         if got > limit { Err(DataError { got, limit }) } else { Ok(Bytes::copy_from_slice(data)) }
     }
 
@@ -166,9 +144,12 @@ impl Engine {
         self.adapters.all().iter().any(|(_, adapter)| adapter.recovers())
     }
 
-    /// Without events, there is no replay that would care.
-    #[cfg(not(feature = "events"))]
-    pub(crate) fn peer_ended(&self, _: &Peer) {}
+    /// The process of a peer has ended.
+    #[cfg_attr(not(feature = "events"), expect(unused_variables, reason = "only replay needs to know"))]
+    pub(crate) fn peer_ended(&self, peer: &Peer) {
+        #[cfg(feature = "events")]
+        self.replay.peer_ended(peer);
+    }
 
     /// Closes the queue of a peer that has gone for good, and ends the wait for its answers. The frames in the queue count as lost, unless
     /// the peer `has_left` by itself, because then it has no clients any more. Returns whether the peer still waited for answers of this
@@ -176,7 +157,7 @@ impl Engine {
     pub(crate) fn gone(&self, peer: &Arc<Peer>, has_left: bool) -> bool {
         #[cfg(feature = "events")]
         if !peer.is_dead() {
-            self.check_stranded(peer);
+            self.replay.check_stranded(peer);
         }
         let gap = peer.close();
         if has_left {
@@ -184,7 +165,7 @@ impl Engine {
         } else {
             self.router.lost(peer, &gap, None);
         }
-        self.no_answers(peer, MissingReason::Left);
-        self.requests.serving.cancel_all(peer)
+        self.rpc.no_answers(peer, MissingReason::Left);
+        self.rpc.serving.cancel_all(peer)
     }
 }

@@ -2,10 +2,12 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use smallvec::{SmallVec, smallvec};
 
 use super::presence::Listing;
@@ -15,6 +17,7 @@ use super::*;
 use crate::base::event::DropReason;
 use crate::base::ids::{Incarnation, NamespaceId, RoomKey};
 use crate::engine::Gate;
+use crate::engine::presence::PresenceSource;
 use crate::engine::router::{Pushes, RouterConfig};
 use crate::peers::link::LinkHost;
 use crate::peers::peer::LinkState;
@@ -97,11 +100,11 @@ impl Wire {
 
     /// Tells the other server about the rooms of this one.
     pub(crate) fn tell(&self, from: usize) {
-        let (here, there) = (&self.ends[from].router.rooms, &self.ends[1 - from]);
+        let (here, there) = (&self.ends[from].router.clock, &self.ends[1 - from]);
         let peer = &self.peers[1 - from];
         let (interests, complete_until_us) = interests(&self.ends[from], &mut self.told[from].lock());
         interests.into_iter().for_each(|(part, rooms)| there.interest(peer, part, rooms));
-        let now_us = there.router.rooms.now_us();
+        let now_us = there.router.clock.now_us();
         let difference_us = Some(here.now_us().cast_signed() - now_us.cast_signed());
         let heartbeat = Heartbeat { applied: u64::MAX, clock_us: 0, complete_until_us, difference_us };
         assert!(there.router.rooms.routes.heard(peer.slot, &heartbeat, now_us));
@@ -166,7 +169,7 @@ impl Clients {
     fn ask(&self, timeout: Option<Duration>) -> OpenRequest {
         let to = everyone("/chat", PayloadKind::Native);
         let ask = Ask { op: Op::Count, names: SmallVec::new(), to, targets: Targets::All, here: false };
-        self.attachment.engine.ask(ask, timeout, &Bytes::new()).unwrap()
+        self.attachment.engine.rpc.ask(ask, timeout, &Bytes::new()).unwrap()
     }
 }
 
@@ -184,7 +187,9 @@ impl Adapter for Clients {
             None => reply.answer_value(&7u64),
         }
     }
+}
 
+impl PresenceSource for Clients {
     fn list(&self, _: &str, _: &Listing) {}
 
     fn size(&self, _: &str) -> u64 {
@@ -227,7 +232,7 @@ async fn who_has_answered_owes_nothing() {
     // A server without the namespace has nothing to answer.
     drop(b);
     assert_eq!(wire.run(every(a.ask(None))).await, (0, vec![]));
-    assert_eq!(a.attachment.engine.counts(), (0, 0));
+    assert_eq!(a.attachment.engine.rpc.counts(), (0, 0));
 }
 
 #[tokio::test]
@@ -302,7 +307,7 @@ async fn of_questions_that_are_given_up_nothing_is_left() {
         wire.carry(1);
     }
     let (a, b) = (&a.attachment.engine, &b.attachment.engine);
-    assert_eq!((a.counts(), b.counts()), ((0, 0), (0, 0)));
+    assert_eq!((a.rpc.counts(), b.rpc.counts()), ((0, 0), (0, 0)));
 }
 
 #[tokio::test]
@@ -379,13 +384,13 @@ async fn lists_that_nobody_takes_have_a_limit() {
         reply.answer_list(vec![vec![7u64]; parts]);
     }
     drop(replies);
-    assert_eq!(b.attachment.engine.list_parts.available_permits(), 48);
+    assert_eq!(b.attachment.engine.rpc.list_parts.available_permits(), 48);
     let mut second = second;
     assert!(wire.run(second.next(number)).await.is_none());
     assert_eq!(second.missing, [missing("b", MissingReason::Busy)]);
     drop((first, third));
     let is_free = async || {
-        while b.attachment.engine.list_parts.available_permits() < MAX_PARTS as usize {
+        while b.attachment.engine.rpc.list_parts.available_permits() < MAX_PARTS as usize {
             tokio::task::yield_now().await
         }
     };
@@ -420,7 +425,7 @@ fn a_command_that_a_server_does_not_get_is_counted() {
     let (targets, names) = (Targets::All, smallvec![]);
     let ask =
         Ask { op: Op::Disconnect, names, to: everyone("/chat", PayloadKind::Native), targets, here: false };
-    let receipt = a.command(ask, &Bytes::new());
+    let receipt = a.rpc.command(ask, &Bytes::new());
     assert_eq!(receipt.dropped, [(b.router.id.clone(), DropReason::PeerGone)]);
     let dropped = &wire.peers[0].counters.dropped[DropReason::PeerGone as usize];
     assert_eq!(dropped.load(Ordering::Relaxed), 1);
@@ -443,7 +448,7 @@ fn servers_of_an_older_version_get_no_old_broadcasts() {
         let late = usize::from(!is_older);
         for op in [Op::Leave, Op::Join] {
             let ask = Ask { op, names: smallvec!["other"], to: to(), targets: Targets::All, here: false };
-            engine.command(ask, &Bytes::new());
+            engine.rpc.command(ask, &Bytes::new());
             assert_eq!(wire.carry(0), if op == Op::Leave { 1 + late } else { 1 });
         }
         assert_eq!(emit().targeted, 0);

@@ -26,5 +26,6 @@ use crate::engine::forwarding::layer::AnyServer;
 /// The layer also measures the backlog of each client for [`Config::client_memory_bytes`](crate::Config::client_memory_bytes), and answers
 /// Socket.IO requests with 503 while a newer process has taken the id of this server.
 pub fn any_server(node: &Node) -> AnyServer {
-    AnyServer::new(node.detours(), node.engine())
+    let engine = node.engine();
+    AnyServer::new(node.detours(), &engine.backlogs, engine.is_displaced.subscribe())
 }

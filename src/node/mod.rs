@@ -147,7 +147,7 @@ impl Node {
     /// events are about the rooms that are open. This has a cost on every server, because each sends the names of its rooms to this
     /// one. Rooms over 4,000,000 are left out. Must be called in a tokio runtime.
     pub fn watch_rooms(&self) -> RoomWatch {
-        let (watch, watcher) = room_watch::watch(&self.inner.engine);
+        let (watch, watcher) = room_watch::watch(&self.inner.engine.rpc);
         self.run_until_stopped(watcher);
         watch
     }
@@ -223,7 +223,7 @@ impl Node {
     /// [`StartError::Refused`].
     pub(crate) async fn meet(&self) -> Result<(), StartError> {
         let mut progress = self.inner.progress.clone();
-        let age = Duration::from_millis(self.engine().router.rooms.now_ms());
+        let age = Duration::from_millis(self.engine().router.clock.now_ms());
         let found = progress
             .wait_for(|now| !matches!(now, Progress::Looking | Progress::Unlisted | Progress::Refused(_)));
         if timeout(LOOKING_TIME.saturating_sub(age), found).await.is_ok() {
@@ -274,7 +274,7 @@ impl Node {
         if self.inner.enter(Stage::Leaving) {
             tracing::info!(node = %self.id(), "leaving the cluster");
             #[cfg(feature = "events")]
-            self.engine().request_checkpoint();
+            self.engine().replay.request_checkpoint();
         }
     }
 
@@ -370,7 +370,7 @@ impl Inner {
         self.endpoint.quinn().close(quinn::VarInt::from_u32(CloseCode::Left as u32), b"the server stops");
         self.actors.stop();
         self.engine.router.room_events.stop();
-        self.engine.server_events.stop();
+        self.engine.rpc.server_events.stop();
         let has_drained = self.has_drained.try_lock().is_ok_and(|drained| *drained);
         for peer in self.engine.router.peers() {
             // After `drain`, only messages about the end itself are queued. They do not count as lost.
@@ -445,7 +445,7 @@ mod tests {
         let seed = format!("localhost:{}", free.port());
         let node = builder.seeds([seed]).resolver(Arc::new(Both)).start().await.unwrap();
         node.ready().await;
-        assert!(node.engine().router.rooms.now_ms() < 10_000, "that is how long it would wait for others");
+        assert!(node.engine().router.clock.now_ms() < 10_000, "that is how long it would wait for others");
         let dials = node.engine().router.counters.dials_failed.load(Ordering::Relaxed);
         assert!(dials <= 1, "{dials} dials: IPv6 is not dialled");
     }

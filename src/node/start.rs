@@ -80,7 +80,7 @@ impl NodeBuilder {
         let Network { endpoint, discovery, card, own_ip, local, random_seed } =
             self.network(is_emitter).await?;
         let (engine, gossip, named) = self.engine(&card);
-        let _ = engine.load.set(Load::new(Arc::clone(&self.platform)));
+        let _ = engine.links.load.set(Load::new(Arc::clone(&self.platform)));
         let config = self.config;
         engine.backlogs.limit.store(config.client_memory_bytes, std::sync::atomic::Ordering::Relaxed);
         if config.memory_bytes < 1 << 20 {
@@ -129,9 +129,9 @@ impl NodeBuilder {
             let (detours, membership) = (Arc::clone(&detours), actors.membership.clone());
             running.push(tasks::spawn(accept_all(detours, endpoint.quinn(), membership, link)));
         }
-        running.push(tasks::spawn(Arc::clone(&engine).follow_clients()));
+        running.push(tasks::spawn(Arc::clone(&engine.presence).follow_clients()));
         #[cfg(feature = "events")]
-        running.push(tasks::spawn(Arc::clone(&engine).drive_replay()));
+        running.push(tasks::spawn(Arc::clone(&engine.replay).drive_replay()));
         if !is_simulated {
             running.push(tasks::spawn(warn_at_limit(id.clone())));
         }
@@ -335,10 +335,10 @@ impl NodeBuilder {
         let engine =
             Engine::new(Arc::clone(&router), config.requests.clone(), link.clone(), config.max_namespaces);
         let (told, named) = mpsc::channel(LISTS_QUEUE);
-        let _ = engine.told_members.set(told);
+        let _ = engine.directory.received.set(told);
         let gossip = (!card.is_emitter).then(|| {
             let (arrived_tx, arrived) = mpsc::channel(GOSSIP_QUEUE);
-            let _ = engine.gossip.set(arrived_tx);
+            let _ = engine.links.gossip.set(arrived_tx);
             Gossip::new(Box::new(Links(router)), arrived)
         });
         (engine, gossip, named)
@@ -415,7 +415,7 @@ async fn keep_gossiping(
         let incarnation = members.borrow()[0].incarnation;
         card.incarnation = incarnation;
         #[cfg(feature = "events")]
-        engine.renew_replay_origin(crate::base::ids::RunId::new(&card.id, incarnation));
+        engine.replay.renew_replay_origin(crate::base::ids::RunId::new(&card.id, incarnation));
         tokio::select! {
             () = Arc::clone(&gossip).run(config.clone(), card.clone()) => {}
             Ok(_) = members.wait_for(|members| members[0].incarnation != incarnation) => {}

@@ -75,7 +75,7 @@ impl PeerActor {
         if let Some(report) = self.late_report.take() {
             ctx.cancel_future(report);
         }
-        let since_ms = self.host.rooms().now_ms();
+        let since_ms = self.host.clock().now_ms();
         let link = Link::new(greeted.conn.clone(), since_ms, &self.peer, self.runtime.clone());
         // Set before the task starts, because the next message to this actor may have to close the link.
         self.peer.link_up(Arc::new(link), &greeted.extensions);
@@ -116,7 +116,7 @@ impl Handler<NewLink> for PeerActor {
         let Some(rival) = rival else { return self.start(greeted, ctx) };
         // If the link is silent and the peer dials, the peer has given the link up. Its close frame may not arrive, because QUIC does not
         // send it while earlier packets wait for acknowledgements.
-        let is_quiet = self.peer.is_quiet(self.host.rooms().now_ms(), QUIET_MS);
+        let is_quiet = self.peer.is_quiet(self.host.clock().now_ms(), QUIET_MS);
         let is_given_up = self.waiting.is_none() && is_quiet;
         if !is_given_up && !replaces(&self.own, &self.peer.id, rival, greeted.dialled) {
             CloseCode::Duplicate.close(&greeted.conn, "another link is kept");

@@ -7,6 +7,7 @@ use actix::fut::wrap_future;
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message};
 
 use super::state::Rooms;
+use crate::base::clock::Clock;
 use crate::base::clock::active::LONG_PAUSE;
 use crate::base::ids::NodeId;
 
@@ -18,6 +19,8 @@ const SWEEP_PAUSE: Duration = Duration::from_millis(200);
 /// What the actor needs from the router, which owns the peers.
 pub(crate) trait RegistryHost: Send + Sync {
     fn node_id(&self) -> &NodeId;
+
+    fn clock(&self) -> &Clock;
 
     fn rooms(&self) -> &Rooms;
 
@@ -40,8 +43,8 @@ impl RoomRegistry {
     }
 
     fn sweep(&mut self, ctx: &mut Context<Self>) {
-        let (host, rooms) = (&self.host, self.host.rooms());
-        let stood_still = rooms.run_time.stood_still();
+        let (host, clock) = (&self.host, self.host.clock());
+        let stood_still = clock.run_time.stood_still();
         let pause = stood_still - std::mem::replace(&mut self.stood_still, stood_still);
         // After a pause, the heartbeats that came meanwhile are not read yet, so the peers only seem to be silent.
         if pause.is_zero() {
@@ -50,10 +53,10 @@ impl RoomRegistry {
             tracing::warn!(node = %host.node_id(), ms = pause.as_millis(),
                 "this process stood still: its machine or container was paused or overloaded");
         }
-        if rooms.routes.keeps_many() {
+        if host.rooms().routes.keeps_many() {
             host.wake_links();
         }
-        ctx.run_later(rooms.until_beat(SWEEP_PAUSE), Self::sweep);
+        ctx.run_later(clock.until_beat(SWEEP_PAUSE), Self::sweep);
     }
 }
 
@@ -61,7 +64,7 @@ impl Actor for RoomRegistry {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.host.rooms().run_time.watch(true);
+        self.host.clock().run_time.watch(true);
         self.sweep(ctx);
         let host = Arc::clone(&self.host);
         // Ends with the actor.
@@ -78,7 +81,7 @@ impl Actor for RoomRegistry {
 
 impl Drop for RoomRegistry {
     fn drop(&mut self) {
-        self.host.rooms().run_time.watch(false);
+        self.host.clock().run_time.watch(false);
     }
 }
 

@@ -2,27 +2,18 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
-use crate::base::clock::active::RunTime;
-use crate::base::ids::{Incarnation, RoomKey};
+use crate::base::clock::Clock;
+use crate::base::ids::RoomKey;
 use crate::rooms::interest::{Feed, News};
 use crate::rooms::routes::{Routes, RoutesConfig};
 
-/// A multiple of all common pauses, in microseconds.
-const BEAT_US: u64 = 60_000_000;
-
 /// The rooms of all servers, as far as this server knows them.
 pub(crate) struct Rooms {
-    started: Instant,
-    /// The beginning of a minute on the wall clock: see [`next_beat`](Self::next_beat).
-    beats: Instant,
-    /// The clock for timeouts.
-    pub(crate) run_time: Arc<RunTime>,
+    clock: Arc<Clock>,
     feed: Mutex<Feed>,
     /// A copy of [`Feed::version`], which links read without a lock.
     updates: AtomicU64,
@@ -34,14 +25,9 @@ pub(crate) struct Rooms {
 }
 
 impl Rooms {
-    pub(crate) fn new(config: RoutesConfig, incarnation: Incarnation) -> Self {
-        let started = Instant::now();
-        // The number of an incarnation is the time on the wall clock, in microseconds.
-        let since_beat = Duration::from_micros(incarnation.0 % BEAT_US);
+    pub(crate) fn new(config: RoutesConfig, clock: Arc<Clock>) -> Self {
         Self {
-            started,
-            beats: started.checked_sub(since_beat).unwrap_or(started),
-            run_time: Arc::new(RunTime::new(started)),
+            clock,
             feed: Mutex::default(),
             updates: AtomicU64::new(0),
             opened_us: AtomicU64::new(0),
@@ -50,47 +36,12 @@ impl Rooms {
         }
     }
 
-    /// The first multiple of `pause` after `after`, counted from the beginning of a minute on the wall clock. Periodic work is done at these
-    /// times. They are the same on all servers, as far as their wall clocks agree. So a server does its work for all links at once, instead
-    /// of waking up for each.
-    pub(crate) fn next_beat(&self, pause: Duration, after: Instant) -> Instant {
-        let past_beat = (after - self.beats).as_nanos() % pause.as_nanos().max(1);
-        after + pause - Duration::from_nanos(u64::try_from(past_beat).unwrap_or(0))
-    }
-
-    /// The time until periodic work is due again. At least half of `pause`.
-    pub(crate) fn until_beat(&self, pause: Duration) -> Duration {
-        let now = Instant::now();
-        self.next_beat(pause, now + pause / 2) - now
-    }
-
-    /// The clock of this server, in microseconds. Heartbeats carry this time.
-    pub(crate) fn now_us(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
-    }
-
-    /// The time for which this process has run, in milliseconds. Timeouts use this clock: see [`RunTime`].
-    pub(crate) fn now_ms(&self) -> u64 {
-        self.run_time.now_us() / 1000
-    }
-
-    /// Converts a time of [`now_us`](Self::now_us) to one of [`now_ms`](Self::now_ms).
-    pub(crate) fn to_ms(&self, at_us: u64) -> u64 {
-        self.run_time.of_plain(at_us) / 1000
-    }
-
-    /// Converts a time of [`now_ms`](Self::now_ms) to one of [`now_us`](Self::now_us), which is at most a millisecond later than the true
-    /// time.
-    pub(crate) fn to_us(&self, at_ms: u64) -> u64 {
-        self.run_time.to_plain(at_ms * 1000 + 999)
-    }
-
     /// Changes the number of members of a room on this server, and returns the new number. The new members count from `since_us` on, or
     /// from now on if it is none.
     pub(crate) fn adjust(&self, room: RoomKey, by: i32, since_us: Option<u64>) -> u32 {
         let (was_idle, members) = {
             let mut feed = self.feed.lock();
-            let now_us = self.now_us();
+            let now_us = self.clock.now_us();
             let since_us = since_us.map_or(now_us, |since_us| since_us.min(now_us));
             let was_idle = !feed.rooms.has_changed();
             let members = feed.rooms.adjust(room, by, since_us);
@@ -114,7 +65,7 @@ impl Rooms {
     /// from now on if it is none. Returns this time, which [`end_joins`](Self::end_joins) needs.
     pub(crate) fn begin_joins(&self, since_us: Option<u64>) -> u64 {
         let mut feed = self.feed.lock();
-        let since_us = since_us.unwrap_or_else(|| self.now_us());
+        let since_us = since_us.unwrap_or_else(|| self.clock.now_us());
         feed.rooms.begin_joins(since_us);
         since_us
     }
@@ -127,7 +78,7 @@ impl Rooms {
     pub(crate) fn want_namespace(&self, key: RoomKey) -> bool {
         let is_new = {
             let mut feed = self.feed.lock();
-            let now_us = self.now_us();
+            let now_us = self.clock.now_us();
             let is_new = feed.want_namespace(key, now_us);
             if is_new {
                 self.opened_us.store(now_us, Ordering::Release);
@@ -155,7 +106,7 @@ impl Rooms {
     /// The updates that a link has to send: see [`Feed::next`].
     pub(crate) fn news(&self, sent: &mut Option<u64>) -> News {
         let feed = self.feed.lock();
-        feed.next(sent, self.now_us())
+        feed.next(sent, self.clock.now_us())
     }
 
     /// Makes an update of the changes since the last one.
@@ -176,27 +127,5 @@ impl Rooms {
         // Stored while the feed is locked. So a link that finds nothing to flush, because another link has just flushed it, sees the new
         // update.
         self.updates.store(feed.version, Ordering::Release);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::time::advance;
-
-    use super::*;
-
-    /// Other servers give a message only to clients that had connected before it was emitted.
-    #[tokio::test(start_paused = true)]
-    async fn the_time_of_a_message_is_right_after_a_pause() {
-        let config = RoutesConfig { max_rooms_per_peer: 9, recent_bytes: 9, silent_us: 9 };
-        let rooms = Rooms::new(config, Incarnation(1));
-        rooms.run_time.watch(true);
-        let (at_ms, at_us) = (rooms.now_ms(), rooms.now_us());
-        advance(Duration::from_secs(10)).await;
-        let after = (rooms.now_ms(), rooms.now_us());
-        advance(Duration::from_millis(5)).await;
-        for (at_ms, at_us) in [(at_ms, at_us), after] {
-            assert!((at_us..at_us + 1000).contains(&rooms.to_us(at_ms)));
-        }
     }
 }

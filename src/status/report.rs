@@ -208,7 +208,7 @@ impl Report {
     pub fn collect(node: &Node) -> Self {
         let router = &*node.engine().router;
         let (members, counters) = (node.members(), &router.counters);
-        let (asked, answering) = node.engine().counts();
+        let (asked, answering) = node.engine().rpc.counts();
         let named = COUNTERS.iter().map(|(name, _, value)| (*name, value(counters)));
         let by_label = [
             ("links_up", get(&counters.links_up)),
@@ -271,7 +271,7 @@ impl Report {
 
 fn member_reports(members: &[Member], engine: &Engine) -> Vec<MemberReport> {
     let router = &engine.router;
-    let now_ms = router.rooms.now_ms();
+    let now_ms = router.clock.now_ms();
     let report = |member: &Member| {
         // The facts of this server in the list are a moment old.
         let facts = if member.id == router.id { own_facts(engine) } else { member.facts };
@@ -300,7 +300,7 @@ fn link_reports(router: &Router) -> Vec<LinkReport> {
 
 impl LinkReport {
     fn new(peer: &Peer, router: &Router) -> Self {
-        let (now_ms, counters, link) = (router.rooms.now_ms(), &peer.counters, peer.link());
+        let (now_ms, counters, link) = (router.clock.now_ms(), &peer.counters, peer.link());
         let (frames, bytes, oldest_ms) = peer.depth();
         let state = match peer.state() {
             LinkState::Up => "up",

@@ -55,7 +55,7 @@ pub(super) type Crowd = Arc<HashMap<ClientId, Arc<Entry>>>;
 impl Client {
     pub(super) fn connect(inner: Arc<Inner>, sink: impl Sink) -> Self {
         let id = ClientId(inner.next_id.fetch_add(1, Ordering::Relaxed));
-        let (since_us, rooms) = (inner.router().rooms.now_us(), Mutex::new(Some(HashMap::default())));
+        let (since_us, rooms) = (inner.router().clock.now_us(), Mutex::new(Some(HashMap::default())));
         let entry: Arc<Entry> = Arc::new(Entry { id, since_us, rooms, data: Mutex::default(), sink });
         {
             let mut locals = inner.locals.write();
@@ -145,7 +145,7 @@ impl Inner {
         self.router().check_room(room)?;
         let mut joined = client.rooms.lock();
         let Some(rooms) = joined.as_mut() else { return Ok(()) };
-        let joined_us = since_us.unwrap_or_else(|| self.router().rooms.now_us());
+        let joined_us = since_us.unwrap_or_else(|| self.router().clock.now_us());
         if let Some(first_us) = rooms.get_mut(room) {
             // Two servers may order the same, and the later command may arrive first.
             *first_us = joined_us.min(*first_us);
@@ -156,8 +156,7 @@ impl Inner {
         let crowd = locals.rooms.entry(Arc::clone(&name)).or_default();
         Arc::make_mut(crowd).insert(client.id, Arc::clone(client));
         // The lock is still held, so that room events have the order of the changes.
-        self.attachment.joined(&name, crowd.len() == 1, since_us, || client.name());
-        self.attachment.here(&name, || client.plain_record());
+        self.attachment.joined(&name, crowd.len() == 1, since_us, Some(&|| client.plain_record()));
         drop(locals);
         rooms.insert(name, joined_us);
         Ok(())
@@ -180,8 +179,7 @@ impl Inner {
         if is_last {
             locals.rooms.remove(room);
         }
-        self.attachment.left(room, is_last, || client.name());
-        self.attachment.gone(room, || client.name());
+        self.attachment.left(room, is_last, Some(&|| client.name()));
     }
 
     /// Leaves every room and the namespace. Returns whether the client was connected. The caller keeps the client until no lock is

@@ -20,6 +20,7 @@ use smallvec::{SmallVec, smallvec};
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::{self, IdError, NodeId};
 use crate::engine::presence::Listing;
+use crate::engine::presence::PresenceSource;
 use crate::engine::router::Router;
 use crate::engine::{Adapter, Attachment, Engine, JOIN_GRACE_US, Reply, Request};
 use crate::node::Node;
@@ -92,7 +93,7 @@ impl Namespace {
     /// Opens a namespace, or returns the open one.
     pub(crate) fn open(engine: &Arc<Engine>, path: &str) -> Result<Self, IdError> {
         let ns = ids::NamespaceId::of_user(path)?;
-        let _opening = engine.opening.lock();
+        let _opening = engine.adapters.opening.lock();
         let mut adapters =
             engine.adapters.of(path).into_iter().map(|adapter| adapter as Arc<dyn Any + Send + Sync>);
         if let Some(inner) = adapters.find_map(|adapter| adapter.downcast().ok()) {
@@ -308,7 +309,9 @@ impl Adapter for Inner {
     fn request(&self, request: &Request<'_, '_>, reply: &Reply) {
         self.serve(request, reply);
     }
+}
 
+impl PresenceSource for Inner {
     fn rooms(&self) -> Vec<Arc<str>> {
         self.locals.read().rooms.keys().cloned().collect()
     }

@@ -132,7 +132,7 @@ impl Selection<'_> {
     where
         T: for<'de> Deserialize<'de>,
     {
-        let timeout = self.timeout.unwrap_or(self.inner.engine().config.timeout);
+        let timeout = self.timeout.unwrap_or(self.inner.engine().rpc.config.timeout);
         let asked = self.ask(op, timeout, &Bytes::new())?;
         Ok(asked.all(|body| decode_body(body), |node, part| take(&node, part)).await)
     }
@@ -151,8 +151,8 @@ pub(super) fn ask(
 ) -> Result<OpenRequest, AskError> {
     // Needed for the timeout, and for the tasks that answer on this server.
     Handle::try_current().map_err(|_| AskError::NoRuntime)?;
-    engine.check(&ask, message.len()).map_err(EmitError::from)?;
-    Ok(engine.ask(ask, Some(timeout), message)?)
+    engine.rpc.check(&ask, message.len()).map_err(EmitError::from)?;
+    Ok(engine.rpc.ask(ask, Some(timeout), message)?)
 }
 
 impl Namespace {

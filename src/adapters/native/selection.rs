@@ -216,6 +216,7 @@ impl<'a> Selection<'a> {
         let (ns, source) = (self.inner.ns(), crate::engine::replay::Source::Event);
         let rooms = router.event_rooms(ns, &self.rooms);
         Ok(engine
+            .replay
             .publish(source, ns, &rooms, &head, &payload, |gate| {
                 engine.broadcast(&router.id, &head, &payload, None, gate)
             })
@@ -276,7 +277,7 @@ impl<'a> Selection<'a> {
         }
         let (ns, mut rooms) = (self.inner.ns(), SmallVec::<[RoomKey; 4]>::new());
         self.rooms.iter().for_each(|room| rooms.push(ns.room(room)));
-        self.inner.engine().taps.copy(None, &head, message);
+        self.inner.engine().router.taps.copy(None, &head, message);
         Ok(self.inner.router().emit(ns, &rooms, head, message))
     }
 
@@ -332,8 +333,8 @@ impl<'a> Selection<'a> {
     fn command(&self, op: Op, names: &[&str], message: &Bytes) -> Result<Receipt, EmitError> {
         let (engine, socket) = (self.inner.engine(), self.socket());
         let ask = self.request(op, names, socket.as_deref());
-        engine.check(&ask, message.len())?;
-        Ok(engine.command(ask, message))
+        engine.rpc.check(&ask, message.len())?;
+        Ok(engine.rpc.command(ask, message))
     }
 
     /// The only selected client, or the sender, which is left out.

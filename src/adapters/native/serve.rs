@@ -96,7 +96,7 @@ impl Inner {
         let waiting = clients.iter().map(|client| client.id).collect();
         let limit = self.router().max_message_bytes;
         // Before the sinks are called, so that a slow sink does not extend the time for acknowledgements.
-        let run_time = Arc::clone(&self.router().rooms.run_time);
+        let run_time = Arc::clone(&self.router().clock.run_time);
         reply.spawn(collect(acks, waiting, request.head.timeout(), run_time, limit, reply.clone()));
         for client in &clients {
             let (message, ack) = (request.payload.clone(), AckSender::new(client.id, &to));

@@ -48,22 +48,22 @@ impl<'a> Servers<'a> {
     pub fn emit<T: Serialize + ?Sized>(self, name: &str, data: &T) -> Result<Receipt, EmitError> {
         let payload = self.payload(name, data)?;
         let (engine, event) = (self.inner.engine(), self.event(name));
-        engine.check(&event, payload.len())?;
-        Ok(engine.command(event, &payload))
+        engine.rpc.check(&event, payload.len())?;
+        Ok(engine.rpc.command(event, &payload))
     }
 
     /// Emits an event with `count` arguments, also to this server. `json` is `null` for none, one argument as it is, and several as a list, which is how
     /// handlers in Rust take them.
     #[cfg(all(feature = "events", feature = "status"))]
     pub(crate) fn emit_args(self, name: &str, count: usize, json: &Bytes) -> Result<Receipt, EmitError> {
-        self.inner.engine().check_event(name)?;
+        self.inner.engine().rpc.check_event(name)?;
         let digits = count.to_string();
         let mut event = Ask { here: true, ..self.event(name) };
         if count != 1 {
             event.names.push(&digits);
         }
-        self.inner.engine().check(&event, json.len())?;
-        Ok(self.inner.engine().command(event, json))
+        self.inner.engine().rpc.check(&event, json.len())?;
+        Ok(self.inner.engine().rpc.command(event, json))
     }
 
     /// Emits an event, and collects the acknowledgements for at most `timeout`. Does not wait for servers that have left or are dead.
@@ -92,7 +92,7 @@ impl<'a> Servers<'a> {
     }
 
     fn payload<T: Serialize + ?Sized>(&self, name: &str, data: &T) -> Result<Bytes, EmitError> {
-        self.inner.engine().check_event(name)?;
+        self.inner.engine().rpc.check_event(name)?;
         let payload = serde_json::to_vec(data).map_err(|error| EmitError::Data(error.to_string()))?;
         Ok(payload.into())
     }
@@ -143,7 +143,7 @@ impl Namespace {
         F: FnOnce(ServerEvent<T>) -> Fut + Clone + Send + Sync + 'static,
         Fut: Future<Output = R> + Send + 'static,
     {
-        self.inner.engine().on_event(self.inner.ns(), name, move |from, data| {
+        self.inner.engine().rpc.on_event(self.inner.ns(), name, move |from, data| {
             let event = serde_json::from_slice(data).map(|data| ServerEvent { from: from.clone(), data });
             let handling =
                 event.map(handler.clone()).map_err(|error| format!("the data does not fit: {error}"));

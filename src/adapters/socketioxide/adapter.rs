@@ -325,7 +325,7 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
     async fn close(&self) -> Result<(), Self::Error> {
         self.close_now();
         // Disconnect handlers of the last clients are about to run.
-        *self.ctr.engine.closed.lock() = Some(Instant::now());
+        *self.ctr.engine.adapters.closed.lock() = Some(Instant::now());
         Ok(())
     }
 

@@ -140,7 +140,7 @@ impl RoomMembers {
     /// Adds a socket to rooms, from now on or since an earlier time.
     pub(super) fn join(&mut self, sid: Sid, rooms: &[Room], since_us: Option<u64>) {
         let Some(place) = self.place.as_ref().filter(|_| !rooms.is_empty()) else { return };
-        let joined_us = since_us.unwrap_or_else(|| place.engine.router.rooms.now_us());
+        let joined_us = since_us.unwrap_or_else(|| place.engine.router.clock.now_us());
         self.joined_us = self.joined_us.max(joined_us);
         let of_socket = self.sockets.entry(sid).or_default();
         for room in rooms {
@@ -153,8 +153,7 @@ impl RoomMembers {
             let room: Arc<str> = known.unwrap_or_else(|| (&**room).into());
             let members = self.rooms.entry(Arc::clone(&room)).or_default();
             *members += 1;
-            place.joined(&room, *members == 1, since_us, || sid.as_str().into());
-            place.here(&room, || record(self.server, &self.data, sid));
+            place.joined(&room, *members == 1, since_us, Some(&|| record(self.server, &self.data, sid)));
             of_socket.insert(room, joined_us);
         }
     }
@@ -174,8 +173,7 @@ impl RoomMembers {
                 told.remove(&sid);
             }
             if let Some(place) = &self.place {
-                place.left(&room, is_last, || sid.as_str().into());
-                place.gone(&room, || sid.as_str().into());
+                place.left(&room, is_last, Some(&|| sid.as_str().into()));
             }
         }
         if of_socket.is_empty() {

@@ -120,7 +120,7 @@ impl RoomcastAdapterCtr {
     }
 
     fn run_time(&self) -> Arc<RunTime> {
-        Arc::clone(&self.engine.router.rooms.run_time)
+        Arc::clone(&self.engine.router.clock.run_time)
     }
 
     /// Counts messages that clients missed because their buffers were full. A message counts once for each client.

@@ -93,8 +93,14 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let session = self.read_field(auth).map(|field| {
             let target = Box::new(Target { adapter: self.me(), kind: self.kind, sid });
             Arc::new(
-                Session::open(&self.ctr.engine, &self.ns, sid.as_str(), ResumeRequest::read(&field), target)
-                    .0,
+                Session::open(
+                    &self.ctr.engine.replay,
+                    &self.ns,
+                    sid.as_str(),
+                    ResumeRequest::read(&field),
+                    target,
+                )
+                .0,
             )
         });
         let early = {

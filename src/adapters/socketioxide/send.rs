@@ -53,7 +53,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             Some((Ask { to, .. }, payload)) => {
                 let source = if self.ctr.keeps { Source::Adapter } else { Source::Unkept };
                 let rooms = engine.router.event_rooms(&self.ns, &opts.rooms);
-                engine.publish(source, &self.ns, &rooms, &to, &payload, deliver).0
+                engine.replay.publish(source, &self.ns, &rooms, &to, &payload, deliver).0
             }
         };
         if let (Err(errors), Some(opts)) = (&here, self.here(opts)) {
@@ -88,6 +88,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         ask.to.attachments = attachments;
         self.ctr
             .engine
+            .rpc
             .check(&ask, payload.len() + self.ctr.engine.replay.offset_bytes())
             .map_err(EmitError::from)?;
         Ok(Some((ask, payload)))
@@ -116,7 +117,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         };
         let asked = if let Some((ask, payload)) = message {
             let timeout = timeout.unwrap_or_else(|| self.local.ack_timeout());
-            Some(self.ctr.engine.ask_after(emit_here, ask, Some(timeout), &payload)?)
+            Some(self.ctr.engine.rpc.ask_after(emit_here, ask, Some(timeout), &payload)?)
         } else {
             emit_here();
             None
@@ -133,7 +134,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         names: &'a [Room],
     ) -> Result<Option<Ask<'a>>, AskError> {
         let ask = self.ask(op, opts, names);
-        ask.iter().try_for_each(|ask| self.ctr.engine.check(ask, 0)).map_err(EmitError::from)?;
+        ask.iter().try_for_each(|ask| self.ctr.engine.rpc.check(ask, 0)).map_err(EmitError::from)?;
         Ok(ask)
     }
 
@@ -145,9 +146,9 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         opts: &BroadcastOptions,
         execute: impl FnOnce(BroadcastOptions) -> T,
     ) -> Option<T> {
-        let (engine, at_us) = (&self.ctr.engine, self.ctr.engine.router.rooms.now_us());
+        let (engine, at_us) = (&self.ctr.engine, self.ctr.engine.router.clock.now_us());
         let executed = self.here(opts).map(execute);
-        command.into_iter().for_each(|command| _ = engine.command_at(at_us, command, &Bytes::new()));
+        command.into_iter().for_each(|command| _ = engine.rpc.command_at(at_us, command, &Bytes::new()));
         executed
     }
 
@@ -160,7 +161,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     ) -> Result<(), AskError> {
         let Some(ask) = self.prepare(op, opts, &[])? else { return Ok(()) };
         let engine = &self.ctr.engine;
-        let asked = engine.ask(ask, Some(engine.config.timeout), &Bytes::new())?;
+        let asked = engine.rpc.ask(ask, Some(engine.rpc.config.timeout), &Bytes::new())?;
         let missing =
             asked.all(|body| decode_body(body), |_, list: Vec<T>| list.into_iter().for_each(&mut each));
         self.ctr.warn_of_missing(&self.ns, op, &missing.await);

@@ -17,6 +17,7 @@ use tokio::runtime::Handle;
 use super::acks::{AfterPause, answer_all};
 use super::adapter::{RoomcastAdapter, everyone};
 use super::members::RoomMembers;
+use crate::engine::presence::PresenceSource;
 use crate::engine::presence::{InformedRoom, Listing};
 use crate::engine::{Adapter, Ask, CLOSE, Gate, Reply, Request, Targets, everyone as everyone_in};
 use crate::peers::peer::count;
@@ -67,6 +68,12 @@ impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
         }
     }
 
+    fn kind(&self) -> Option<PayloadKind> {
+        Some(self.kind)
+    }
+}
+
+impl<E: SocketEmitter> PresenceSource for RoomcastAdapter<E> {
     fn rooms(&self) -> Vec<Arc<str>> {
         self.members.lock().rooms.keys().cloned().collect()
     }
@@ -84,10 +91,6 @@ impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
                 .filter(|sid| is_in(sid))
                 .for_each(|sid| listing.add(members.record(*sid)));
         }
-    }
-
-    fn kind(&self) -> Option<PayloadKind> {
-        Some(self.kind)
     }
 
     fn size(&self, room: &str) -> u64 {
@@ -325,7 +328,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         for ((ns, _), sid) in elsewhere.flat_map(|other| sids.iter().map(move |sid| (other.clone(), sid))) {
             let to = BroadcastHead { rooms: smallvec![sid.as_str()], ..everyone_in(&ns, self.kind) };
             let targets = Targets::Servers(&[]);
-            engine.command(
+            engine.rpc.command(
                 Ask { op: Op::Disconnect, names: smallvec![], to, targets, here: true },
                 &Bytes::new(),
             );

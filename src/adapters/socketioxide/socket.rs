@@ -229,7 +229,7 @@ impl<A: Adapter> SocketRef<A> {
             adapter.backlogs.add(self.id, backlog, socket);
         }
         self.begin_replay(&adapter, socket, auth);
-        let now_us = adapter.ctr.engine.router.rooms.now_us();
+        let now_us = adapter.ctr.engine.router.clock.now_us();
         let mut members = adapter.members.lock();
         let known = members.known.get(&self.id);
         let is_new = known.is_none_or(|(known, _)| !ptr::addr_eq(known.as_ptr(), Arc::as_ptr(socket)));
@@ -250,7 +250,7 @@ impl<A: Adapter> SocketRef<A> {
         members.keep(self.id, |room| rooms.contains(room));
         members.connects(self.id, now_us);
         drop(members);
-        let events = adapter.ctr.engine.presence_events.of(adapter.ns.path());
+        let events = adapter.ctr.engine.presence.events.of(adapter.ns.path());
         events.iter().for_each(|event| socket.answer(event));
     }
 

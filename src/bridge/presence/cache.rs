@@ -79,7 +79,7 @@ impl Door {
     pub(in crate::bridge) fn wants_less(&self, room: &str) {
         let mut mirror = self.mirror.lock();
         let Some(known) = mirror.rooms.get_mut(room) else { return };
-        match self.place.engine.subscriptions.wants_clients(&self.place.ns, room) {
+        match self.place.engine.presence.subscriptions.wants_clients(&self.place.ns, room) {
             None => _ = mirror.rooms.remove(room),
             Some(false) if known.wants_clients => known.wants_clients = false,
             Some(_) => return,

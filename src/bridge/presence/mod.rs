@@ -18,7 +18,7 @@ impl Door {
     /// or after the timeout, and then for changes. Must be called in the runtime of the server.
     pub fn watch(&self, room: &str, only_size: bool, number: u32, timeout_ms: u32) -> Result<DoorWatch> {
         let engine = &self.place.engine;
-        let watch = engine.watch_clients(self.place.ns.shared_path(), room, only_size);
+        let watch = engine.presence.watch_clients(self.place.ns.shared_path(), room, only_size);
         let watch = watch.ok_or_else(|| {
             let long = engine.router.config.limits.max_room_bytes;
             format!(

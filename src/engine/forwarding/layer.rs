@@ -21,7 +21,7 @@ use super::backlogs::{Sessions, close_request};
 use super::polls::Polls;
 use crate::base::ids::RunId;
 use crate::base::tasks;
-use crate::engine::Engine;
+use crate::engine::backlog::Backlogs;
 use crate::engine::forwarding::{Detours, STALL_TIME, carry, count_stuck};
 use crate::engine::router::Router;
 
@@ -57,12 +57,16 @@ impl std::fmt::Debug for AnyServer {
 }
 
 impl AnyServer {
-    pub(crate) fn new(detours: &Arc<Detours>, engine: &Engine) -> Self {
+    pub(crate) fn new(
+        detours: &Arc<Detours>,
+        backlogs: &Arc<Backlogs>,
+        is_displaced: watch::Receiver<bool>,
+    ) -> Self {
         Self {
             detours: Arc::clone(detours),
             polls: Arc::default(),
-            sessions: Arc::new(Sessions::new(Arc::clone(&engine.backlogs))),
-            is_displaced: engine.is_displaced.subscribe(),
+            sessions: Arc::new(Sessions::new(Arc::clone(backlogs))),
+            is_displaced,
         }
     }
 

@@ -13,9 +13,11 @@ pub(crate) mod room_index;
 pub(crate) mod room_watch;
 pub(crate) mod roster;
 mod socket_info;
+mod source;
 mod subscriber;
 mod watches;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 #[cfg(test)]
@@ -23,10 +25,47 @@ pub(crate) use self::publisher::MAX_LEFT;
 pub(crate) use self::publisher::{Listing, MAX_WATCHES, Subscriptions};
 pub(crate) use self::push::{InformedRoom, PresenceEvents};
 pub use self::socket_info::SocketInfo;
+pub(crate) use self::source::{PresenceSource, PresenceSources};
 pub(crate) use self::watches::{PresenceWatch, Watches};
+use super::router::Router;
+use super::rpc::Rpc;
+use crate::quic::wire::Op;
 
 /// The most bytes of all names over `max_room_bytes` among the watched rooms. After a lost message, a server gets all names again at once,
 /// and they have to fit into the memory for messages. For shorter names, [`MAX_WATCHES`] is enough.
 pub(crate) const MAX_LONG_NAMES: usize = 4 << 20;
 /// Changes are gathered for this time before they are sent.
 pub(crate) const GATHER: Duration = Duration::from_millis(50);
+
+/// The presence state of a server.
+pub(crate) struct Presence {
+    router: Arc<Router>,
+    rpc: Arc<Rpc>,
+    adapters: Arc<dyn PresenceSources>,
+    /// The rooms whose clients on this server are watched, by any server.
+    pub(crate) subscriptions: Subscriptions,
+    /// The rooms that users of this server watch, with their clients on all servers.
+    pub(crate) watches: Watches,
+    pub(crate) events: PresenceEvents,
+}
+
+impl Presence {
+    /// Creates the state, and registers the handlers for the subscriptions of all servers.
+    pub(super) fn new(rpc: &Arc<Rpc>, adapters: Arc<dyn PresenceSources>) -> Arc<Self> {
+        let presence = Arc::new(Self {
+            router: Arc::clone(&rpc.router),
+            rpc: Arc::clone(rpc),
+            adapters,
+            subscriptions: Subscriptions::default(),
+            watches: Watches::default(),
+            events: PresenceEvents::default(),
+        });
+        rpc.handlers.on_op(Some(Op::WatchRooms), &presence, |presence, _, reply| {
+            reply.spawn(presence.tell_rooms(reply.clone()));
+        });
+        rpc.handlers.on_op(Some(Op::WatchClients), &presence, |presence, _, reply| {
+            reply.spawn(presence.tell_clients(reply.clone(), reply.more()));
+        });
+        presence
+    }
+}

@@ -14,7 +14,8 @@ use super::GATHER;
 use crate::base::hash::HashMap;
 use crate::base::ids::NamespaceId;
 use crate::engine::presence::roster::{Changes, Step};
-use crate::engine::{Adapter, Engine, Reply};
+use crate::engine::presence::{Presence, PresenceSource};
+use crate::engine::rpc::Reply;
 use crate::peers::peer::count;
 use crate::quic::wire::{
     EndStatus, FrameError, RoomChange, SocketRecord, WatchChange, decode_body, encode_body, parts,
@@ -117,7 +118,7 @@ impl Subscription {
 
     /// Takes the changes for the other server: first a list of all clients, then the changes since the last call. None while an adapter
     /// still lists its clients.
-    fn take(&self, engine: &Engine) -> Option<RoomChange> {
+    fn take(&self, presence: &Presence) -> Option<RoomChange> {
         let mut change = {
             let mut state = self.state.lock();
             state.is_changed = false;
@@ -128,7 +129,7 @@ impl Subscription {
             state.changes.tell(self.number, is_list)
         };
         if self.only_size {
-            let adapters = engine.adapters.of(self.ns.path());
+            let adapters = presence.adapters.of(self.ns.path());
             change.size = adapters.iter().map(|adapter| adapter.size(&self.room)).sum();
         }
         Some(change)
@@ -166,7 +167,7 @@ impl Subscriptions {
     }
 
     /// Asks a new adapter of a namespace for the clients in the rooms that are watched already.
-    pub(crate) fn list_for(&self, ns: &NamespaceId, adapter: &dyn Adapter) {
+    pub(crate) fn list_for(&self, ns: &NamespaceId, adapter: &dyn PresenceSource) {
         let rooms = self.namespaces.read().get(ns.path()).cloned().unwrap_or_default();
         for subscription in rooms.values().flatten() {
             adapter.list(&subscription.room, &Listing::new(subscription));
@@ -207,7 +208,7 @@ impl Subscriptions {
 
 /// The rooms that one server watches. Dropping it ends the subscriptions.
 struct Subscriber {
-    engine: Arc<Engine>,
+    presence: Arc<Presence>,
     subscriptions: HashMap<u32, Arc<Subscription>>,
     stream: Arc<Stream>,
 }
@@ -245,16 +246,16 @@ impl Subscriber {
         }
         let listing = Listing::new(&subscription);
         // Added before the adapters list their clients, so that no change is missed.
-        self.engine.subscriptions.add(&subscription);
-        for adapter in self.engine.adapters.of(subscription.ns.path()) {
+        self.presence.subscriptions.add(&subscription);
+        for adapter in self.presence.adapters.of(subscription.ns.path()) {
             adapter.list(&subscription.room, &listing);
         }
         Ok(())
     }
 
     fn end(&self, subscription: &Arc<Subscription>) {
-        self.engine.subscriptions.remove(subscription);
-        for adapter in self.engine.adapters.of(subscription.ns.path()) {
+        self.presence.subscriptions.remove(subscription);
+        for adapter in self.presence.adapters.of(subscription.ns.path()) {
             adapter.watch_ended(&subscription.room);
         }
     }
@@ -266,7 +267,7 @@ impl Drop for Subscriber {
     }
 }
 
-impl Engine {
+impl Presence {
     /// Answers a request for the clients in some rooms until it ends. `changes` receives messages of the subscriber, which begin and end
     /// subscriptions: see [`WatchChange`].
     pub(in crate::engine) async fn tell_clients(
@@ -274,14 +275,14 @@ impl Engine {
         reply: Reply,
         mut changes: mpsc::Receiver<Bytes>,
     ) {
-        let (stream, engine) = (Arc::<Stream>::default(), Arc::clone(&self));
+        let (stream, presence) = (Arc::<Stream>::default(), Arc::clone(&self));
         let mut subscriber =
-            Subscriber { engine: self, subscriptions: HashMap::default(), stream: Arc::clone(&stream) };
+            Subscriber { presence: self, subscriptions: HashMap::default(), stream: Arc::clone(&stream) };
         // Both at the same time, so that a subscriber that takes its answers slowly can still change its rooms.
         let hear = async {
             while let Some(change) = changes.recv().await {
                 if let Err(error) = subscriber.apply(&change) {
-                    tracing::warn!(node = %engine.router.id, %error, "another server cannot watch rooms here");
+                    tracing::warn!(node = %presence.router.id, %error, "another server cannot watch rooms here");
                     return EndStatus::Failed;
                 }
             }
@@ -294,7 +295,7 @@ impl Engine {
                 sleep(GATHER).await;
                 stream.left.store(0, Ordering::Relaxed);
                 let changed = std::mem::take(&mut *stream.changed.lock());
-                let changes = changed.iter().filter_map(|subscription| subscription.take(&engine));
+                let changes = changed.iter().filter_map(|subscription| subscription.take(&presence));
                 let changes = changes.flat_map(RoomChange::divide).collect();
                 for part in parts(changes) {
                     reply.answer(encode_body(&part).unwrap_or_default()).await;
@@ -307,7 +308,7 @@ impl Engine {
             () = stream.full.notified() => EndStatus::Busy,
         };
         if status == EndStatus::Busy {
-            count(&engine.router.counters.requests_rejected, 1);
+            count(&presence.router.counters.requests_rejected, 1);
         }
         reply.end_as(status);
     }

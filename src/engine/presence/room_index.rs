@@ -8,9 +8,7 @@ use smallvec::SmallVec;
 
 use crate::base::event::RoomEvent;
 use crate::base::hash::HashMap;
-
-/// The number that the caller gives to a server.
-pub(crate) type ServerKey = u32;
+use crate::engine::rpc::fan_in::ServerKey;
 
 /// The rooms of all servers.
 ///

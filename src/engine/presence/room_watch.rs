@@ -11,9 +11,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, mpsc};
 
 use crate::base::event::RoomEvent;
-use crate::engine::presence::room_index::{OpenRooms, ServerKey};
+use crate::engine::presence::Presence;
+use crate::engine::presence::room_index::OpenRooms;
+use crate::engine::rpc::fan_in::ServerKey;
 use crate::engine::rpc::fan_in::{Followed, Follower, Runs, follow_all};
-use crate::engine::{Ask, Engine, Reply};
+use crate::engine::rpc::{Ask, Reply, Rpc};
 use crate::quic::wire::{FrameError, Op, decode_body, encode_body, parts};
 
 /// The namespace in requests for the rooms of all namespaces. Socket.IO paths begin with `/`, so they cannot clash with it.
@@ -40,7 +42,7 @@ pub(crate) enum RoomNews<'a> {
     Deleted { ns: &'a str, room: &'a str },
 }
 
-impl Engine {
+impl Presence {
     /// Answers a request of a watch until the watch ends.
     pub(in crate::engine) async fn tell_rooms(self: Arc<Self>, reply: Reply) {
         // Encoding cannot fail, because each part is far below the limit of an answer.
@@ -90,10 +92,10 @@ impl RoomWatch {
 }
 
 /// Makes a watch, and the future that keeps it up to date. The caller runs this future until the server stops.
-pub(crate) fn watch(engine: &Arc<Engine>) -> (RoomWatch, impl Future<Output = ()> + Send + use<>) {
+pub(crate) fn watch(rpc: &Arc<Rpc>) -> (RoomWatch, impl Future<Output = ()> + Send + use<>) {
     let (listener, events) = mpsc::channel(WAITING);
     let rooms = Mutex::new(OpenRooms::new(MAX_ROOMS));
-    let watcher = Arc::new(Watcher { engine: Arc::clone(engine), runs: Runs::default(), rooms, listener });
+    let watcher = Arc::new(Watcher { rpc: Arc::clone(rpc), runs: Runs::default(), rooms, listener });
     let run = async move {
         tokio::select! {
             () = watcher.listener.closed() => {}
@@ -104,7 +106,7 @@ pub(crate) fn watch(engine: &Arc<Engine>) -> (RoomWatch, impl Future<Output = ()
 }
 
 struct Watcher {
-    engine: Arc<Engine>,
+    rpc: Arc<Rpc>,
     runs: Runs<()>,
     rooms: Mutex<OpenRooms>,
     listener: mpsc::Sender<RoomEvent>,
@@ -113,8 +115,8 @@ struct Watcher {
 impl Follower for Watcher {
     type Own = ();
 
-    fn engine(&self) -> &Engine {
-        &self.engine
+    fn rpc(&self) -> &Rpc {
+        &self.rpc
     }
 
     fn runs(&self) -> &Runs<()> {
@@ -124,10 +126,10 @@ impl Follower for Watcher {
     async fn ask(self: &Arc<Self>, run: &Followed<()>) {
         // If this server has reached its limit of requests, it asks again after the pause.
         let ask = Ask::to_run(Op::WatchRooms, ALL, run.peer.as_ref());
-        let Ok(mut asked) = self.engine.ask(ask, None, &Bytes::new()) else { return };
+        let Ok(mut asked) = self.rpc.ask(ask, None, &Bytes::new()) else { return };
         while let Some((_, told)) = asked.next(|body| Ok::<_, FrameError>(body.clone())).await {
             if let Err(error) = self.change(|rooms, out| apply(rooms, run.key, &told, out)).await {
-                let (node, peer) = (&self.engine.router.id, &run.id);
+                let (node, peer) = (&self.rpc.router.id, &run.id);
                 tracing::warn!(%node, %peer, %error, "the rooms of another server cannot be decoded: asking again");
                 return;
             }
@@ -148,7 +150,7 @@ impl Watcher {
         let was_full = rooms.refused > 0;
         let changed = change(&mut rooms, &mut out);
         if !was_full && rooms.refused > 0 {
-            let (node, limit) = (&self.engine.router.id, MAX_ROOMS);
+            let (node, limit) = (&self.rpc.router.id, MAX_ROOMS);
             tracing::warn!(%node, limit, "the cluster has more rooms than a watch holds: others are left out");
         }
         for event in out {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use hashbrown::hash_map::Entry;
 
 use crate::base::hash::{HashMap, HashSet};
-pub(crate) use crate::engine::presence::room_index::ServerKey;
+pub(crate) use crate::engine::rpc::fan_in::ServerKey;
 use crate::quic::wire::{RoomChange, SocketRecord};
 
 /// A client of any server.

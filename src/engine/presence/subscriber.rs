@@ -8,8 +8,10 @@ use tokio::time::sleep;
 use super::GATHER;
 use super::watches::{Over, Untold, WatchedRoom};
 use crate::base::hash::HashMap;
+use crate::engine::presence::Presence;
 use crate::engine::rpc::fan_in::{Followed, Follower, Runs, follow_all};
-use crate::engine::{Ask, Engine, OpenRequest};
+use crate::engine::rpc::responses::OpenRequest;
+use crate::engine::rpc::{Ask, Rpc};
 use crate::peers::peer::Peer;
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{FrameError, Op, RoomChange, WatchChange, decode_body, encode_body, parts};
@@ -20,11 +22,11 @@ const ALL: &str = "!presence";
 /// Rooms by their numbers, as in [`Untold::rooms`].
 type Rooms = HashMap<u32, Option<Arc<WatchedRoom>>>;
 
-impl Follower for Engine {
+impl Follower for Presence {
     type Own = Untold;
 
-    fn engine(&self) -> &Engine {
-        self
+    fn rpc(&self) -> &Rpc {
+        &self.rpc
     }
 
     fn runs(&self) -> &Runs<Untold> {
@@ -47,7 +49,7 @@ impl Follower for Engine {
     }
 }
 
-impl Engine {
+impl Presence {
     /// Follows every server from the first watch on. Runs until this server stops. Dropping the future ends all watches.
     pub(crate) async fn follow_clients(self: Arc<Self>) {
         let _over = Over(Arc::clone(&self));
@@ -75,7 +77,8 @@ impl Engine {
     async fn watch(self: &Arc<Self>, run: &Followed<Untold>) {
         let (peer, news) = (run.peer.as_ref(), &run.own);
         // If this server has reached its limit of requests, it asks again after the pause.
-        let Ok(mut asked) = self.ask(Ask::to_run(Op::WatchClients, ALL, peer), None, &Bytes::new()) else {
+        let Ok(mut asked) = self.rpc.ask(Ask::to_run(Op::WatchClients, ALL, peer), None, &Bytes::new())
+        else {
             return;
         };
         if !asked.missing.is_empty() {
@@ -121,7 +124,7 @@ impl Engine {
             payload.put_u64_le(asked.id);
             payload.put(encode_body(&changes).unwrap_or_default());
             // If the server does not get the command, the request that it belongs to ends, too.
-            let _ = self.command(Ask::to_run(Op::WatchClients, ALL, peer), &payload.freeze());
+            let _ = self.rpc.command(Ask::to_run(Op::WatchClients, ALL, peer), &payload.freeze());
         }
     }
 }

@@ -11,7 +11,7 @@ use super::MAX_LONG_NAMES;
 use super::publisher::MAX_WATCHES;
 use crate::base::hash::HashMap;
 use crate::base::ids::NodeId;
-use crate::engine::Engine;
+use crate::engine::presence::Presence;
 use crate::engine::presence::roster::{Change, Changes, ClientKey, Roster, ServerKey, Step};
 use crate::engine::rpc::fan_in::Runs;
 use crate::peers::peer::{LinkState, Peer, count};
@@ -128,7 +128,7 @@ impl WatchedRoom {
 }
 
 /// Ends all watches when it is dropped.
-pub(super) struct Over(pub(super) Arc<Engine>);
+pub(super) struct Over(pub(super) Arc<Presence>);
 
 impl Drop for Over {
     fn drop(&mut self) {
@@ -144,21 +144,21 @@ impl Drop for Over {
 
 /// A watch of the clients in a room. Dropping it ends the watch.
 pub(crate) struct PresenceWatch {
-    engine: Arc<Engine>,
+    presence: Arc<Presence>,
     watched: Arc<WatchedRoom>,
     user: Arc<User>,
 }
 
 impl Drop for PresenceWatch {
     fn drop(&mut self) {
-        let mut table = self.engine.watches.table.lock();
+        let mut table = self.presence.watches.table.lock();
         let users = &mut self.watched.state.lock().users;
         users.retain(|user| !Arc::ptr_eq(user, &self.user));
         let WatchedRoom { number, ns, room, only_size, .. } = &*self.watched;
         if users.is_empty() && table.rooms.remove(number).is_some() {
             table.numbers.remove(&(Arc::clone(ns), Arc::clone(room), *only_size));
-            table.long_names -= self.engine.long_name(room);
-            self.engine.watches.tell(*number, None);
+            table.long_names -= self.presence.long_name(room);
+            self.presence.watches.tell(*number, None);
         }
     }
 }
@@ -166,10 +166,10 @@ impl Drop for PresenceWatch {
 impl PresenceWatch {
     /// Waits for changes. Returns false if this server has stopped. Cancel safe.
     pub(crate) async fn changed(&self) -> bool {
-        if !self.engine.watches.is_over.load(Ordering::Acquire) {
+        if !self.presence.watches.is_over.load(Ordering::Acquire) {
             self.user.wake.notified().await;
         }
-        !self.engine.watches.is_over.load(Ordering::Acquire)
+        !self.presence.watches.is_over.load(Ordering::Acquire)
     }
 
     /// Takes the changes since the last call. The first ones are the clients in the room.
@@ -184,7 +184,7 @@ impl PresenceWatch {
 
     /// The id of the server with this key, which is a part of each [`ClientKey`]. None if the server has left.
     pub(crate) fn server(&self, key: ServerKey) -> Option<NodeId> {
-        self.engine.watches.runs.id(key)
+        self.presence.watches.runs.id(key)
     }
 
     /// Waits until the clients on all servers are known, but not longer than `timeout`, and not for servers that are unreachable. Returns
@@ -194,7 +194,7 @@ impl PresenceWatch {
             |peer: &Arc<Peer>| peer.state() != LinkState::Unreachable && !peer.lacks(Extension::Presence);
         let is_awaited = |peer: &Option<Arc<Peer>>| peer.as_ref().is_none_or(answers);
         let missing = || {
-            let (runs, state) = (self.engine.watches.runs.all(), self.watched.state.lock());
+            let (runs, state) = (self.presence.watches.runs.all(), self.watched.state.lock());
             let missing = runs.iter().filter(|run| !state.roster.knows(run.key));
             missing.map(|run| (run.id.clone(), is_awaited(&run.peer))).unzip::<_, _, Vec<_>, Vec<_>>()
         };
@@ -203,13 +203,13 @@ impl PresenceWatch {
                 let mut heard = std::pin::pin!(self.watched.heard.notified());
                 heard.as_mut().enable();
                 let (missing, awaited) = missing();
-                if !awaited.contains(&true) || self.engine.watches.is_over.load(Ordering::Acquire) {
+                if !awaited.contains(&true) || self.presence.watches.is_over.load(Ordering::Acquire) {
                     return missing;
                 }
                 heard.await;
             }
         };
-        let run_time = Arc::clone(&self.engine.router.rooms.run_time);
+        let run_time = Arc::clone(&self.presence.router.clock.run_time);
         tokio::select! {
             missing = complete => missing,
             () = run_time.sleep(timeout) => missing().0,
@@ -217,7 +217,7 @@ impl PresenceWatch {
     }
 }
 
-impl Engine {
+impl Presence {
     /// The bytes of a room name that count for [`MAX_LONG_NAMES`].
     fn long_name(&self, room: &str) -> usize {
         if self.router.check_room(room).is_ok() { 0 } else { room.len() }
@@ -232,7 +232,7 @@ impl Engine {
     ) -> Option<PresenceWatch> {
         let mut table = self.watches.table.lock();
         if self.watches.runs.all().is_empty() {
-            self.watches.runs.add_new(self);
+            self.watches.runs.add_new(&self.rpc);
         }
         let (user, name) = (Arc::<User>::default(), (Arc::clone(ns), Arc::<str>::from(room), only_size));
         let known = table.numbers.get(&name).and_then(|number| table.rooms.get(number)).cloned();
@@ -265,7 +265,7 @@ impl Engine {
             state.users.push(Arc::clone(&user));
         }
         self.watches.begun.notify_one();
-        Some(PresenceWatch { engine: Arc::clone(self), watched, user })
+        Some(PresenceWatch { presence: Arc::clone(self), watched, user })
     }
 
     /// Applies a message of a server about one of the rooms.

@@ -14,7 +14,7 @@ use super::verdict::{Incomplete, ReplayRange};
 use super::{SessionId, State, instance_of, is_linked};
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::RunId;
-use crate::engine::Engine;
+use crate::engine::replay::Replay;
 use crate::peers::peer::LinkState;
 use crate::quic::wire::extensions::Extension;
 
@@ -43,7 +43,7 @@ const ABSENT_US: u64 = 2_000_000;
 /// After this many sessions, other tasks can run.
 const SESSIONS_PER_TURN: usize = 8;
 
-/// What the driver has to do, and when. Times are those of `Rooms::now_ms`.
+/// What the driver has to do, and when. Times are those of `Clock::now_ms`.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     /// The sessions that need a step now.
@@ -106,17 +106,17 @@ impl Schedule {
     }
 }
 
-impl Engine {
+impl Replay {
     /// Runs until the server stops.
     pub(crate) async fn drive_replay(self: Arc<Self>) {
-        while !self.replay.keeps() || self.replay.state.lock().is_emitter {
-            self.replay.wake.notified().await;
+        while !self.keeps() || self.state.lock().is_emitter {
+            self.wake.notified().await;
         }
-        self.activate(&mut self.replay.state.lock());
+        self.activate(&mut self.state.lock());
         let (mut events, mut fetches) = (self.router.events.subscribe(), JoinSet::new());
         let mut has_event = true;
         loop {
-            let closed = std::mem::take(&mut *self.replay.closed.lock());
+            let closed = std::mem::take(&mut *self.closed.lock());
             let sessions: Vec<_> = self
                 .with_replay(|state, _| closed.iter().filter_map(|id| state.remove_session(*id)).collect());
             drop(sessions);
@@ -130,10 +130,10 @@ impl Engine {
                     yield_now().await;
                 }
             }
-            let pause_ms = self.pause_ms(&self.replay.state.lock());
+            let pause_ms = self.pause_ms(&self.state.lock());
             if pause_ms > 0 {
                 tokio::select! {
-                    () = self.replay.wake.notified() => {}
+                    () = self.wake.notified() => {}
                     () = sleep(Duration::from_millis(pause_ms)) => {}
                     _ = events.recv() => has_event = true,
                     Some(_) = fetches.join_next() => {}
@@ -145,17 +145,17 @@ impl Engine {
 
     /// Gives every page its position as soon as possible, because this server is about to close its clients.
     pub(crate) fn request_checkpoint(&self) {
-        self.replay.state.lock().schedule.request_checkpoint();
-        self.replay.wake.notify_one();
+        self.state.lock().schedule.request_checkpoint();
+        self.wake.notify_one();
     }
 
     /// Tells every page that messages were lost. In a burst of losses, the first and the last are reported.
     pub(super) fn report_gap(&self, state: &mut State) {
-        let (schedule, now_ms) = (&mut state.schedule, self.router.rooms.now_ms());
+        let (schedule, now_ms) = (&mut state.schedule, self.router.clock.now_ms());
         schedule.has_unreported_gap = schedule.gap_ms.is_some_and(|last_ms| now_ms < last_ms + GAP_PAUSE_MS);
         if schedule.has_unreported_gap {
             // A page that leaves before the report has a cursor beyond the lost messages.
-            state.ledger.horizon.lost_until = state.clock.next(self.router.rooms.now_us());
+            state.ledger.horizon.lost_until = state.clock.next(self.router.clock.now_us());
             return;
         }
         schedule.gap_ms = Some(now_ms);
@@ -165,7 +165,7 @@ impl Engine {
     }
 
     fn tick(self: &Arc<Self>, state: &mut State, now: u64, has_event: bool, fetches: &mut JoinSet<()>) {
-        let now_ms = self.router.rooms.now_ms();
+        let now_ms = self.router.clock.now_ms();
         // Emitters give up a server that is stalled or cut off, and may end before it is back.
         let was_absent = state.schedule.in_touch.is_some_and(|stamp| now > stamp + ABSENT_US);
         if !state.ledger.has_unlinked() {
@@ -180,7 +180,7 @@ impl Engine {
         }
         if now_ms >= state.schedule.expired_ms + IDLE_MS {
             state.schedule.expired_ms = now_ms;
-            let oldest_ms = self.replay_time_ms() - self.replay.time_ms();
+            let oldest_ms = self.replay_time_ms() - self.time_ms();
             state.log.expire(oldest_ms);
             state.direct.retain(|_, (_, at_ms)| now_ms < *at_ms + 2 * IDLE_MS);
             let State { merged, ledger, .. } = state;
@@ -204,7 +204,7 @@ impl Engine {
     }
 
     fn pause_ms(&self, state: &State) -> u64 {
-        let now_ms = self.router.rooms.now_ms();
+        let now_ms = self.router.clock.now_ms();
         let tick_ms = now_ms + if state.backfills.is_empty() { IDLE_MS } else { BUSY_MS };
         let retries = state.schedule.retries.values().map(|(at_ms, _)| *at_ms);
         let next_ms = retries.chain([tick_ms, state.next_backfill_ms()]).min().unwrap_or(tick_ms);
@@ -275,7 +275,7 @@ impl Engine {
     }
 
     fn step_session(&self, id: SessionId) {
-        let mut state = self.replay.state.lock();
+        let mut state = self.state.lock();
         let before = state.schedule.retries.remove(&id);
         let step = self.with_session(&mut state, id, |session, cx| {
             let sent = session.unreported;

@@ -19,13 +19,14 @@ use super::verdict::{Horizon, Incomplete, Loss};
 use super::{State, instance_of, is_linked};
 use crate::base::hash::HashSet;
 use crate::base::ids::{RoomKey, RunId};
-use crate::engine::{Ask, Engine, OpenRequest, Reply, Targets, everyone, servers};
+use crate::engine::replay::Replay;
+use crate::engine::{Ask, OpenRequest, Reply, Targets, everyone, servers};
 use crate::peers::peer::Peer;
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{ANSWER_BYTES, EndStatus, Op, PayloadKind, decode_body, encode_body};
 
 /// The name of the server event. Older servers in Node.js would take a name that begins with a zero byte for one of their own.
-pub(in crate::engine) const REQUEST: &str = "\x01replay";
+pub(super) const REQUEST: &str = "\x01replay";
 /// The pause before a server is asked again that has no link, or whose response was lost.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a fetched message of an emitter waits for earlier ones that come directly.
@@ -123,7 +124,7 @@ pub(crate) fn decode(bytes: &[u8]) -> usize {
     messages.len()
 }
 
-impl Engine {
+impl Replay {
     /// Asks a server until it has answered a backfill, or the backfill does not need it any more.
     pub(super) async fn fetch(self: Arc<Self>, id: u64, server: RunId) {
         loop {
@@ -137,7 +138,7 @@ impl Engine {
             if let Some(peer) = peer.filter(|peer| peer.link().is_some())
                 && let Some(fetched) = self.fetch_queries(&peer, &queries, &asked).await
             {
-                let mut state = self.replay.state.lock();
+                let mut state = self.state.lock();
                 let Some(backfill) = state.backfills.get_mut(&id) else { return };
                 backfill.unanswered.remove(&server);
                 backfill.watermark = backfill.watermark.min(fetched.watermark.unwrap_or(u64::MAX));
@@ -155,7 +156,7 @@ impl Engine {
         let alive = self.with_replay(|state, _| state.ledger.alive().collect::<Vec<_>>());
         let mut fetched = Fetched::default();
         let is_complete = self.fetch_once(peer, &alive, None, &mut fetched).await.is_some();
-        let (mut state, at_ms) = (self.replay.state.lock(), self.replay_time_ms() - self.replay.time_ms());
+        let (mut state, at_ms) = (self.state.lock(), self.replay_time_ms() - self.time_ms());
         for (room, loss) in fetched.losses {
             state.log.add_loss(room, loss, at_ms);
         }
@@ -165,27 +166,26 @@ impl Engine {
 
     /// Sends a request to one server.
     pub(super) fn ask_replay(self: &Arc<Self>, peer: &Arc<Peer>, kind: Kind) -> Option<OpenRequest> {
-        let (keeps, ns) = (self.replay.keeps(), servers());
+        let (keeps, ns) = (self.keeps(), servers());
         let request = self.with_replay(|state, stamp| Request {
             stamp,
             horizon: state.ledger.horizon,
             keeps,
-            was_apart: state.was_apart_from(peer, self.replay.time_ms()),
+            was_apart: state.was_apart_from(peer, self.time_ms()),
             has_strays: state.first_direct_us.is_some_and(|since_us| since_us < peer.added_us),
             kind,
         });
         let (names, to) = (smallvec![REQUEST], everyone(ns.path(), PayloadKind::Native));
         let ask = Ask { op: Op::ServerEvent, names, to, targets: Targets::Run(peer), here: false };
-        self.ask(ask, Some(self.link.resume_window), &encode_body(&request).ok()?).ok()
+        self.rpc.ask(ask, Some(self.link.resume_window), &encode_body(&request).ok()?).ok()
     }
 
     /// Responds to a request of another server.
-    pub(in crate::engine) fn serve_replay(self: &Arc<Self>, from: &Arc<Peer>, payload: &[u8], reply: &Reply) {
+    pub(super) fn serve_replay(self: &Arc<Self>, from: &Arc<Peer>, payload: &[u8], reply: &Reply) {
         let Ok(Request { stamp, horizon, keeps, was_apart, has_strays, kind }) = decode_body(payload) else {
             return reply.end_as(EndStatus::Failed);
         };
-        let (mut state, now_us, id) =
-            (self.replay.state.lock(), self.router.rooms.now_us(), instance_of(from));
+        let (mut state, now_us, id) = (self.state.lock(), self.router.clock.now_us(), instance_of(from));
         if matches!(kind, Kind::Stranded) {
             state.ledger.horizon.lost_until = state.clock.next(now_us);
             return self.report_gap(&mut state);
@@ -196,23 +196,22 @@ impl Engine {
             }
             // A later message has come first, and the backfill for it may have overtaken earlier ones on their way to other servers.
             state.refetch();
-            return self.replay.wake.notify_one();
+            return self.wake.notify_one();
         }
         state.observe(stamp, now_us);
         self.activate(&mut state);
         let now = state.clock.now(now_us);
-        if self.replay.keeps() {
+        if self.keeps() {
             state.ledger.set_linked(id, is_linked(from), now);
             state.ledger.describe(id, Some(keeps), None);
             state.ledger.merge_horizon(id, horizon);
             if has_strays && state.meet(id) {
                 state.refetch();
             }
-            if was_apart && state.was_apart_from(from, self.replay.time_ms()) && state.ledger.diverge(id, now)
-            {
+            if was_apart && state.was_apart_from(from, self.time_ms()) && state.ledger.diverge(id, now) {
                 self.report_gap(&mut state);
             }
-            self.replay.wake.notify_one();
+            self.wake.notify_one();
         }
         match kind {
             Kind::Fetch { version, alive, queries } => {
@@ -223,7 +222,7 @@ impl Engine {
             }
             Kind::TakeOver { predecessors } => {
                 from.end_replica();
-                if self.replay.keeps() && !state.is_draining {
+                if self.keeps() && !state.is_draining {
                     reply.spawn(Arc::clone(self).take_over(Arc::clone(from), predecessors, reply.clone()));
                 }
             }
@@ -340,7 +339,7 @@ impl Engine {
             fetched.watermark =
                 Some(fetched.watermark.map_or(status.watermark, |first| first.min(status.watermark)));
             peer.set_replica(status.keeps);
-            self.replay.state.lock().merge(id, status, records, self.router.rooms.now_us());
+            self.state.lock().merge(id, status, records, self.router.clock.now_us());
         }
         self.absorb(messages).await;
         Some(())
@@ -359,7 +358,7 @@ impl Engine {
             stamp: now,
             watermark: state.watermark(now),
             horizon: ledger.horizon,
-            keeps: self.replay.keeps(),
+            keeps: self.keeps(),
             epoch: state.clock.epoch.cast_signed(),
             version: ledger.version,
             lost: ledger.lost().collect(),

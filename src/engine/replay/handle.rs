@@ -11,7 +11,7 @@ use super::session::{ReplayTarget, SessionState, Waiter};
 use super::verdict::Incomplete;
 use super::{Context, State};
 use crate::base::ids::{NamespaceId, RoomKey};
-use crate::engine::Engine;
+use crate::engine::replay::Replay;
 use crate::peers::peer::count;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,7 +19,7 @@ pub(crate) struct SessionId(u64);
 
 /// A client whose page has sent the field `roomcast`. Dropping it ends the session.
 pub(crate) struct Session {
-    engine: Arc<Engine>,
+    replay: Arc<Replay>,
     pub(crate) id: SessionId,
     pub(crate) version: Version,
 }
@@ -27,32 +27,32 @@ pub(crate) struct Session {
 impl Session {
     /// Begins a session, and the replay of broadcasts to the whole namespace. Also returns whether these are gated.
     pub(crate) fn open(
-        engine: &Arc<Engine>,
+        replay: &Arc<Replay>,
         ns: &NamespaceId,
         client: &str,
         request: ResumeRequest,
         target: Box<dyn ReplayTarget>,
     ) -> (Self, bool) {
         if request.is_malformed {
-            count(&engine.router.counters.replay_malformed, 1);
-            if engine.replay.malformed.is_due() {
-                tracing::warn!(node = %engine.router.id, %ns,
+            count(&replay.router.counters.replay_malformed, 1);
+            if replay.malformed.is_due() {
+                tracing::warn!(node = %replay.router.id, %ns,
                     "a client has sent a malformed `roomcast` field, and is told that its replay is incomplete; \
                      the metric roomcast_replay_malformed_total counts further ones");
             }
         }
         let version = request.version;
-        let id = engine.with_replay(|state, _| {
+        let id = replay.with_replay(|state, _| {
             state.last_session += 1;
-            state.note_activity(engine.router.rooms.now_us());
+            state.note_activity(replay.router.clock.now_us());
             let (id, session) = (
                 SessionId(state.last_session),
-                SessionState::new(ns, client, request, target, &engine.context(state)),
+                SessionState::new(ns, client, request, target, &replay.context(state)),
             );
             state.sessions.insert(id, session);
             id
         });
-        let session = Self { engine: Arc::clone(engine), id, version };
+        let session = Self { replay: Arc::clone(replay), id, version };
         let is_gated = !session.rejoin(&[None], None, |_| ()).is_empty();
         session.joined(&[None]);
         (session, is_gated)
@@ -160,13 +160,13 @@ impl Session {
     /// Ends the session. Further calls do nothing.
     pub(crate) fn close(&self) {
         // The session may hold the last reference to its adapter, so it is dropped without the lock.
-        let session = self.engine.replay.state.lock().remove_session(self.id);
+        let session = self.replay.state.lock().remove_session(self.id);
         drop(session);
     }
 
     fn step(&self) {
-        self.engine.replay.state.lock().schedule.step(self.id);
-        self.engine.replay.wake.notify_one();
+        self.replay.state.lock().schedule.step(self.id);
+        self.replay.wake.notify_one();
     }
 
     /// Changes the session, sends the resulting control, and updates the index for `rooms`.
@@ -175,8 +175,8 @@ impl Session {
         rooms: &[RoomName],
         change: impl FnOnce(&mut SessionState, &Context<'_>) -> T,
     ) -> Option<T> {
-        let mut state = self.engine.replay.state.lock();
-        let (result, memberships) = self.engine.with_session(&mut state, self.id, |session, cx| {
+        let mut state = self.replay.state.lock();
+        let (result, memberships) = self.replay.with_session(&mut state, self.id, |session, cx| {
             let result = change(session, cx);
             session.flush();
             let keys = rooms.iter().map(|room| session.key(room));
@@ -192,8 +192,8 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         // A delivery can drop the last reference to a socket while it holds the lock.
-        self.engine.replay.closed.lock().push(self.id);
-        self.engine.replay.wake.notify_one();
+        self.replay.closed.lock().push(self.id);
+        self.replay.wake.notify_one();
     }
 }
 

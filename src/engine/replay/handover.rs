@@ -14,7 +14,8 @@ use super::exchange::{Kind, Part, send_batch};
 use super::ledger::End;
 use super::{instance_of, is_linked};
 use crate::base::ids::{NodeId, RunId};
-use crate::engine::{Engine, Reply};
+use crate::engine::Reply;
+use crate::engine::replay::Replay;
 use crate::peers::peer::Peer;
 use crate::quic::wire::decode_body;
 use crate::quic::wire::extensions::Extension;
@@ -29,11 +30,11 @@ const PREDECESSOR_PAUSE: Duration = Duration::from_millis(10);
 /// A server remembers so many of the newest predecessors, which is more than a cluster has servers.
 const MAX_PREDECESSORS: usize = 1024;
 
-impl Engine {
+impl Replay {
     /// Hands the log over, and tells the other servers. `is_leaving` says whether a server has announced that it leaves.
     pub(crate) async fn hand_over(self: &Arc<Self>, is_leaving: impl Fn(&NodeId) -> bool, deadline: Instant) {
-        self.replay.state.lock().is_draining = true;
-        if !self.replay.is_active.load(Ordering::SeqCst) {
+        self.state.lock().is_draining = true;
+        if !self.is_active.load(Ordering::SeqCst) {
             return;
         }
         let Ok(Some(end)) = timeout_at(deadline, self.find_heir(is_leaving)).await else { return };
@@ -102,7 +103,7 @@ impl Engine {
 
     /// Returns the end of this server, if the heir has got everything. `accepted` counts the heirs that are fetching the log.
     async fn offer_log(self: Arc<Self>, heir: Arc<Peer>, accepted: Arc<AtomicUsize>) -> Option<End> {
-        let predecessors = self.replay.state.lock().predecessors.clone();
+        let predecessors = self.state.lock().predecessors.clone();
         let mut request = self.ask_replay(&heir, Kind::TakeOver { predecessors })?;
         let read = |body: &bytes::Bytes| decode_body::<Vec<Part>>(body);
         request.next(read).await?;

@@ -17,11 +17,12 @@ use super::offset::{Encoded, Offset};
 use super::verdict::{Cursor, Incomplete, Loss};
 use super::{State, instance_of};
 use crate::base::ids::{NamespaceId, RoomKey, RunId};
-use crate::engine::{Ask, Engine, OpenRequest, Reply, Targets, everyone};
+use crate::engine::replay::Replay;
+use crate::engine::{Ask, OpenRequest, Reply, Targets, everyone};
 use crate::peers::peer::Peer;
 use crate::quic::wire::{EndStatus, Op, PayloadKind, decode_body, encode_body, list, parts};
 
-pub(in crate::engine) const LEGACY_REQUEST: &str = "\x01missed";
+pub(super) const LEGACY_REQUEST: &str = "\x01missed";
 /// How many rooms are asked for at a time.
 const PARALLEL: usize = 64;
 /// The most clocks that 0.2.0 takes from a response.
@@ -87,7 +88,7 @@ pub(super) fn decode(bytes: &[u8]) -> Vec<Message> {
     decode_body::<Vec<Part>>(bytes).unwrap_or_default().into_iter().filter_map(message).collect()
 }
 
-impl Engine {
+impl Replay {
     /// Notes what can be known of an older server without asking it.
     pub(super) fn describe_legacy(&self, state: &mut State, peer: &Peer) {
         let version = peer.extensions().and_then(|extensions| extensions.version.as_deref());
@@ -97,8 +98,8 @@ impl Engine {
     }
 
     /// Responds to a backfill of a 0.2.0 server. A loss in the room and the horizon both count as evicted there.
-    pub(in crate::engine) fn serve_legacy(&self, payload: &[u8], reply: &Reply) {
-        if !self.replay.keeps() {
+    pub(super) fn serve_legacy(&self, payload: &[u8], reply: &Reply) {
+        if !self.keeps() {
             return;
         }
         let Ok((room, cursor)) = decode_body::<(u64, Vec<(RunId, u64)>)>(payload) else {
@@ -157,7 +158,7 @@ impl Engine {
                     missing.is_empty().then(|| self.read_legacy(peer, ns, parts, &mut messages))??;
                 fetched.losses.extend(losses.into_iter().map(|loss| (room, loss)));
             }
-            let (id, own) = (instance_of(peer), self.replay.origin());
+            let (id, own) = (instance_of(peer), self.origin());
             let is_other =
                 |origin: RunId| origin != id && (origin == own || alive.binary_search(&origin).is_ok());
             messages.retain(|(Message { offset, .. }, _)| {
@@ -176,7 +177,9 @@ impl Engine {
     ) -> Option<OpenRequest> {
         let (names, to) = (smallvec![LEGACY_REQUEST], everyone(ns.path(), PayloadKind::Native));
         let ask = Ask { op: Op::ServerEvent, names, to, targets: Targets::Run(peer), here: false };
-        self.ask(ask, Some(self.link.resume_window), &encode_body(&(query.room, &query.cursor)).ok()?).ok()
+        self.rpc
+            .ask(ask, Some(self.link.resume_window), &encode_body(&(query.room, &query.cursor)).ok()?)
+            .ok()
     }
 
     /// Adds the messages of a response to `messages`, and returns its losses. `None` while the clock of the peer is not measured.
@@ -196,7 +199,7 @@ impl Engine {
             }
             let epoch = self.legacy_epoch(state, peer)?;
             state.ledger.describe(instance_of(peer), None, Some(epoch));
-            let oldest = now.saturating_sub(self.replay.time_ms().cast_unsigned().saturating_mul(1000));
+            let oldest = now.saturating_sub(self.time_ms().cast_unsigned().saturating_mul(1000));
             let mut losses = vec![loss(oldest, Incomplete::Expired)];
             for part in parts {
                 match part {

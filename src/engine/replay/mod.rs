@@ -47,12 +47,10 @@ use self::backfill::Backfill;
 use self::clock::LogicalClock;
 pub(crate) use self::delivery::Admission;
 use self::driver::Schedule;
-pub(super) use self::exchange::REQUEST;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::exchange::decode;
 pub(crate) use self::handle::{Session, SessionId};
 use self::ledger::{End, Ledger};
-pub(super) use self::legacy::LEGACY_REQUEST;
 use self::log::ReplayLog;
 pub(crate) use self::protocol::{ResumeRequest, RoomName, Version};
 pub(crate) use self::publish::{Gate, Source};
@@ -60,10 +58,12 @@ pub(crate) use self::session::ReplayTarget;
 use self::session::{Room, SessionState};
 use self::ticket::{Since, Ticket};
 pub use self::verdict::Incomplete;
-use super::Engine;
+use super::router::Router;
+use super::rpc::Rpc;
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::{NamespaceId, RunId};
 use crate::engine::router::counters::Warning;
+use crate::peers::config::LinkConfig;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::extensions::Extension;
 use crate::rooms::RoomMap;
@@ -99,8 +99,10 @@ impl Default for MissedConfig {
 }
 
 /// The replay state of a server.
-#[derive(Default)]
 pub(crate) struct Replay {
+    router: Arc<Router>,
+    rpc: Arc<Rpc>,
+    link: LinkConfig,
     state: Mutex<State>,
     /// The limits, and the keys for tickets. Set at the start of the server.
     settings: OnceLock<(MissedConfig, Vec<hmac::Key>)>,
@@ -204,10 +206,33 @@ impl Context<'_> {
 }
 
 impl Replay {
-    pub(super) fn new(own: RunId, wall_clock_us: u64) -> Self {
+    /// Creates the state, and registers the handlers for the backfills and handovers of peers.
+    pub(super) fn new(rpc: &Arc<Rpc>, link: LinkConfig) -> Arc<Self> {
+        let router = Arc::clone(&rpc.router);
+        let (own, clock) =
+            (RunId::new(&router.id, router.incarnation), LogicalClock::new(router.incarnation.0));
         let log = ReplayLog::new(MissedConfig::default().memory_bytes);
-        let state = State { own, clock: LogicalClock::new(wall_clock_us), log, ..State::default() };
-        Self { state: Mutex::new(state), ..Self::default() }
+        let replay = Arc::new(Self {
+            router,
+            rpc: Arc::clone(rpc),
+            link,
+            state: Mutex::new(State { own, clock, log, ..State::default() }),
+            settings: OnceLock::new(),
+            keeps: AtomicBool::new(false),
+            is_active: AtomicBool::new(false),
+            has_unrecorded: AtomicBool::new(false),
+            has_stranded: AtomicBool::new(false),
+            wake: Notify::new(),
+            closed: Mutex::default(),
+            malformed: Warning::default(),
+        });
+        rpc.handlers.on_internal(exchange::REQUEST, &replay, |replay, from, _, payload, reply| {
+            replay.serve_replay(from, payload, reply);
+        });
+        rpc.handlers.on_internal(legacy::LEGACY_REQUEST, &replay, |replay, _, _, payload, reply| {
+            replay.serve_legacy(payload, reply);
+        });
+        replay
     }
 
     /// Sets the limits, and the keys for tickets. An emitter takes no part in backfills, so its numbers are no stamps.
@@ -300,7 +325,7 @@ impl State {
     }
 }
 
-impl Engine {
+impl Replay {
     /// This server has another incarnation now. Pages may have tickets of the earlier one.
     pub(crate) fn renew_replay_origin(&self, own: RunId) {
         self.with_replay(|state, now| {
@@ -323,19 +348,19 @@ impl Engine {
 
     /// The process of a peer has ended. Without a handover before, that is a crash.
     pub(crate) fn peer_ended(&self, peer: &Peer) {
-        if self.replay.keeps() {
+        if self.keeps() {
             self.with_replay(|state, now| {
                 state.ledger.set_linked(instance_of(peer), is_linked(peer), now);
                 state.ledger.process_ended(instance_of(peer), now);
             });
-            self.replay.wake.notify_one();
+            self.wake.notify_one();
         }
     }
 
     /// Messages from another server, or on the way to Node.js, were lost. Every page hears of it before it gets a later message.
     pub(crate) fn replay_gap(&self) {
-        if self.replay.keeps() {
-            self.report_gap(&mut self.replay.state.lock());
+        if self.keeps() {
+            self.report_gap(&mut self.state.lock());
         }
     }
 
@@ -351,28 +376,28 @@ impl Engine {
     /// A peer has died or left, and will not get the frames in its queue. An emitter keeps no log, and sends every message to every server. So
     /// those from before it knew of any of the remaining servers are lost.
     pub(crate) fn check_stranded(&self, peer: &Arc<Peer>) {
-        let Some(oldest_ms) = peer.depth().2.filter(|_| self.replay.keeps()) else { return };
+        let Some(oldest_ms) = peer.depth().2.filter(|_| self.keeps()) else { return };
         let has_copies = |other: &Arc<Peer>| {
             !Arc::ptr_eq(other, peer)
                 && !other.is_dead()
-                && self.router.rooms.to_ms(other.added_us) <= oldest_ms
+                && self.router.clock.to_ms(other.added_us) <= oldest_ms
         };
-        if self.replay.state.lock().is_emitter && !self.router.peers().iter().any(has_copies) {
-            tracing::debug!(peer = %peer.id, oldest_ms, now_ms = self.router.rooms.now_ms(), "no other server has the messages for this one");
-            self.replay.has_stranded.store(true, Ordering::Relaxed);
+        if self.state.lock().is_emitter && !self.router.peers().iter().any(has_copies) {
+            tracing::debug!(peer = %peer.id, oldest_ms, now_ms = self.router.clock.now_ms(), "no other server has the messages for this one");
+            self.has_stranded.store(true, Ordering::Relaxed);
         }
     }
 
     /// Tells each server that this emitter has met only after its first message, once the other servers have confirmed what they got until then.
     /// To be called regularly, and before the links end.
     pub(crate) fn report_earlier(self: &Arc<Self>) {
-        let Some(emitted) = self.replay.keeps().then(|| self.replay.state.lock().emitted.clone()) else {
+        let Some(emitted) = self.keeps().then(|| self.state.lock().emitted.clone()) else {
             return;
         };
         for (origin, first_us) in emitted {
             let peers = self.router.peers();
             for peer in peers.iter().filter(|peer| first_us <= peer.added_us && !peer.is_dead()) {
-                let added_ms = self.router.rooms.to_ms(peer.added_us);
+                let added_ms = self.router.clock.to_ms(peer.added_us);
                 let has_confirmed = |other: &Arc<Peer>| {
                     Arc::ptr_eq(other, peer)
                         || other.is_dead()
@@ -380,8 +405,8 @@ impl Engine {
                 };
                 // One entry for each pair of server and origin.
                 let pair = RunId(std::array::from_fn(|at| instance_of(peer).0[at] ^ origin.0[at]));
-                let is_due = !peer.lacks(Extension::Replay) && !self.replay.state.lock().met.contains(&pair);
-                if is_due && peers.iter().all(has_confirmed) && self.replay.state.lock().meet(pair) {
+                let is_due = !peer.lacks(Extension::Replay) && !self.state.lock().met.contains(&pair);
+                if is_due && peers.iter().all(has_confirmed) && self.state.lock().meet(pair) {
                     drop(self.ask_replay(peer, exchange::Kind::Earlier(origin)));
                 }
             }
@@ -398,11 +423,11 @@ impl Engine {
 
     /// Tells the linked servers of messages that no server has. To be called regularly.
     pub(crate) fn report_stranded(self: &Arc<Self>) {
-        if !self.replay.has_stranded.load(Ordering::Relaxed) {
+        if !self.has_stranded.load(Ordering::Relaxed) {
             return;
         }
         for peer in self.router.peers().iter().filter(|peer| is_linked(peer)) {
-            self.replay.has_stranded.store(false, Ordering::Relaxed);
+            self.has_stranded.store(false, Ordering::Relaxed);
             drop(self.ask_replay(peer, exchange::Kind::Stranded));
         }
     }
@@ -418,13 +443,13 @@ impl Engine {
             state.ledger.horizon.clock_jump = now;
             state.schedule.request(0);
         });
-        self.replay.wake.notify_one();
+        self.wake.notify_one();
     }
 
     /// Locks the state, and reads the current stamp.
     fn with_replay<T>(&self, change: impl FnOnce(&mut State, u64) -> T) -> T {
-        let mut state = self.replay.state.lock();
-        let now = state.clock.now(self.router.rooms.now_us());
+        let mut state = self.state.lock();
+        let now = state.clock.now(self.router.clock.now_us());
         change(&mut state, now)
     }
 
@@ -448,7 +473,7 @@ impl Engine {
         state.sessions = sessions;
         let (result, due, is_blocked) = changed?;
         if state.schedule.note(id, due, is_blocked, now_ms) {
-            self.replay.wake.notify_one();
+            self.wake.notify_one();
         }
         Some(result)
     }
@@ -456,24 +481,22 @@ impl Engine {
     fn context<'a>(&'a self, state: &'a mut State) -> Context<'a> {
         Context {
             own: state.own,
-            now: state.clock.now(self.router.rooms.now_us()),
-            now_ms: self.router.rooms.now_ms(),
+            now: state.clock.now(self.router.clock.now_us()),
+            now_ms: self.router.clock.now_ms(),
             epoch: state.clock.epoch,
             log: &state.log,
             ledger: &state.ledger,
             settled: state.settled,
             has_legacy_peer: !state.legacy_peers.is_empty(),
-            keys: self.replay.settings.get().map_or(&[], |(_, keys)| keys),
+            keys: self.settings.get().map_or(&[], |(_, keys)| keys),
             verdicts: &self.router.counters.replays,
         }
     }
 
     /// Starts to record what this server emits. What it has emitted before counts as not kept.
     fn activate(&self, state: &mut State) {
-        if !self.replay.is_active.swap(true, Ordering::SeqCst)
-            && self.replay.has_unrecorded.load(Ordering::SeqCst)
-        {
-            state.ledger.horizon.unkept_until = state.clock.next(self.router.rooms.now_us());
+        if !self.is_active.swap(true, Ordering::SeqCst) && self.has_unrecorded.load(Ordering::SeqCst) {
+            state.ledger.horizon.unkept_until = state.clock.next(self.router.clock.now_us());
         }
     }
 }

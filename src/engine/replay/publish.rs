@@ -17,7 +17,7 @@ use super::offset::{Encoded, Offset};
 use super::verdict::{Incomplete, Loss};
 use super::{Admission, SessionId, State, Version, client_hash};
 use crate::base::ids::{NamespaceId, RoomKey};
-use crate::engine::Engine;
+use crate::engine::replay::Replay;
 use crate::engine::router::{Copies, Receipt, VOLATILE};
 use crate::peers::peer::Peer;
 use crate::quic::wire::events::check_encoded;
@@ -36,7 +36,7 @@ pub(crate) enum Source {
     Adapter,
     /// An emitter, HTTP or the native API. Its events are kept if this server keeps any.
     Event,
-    /// An adapter in Node.js, which has numbered the message with [`Engine::reserve_stamp`].
+    /// An adapter in Node.js, which has numbered the message with [`Replay::reserve_stamp`].
     Numbered(Offset),
     /// An adapter without replay.
     Unkept,
@@ -44,7 +44,7 @@ pub(crate) enum Source {
 
 /// A kept message on its way to the clients of this server. It decides which clients with replay get it now, and in which form.
 pub(crate) struct Gate<'a> {
-    engine: &'a Engine,
+    replay: &'a Replay,
     state: &'a mut State,
     entry: Arc<Entry>,
     /// Whether a backfill has brought the message before. Then clients with replay have got it.
@@ -77,7 +77,7 @@ impl Gate<'_> {
         if let Some(event) = event
             && !session.send_live(event.clone())
         {
-            self.engine.with_session(self.state, id, |session, cx| session.hold(message.offset, cx));
+            self.replay.with_session(self.state, id, |session, cx| session.hold(message.offset, cx));
         }
         admission
     }
@@ -95,11 +95,11 @@ impl Gate<'_> {
     /// The adapter has lost the message.
     #[cfg(feature = "nodejs")]
     pub(crate) fn lose(&mut self) {
-        self.engine.report_gap(self.state);
+        self.replay.report_gap(self.state);
     }
 }
 
-impl Engine {
+impl Replay {
     /// Emits a Socket.IO event: logs it, calls `deliver` for the clients here, and sends it to the servers with members of `route`. `deliver`
     /// gets a gate if the message is kept.
     pub(crate) fn publish<T>(
@@ -111,11 +111,11 @@ impl Engine {
         payload: &Bytes,
         deliver: impl FnOnce(Option<&mut Gate<'_>>) -> T,
     ) -> (T, Receipt) {
-        self.taps.copy(None, head, payload);
+        self.router.taps.copy(None, head, payload);
         let encoded = Encoded { kind: head.kind, attachments: &head.attachments, payload };
         let with_trailer = || BroadcastHead { flags: head.flags | HAS_TRAILER, ..head.clone() };
-        if is_replayable(head) && self.replay.keeps() && !matches!(source, Source::Unkept) {
-            let (mut state, now_us) = (self.replay.state.lock(), self.router.rooms.now_us());
+        if is_replayable(head) && self.keeps() && !matches!(source, Source::Unkept) {
+            let (mut state, now_us) = (self.state.lock(), self.router.clock.now_us());
             let offset = match source {
                 Source::Numbered(offset) => offset,
                 Source::Event => Offset { origin: state.own.of_events(), number: state.clock.next(now_us) },
@@ -138,7 +138,7 @@ impl Engine {
                 }
                 let (receipt, has_replica) = self.router.emit_copies(ns, route, head, &wire, copies);
                 if state.is_emitter && receipt.queued == 0 {
-                    self.replay.has_stranded.store(true, Ordering::Relaxed);
+                    self.has_stranded.store(true, Ordering::Relaxed);
                 }
                 if !has_replica {
                     state.ledger.horizon.single_copy_until =
@@ -152,7 +152,7 @@ impl Engine {
             self.record_unkept(ns, &head.rooms);
         }
         let delivered = deliver(None);
-        let receipt = match self.replay.keeps().then(|| encoded.escaped()).flatten() {
+        let receipt = match self.keeps().then(|| encoded.escaped()).flatten() {
             Some(escaped) => self.router.emit(ns, route, with_trailer(), &escaped),
             None => self.router.emit(ns, route, head.clone(), payload),
         };
@@ -168,7 +168,7 @@ impl Engine {
         late_us: Option<u64>,
         deliver: impl FnOnce(&Bytes, Option<&mut Gate<'_>>) -> T,
     ) -> T {
-        let keeps = self.replay.keeps();
+        let keeps = self.keeps();
         if head.kind == PayloadKind::Native || !(keeps || head.flags & HAS_TRAILER != 0) {
             return deliver(payload, None);
         }
@@ -185,12 +185,12 @@ impl Engine {
             self.record_unkept(&ns, &head.rooms);
             return deliver(&plain, None);
         };
-        let (mut state, now_us) = (self.replay.state.lock(), self.router.rooms.now_us());
+        let (mut state, now_us) = (self.state.lock(), self.router.clock.now_us());
         let stamp = if let Some(stamp) = offset.stamp() {
             state.observe(stamp, now_us);
             stamp
         } else {
-            state.direct.insert(offset.origin, (offset.number, self.router.rooms.now_ms()));
+            state.direct.insert(offset.origin, (offset.number, self.router.clock.now_ms()));
             if !state.ledger.has_replica() {
                 state.ledger.horizon.single_copy_until = state.clock.next(now_us);
             }
@@ -205,7 +205,7 @@ impl Engine {
                 if from.lacks(Extension::Replay) {
                     // 0.2.0 marks no message as its first, and most such emitters have sent none before. So nothing waits for the backfill.
                     state.refetch();
-                    self.replay.wake.notify_one();
+                    self.wake.notify_one();
                 } else {
                     self.fetch_earlier(&mut state, offset.origin);
                 }
@@ -221,19 +221,18 @@ impl Engine {
 
     /// Records a broadcast that no log has, so that a replay across it is [`Unkept`](Incomplete::Unkept). No rooms stands for everybody.
     pub(crate) fn record_unkept(&self, ns: &NamespaceId, rooms: &[&str]) {
-        let replay = &self.replay;
-        if !replay.keeps() && !replay.is_active.load(Ordering::SeqCst) {
-            if !replay.has_unrecorded.load(Ordering::SeqCst) {
-                replay.has_unrecorded.store(true, Ordering::SeqCst);
+        if !self.keeps() && !self.is_active.load(Ordering::SeqCst) {
+            if !self.has_unrecorded.load(Ordering::SeqCst) {
+                self.has_unrecorded.store(true, Ordering::SeqCst);
             }
             // Otherwise a request has come in between, and may have missed the flag.
-            if !replay.is_active.load(Ordering::SeqCst) {
+            if !self.is_active.load(Ordering::SeqCst) {
                 return;
             }
         }
-        let mut state = replay.state.lock();
+        let mut state = self.state.lock();
         let loss = Loss {
-            stamp: state.clock.next(self.router.rooms.now_us()),
+            stamp: state.clock.next(self.router.clock.now_us()),
             offset: None,
             reason: Incomplete::Unkept,
         };
@@ -246,8 +245,8 @@ impl Engine {
     /// [released](Self::release_stamp).
     #[cfg(feature = "nodejs")]
     pub(crate) fn reserve_stamp(&self) -> u64 {
-        let mut state = self.replay.state.lock();
-        let stamp = state.clock.next(self.router.rooms.now_us());
+        let mut state = self.state.lock();
+        let stamp = state.clock.next(self.router.clock.now_us());
         state.unpublished = Some((state.unpublished.map_or(stamp, |(first, _)| first), stamp));
         stamp
     }
@@ -255,7 +254,7 @@ impl Engine {
     /// The messages up to a reserved stamp are published, or have failed.
     #[cfg(feature = "nodejs")]
     pub(crate) fn release_stamp(&self, stamp: u64) {
-        let mut state = self.replay.state.lock();
+        let mut state = self.state.lock();
         state.unpublished = state
             .unpublished
             .filter(|(_, last)| stamp < *last)
@@ -272,7 +271,7 @@ impl Engine {
         // From the arrival on, however late it is: a client may have left only now.
         let (entry, is_new) = state.log.add(message, self.replay_time_ms());
         let mut gate = Gate {
-            engine: self,
+            replay: self,
             state,
             entry,
             is_repeat: !is_new,
@@ -286,7 +285,7 @@ impl Engine {
 
     /// The clock by which messages expire.
     pub(super) fn replay_time_ms(&self) -> i64 {
-        self.router.rooms.now_ms().cast_signed()
+        self.router.clock.now_ms().cast_signed()
     }
 }
 

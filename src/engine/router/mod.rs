@@ -3,6 +3,7 @@
 pub(crate) mod counters;
 pub(crate) mod room_events;
 pub(crate) mod samples;
+pub(crate) mod taps;
 mod tracing;
 
 use std::cell::{Cell, RefCell};
@@ -19,6 +20,7 @@ use tokio::sync::broadcast;
 
 use self::counters::Counters;
 use self::room_events::RoomFeed;
+use crate::base::clock::Clock;
 use crate::base::event::{DropReason, Event};
 use crate::base::ids::{IdError, Incarnation, NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
 use crate::base::trace::Tracer;
@@ -85,6 +87,7 @@ pub(crate) struct Router {
     /// The largest message of a user with its head, in bytes. Other frames can be larger.
     pub(crate) max_message_bytes: usize,
     pub(crate) budget: Arc<Budget>,
+    pub(crate) clock: Arc<Clock>,
     pub(crate) rooms: Rooms,
     /// The peers, each at the index of its slot.
     peers: ArcSwap<Vec<Option<Arc<Peer>>>>,
@@ -97,6 +100,7 @@ pub(crate) struct Router {
     pub(crate) counters: Counters,
     pub(crate) events: broadcast::Sender<Event>,
     pub(crate) room_events: RoomFeed,
+    pub(crate) taps: taps::Taps,
     /// Set at the start of the server, if the user has given one.
     pub(crate) tracer: OnceLock<Box<dyn Tracer>>,
 }
@@ -110,12 +114,14 @@ impl Router {
             recent_bytes: config.memory_bytes / RECENT_PART,
             silent_us: 4_000_000,
         };
+        let clock = Clock::new(incarnation.0);
         Arc::new(Self {
             id,
             incarnation,
             max_message_bytes,
             budget: Budget::new(config.memory_bytes),
-            rooms: Rooms::new(routes, incarnation),
+            rooms: Rooms::new(routes, Arc::clone(&clock)),
+            clock,
             peers: ArcSwap::default(),
             is_alone: AtomicBool::new(true),
             changes: Mutex::default(),
@@ -123,6 +129,7 @@ impl Router {
             counters: Counters::default(),
             events: broadcast::channel(config.event_buffer).0,
             room_events: RoomFeed::new(config.event_buffer),
+            taps: taps::Taps::default(),
             tracer: OnceLock::new(),
             config,
         })
@@ -182,7 +189,7 @@ impl Router {
         let pushes = Pushes { copies, ..Pushes::new(self) };
         let targets = match frame {
             Ok(frame) if !is_volatile => {
-                self.rooms.routes.send(scope, frame, || self.rooms.now_us(), &pushes)
+                self.rooms.routes.send(scope, frame, || self.clock.now_us(), &pushes)
             }
             frame => {
                 let targets = self.rooms.routes.lookup(scope.namespace, rooms);
@@ -281,7 +288,7 @@ impl Router {
         if clients != Some(0) {
             count(if outgoing { &peer.counters.lost_sent } else { &peer.counters.lost_received }, frames);
             count(&self.counters.lost[usize::from(!outgoing)], frames);
-            self.counters.lost_log.add(&peer.id, !outgoing, frames, self.rooms.now_ms());
+            self.counters.lost_log.add(&peer.id, !outgoing, frames, self.clock.now_ms());
         }
         self.event(Event::Gap { peer: peer.id.clone(), frames, numbers, outgoing });
     }
@@ -316,7 +323,7 @@ impl Router {
         }
         let slot = PeerSlot(u16::try_from(index).unwrap_or(u16::MAX));
         let mut peer = make(slot);
-        peer.added_us = self.rooms.now_us();
+        peer.added_us = self.clock.now_us();
         let peer = Arc::new(peer);
         peers[index] = Some(Arc::clone(&peer));
         // Queue before route: every slot in the route table then has a queue.
@@ -377,7 +384,7 @@ impl Router {
     pub(crate) fn caught_up(&self, slot: PeerSlot, Complete(is_complete): Complete) {
         if !is_complete && let Some(peer) = self.peer(slot) {
             // The true number is not known.
-            self.lost(&peer, &peer.miss(1, self.rooms.now_ms()), None);
+            self.lost(&peer, &peer.miss(1, self.clock.now_ms()), None);
         }
     }
 
@@ -393,12 +400,16 @@ impl RegistryHost for Router {
         &self.id
     }
 
+    fn clock(&self) -> &Clock {
+        &self.clock
+    }
+
     fn rooms(&self) -> &Rooms {
         &self.rooms
     }
 
     fn sweep_silent_peers(&self) {
-        for (slot, complete) in self.rooms.routes.sweep(self.rooms.now_us(), &Pushes::new(self)) {
+        for (slot, complete) in self.rooms.routes.sweep(self.clock.now_us(), &Pushes::new(self)) {
             self.caught_up(slot, complete);
         }
     }
@@ -429,7 +440,6 @@ impl<'r> Pushes<'r> {
 
 impl Queues for Pushes<'_> {
     fn push(&self, peers: &PeerSet, frame: Frame, number: u64, at_us: Option<u64>) {
-        let rooms = &self.router.rooms;
         let push = |peer: &Peer, mut frame: Frame| {
             // The peer may hold newer messages back until this one arrives.
             if let Some(Seq(than)) = at_us.and_then(|_| peer.first_after(number))
@@ -437,8 +447,8 @@ impl Queues for Pushes<'_> {
             {
                 frame = marked;
             }
-            let at_ms = at_us.map(|at_us| rooms.to_ms(at_us));
-            if let Err(reason) = peer.push(frame, number, at_ms, || rooms.now_ms()) {
+            let at_ms = at_us.map(|at_us| self.router.clock.to_ms(at_us));
+            if let Err(reason) = peer.push(frame, number, at_ms, || self.router.clock.now_ms()) {
                 self.dropped(peer, reason);
             }
         };

@@ -8,12 +8,14 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::base::ids::NodeId;
-use crate::engine::Engine;
-use crate::engine::presence::room_index::ServerKey;
+use crate::engine::rpc::Rpc;
 use crate::peers::peer::Peer;
 
 /// The pause before a server is asked again after a failure.
 const RETRY: Duration = Duration::from_millis(500);
+
+/// The number that the caller gives to a server.
+pub(crate) type ServerKey = u32;
 
 /// A run of a server that is followed. `T` is what the follower keeps for it.
 pub(in crate::engine) struct Followed<T> {
@@ -40,15 +42,15 @@ impl<T: Default> Runs<T> {
     }
 
     /// Adds those that are not followed yet.
-    pub(in crate::engine) fn add_new(&self, engine: &Engine) {
+    pub(in crate::engine) fn add_new(&self, rpc: &Rpc) {
         let (runs, last) = &mut *self.0.lock();
         // A dead server stays a peer for a while. If it comes back, an event reports it.
-        let others = engine.router.peers().into_iter().filter(|peer| !peer.is_dead()).map(Some);
+        let others = rpc.router.peers().into_iter().filter(|peer| !peer.is_dead()).map(Some);
         for peer in others.chain([None]) {
             let address = |peer: &Option<Arc<Peer>>| peer.as_ref().map(Arc::as_ptr);
             if runs.iter().all(|run| address(&run.peer) != address(&peer)) {
                 *last += 1;
-                let id = peer.as_ref().map_or(&engine.router.id, |peer| &peer.id).clone();
+                let id = peer.as_ref().map_or(&rpc.router.id, |peer| &peer.id).clone();
                 runs.push(Arc::new(Followed { key: *last, id, peer, own: T::default() }));
             }
         }
@@ -63,7 +65,7 @@ impl<T: Default> Runs<T> {
 pub(in crate::engine) trait Follower: Send + Sync + 'static {
     type Own: Default + Send + Sync;
 
-    fn engine(&self) -> &Engine;
+    fn rpc(&self) -> &Rpc;
     fn runs(&self) -> &Runs<Self::Own>;
     /// Asks a server, and takes its answers until the request ends, for example because messages were lost.
     fn ask(self: &Arc<Self>, run: &Followed<Self::Own>) -> impl Future<Output = ()> + Send;
@@ -73,10 +75,10 @@ pub(in crate::engine) trait Follower: Send + Sync + 'static {
 
 /// Follows every server until the future is dropped.
 pub(in crate::engine) async fn follow_all<F: Follower>(follower: &Arc<F>) {
-    let mut events = follower.engine().router.events.subscribe();
+    let mut events = follower.rpc().router.events.subscribe();
     let (mut tasks, mut last) = (JoinSet::new(), 0);
     loop {
-        follower.runs().add_new(follower.engine());
+        follower.runs().add_new(follower.rpc());
         let runs = follower.runs().all();
         let (new, newest) =
             (runs.iter().filter(|run| run.key > last), runs.last().map_or(last, |run| run.key));

@@ -5,6 +5,7 @@
 //! many answers a server may send before the asker takes them, so the number of answers in memory is limited, too.
 
 pub(crate) mod fan_in;
+mod handlers;
 pub(crate) mod reply;
 pub(crate) mod responses;
 pub(crate) mod server_events;
@@ -16,15 +17,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
-use super::rpc::reply::Serving;
-use super::rpc::responses::Response;
-use super::{Engine, Missing, MissingReason, OpenRequest, Reply, Request, TooManyRequests};
+use self::handlers::Handlers;
+pub(crate) use self::reply::Reply;
+use self::reply::{MAX_PARTS, Serving};
+use self::responses::{Missing, MissingReason, OpenRequest, Response, TooManyRequests};
+use self::server_events::ServerEvents;
 use crate::base::event::DropReason;
 use crate::base::hash::HashMap;
 use crate::base::ids::{NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
-use crate::engine::router::{Pushes, Receipt};
+use crate::engine::router::{Pushes, Receipt, Router};
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{
@@ -101,17 +104,48 @@ impl<'a> Ask<'a> {
 /// Receives the messages of servers about a request.
 pub(super) type Answers = mpsc::UnboundedSender<(PeerSlot, Response)>;
 
+/// A request or a command as its handler gets it.
+pub(crate) struct Request<'a, 'h> {
+    /// The server that has sent the request.
+    pub(crate) from: &'a NodeId,
+    pub(crate) head: &'a RequestHead<'h>,
+    pub(crate) payload: &'a Bytes,
+    /// Clients that join by this request count as members since this time, on the clock of this server. None stands for the current time.
+    pub(crate) since_us: Option<u64>,
+    /// Set for a command, and for any other request that arrives late: when it was sent. Clients that connected or joined the selected rooms
+    /// later are left out.
+    pub(crate) late_us: Option<u64>,
+}
+
 /// The requests of this server and of other servers that are not finished.
-#[derive(Default)]
-pub(super) struct Requests {
+pub(crate) struct Rpc {
+    pub(crate) router: Arc<Router>,
+    pub(crate) config: RequestsConfig,
+    pub(crate) handlers: Handlers,
+    pub(crate) server_events: ServerEvents,
     /// The number of the last request of this server.
-    pub(super) last_id: AtomicU64,
+    last_id: AtomicU64,
     /// The requests of this server that wait for answers, by their numbers.
     pub(super) pending: Mutex<HashMap<u64, Answers>>,
     pub(super) serving: Serving,
+    /// Limits the parts of lists that wait to be sent: see [`MAX_PARTS`].
+    pub(super) list_parts: Arc<Semaphore>,
 }
 
-impl Engine {
+impl Rpc {
+    pub(super) fn new(router: Arc<Router>, config: RequestsConfig) -> Arc<Self> {
+        Arc::new(Self {
+            router,
+            handlers: Handlers::default(),
+            server_events: ServerEvents::new(config.max_requests),
+            last_id: AtomicU64::new(0),
+            pending: Mutex::default(),
+            serving: Serving::default(),
+            list_parts: Arc::new(Semaphore::new(MAX_PARTS as usize)),
+            config,
+        })
+    }
+
     /// Checks that all target servers can take a request: see [`Router::check`].
     pub(crate) fn check(&self, ask: &Ask<'_>, payload_len: usize) -> Result<(), FrameError> {
         if matches!(ask.targets, Targets::Nobody) {
@@ -157,12 +191,12 @@ impl Engine {
             false
         });
         let timeout_ms = timeout.map_or(0, |t| u32::try_from(t.as_millis()).unwrap_or(u32::MAX).max(1));
-        let at_us = self.router.rooms.now_us();
+        let at_us = self.router.clock.now_us();
         let head = RequestHead { id: asked.id, op, timeout_ms, credit, at_us, names, to };
         // This server first, because it does not depend on the others.
         first();
         if op == Op::Deliver && !matches!(targets, Targets::Nobody) {
-            self.taps.copy(None, &head.to, payload);
+            self.router.taps.copy(None, &head.to, payload);
         }
         if here {
             self.request(None, &head, payload, None);
@@ -176,7 +210,7 @@ impl Engine {
 
     /// Sends a command. It has no answers.
     pub(crate) fn command(self: &Arc<Self>, ask: Ask<'_>, payload: &Bytes) -> Receipt {
-        self.command_at(self.router.rooms.now_us(), ask, payload)
+        self.command_at(self.router.clock.now_us(), ask, payload)
     }
 
     /// Sends a command that the user gave at `at_us`. It is not for clients that have connected, or joined the selected rooms, since then.
@@ -216,7 +250,7 @@ impl Engine {
             Frame::new(&Head::Request(head), payload, &self.router.config.limits, &self.router.budget);
         let push = |peer: &'p Arc<Peer>| {
             let frame = frame.clone().map_err(|_| DropReason::TooLarge);
-            match frame.and_then(|frame| peer.push(frame, number, None, || self.router.rooms.now_ms())) {
+            match frame.and_then(|frame| peer.push(frame, number, None, || self.router.clock.now_ms())) {
                 Ok(seq) => {
                     if let Some(joined) = &joined {
                         // Broadcasts to these rooms must not overtake earlier ones, which `catch_up` has queued only for some peers.
@@ -276,7 +310,7 @@ impl Engine {
                     limits.max_frame_bytes = self.router.max_message_bytes;
                 }
                 let frame = Frame::new(head, body, &limits, &self.router.budget)?;
-                let _ = peer.push(frame, 0, None, || self.router.rooms.now_ms());
+                let _ = peer.push(frame, 0, None, || self.router.clock.now_ms());
             }
         }
         Ok(())
@@ -290,8 +324,8 @@ impl Engine {
     /// Handles a message of a server about a request. `None` stands for this server.
     pub(super) fn heard(&self, from: Option<&Arc<Peer>>, head: &Head<'_>, body: &Bytes) {
         let (id, said) = match *head {
-            Head::Credit { id, answers } => return self.requests.serving.grant(from, id, answers),
-            Head::Cancel { id } => return self.requests.serving.cancel(from, id),
+            Head::Credit { id, answers } => return self.serving.grant(from, id, answers),
+            Head::Cancel { id } => return self.serving.cancel(from, id),
             // Copied, because the original keeps the whole buffer of the link in memory.
             Head::Answer { id } => (id, Response::Answer(Bytes::copy_from_slice(body))),
             Head::End { id, status } => {
@@ -304,7 +338,7 @@ impl Engine {
             }
             _ => return,
         };
-        let answers = self.requests.pending.lock().get(&id).cloned();
+        let answers = self.pending.lock().get(&id).cloned();
         if let Some(answers) = answers {
             let _ = answers.send((from.map_or(PeerSlot::SELF, |peer| peer.slot), said));
         }
@@ -335,7 +369,7 @@ impl Engine {
 
     /// Ends the wait of all requests for the answers of a peer.
     pub(crate) fn no_answers(&self, peer: &Peer, reason: MissingReason) {
-        for answers in self.requests.pending.lock().values() {
+        for answers in self.pending.lock().values() {
             // Requests that do not wait for this peer ignore the message.
             let _ = answers.send((peer.slot, Response::End(Some(reason))));
         }
@@ -343,22 +377,19 @@ impl Engine {
 
     /// Ends the wait for the answers of a peer to the requests among the frames up to `until`.
     pub(super) fn lost_answers(&self, peer: &Peer, until: Seq) {
-        for answers in self.requests.pending.lock().values() {
+        for answers in self.pending.lock().values() {
             let _ = answers.send((peer.slot, Response::Lost(until)));
         }
     }
 
     /// Executes a request on this server.
-    fn serve(self: &Arc<Self>, request: &Request<'_, '_>, reply: &Reply) {
-        match request.head.op {
-            Op::WatchRooms => return reply.spawn(Arc::clone(self).tell_rooms(reply.clone())),
-            Op::WatchClients if reply.is_wanted() => {
-                return reply.spawn(Arc::clone(self).tell_clients(reply.clone(), reply.more()));
-            }
-            Op::ServerEvent => self.handle(request, reply),
-            _ => {}
+    fn serve(&self, request: &Request<'_, '_>, reply: &Reply) {
+        if request.head.op == Op::ServerEvent {
+            self.handle(request, reply);
         }
-        self.adapters.of(request.head.to.ns).iter().for_each(|adapter| adapter.request(request, reply));
+        if let Some(serve) = self.handlers.of_op(request.head.op) {
+            serve(request, reply);
+        }
         if let (Op::Join, Ok(ns), Some(_)) =
             (request.head.op, NamespaceId::new(request.head.to.ns), request.since_us)
         {
@@ -382,7 +413,7 @@ impl Engine {
         if head.op == Op::WatchClients && id == 0 {
             if let Some((number, changes)) = payload.split_first_chunk() {
                 let changes = Bytes::copy_from_slice(changes);
-                self.requests.serving.pass(from, u64::from_le_bytes(*number), changes);
+                self.serving.pass(from, u64::from_le_bytes(*number), changes);
             }
             return;
         }
@@ -395,22 +426,17 @@ impl Engine {
             let request = Request { from: &self.router.id, head, payload, since_us: None, late_us: None };
             return self.serve(&request, &reply);
         };
-        match (head.op, &head.names[..]) {
-            (Op::ServerEvent, [super::tap::REQUEST]) => return self.serve_tap(&head.to, &reply),
-            (Op::Deliver, _) if peer.slot == PeerSlot::EMITTER => {
-                self.taps.copy(Some(&peer.id), &head.to, payload)
-            }
-            #[cfg(feature = "events")]
-            (Op::ServerEvent, [super::replay::REQUEST]) => return self.serve_replay(peer, payload, &reply),
-            #[cfg(feature = "events")]
-            (Op::ServerEvent, [super::replay::LEGACY_REQUEST]) => return self.serve_legacy(payload, &reply),
-            _ => {}
+        if let Some(serve) = self.handlers.of_internal(head) {
+            return serve(peer, head, payload, &reply);
+        }
+        if head.op == Op::Deliver && peer.slot == PeerSlot::EMITTER {
+            self.router.taps.copy(Some(&peer.id), &head.to, payload);
         }
         let since_us = self.router.rooms.routes.to_own_clock(peer.slot, head.at_us);
         // The clock of an emitter is not compared exactly: `late_us` may be some milliseconds too late.
         let since_us = since_us.or(late_us.map(|late_us| late_us.saturating_sub(EMITTER_US)));
         // Messages behind the command reach the new members, even if the difference between the clocks is not exact.
-        let since_us = since_us.map(|since_us| since_us.min(self.router.rooms.now_us()));
+        let since_us = since_us.map(|since_us| since_us.min(self.router.clock.now_us()));
         // For other requests, it does not matter whether they are late.
         let late_us = late_us.filter(|_| head.op.is_for_clients());
         let request = Request { from: &peer.id, head, payload, since_us, late_us };
@@ -420,7 +446,7 @@ impl Engine {
 
     /// The number of requests that wait for answers, and of requests that this server is answering.
     pub(crate) fn counts(&self) -> (usize, usize) {
-        (self.requests.pending.lock().len(), self.requests.serving.len())
+        (self.pending.lock().len(), self.serving.len())
     }
 }
 

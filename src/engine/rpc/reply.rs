@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::base::tasks;
-use crate::engine::Engine;
+use crate::engine::rpc::Rpc;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::{EndStatus, Head, encode_body};
 
@@ -85,7 +85,7 @@ impl Serving {
 pub(crate) struct Reply(Option<Arc<Answering>>);
 
 struct Answering {
-    engine: Arc<Engine>,
+    rpc: Arc<Rpc>,
     /// None if this server is the asker.
     asker: Option<Arc<Peer>>,
     /// The number of the request.
@@ -107,18 +107,18 @@ impl Reply {
 
     /// The reply to a new request of a peer, or of this server. None if there are too many requests, or if the number is in use.
     pub(in crate::engine) fn new(
-        engine: &Arc<Engine>,
+        rpc: &Arc<Rpc>,
         asker: Option<&Arc<Peer>>,
         id: u64,
         credit: u32,
     ) -> Option<Self> {
-        let mut serving = engine.requests.serving.0.lock();
-        let is_full = asker.is_some() && serving.len() >= engine.config.max_requests;
+        let mut serving = rpc.serving.0.lock();
+        let is_full = asker.is_some() && serving.len() >= rpc.config.max_requests;
         if is_full || serving.contains_key(&key(asker, id)) {
             return None;
         }
         let answering = Arc::new(Answering {
-            engine: Arc::clone(engine),
+            rpc: Arc::clone(rpc),
             asker: asker.cloned(),
             id,
             credit: Semaphore::new(credit.clamp(1, MAX_CREDIT) as usize),
@@ -190,8 +190,8 @@ impl Reply {
     {
         let Some(answering) = self.0.as_ref().filter(|_| !parts.is_empty()) else { return };
         let places = u32::try_from(parts.len()).unwrap_or(MAX_PARTS).min(MAX_PARTS);
-        let Ok(held) = Arc::clone(&answering.engine.list_parts).try_acquire_many_owned(places) else {
-            count(&answering.engine.router.counters.requests_rejected, 1);
+        let Ok(held) = Arc::clone(&answering.rpc.list_parts).try_acquire_many_owned(places) else {
+            count(&answering.rpc.router.counters.requests_rejected, 1);
             return self.end_as(EndStatus::Busy);
         };
         let reply = self.clone();
@@ -219,8 +219,8 @@ impl Answering {
     }
 
     fn send(&self, body: &Bytes) {
-        if let Err(error) = self.engine.say(self.asker.as_ref(), &Head::Answer { id: self.id }, body) {
-            tracing::warn!(node = %self.engine.router.id, %error, "an answer to another server cannot be sent");
+        if let Err(error) = self.rpc.say(self.asker.as_ref(), &Head::Answer { id: self.id }, body) {
+            tracing::warn!(node = %self.rpc.router.id, %error, "an answer to another server cannot be sent");
             *self.status.lock() = EndStatus::Failed;
         }
     }
@@ -228,10 +228,10 @@ impl Answering {
 
 impl Drop for Answering {
     fn drop(&mut self) {
-        self.engine.requests.serving.0.lock().remove(&key(self.asker.as_ref(), self.id));
+        self.rpc.serving.0.lock().remove(&key(self.asker.as_ref(), self.id));
         if !self.credit.is_closed() {
             let end = Head::End { id: self.id, status: *self.status.lock() };
-            self.engine.tell(self.asker.as_ref(), &end);
+            self.rpc.tell(self.asker.as_ref(), &end);
         }
     }
 }

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use super::ANSWER_GRACE;
 use crate::base::ids::{NodeId, PeerSlot, Seq};
-use crate::engine::Engine;
+use crate::engine::rpc::Rpc;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::Head;
 
@@ -78,7 +78,7 @@ pub(in crate::engine) enum Response {
 
 /// A request that waits for answers. Dropping it cancels the request on all servers.
 pub(crate) struct OpenRequest {
-    engine: Arc<Engine>,
+    rpc: Arc<Rpc>,
     /// The number of the request.
     pub(in crate::engine) id: u64,
     said: mpsc::UnboundedReceiver<(PeerSlot, Response)>,
@@ -117,25 +117,25 @@ impl Pending {
 impl OpenRequest {
     /// Registers a request to these servers. `None` stands for this server.
     pub(in crate::engine) fn new(
-        engine: &Arc<Engine>,
+        rpc: &Arc<Rpc>,
         servers: impl Iterator<Item = Option<Arc<Peer>>>,
         missing: Vec<Missing>,
         timeout: Option<Duration>,
         credit: u32,
     ) -> Result<Self, TooManyRequests> {
         let deadline = timeout.map(|timeout| -> Pin<Box<dyn Future<Output = ()> + Send + Sync>> {
-            Box::pin(Arc::clone(&engine.router.rooms.run_time).sleep(timeout))
+            Box::pin(Arc::clone(&rpc.router.clock.run_time).sleep(timeout))
         });
-        let id = engine.requests.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        let id = rpc.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let (to, said) = mpsc::unbounded_channel();
-        let (mut pending, limit) = (engine.requests.pending.lock(), engine.config.max_requests);
+        let (mut pending, limit) = (rpc.pending.lock(), rpc.config.max_requests);
         if pending.len() >= limit {
             return Err(TooManyRequests { limit });
         }
         pending.insert(id, to);
         drop(pending);
         Ok(Self {
-            engine: Arc::clone(engine),
+            rpc: Arc::clone(rpc),
             id,
             said,
             pending: servers.map(Pending::new).collect(),
@@ -159,7 +159,7 @@ impl OpenRequest {
                 }
                 let Some(deadline) = &mut self.deadline else { return Poll::Pending };
                 ready!(deadline.as_mut().poll(cx));
-                count(&self.engine.router.counters.requests_timed_out, 1);
+                count(&self.rpc.router.counters.requests_timed_out, 1);
                 self.give_up();
                 break;
             };
@@ -219,7 +219,7 @@ impl OpenRequest {
         if let Some(reason) = reason {
             self.miss(self.name(&server), reason);
             // The server may still be working on its answers.
-            self.engine.tell(server.peer.as_ref(), &Head::Cancel { id: self.id });
+            self.rpc.tell(server.peer.as_ref(), &Head::Cancel { id: self.id });
         }
     }
 
@@ -229,7 +229,7 @@ impl OpenRequest {
     }
 
     fn name(&self, server: &Pending) -> NodeId {
-        server.peer.as_ref().map_or(&self.engine.router.id, |peer| &peer.id).clone()
+        server.peer.as_ref().map_or(&self.rpc.router.id, |peer| &peer.id).clone()
     }
 
     /// Adds a server to the list of missing answers, unless it is there already. Returns whether it was added.
@@ -243,7 +243,7 @@ impl OpenRequest {
 
     fn unreadable(&mut self, peer: NodeId, error: &dyn Display) {
         if self.miss(peer.clone(), MissingReason::Failed) {
-            let node = &self.engine.router.id;
+            let node = &self.rpc.router.id;
             tracing::warn!(%node, %peer, %error, "dropped an answer of another server that cannot be decoded");
         }
     }
@@ -254,7 +254,7 @@ impl OpenRequest {
         server.taken += 1;
         if server.taken >= self.grant_at {
             let answers = std::mem::take(&mut server.taken);
-            self.engine.tell(server.peer.as_ref(), &Head::Credit { id: self.id, answers });
+            self.rpc.tell(server.peer.as_ref(), &Head::Credit { id: self.id, answers });
         }
     }
 
@@ -263,7 +263,7 @@ impl OpenRequest {
         if let Some(deadline) = &mut self.deadline
             && deadline.as_mut().poll(cx).is_ready()
         {
-            *deadline = Box::pin(Arc::clone(&self.engine.router.rooms.run_time).sleep(ANSWER_GRACE));
+            *deadline = Box::pin(Arc::clone(&self.rpc.router.clock.run_time).sleep(ANSWER_GRACE));
         }
     }
 
@@ -279,7 +279,7 @@ impl OpenRequest {
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        self.engine.requests.pending.lock().remove(&self.id);
+        self.rpc.pending.lock().remove(&self.id);
         self.give_up();
     }
 }

@@ -15,7 +15,7 @@ use tracing::Instrument;
 
 use crate::base::ids::{IdError, NamespaceId, NodeId};
 use crate::base::tasks;
-use crate::engine::{Engine, Reply, Request};
+use crate::engine::rpc::{Reply, Request, Rpc};
 use crate::peers::peer::count;
 use crate::quic::wire::EndStatus;
 
@@ -64,7 +64,7 @@ impl ServerEvents {
 #[derive(Debug)]
 #[must_use = "a handler that is dropped is unregistered at once: keep it, or `detach` it"]
 pub struct ServerEventHandler {
-    engine: Weak<Engine>,
+    rpc: Weak<Rpc>,
     id: u64,
 }
 
@@ -74,14 +74,14 @@ impl ServerEventHandler {
     /// If the handler owns a clone of its [`Node`](crate::Node), the node does not stop when all other clones are dropped. Then call
     /// [`Node::stop`](crate::Node::stop).
     pub fn detach(mut self) {
-        self.engine = Weak::new();
+        self.rpc = Weak::new();
     }
 }
 
 impl Drop for ServerEventHandler {
     fn drop(&mut self) {
-        let Some(engine) = self.engine.upgrade() else { return };
-        let mut handlers = engine.server_events.handlers.lock();
+        let Some(rpc) = self.rpc.upgrade() else { return };
+        let mut handlers = rpc.server_events.handlers.lock();
         let place = handlers.iter().position(|registered| registered.id == self.id);
         let registered = place.map(|place| handlers.remove(place));
         drop(handlers);
@@ -90,7 +90,7 @@ impl Drop for ServerEventHandler {
     }
 }
 
-impl Engine {
+impl Rpc {
     /// Adds a handler for the events with a name in a namespace. Fails if the name is too long.
     pub(crate) fn on_event(
         self: &Arc<Self>,
@@ -102,7 +102,7 @@ impl Engine {
         let id = self.server_events.last_id.fetch_add(1, Ordering::Relaxed);
         let registered = Registered { id, ns: ns.clone(), name: name.into(), handler: Arc::new(handler) };
         self.server_events.handlers.lock().push(registered);
-        Ok(ServerEventHandler { engine: Arc::downgrade(self), id })
+        Ok(ServerEventHandler { rpc: Arc::downgrade(self), id })
     }
 
     /// Checks the length of an event name. The limit is that of room names, because frames have the same field for both.

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use crate::base::hash::HashMap;
-use crate::engine::presence::room_index::ServerKey;
+use crate::engine::rpc::fan_in::ServerKey;
 
 /// The most emitters. Above it, the one that has been quiet for the longest time is forgotten, and a late copy of its events shows again.
 const MAX_EMITTERS: usize = 1024;

@@ -9,41 +9,20 @@ mod copies;
 pub(crate) mod subscriber;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
-use parking_lot::Mutex;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
 
-use super::{Engine, Reply};
+use super::router::Router;
+pub(crate) use super::router::taps::TappedEvent;
+use super::rpc::{Reply, Rpc};
 use crate::base::ids::NodeId;
-use crate::engine::router::VOLATILE;
-use crate::peers::peer::count;
-use crate::quic::wire::{ANSWER_BYTES, BroadcastHead, EndStatus, PayloadKind, encode_body};
+use crate::peers::peer::{Peer, count};
+use crate::quic::wire::{ANSWER_BYTES, EndStatus, RequestHead, encode_body};
 
 /// The name of the server event. With the zero byte, a lost request does not count as a lost message.
-pub(super) const REQUEST: &str = "\0tap";
-/// The most taps on a server. Further requests are rejected and counted.
-const MAX_TAPS: usize = 16;
-/// The most events that wait in a tap. Further ones are left out, and the subscriber gets their number.
-const MAX_EVENTS: usize = 1024;
-/// How much of an event is copied, in bytes.
-const MAX_EVENT_BYTES: usize = 4096;
-
-/// The copy of an event.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TappedEvent {
-    /// The emitter that has sent it. `None` if the server itself has.
-    pub(crate) emitter: Option<String>,
-    pub(crate) kind: PayloadKind,
-    pub(crate) is_volatile: bool,
-    /// Its size, with attachments.
-    pub(crate) bytes: u64,
-    /// Its beginning, without attachments.
-    pub(crate) start: Vec<u8>,
-    pub(crate) is_cut: bool,
-}
-
+const REQUEST: &str = "\0tap";
 /// An answer. The first one is empty, and says that the tap is in place.
 #[derive(Default, Serialize, Deserialize)]
 struct Batch {
@@ -52,115 +31,32 @@ struct Batch {
     left_out: u64,
 }
 
-struct Tap {
-    ns: String,
-    room: String,
-    events: mpsc::Sender<TappedEvent>,
-    left_out: Arc<AtomicU64>,
+/// Lets other servers open taps on this one.
+pub(super) fn register(rpc: &Rpc) {
+    rpc.handlers.on_internal(REQUEST, &rpc.router, serve);
 }
 
-#[derive(Default)]
-pub(crate) struct Taps {
-    /// Whether there may be a tap. Until then, a broadcast takes no lock.
-    is_active: AtomicBool,
-    taps: Mutex<Vec<Tap>>,
-}
-
-impl Taps {
-    /// Copies an event into the taps of its rooms.
-    #[inline]
-    pub(crate) fn copy(&self, emitter: Option<&NodeId>, head: &BroadcastHead<'_>, payload: &[u8]) {
-        if self.is_active.load(Ordering::Relaxed) {
-            self.copy_to_taps(emitter, head, payload);
-        }
-    }
-
-    #[cold]
-    fn copy_to_taps(&self, emitter: Option<&NodeId>, head: &BroadcastHead<'_>, payload: &[u8]) {
-        let mut taps = self.taps.lock();
-        taps.retain(|tap| !tap.events.is_closed());
-        self.is_active.store(!taps.is_empty(), Ordering::Relaxed);
-        for tap in taps.iter().filter(|tap| tap.ns == head.ns && head.rooms.contains(&tap.room.as_str())) {
-            let Ok(place) = tap.events.try_reserve() else {
-                count(&tap.left_out, 1);
-                continue;
-            };
-            let attached: usize = head.attachments.iter().map(|bytes| *bytes as usize).sum();
-            let event = &payload[..payload.len().saturating_sub(attached)];
-            place.send(TappedEvent {
-                emitter: emitter.map(ToString::to_string),
-                kind: head.kind,
-                is_volatile: head.flags & VOLATILE != 0,
-                bytes: payload.len() as u64,
-                start: event[..event.len().min(MAX_EVENT_BYTES)].to_vec(),
-                is_cut: event.len() > MAX_EVENT_BYTES,
-            });
-        }
-    }
-
-    /// `None` at the limit. The tap ends when the receiver is dropped.
-    fn add(&self, ns: &str, room: &str) -> Option<(mpsc::Receiver<TappedEvent>, Arc<AtomicU64>)> {
-        let mut taps = self.taps.lock();
-        taps.retain(|tap| !tap.events.is_closed());
-        if taps.len() >= MAX_TAPS {
-            return None;
-        }
-        let ((events, receiver), left_out) = (mpsc::channel(MAX_EVENTS), Arc::default());
-        taps.push(Tap { ns: ns.to_owned(), room: room.to_owned(), events, left_out: Arc::clone(&left_out) });
-        self.is_active.store(true, Ordering::Relaxed);
-        Some((receiver, left_out))
-    }
-}
-
-impl Engine {
-    /// Answers with the events of the room in `to`, until the request is cancelled.
-    pub(super) fn serve_tap(&self, to: &BroadcastHead<'_>, reply: &Reply) {
-        let Some((mut events, left_out)) = to.rooms.first().and_then(|room| self.taps.add(to.ns, room))
-        else {
-            count(&self.router.counters.requests_rejected, 1);
-            return reply.end_as(EndStatus::Busy);
-        };
-        let answers = reply.clone();
-        reply.spawn(async move {
-            let mut batch = Batch::default();
-            loop {
-                answers.answer(encode_body(&batch).unwrap_or_default()).await;
-                let Some(first) = events.recv().await else { return };
-                let (mut bytes, mut waiting) = (first.start.len(), vec![first]);
-                while bytes < ANSWER_BYTES / 2
-                    && let Ok(event) = events.try_recv()
-                {
-                    bytes += event.start.len() + 2 * NodeId::MAX_LEN;
-                    waiting.push(event);
-                }
-                batch = Batch { events: waiting, left_out: left_out.swap(0, Ordering::Relaxed) };
+/// Answers with the events of the selected room, until the request is cancelled.
+fn serve(router: Arc<Router>, _: &Arc<Peer>, head: &RequestHead<'_>, _: &Bytes, reply: &Reply) {
+    let to = &head.to;
+    let Some((mut events, left_out)) = to.rooms.first().and_then(|room| router.taps.add(to.ns, room)) else {
+        count(&router.counters.requests_rejected, 1);
+        return reply.end_as(EndStatus::Busy);
+    };
+    let answers = reply.clone();
+    reply.spawn(async move {
+        let mut batch = Batch::default();
+        loop {
+            answers.answer(encode_body(&batch).unwrap_or_default()).await;
+            let Some(first) = events.recv().await else { return };
+            let (mut bytes, mut waiting) = (first.start.len(), vec![first]);
+            while bytes < ANSWER_BYTES / 2
+                && let Ok(event) = events.try_recv()
+            {
+                bytes += event.start.len() + 2 * NodeId::MAX_LEN;
+                waiting.push(event);
             }
-        });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use smallvec::smallvec;
-
-    use super::*;
-
-    #[test]
-    fn taps_events_and_their_size_are_limited() {
-        let taps = Taps::default();
-        let mut open: Vec<_> = (0..MAX_TAPS).map(|_| taps.add("/", "lobby").unwrap()).collect();
-        assert!(taps.add("/", "lobby").is_none());
-        let head =
-            |ns, room| BroadcastHead { ns, rooms: smallvec!["other", room], ..BroadcastHead::default() };
-        taps.copy(None, &head("/admin", "lobby"), b"of another namespace");
-        taps.copy(None, &head("/", "hall"), b"to other rooms");
-        (0..MAX_EVENTS + 3).for_each(|_| taps.copy(None, &head("/", "lobby"), &[b'x'; 5000]));
-        let (events, left_out) = &mut open[0];
-        assert_eq!((events.len(), left_out.load(Ordering::Relaxed)), (MAX_EVENTS, 3));
-        let first = events.try_recv().unwrap();
-        assert_eq!((first.bytes, first.start.len(), first.is_cut), (5000, MAX_EVENT_BYTES, true));
-        drop(open);
-        taps.copy(None, &head("/", "lobby"), b"");
-        assert!(!taps.is_active.load(Ordering::Relaxed));
-    }
+            batch = Batch { events: waiting, left_out: left_out.swap(0, Ordering::Relaxed) };
+        }
+    });
 }

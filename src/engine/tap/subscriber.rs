@@ -12,9 +12,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::copies::Copies;
 use super::{Batch, REQUEST, TappedEvent};
 use crate::base::ids::NodeId;
-use crate::engine::presence::room_index::ServerKey;
+use crate::engine::rpc::fan_in::ServerKey;
 use crate::engine::rpc::fan_in::{Followed, Follower, Runs, follow_all};
-use crate::engine::{Ask, Engine, MissingReason, Targets, everyone};
+use crate::engine::rpc::responses::MissingReason;
+use crate::engine::rpc::{Ask, Rpc, Targets, everyone};
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{BroadcastHead, Op, PayloadKind, decode_body};
 
@@ -33,19 +34,14 @@ pub(crate) enum Tapped {
 }
 
 /// Taps a room on all servers, until the future is dropped.
-pub(crate) async fn subscribe(
-    engine: &Arc<Engine>,
-    ns: &str,
-    room: &str,
-    output: mpsc::Sender<(NodeId, Tapped)>,
-) {
-    let (engine, ns, room) = (Arc::clone(engine), ns.to_owned(), room.to_owned());
+pub(crate) async fn subscribe(rpc: &Arc<Rpc>, ns: &str, room: &str, output: mpsc::Sender<(NodeId, Tapped)>) {
+    let (rpc, ns, room) = (Arc::clone(rpc), ns.to_owned(), room.to_owned());
     let (runs, copies) = Default::default();
-    follow_all(&Arc::new(Subscriber { engine, ns, room, output, runs, copies })).await;
+    follow_all(&Arc::new(Subscriber { rpc, ns, room, output, runs, copies })).await;
 }
 
 struct Subscriber {
-    engine: Arc<Engine>,
+    rpc: Arc<Rpc>,
     ns: String,
     room: String,
     output: mpsc::Sender<(NodeId, Tapped)>,
@@ -75,8 +71,8 @@ impl Subscriber {
 impl Follower for Subscriber {
     type Own = AtomicBool;
 
-    fn engine(&self) -> &Engine {
-        &self.engine
+    fn rpc(&self) -> &Rpc {
+        &self.rpc
     }
 
     fn runs(&self) -> &Runs<AtomicBool> {
@@ -88,7 +84,7 @@ impl Follower for Subscriber {
         // An older server would pass the request on to the application, and the extensions are known only with the first link.
         tokio::select! {
             () = peer.linked() => {}
-            () = tokio::time::sleep(self.engine.config.timeout) => {}
+            () = tokio::time::sleep(self.rpc.config.timeout) => {}
         }
         if peer.lacks(Extension::Tap) {
             return self.report_missing(run, Tapped::TooOld).await;
@@ -104,7 +100,7 @@ impl Follower for Subscriber {
             targets: Targets::Run(peer),
             here: false,
         };
-        let Ok(mut request) = self.engine.ask(ask, None, &Bytes::new()) else { return };
+        let Ok(mut request) = self.rpc.ask(ask, None, &Bytes::new()) else { return };
         while let Some((_, Batch { events, left_out })) =
             request.next(|body| decode_body::<Batch>(body)).await
         {

@@ -40,7 +40,7 @@ impl Handler<Offer> for Membership {
         let peer = self.peers.servers.get(&id).map(|entry| entry.peer.incarnation);
         if let Some(known) = self.servers.newest(&id).max(peer).filter(|known| incarnation < *known) {
             #[cfg(feature = "events")]
-            self.parts.engine.replay_displaced(crate::base::ids::RunId::new(&id, incarnation));
+            self.parts.engine.replay.replay_displaced(crate::base::ids::RunId::new(&id, incarnation));
             return Err(LinkError::Stale { id, got: incarnation, known });
         }
         if id == self.router().id {

@@ -111,7 +111,7 @@ impl Membership {
     }
 
     fn now_ms(&self) -> u64 {
-        self.router().rooms.now_ms()
+        self.router().clock.now_ms()
     }
 
     fn stage(&self) -> Stage {
@@ -264,7 +264,7 @@ impl Membership {
         members.push(record(&card.id, card.incarnation, card.advertise));
         // A server that is only cut off, or stands still, seems dead, too.
         let away = dead.into_iter().filter(|entry| !entry.has_crashed(entry.peer.incarnation));
-        self.parts.engine.set_directory(members, away.map(known).collect());
+        self.parts.engine.directory.set(members, away.map(known).collect());
         // Emitters get the new list at once: until an emitter has a link to a new server, the clients there miss its messages.
         self.peers.emitters.values().for_each(|emitter| emitter.peer.wake.notify_one());
     }

@@ -90,10 +90,10 @@ impl Peers {
             // Requests do not wait for this server any more. Messages stay queued, in case it comes back.
             let is_dead = state == LinkState::Dead;
             let reason = if is_dead { MissingReason::Left } else { MissingReason::Unreachable };
-            self.engine.no_answers(peer, reason);
+            self.engine.rpc.no_answers(peer, reason);
             #[cfg(feature = "events")]
             if is_dead {
-                self.engine.check_stranded(peer);
+                self.engine.replay.check_stranded(peer);
             }
         }
     }
@@ -115,7 +115,7 @@ impl Peers {
         let epoch = self.rng.random::<u64>() | 1;
         let peer = Peer::new(run.id, run.incarnation, PeerSlot::EMITTER, run.addr, epoch);
         let entry = self.entry(Arc::new(peer), ctx);
-        self.engine.add_emitter(&entry.peer);
+        self.engine.directory.add_emitter(&entry.peer);
         Ok(self.emitters.entry(key).or_insert(entry).actor.clone())
     }
 
@@ -180,7 +180,7 @@ impl Peers {
         });
         if let Some(missed) = missed {
             // Broadcasts that were emitted before the peer was in the route table are lost, too.
-            let late = peer.miss(self.broadcasts() - now, self.engine.router.rooms.now_ms());
+            let late = peer.miss(self.broadcasts() - now, self.engine.router.clock.now_ms());
             [missed, late].iter().for_each(|gap| self.engine.router.lost(&peer, gap, None));
         }
         self.entry(peer, ctx)
@@ -190,7 +190,7 @@ impl Peers {
         let (router, host) = (&self.engine.router, Arc::clone(&self.engine) as Arc<_>);
         let (own, runtime) = (router.id.clone(), self.runtime.clone());
         let actor = PeerActor::new(own, Arc::clone(&peer), host, runtime, ctx.address().recipient()).start();
-        Entry::new(actor, peer, router.rooms.now_ms())
+        Entry::new(actor, peer, router.clock.now_ms())
     }
 
     fn broadcasts(&self) -> u64 {

@@ -70,9 +70,9 @@ impl Membership {
         }
         self.expire(now_ms);
         #[cfg(feature = "events")]
-        self.parts.engine.report_stranded();
+        self.parts.engine.replay.report_stranded();
         #[cfg(feature = "events")]
-        self.parts.engine.report_earlier();
+        self.parts.engine.replay.report_earlier();
         self.router().log_lost(now_ms, |id| self.why_no_link(id));
         let lookup_ticks = if self.peers.is_alone() { LOOKUP_TICKS_ALONE } else { LOOKUP_TICKS };
         if self.ticks.is_multiple_of(lookup_ticks) {
@@ -85,7 +85,7 @@ impl Membership {
             self.look(ctx);
         }
         self.ticks += 1;
-        ctx.run_later(self.router().rooms.until_beat(TICK), Self::tick);
+        ctx.run_later(self.router().clock.until_beat(TICK), Self::tick);
     }
 
     /// Notices that this machine has another address now, as after a start without a network.
@@ -136,7 +136,7 @@ impl Membership {
     /// Updates the members from `view`, if there is one, and dials the servers that are due.
     pub(super) fn take(&mut self, view: Option<Vec<Gossiped>>, ctx: &mut Context<Self>) {
         let input = view.map_or(Input::Tick, |view| {
-            let since_pause = self.router().rooms.run_time.since_pause();
+            let since_pause = self.router().clock.run_time.since_pause();
             let waking = self.parts.gossip_interval.saturating_mul(WAKING_INTERVALS);
             let is_waking = since_pause.is_some_and(|since_pause| since_pause < waking);
             let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());

@@ -32,7 +32,7 @@ impl Node {
         if *has_drained || *self.inner.stage.borrow() == Stage::Stopped {
             return;
         }
-        let closed = *self.inner.engine.closed.lock();
+        let closed = *self.inner.engine.adapters.closed.lock();
         if let Some(closed) = closed {
             sleep_until(closed + LAST_WORDS_TIME).await;
         }
@@ -47,7 +47,7 @@ impl Node {
             let members = self.members();
             let is_leaving =
                 |id: &_| members.iter().any(|it| it.id == *id && it.state == crate::MemberState::Leaving);
-            engine.hand_over(is_leaving, deadline - 2 * CLOSING_TIME.min(limit / 5)).await;
+            engine.replay.hand_over(is_leaving, deadline - 2 * CLOSING_TIME.min(limit / 5)).await;
         }
         // A dead server that this one has never reached got nothing and has no clients. But to an emitter, a server that only stands still
         // seems dead, too.
@@ -64,7 +64,7 @@ impl Node {
         #[cfg(feature = "events")]
         if is_emitter {
             // It may have heard of a new server only with these confirmations.
-            engine.report_earlier();
+            engine.replay.report_earlier();
             for (last, peer) in owed() {
                 let _ = timeout_at(restored, peer.confirmed(last)).await;
             }
@@ -90,7 +90,7 @@ impl Node {
         }
         // The goodbye acknowledges an emitter's last messages, which it would otherwise take for lost.
         let closed = deadline.min(Instant::now() + CLOSING_TIME);
-        for emitter in engine.emitters() {
+        for emitter in engine.directory.emitters() {
             let _ = timeout_at(closed, emitter.unlinked()).await;
         }
         let lacks_frames = |peer: &Arc<Peer>| {

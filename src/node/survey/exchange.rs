@@ -129,7 +129,7 @@ impl Node {
     /// Takes part in the surveys of all servers, until this one stops.
     pub(in crate::node) fn serve_surveys(&self) {
         let (sender, mut arrived) = mpsc::channel::<(Arc<Peer>, Bytes)>(MAX_MESSAGES);
-        let _ = self.engine().surveys.set(sender);
+        let _ = self.engine().links.surveys.set(sender);
         let (waiting, mut queries) = mpsc::channel(MAX_MESSAGES);
         let get_node = self.downgrade();
         self.run_until_stopped(async move {

@@ -77,7 +77,7 @@ impl Node {
     /// This server, and then those with a working link.
     pub(super) fn linked(&self) -> Vec<Linked> {
         let router = &self.engine().router;
-        let (peers, now_ms) = (router.peers(), router.rooms.now_ms());
+        let (peers, now_ms) = (router.peers(), router.clock.now_ms());
         let linked = |member: Member| {
             let mut linked = Linked {
                 id: member.id.to_string(),
@@ -111,7 +111,7 @@ impl Node {
             timeout(BLOCKED_TIME, self.check_event_loop()),
         );
         let (unlinked, router) = (unlinked.ok().and_then(Result::ok), &self.engine().router);
-        let now_ms = router.rooms.now_ms();
+        let now_ms = router.clock.now_ms();
         let phase = match (*self.inner.stage.borrow(), self.progress()) {
             (Stage::Running, Progress::Met) => Phase::Running,
             (Stage::Running, _) => Phase::Starting,

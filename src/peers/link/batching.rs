@@ -60,7 +60,7 @@ impl Beat {
     }
 }
 
-/// Uses the wall clock: the beats of [`Rooms`](crate::rooms::state::Rooms::next_beat) differ by the milliseconds that servers take to start.
+/// Uses the wall clock: the beats of [`Clock`](crate::base::clock::Clock::next_beat) differ by the milliseconds that servers take to start.
 fn until_beat(now: SystemTime, beat: Duration) -> Duration {
     let since = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     let left = beat.as_nanos() - since % beat.as_nanos();

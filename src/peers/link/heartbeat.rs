@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::base::clock::Clock;
 use crate::peers::config::LinkConfig;
-use crate::rooms::state::Rooms;
 
 /// The pause between two heartbeats of an idle link. The peer must hear from this server before its `silence_limit` is over, even if this
 /// process stands still for two seconds.
@@ -40,13 +40,13 @@ impl Pace {
     }
 
     /// When the next heartbeat is due.
-    pub(super) fn next(&self, is_idle: bool, rooms: &Rooms) -> Instant {
+    pub(super) fn next(&self, is_idle: bool, clock: &Clock) -> Instant {
         let age = self.last - self.begun;
         if age < NEW {
             return self.last + FIRST_PAUSE.max(age).min(self.pause);
         }
         let pause = if is_idle { self.idle_pause } else { self.pause };
-        rooms.next_beat(pause, self.last + self.pause / 2)
+        clock.next_beat(pause, self.last + self.pause / 2)
     }
 
     pub(super) fn sent(&mut self, now: Instant) {
@@ -57,19 +57,16 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::Incarnation;
-    use crate::rooms::routes::RoutesConfig;
 
     #[tokio::test(start_paused = true)]
     async fn a_link_has_fewer_heartbeats_when_it_is_older_and_when_it_is_idle() {
-        let routes = RoutesConfig { max_rooms_per_peer: 1, recent_bytes: 1, silent_us: 1 };
         let start = Instant::now();
         // Started 100 ms after the beginning of a minute.
-        let rooms = Rooms::new(routes, Incarnation(60_100_000));
+        let clock = Clock::new(60_100_000);
         let mut pace = Pace::new(&LinkConfig::default(), start);
         let mut times = |count: usize, is_idle| -> Vec<u128> {
             let mut next = || {
-                pace.sent(pace.next(is_idle, &rooms));
+                pace.sent(pace.next(is_idle, &clock));
                 (pace.last - start).as_millis()
             };
             (0..count).map(|_| next()).collect()
@@ -79,7 +76,7 @@ mod tests {
         assert_eq!(times(3, false), [6_400, 6_900, 7_400]);
         let ms = Duration::from_millis;
         pace.sent(start + ms(7_700));
-        let next = [false, true].map(|is_idle| (pace.next(is_idle, &rooms) - start).as_millis());
+        let next = [false, true].map(|is_idle| (pace.next(is_idle, &clock) - start).as_millis());
         assert_eq!(next, [8_400, 9_900]);
         assert!(!pace.may_answer(start + ms(7_900)) && pace.may_answer(start + ms(8_000)));
     }
@@ -87,12 +84,11 @@ mod tests {
     /// The peer would take this server for suspect, or end the link.
     #[tokio::test(start_paused = true)]
     async fn no_setting_makes_a_server_silent_for_long() {
-        let routes = RoutesConfig { max_rooms_per_peer: 1, recent_bytes: 1, silent_us: 1 };
-        let rooms = Rooms::new(routes, Incarnation(1));
+        let clock = Clock::new(1);
         for heartbeat in [Duration::from_secs(3), Duration::MAX] {
             let mut pace = Pace::new(&LinkConfig { heartbeat, ..LinkConfig::default() }, Instant::now());
             for _ in 0..20 {
-                let next = pace.next(false, &rooms);
+                let next = pace.next(false, &clock);
                 assert!(next - pace.last <= Duration::from_millis(1_500));
                 pace.sent(next);
             }

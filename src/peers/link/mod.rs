@@ -25,6 +25,7 @@ pub(crate) use self::heartbeat::IDLE_PAUSE_MS;
 use self::reader::Reader;
 use self::unreliable::Datagrams;
 use self::writer::Writer;
+use crate::base::clock::Clock;
 use crate::peers::LinkError;
 use crate::peers::config::LinkConfig;
 use crate::peers::handshake::{CloseCode, Greeted, connection_error};
@@ -39,6 +40,7 @@ const GOODBYE_TIME: Duration = Duration::from_millis(1_500);
 
 /// The functions of the server that links call.
 pub(crate) trait LinkHost: Send + Sync + 'static {
+    fn clock(&self) -> &Clock;
     fn rooms(&self) -> &Rooms;
     fn config(&self) -> &LinkConfig;
     fn limits(&self) -> FrameLimits;
@@ -157,7 +159,7 @@ pub(crate) async fn run(greeted: Greeted, peer: Arc<Peer>, host: Arc<dyn LinkHos
     let Greeted { conn, send, reader, .. } = greeted;
     let own_resume = peer.own_resume();
     let Some(inbox) = peer.inbox.lock().take() else {
-        peer.link_down(host.rooms().now_ms());
+        peer.link_down(host.clock().now_ms());
         let error = LinkError::Violation("another link to this peer still reads".into());
         return Ended { error, was_useful: false };
     };
@@ -205,7 +207,7 @@ pub(crate) async fn run(greeted: Greeted, peer: Arc<Peer>, host: Arc<dyn LinkHos
     };
     code.close(&conn, &error.to_string());
     tasks.shutdown().await;
-    peer.link_down(host.rooms().now_ms());
+    peer.link_down(host.clock().now_ms());
     let was_useful = signals.progress.load(Ordering::Acquire);
     Ended { error, was_useful }
 }

@@ -124,7 +124,7 @@ impl Reader {
     pub(super) async fn run(mut self) -> Result<(), LinkError> {
         let limit = self.host.config().silence_limit;
         let pause = (limit / SILENCE_TICKS).max(Duration::from_millis(1));
-        let mut tick = Instant::now() + self.host.rooms().until_beat(pause);
+        let mut tick = Instant::now() + self.host.clock().until_beat(pause);
         let (mut silent_ticks, mut heard_ms) = (0, 0);
         loop {
             let Some(block) = self.reader.block()? else {
@@ -133,7 +133,7 @@ impl Reader {
                     more = self.reader.fill() => {
                         more?;
                         // Also for a part of a frame, because a large frame can take long.
-                        self.peer.heard(self.host.rooms().now_ms());
+                        self.peer.heard(self.host.clock().now_ms());
                     }
                     () = sleep_until(self.held_until), if self.held.is_waiting() => {
                         self.give_up();
@@ -141,7 +141,7 @@ impl Reader {
                         self.applied()?;
                     }
                     () = sleep_until(tick) => {
-                        tick = Instant::now() + self.host.rooms().until_beat(pause);
+                        tick = Instant::now() + self.host.clock().until_beat(pause);
                         let before_ms = std::mem::replace(&mut heard_ms, self.peer.heard_ms());
                         silent_ticks = if before_ms == heard_ms { silent_ticks + 1 } else { 0 };
                         if silent_ticks >= SILENCE_TICKS {
@@ -277,7 +277,7 @@ impl Reader {
             }
             Head::Start { first } => self.start(Seq(first))?,
             Head::Emitted { before_us } => {
-                self.late_us = self.difference.late_since(self.host.rooms().now_us(), before_us);
+                self.late_us = self.difference.late_since(self.host.clock().now_us(), before_us);
             }
             Head::Missed { messages } => self.missed = Some(messages),
             Head::Earlier { than, place } => self.earlier = Some((Seq(than), place)),
@@ -292,7 +292,7 @@ impl Reader {
     fn late_us(&self, head: &Head<'_>) -> Option<u64> {
         match head {
             Head::Request(RequestHead { op: Op::Join | Op::Leave | Op::Disconnect, at_us, .. }) => {
-                self.difference.latest_us(self.host.rooms().now_us(), *at_us)
+                self.difference.latest_us(self.host.clock().now_us(), *at_us)
             }
             _ => self.late_us,
         }
@@ -311,12 +311,12 @@ impl Reader {
 
     /// If the peer may not know all rooms of this server, asks it to answer when it does. Returns whether it was asked.
     fn ask(&mut self) -> bool {
-        let rooms = self.host.rooms();
-        let is_due = self.held.must_ask(rooms.opened_us(), || rooms.now_us())
+        let (rooms, clock) = (self.host.rooms(), self.host.clock());
+        let is_due = self.held.must_ask(rooms.opened_us(), || clock.now_us())
             && self.peer.slot != PeerSlot::EMITTER
             && self.peer.knows(Extension::Order);
         if is_due {
-            let now_us = self.host.rooms().now_us();
+            let now_us = self.host.clock().now_us();
             self.held.ask(now_us);
             let round_trip = self.peer.link().map_or(Duration::ZERO, |link| link.round_trip());
             self.held_until = Instant::now() + LONGEST_HOLD + 2 * round_trip;
@@ -327,8 +327,8 @@ impl Reader {
     }
 
     fn hold(&mut self, earlier: Option<(Seq, u64)>, frame: Bytes, late_us: Option<u64>) {
-        let rooms = self.host.rooms();
-        let (came_us, opened_us) = (rooms.now_us(), rooms.opened_us());
+        let (rooms, clock) = (self.host.rooms(), self.host.clock());
+        let (came_us, opened_us) = (clock.now_us(), rooms.opened_us());
         let seq = self.inbox.received;
         self.held.add(Numbered { seq, earlier, frame, came_us, opened_us, late_us });
         if self.held.is_full() {
@@ -388,7 +388,7 @@ impl Reader {
         if self.peer.ack(applied) {
             self.signals.progress.store(true, Ordering::Release);
         }
-        let now_us = self.host.rooms().now_us();
+        let now_us = self.host.clock().now_us();
         let before = self.difference.told_us();
         // The first difference is told at once, because the peer needs it before it can use the rooms of this server.
         self.signal(if before.is_none() { &self.signals.ack } else { &self.signals.heard });
@@ -424,7 +424,7 @@ impl Reader {
 
     /// Limits a time on the clock of the peer that has just arrived: see [`at_most_now`].
     fn at_most_now(&self, peer_us: u64) -> u64 {
-        let now_us = self.host.rooms().now_us();
+        let now_us = self.host.clock().now_us();
         let difference_us = self.difference.theirs_us();
         difference_us.map_or(peer_us, |us| at_most_now(peer_us, us, now_us, self.round_trip_us))
     }
@@ -473,7 +473,7 @@ impl Drop for Reader {
 /// Delivers a message that has waited. Returns the same as [`LinkHost::deliver`].
 fn deliver_held(peer: &Arc<Peer>, host: &dyn LinkHost, message: &Numbered) -> Result<bool, LinkError> {
     let (head, used) = decode_head(&message.frame)?;
-    let is_late = || host.rooms().now_us() > message.came_us + SHORT_HOLD_US;
+    let is_late = || host.clock().now_us() > message.came_us + SHORT_HOLD_US;
     let late_us = message.late_us.or_else(|| is_late().then_some(message.came_us));
     Ok(host.deliver(peer, &head, message.frame.slice(used..), late_us))
 }

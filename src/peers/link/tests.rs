@@ -95,7 +95,7 @@ fn start_with(
     host: &Arc<Engine>,
     peer: &Arc<Peer>,
 ) -> JoinHandle<Ended> {
-    let link = Link::new(conn.clone(), host.rooms().now_ms(), peer, Handle::current());
+    let link = Link::new(conn.clone(), host.clock().now_ms(), peer, Handle::current());
     peer.link_up(Arc::new(link), &extensions);
     tokio::spawn(run(greeted(extensions, conn, streams, host, peer), Arc::clone(peer), Arc::clone(host) as _))
 }

@@ -239,7 +239,7 @@ impl Datagrams {
             after = Seq(u64::from_le_bytes(*place));
             message.truncate(message.len() - size_of::<Seq>());
         }
-        self.early.push_back((after, self.ends.host.rooms().now_us(), message));
+        self.early.push_back((after, self.ends.host.clock().now_us(), message));
         self.release(delivered)
     }
 
@@ -247,7 +247,7 @@ impl Datagrams {
     pub(super) fn release(&mut self, delivered: Seq) -> Result<bool, LinkError> {
         let mut is_limited = false;
         while let Some((after, came_us, _)) = self.early.front() {
-            let is_late = || self.ends.host.rooms().now_us() > came_us + LONGEST_WAIT_US;
+            let is_late = || self.ends.host.clock().now_us() > came_us + LONGEST_WAIT_US;
             if *after > delivered && self.early.len() <= MAX_EARLY && !is_late() {
                 break;
             }
@@ -299,7 +299,7 @@ async fn read_stream(mut stream: RecvStream, ends: &Ends) -> Result<(), LinkErro
         let Some(chunk) = chunk else { break };
         if kind[0] == VOLATILE {
             // A large message can delay the heartbeats of the peer, so its data counts as a sign of life.
-            ends.peer.heard(ends.host.rooms().now_ms());
+            ends.peer.heard(ends.host.clock().now_ms());
         }
         message.extend_from_slice(&chunk.bytes);
         if message.len() > limit {

@@ -87,14 +87,14 @@ impl Writer {
             let now = Instant::now();
             let is_idle =
                 !self.signals.owes.load(Ordering::Acquire) && !self.host.rooms().routes.keeps_many();
-            let next_heartbeat = pace.next(is_idle, self.host.rooms());
+            let next_heartbeat = pace.next(is_idle, self.host.clock());
             let is_answer = self.signals.heard.swap(false, Ordering::AcqRel) && pace.may_answer(now);
             let is_asked = self.signals.ack.swap(false, Ordering::AcqRel) || std::mem::take(&mut is_first);
             let is_due = is_asked || is_answer || now >= next_heartbeat;
             let is_paused = self.peer.link().is_some_and(|link| link.is_paused());
             let most = if is_paused { 0 } else { WRITE_BYTES };
             let Taken { start, last_ms } =
-                self.peer.take(most, WRITE_MS, || self.host.rooms().now_ms(), &mut frames);
+                self.peer.take(most, WRITE_MS, || self.host.clock().now_ms(), &mut frames);
             let asks_us = self.signals.asks_us.swap(0, Ordering::AcqRel);
             if !frames.is_empty() || asks_us > 0 {
                 // The peer must know of joins before it gets these frames, because it may answer with a message to a new room.
@@ -124,7 +124,7 @@ impl Writer {
                 self.heartbeat(if snapshot.len() == 0 { complete_until_us } else { 0 })?;
             }
             if let Some(last_ms) = last_ms.filter(|_| knows_emitted) {
-                self.add(&Head::Emitted { before_us: self.host.rooms().to_us(last_ms) })?;
+                self.add(&Head::Emitted { before_us: self.host.clock().to_us(last_ms) })?;
             }
             let mut left: usize = frames.iter().map(Frame::copied).sum();
             for frame in frames.drain(..) {
@@ -142,7 +142,7 @@ impl Writer {
                 self.start(first, &gap)?;
             }
             if !self.out.is_empty() || !self.small.is_empty() {
-                self.peer.gathers(self.host.rooms().now_ms());
+                self.peer.gathers(self.host.clock().now_ms());
                 self.write().await?;
                 self.gather().await;
             } else if self.host.is_leaving() && !is_paused {
@@ -164,7 +164,7 @@ impl Writer {
     /// Waits a moment if new frames are being queued, so that more of them go into one write. Each write costs a wake-up, a lock and a
     /// system call, whatever its size. In each turn, every other task that is ready can run once.
     async fn gather(&self) {
-        let (first, begun) = (self.peer.gathers(self.host.rooms().now_ms()), Instant::now());
+        let (first, begun) = (self.peer.gathers(self.host.clock().now_ms()), Instant::now());
         let mut last = first;
         for _ in 0..GATHER_TURNS {
             yield_now().await;
@@ -192,7 +192,7 @@ impl Writer {
         let difference_us = self.peer.difference_us.load(Ordering::Acquire);
         self.add(&Head::Heartbeat(Heartbeat {
             applied: self.peer.applied.load(Ordering::Acquire),
-            clock_us: self.host.rooms().now_us(),
+            clock_us: self.host.clock().now_us(),
             complete_until_us,
             difference_us: (difference_us != i64::MAX).then_some(difference_us),
         }))
@@ -224,7 +224,7 @@ impl Writer {
                 let written = writing.as_mut().poll(cx);
                 // The link can need long to send this, or to end.
                 if !matches!(written, Poll::Ready(Ok(_))) {
-                    self.peer.gathered(|| self.host.rooms().now_ms());
+                    self.peer.gathered(|| self.host.clock().now_ms());
                 }
                 written
             });

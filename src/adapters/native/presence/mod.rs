@@ -98,9 +98,9 @@ impl Presence {
     ) -> Result<(PresenceWatch, Vec<NodeId>), AskError> {
         let inner = &self.ns.inner;
         let engine = inner.engine();
-        let watch = engine.watch_clients(inner.ns().shared_path(), &self.room, only_size);
+        let watch = engine.presence.watch_clients(inner.ns().shared_path(), &self.room, only_size);
         let watch = watch.ok_or(AskError::TooManyWatches { limit: MAX_WATCHES })?;
-        let missing = watch.complete(timeout.unwrap_or(engine.config.timeout)).await;
+        let missing = watch.complete(timeout.unwrap_or(engine.rpc.config.timeout)).await;
         Ok((watch, missing))
     }
 }

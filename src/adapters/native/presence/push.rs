@@ -114,7 +114,7 @@ impl Inform {
         // The task of each room. Dropping the set of a room ends its task.
         let mut rooms = HashMap::<Arc<str>, JoinSet<()>>::default();
         let engine = inform.ns.inner.engine();
-        engine.presence_events.add(inform.ns.inner.ns().shared_path(), &inform.event);
+        engine.presence.events.add(inform.ns.inner.ns().shared_path(), &inform.event);
         engine.adapters.of(inform.ns.path()).iter().for_each(|adapter| adapter.answer(&inform.event));
         // Before the rooms are listed, so that none is missed.
         let mut events = engine.router.room_events.listen().only(inform.ns.path());

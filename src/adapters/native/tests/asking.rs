@@ -74,7 +74,7 @@ async fn clients_acknowledge_for_themselves() {
     kept.lock().pop().unwrap().send("later");
     let acks = every(acks).await;
     assert_eq!((acks.len(), &acks[0]), (3, &(late.id(), Ok("later".into()))));
-    assert_eq!(engine.counts(), (0, 0));
+    assert_eq!(engine.rpc.counts(), (0, 0));
 }
 
 #[tokio::test]
@@ -172,9 +172,9 @@ async fn servers_handle_events_and_those_that_fail_are_named() {
     assert_eq!(ask("number", "x").await, failed, "it takes no text");
     there.on_server_event("other", async |_: ServerEvent<String>| 7).unwrap().detach();
     assert_eq!(ask("other", "x").await, failed, "the answer is no text");
-    b.server_events.stop();
+    b.rpc.server_events.stop();
     assert_eq!(ask("other", "x").await, (vec![], vec![]));
-    assert_eq!((a.counts(), b.counts()), ((0, 0), (0, 0)));
+    assert_eq!((a.rpc.counts(), b.rpc.counts()), ((0, 0), (0, 0)));
 }
 
 /// Events without acknowledgement are handled in order, up to a limit.

@@ -357,7 +357,7 @@ async fn a_slow_watch_misses_no_room() {
     let (engine, ns) = chat();
     let (client, _) = client(&ns, &[]);
     (0..1_000).for_each(|room| client.join(room.to_string()).unwrap());
-    let (mut watch, watcher) = crate::engine::presence::room_watch::watch(&engine);
+    let (mut watch, watcher) = crate::engine::presence::room_watch::watch(&engine.rpc);
     let watching = tokio::spawn(watcher);
     let mut open = std::collections::HashSet::new();
     while open.len() < 1_000 {

@@ -6,6 +6,7 @@ use arbtest::arbitrary::Unstructured;
 
 use super::*;
 use crate::engine::Gate;
+use crate::engine::presence::PresenceSource;
 use crate::engine::presence::{Listing, MAX_LEFT, MAX_WATCHES, PresenceWatch};
 use crate::engine::{Adapter, Attachment, MissingReason, Reply, Request};
 use crate::peers::link::LinkHost;
@@ -26,7 +27,7 @@ fn two_for(max_frame_bytes: usize) -> (Arc<Engine>, Arc<Engine>, Wire) {
     let wire = Wire::new(&a, &b);
     wire.peers.iter().for_each(|peer| peer.pretend_greeted());
     for engine in [&a, &b] {
-        tokio::spawn(Arc::clone(engine).follow_clients());
+        tokio::spawn(Arc::clone(&engine.presence).follow_clients());
     }
     (a, b, wire)
 }
@@ -79,7 +80,7 @@ async fn a_dead_server_takes_its_clients_with_it_until_it_is_back() {
     becomes(&mut list, &wire, &["ann", "bob"]).await;
     // The other server is paused. The request to it ends, and its clients stay in the list.
     wire.peers[0].link_down(0);
-    a.no_answers(&wire.peers[0], MissingReason::Unreachable);
+    a.rpc.no_answers(&wire.peers[0], MissingReason::Unreachable);
     tokio::time::sleep(Duration::from_secs(3)).await;
     becomes(&mut list, &wire, &["ann", "bob"]).await;
     assert!(wire.peers[0].without_link(LinkState::Unreachable));
@@ -88,7 +89,7 @@ async fn a_dead_server_takes_its_clients_with_it_until_it_is_back() {
     assert_eq!(other.missing(), std::slice::from_ref(&b.router.id));
     assert!(began.elapsed() < Duration::from_secs(1), "it does not wait for a server that cannot be reached");
     assert!(wire.peers[0].without_link(LinkState::Dead));
-    a.no_answers(&wire.peers[0], MissingReason::Left);
+    a.rpc.no_answers(&wire.peers[0], MissingReason::Left);
     becomes(&mut list, &wire, &["ann"]).await;
     // On the paused clock, this ends only when every other task waits.
     tokio::time::sleep(Duration::from_secs(60)).await;
@@ -110,7 +111,7 @@ async fn answers_that_were_lost_are_made_up_for_by_a_new_list() {
     let frames = &mut Vec::new();
     wire.peers[1].take(usize::MAX, u64::MAX, || 0, frames);
     assert!(!frames.is_empty());
-    a.no_answers(&wire.peers[0], MissingReason::Lost);
+    a.rpc.no_answers(&wire.peers[0], MissingReason::Lost);
     becomes(&mut list, &wire, &["eve"]).await;
     drop(eve);
     becomes(&mut list, &wire, &[]).await;
@@ -132,7 +133,7 @@ async fn nothing_is_stored_or_sent_where_nobody_watches() {
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!([wire.carry(0), wire.carry(1)], [0, 0]);
         assert_eq!(
-            [&a, &b].map(|engine| engine.subscriptions.wants_clients(&adapter.ns, room)),
+            [&a, &b].map(|engine| engine.presence.subscriptions.wants_clients(&adapter.ns, room)),
             [None, None]
         );
     };
@@ -151,7 +152,7 @@ async fn clients_on_an_older_server_are_missing_and_nobody_waits_for_them() {
     let (a, b) = (server("a", 16, 16), server("b", 16, 16));
     let wire = Wire::new(&a, &b);
     wire.peers[0].pretend_older();
-    tokio::spawn(Arc::clone(&a).follow_clients());
+    tokio::spawn(Arc::clone(&a.presence).follow_clients());
     let (here, there) = (open(&a), open(&b));
     let (_ann, _bob) = (join(&here, "ann"), join(&there, "bob"));
     let begun = tokio::time::Instant::now();
@@ -163,9 +164,9 @@ async fn clients_on_an_older_server_are_missing_and_nobody_waits_for_them() {
 #[tokio::test(start_paused = true)]
 async fn as_many_rooms_are_watched_as_the_limit_says() {
     let engine = server("a", 16, 16);
-    tokio::spawn(Arc::clone(&engine).follow_clients());
+    tokio::spawn(Arc::clone(&engine.presence).follow_clients());
     let (ns, path) = (open(&engine), Arc::<str>::from("/of a namespace with a long name"));
-    let watch = |room: usize| engine.watch_clients(&path, &room.to_string(), true);
+    let watch = |room: usize| engine.presence.watch_clients(&path, &room.to_string(), true);
     let mut watches: Vec<PresenceWatch> = (0..MAX_WATCHES).map(|room| watch(room).unwrap()).collect();
     let is_refused = ns.presence("one more").watch().await.err();
     assert_eq!(is_refused, Some(AskError::TooManyWatches { limit: MAX_WATCHES }));
@@ -200,10 +201,10 @@ async fn the_names_of_watched_rooms_have_a_limit() {
     let _bob = join(&there, "bob");
     let name = |room: usize| format!("{room:0>5}").repeat(20_000);
     let long: Vec<PresenceWatch> =
-        (0..700).map_while(|room| a.watch_clients(&"/chat".into(), &name(room), false)).collect();
+        (0..700).map_while(|room| a.presence.watch_clients(&"/chat".into(), &name(room), false)).collect();
     assert_eq!(long.len(), (4 << 20) / 100_000);
     let mut list = run(&wire, here.presence("r").watch()).await.unwrap();
-    a.no_answers(&wire.peers[0], MissingReason::Lost);
+    a.rpc.no_answers(&wire.peers[0], MissingReason::Lost);
     let _eve = join(&there, "eve");
     becomes(&mut list, &wire, &["bob", "eve"]).await;
     assert!(here.presence(name(0)).watch_count().await.is_err(), "it is another watch");
@@ -225,7 +226,9 @@ impl Adapter for Slow {
     }
 
     fn request(&self, _: &Request<'_, '_>, _: &Reply) {}
+}
 
+impl PresenceSource for Slow {
     fn rooms(&self) -> Vec<Arc<str>> {
         vec!["r".into()]
     }
@@ -244,7 +247,7 @@ impl Adapter for Slow {
 #[tokio::test(start_paused = true)]
 async fn a_list_waits_for_every_adapter_of_the_namespace() {
     let engine = server("a", 16, 16);
-    tokio::spawn(Arc::clone(&engine).follow_clients());
+    tokio::spawn(Arc::clone(&engine.presence).follow_clients());
     let slow = || {
         let attachment =
             Attachment::new(&engine, &crate::base::ids::NamespaceId::new("/chat").unwrap()).unwrap();
@@ -252,7 +255,7 @@ async fn a_list_waits_for_every_adapter_of_the_namespace() {
         slow.attachment.begin(Arc::downgrade(&slow) as _);
         slow
     };
-    let (first, watch) = (slow(), engine.watch_clients(&"/chat".into(), "r", false).unwrap());
+    let (first, watch) = (slow(), engine.presence.watch_clients(&"/chat".into(), "r", false).unwrap());
     let missing = std::slice::from_ref(&engine.router.id);
     assert_eq!(watch.complete(Duration::from_secs(1)).await, *missing);
     let ns = open(&engine);
@@ -289,7 +292,7 @@ async fn rooms_of_a_dead_server_are_closed_until_it_is_back() {
     let (a, b, wire) = two();
     let there = open(&b);
     let _bob = join(&there, "bob");
-    let (mut rooms, watching) = crate::engine::presence::room_watch::watch(&a);
+    let (mut rooms, watching) = crate::engine::presence::room_watch::watch(&a.rpc);
     tokio::spawn(watching);
     let mut next = async || run(&wire, tokio::time::timeout(DEADLINE, rooms.recv())).await.unwrap().unwrap();
     let (ns, room) = (Arc::<str>::from("/chat"), Arc::<str>::from("r"));
@@ -297,7 +300,7 @@ async fn rooms_of_a_dead_server_are_closed_until_it_is_back() {
     assert_eq!(next().await, opened);
     wire.peers[0].link_down(0);
     assert!(wire.peers[0].without_link(LinkState::Dead));
-    a.no_answers(&wire.peers[0], MissingReason::Left);
+    a.rpc.no_answers(&wire.peers[0], MissingReason::Left);
     assert_eq!(next().await, RoomEvent::RoomClosed { ns, room });
     // On the paused clock, this ends only when every other task waits.
     tokio::time::sleep(Duration::from_secs(60)).await;

@@ -313,7 +313,7 @@ async fn room_events_follow_the_sockets() {
 
     // When the namespace ends, each of its rooms ends once.
     join(&adapter, a, &["t"]);
-    assert_eq!(crate::engine::Adapter::rooms(&*adapter), ["t".into()]);
+    assert_eq!(crate::engine::presence::PresenceSource::rooms(&*adapter), ["t".into()]);
     heard(&mut events);
     now(adapter.close()).unwrap();
     assert_eq!(heard(&mut events), [event("leave-room", "t", a), room("delete-room", "t")]);

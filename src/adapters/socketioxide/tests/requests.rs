@@ -44,7 +44,7 @@ impl Pair {
 
     /// Carries frames until no request waits for an answer.
     async fn nothing_is_left(&self) {
-        let idle = poll_fn(|_| match (self.a.counts(), self.b.counts()) {
+        let idle = poll_fn(|_| match (self.a.rpc.counts(), self.b.rpc.counts()) {
             ((0, 0), (0, 0)) => std::task::Poll::Ready(()),
             _ => std::task::Poll::Pending,
         });
@@ -232,7 +232,7 @@ async fn what_is_missing_ends_and_is_logged() {
     let day = Some(Duration::from_secs(86_400));
     let acks = pair.sender.broadcast_with_ack(event(text("[1]")), everyone(), day).await.unwrap();
     pair.wire.carry(0);
-    pair.a.no_answers(&pair.wire.peers[0], MissingReason::Left);
+    pair.a.rpc.no_answers(&pair.wire.peers[0], MissingReason::Left);
     assert_eq!(collect(acks).await, [(here, Ok(text("[1]")))]);
     assert!(was_logged());
 }
@@ -286,7 +286,7 @@ async fn ask(pair: &Pair, op: Op, edit: impl FnOnce(&mut Ask<'_>)) -> Vec<Bytes>
     to.flags = 0;
     let mut ask = Ask { op, names: Default::default(), to, targets: Targets::All, here: false };
     edit(&mut ask);
-    let (asked, mut bodies) = (pair.a.ask(ask, None, &Bytes::new()).unwrap(), Vec::new());
+    let (asked, mut bodies) = (pair.a.rpc.ask(ask, None, &Bytes::new()).unwrap(), Vec::new());
     let answers = asked.all(|body| Ok::<_, AskError>(body.clone()), |_, body| bodies.push(body));
     assert_eq!(pair.wire.run(answers).await, []);
     bodies

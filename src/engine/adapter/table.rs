@@ -2,12 +2,14 @@
 
 use std::sync::{Arc, Weak};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
+use tokio::time::Instant;
 
 use super::Adapter;
 use crate::base::hash::HashMap;
 use crate::base::ids::{IdError, NamespaceId};
+use crate::engine::presence::{PresenceSource, PresenceSources};
 #[cfg(feature = "events")]
 use crate::quic::wire::PayloadKind;
 #[cfg(feature = "events")]
@@ -17,6 +19,10 @@ pub(crate) struct Adapters {
     namespaces: RwLock<Namespaces>,
     /// The most namespaces.
     limit: usize,
+    /// Held while the native API opens a namespace.
+    pub(crate) opening: Mutex<()>,
+    /// When a Socket.IO server has closed last. Its disconnect handlers may still emit then.
+    pub(crate) closed: Mutex<Option<Instant>>,
 }
 
 /// The adapters of a namespace, with their ids.
@@ -32,8 +38,8 @@ struct Namespaces {
 
 /// These functions return adapters and do not call them, because a handler of the user may open a namespace, which needs the lock.
 impl Adapters {
-    pub(super) fn new(limit: usize) -> Self {
-        Self { namespaces: RwLock::default(), limit }
+    pub(crate) fn new(limit: usize) -> Self {
+        Self { namespaces: RwLock::default(), limit, opening: Mutex::default(), closed: Mutex::default() }
     }
 
     /// The adapters of a namespace.
@@ -98,6 +104,16 @@ impl Adapters {
     }
 }
 
+impl PresenceSources for Adapters {
+    fn of(&self, ns: &str) -> SmallVec<[Arc<dyn PresenceSource>; 1]> {
+        Self::of(self, ns).into_iter().map(|adapter| adapter as _).collect()
+    }
+
+    fn all(&self) -> Vec<(Arc<str>, Arc<dyn PresenceSource>)> {
+        Self::all(self).into_iter().map(|(ns, adapter)| (ns, adapter as _)).collect()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
@@ -118,7 +134,9 @@ mod tests {
         }
 
         fn request(&self, _: &Request<'_, '_>, _: &Reply) {}
+    }
 
+    impl PresenceSource for Nobody {
         fn list(&self, _: &str, _: &Listing) {}
 
         fn size(&self, _: &str) -> u64 {

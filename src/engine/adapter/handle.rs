@@ -1,0 +1,146 @@
+//! The handle through which an adapter reports its joins and leaves to the engine.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+
+use smallvec::SmallVec;
+
+use super::Adapter;
+use crate::base::event::RoomEvent;
+use crate::base::ids::{IdError, NamespaceId, RoomKey};
+use crate::engine::Engine;
+use crate::engine::presence::roster::Step;
+use crate::engine::rpc::servers;
+use crate::quic::wire::SocketRecord;
+
+/// The place of an adapter in its namespace. Dropping it removes the adapter.
+pub(crate) struct Attachment {
+    pub(crate) engine: Arc<Engine>,
+    pub(crate) ns: NamespaceId,
+    id: u64,
+}
+
+impl Attachment {
+    /// Reserves a place for an adapter in a namespace. Fails if there are too many namespaces.
+    pub(crate) fn new(engine: &Arc<Engine>, ns: &NamespaceId) -> Result<Self, IdError> {
+        let id = engine.adapters.reserve(ns)?;
+        Ok(Self { engine: Arc::clone(engine), ns: ns.clone(), id })
+    }
+
+    /// Adds the adapter. From now on it gets the messages and requests of other servers for the namespace.
+    pub(crate) fn begin(&self, adapter: Weak<dyn Adapter>) {
+        self.engine.adapters.add(&self.ns, self.id, adapter.clone());
+        if let Some(adapter) = adapter.upgrade() {
+            self.engine.presence.subscriptions.list_for(&self.ns, &*adapter);
+        }
+    }
+
+    /// Removes the adapter. A second call does nothing.
+    pub(crate) fn end(&self) {
+        self.engine.adapters.remove(&self.ns, self.id);
+    }
+
+    /// The other adapters of the namespace on this server.
+    pub(crate) fn others(&self) -> SmallVec<[Arc<dyn Adapter>; 1]> {
+        self.engine.adapters.but(self.ns.path(), self.id)
+    }
+
+    /// Notes whether this adapter has clients. Must only be called for changes.
+    pub(crate) fn has_clients(&self, has_some: bool) {
+        self.engine.router.rooms.adjust(self.ns.everyone(), if has_some { 1 } else { -1 }, None);
+    }
+
+    /// Reports a join to routing, room events and presence. `is_first` says whether the room was empty in this adapter. `client` is `None` for
+    /// Node.js, which reports only the first member of a room. The caller must hold the lock for the rooms of the adapter, so that changes
+    /// are reported in order.
+    #[inline]
+    pub(crate) fn joined(
+        &self,
+        room: &Arc<str>,
+        is_first: bool,
+        since_us: Option<u64>,
+        client: Option<&dyn Fn() -> SocketRecord>,
+    ) {
+        let router = &self.engine.router;
+        let telling = router.room_events.telling();
+        let members = if is_first { router.rooms.adjust(self.ns.room(room), 1, since_us) } else { 2 };
+        if members == 1 {
+            router.counters.rooms.fetch_add(1, Ordering::Relaxed);
+        }
+        if let Some(telling) = telling {
+            let ns = self.ns.shared_path();
+            if members == 1 {
+                telling.tell(RoomEvent::RoomCreated { ns: ns.clone(), room: room.clone() });
+            }
+            let socket = client.map_or_else(Arc::default, |client| client().id.into());
+            telling.tell(RoomEvent::RoomJoined { ns: ns.clone(), room: room.clone(), socket });
+        }
+        if let Some(client) = client {
+            self.here(room, client);
+        }
+    }
+
+    /// Reports a leave, as [`joined`](Self::joined) reports a join. `is_last` says whether the room is now empty in this adapter.
+    #[inline]
+    pub(crate) fn left(&self, room: &Arc<str>, is_last: bool, id: Option<&dyn Fn() -> Arc<str>>) {
+        let router = &self.engine.router;
+        let telling = router.room_events.telling();
+        let members = if is_last { router.rooms.adjust(self.ns.room(room), -1, None) } else { 1 };
+        if members == 0 {
+            router.counters.rooms.fetch_sub(1, Ordering::Relaxed);
+        }
+        if let Some(telling) = telling {
+            let ns = self.ns.shared_path();
+            let socket = id.map_or_else(Arc::default, |id| id());
+            telling.tell(RoomEvent::RoomLeft { ns: ns.clone(), room: room.clone(), socket });
+            if members == 0 {
+                telling.tell(RoomEvent::RoomDeleted { ns: ns.clone(), room: room.clone() });
+            }
+        }
+        if let Some(id) = id {
+            self.gone(room, id);
+        }
+    }
+
+    /// Tells the servers that watch a room that a client is in it, or has new data. The caller must hold the lock for the rooms of the
+    /// adapter.
+    #[inline]
+    pub(crate) fn here(&self, room: &str, client: impl FnOnce() -> SocketRecord) {
+        self.engine.presence.subscriptions.tell(&self.ns, room, || {
+            let client = client();
+            (Arc::from(&*client.id), Step::Here(Arc::new(client)))
+        });
+    }
+
+    /// Tells the servers that watch a room that a client has left it. The caller must hold the lock for the rooms of the adapter.
+    #[inline]
+    pub(crate) fn gone(&self, room: &str, id: impl FnOnce() -> Arc<str>) {
+        self.engine.presence.subscriptions.tell(&self.ns, room, || (id(), Step::Left));
+    }
+
+    /// Notes whether a Socket.IO server with this id is on this server.
+    pub(crate) fn has_server(&self, id: &str, is_here: bool) {
+        self.engine.router.rooms.adjust(servers().room(id), if is_here { 1 } else { -1 }, None);
+    }
+
+    /// The number of Socket.IO servers with the namespace on other nodes, as far as those have told. A node may have several in Node.js.
+    pub(crate) fn servers_elsewhere(&self) -> usize {
+        let routes = &self.engine.router.rooms.routes;
+        let with = |count| routes.peers_with(self.node_with(count));
+        // Nodes that have too many rooms to name them are in the result of every lookup.
+        let unknown = with(0);
+        let more = (2..).map(|count| with(count).saturating_sub(unknown)).take_while(|nodes| *nodes > 0);
+        routes.peers_with(self.ns.everyone()) + more.sum::<usize>()
+    }
+
+    /// The room of all nodes with at least `count` Socket.IO servers with the namespace. No client can join it.
+    pub(crate) fn node_with(&self, count: usize) -> RoomKey {
+        servers().room(&format!("{count}{}", self.ns.path()))
+    }
+}
+
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        self.end();
+    }
+}

@@ -1,0 +1,120 @@
+//! The open taps of this server, which get a copy of each event to their room. `engine::tap` sends the copies to `roomcast watch`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+use super::VOLATILE;
+use crate::base::ids::NodeId;
+use crate::peers::peer::count;
+use crate::quic::wire::{BroadcastHead, PayloadKind};
+
+/// The most taps on a server. Further requests are rejected and counted.
+const MAX_TAPS: usize = 16;
+/// The most events that wait in a tap. Further ones are left out, and the subscriber gets their number.
+const MAX_EVENTS: usize = 1024;
+/// How much of an event is copied, in bytes.
+const MAX_EVENT_BYTES: usize = 4096;
+
+/// The copy of an event.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TappedEvent {
+    /// The emitter that has sent it. `None` if the server itself has.
+    pub(crate) emitter: Option<String>,
+    pub(crate) kind: PayloadKind,
+    pub(crate) is_volatile: bool,
+    /// Its size, with attachments.
+    pub(crate) bytes: u64,
+    /// Its beginning, without attachments.
+    pub(crate) start: Vec<u8>,
+    pub(crate) is_cut: bool,
+}
+
+struct Tap {
+    ns: String,
+    room: String,
+    events: mpsc::Sender<TappedEvent>,
+    left_out: Arc<AtomicU64>,
+}
+
+#[derive(Default)]
+pub(crate) struct Taps {
+    /// Whether there may be a tap. Until then, a broadcast takes no lock.
+    is_active: AtomicBool,
+    taps: Mutex<Vec<Tap>>,
+}
+
+impl Taps {
+    /// Copies an event into the taps of its rooms.
+    #[inline]
+    pub(crate) fn copy(&self, emitter: Option<&NodeId>, head: &BroadcastHead<'_>, payload: &[u8]) {
+        if self.is_active.load(Ordering::Relaxed) {
+            self.copy_to_taps(emitter, head, payload);
+        }
+    }
+
+    #[cold]
+    fn copy_to_taps(&self, emitter: Option<&NodeId>, head: &BroadcastHead<'_>, payload: &[u8]) {
+        let mut taps = self.taps.lock();
+        taps.retain(|tap| !tap.events.is_closed());
+        self.is_active.store(!taps.is_empty(), Ordering::Relaxed);
+        for tap in taps.iter().filter(|tap| tap.ns == head.ns && head.rooms.contains(&tap.room.as_str())) {
+            let Ok(place) = tap.events.try_reserve() else {
+                count(&tap.left_out, 1);
+                continue;
+            };
+            let attached: usize = head.attachments.iter().map(|bytes| *bytes as usize).sum();
+            let event = &payload[..payload.len().saturating_sub(attached)];
+            place.send(TappedEvent {
+                emitter: emitter.map(ToString::to_string),
+                kind: head.kind,
+                is_volatile: head.flags & VOLATILE != 0,
+                bytes: payload.len() as u64,
+                start: event[..event.len().min(MAX_EVENT_BYTES)].to_vec(),
+                is_cut: event.len() > MAX_EVENT_BYTES,
+            });
+        }
+    }
+
+    /// `None` at the limit. The tap ends when the receiver is dropped.
+    pub(crate) fn add(&self, ns: &str, room: &str) -> Option<(mpsc::Receiver<TappedEvent>, Arc<AtomicU64>)> {
+        let mut taps = self.taps.lock();
+        taps.retain(|tap| !tap.events.is_closed());
+        if taps.len() >= MAX_TAPS {
+            return None;
+        }
+        let ((events, receiver), left_out) = (mpsc::channel(MAX_EVENTS), Arc::default());
+        taps.push(Tap { ns: ns.to_owned(), room: room.to_owned(), events, left_out: Arc::clone(&left_out) });
+        self.is_active.store(true, Ordering::Relaxed);
+        Some((receiver, left_out))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use smallvec::smallvec;
+
+    use super::*;
+
+    #[test]
+    fn taps_events_and_their_size_are_limited() {
+        let taps = Taps::default();
+        let mut open: Vec<_> = (0..MAX_TAPS).map(|_| taps.add("/", "lobby").unwrap()).collect();
+        assert!(taps.add("/", "lobby").is_none());
+        let head =
+            |ns, room| BroadcastHead { ns, rooms: smallvec!["other", room], ..BroadcastHead::default() };
+        taps.copy(None, &head("/admin", "lobby"), b"of another namespace");
+        taps.copy(None, &head("/", "hall"), b"to other rooms");
+        (0..MAX_EVENTS + 3).for_each(|_| taps.copy(None, &head("/", "lobby"), &[b'x'; 5000]));
+        let (events, left_out) = &mut open[0];
+        assert_eq!((events.len(), left_out.load(Ordering::Relaxed)), (MAX_EVENTS, 3));
+        let first = events.try_recv().unwrap();
+        assert_eq!((first.bytes, first.start.len(), first.is_cut), (5000, MAX_EVENT_BYTES, true));
+        drop(open);
+        taps.copy(None, &head("/", "lobby"), b"");
+        assert!(!taps.is_active.load(Ordering::Relaxed));
+    }
+}

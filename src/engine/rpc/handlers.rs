@@ -1,0 +1,67 @@
+//! The request handlers that features register when the server starts.
+//!
+//! Handlers run on the task that reads the link, so they must not wait. The table holds their owners weakly, because those hold the `Rpc`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::RwLock;
+
+use super::{Reply, Request};
+use crate::peers::peer::Peer;
+use crate::quic::wire::{Op, RequestHead};
+
+type OpHandler = Arc<dyn Fn(&Request<'_, '_>, &Reply) + Send + Sync>;
+type InternalHandler = Arc<dyn Fn(&Arc<Peer>, &RequestHead<'_>, &Bytes, &Reply) + Send + Sync>;
+
+#[derive(Default)]
+pub(crate) struct Handlers {
+    /// `None` stands for every operation that has no handler of its own.
+    ops: RwLock<Vec<(Option<Op>, OpHandler)>>,
+    internal: RwLock<Vec<(&'static str, InternalHandler)>>,
+}
+
+impl Handlers {
+    /// Registers the handler of an operation, or with `None` the fallback for all others.
+    pub(in crate::engine) fn on_op<T: Send + Sync + 'static>(
+        &self,
+        op: Option<Op>,
+        owner: &Arc<T>,
+        serve: fn(Arc<T>, &Request<'_, '_>, &Reply),
+    ) {
+        let owner = Arc::downgrade(owner);
+        let handler: OpHandler = Arc::new(move |request, reply| {
+            if let Some(owner) = owner.upgrade() {
+                serve(owner, request, reply);
+            }
+        });
+        self.ops.write().push((op, handler));
+    }
+
+    /// Registers the handler of an internal request of a peer. On the wire it is a server event with a reserved name, which older servers ignore.
+    pub(in crate::engine) fn on_internal<T: Send + Sync + 'static>(
+        &self,
+        name: &'static str,
+        owner: &Arc<T>,
+        serve: fn(Arc<T>, &Arc<Peer>, &RequestHead<'_>, &Bytes, &Reply),
+    ) {
+        let owner = Arc::downgrade(owner);
+        let handler: InternalHandler = Arc::new(move |from, head, payload, reply| {
+            if let Some(owner) = owner.upgrade() {
+                serve(owner, from, head, payload, reply);
+            }
+        });
+        self.internal.write().push((name, handler));
+    }
+
+    pub(super) fn of_op(&self, op: Op) -> Option<OpHandler> {
+        let ops = self.ops.read();
+        let find = |key| ops.iter().find(|(other, _)| *other == key);
+        find(Some(op)).or_else(|| find(None)).map(|(_, handler)| Arc::clone(handler))
+    }
+
+    pub(super) fn of_internal(&self, head: &RequestHead<'_>) -> Option<InternalHandler> {
+        let (Op::ServerEvent, [name]) = (head.op, &head.names[..]) else { return None };
+        self.internal.read().iter().find(|(other, _)| other == name).map(|(_, handler)| Arc::clone(handler))
+    }
+}
