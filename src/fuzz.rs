@@ -6,13 +6,13 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 
 use crate::base::ids::{Incarnation, NodeId};
-use crate::engine::presence::room_index::OpenRooms;
+use crate::engine::presence::room_index::RoomIndex;
 use crate::engine::presence::room_watch;
-use crate::peers::handshake::{self, Card};
+use crate::peers::handshake::{self, LocalIdentity};
 use crate::quic::tls::ClusterName;
 use crate::quic::wire::{
-    self, FrameLimits, Head, MemberRecord, RoomChange, RoomRecord, SocketRecord, WatchChange, decode_body,
-    decode_head, decode_keys,
+    self, FrameLimits, Header, MemberRecord, RoomChange, RoomRecord, SocketRecord, WatchChange, decode_body,
+    decode_header, decode_keys,
 };
 
 const LIMITS: FrameLimits = FrameLimits { max_frame_bytes: 16 * 1024, max_room_bytes: 64 };
@@ -39,17 +39,17 @@ pub fn run(bytes: &[u8]) {
 /// A frame, without its length.
 fn frame(bytes: &[u8]) {
     let _ = wire::frame_len(bytes, &LIMITS);
-    let Ok((head, used)) = decode_head(bytes) else { return };
+    let Ok((header, used)) = decode_header(bytes) else { return };
     let payload = Bytes::copy_from_slice(&bytes[used..]);
-    let to = match &head {
-        Head::Rooms(rooms) => {
+    let to = match &header {
+        Header::Rooms(rooms) => {
             if let Ok((opened, closed)) = decode_keys(rooms.opened, &payload) {
                 assert_eq!((opened.len() + closed.len()) * 8, payload.len());
             }
             return;
         }
-        Head::Broadcast(head) => head,
-        Head::Request(head) => &head.to,
+        Header::Broadcast(header) => header,
+        Header::Request(header) => &header.to,
         _ => return,
     };
     assert!(to.rooms.len() <= wire::MAX_ROOMS && to.except.len() <= wire::MAX_ROOMS);
@@ -61,8 +61,14 @@ fn frame(bytes: &[u8]) {
 fn hello(bytes: &[u8]) {
     let remote = SocketAddr::from(([10, 0, 0, 9], 7946));
     let (Ok(cluster), Ok(id)) = (ClusterName::new("fuzz"), NodeId::new("own")) else { return };
-    let own =
-        Card { cluster, id, incarnation: Incarnation(7), advertise: remote, nonce: 1, is_emitter: false };
+    let own = LocalIdentity {
+        cluster,
+        id,
+        incarnation: Incarnation(7),
+        advertise: remote,
+        nonce: 1,
+        is_emitter: false,
+    };
     if let Ok((card, _)) = handshake::read_card(bytes, &own, remote) {
         assert!(card.cluster == own.cluster && !card.advertise.ip().is_unspecified());
     }
@@ -77,7 +83,7 @@ fn answer(bytes: &[u8]) {
     let _ = decode_body::<Vec<RoomChange>>(bytes).map(|changes| list(changes.len()));
     let _ = decode_body::<Vec<WatchChange<'_>>>(bytes).map(|changes| list(changes.len()));
     let _ = wire::Acknowledged::decode(&Bytes::copy_from_slice(bytes));
-    let _ = room_watch::apply(&mut OpenRooms::new(40), 1, bytes, &mut Vec::new());
+    let _ = room_watch::apply(&mut RoomIndex::new(40), 1, bytes, &mut Vec::new());
     #[cfg(feature = "socketioxide")]
     crate::adapters::socketioxide::fuzz::acknowledgement(&Bytes::copy_from_slice(bytes));
 }
@@ -97,15 +103,16 @@ mod tests {
     use smallvec::smallvec;
 
     use super::*;
-    use crate::base::ids::RunId;
+    use crate::base::ids::InstanceId;
     use crate::quic::wire::{
-        BroadcastHead, Hello, LENGTH_BYTES, Op, PROTOCOL, PayloadKind, RequestHead, encode_body, encode_head,
+        BroadcastHeader, Hello, LENGTH_BYTES, Op, PROTOCOL, PayloadKind, RequestHeader, encode_body,
+        encode_header,
     };
     use crate::tests::cases;
 
     /// Real messages, each after the number of its decoder.
     fn messages() -> Vec<Vec<u8>> {
-        let to = BroadcastHead {
+        let to = BroadcastHeader {
             ns: "/chat",
             kind: PayloadKind::SocketIoText,
             flags: 2,
@@ -116,7 +123,7 @@ mod tests {
             attachments: smallvec![1, 2],
             trace: None,
         };
-        let request = RequestHead {
+        let request = RequestHeader {
             id: 7,
             op: Op::Join,
             timeout_ms: 9,
@@ -134,9 +141,9 @@ mod tests {
             advertise: "127.0.0.1:7946",
             is_emitter: false,
         };
-        let frame = |decoder: u8, head: &Head<'_>| {
+        let frame = |decoder: u8, header: &Header<'_>| {
             let mut bytes = Vec::new();
-            encode_head(head, 5, &mut bytes).unwrap();
+            encode_header(header, 5, &mut bytes).unwrap();
             [&[decoder], &bytes[LENGTH_BYTES..], b"[1]ab"].concat()
         };
         let records = vec![RoomRecord { room: "lobby".into(), members: 4 }; 3];
@@ -144,7 +151,7 @@ mod tests {
         // The fields of a message in the log: offset, stamp, rooms, except, sender, kind, attachments and payload.
         let payload = bytes::Bytes::from_static(b"[1]ab");
         let message = (
-            RunId([7; 6]),
+            InstanceId([7; 6]),
             5_u64,
             5_u64,
             &[1_u64, 2][..],
@@ -155,9 +162,9 @@ mod tests {
             payload,
         );
         vec![
-            frame(0, &Head::Broadcast(to)),
-            frame(0, &Head::Request(request)),
-            frame(1, &Head::Hello(hello)),
+            frame(0, &Header::Broadcast(to)),
+            frame(0, &Header::Request(request)),
+            frame(1, &Header::Hello(hello)),
             [&[2], &encode_body(&records).unwrap()[..]].concat(),
             [&[2], &encode_body(&vec![change]).unwrap()[..]].concat(),
             // The fourth kind of part of a response, with the age of the message.

@@ -68,9 +68,9 @@ impl fmt::Display for Incarnation {
 
 /// One run of a server, as a hash of its name and incarnation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(crate) struct RunId(pub [u8; Self::BYTES]);
+pub(crate) struct InstanceId(pub [u8; Self::BYTES]);
 
-impl RunId {
+impl InstanceId {
     pub(crate) const BYTES: usize = 6;
 
     pub(crate) fn new(id: &NodeId, incarnation: Incarnation) -> Self {

@@ -6,20 +6,20 @@ use std::thread;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::Door;
-use crate::engine::presence::Listing;
+use super::JsAdapter;
 use crate::engine::presence::PresenceSource;
+use crate::engine::presence::SnapshotSink;
 use crate::engine::{Adapter, Gate, Reply, Request};
-use crate::quic::wire::{BroadcastHead, EndStatus, Op, PayloadKind};
+use crate::quic::wire::{BroadcastHeader, EndStatus, Op, PayloadKind};
 
-impl Adapter for Door {
+impl Adapter for JsAdapter {
     fn kind(&self) -> Option<PayloadKind> {
         Some(self.kind)
     }
 
     fn deliver(
         &self,
-        head: &BroadcastHead<'_>,
+        head: &BroadcastHeader<'_>,
         payload: &Bytes,
         late_us: Option<u64>,
         gate: Option<&mut Gate<'_>>,
@@ -64,7 +64,7 @@ impl Adapter for Door {
     }
 
     fn request(&self, request: &Request<'_, '_>, reply: &Reply) {
-        let (head, to) = (request.head, &request.head.to);
+        let (head, to) = (request.header, &request.header.to);
         let is_other = to.server.is_some_and(|server| server != self.server);
         let is_own = *self.asking.lock() == Some(thread::current().id());
         let is_refused = || to.kind == PayloadKind::Native || self.is_reserved(to.kind, request.payload);
@@ -82,7 +82,7 @@ impl Adapter for Door {
             let number = state.last;
             if head.op == Op::Join {
                 // JavaScript joins later, but messages that are emitted from now on are for the clients.
-                let begun_us = self.place.engine.router.rooms.begin_joins(since_us);
+                let begun_us = self.handle.engine.router.rooms.begin_joins(since_us);
                 state.joins.insert(number, begun_us);
                 since_us = Some(begun_us);
             }
@@ -106,12 +106,12 @@ impl Adapter for Door {
     }
 }
 
-impl PresenceSource for Door {
+impl PresenceSource for JsAdapter {
     fn rooms(&self) -> Vec<Arc<str>> {
         self.state.lock().rooms.iter().cloned().collect()
     }
 
-    fn list(&self, room: &str, listing: &Listing) {
+    fn list(&self, room: &str, listing: &SnapshotSink) {
         self.list_clients(room, listing);
     }
 

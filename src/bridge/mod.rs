@@ -1,6 +1,6 @@
 //! The interface for the Node.js addon (`src/nodejs`). It is no part of the API, and changes without notice.
 //!
-//! Both sides exchange messages with a head in JSON and a payload. A request from another server contains its `RequestHead` of `wire`.
+//! Both sides exchange messages with a head in JSON and a payload. A request from another server contains its `RequestHeader` of `wire`.
 
 mod adapter;
 mod forwarding;
@@ -11,7 +11,7 @@ mod start;
 
 use std::any::Any;
 use std::error::Error;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
@@ -22,9 +22,9 @@ use serde_json::{from_slice, json, to_string};
 use smallvec::SmallVec;
 
 pub use self::forwarding::accept::{is_elsewhere, name_session, take_requests, while_running};
-pub use self::forwarding::{Asker, Detour, ask, ask_upgrade};
-pub use self::presence::DoorWatch;
-use self::presence::cache::Mirror;
+pub use self::forwarding::{Detour, RequestOrigin, ask, ask_upgrade};
+pub use self::presence::JsPresenceWatch;
+use self::presence::cache::PresenceCache;
 pub use self::replay::ReplaySession;
 pub use self::sockets::Connection;
 pub use self::start::{
@@ -33,25 +33,27 @@ pub use self::start::{
 };
 use crate::adapters::native::EmitError;
 use crate::base::hash::{HashMap, HashSet};
-use crate::base::ids::{NamespaceId, RunId};
+use crate::base::ids::{InstanceId, NamespaceId};
 use crate::base::tasks;
 use crate::engine::replay::Source;
 use crate::engine::replay::offset::Offset;
-use crate::engine::{Adapter, Ask, Attachment, Engine, MissingReason, OpenRequest, Reply, Targets, everyone};
+use crate::engine::{
+    Adapter, AdapterHandle, Engine, MissingReason, OutgoingRequest, Reply, ResponseStream, Targets, everyone,
+};
 use crate::node::Node;
 use crate::peers::link::LinkHost;
 use crate::peers::peer::count;
 use crate::quic::wire::acks::{NoAck, decode_ack, encode_ack};
 use crate::quic::wire::events::{Payload, check_encoded, decode_value, encode_value};
 use crate::quic::wire::{
-    BroadcastHead, EndStatus, Op, PayloadKind, RoomRecord, SocketRecord, decode_body, parts,
+    BroadcastHeader, EndStatus, Op, PayloadKind, RoomRecord, SocketRecord, decode_body, parts,
 };
 
 /// The error is a sentence for the caller in JavaScript.
 pub type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 /// Passes messages to JavaScript.
-pub trait Mailbox: Send + Sync + 'static {
+pub trait JsQueue: Send + Sync + 'static {
     /// Puts a message into the queue of JavaScript, without waiting. If the queue is full, the message is lost and the result is
     /// false. A message that is `owed` is queued even then.
     fn put(&self, head: &str, payload: &[u8], owed: bool) -> bool;
@@ -64,19 +66,19 @@ pub trait Mailbox: Send + Sync + 'static {
 
 /// The adapter of a namespace of a Socket.IO server. If several Socket.IO servers share a node, each treats the others like servers
 /// elsewhere.
-pub struct Door {
-    place: Attachment,
+pub struct JsAdapter {
+    handle: AdapterHandle,
     /// The number of the adapter in JavaScript. Messages to it begin with this number.
     receiver: u32,
     /// The format of events, which the parser of the Socket.IO server gives.
     kind: PayloadKind,
     /// The id of the Socket.IO server.
     server: String,
-    mailbox: Arc<dyn Mailbox>,
+    js_queue: Arc<dyn JsQueue>,
     /// The origin of the kept broadcasts of JavaScript.
-    origin: OnceLock<RunId>,
+    origin: OnceLock<InstanceId>,
     state: Mutex<State>,
-    mirror: Mutex<Mirror>,
+    cache: Mutex<PresenceCache>,
     /// The thread on which this adapter sends a request. A request that reaches it on the same thread meanwhile is its own, and is ignored.
     /// Other threads of this process send requests, too: those for `POST /emit`.
     asking: Mutex<Option<ThreadId>>,
@@ -100,13 +102,13 @@ struct State {
 /// A message from JavaScript.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-enum Order {
-    Emit(To),
-    /// A kept broadcast, with the number from [`Door::stamp`].
-    Publish(u64, To),
+enum JsCommand {
+    Emit(Selector),
+    /// A kept broadcast, with the number from [`JsAdapter::stamp`].
+    Publish(u64, Selector),
     /// A request or a command: its number (0 for a command), the timeout in milliseconds, the operation, its names, and the
     /// selected clients.
-    Ask(u64, u64, Op, Vec<String>, To),
+    OutgoingRequest(u64, u64, Op, Vec<String>, Selector),
     /// An answer to the request with this number: the socket that answers, and the lengths of the attachments.
     Answer(u32, String, Vec<u32>),
     /// The request with this number is finished. The flag says whether it failed.
@@ -116,7 +118,7 @@ enum Order {
 }
 
 #[derive(Deserialize)]
-struct To {
+struct Selector {
     kind: PayloadKind,
     flags: u8,
     rooms: Vec<String>,
@@ -125,7 +127,7 @@ struct To {
     /// The only Socket.IO server that is asked.
     #[serde(default)]
     server: Option<String>,
-    /// When the user gave a command: a time of [`Door::now_us`].
+    /// When the user gave a command: a time of [`JsAdapter::now_us`].
     #[serde(default)]
     at_us: Option<u64>,
 }
@@ -139,7 +141,7 @@ struct Socket {
     data: String,
 }
 
-impl Door {
+impl JsAdapter {
     /// Adds a namespace to the cluster, which `keeps` messages for clients that come back. Fails if the path is invalid, or if there are too
     /// many namespaces.
     pub fn open(
@@ -149,33 +151,32 @@ impl Door {
         receiver: u32,
         is_binary: bool,
         keeps: bool,
-        mailbox: Arc<dyn Mailbox>,
+        js_queue: Arc<dyn JsQueue>,
     ) -> Result<Arc<Self>> {
         if keeps {
             node.engine().replay.keep()?;
         }
-        let place = Attachment::new(node.engine(), &NamespaceId::of_user(ns)?)?;
-        place.has_server(server, true);
+        let handle = AdapterHandle::new(node.engine(), &NamespaceId::of_user(ns)?)?;
+        handle.has_server(server, true);
         // Always, because `serverCount()` counts the servers that have the namespace.
-        place.has_clients(true);
-        count_servers(&place, 1);
-        let door = Arc::new(Self {
-            place,
+        handle.has_clients(true);
+        count_servers(&handle, 1);
+        let adapter = Arc::new(Self {
+            handle,
             receiver,
             kind: if is_binary { PayloadKind::SocketIoBytes } else { PayloadKind::SocketIoText },
             server: server.to_owned(),
-            mailbox,
+            js_queue,
             origin: OnceLock::new(),
             state: Mutex::default(),
-            mirror: Mutex::default(),
+            cache: Mutex::default(),
             asking: Mutex::default(),
         });
-        if keeps && !door.place.others().is_empty() {
-            door.use_own_origin();
+        if keeps && !adapter.handle.others().is_empty() {
+            adapter.use_own_origin();
         }
-        let adapter: Weak<dyn Adapter> = Arc::<Self>::downgrade(&door);
-        door.place.begin(adapter);
-        Ok(door)
+        adapter.handle.begin(Arc::<Self>::downgrade(&adapter));
+        Ok(adapter)
     }
 
     /// A room has a client here, since `since_us` if a command gave this time, otherwise since now.
@@ -185,9 +186,9 @@ impl Door {
             return;
         }
         if state.rooms.insert(Arc::clone(&room)) {
-            self.place.joined(&room, true, since_us, None);
+            self.handle.joined(&room, true, since_us, None);
         } else {
-            self.place.engine.router.rooms.adjust(self.place.ns.room(&room), 0, since_us);
+            self.handle.engine.router.rooms.adjust(self.handle.ns.room(&room), 0, since_us);
         }
     }
 
@@ -195,7 +196,7 @@ impl Door {
     pub fn leave(&self, room: &str) {
         let mut state = self.state.lock();
         if let Some(room) = state.rooms.take(room) {
-            self.place.left(&room, true, None);
+            self.handle.left(&room, true, None);
         }
     }
 
@@ -214,13 +215,13 @@ impl Door {
         }
         // Dropping the replies tells other servers that this one has finished.
         drop(open);
-        joins.values().for_each(|since_us| self.place.engine.router.rooms.end_joins(*since_us));
-        rooms.iter().for_each(|room| self.place.left(room, true, None));
-        self.close_mirror();
-        self.place.has_clients(false);
-        self.place.has_server(&self.server, false);
-        count_servers(&self.place, -1);
-        self.place.end();
+        joins.values().for_each(|since_us| self.handle.engine.router.rooms.end_joins(*since_us));
+        rooms.iter().for_each(|room| self.handle.left(room, true, None));
+        self.close_cache();
+        self.handle.has_clients(false);
+        self.handle.has_server(&self.server, false);
+        count_servers(&self.handle, -1);
+        self.handle.end();
     }
 
     /// Sets the number of clients. Returns [`now_us`](Self::now_us). JavaScript notes it as the time when a client connected.
@@ -231,57 +232,57 @@ impl Door {
 
     /// The current time on the clock of this server, in microseconds.
     pub fn now_us(&self) -> u64 {
-        self.place.engine.router.clock.now_us()
+        self.handle.engine.router.clock.now_us()
     }
 
     /// The number of Socket.IO servers with this namespace, this one included.
     pub fn servers(&self) -> usize {
-        self.place.servers_elsewhere() + servers_here(&self.place)
+        self.handle.servers_elsewhere() + servers_here(&self.handle)
     }
 
     /// Checks whether other servers can take a request or a command of JavaScript. Called before clients here get it, so that it reaches
     /// all servers or none.
     pub fn check(&self, head: &[u8], payload_len: usize) -> Result<()> {
-        let Order::Ask(.., names, to) = from_slice(head)? else { return Ok(()) };
+        let JsCommand::OutgoingRequest(.., names, to) = from_slice(head)? else { return Ok(()) };
         self.check_head(&names, &self.head(&to), payload_len)
     }
 
-    fn check_head(&self, names: &[String], to: &BroadcastHead<'_>, payload_len: usize) -> Result<()> {
+    fn check_head(&self, names: &[String], to: &BroadcastHeader<'_>, payload_len: usize) -> Result<()> {
         let names: SmallVec<[&str; 1]> = names.iter().map(String::as_str).collect();
-        let checked = self.place.engine.router.check(to, &names, payload_len);
+        let checked = self.handle.engine.router.check(to, &names, payload_len);
         Ok(checked.map_err(EmitError::from)?)
     }
 
     /// Executes a message from JavaScript. Must be called in the runtime of the server. After an error, nothing was done.
-    pub fn order(&self, head: &[u8], payload: &Bytes) -> Result<()> {
-        let engine = &self.place.engine;
+    pub fn execute(&self, head: &[u8], payload: &Bytes) -> Result<()> {
+        let engine = &self.handle.engine;
         match from_slice(head)? {
-            Order::Emit(to) => self.publish(Source::Unkept, &to, payload)?,
-            Order::Publish(number, to) => {
+            JsCommand::Emit(to) => self.publish(Source::Unkept, &to, payload)?,
+            JsCommand::Publish(number, to) => {
                 let published =
                     self.publish(Source::Numbered(Offset { origin: self.origin(), number }), &to, payload);
                 engine.replay.release_stamp(number);
                 published?;
             }
-            Order::Ask(id, timeout_ms, op, names, to) => {
+            JsCommand::OutgoingRequest(id, timeout_ms, op, names, to) => {
                 let (at_us, to) = (to.at_us, self.head(&to));
                 self.check_head(&names, &to, payload.len())?;
                 let names = names.iter().map(String::as_str).collect();
                 let targets = to.server.map_or(Targets::All, Targets::SocketIoServer);
-                let ask = Ask { op, names, to, targets, here: !self.place.others().is_empty() };
+                let ask = OutgoingRequest { op, names, to, targets, here: !self.handle.others().is_empty() };
                 *self.asking.lock() = Some(thread::current().id());
                 let asked = if id == 0 {
                     engine.rpc.command_at(at_us.unwrap_or_else(|| self.now_us()), ask, payload);
                     None
                 } else {
-                    Some(engine.rpc.ask(ask, Some(Duration::from_millis(timeout_ms)), payload))
+                    Some(engine.rpc.request(ask, Some(Duration::from_millis(timeout_ms)), payload))
                 };
                 *self.asking.lock() = None;
                 if let Some(asked) = asked {
-                    tasks::spawn(collect(Arc::clone(engine), Arc::clone(&self.mailbox), id, op, asked?));
+                    tasks::spawn(collect(Arc::clone(engine), Arc::clone(&self.js_queue), id, op, asked?));
                 }
             }
-            Order::Answer(to, socket, attachments) => {
+            JsCommand::Answer(to, socket, attachments) => {
                 let answered = self.answer(to, &socket, &attachments, payload);
                 if answered.is_err()
                     && let Some((_, _, reply)) = self.state.lock().open.get(&to)
@@ -290,17 +291,17 @@ impl Door {
                 }
                 answered?;
             }
-            Order::End(to, failed) => self.end(to, failed.then_some(EndStatus::Failed)),
-            Order::Present(room, has_data) => self.told_clients(&room, has_data, payload)?,
+            JsCommand::End(to, failed) => self.end(to, failed.then_some(EndStatus::Failed)),
+            JsCommand::Present(room, has_data) => self.told_clients(&room, has_data, payload)?,
         }
         Ok(())
     }
 
     /// Sends a broadcast that JavaScript has delivered to its own clients.
-    fn publish(&self, source: Source, to: &To, payload: &Bytes) -> Result<()> {
-        let (engine, ns, head) = (&self.place.engine, &self.place.ns, self.head(to));
+    fn publish(&self, source: Source, to: &Selector, payload: &Bytes) -> Result<()> {
+        let (engine, ns, head) = (&self.handle.engine, &self.handle.ns, self.head(to));
         self.check_head(&[], &head, payload.len())?;
-        let (rooms, others) = (engine.router.event_rooms(ns, &to.rooms), self.place.others());
+        let (rooms, others) = (engine.router.event_rooms(ns, &to.rooms), self.handle.others());
         engine.replay.publish(source, ns, &rooms, &head, payload, |mut gate| {
             others.iter().for_each(|other| other.deliver(&head, payload, None, gate.as_deref_mut()));
         });
@@ -325,9 +326,9 @@ impl Door {
                 // A client of version 2 of Socket.IO can have an id that Rust servers cannot read. Its answer counts all the same.
                 answer(encode_ack((socket.parse().unwrap_or_default(), ack))?);
             }
-            Op::Count => reply.answer_value(&from_slice::<u64>(payload)?),
-            Op::Rooms => reply.answer_list(parts::<String>(from_slice(payload)?)),
-            Op::RoomSizes => reply.answer_list(parts::<RoomRecord>(from_slice(payload)?)),
+            Op::Count => reply.respond_with(&from_slice::<u64>(payload)?),
+            Op::Rooms => reply.respond_with_list(parts::<String>(from_slice(payload)?)),
+            Op::RoomSizes => reply.respond_with_list(parts::<RoomRecord>(from_slice(payload)?)),
             Op::Sockets => {
                 let record = |Socket { id, server, rooms, data }| SocketRecord {
                     id,
@@ -336,7 +337,7 @@ impl Door {
                     data: String::into_bytes(data),
                 };
                 let sockets = from_slice::<Vec<Socket>>(payload)?.into_iter().map(record).collect();
-                reply.answer_list(parts(sockets));
+                reply.respond_with_list(parts(sockets));
             }
             _ => answer(payload.clone()),
         }
@@ -345,24 +346,24 @@ impl Door {
 
     fn end(&self, number: u32, status: Option<EndStatus>) {
         let mut state = self.state.lock();
-        let rooms = &self.place.engine.router.rooms;
+        let rooms = &self.handle.engine.router.rooms;
         state.joins.remove(&number).into_iter().for_each(|since_us| rooms.end_joins(since_us));
         if let Some((_, _, reply)) = state.open.remove(&number) {
             status.into_iter().for_each(|status| reply.end_as(status));
         }
     }
 
-    fn head<'a>(&'a self, to: &'a To) -> BroadcastHead<'a> {
+    fn head<'a>(&'a self, to: &'a Selector) -> BroadcastHeader<'a> {
         let names = |names: &'a [String]| names.iter().map(String::as_str).collect();
         let attachments = SmallVec::from_slice(&to.attachments);
-        BroadcastHead {
+        BroadcastHeader {
             kind: to.kind,
             flags: to.flags,
             rooms: names(&to.rooms),
             except: names(&to.except),
             server: to.server.as_deref(),
             attachments,
-            ..everyone(self.place.ns.path(), to.kind)
+            ..everyone(self.handle.ns.path(), to.kind)
         }
     }
 
@@ -374,40 +375,40 @@ impl Door {
     }
 
     fn put(&self, head: &impl Serialize, payload: &[u8]) -> bool {
-        to_string(head).is_ok_and(|head| self.mailbox.put(&head, payload, false))
+        to_string(head).is_ok_and(|head| self.js_queue.put(&head, payload, false))
     }
 
     /// Counts a message for clients of this server if it `is_dropped`.
     fn count_missed(&self, is_dropped: bool) {
         let is_missed = is_dropped && self.clients() > 0;
-        count(&self.place.engine.router.counters.client_drops, is_missed.into());
+        count(&self.handle.engine.router.counters.client_drops, is_missed.into());
     }
 }
 
 /// Tells the other nodes how many Socket.IO servers with this namespace are on this node. For the second server and each further one,
-/// the node joins a room: see [`Attachment::node_with`].
-fn count_servers(place: &Attachment, change: i32) {
-    let count = servers_here(place);
+/// the node joins a room: see [`AdapterHandle::node_with`].
+fn count_servers(handle: &AdapterHandle, change: i32) {
+    let count = servers_here(handle);
     if count > 1 {
-        place.engine.router.rooms.adjust(place.node_with(count), change, None);
+        handle.engine.router.rooms.adjust(handle.node_with(count), change, None);
     }
 }
 
 /// The number of Socket.IO servers with the namespace on this node, the one of this adapter included. For a moment, `POST /emit` has an
 /// adapter, too.
-fn servers_here(place: &Attachment) -> usize {
-    let is_server = |other: &&Arc<dyn Adapter>| (&***other as &dyn Any).is::<Door>();
-    place.others().iter().filter(is_server).count() + 1
+fn servers_here(handle: &AdapterHandle) -> usize {
+    let is_server = |other: &&Arc<dyn Adapter>| (&***other as &dyn Any).is::<JsAdapter>();
+    handle.others().iter().filter(is_server).count() + 1
 }
 
-impl Drop for Door {
+impl Drop for JsAdapter {
     fn drop(&mut self) {
         self.close();
     }
 }
 
 /// Passes the answers to a request to JavaScript, then the names of the servers whose answers are missing.
-async fn collect(engine: Arc<Engine>, mailbox: Arc<dyn Mailbox>, id: u64, op: Op, asked: OpenRequest) {
+async fn collect(engine: Arc<Engine>, js_queue: Arc<dyn JsQueue>, id: u64, op: Op, asked: ResponseStream) {
     let read = |body: &Bytes| match op {
         Op::Deliver => decode_ack(body).map(|(_, ack)| ack.ok().map(encode_value)),
         Op::Sockets => decode_body::<Vec<SocketRecord>>(body).map(|records| {
@@ -428,13 +429,13 @@ async fn collect(engine: Arc<Engine>, mailbox: Arc<dyn Mailbox>, id: u64, op: Op
     let take = |_, answer: Option<Payload>| {
         let (payload, attachments) = answer.unzip();
         let head = json!({ "answerTo": id, "failed": payload.is_none(), "attachments": attachments });
-        mailbox.put(&head.to_string(), &payload.unwrap_or_default(), true);
+        js_queue.put(&head.to_string(), &payload.unwrap_or_default(), true);
     };
     // A server that has left has no clients, so no answer of it is missing. While this server leaves, all others seem to have left.
     let mut missing = asked.all(read, take).await;
     missing.retain(|missing| missing.reason != MissingReason::Left || engine.is_leaving());
     let missing: Vec<_> = missing.iter().map(|missing| missing.node.as_str()).collect();
-    mailbox.put(&json!({ "answerTo": id, "missing": missing }).to_string(), &[], true);
+    js_queue.put(&json!({ "answerTo": id, "missing": missing }).to_string(), &[], true);
 }
 
 #[cfg(test)]
@@ -449,7 +450,7 @@ mod tests {
         node: Mutex<Option<Node>>,
     }
 
-    impl Mailbox for Heads {
+    impl JsQueue for Heads {
         fn put(&self, head: &str, _: &[u8], _: bool) -> bool {
             self.heads.lock().push(head.to_owned());
             let node = self.node.lock().take();
@@ -465,7 +466,8 @@ mod tests {
     #[tokio::test]
     async fn clients_are_in_a_room_from_the_command_on() {
         let (node, heads) = (Node::builder().listen("127.0.0.1:0").start().await.unwrap(), Arc::default());
-        let _door = Door::open(&node, "/", "io", 1, false, false, Arc::<Heads>::clone(&heads)).unwrap();
+        let _adapter =
+            JsAdapter::open(&node, "/", "io", 1, false, false, Arc::<Heads>::clone(&heads)).unwrap();
         node.namespace("/").unwrap().all().join("room").unwrap();
         let clock = &node.engine().router.clock;
         let command: serde_json::Value = from_slice(heads.heads.lock()[0].as_bytes()).unwrap();
@@ -477,14 +479,15 @@ mod tests {
     async fn an_event_to_a_room_with_16_characters_goes_to_servers_with_members_only() {
         let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
         let elsewhere = ["with-member", "without"].map(|id| server(id, 9, 9));
-        let door = Door::open(&node, "/", "io", 1, false, false, Arc::<Heads>::default()).unwrap();
-        let places = elsewhere.each_ref().map(|engine| Attachment::new(engine, &door.place.ns).unwrap());
-        places.iter().for_each(|place| place.has_clients(true));
-        places[0].joined(&"general-chat-001".into(), true, None, None);
+        let adapter = JsAdapter::open(&node, "/", "io", 1, false, false, Arc::<Heads>::default()).unwrap();
+        let handles =
+            elsewhere.each_ref().map(|engine| AdapterHandle::new(engine, &adapter.handle.ns).unwrap());
+        handles.iter().for_each(|handle| handle.has_clients(true));
+        handles[0].joined(&"general-chat-001".into(), true, None, None);
         let wires = elsewhere.each_ref().map(|engine| Wire::new(node.engine(), engine));
         wires.iter().for_each(|wire| wire.tell(1));
         let emit = r#"{"emit":{"kind":"SocketIoText","flags":2,"rooms":["general-chat-001"],"except":[],"attachments":[]}}"#;
-        door.order(emit.as_bytes(), &Bytes::from_static(br#"["said"]"#)).unwrap();
+        adapter.execute(emit.as_bytes(), &Bytes::from_static(br#"["said"]"#)).unwrap();
         assert_eq!(wires.each_ref().map(|wire| wire.carry(0)), [1, 0]);
     }
 
@@ -493,17 +496,17 @@ mod tests {
         let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
         let (asks, other) = (Arc::new(Heads::default()), Arc::new(Heads::default()));
         *other.node.lock() = Some(node.clone());
-        let open = |receiver: u32, mailbox: &Arc<Heads>| {
-            let mailbox = Arc::<Heads>::clone(mailbox);
-            Door::open(&node, "/", &receiver.to_string(), receiver, false, false, mailbox).unwrap()
+        let open = |receiver: u32, js_queue: &Arc<Heads>| {
+            let js_queue = Arc::<Heads>::clone(js_queue);
+            JsAdapter::open(&node, "/", &receiver.to_string(), receiver, false, false, js_queue).unwrap()
         };
-        let (door, _other) = (open(1, &asks), open(2, &other));
+        let (adapter, _other) = (open(1, &asks), open(2, &other));
         let all = r#"{"kind":"SocketIoText","flags":2,"rooms":[],"except":[],"attachments":[]}"#;
         let leave = format!(r#"{{"ask":[0,0,"Leave",["room"],{all}]}}"#);
-        door.order(leave.as_bytes(), &Bytes::new()).unwrap();
+        adapter.execute(leave.as_bytes(), &Bytes::new()).unwrap();
 
-        let ops = |mailbox: &Heads| {
-            let heads = mailbox.heads.lock();
+        let ops = |js_queue: &Heads| {
+            let heads = js_queue.heads.lock();
             let op = |head: &String| {
                 from_slice::<serde_json::Value>(head.as_bytes()).unwrap()["request"]["op"].clone()
             };

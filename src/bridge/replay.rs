@@ -12,8 +12,8 @@ use bytes::Bytes;
 use serde_json::json;
 use socketioxide_core::Value;
 
-use super::{Door, Mailbox};
-use crate::base::ids::{Incarnation, NodeId, RunId};
+use super::{JsAdapter, JsQueue};
+use crate::base::ids::{Incarnation, InstanceId, NodeId};
 use crate::engine::replay::offset::origin_name;
 use crate::engine::replay::{ReplayTarget, ResumeRequest, RoomName, Session};
 use crate::quic::wire::PayloadKind;
@@ -36,16 +36,16 @@ pub struct ReplaySession {
 /// A socket, for the engine.
 #[derive(Clone)]
 struct Target {
-    mailbox: Arc<dyn Mailbox>,
+    js_queue: Arc<dyn JsQueue>,
     receiver: u32,
     kind: PayloadKind,
-    origin: RunId,
+    origin: InstanceId,
     id: Arc<str>,
     /// The bytes that were sent, and that JavaScript has not credited yet.
     unwritten: Arc<AtomicUsize>,
 }
 
-impl Door {
+impl JsAdapter {
     /// The origin in the offsets that JavaScript makes.
     pub fn origin_name(&self) -> String {
         origin_name(self.origin())
@@ -53,28 +53,28 @@ impl Door {
 
     /// The number of the next kept broadcast, which JavaScript has to publish.
     pub fn stamp(&self) -> u64 {
-        self.place.engine.replay.reserve_stamp()
+        self.handle.engine.replay.reserve_stamp()
     }
 
     /// Records a broadcast from a source that keeps nothing. No rooms stands for everybody.
     pub fn unkept(&self, rooms: &[String]) {
-        self.place
+        self.handle
             .engine
             .replay
-            .record_unkept(&self.place.ns, &rooms.iter().map(String::as_str).collect::<Vec<_>>());
+            .record_unkept(&self.handle.ns, &rooms.iter().map(String::as_str).collect::<Vec<_>>());
     }
 
     /// Whether a server is linked whose pages take a last argument that looks like an offset for one.
     pub fn needs_escape(&self) -> bool {
-        self.place.engine.replay.has_legacy_peer()
+        self.handle.engine.replay.has_legacy_peer()
     }
 
     /// Begins the session of a socket. `field` is `auth.roomcast` in JSON.
     pub fn session(&self, id: &str, field: &str) -> ReplaySession {
         let request = ResumeRequest::read(&serde_json::from_str(field).unwrap_or_default());
-        let (mailbox, receiver) = (Arc::clone(&self.mailbox), self.receiver);
+        let (js_queue, receiver) = (Arc::clone(&self.js_queue), self.receiver);
         let target = Target {
-            mailbox,
+            js_queue,
             receiver,
             kind: self.kind,
             origin: self.origin(),
@@ -82,7 +82,7 @@ impl Door {
             unwritten: Arc::default(),
         };
         let (session, is_gated) =
-            Session::open(&self.place.engine.replay, &self.place.ns, id, request, Box::new(target.clone()));
+            Session::open(&self.handle.engine.replay, &self.handle.ns, id, request, Box::new(target.clone()));
         ReplaySession { session, target, is_gated }
     }
 
@@ -90,12 +90,12 @@ impl Door {
     /// number cannot say what they have seen of both.
     pub(super) fn use_own_origin(&self) {
         if let Ok(id) = NodeId::new(&*self.server) {
-            let _ = self.origin.set(RunId::new(&id, Incarnation(0)));
+            let _ = self.origin.set(InstanceId::new(&id, Incarnation(0)));
         }
     }
 
-    pub(super) fn origin(&self) -> RunId {
-        *self.origin.get_or_init(|| self.place.engine.replay.origin())
+    pub(super) fn origin(&self) -> InstanceId {
+        *self.origin.get_or_init(|| self.handle.engine.replay.origin())
     }
 }
 
@@ -110,7 +110,7 @@ impl ReplaySession {
         self.session.connected();
     }
 
-    /// The client is about to join rooms, now or since a time of [`Door::now_us`].
+    /// The client is about to join rooms, now or since a time of [`JsAdapter::now_us`].
     pub fn join(&self, rooms: Vec<String>, since_us: Option<u64>) {
         self.session.join(&names(rooms), since_us);
     }
@@ -118,11 +118,11 @@ impl ReplaySession {
     /// The client is about to join rooms, and asks for a replay from the Unix time `since_ms` on. The request `id` ends with the reason as
     /// `missing` if it is incomplete. Returns the rooms that are gated.
     pub fn rejoin(&self, id: u64, rooms: Vec<String>, since_ms: Option<u64>) -> Vec<String> {
-        let mailbox = Arc::clone(&self.target.mailbox);
+        let js_queue = Arc::clone(&self.target.js_queue);
         let since = since_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
         let gated = self.session.rejoin(&names(rooms), since, move |verdict| {
             let missing = Vec::from_iter(verdict.err().map(|reason| reason.name()));
-            mailbox.put(&json!({ "answerTo": id, "missing": missing }).to_string(), &[], true);
+            js_queue.put(&json!({ "answerTo": id, "missing": missing }).to_string(), &[], true);
         });
         gated.into_iter().flatten().map(|room| room.to_string()).collect()
     }
@@ -176,21 +176,22 @@ impl ReplayTarget for Target {
     }
 
     fn send(&self, event: Value, is_control: bool) -> bool {
-        if !is_control && (self.unwritten.load(Ordering::Relaxed) >= WINDOW_BYTES || self.mailbox.is_full()) {
+        if !is_control && (self.unwritten.load(Ordering::Relaxed) >= WINDOW_BYTES || self.js_queue.is_full())
+        {
             return false;
         }
         let (head, payload) = self.record(event);
         self.unwritten.fetch_add(payload.len(), Ordering::Relaxed);
-        self.mailbox.put(&head, &payload, true)
+        self.js_queue.put(&head, &payload, true)
     }
 
-    fn local_origin(&self) -> Option<RunId> {
+    fn local_origin(&self) -> Option<InstanceId> {
         Some(self.origin)
     }
 
     fn opened(&self, rooms: &[RoomName]) {
         let rooms: Vec<_> = rooms.iter().map(Option::as_deref).collect();
-        self.mailbox.put(
+        self.js_queue.put(
             &json!({ "receiver": self.receiver, "client": &*self.id, "opened": rooms }).to_string(),
             &[],
             true,

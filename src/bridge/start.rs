@@ -89,7 +89,7 @@ pub fn displaced(node: &Node) -> watch::Receiver<bool> {
 
 /// Whether a server of version 0.1.0 is linked, or was a moment ago.
 pub fn has_older(node: &Node) -> bool {
-    node.engine().router.peers().iter().any(|peer| !peer.is_dead() && peer.lacks(Extension::LongHeads))
+    node.engine().router.peers().iter().any(|peer| !peer.is_dead() && peer.lacks(Extension::LongHeaders))
 }
 
 /// Returns an event as JSON for JavaScript, and whether it must arrive even if the queue is full. That is so for lost messages, because

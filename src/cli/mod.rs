@@ -12,7 +12,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use tokio::runtime::Runtime;
 
-use crate::ingress::command::{Action, Event, Order};
+use crate::ingress::command::{Action, Command, Event};
 use crate::{ClusterSecret, Emitter, Missing, Namespace, Node, NodeBuilder, SocketIoParser, StartError};
 
 /// Joins Socket.IO servers into one cluster without a broker.
@@ -23,11 +23,11 @@ use crate::{ClusterSecret, Emitter, Missing, Namespace, Node, NodeBuilder, Socke
 )]
 struct Cli {
     #[command(subcommand)]
-    command: Command,
+    command: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum CliCommand {
     /// Print a new secret for a cluster
     Keygen,
     /// Show all servers of the cluster, and its problems
@@ -172,14 +172,14 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> u8 {
 }
 
 /// Runs a command. Returns the servers whose answers are missing in the output.
-async fn carry_out(command: Command) -> Result<Vec<Missing>, Box<dyn Error>> {
+async fn carry_out(command: CliCommand) -> Result<Vec<Missing>, Box<dyn Error>> {
     match command {
-        Command::Keygen => print(io::stdout(), &format!("{}\n", ClusterSecret::generate()?.to_text()))?,
-        Command::Status { addr, check, json } => status::run(addr, check, json).await?,
-        Command::Watch { room, namespace, cluster } => {
+        CliCommand::Keygen => print(io::stdout(), &format!("{}\n", ClusterSecret::generate()?.to_text()))?,
+        CliCommand::Status { addr, check, json } => status::run(addr, check, json).await?,
+        CliCommand::Watch { room, namespace, cluster } => {
             watch::run(&cluster.connect().await?, &namespace, &room).await?
         }
-        Command::Cluster(command) => return command.run().await,
+        CliCommand::Cluster(command) => return command.run().await,
     }
     Ok(Vec::new())
 }
@@ -233,7 +233,7 @@ impl ClusterCommand {
             Some(action) => {
                 let (rooms, except) = (Some(target.room.clone()), target.except.clone());
                 let rooms = rooms.filter(|rooms| !rooms.is_empty());
-                let order = Order { namespace: namespace.to_owned(), rooms, except, action };
+                let order = Command { namespace: namespace.to_owned(), rooms, except, action };
                 order.carry_out(&open(&emitter, &order.path())?)?;
                 Vec::new()
             }

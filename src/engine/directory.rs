@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use crate::base::ids::NodeId;
 use crate::peers::peer::Peer;
-use crate::quic::wire::{Head, MemberRecord, decode_body, encode_frame};
+use crate::quic::wire::{Header, MemberRecord, decode_body, encode_frame};
 
 #[derive(Default)]
 pub(crate) struct Directory {
@@ -44,7 +44,7 @@ impl Directory {
     pub(crate) fn set(&self, mut members: Vec<MemberRecord>, away: Vec<MemberRecord>) {
         let encode = |members: &mut Vec<MemberRecord>| {
             members.sort_unstable();
-            encode_frame(&Head::Members, members)
+            encode_frame(&Header::Members, members)
         };
         let Ok(for_emitters) = encode(&mut members) else { return };
         members.extend(away);

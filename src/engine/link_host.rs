@@ -13,10 +13,10 @@ use crate::base::event::Event;
 use crate::base::ids::{PeerSlot, Seq};
 use crate::engine::router::Pushes;
 use crate::peers::config::LinkConfig;
-use crate::peers::link::{LinkHost, Load};
+use crate::peers::link::{CpuLoad, LinkHost};
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, count};
-use crate::quic::wire::{FrameLimits, Head, RoomsPart};
+use crate::quic::wire::{FrameLimits, Header, RoomsPart};
 use crate::rooms::local::Update;
 use crate::rooms::state::Rooms;
 
@@ -29,7 +29,7 @@ pub(crate) struct Links {
     /// Receives the messages of surveys, with the peer whose link has brought them.
     pub(crate) surveys: OnceLock<mpsc::Sender<(Arc<Peer>, Bytes)>>,
     /// How busy this server is. Set before the first link.
-    pub(crate) load: OnceLock<Load>,
+    pub(crate) load: OnceLock<CpuLoad>,
     pub(super) is_leaving: AtomicBool,
 }
 
@@ -60,28 +60,30 @@ impl LinkHost for Engine {
         self.links.is_leaving.load(Ordering::Acquire)
     }
 
-    fn load(&self) -> Option<&Load> {
+    fn load(&self) -> Option<&CpuLoad> {
         self.links.load.get()
     }
 
-    fn deliver(&self, from: &Arc<Peer>, head: &Head<'_>, payload: Bytes, late_us: Option<u64>) -> bool {
-        match head {
-            Head::Broadcast(head) => {
+    fn deliver(&self, from: &Arc<Peer>, header: &Header<'_>, payload: Bytes, late_us: Option<u64>) -> bool {
+        match header {
+            Header::Broadcast(header) => {
                 let deliver = |payload: &Bytes, gate: Option<&mut Gate<'_>>| {
                     if from.slot == PeerSlot::EMITTER {
-                        self.router.taps.copy(Some(&from.id), head, payload);
+                        self.router.taps.copy(Some(&from.id), header, payload);
                     }
-                    self.broadcast(&from.id, head, payload, late_us, gate)
+                    self.broadcast(&from.id, header, payload, late_us, gate)
                 };
                 #[cfg(feature = "events")]
-                return self.replay.receive(from, head, &payload, late_us, deliver);
+                return self.replay.receive(from, header, &payload, late_us, deliver);
                 #[cfg(not(feature = "events"))]
                 return deliver(&payload, None);
             }
-            Head::Request(head) => self.rpc.request(Some(from), head, &payload, late_us),
-            Head::Await { until_us } => self.rpc.tell(Some(from), &Head::Knows { until_us: *until_us }),
-            Head::Members => self.directory.receive(from, &payload),
-            _ => self.rpc.heard(Some(from), head, &payload),
+            Header::Request(header) => self.rpc.receive(Some(from), header, &payload, late_us),
+            Header::Barrier { until_us } => {
+                self.rpc.send_header(Some(from), &Header::BarrierAck { until_us: *until_us })
+            }
+            Header::Members => self.directory.receive(from, &payload),
+            _ => self.rpc.on_message(Some(from), header, &payload),
         }
         false
     }
@@ -126,12 +128,12 @@ impl LinkHost for Engine {
         // There may have been requests among lost frames to the peer. Among frames from it, there may have been answers to any request that
         // was sent.
         let until = if outgoing { Seq(gap.numbers.end.saturating_sub(1)) } else { peer.reached() };
-        self.rpc.lost_answers(peer, until);
+        self.rpc.lose_responses(peer, until);
         #[cfg(feature = "events")]
         if outgoing {
-            self.replay.replay_copies_lost();
+            self.replay.on_copies_lost();
         } else if gap.frames > 0 {
-            self.replay.replay_gap();
+            self.replay.on_gap();
         }
         if !outgoing {
             let _ = self.rpc.serving.cancel_all(peer);
@@ -140,7 +142,7 @@ impl LinkHost for Engine {
 
     fn jumped(&self) {
         #[cfg(feature = "events")]
-        self.replay.replay_clock_jumped();
+        self.replay.on_clock_jump();
     }
 
     fn members(&self, for_emitter: bool, seen: &mut u64) -> Option<Bytes> {

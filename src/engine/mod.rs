@@ -28,8 +28,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use self::adapter::Adapters;
-pub(crate) use self::adapter::{Adapter, Attachment, Gate, JOIN_GRACE_US};
+use self::adapter::AdapterTable;
+pub(crate) use self::adapter::{Adapter, AdapterHandle, Gate, JOIN_GRACE_US};
 use self::backlog::Backlogs;
 use self::directory::Directory;
 use self::link_host::Links;
@@ -39,13 +39,13 @@ pub use self::replay::{Incomplete, MissedConfig};
 use self::router::Router;
 pub use self::rpc::RequestsConfig;
 use self::rpc::Rpc;
-pub(crate) use self::rpc::responses::OpenRequest;
+pub(crate) use self::rpc::responses::ResponseStream;
 pub use self::rpc::responses::{Missing, MissingReason, TooManyRequests};
-pub(crate) use self::rpc::{Ask, CLOSE, Reply, Request, Targets, everyone, servers};
+pub(crate) use self::rpc::{CLOSE, OutgoingRequest, Reply, Request, Targets, everyone, servers};
 use crate::base::ids::NodeId;
 use crate::peers::config::LinkConfig;
 use crate::peers::peer::{Peer, count};
-use crate::quic::wire::BroadcastHead;
+use crate::quic::wire::BroadcastHeader;
 
 /// The data for a client is too long. The earlier data is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -62,7 +62,7 @@ pub struct DataError {
 pub(crate) struct Engine {
     pub(crate) router: Arc<Router>,
     pub(crate) rpc: Arc<Rpc>,
-    pub(crate) adapters: Arc<Adapters>,
+    pub(crate) adapters: Arc<AdapterTable>,
     pub(crate) presence: Arc<Presence>,
     #[cfg(feature = "events")]
     pub(crate) replay: Arc<replay::Replay>,
@@ -81,13 +81,13 @@ impl Engine {
         max_namespaces: usize,
     ) -> Arc<Self> {
         let rpc = Rpc::new(Arc::clone(&router), config);
-        let adapters = Arc::new(Adapters::new(max_namespaces));
+        let adapters = Arc::new(AdapterTable::new(max_namespaces));
         rpc.handlers.on_op(None, &adapters, |adapters, request, reply| {
-            adapters.of(request.head.to.ns).iter().for_each(|adapter| adapter.request(request, reply));
+            adapters.of(request.header.to.ns).iter().for_each(|adapter| adapter.request(request, reply));
         });
         tap::register(&rpc);
         Arc::new(Self {
-            presence: Presence::new(&rpc, Arc::<Adapters>::clone(&adapters)),
+            presence: Presence::new(&rpc, Arc::<AdapterTable>::clone(&adapters)),
             #[cfg(feature = "events")]
             replay: replay::Replay::new(&rpc, link.clone()),
             backlogs: Backlogs::new(&router),
@@ -112,14 +112,16 @@ impl Engine {
     pub(crate) fn broadcast(
         &self,
         from: &NodeId,
-        head: &BroadcastHead<'_>,
+        header: &BroadcastHeader<'_>,
         payload: &Bytes,
         late_us: Option<u64>,
         mut gate: Option<&mut Gate<'_>>,
     ) -> bool {
-        let adapters = self.adapters.of(head.ns);
-        self.router.in_span(head.trace, from, head.ns, "broadcast", || {
-            adapters.iter().for_each(|adapter| adapter.deliver(head, payload, late_us, gate.as_deref_mut()));
+        let adapters = self.adapters.of(header.ns);
+        self.router.in_span(header.trace, from, header.ns, "broadcast", || {
+            adapters
+                .iter()
+                .for_each(|adapter| adapter.deliver(header, payload, late_us, gate.as_deref_mut()));
         });
         if *from != self.router.id {
             let counters = &self.router.counters;
@@ -165,7 +167,7 @@ impl Engine {
         } else {
             self.router.lost(peer, &gap, None);
         }
-        self.rpc.no_answers(peer, MissingReason::Left);
+        self.rpc.fail_responses(peer, MissingReason::Left);
         self.rpc.serving.cancel_all(peer)
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use smallvec::{SmallVec, smallvec};
 
-use super::presence::Listing;
+use super::presence::SnapshotSink;
 use super::rpc::CREDIT;
 use super::rpc::reply::MAX_PARTS;
 use super::*;
@@ -22,8 +22,8 @@ use crate::engine::router::{Pushes, RouterConfig};
 use crate::peers::link::LinkHost;
 use crate::peers::peer::LinkState;
 use crate::quic::wire::{
-    BroadcastHead, FrameError, FrameLimits, Head, Heartbeat, LENGTH_BYTES, Op, PayloadKind, RoomsPart,
-    decode_body, decode_head, decode_keys, encode_body, frame_len,
+    BroadcastHeader, FrameError, FrameLimits, Header, Heartbeat, LENGTH_BYTES, Op, PayloadKind, RoomsPart,
+    decode_body, decode_header, decode_keys, encode_body, frame_len,
 };
 use crate::rooms::local::Update;
 
@@ -91,8 +91,8 @@ impl Wire {
         let (mut bytes, mut count) = (Bytes::from(out.concat()), 0);
         while let Some(length) = frame_len(&bytes, &to.limits()).unwrap() {
             let frame = bytes.split_to(LENGTH_BYTES + length).slice(LENGTH_BYTES..);
-            let (head, used) = decode_head(&frame).unwrap();
-            to.deliver(&self.peers[1 - from], &head, frame.slice(used..), None);
+            let (header, used) = decode_header(&frame).unwrap();
+            to.deliver(&self.peers[1 - from], &header, frame.slice(used..), None);
             count += 1;
         }
         count
@@ -130,9 +130,10 @@ fn interests(of: &Engine, told: &mut Option<u64>) -> (Vec<(RoomsPart, Update)>, 
     let (news, mut interests) = (of.router.rooms.news(told), Vec::new());
     for frame in &news.frames {
         let frame = &frame[LENGTH_BYTES..];
-        let (Head::Rooms(head), used) = decode_head(frame).unwrap() else { panic!("not rooms") };
-        let ((opened, closed), since_us) = (decode_keys(head.opened, &frame[used..]).unwrap(), head.since_us);
-        interests.push((head.part, Update { since_us, opened, closed }));
+        let (Header::Rooms(header), used) = decode_header(frame).unwrap() else { panic!("not rooms") };
+        let ((opened, closed), since_us) =
+            (decode_keys(header.opened, &frame[used..]).unwrap(), header.since_us);
+        interests.push((header.part, Update { since_us, opened, closed }));
     }
     (interests, news.complete_until_us)
 }
@@ -152,29 +153,30 @@ pub(crate) fn wanted(of: &Engine) -> (Vec<RoomKey>, Vec<RoomKey>) {
 
 /// An adapter that answers requests at once, or keeps them.
 struct Clients {
-    attachment: Attachment,
+    attachment: AdapterHandle,
     /// The requests that it has kept.
     kept: Option<Mutex<Vec<Reply>>>,
 }
 
 impl Clients {
     fn open(engine: &Arc<Engine>, keeps: bool) -> Arc<Self> {
-        let attachment = Attachment::new(engine, &NamespaceId::new("/chat").unwrap()).unwrap();
+        let attachment = AdapterHandle::new(engine, &NamespaceId::new("/chat").unwrap()).unwrap();
         let clients = Arc::new(Self { attachment, kept: keeps.then(Mutex::default) });
         clients.attachment.begin(Arc::downgrade(&clients) as Weak<dyn Adapter>);
         clients.attachment.has_clients(true);
         clients
     }
 
-    fn ask(&self, timeout: Option<Duration>) -> OpenRequest {
+    fn ask(&self, timeout: Option<Duration>) -> ResponseStream {
         let to = everyone("/chat", PayloadKind::Native);
-        let ask = Ask { op: Op::Count, names: SmallVec::new(), to, targets: Targets::All, here: false };
-        self.attachment.engine.rpc.ask(ask, timeout, &Bytes::new()).unwrap()
+        let ask =
+            OutgoingRequest { op: Op::Count, names: SmallVec::new(), to, targets: Targets::All, here: false };
+        self.attachment.engine.rpc.request(ask, timeout, &Bytes::new()).unwrap()
     }
 }
 
 impl Adapter for Clients {
-    fn deliver(&self, _: &BroadcastHead<'_>, _: &Bytes, _: Option<u64>, _: Option<&mut Gate<'_>>) {}
+    fn deliver(&self, _: &BroadcastHeader<'_>, _: &Bytes, _: Option<u64>, _: Option<&mut Gate<'_>>) {}
 
     fn clients(&self) -> usize {
         1
@@ -184,13 +186,13 @@ impl Adapter for Clients {
         assert_ne!(*request.from, self.attachment.engine.router.id);
         match &self.kept {
             Some(kept) => kept.lock().push(reply.clone()),
-            None => reply.answer_value(&7u64),
+            None => reply.respond_with(&7u64),
         }
     }
 }
 
 impl PresenceSource for Clients {
-    fn list(&self, _: &str, _: &Listing) {}
+    fn list(&self, _: &str, _: &SnapshotSink) {}
 
     fn size(&self, _: &str) -> u64 {
         0
@@ -201,7 +203,7 @@ impl PresenceSource for Clients {
     }
 }
 
-async fn every(asked: OpenRequest) -> (usize, Vec<Missing>) {
+async fn every(asked: ResponseStream) -> (usize, Vec<Missing>) {
     let mut answers = 0;
     let missing = asked.all(number, |_, answer| {
         assert_eq!(answer, 7);
@@ -290,7 +292,7 @@ async fn the_time_is_over_for_those_who_say_nothing() {
 async fn answers_that_came_in_time_count_however_many_there_are() {
     let (a, b) = (server("a", 200, 8), server("b", 200, 8));
     let (clients, _others, wire) = (Clients::open(&a, false), Clients::open(&b, false), Wire::new(&a, &b));
-    let asked: Vec<OpenRequest> = (0..200).map(|_| clients.ask(Some(Duration::from_secs(1)))).collect();
+    let asked: Vec<ResponseStream> = (0..200).map(|_| clients.ask(Some(Duration::from_secs(1)))).collect();
     assert_eq!((wire.carry(0), wire.carry(1)), (200, 400));
     tokio::time::advance(Duration::from_secs(2)).await;
     let answers = futures_util::future::join_all(asked.into_iter().map(every)).await;
@@ -381,7 +383,7 @@ async fn lists_that_nobody_takes_have_a_limit() {
     let replies = std::mem::take(&mut *b.kept.as_ref().unwrap().lock());
     // A single list may be longer than the limit.
     for (reply, parts) in replies.iter().zip([1_500, 600, 500]) {
-        reply.answer_list(vec![vec![7u64]; parts]);
+        reply.respond_with_list(vec![vec![7u64]; parts]);
     }
     drop(replies);
     assert_eq!(b.attachment.engine.rpc.list_parts.available_permits(), 48);
@@ -423,8 +425,13 @@ fn a_command_that_a_server_does_not_get_is_counted() {
     let wire = Wire::new(&a, &b);
     wire.peers[0].end_queue();
     let (targets, names) = (Targets::All, smallvec![]);
-    let ask =
-        Ask { op: Op::Disconnect, names, to: everyone("/chat", PayloadKind::Native), targets, here: false };
+    let ask = OutgoingRequest {
+        op: Op::Disconnect,
+        names,
+        to: everyone("/chat", PayloadKind::Native),
+        targets,
+        here: false,
+    };
     let receipt = a.rpc.command(ask, &Bytes::new());
     assert_eq!(receipt.dropped, [(b.router.id.clone(), DropReason::PeerGone)]);
     let dropped = &wire.peers[0].counters.dropped[DropReason::PeerGone as usize];
@@ -442,12 +449,18 @@ fn servers_of_an_older_version_get_no_old_broadcasts() {
         }
         wire.tell(1);
         let (engine, ns) = (&clients.attachment.engine, NamespaceId::new("/chat").unwrap());
-        let to = || BroadcastHead { rooms: smallvec!["room"], ..everyone("/chat", PayloadKind::Native) };
+        let to = || BroadcastHeader { rooms: smallvec!["room"], ..everyone("/chat", PayloadKind::Native) };
         let emit = || engine.router.emit(&ns, &[ns.room("room")], to(), &Bytes::new());
         assert_eq!(emit().targeted, 0);
         let late = usize::from(!is_older);
         for op in [Op::Leave, Op::Join] {
-            let ask = Ask { op, names: smallvec!["other"], to: to(), targets: Targets::All, here: false };
+            let ask = OutgoingRequest {
+                op,
+                names: smallvec!["other"],
+                to: to(),
+                targets: Targets::All,
+                here: false,
+            };
             engine.rpc.command(ask, &Bytes::new());
             assert_eq!(wire.carry(0), if op == Op::Leave { 1 + late } else { 1 });
         }

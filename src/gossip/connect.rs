@@ -10,14 +10,14 @@ use actix::Addr;
 use tokio::time::{Instant, sleep};
 
 use crate::base::tasks;
-use crate::engine::forwarding::Detours;
+use crate::engine::forwarding::Forwarder;
 use crate::engine::router::Router;
 use crate::gossip::actor::{Membership, Offer};
-use crate::gossip::table::Run;
+use crate::gossip::table::Instance;
 use crate::peers::LinkError;
 use crate::peers::actor::{NewLink, PeerActor};
 use crate::peers::config::LinkConfig;
-use crate::peers::handshake::{self, Card, CloseCode, Greeted};
+use crate::peers::handshake::{self, CloseCode, Established, LocalIdentity};
 use crate::peers::peer::count;
 use crate::platform::Platform;
 use crate::platform::port_probe::is_refused;
@@ -31,29 +31,29 @@ const PROBE_AFTER: Duration = Duration::from_millis(200);
 pub(super) async fn dial(
     endpoint: &quinn::Endpoint,
     addr: SocketAddr,
-    card: &Card,
+    card: &LocalIdentity,
     router: &Router,
     limit: Duration,
     membership: &Addr<Membership>,
-) -> Result<Run, LinkError> {
+) -> Result<Instance, LinkError> {
     let connecting = endpoint.connect(addr, &card.cluster.server_name());
     let greeting = handshake::greet(connecting, card, router.config.limits, false);
     let greeted = tokio::time::timeout(limit, greeting).await;
     let greeted =
         greeted.map_err(|_| LinkError::Lost(format!("no answer within {} s", limit.as_secs())))??;
-    let Card { id, incarnation, advertise, .. } = greeted.theirs.clone();
+    let LocalIdentity { id, incarnation, advertise, .. } = greeted.theirs.clone();
     let refuse = |error: &LinkError| CloseCode::Refused.close(&greeted.conn, &error.to_string());
     let peer = ask(membership, &greeted).await.inspect_err(refuse)?;
     let _ = peer.send(NewLink(greeted)).await;
-    Ok(Run { id, incarnation, addr: advertise })
+    Ok(Instance { id, incarnation, addr: advertise })
 }
 
 /// Waits for the end of a dial. If it has no answer because nobody listens at the address, the error says so.
 pub(super) async fn dial_and_probe(
-    dial: impl Future<Output = Result<Run, LinkError>>,
+    dial: impl Future<Output = Result<Instance, LinkError>>,
     platform: &dyn Platform,
     addr: SocketAddr,
-) -> Result<Run, LinkError> {
+) -> Result<Instance, LinkError> {
     let mut dial = pin!(dial);
     let probing = async {
         sleep(PROBE_AFTER).await;
@@ -69,13 +69,13 @@ pub(super) async fn dial_and_probe(
     })
 }
 
-async fn ask(membership: &Addr<Membership>, greeted: &Greeted) -> Result<Addr<PeerActor>, LinkError> {
+async fn ask(membership: &Addr<Membership>, greeted: &Established) -> Result<Addr<PeerActor>, LinkError> {
     membership.send(Offer(greeted.theirs.clone())).await.unwrap_or(Err(LinkError::Stopping))
 }
 
 /// Accepts connections until the endpoint is closed.
 pub(crate) async fn accept_all(
-    detours: Arc<Detours>,
+    detours: Arc<Forwarder>,
     endpoint: quinn::Endpoint,
     membership: Addr<Membership>,
     config: LinkConfig,
@@ -122,12 +122,12 @@ pub(crate) async fn accept_all(
 async fn accept(
     incoming: quinn::Incoming,
     router: &Router,
-    card: &Card,
+    card: &LocalIdentity,
     membership: &Addr<Membership>,
     deadline: Instant,
-) -> Result<Option<Greeted>, LinkError> {
+) -> Result<Option<Established>, LinkError> {
     let mut greeted = handshake::accept(incoming, card, router.config.limits, deadline).await?;
-    if greeted.extensions.is_for_detours {
+    if greeted.extensions.is_for_forwarding {
         return Ok(Some(greeted));
     }
     match ask(membership, &greeted).await {

@@ -14,7 +14,7 @@ const POD_SILENCE_MS: u64 = 900_000;
 
 /// How far a new server has come.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum Readiness {
     /// It has found no other server yet.
     #[default]
     Looking,
@@ -23,7 +23,7 @@ pub(crate) enum Progress {
     /// Others may run, and do not answer. The sentence says what to do.
     Unanswered(String),
     /// It has found servers, and waits until it has met all that these have named.
-    Meeting,
+    Bootstrap,
     /// It has met all others, or is the first server. This is final.
     Met,
     /// No server that it found can link to it, for this reason.
@@ -44,7 +44,7 @@ pub(crate) enum Alone {
     Looking,
 }
 
-impl Progress {
+impl Readiness {
     /// What [`Unlisted`](Self::Unlisted) means to an operator.
     pub(crate) const UNLISTED: &str = "the DNS does not list this pod yet, so it may lack other new pods, too; it can repeat an old answer for 30 s";
 
@@ -67,7 +67,7 @@ impl Progress {
         let silence_ms = if is_pod { POD_SILENCE_MS } else { SILENCE_MS };
         match alone.map(|alone| alone()) {
             None if has_met => Self::Met,
-            None => Self::Meeting,
+            None => Self::Bootstrap,
             Some(Alone::Refused(reason)) => Self::Refused(reason),
             Some(_) if is_emitter => Self::Looking,
             Some(Alone::First) => Self::Met,
@@ -90,17 +90,17 @@ mod tests {
     #[test]
     fn a_server_without_a_link_is_the_first_one_or_looks_for_others() {
         let decide = |is_emitter, now_ms, alone| {
-            Progress::Looking.next(now_ms, false, is_emitter, false, Some(|| alone))
+            Readiness::Looking.next(now_ms, false, is_emitter, false, Some(|| alone))
         };
-        assert_eq!(decide(false, 0, Alone::First), Progress::Met);
-        assert_eq!(decide(false, LONELY_MS - 1, Alone::Looking), Progress::Looking);
-        assert_eq!(decide(false, LONELY_MS, Alone::Looking), Progress::Met);
-        assert_eq!(decide(false, UNLISTED_MS - 1, Alone::Unlisted), Progress::Unlisted);
-        assert_eq!(decide(false, UNLISTED_MS, Alone::Unlisted), Progress::Met);
-        assert_eq!(decide(true, 0, Alone::First), Progress::Looking);
-        assert_eq!(decide(true, LONELY_MS, Alone::Looking), Progress::Looking);
-        let refused = Progress::Refused("another secret".into());
-        for before in [Progress::Looking, refused.clone()] {
+        assert_eq!(decide(false, 0, Alone::First), Readiness::Met);
+        assert_eq!(decide(false, LONELY_MS - 1, Alone::Looking), Readiness::Looking);
+        assert_eq!(decide(false, LONELY_MS, Alone::Looking), Readiness::Met);
+        assert_eq!(decide(false, UNLISTED_MS - 1, Alone::Unlisted), Readiness::Unlisted);
+        assert_eq!(decide(false, UNLISTED_MS, Alone::Unlisted), Readiness::Met);
+        assert_eq!(decide(true, 0, Alone::First), Readiness::Looking);
+        assert_eq!(decide(true, LONELY_MS, Alone::Looking), Readiness::Looking);
+        let refused = Readiness::Refused("another secret".into());
+        for before in [Readiness::Looking, refused.clone()] {
             let alone = || Alone::Refused("another secret".into());
             assert_eq!(before.next(2 * LONELY_MS, false, false, false, Some(alone)), refused);
         }
@@ -111,36 +111,36 @@ mod tests {
     fn a_server_waits_longer_for_others_that_do_not_answer() {
         for (is_pod, limit_ms) in [(false, SILENCE_MS), (true, POD_SILENCE_MS)] {
             let alone = || Alone::Unanswered("10.0.0.1:1 (no answer)".into());
-            let decide = |before: Progress, now_ms| before.next(now_ms, false, false, is_pod, Some(alone));
-            assert_eq!(decide(Progress::Looking, LONELY_MS - 1), Progress::Looking);
+            let decide = |before: Readiness, now_ms| before.next(now_ms, false, false, is_pod, Some(alone));
+            assert_eq!(decide(Readiness::Looking, LONELY_MS - 1), Readiness::Looking);
             for now_ms in [LONELY_MS, limit_ms - 1] {
-                let Progress::Unanswered(reason) = decide(Progress::Looking, now_ms) else {
+                let Readiness::Unanswered(reason) = decide(Readiness::Looking, now_ms) else {
                     panic!("{now_ms}")
                 };
                 let limit = format!("ready {} minutes after", limit_ms / 60_000);
                 assert!(reason.contains("10.0.0.1:1 (no answer)") && reason.contains(&limit), "{reason}");
             }
-            assert_eq!(decide(Progress::Looking, limit_ms), Progress::Met);
+            assert_eq!(decide(Readiness::Looking, limit_ms), Readiness::Met);
             assert_eq!(
-                decide(Progress::Met, LONELY_MS),
-                Progress::Met,
+                decide(Readiness::Met, LONELY_MS),
+                Readiness::Met,
                 "a server that was ready stays ready"
             );
             // Then it is known that nobody is there.
-            let waiting = decide(Progress::Looking, LONELY_MS);
+            let waiting = decide(Readiness::Looking, LONELY_MS);
             let looking = || Alone::Looking;
-            assert_eq!(waiting.next(LONELY_MS, false, false, is_pod, Some(looking)), Progress::Met);
-            let emitter = Progress::Looking.next(POD_SILENCE_MS, false, true, is_pod, Some(alone));
-            assert_eq!(emitter, Progress::Looking);
+            assert_eq!(waiting.next(LONELY_MS, false, false, is_pod, Some(looking)), Readiness::Met);
+            let emitter = Readiness::Looking.next(POD_SILENCE_MS, false, true, is_pod, Some(alone));
+            assert_eq!(emitter, Readiness::Looking);
         }
     }
 
     #[test]
     fn a_server_with_a_link_is_ready_when_it_has_met_all() {
         let decide =
-            |before: Progress, has_met| before.next(10, has_met, false, false, None::<fn() -> Alone>);
-        assert_eq!(decide(Progress::Looking, false), Progress::Meeting);
-        assert_eq!(decide(Progress::Meeting, true), Progress::Met);
-        assert_eq!(decide(Progress::Met, false), Progress::Met, "this is final");
+            |before: Readiness, has_met| before.next(10, has_met, false, false, None::<fn() -> Alone>);
+        assert_eq!(decide(Readiness::Looking, false), Readiness::Bootstrap);
+        assert_eq!(decide(Readiness::Bootstrap, true), Readiness::Met);
+        assert_eq!(decide(Readiness::Met, false), Readiness::Met, "this is final");
     }
 }

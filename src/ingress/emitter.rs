@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use crate::adapters::native::Namespace;
 use crate::base::event::Events;
 use crate::base::ids::IdError;
-use crate::gossip::readiness::Progress;
+use crate::gossip::readiness::Readiness;
 use crate::node::error::StartError;
 use crate::node::{Node, NodeBuilder};
 use crate::peers::peer::LinkState;
@@ -127,7 +127,7 @@ impl Emitter {
         let peers = || self.node.engine().router.peers();
         // A server has sent the list of all servers, and each of them has a link or seems to be dead.
         let is_linked = || {
-            self.node.progress() == Progress::Met
+            self.node.progress() == Readiness::Met
                 && self.node.members().len() > 1
                 && peers().iter().all(|peer| peer.state() >= LinkState::Dead)
         };

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 use crate::base::parse::plain;
 use crate::engine::router::Receipt;
-use crate::ingress::command::{Action, Event, Order, is_token, met};
+use crate::ingress::command::{Action, Command, Event, is_token, met};
 use crate::node::Node;
 use crate::quic::wire::events::SocketIoParser;
 
@@ -84,7 +84,7 @@ fn has_token(headers: &HeaderMap, token: &str) -> bool {
 }
 
 impl Body<'_> {
-    fn order(self, node: &Node) -> Result<Order, String> {
+    fn order(self, node: &Node) -> Result<Command, String> {
         if self.rooms.as_ref().is_some_and(Vec::is_empty) {
             return Err("`rooms` is empty: name a room, or leave the field out to mean all clients".into());
         }
@@ -123,7 +123,7 @@ impl Body<'_> {
         if self.close && !self.disconnect {
             return Err("`close` is for `disconnect`".into());
         }
-        Ok(Order { namespace: self.namespace, rooms: self.rooms, except: self.except, action })
+        Ok(Command { namespace: self.namespace, rooms: self.rooms, except: self.except, action })
     }
 }
 

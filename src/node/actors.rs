@@ -6,7 +6,7 @@ use std::time::Duration;
 use actix::{Actor, Addr, System};
 use tokio::sync::oneshot;
 
-use crate::gossip::actor::{Membership, Parts, Tried};
+use crate::gossip::actor::{Deps, Membership, Tried};
 use crate::rooms::actor::{Ping, RoomRegistry, Stop};
 
 /// An actor that does not answer within this time counts as stuck.
@@ -21,29 +21,27 @@ pub(crate) struct Actors {
 
 impl Actors {
     /// Starts the actors on a thread of their own, or with `here` in the actix system of the calling thread.
-    pub(crate) async fn start(parts: Parts, here: bool) -> io::Result<Self> {
+    pub(crate) async fn start(deps: Deps, here: bool) -> io::Result<Self> {
         if here {
-            return Ok(Self::launch(parts, None));
+            return Ok(Self::launch(deps, None));
         }
         let (ready_tx, ready) = oneshot::channel();
-        std::thread::Builder::new().name(format!("roomcast-{}", parts.engine.router.id)).spawn(
-            move || {
-                let runner = System::new();
-                runner.block_on(async move {
-                    if ready_tx.send(Self::launch(parts, System::try_current())).is_err() {
-                        // The caller has given up.
-                        System::current().stop();
-                    }
-                });
-                let _ = runner.run();
-            },
-        )?;
+        std::thread::Builder::new().name(format!("roomcast-{}", deps.engine.router.id)).spawn(move || {
+            let runner = System::new();
+            runner.block_on(async move {
+                if ready_tx.send(Self::launch(deps, System::try_current())).is_err() {
+                    // The caller has given up.
+                    System::current().stop();
+                }
+            });
+            let _ = runner.run();
+        })?;
         ready.await.map_err(io::Error::other)
     }
 
-    fn launch(parts: Parts, system: Option<System>) -> Self {
-        let registry = RoomRegistry::new(parts.engine.router.clone()).start();
-        Self { membership: Membership::new(parts).start(), registry, system }
+    fn launch(deps: Deps, system: Option<System>) -> Self {
+        let registry = RoomRegistry::new(deps.engine.router.clone()).start();
+        Self { membership: Membership::new(deps).start(), registry, system }
     }
 
     /// The name of an actor that has ended, if there is one.

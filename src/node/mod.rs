@@ -30,13 +30,13 @@ use crate::base::event::{Events, RoomEvents};
 use crate::base::ids::{Incarnation, NodeId};
 use crate::base::tasks;
 use crate::engine::Engine;
-use crate::engine::forwarding::Detours;
+use crate::engine::forwarding::Forwarder;
 use crate::engine::presence::room_watch::{self, RoomWatch};
 use crate::gossip::actor::Stage;
 use crate::gossip::chitchat::Gossip;
 use crate::gossip::discovery::Discovery;
 use crate::gossip::member::Member;
-use crate::gossip::readiness::Progress;
+use crate::gossip::readiness::Readiness;
 use crate::node::config::Config;
 use crate::node::error::StartError;
 use crate::peers::handshake::CloseCode;
@@ -61,12 +61,12 @@ pub(crate) struct Inner {
     config: Config,
     cluster: ClusterName,
     endpoint: Arc<Endpoint>,
-    detours: Arc<Detours>,
+    detours: Arc<Forwarder>,
     /// `None` for an emitter.
     pub(crate) gossip: Option<Arc<Gossip>>,
     pub(crate) actors: Actors,
     members: watch::Receiver<Arc<Vec<Member>>>,
-    progress: watch::Receiver<Progress>,
+    progress: watch::Receiver<Readiness>,
     pub(crate) discovery: Arc<Discovery>,
     /// The token for `POST /emit` of the status endpoint. `None` switches that path off.
     pub(crate) emit_token: Option<String>,
@@ -174,12 +174,12 @@ impl Node {
             return Some(conflict.reason(self.id(), self.incarnation()));
         }
         match self.progress() {
-            Progress::Met => None,
-            Progress::Unanswered(reason) => Some(reason),
-            Progress::Looking => Some("it has not found the other servers yet".to_owned()),
-            Progress::Unlisted => Some(Progress::UNLISTED.to_owned()),
-            Progress::Meeting => Some("it is not linked to all the other servers yet".to_owned()),
-            Progress::Refused(reason) => Some(StartError::Refused(reason).to_string()),
+            Readiness::Met => None,
+            Readiness::Unanswered(reason) => Some(reason),
+            Readiness::Looking => Some("it has not found the other servers yet".to_owned()),
+            Readiness::Unlisted => Some(Readiness::UNLISTED.to_owned()),
+            Readiness::Bootstrap => Some("it is not linked to all the other servers yet".to_owned()),
+            Readiness::Refused(reason) => Some(StartError::Refused(reason).to_string()),
         }
     }
 
@@ -194,7 +194,7 @@ impl Node {
         self.why_not_ready().filter(|_| *self.inner.stage.borrow() != Stage::Leaving)
     }
 
-    pub(crate) fn progress(&self) -> Progress {
+    pub(crate) fn progress(&self) -> Readiness {
         self.inner.progress.borrow().clone()
     }
 
@@ -225,16 +225,16 @@ impl Node {
         let mut progress = self.inner.progress.clone();
         let age = Duration::from_millis(self.engine().router.clock.now_ms());
         let found = progress
-            .wait_for(|now| !matches!(now, Progress::Looking | Progress::Unlisted | Progress::Refused(_)));
+            .wait_for(|now| !matches!(now, Readiness::Looking | Readiness::Unlisted | Readiness::Refused(_)));
         if timeout(LOOKING_TIME.saturating_sub(age), found).await.is_ok() {
-            let _ = timeout(MEETING_TIME, progress.wait_for(|now| *now != Progress::Meeting)).await;
+            let _ = timeout(MEETING_TIME, progress.wait_for(|now| *now != Readiness::Bootstrap)).await;
         }
         self.refused()
     }
 
     pub(crate) fn refused(&self) -> Result<(), StartError> {
         match self.progress() {
-            Progress::Refused(reason) => Err(StartError::Refused(reason)),
+            Readiness::Refused(reason) => Err(StartError::Refused(reason)),
             _ => Ok(()),
         }
     }
@@ -313,7 +313,7 @@ impl Node {
         peers.iter().map(|peer| (peer.id.clone(), peer.incarnation, peer.last().0)).collect()
     }
 
-    pub(crate) fn detours(&self) -> &Arc<Detours> {
+    pub(crate) fn detours(&self) -> &Arc<Forwarder> {
         &self.inner.detours
     }
 
@@ -376,7 +376,7 @@ impl Inner {
             // After `drain`, only messages about the end itself are queued. They do not count as lost.
             self.engine.gone(&peer, has_drained);
             // The handle of this connection would keep the socket open.
-            drop(peer.for_detours.try_lock().map(|mut for_detours| for_detours.take()));
+            drop(peer.for_forwarding.try_lock().map(|mut for_forwarding| for_forwarding.take()));
         }
         self.engine.router.log_lost(u64::MAX, |_| None);
     }

@@ -21,18 +21,18 @@ use crate::base::ids::{Incarnation, NodeId};
 use crate::base::parse::{MAX_PORTS, own_addresses, plain};
 use crate::base::tasks;
 use crate::engine::Engine;
-use crate::engine::forwarding::Detours;
+use crate::engine::forwarding::Forwarder;
 use crate::engine::forwarding::session_id::SessionIds;
 use crate::engine::router::{Router, RouterConfig};
-use crate::gossip::actor::{NamedMembers, Parts, Stage, own_member};
-use crate::gossip::chitchat::{Carrier, Gossip, GossipConfig};
+use crate::gossip::actor::{Deps, NamedMembers, Stage, own_member};
+use crate::gossip::chitchat::{Gossip, GossipConfig, GossipSender};
 use crate::gossip::connect::accept_all;
 use crate::gossip::discovery::{Discovery, Seed};
 use crate::gossip::member::Member;
-use crate::gossip::readiness::Progress;
+use crate::gossip::readiness::Readiness;
 use crate::node::error::StartError;
-use crate::peers::handshake::Card;
-use crate::peers::link::Load;
+use crate::peers::handshake::LocalIdentity;
+use crate::peers::link::CpuLoad;
 use crate::peers::peer::count;
 use crate::quic::endpoint::{self, Endpoint};
 use crate::quic::own_address::OwnIp;
@@ -54,8 +54,8 @@ const CERTIFICATE_PAUSE: Duration = Duration::from_secs(10);
 struct Network {
     endpoint: Arc<Endpoint>,
     discovery: Arc<Discovery>,
-    card: Card,
-    /// See [`Parts::own_ip`].
+    card: LocalIdentity,
+    /// See [`Deps::own_ip`].
     own_ip: Option<OwnIp>,
     local: SocketAddr,
     random_seed: u64,
@@ -80,7 +80,7 @@ impl NodeBuilder {
         let Network { endpoint, discovery, card, own_ip, local, random_seed } =
             self.network(is_emitter).await?;
         let (engine, gossip, named) = self.engine(&card);
-        let _ = engine.links.load.set(Load::new(Arc::clone(&self.platform)));
+        let _ = engine.links.load.set(CpuLoad::new(Arc::clone(&self.platform)));
         let config = self.config;
         engine.backlogs.limit.store(config.client_memory_bytes, std::sync::atomic::Ordering::Relaxed);
         if config.memory_bytes < 1 << 20 {
@@ -91,8 +91,8 @@ impl NodeBuilder {
         let (published, members) = watch::channel(Arc::new(vec![own_member(&engine, &card, Stage::Running)]));
         let is_first = !is_emitter && discovery.only_own(|addr| [card.advertise, local].contains(addr));
         let (told_progress, progress) =
-            watch::channel(if is_first { Progress::Met } else { Progress::Looking });
-        let parts = Parts {
+            watch::channel(if is_first { Readiness::Met } else { Readiness::Looking });
+        let deps = Deps {
             engine: Arc::clone(&engine),
             gossip: gossip.clone(),
             endpoint: Arc::clone(&endpoint),
@@ -109,18 +109,18 @@ impl NodeBuilder {
             random_seed,
             platform: self.platform,
         };
-        let actors = Actors::start(parts, is_simulated).await?;
+        let actors = Actors::start(deps, is_simulated).await?;
         #[cfg(feature = "events")]
         engine.replay.configure(config.missed.clone(), ticket_keys, is_emitter);
         let (first, own) = (card.clone(), members.clone());
         let now = move || {
             // The first member is this server.
             let own = &own.borrow()[0];
-            Card { advertise: own.addr, incarnation: own.incarnation, ..first.clone() }
+            LocalIdentity { advertise: own.addr, incarnation: own.incarnation, ..first.clone() }
         };
         let (router, ids) = (Arc::clone(&engine.router), SessionIds::new(session_keys));
-        let detours = Detours::new(router, Arc::clone(&endpoint), Box::new(now), ids);
-        let Card { id, cluster, incarnation, advertise, .. } = card.clone();
+        let detours = Forwarder::new(router, Arc::clone(&endpoint), Box::new(now), ids);
+        let LocalIdentity { id, cluster, incarnation, advertise, .. } = card.clone();
         let mut running =
             vec![tasks::spawn(keep_certificates(Arc::clone(&endpoint), id.clone())), pass_on(named, &actors)];
         if let Some(gossip) = &gossip {
@@ -129,9 +129,9 @@ impl NodeBuilder {
             let (detours, membership) = (Arc::clone(&detours), actors.membership.clone());
             running.push(tasks::spawn(accept_all(detours, endpoint.quinn(), membership, link)));
         }
-        running.push(tasks::spawn(Arc::clone(&engine.presence).follow_clients()));
+        running.push(tasks::spawn(Arc::clone(&engine.presence).run_subscriber()));
         #[cfg(feature = "events")]
-        running.push(tasks::spawn(Arc::clone(&engine.replay).drive_replay()));
+        running.push(tasks::spawn(Arc::clone(&engine.replay).drive()));
         if !is_simulated {
             running.push(tasks::spawn(warn_at_limit(id.clone())));
         }
@@ -226,7 +226,7 @@ impl NodeBuilder {
             own_ip = Some(found);
         }
         let advertise = if is_emitter { local } else { advertised(self.advertise.as_deref(), own)? };
-        let card = Card { cluster, id, incarnation, advertise, nonce: 0, is_emitter };
+        let card = LocalIdentity { cluster, id, incarnation, advertise, nonce: 0, is_emitter };
         Ok(Network { endpoint, discovery, card, own_ip, local, random_seed })
     }
 
@@ -318,7 +318,7 @@ impl NodeBuilder {
     }
 
     /// Makes the engine, the gossip over the links (`None` for an emitter), and the channel for lists of members.
-    fn engine(&mut self, card: &Card) -> (Arc<Engine>, Option<Arc<Gossip>>, Named) {
+    fn engine(&mut self, card: &LocalIdentity) -> (Arc<Engine>, Option<Arc<Gossip>>, Named) {
         let (config, link) = (&self.config, &self.config.link);
         let limits =
             FrameLimits { max_frame_bytes: link.max_frame_bytes, max_room_bytes: link.max_room_bytes };
@@ -362,7 +362,7 @@ fn pass_on(mut named: Named, actors: &Actors) -> JoinHandle<()> {
 /// Sends gossip over the links.
 struct Links(Arc<Router>);
 
-impl Carrier for Links {
+impl GossipSender for Links {
     fn send(&self, to: SocketAddr, message: bytes::Bytes) {
         let peers = self.0.peers();
         let advertised = || peers.iter().filter(|peer| peer.advertise == to).find_map(|peer| peer.link());
@@ -408,14 +408,14 @@ async fn keep_gossiping(
     gossip: Arc<Gossip>,
     #[cfg_attr(not(feature = "events"), expect(unused_variables))] engine: Arc<Engine>,
     config: GossipConfig,
-    mut card: Card,
+    mut card: LocalIdentity,
     mut members: watch::Receiver<Arc<Vec<Member>>>,
 ) {
     loop {
         let incarnation = members.borrow()[0].incarnation;
         card.incarnation = incarnation;
         #[cfg(feature = "events")]
-        engine.replay.renew_replay_origin(crate::base::ids::RunId::new(&card.id, incarnation));
+        engine.replay.renew_origin(crate::base::ids::InstanceId::new(&card.id, incarnation));
         tokio::select! {
             () = Arc::clone(&gossip).run(config.clone(), card.clone()) => {}
             Ok(_) = members.wait_for(|members| members[0].incarnation != incarnation) => {}

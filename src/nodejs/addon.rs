@@ -18,7 +18,7 @@ use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
 use napi::{Error, Result, Status};
 use napi_derive::napi;
 use parking_lot::Mutex;
-use roomcast::bridge::{self, Asker, Connection, Door, Mailbox};
+use roomcast::bridge::{self, Connection, JsAdapter, JsQueue, RequestOrigin};
 use roomcast::status::StatusServer;
 use roomcast::{ClusterSecret, Emitter, Node, NodeBuilder, cli, parse};
 use serde::Deserialize;
@@ -107,7 +107,7 @@ impl Queue {
     }
 }
 
-impl Mailbox for Queue {
+impl JsQueue for Queue {
     fn put(&self, head: &str, payload: &[u8], owed: bool) -> bool {
         let mut waiting = self.state.lock();
         if !owed && waiting.records.len() + head.len() + payload.len() > self.limit {
@@ -362,10 +362,10 @@ impl NativeNode {
         is_binary: bool,
         keeps: bool,
     ) -> Result<Namespace> {
-        let mailbox = Arc::<Queue>::clone(&self.queue);
-        let opened = Door::open(self.node()?, &ns, &server, receiver, is_binary, keeps, mailbox);
-        let door = opened.map_err(failed)?;
-        Ok(Namespace { door })
+        let js_queue = Arc::<Queue>::clone(&self.queue);
+        let opened = JsAdapter::open(self.node()?, &ns, &server, receiver, is_binary, keeps, js_queue);
+        let adapter = opened.map_err(failed)?;
+        Ok(Namespace { adapter })
     }
 
     /// The text to append to the id of a session, so that the id names this server. Empty if this server has stopped.
@@ -415,9 +415,9 @@ impl NativeNode {
         Ok(Detour { detour: Some(bridge::ask_upgrade(node.as_ref(), id, request.to_vec(), asker)) })
     }
 
-    fn asker(&self, number: u32, address: &str, port: u16) -> Asker {
+    fn asker(&self, number: u32, address: &str, port: u16) -> RequestOrigin {
         let client = address.parse().ok().map(|ip| SocketAddr::new(ip, port));
-        Asker { number, client, mailbox: Arc::<Queue>::clone(&self.queue) }
+        RequestOrigin { number, client, js_queue: Arc::<Queue>::clone(&self.queue) }
     }
 
     /// From now on, accepts the connections that other servers pass on. JavaScript gets a message for each, with the descriptor of a
@@ -604,7 +604,7 @@ fn millis(ms: u32) -> Duration {
 /// A namespace of this server.
 #[napi]
 pub struct Namespace {
-    door: Arc<Door>,
+    adapter: Arc<JsAdapter>,
 }
 
 #[napi]
@@ -612,43 +612,43 @@ impl Namespace {
     /// Notes that a room has a client here, since `since_us` or since now.
     #[napi]
     pub fn join(&self, room: String, since_us: Option<f64>) {
-        self.door.join(&room, since_us.map(|since| since as u64));
+        self.adapter.join(&room, since_us.map(|since| since as u64));
     }
 
     /// Notes that a room has no clients here any more.
     #[napi]
     pub fn leave(&self, room: String) {
-        self.door.leave(&room);
+        self.adapter.leave(&room);
     }
 
     /// Lets this server get the messages to a room, also those of the last 200 ms.
     #[napi]
     pub fn hold(&self, room: String) {
-        self.door.hold(&room);
+        self.adapter.hold(&room);
     }
 
     /// The current time on the clock of this server, in microseconds.
     #[napi]
     pub fn now(&self) -> f64 {
-        self.door.now_us() as f64
+        self.adapter.now_us() as f64
     }
 
     /// Sets the number of clients here. Returns the current time, as [`now`](Self::now).
     #[napi]
     pub fn set_clients(&self, clients: u32) -> f64 {
-        self.door.set_clients(clients as usize) as f64
+        self.adapter.set_clients(clients as usize) as f64
     }
 
     /// How many servers have the namespace, this one included.
     #[napi]
     pub fn servers(&self) -> u32 {
-        u32::try_from(self.door.servers()).unwrap_or(u32::MAX)
+        u32::try_from(self.adapter.servers()).unwrap_or(u32::MAX)
     }
 
     /// Throws an error if other servers cannot take a message with a payload of this length. `order` is the head of the message.
     #[napi]
     pub fn check(&self, order: String, payload_bytes: f64) -> Result<()> {
-        self.door.check(order.as_bytes(), payload_bytes as usize).map_err(failed)
+        self.adapter.check(order.as_bytes(), payload_bytes as usize).map_err(failed)
     }
 
     /// Handles the messages in `records`, one after the other. Returns an error for each message that failed.
@@ -666,7 +666,7 @@ impl Namespace {
             }
             let mut record = records.split_to(8 + head + payload);
             let payload = record.split_off(8 + head);
-            errors.extend(self.door.order(&record[8..], &payload).err().map(|error| error.to_string()));
+            errors.extend(self.adapter.execute(&record[8..], &payload).err().map(|error| error.to_string()));
         }
         Ok(errors)
     }
@@ -674,38 +674,38 @@ impl Namespace {
     /// The origin in the offsets of this adapter.
     #[napi]
     pub fn origin(&self) -> String {
-        self.door.origin_name()
+        self.adapter.origin_name()
     }
 
     /// The number of the next kept broadcast. It must be published.
     #[napi]
     pub fn stamp(&self) -> f64 {
-        self.door.stamp() as f64
+        self.adapter.stamp() as f64
     }
 
     /// Records a broadcast from a source that keeps nothing. No rooms stands for everybody.
     #[napi]
     pub fn unkept(&self, rooms: Vec<String>) {
-        self.door.unkept(&rooms);
+        self.adapter.unkept(&rooms);
     }
 
     /// Whether a server of 0.2.0 or older is linked.
     #[napi]
     pub fn needs_escape(&self) -> bool {
-        self.door.needs_escape()
+        self.adapter.needs_escape()
     }
 
     /// Begins the replay session of a socket. `field` is `auth.roomcast` in JSON.
     #[napi]
     pub fn session(&self, id: String, field: String) -> Result<Session> {
         let _runtime = runtime()?.enter();
-        Ok(Session { session: self.door.session(&id, &field) })
+        Ok(Session { session: self.adapter.session(&id, &field) })
     }
 
     /// Takes the namespace out of the cluster. It gets no more messages, but can still send some.
     #[napi]
     pub fn close(&self) {
-        self.door.close();
+        self.adapter.close();
     }
 }
 

@@ -2,23 +2,23 @@
 
 use napi::Result;
 use napi_derive::napi;
-use roomcast::bridge::DoorWatch;
+use roomcast::bridge::JsPresenceWatch;
 
 use super::{Namespace, failed, runtime};
 
 #[napi]
 impl Namespace {
-    /// Takes the rooms that are watched in another way than before, in JSON: see `Door::take_watched`.
+    /// Takes the rooms that are watched in another way than before, in JSON: see `JsAdapter::take_watched`.
     #[napi]
     pub fn take_watched(&self) -> String {
-        self.door.take_watched()
+        self.adapter.take_watched()
     }
 
     /// Watches the clients in a room on all servers, or only their number. Messages about this watch contain `number`.
     #[napi]
     pub fn watch(&self, room: String, only_size: bool, number: u32, timeout_ms: u32) -> Result<NativeWatch> {
         let _runtime = runtime()?.enter();
-        let watch = self.door.watch(&room, only_size, number, timeout_ms).map_err(failed)?;
+        let watch = self.adapter.watch(&room, only_size, number, timeout_ms).map_err(failed)?;
         Ok(NativeWatch { watch: Some(watch) })
     }
 }
@@ -26,15 +26,15 @@ impl Namespace {
 /// A room that is watched.
 #[napi]
 pub struct NativeWatch {
-    watch: Option<DoorWatch>,
+    watch: Option<JsPresenceWatch>,
 }
 
 #[napi]
 impl NativeWatch {
-    /// Takes the changes since the last call, in JSON: see `DoorWatch::take`.
+    /// Takes the changes since the last call, in JSON: see `JsPresenceWatch::take`.
     #[napi]
     pub fn take(&self) -> String {
-        self.watch.as_ref().map_or_else(|| "[]".to_owned(), DoorWatch::take)
+        self.watch.as_ref().map_or_else(|| "[]".to_owned(), JsPresenceWatch::take)
     }
 
     /// The number of clients, if only this is watched.

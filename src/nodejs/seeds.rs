@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use roomcast::bridge::Mailbox;
+use roomcast::bridge::JsQueue;
 use tokio::sync::Notify;
 
 use crate::Queue;

@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use crate::base::ids::NodeId;
 use crate::base::tasks;
 use crate::peers::LinkError;
-use crate::peers::handshake::{CloseCode, Greeted};
+use crate::peers::handshake::{CloseCode, Established};
 use crate::peers::link::{self, Ended, Link, LinkHost};
 use crate::peers::peer::Peer;
 use crate::peers::tiebreak::{Dialled, replaces};
@@ -34,7 +34,7 @@ pub(crate) struct PeerActor {
     /// The connection of the current link.
     current: Option<Dialled>,
     /// The connection that becomes the link when the current link has ended.
-    waiting: Option<Greeted>,
+    waiting: Option<Established>,
     /// Reports after [`REPLACED`] that the link has ended, unless there is a new one.
     late_report: Option<SpawnHandle>,
     is_retired: bool,
@@ -55,7 +55,7 @@ pub(crate) enum Change {
     /// The link has ended, and there is no new one.
     Down(Ended),
     /// The peer is retired and its last link has ended, so its slot is free.
-    Over,
+    ShutdownGuard,
 }
 
 impl PeerActor {
@@ -70,7 +70,7 @@ impl PeerActor {
         Self { own, peer, host, runtime, listener, current, waiting, late_report, is_retired: false }
     }
 
-    fn start(&mut self, greeted: Greeted, ctx: &mut Context<Self>) {
+    fn start(&mut self, greeted: Established, ctx: &mut Context<Self>) {
         self.current = Some(greeted.dialled);
         if let Some(report) = self.late_report.take() {
             ctx.cancel_future(report);
@@ -98,7 +98,7 @@ impl Actor for PeerActor {
 }
 
 /// A new connection to this peer, after its handshake.
-pub(crate) struct NewLink(pub(crate) Greeted);
+pub(crate) struct NewLink(pub(crate) Established);
 
 impl Message for NewLink {
     type Result = ();
@@ -140,7 +140,7 @@ impl Handler<Ended> for PeerActor {
     fn handle(&mut self, ended: Ended, ctx: &mut Self::Context) {
         self.current = None;
         if self.is_retired {
-            self.tell(Change::Over);
+            self.tell(Change::ShutdownGuard);
             ctx.stop();
             return;
         }
@@ -180,7 +180,7 @@ impl Handler<Retire> for PeerActor {
         match self.peer.link().filter(|_| self.current.is_some()) {
             Some(link) => link.close(code, RETIRED),
             None => {
-                self.tell(Change::Over);
+                self.tell(Change::ShutdownGuard);
                 ctx.stop();
             }
         }

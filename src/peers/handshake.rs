@@ -9,12 +9,12 @@ use crate::base::ids::{Incarnation, NodeId};
 use crate::peers::LinkError;
 use crate::peers::frame_reader::FrameReader;
 use crate::peers::tiebreak::Dialled;
-use crate::quic::driver::Turn;
+use crate::quic::driver::DriverPriority;
 use crate::quic::stream::OutStream;
 use crate::quic::tls::{self, ClusterName};
 use crate::quic::wire::extensions::{self, Extensions};
 use crate::quic::wire::{
-    FrameLimits, Head, Hello, MAX_HEAD_BYTES, PROTOCOL, Refusal, RefusalKind, decode_head, encode_head,
+    FrameLimits, Header, Hello, MAX_HEAD_BYTES, PROTOCOL, Refusal, RefusalKind, decode_header, encode_header,
 };
 
 /// Why a connection is closed, as a QUIC application error code.
@@ -43,7 +43,7 @@ impl CloseCode {
 
 /// The identity of a server, from its [`Hello`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Card {
+pub(crate) struct LocalIdentity {
     pub(crate) cluster: ClusterName,
     pub(crate) id: NodeId,
     pub(crate) incarnation: Incarnation,
@@ -54,29 +54,29 @@ pub(crate) struct Card {
 }
 
 /// A connection after the handshake.
-pub(crate) struct Greeted {
+pub(crate) struct Established {
     pub(crate) conn: Connection,
     pub(crate) send: OutStream,
     pub(crate) reader: FrameReader,
-    pub(crate) theirs: Card,
+    pub(crate) theirs: LocalIdentity,
     /// The protocol extensions that the peer knows.
     pub(crate) extensions: Extensions,
     pub(crate) dialled: Dialled,
 }
 
-/// Does the handshake on a connection that is being dialled. A connection that `is_for_detours` is not a link: see
-/// [`Extension::Detours`](crate::quic::wire::extensions::Extension::Detours).
+/// Does the handshake on a connection that is being dialled. A connection that `is_for_forwarding` is not a link: see
+/// [`Extension::Detours`](crate::quic::wire::extensions::Extension::Forwarding).
 pub(crate) async fn greet(
     connecting: Result<Connecting, ConnectError>,
-    own: &Card,
+    own: &LocalIdentity,
     limits: FrameLimits,
-    is_for_detours: bool,
-) -> Result<Greeted, LinkError> {
+    is_for_forwarding: bool,
+) -> Result<Established, LinkError> {
     let connecting = connecting.map_err(|error| LinkError::Lost(error.to_string()))?;
     let conn = connecting.await.map_err(|error| connection_error(&error))?;
     let (send, recv) = conn.open_bi().await.map_err(|error| connection_error(&error))?;
     let mut send = OutStream::from(send);
-    send_hello(&mut send, own, is_for_detours).await?;
+    send_hello(&mut send, own, is_for_forwarding).await?;
     let mut reader = FrameReader::new(recv, limits);
     let heard = match read_hello(&mut reader, own, conn.remote_address()).await {
         Ok((theirs, _)) if theirs.is_emitter => {
@@ -86,19 +86,26 @@ pub(crate) async fn greet(
     };
     let close = |error: &LinkError| CloseCode::Refused.close(&conn, &error.to_string());
     let (theirs, extensions) = heard.inspect_err(close)?;
-    Ok(Greeted { conn, send, reader, theirs, extensions, dialled: Dialled { by_us: true, nonce: own.nonce } })
+    Ok(Established {
+        conn,
+        send,
+        reader,
+        theirs,
+        extensions,
+        dialled: Dialled { by_us: true, nonce: own.nonce },
+    })
 }
 
 /// Does the first half of the handshake on an incoming connection. The hello of the other side must arrive before `deadline`. The caller
-/// then answers with [`Greeted::welcome`] or [`Greeted::refuse`].
+/// then answers with [`Established::welcome`] or [`Established::refuse`].
 pub(crate) async fn accept(
     incoming: Incoming,
-    own: &Card,
+    own: &LocalIdentity,
     limits: FrameLimits,
     deadline: Instant,
-) -> Result<Greeted, LinkError> {
+) -> Result<Established, LinkError> {
     let connecting = incoming.accept().map_err(|error| connection_error(&error))?;
-    let turn = Turn::of_newest();
+    let turn = DriverPriority::of_newest();
     let conn = connecting.await.map_err(|error| connection_error(&error))?;
     let close = |error: &LinkError| CloseCode::Refused.close(&conn, &error.to_string());
     let verified = tls::verify_peer_name(&conn, &own.cluster);
@@ -114,11 +121,11 @@ pub(crate) async fn accept(
     let (mut send, reader, theirs) = heard?;
     match theirs {
         Ok((theirs, extensions)) => {
-            if extensions.is_for_detours {
+            if extensions.is_for_forwarding {
                 turn.gather();
             }
             let dialled = Dialled { by_us: false, nonce: theirs.nonce };
-            Ok(Greeted { conn, send, reader, theirs, extensions, dialled })
+            Ok(Established { conn, send, reader, theirs, extensions, dialled })
         }
         Err(error) => {
             refuse(&conn, &mut send, &error).await;
@@ -127,9 +134,9 @@ pub(crate) async fn accept(
     }
 }
 
-impl Greeted {
+impl Established {
     /// Accepts an incoming connection.
-    pub(crate) async fn welcome(&mut self, own: &Card) -> Result<(), LinkError> {
+    pub(crate) async fn welcome(&mut self, own: &LocalIdentity) -> Result<(), LinkError> {
         send_hello(&mut self.send, own, false).await
     }
 
@@ -149,7 +156,7 @@ async fn refuse(conn: &Connection, send: &mut OutStream, error: &LinkError) {
     };
     let text: String = error.to_string().chars().take(200).collect();
     let mut frame = Vec::new();
-    if encode_head(&Head::Refused(Refusal { kind, text: &text }), 0, &mut frame).is_ok()
+    if encode_header(&Header::Refused(Refusal { kind, text: &text }), 0, &mut frame).is_ok()
         && send.write_all(&frame).await.is_ok()
         && send.finish().is_ok()
     {
@@ -159,7 +166,11 @@ async fn refuse(conn: &Connection, send: &mut OutStream, error: &LinkError) {
     CloseCode::Refused.close(conn, &text);
 }
 
-async fn send_hello(send: &mut OutStream, own: &Card, is_for_detours: bool) -> Result<(), LinkError> {
+async fn send_hello(
+    send: &mut OutStream,
+    own: &LocalIdentity,
+    is_for_forwarding: bool,
+) -> Result<(), LinkError> {
     let advertise = own.advertise.to_string();
     let hello = Hello {
         protocol: PROTOCOL,
@@ -170,17 +181,17 @@ async fn send_hello(send: &mut OutStream, own: &Card, is_for_detours: bool) -> R
         advertise: &advertise,
         is_emitter: own.is_emitter,
     };
-    let (mut frame, extensions) = (Vec::new(), extensions::encode(is_for_detours));
-    encode_head(&Head::Hello(hello), extensions.len(), &mut frame)?;
+    let (mut frame, extensions) = (Vec::new(), extensions::encode(is_for_forwarding));
+    encode_header(&Header::Hello(hello), extensions.len(), &mut frame)?;
     frame.extend_from_slice(&extensions);
     send.write_all(&frame).await.map_err(|error| LinkError::Lost(error.to_string()))
 }
 
 async fn read_hello(
     reader: &mut FrameReader,
-    own: &Card,
+    own: &LocalIdentity,
     remote: SocketAddr,
-) -> Result<(Card, Extensions), LinkError> {
+) -> Result<(LocalIdentity, Extensions), LinkError> {
     // A hello is small. This lower limit keeps processes outside the cluster from filling the memory with a large frame.
     let limits = reader.limits;
     reader.limits.max_frame_bytes = limits.max_frame_bytes.min(MAX_HEAD_BYTES);
@@ -192,13 +203,13 @@ async fn read_hello(
 /// Decodes the first frame of a connection, given without its length field.
 pub(crate) fn read_card(
     frame: &[u8],
-    own: &Card,
+    own: &LocalIdentity,
     remote: SocketAddr,
-) -> Result<(Card, Extensions), LinkError> {
-    let (head, used) = decode_head(frame)?;
-    match head {
-        Head::Hello(hello) => Ok((check_hello(&hello, own, remote)?, extensions::decode(&frame[used..])?)),
-        Head::Refused(refusal) => Err(match refusal.kind {
+) -> Result<(LocalIdentity, Extensions), LinkError> {
+    let (header, used) = decode_header(frame)?;
+    match header {
+        Header::Hello(hello) => Ok((check_hello(&hello, own, remote)?, extensions::decode(&frame[used..])?)),
+        Header::Refused(refusal) => Err(match refusal.kind {
             RefusalKind::Own => LinkError::Own,
             RefusalKind::Stale { newer } => LinkError::Replaced { newer: Incarnation(newer) },
             RefusalKind::Duplicate => LinkError::Duplicate,
@@ -209,7 +220,11 @@ pub(crate) fn read_card(
     }
 }
 
-fn check_hello(hello: &Hello<'_>, own: &Card, remote: SocketAddr) -> Result<Card, LinkError> {
+fn check_hello(
+    hello: &Hello<'_>,
+    own: &LocalIdentity,
+    remote: SocketAddr,
+) -> Result<LocalIdentity, LinkError> {
     if hello.protocol != PROTOCOL {
         return Err(LinkError::Protocol { ours: PROTOCOL, theirs: hello.protocol });
     }
@@ -229,7 +244,14 @@ fn check_hello(hello: &Hello<'_>, own: &Card, remote: SocketAddr) -> Result<Card
         advertise.set_ip(remote.ip());
     }
     let cluster = own.cluster.clone();
-    Ok(Card { cluster, id, incarnation, advertise, nonce: hello.nonce, is_emitter: hello.is_emitter })
+    Ok(LocalIdentity {
+        cluster,
+        id,
+        incarnation,
+        advertise,
+        nonce: hello.nonce,
+        is_emitter: hello.is_emitter,
+    })
 }
 
 /// The reason for the end of a connection.

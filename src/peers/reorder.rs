@@ -21,7 +21,7 @@ const ASK_AGAIN_US: u64 = 1_000_000;
 /// further ones, until the peer has answered ([`known`](Self::known)) or the time is over ([`end`](Self::end)). Then [`next`](Self::next)
 /// returns the messages in order.
 #[derive(Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct ReorderBuffer {
     /// The peer knows every room that was opened on this server before this time.
     known_us: u64,
     /// When the peer was asked. None if no answer is expected.
@@ -40,7 +40,7 @@ pub(crate) struct Held {
 pub(crate) struct Numbered {
     pub(crate) seq: Seq,
     /// Set for a message that was sent late: the number of the frame before which it was emitted, and its place among the late messages.
-    /// From [`Head::Earlier`](crate::quic::wire::Head::Earlier).
+    /// From [`Header::Backdated`](crate::quic::wire::Header::Backdated).
     pub(crate) earlier: Option<(Seq, u64)>,
     /// The frame without its length field.
     pub(crate) frame: Bytes,
@@ -59,7 +59,7 @@ impl Numbered {
     }
 }
 
-impl Held {
+impl ReorderBuffer {
     /// Whether to ask the peer now, because it may not know a room that was opened here at `opened_us`.
     pub(crate) fn must_ask(&self, opened_us: u64, now_us: impl FnOnce() -> u64) -> bool {
         let may_ask = || self.asked_us.is_none_or(|asked_us| now_us() > asked_us + ASK_AGAIN_US);
@@ -141,13 +141,13 @@ mod tests {
         Numbered { seq: Seq(seq), earlier, frame, came_us: 0, opened_us, late_us: None }
     }
 
-    fn order(held: &mut Held) -> Vec<u64> {
+    fn order(held: &mut ReorderBuffer) -> Vec<u64> {
         std::iter::from_fn(|| held.next()).map(|message| message.seq.0).collect()
     }
 
     #[test]
     fn what_comes_late_goes_before_the_message_that_it_names() {
-        let mut held = Held::default();
+        let mut held = ReorderBuffer::default();
         assert!(!held.must_ask(0, || 6), "no room was ever opened");
         assert!(held.must_ask(5, || 6));
         held.ask(7);
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn after_a_further_join_messages_wait_for_the_next_answer() {
-        let mut held = Held::default();
+        let mut held = ReorderBuffer::default();
         held.ask(7);
         for (seq, opened_us) in [(1, 5), (2, 5), (3, 8), (4, 8)] {
             held.add(message(seq, None, opened_us));
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn at_the_limit_messages_wait_no_longer_until_the_answer() {
-        let mut held = Held::default();
+        let mut held = ReorderBuffer::default();
         held.ask(7);
         held.add(Numbered { frame: vec![0; MAX_BYTES].into(), ..message(1, None, 5) });
         assert!(!held.is_full());

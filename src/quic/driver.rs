@@ -17,14 +17,14 @@ use super::mtu::with_largest;
 
 thread_local! {
     /// The turn of the last connection that was dialled or accepted on this thread.
-    static NEWEST: RefCell<Turn> = RefCell::default();
+    static NEWEST: RefCell<DriverPriority> = RefCell::default();
 }
 
 /// When the task of a connection runs: at once, or after all other tasks that are ready.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Turn(Arc<AtomicBool>);
+pub(crate) struct DriverPriority(Arc<AtomicBool>);
 
-impl Turn {
+impl DriverPriority {
     /// The turn of the connection that was just dialled or accepted on this thread.
     pub(crate) fn of_newest() -> Self {
         NEWEST.with_borrow(Clone::clone)
@@ -47,7 +47,7 @@ impl Runtime for Drivers {
     }
 
     fn spawn(&self, mut driver: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        let turn = Turn::default();
+        let turn = DriverPriority::default();
         NEWEST.set(turn.clone());
         let (mut waits, mut largest, mut coalescer) = (false, 0, Coalescer::default());
         tokio::spawn(poll_fn(move |cx| {
@@ -84,7 +84,7 @@ mod tests {
             async move { order.lock().push(what) }
         };
         Drivers.spawn(Box::pin(note("gathers")));
-        Turn::of_newest().gather();
+        DriverPriority::of_newest().gather();
         Drivers.spawn(Box::pin(note("another connection")));
         tokio::spawn(note("writes"));
         while order.lock().len() < 3 {

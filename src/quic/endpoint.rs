@@ -17,8 +17,8 @@ use quinn::{
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::time::{sleep, timeout};
 
-use super::driver::{Drivers, Turn};
-use super::mtu::Search;
+use super::driver::{DriverPriority, Drivers};
+use super::mtu::MtuDiscovery;
 use super::tls::{Identity, Tls};
 
 /// How many packets the other server may leave without an acknowledgement. It waits up to 25 ms for data that it can send in the same packet,
@@ -37,11 +37,11 @@ const DATAGRAM_BYTES: usize = 1 << 20;
 /// The most bytes of volatile messages and gossip that may be on their way over a link. They do not use the stream of the frames.
 pub(crate) const SIDE_BYTES: u32 = 1 << 20;
 /// The most bytes that another server may send on the stream of one client before the client has read them.
-const DETOUR_BYTES: u32 = 64 << 10;
+const FORWARDED_STREAM_BYTES: u32 = 64 << 10;
 /// The most bytes that clients may send to this server by way of another one before it has read them.
-pub(crate) const DETOURS_BYTES: u32 = 256 << 20;
+pub(crate) const FORWARDING_WINDOW_BYTES: u32 = 256 << 20;
 /// The most detours to another server at a time. A WebSocket uses one for its whole life.
-pub(crate) const MAX_DETOURS: u32 = 16_384;
+pub(crate) const MAX_FORWARDED: u32 = 16_384;
 /// The most incoming connections that wait to be accepted.
 const MAX_INCOMING: usize = 256;
 /// The most memory for the first packets of one of these connections, in bytes.
@@ -87,7 +87,7 @@ impl Default for QuicConfig {
 
 impl QuicConfig {
     /// The QUIC settings of links, dialled and accepted.
-    fn transport(&self, search: Search) -> TransportConfig {
+    fn transport(&self, search: MtuDiscovery) -> TransportConfig {
         let mut transport = TransportConfig::default();
         search.set(&mut transport);
         let mut acks = AckFrequencyConfig::default();
@@ -122,11 +122,11 @@ impl QuicConfig {
 
     /// The QUIC settings of dialled connections for detours. Each stream can fill only its own window, so a client that
     /// reads slowly delays neither other clients nor links.
-    fn detours_transport(&self, search: Search) -> TransportConfig {
+    fn forwarding_transport(&self, search: MtuDiscovery) -> TransportConfig {
         let mut transport = self.transport(search);
         transport
-            .stream_receive_window(DETOUR_BYTES.into())
-            .receive_window((MAX_DETOURS * DETOUR_BYTES).into())
+            .stream_receive_window(FORWARDED_STREAM_BYTES.into())
+            .receive_window((MAX_FORWARDED * FORWARDED_STREAM_BYTES).into())
             .max_concurrent_bidi_streams(0u8.into())
             .max_concurrent_uni_streams(0u8.into())
             .datagram_receive_buffer_size(None);
@@ -162,12 +162,12 @@ pub(crate) struct Endpoint {
     pub(crate) identity: Identity,
     /// Whether it accepts connections. An emitter does not.
     accepts: bool,
-    search: Search,
+    search: MtuDiscovery,
     socket: Weak<dyn AsyncUdpSocket>,
     /// The endpoint, and when its current certificate expires.
     current: Mutex<(quinn::Endpoint, SystemTime)>,
     /// How to dial connections for detours with the current certificate.
-    for_detours: Mutex<Option<quinn::ClientConfig>>,
+    for_forwarding: Mutex<Option<quinn::ClientConfig>>,
 }
 
 impl Endpoint {
@@ -181,7 +181,7 @@ impl Endpoint {
         now: SystemTime,
     ) -> anyhow::Result<Self> {
         let mut own = EndpointConfig::default();
-        let search = Search::new(socket.local_addr()?.ip(), mtu);
+        let search = MtuDiscovery::new(socket.local_addr()?.ip(), mtu);
         own.max_udp_payload_size(search.accepted)?;
         let socket = search.limit(socket);
         let limited = Arc::downgrade(&socket);
@@ -193,7 +193,7 @@ impl Endpoint {
             search,
             socket: limited,
             current: Mutex::new((quinn, UNIX_EPOCH)),
-            for_detours: Mutex::default(),
+            for_forwarding: Mutex::default(),
         };
         endpoint.renew(now)?;
         Ok(endpoint)
@@ -219,9 +219,9 @@ impl Endpoint {
         client
             .transport_config(Arc::new(self.config.transport(self.search)))
             .token_store(Arc::new(NoneTokenStore));
-        let mut for_detours = client.clone();
-        for_detours.transport_config(Arc::new(self.config.detours_transport(self.search)));
-        *self.for_detours.lock() = Some(for_detours);
+        let mut for_forwarding = client.clone();
+        for_forwarding.transport_config(Arc::new(self.config.forwarding_transport(self.search)));
+        *self.for_forwarding.lock() = Some(for_forwarding);
         let mut current = self.current.lock();
         current.0.set_server_config(self.accepts.then_some(server));
         current.0.set_default_client_config(client);
@@ -235,14 +235,14 @@ impl Endpoint {
     }
 
     /// Dials a connection for detours.
-    pub(crate) fn dial_for_detours(
+    pub(crate) fn dial_for_forwarding(
         &self,
         addr: SocketAddr,
         server_name: &str,
     ) -> Result<Connecting, ConnectError> {
-        let config = self.for_detours.lock().clone().ok_or(ConnectError::NoDefaultClientConfig)?;
+        let config = self.for_forwarding.lock().clone().ok_or(ConnectError::NoDefaultClientConfig)?;
         let connecting = self.quinn().connect_with(config, addr, server_name)?;
-        Turn::of_newest().gather();
+        DriverPriority::of_newest().gather();
         Ok(connecting)
     }
 

@@ -49,7 +49,7 @@ pub(super) fn with_largest<T>(largest: &mut usize, run: impl FnOnce() -> T) -> T
 /// The search for the largest size. quinn tries the middle between the largest size that has arrived and the upper limit. If this is less
 /// than `step` away, quinn tries the limit itself if that is at least a `step` away, and ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Search {
+pub(super) struct MtuDiscovery {
     /// The size of packets until larger ones have arrived.
     first: u16,
     largest: u16,
@@ -58,7 +58,7 @@ pub(super) struct Search {
     pub(super) accepted: u16,
 }
 
-impl Search {
+impl MtuDiscovery {
     /// The search for a server that listens on `own`. If this is a loopback address, no packet leaves the machine. Servers on one machine
     /// that listen on all addresses use the sizes of the network.
     pub(super) fn new(own: IpAddr, mtu: Option<u16>) -> Self {
@@ -97,7 +97,7 @@ impl Search {
     }
 }
 
-/// See [`Search::limit`].
+/// See [`MtuDiscovery::limit`].
 #[derive(Debug)]
 struct Limited {
     socket: Arc<dyn AsyncUdpSocket>,
@@ -164,13 +164,13 @@ mod tests {
     #[test]
     fn no_size_is_tried_that_no_network_takes() {
         let units = [None, Some(1500), Some(1400), Some(1300), Some(9001), Some(576)];
-        let searches = units.map(Search::up_to).map(|search| (search.largest, search.step));
+        let searches = units.map(MtuDiscovery::up_to).map(|search| (search.largest, search.step));
         assert_eq!(searches, [(1452, 127), (1452, 127), (1352, 77), (1252, 27), (8953, 20), (1200, 1)]);
     }
 
     #[test]
     fn older_servers_get_the_largest_packets_that_they_accept() {
-        let search = Search::new([127, 0, 0, 1].into(), None);
+        let search = MtuDiscovery::new([127, 0, 0, 1].into(), None);
         assert!(6500 - search.first >= search.step, "quinn tries no limit that is less than a step away");
     }
 
@@ -178,7 +178,7 @@ mod tests {
     async fn one_call_never_has_too_many_bytes() {
         let config = QuicConfig::default();
         let socket = async_socket(bind(([127, 0, 0, 1], 0).into(), &config).unwrap()).unwrap();
-        let socket = Search::new([127, 0, 0, 1].into(), None).limit(socket);
+        let socket = MtuDiscovery::new([127, 0, 0, 1].into(), None).limit(socket);
         let address = socket.local_addr().unwrap();
         for size in [1200, 6500, 8953, 33_000] {
             let contents = vec![0; size];

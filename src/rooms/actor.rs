@@ -34,18 +34,18 @@ pub(crate) trait RegistryHost: Send + Sync {
 pub(crate) struct RoomRegistry {
     host: Arc<dyn RegistryHost>,
     /// How long this process had stood still in total, at the last sweep.
-    stood_still: Duration,
+    stalled_for: Duration,
 }
 
 impl RoomRegistry {
     pub(crate) fn new(host: Arc<dyn RegistryHost>) -> Self {
-        Self { host, stood_still: Duration::ZERO }
+        Self { host, stalled_for: Duration::ZERO }
     }
 
     fn sweep(&mut self, ctx: &mut Context<Self>) {
         let (host, clock) = (&self.host, self.host.clock());
-        let stood_still = clock.run_time.stood_still();
-        let pause = stood_still - std::mem::replace(&mut self.stood_still, stood_still);
+        let stalled_for = clock.active.stalled_for();
+        let pause = stalled_for - std::mem::replace(&mut self.stalled_for, stalled_for);
         // After a pause, the heartbeats that came meanwhile are not read yet, so the peers only seem to be silent.
         if pause.is_zero() {
             host.sweep_silent_peers();
@@ -56,7 +56,7 @@ impl RoomRegistry {
         if host.rooms().routes.keeps_many() {
             host.wake_links();
         }
-        ctx.run_later(clock.until_beat(SWEEP_PAUSE), Self::sweep);
+        ctx.run_later(clock.until_tick(SWEEP_PAUSE), Self::sweep);
     }
 }
 
@@ -64,7 +64,7 @@ impl Actor for RoomRegistry {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.host.clock().run_time.watch(true);
+        self.host.clock().active.watch(true);
         self.sweep(ctx);
         let host = Arc::clone(&self.host);
         // Ends with the actor.
@@ -81,7 +81,7 @@ impl Actor for RoomRegistry {
 
 impl Drop for RoomRegistry {
     fn drop(&mut self) {
-        self.host.clock().run_time.watch(false);
+        self.host.clock().active.watch(false);
     }
 }
 

@@ -21,7 +21,7 @@ const SNAPSHOT_ROOMS: usize = 8 * 1024;
 /// Inputs: `rooms` for joins and leaves, and [`want_namespace`](Self::want_namespace). [`flush`](Self::flush) makes the next update.
 /// [`next`](Self::next) returns the frames for a link.
 #[derive(Debug, Default)]
-pub(crate) struct Feed {
+pub(crate) struct InterestLog {
     pub(crate) rooms: LocalRooms,
     /// The namespaces of which this server wants every broadcast, each with the time when this began.
     namespaces: Vec<(RoomKey, u64)>,
@@ -35,7 +35,7 @@ pub(crate) struct Feed {
 
 /// The frames about rooms that a link has to send next.
 #[derive(Debug)]
-pub(crate) struct News {
+pub(crate) struct InterestUpdates {
     pub(crate) frames: Vec<Bytes>,
     /// Whether the frames replace everything that the peer was told before.
     pub(crate) is_snapshot: bool,
@@ -43,7 +43,7 @@ pub(crate) struct News {
     pub(crate) complete_until_us: u64,
 }
 
-impl Feed {
+impl InterestLog {
     /// Asks the peers for every broadcast of a namespace. Returns whether this is new.
     pub(crate) fn want_namespace(&mut self, key: RoomKey, now_us: u64) -> bool {
         if self.namespaces.iter().any(|(wanted, _)| *wanted == key) {
@@ -83,7 +83,7 @@ impl Feed {
 
     /// The frames that a link has to send next. `sent` is the number of updates that the link has sent, or none for a new link. It is set
     /// to the current number.
-    pub(crate) fn next(&self, sent: &mut Option<u64>, now_us: u64) -> News {
+    pub(crate) fn next(&self, sent: &mut Option<u64>, now_us: u64) -> InterestUpdates {
         let complete_until_us = self.rooms.complete_until_us(now_us);
         let behind = sent.map(|sent| self.version - sent).and_then(|behind| usize::try_from(behind).ok());
         *sent = Some(self.version);
@@ -91,7 +91,7 @@ impl Feed {
             Some(from) => (self.updates.range(from..).cloned().collect(), false),
             None => (self.snapshot(), true),
         };
-        News { frames, is_snapshot, complete_until_us }
+        InterestUpdates { frames, is_snapshot, complete_until_us }
     }
 
     fn snapshot(&self) -> Vec<Bytes> {
@@ -116,22 +116,22 @@ impl Feed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::quic::wire::{Head, LENGTH_BYTES, decode_head, decode_keys};
+    use crate::quic::wire::{Header, LENGTH_BYTES, decode_header, decode_keys};
 
     fn read(frames: &[Bytes]) -> Vec<(RoomsPart, Vec<RoomKey>, Vec<RoomKey>)> {
-        let read = |frame: &Bytes| match decode_head(&frame[LENGTH_BYTES..]).unwrap() {
-            (Head::Rooms(head), used) => {
-                let (opened, closed) = decode_keys(head.opened, &frame[LENGTH_BYTES + used..]).unwrap();
-                (head.part, opened, closed)
+        let read = |frame: &Bytes| match decode_header(&frame[LENGTH_BYTES..]).unwrap() {
+            (Header::Rooms(header), used) => {
+                let (opened, closed) = decode_keys(header.opened, &frame[LENGTH_BYTES + used..]).unwrap();
+                (header.part, opened, closed)
             }
-            (head, _) => panic!("{head:?}"),
+            (header, _) => panic!("{header:?}"),
         };
         frames.iter().map(read).collect()
     }
 
     #[test]
     fn a_link_begins_with_a_snapshot_and_goes_on_with_updates() {
-        let (mut feed, mut sent) = (Feed::default(), None);
+        let (mut feed, mut sent) = (InterestLog::default(), None);
         let snapshot = RoomsPart::Snapshot { first: true, last: true };
         assert_eq!(read(&feed.next(&mut sent, 5).frames), [(snapshot, vec![], vec![])]);
         feed.rooms.adjust(RoomKey(1), 1, 10);
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_link_that_is_far_behind_sends_a_snapshot() {
-        let (mut feed, mut sent) = (Feed::default(), None);
+        let (mut feed, mut sent) = (InterestLog::default(), None);
         feed.next(&mut sent, 0);
         let mut behind = sent;
         // Keys are hashes, so they are spread over all 64 bits.

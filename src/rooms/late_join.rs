@@ -48,7 +48,7 @@ impl Record {
 /// [`drop_oldest`](Self::drop_oldest) at the memory limit. Outputs: [`find`](Self::find) and [`find_all`](Self::find_all) for broadcasts
 /// that a peer has missed.
 #[derive(Debug, Default)]
-pub(crate) struct Recent {
+pub(crate) struct LateJoinBuffer {
     /// One entry for each room of a broadcast. Entries are numbered, and the numbers are not used again.
     entries: VecDeque<Entry>,
     /// The memory that the entries take.
@@ -84,7 +84,7 @@ struct Position {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Complete(pub(crate) bool);
 
-impl Recent {
+impl LateJoinBuffer {
     /// Adds a broadcast to a room. `bytes` is the memory that it takes.
     pub(crate) fn add(&mut self, room: RoomKey, record: &Arc<Record>, bytes: usize) {
         let position = Position { entry: self.first + self.entries.len() as u64, at_us: record.at_us };
@@ -184,8 +184,8 @@ mod tests {
     const OTHER: RoomKey = RoomKey(2);
     const PEER: PeerSlot = PeerSlot(3);
 
-    fn recent(times: impl IntoIterator<Item = u64>) -> Recent {
-        let (mut recent, frame) = (Recent::default(), frame(0, 0, &Budget::new(usize::MAX)));
+    fn recent(times: impl IntoIterator<Item = u64>) -> LateJoinBuffer {
+        let (mut recent, frame) = (LateJoinBuffer::default(), frame(0, 0, &Budget::new(usize::MAX)));
         for at_us in times {
             let room = if at_us % 2 == 0 { ROOM } else { OTHER };
             let scope = Scope { namespace: room, rooms: &[room] };

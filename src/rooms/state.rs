@@ -8,14 +8,14 @@ use tokio::sync::Notify;
 
 use crate::base::clock::Clock;
 use crate::base::ids::RoomKey;
-use crate::rooms::interest::{Feed, News};
+use crate::rooms::interest::{InterestLog, InterestUpdates};
 use crate::rooms::routes::{Routes, RoutesConfig};
 
 /// The rooms of all servers, as far as this server knows them.
 pub(crate) struct Rooms {
     clock: Arc<Clock>,
-    feed: Mutex<Feed>,
-    /// A copy of [`Feed::version`], which links read without a lock.
+    feed: Mutex<InterestLog>,
+    /// A copy of [`InterestLog::version`], which links read without a lock.
     updates: AtomicU64,
     /// See [`opened_us`](Self::opened_us).
     opened_us: AtomicU64,
@@ -103,8 +103,8 @@ impl Rooms {
         self.updates.load(Ordering::Acquire)
     }
 
-    /// The updates that a link has to send: see [`Feed::next`].
-    pub(crate) fn news(&self, sent: &mut Option<u64>) -> News {
+    /// The updates that a link has to send: see [`InterestLog::next`].
+    pub(crate) fn news(&self, sent: &mut Option<u64>) -> InterestUpdates {
         let feed = self.feed.lock();
         feed.next(sent, self.clock.now_us())
     }
@@ -122,7 +122,7 @@ impl Rooms {
         }
     }
 
-    fn flush_feed(&self, feed: &mut Feed) {
+    fn flush_feed(&self, feed: &mut InterestLog) {
         feed.flush();
         // Stored while the feed is locked. So a link that finds nothing to flush, because another link has just flushed it, sees the new
         // update.

@@ -9,9 +9,11 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::base::clock::offset::Difference;
+use crate::base::clock::offset::ClockOffset;
 use crate::base::ids::{PeerSlot, RoomKey, Seq};
-use crate::quic::wire::{Budget, Frame, FrameLimits, Head, Heartbeat, LENGTH_BYTES, RoomsPart, decode_head};
+use crate::quic::wire::{
+    Budget, Frame, FrameLimits, Header, Heartbeat, LENGTH_BYTES, RoomsPart, decode_header,
+};
 use crate::rooms::Scope;
 use crate::rooms::late_join::Complete;
 use crate::rooms::local::{LocalRooms, Update};
@@ -64,7 +66,7 @@ struct Server {
     drift: u64,
     local: LocalRooms,
     routes: Routes,
-    differences: [Difference; SERVERS],
+    differences: [ClockOffset; SERVERS],
     /// When the rooms were joined, in true time.
     joined: HashMap<RoomKey, u64>,
     applied: [Seq; SERVERS],
@@ -77,7 +79,7 @@ struct Queued(RefCell<Vec<(usize, usize)>>);
 impl Queues for Queued {
     fn push(&self, peers: &PeerSet, frame: Frame, _: u64, _: Option<u64>) {
         let bytes = frame.to_bytes();
-        let (Head::Answer { id }, _) = decode_head(&bytes[LENGTH_BYTES..]).unwrap() else {
+        let (Header::Response { id }, _) = decode_header(&bytes[LENGTH_BYTES..]).unwrap() else {
             panic!("{frame:?}")
         };
         self.0.borrow_mut().extend(peers.iter().map(|slot| (usize::from(slot.0), id as usize)));
@@ -87,7 +89,7 @@ impl Queues for Queued {
 /// A frame that stands for a broadcast.
 pub(super) fn frame(broadcast: usize, payload: usize, budget: &Budget) -> Frame {
     let limits = FrameLimits { max_frame_bytes: usize::MAX, max_room_bytes: usize::MAX };
-    Frame::new(&Head::Answer { id: broadcast as u64 }, &vec![0; payload].into(), &limits, budget).unwrap()
+    Frame::new(&Header::Response { id: broadcast as u64 }, &vec![0; payload].into(), &limits, budget).unwrap()
 }
 
 struct Emitted {
@@ -370,7 +372,7 @@ impl Play {
             Event::Arrive { from, to, message } => self.arrive(from, to, message),
             Event::LinkBreaks(a, b) => {
                 for (here, there) in [(a, b), (b, a)] {
-                    self.servers[here].differences[there] = Difference::default();
+                    self.servers[here].differences[there] = ClockOffset::default();
                 }
                 self.snapshot(a, b);
                 self.snapshot(b, a);

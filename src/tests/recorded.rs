@@ -15,15 +15,15 @@ use smallvec::smallvec;
 use socketioxide_core::{Sid, Str, Value};
 
 use crate::base::trace::TraceContext;
-use crate::engine::presence::room_watch::RoomNews;
+use crate::engine::presence::room_watch::RoomUpdate;
 use crate::gossip::chitchat::transport::read as read_gossip;
 use crate::quic::wire::acks::{NoAck, decode_ack, encode_ack};
 use crate::quic::wire::*;
 
 const RECORDED: &str = include_str!("recorded.txt");
 
-fn broadcast() -> BroadcastHead<'static> {
-    BroadcastHead {
+fn broadcast() -> BroadcastHeader<'static> {
+    BroadcastHeader {
         ns: "/chat",
         kind: PayloadKind::SocketIoText,
         flags: 6,
@@ -37,9 +37,10 @@ fn broadcast() -> BroadcastHead<'static> {
 }
 
 /// Each kind of frame, with a payload.
-fn frames() -> Vec<(String, Head<'static>, Vec<u8>)> {
+fn frames() -> Vec<(String, Header<'static>, Vec<u8>)> {
     let mut frames = Vec::new();
-    let mut add = |name: &str, head, payload: &[u8]| frames.push((name.to_owned(), head, payload.to_vec()));
+    let mut add =
+        |name: &str, header, payload: &[u8]| frames.push((name.to_owned(), header, payload.to_vec()));
     let hello = Hello {
         protocol: PROTOCOL,
         cluster: "roomcast",
@@ -49,8 +50,8 @@ fn frames() -> Vec<(String, Head<'static>, Vec<u8>)> {
         advertise: "[fd00::7]:7946",
         is_emitter: false,
     };
-    add("hello", Head::Hello(hello.clone()), b"");
-    add("hello of an emitter", Head::Hello(Hello { is_emitter: true, ..hello }), b"");
+    add("hello", Header::Hello(hello.clone()), b"");
+    add("hello of an emitter", Header::Hello(Hello { is_emitter: true, ..hello }), b"");
     for kind in [
         RefusalKind::Own,
         RefusalKind::Stale { newer: 70_000 },
@@ -58,25 +59,25 @@ fn frames() -> Vec<(String, Head<'static>, Vec<u8>)> {
         RefusalKind::Stopping,
         RefusalKind::Other,
     ] {
-        add(&format!("refused {kind:?}"), Head::Refused(Refusal { kind, text: "why" }), b"");
+        add(&format!("refused {kind:?}"), Header::Refused(Refusal { kind, text: "why" }), b"");
     }
-    add("resume", Head::Resume(Resume { epoch: u64::MAX, received: Some((251, 65_536)) }), b"");
-    add("resume of a new server", Head::Resume(Resume { epoch: 1, received: None }), b"");
-    add("start", Head::Start { first: 1 << 40 }, b"");
+    add("resume", Header::Resume(Resume { epoch: u64::MAX, received: Some((251, 65_536)) }), b"");
+    add("resume of a new server", Header::Resume(Resume { epoch: 1, received: None }), b"");
+    add("start", Header::Start { first: 1 << 40 }, b"");
     let heartbeat =
         Heartbeat { applied: 7, clock_us: 1 << 33, complete_until_us: 1 << 32, difference_us: Some(-70_000) };
-    add("heartbeat", Head::Heartbeat(heartbeat), b"");
-    add("first heartbeat", Head::Heartbeat(Heartbeat { difference_us: None, ..heartbeat }), b"");
+    add("heartbeat", Header::Heartbeat(heartbeat), b"");
+    add("first heartbeat", Header::Heartbeat(Heartbeat { difference_us: None, ..heartbeat }), b"");
     for part in [RoomsPart::Snapshot { first: true, last: false }, RoomsPart::Update, RoomsPart::Namespaces] {
-        let head = RoomsHead { part, since_us: 1 << 33, opened: 1 };
-        add(&format!("rooms {part:?}"), Head::Rooms(head), &[7; 16]);
+        let header = RoomsHeader { part, since_us: 1 << 33, opened: 1 };
+        add(&format!("rooms {part:?}"), Header::Rooms(header), &[7; 16]);
     }
-    add("broadcast", Head::Broadcast(broadcast()), b"hello");
+    add("broadcast", Header::Broadcast(broadcast()), b"hello");
     for kind in [PayloadKind::Native, PayloadKind::SocketIoBytes] {
         let (rooms, except) = (smallvec![], smallvec![]);
-        let head =
-            BroadcastHead { kind, rooms, except, server: None, socket: None, trace: None, ..broadcast() };
-        add(&format!("broadcast {kind:?}"), Head::Broadcast(head), b"hello");
+        let header =
+            BroadcastHeader { kind, rooms, except, server: None, socket: None, trace: None, ..broadcast() };
+        add(&format!("broadcast {kind:?}"), Header::Broadcast(header), b"hello");
     }
     for op in [
         Op::Deliver,
@@ -91,16 +92,17 @@ fn frames() -> Vec<(String, Head<'static>, Vec<u8>)> {
         Op::WatchRooms,
     ] {
         let (names, to) = (smallvec!["attic"], broadcast());
-        let head = RequestHead { id: 1 << 20, op, timeout_ms: 5_000, credit: 256, at_us: 1 << 33, names, to };
-        add(&format!("request {op:?}"), Head::Request(head), b"hello");
+        let header =
+            RequestHeader { id: 1 << 20, op, timeout_ms: 5_000, credit: 256, at_us: 1 << 33, names, to };
+        add(&format!("request {op:?}"), Header::Request(header), b"hello");
     }
-    add("answer", Head::Answer { id: 251 }, b"hello");
+    add("answer", Header::Response { id: 251 }, b"hello");
     for status in [EndStatus::Done, EndStatus::Busy, EndStatus::Failed] {
-        add(&format!("end {status:?}"), Head::End { id: 251, status }, b"");
+        add(&format!("end {status:?}"), Header::End { id: 251, status }, b"");
     }
-    add("credit", Head::Credit { id: 251, answers: 256 }, b"");
-    add("cancel", Head::Cancel { id: 251 }, b"");
-    add("members", Head::Members, b"\0");
+    add("credit", Header::Credit { id: 251, answers: 256 }, b"");
+    add("cancel", Header::Cancel { id: 251 }, b"");
+    add("members", Header::Members, b"\0");
     frames
 }
 
@@ -130,10 +132,10 @@ fn answers() -> Vec<(&'static str, Vec<u8>)> {
         ("count", encode_body(&300u64).unwrap()),
         ("room sizes", encode_body(&[RoomRecord { room: "lobby".into(), members: 300 }].as_slice()).unwrap()),
         ("members", encode_body(&[member("10.0.0.7:7946"), member("[fd00::7]:7946")].as_slice()).unwrap()),
-        ("all rooms follow", encode_body(&RoomNews::Begin).unwrap()),
-        ("some rooms", encode_body(&RoomNews::Rooms { ns: "/chat", rooms: vec!["lobby"] }).unwrap()),
-        ("these were all", encode_body(&RoomNews::End).unwrap()),
-        ("a room is closed", encode_body(&RoomNews::Deleted { ns: "/chat", room: "lobby" }).unwrap()),
+        ("all rooms follow", encode_body(&RoomUpdate::Begin).unwrap()),
+        ("some rooms", encode_body(&RoomUpdate::Rooms { ns: "/chat", rooms: vec!["lobby"] }).unwrap()),
+        ("these were all", encode_body(&RoomUpdate::End).unwrap()),
+        ("a room is closed", encode_body(&RoomUpdate::Deleted { ns: "/chat", room: "lobby" }).unwrap()),
     ];
     answers.into_iter().map(|(name, bytes)| (name, bytes.to_vec())).collect()
 }
@@ -144,18 +146,21 @@ fn line(kind: &str, name: &str, bytes: &[u8]) -> String {
     line
 }
 
-fn encode(head: &Head<'_>, payload: &[u8]) -> Vec<u8> {
+fn encode(header: &Header<'_>, payload: &[u8]) -> Vec<u8> {
     let mut frame = Vec::new();
-    encode_head(head, payload.len(), &mut frame).unwrap();
+    encode_header(header, payload.len(), &mut frame).unwrap();
     [frame, payload.to_vec()].concat()
 }
 
 #[test]
 fn the_bytes_of_the_released_version_are_made_again() {
-    let frames = frames().into_iter().map(|(name, head, payload)| {
-        let frame = encode(&head, &payload);
-        let (read, used) = decode_head(&frame[LENGTH_BYTES..]).unwrap();
-        assert_eq!((format!("{read:?}"), &frame[LENGTH_BYTES + used..]), (format!("{head:?}"), &payload[..]));
+    let frames = frames().into_iter().map(|(name, header, payload)| {
+        let frame = encode(&header, &payload);
+        let (read, used) = decode_header(&frame[LENGTH_BYTES..]).unwrap();
+        assert_eq!(
+            (format!("{read:?}"), &frame[LENGTH_BYTES + used..]),
+            (format!("{header:?}"), &payload[..])
+        );
         line("frame", &name, &frame)
     });
     let answers = answers().into_iter().map(|(name, bytes)| line("answer", name, &bytes));
@@ -190,10 +195,10 @@ fn the_released_answers_are_read() {
     assert_eq!(decode_body::<u64>(&read("count")), Ok(300));
     assert_eq!(decode_body::<Vec<RoomRecord>>(&read("room sizes")).unwrap()[0].members, 300);
     assert_eq!(decode_body::<Vec<MemberRecord>>(&read("members")).unwrap()[1].incarnation, 1 << 50);
-    assert!(matches!(decode_body(&read("all rooms follow")), Ok(RoomNews::Begin)));
-    assert!(matches!(decode_body(&read("some rooms")), Ok(RoomNews::Rooms { ns: "/chat", .. })));
-    assert!(matches!(decode_body(&read("these were all")), Ok(RoomNews::End)));
-    assert!(matches!(decode_body(&read("a room is closed")), Ok(RoomNews::Deleted { room: "lobby", .. })));
+    assert!(matches!(decode_body(&read("all rooms follow")), Ok(RoomUpdate::Begin)));
+    assert!(matches!(decode_body(&read("some rooms")), Ok(RoomUpdate::Rooms { ns: "/chat", .. })));
+    assert!(matches!(decode_body(&read("these were all")), Ok(RoomUpdate::End)));
+    assert!(matches!(decode_body(&read("a room is closed")), Ok(RoomUpdate::Deleted { room: "lobby", .. })));
 }
 
 #[test]

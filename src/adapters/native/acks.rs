@@ -12,12 +12,12 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::{ClientId, Sink};
-use crate::base::clock::active::RunTime;
+use crate::base::clock::active::ActiveClock;
 use crate::base::hash::HashSet;
 use crate::base::ids::NodeId;
-use crate::engine::{Missing, OpenRequest, Reply};
+use crate::engine::{Missing, Reply, ResponseStream};
 pub use crate::quic::wire::AckError;
-use crate::quic::wire::{ANSWER_BYTES, Acknowledged};
+use crate::quic::wire::{Acknowledged, RESPONSE_BYTES};
 
 /// The most bytes of an answer beside the acknowledgement itself.
 const ANSWER_HEAD_BYTES: usize = 64;
@@ -42,13 +42,13 @@ pub struct ClientAck {
 /// may be lost, and the server is missing. Dropping this value gives up, and nothing is kept.
 #[must_use = "acknowledgements that nobody waits for are given up at once"]
 pub struct Acks {
-    asked: OpenRequest,
+    asked: ResponseStream,
     /// Acknowledgements that have arrived together and are not returned yet.
     came: VecDeque<ClientAck>,
 }
 
 impl Acks {
-    pub(super) fn new(asked: OpenRequest) -> Self {
+    pub(super) fn new(asked: ResponseStream) -> Self {
         Self { asked, came: VecDeque::new() }
     }
 
@@ -146,12 +146,12 @@ pub(super) async fn collect(
     mut acks: mpsc::UnboundedReceiver<Ack>,
     mut waiting: HashSet<ClientId>,
     timeout: Option<Duration>,
-    run_time: Arc<RunTime>,
+    active: Arc<ActiveClock>,
     max_frame_bytes: usize,
     reply: Reply,
 ) {
     let limit = max_frame_bytes.saturating_sub(ANSWER_HEAD_BYTES);
-    let mut over = pin!(run_time.sleep(timeout.unwrap_or(Duration::MAX)));
+    let mut over = pin!(active.sleep(timeout.unwrap_or(Duration::MAX)));
     loop {
         let next = tokio::select! {
             biased;
@@ -168,7 +168,7 @@ pub(super) async fn collect(
         reply.answer(ack.encode()).await;
     }
     let late: Vec<u64> = waiting.into_iter().map(|client| client.0).collect();
-    for part in late.chunks(ANSWER_BYTES / 8) {
+    for part in late.chunks(RESPONSE_BYTES / 8) {
         reply.answer(Acknowledged::Failed(AckError::TimedOut, part.to_vec()).encode()).await;
     }
 }

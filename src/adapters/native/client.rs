@@ -50,7 +50,7 @@ pub(super) struct Entry<S: ?Sized = dyn Sink> {
 
 /// The clients of a room or a namespace. A message is delivered with a clone of the `Arc` and without a lock. If the clients change
 /// meanwhile, the map is copied; otherwise it is changed in place.
-pub(super) type Crowd = Arc<HashMap<ClientId, Arc<Entry>>>;
+pub(super) type ClientSet = Arc<HashMap<ClientId, Arc<Entry>>>;
 
 impl Client {
     pub(super) fn connect(inner: Arc<Inner>, sink: impl Sink) -> Self {
@@ -61,7 +61,7 @@ impl Client {
             let mut locals = inner.locals.write();
             Arc::make_mut(&mut locals.everyone).insert(entry.id, Arc::clone(&entry));
             if locals.everyone.len() == 1 {
-                inner.attachment.has_clients(true);
+                inner.handle.has_clients(true);
             }
         }
         Self { inner, entry }
@@ -119,7 +119,7 @@ impl Client {
         *self.entry.data.lock() = data;
         // Locked for writing, so that nobody lists the client with the old value at the same time.
         let _locals = self.inner.locals.write();
-        let here = |room: &Arc<str>| self.inner.attachment.here(room, || self.entry.plain_record());
+        let here = |room: &Arc<str>| self.inner.handle.upsert_presence(room, || self.entry.plain_record());
         rooms.iter().flat_map(HashMap::keys).for_each(here);
         Ok(())
     }
@@ -153,10 +153,10 @@ impl Inner {
         }
         let mut locals = self.locals.write();
         let name = locals.rooms.get_key_value(room).map_or_else(|| room.into(), |(name, _)| Arc::clone(name));
-        let crowd = locals.rooms.entry(Arc::clone(&name)).or_default();
-        Arc::make_mut(crowd).insert(client.id, Arc::clone(client));
+        let members = locals.rooms.entry(Arc::clone(&name)).or_default();
+        Arc::make_mut(members).insert(client.id, Arc::clone(client));
         // The lock is still held, so that room events have the order of the changes.
-        self.attachment.joined(&name, crowd.len() == 1, since_us, Some(&|| client.plain_record()));
+        self.handle.joined(&name, members.len() == 1, since_us, Some(&|| client.plain_record()));
         drop(locals);
         rooms.insert(name, joined_us);
         Ok(())
@@ -173,13 +173,13 @@ impl Inner {
     /// `locals` anew, so that no emit has to wait until a client has left many rooms.
     fn left(&self, client: &Entry, room: &Arc<str>) {
         let mut locals = self.locals.write();
-        let Some(crowd) = locals.rooms.get_mut(room) else { return };
-        Arc::make_mut(crowd).remove(&client.id);
-        let is_last = crowd.is_empty();
+        let Some(members) = locals.rooms.get_mut(room) else { return };
+        Arc::make_mut(members).remove(&client.id);
+        let is_last = members.is_empty();
         if is_last {
             locals.rooms.remove(room);
         }
-        self.attachment.left(room, is_last, Some(&|| client.name()));
+        self.handle.left(room, is_last, Some(&|| client.name()));
     }
 
     /// Leaves every room and the namespace. Returns whether the client was connected. The caller keeps the client until no lock is
@@ -191,7 +191,7 @@ impl Inner {
         let mut locals = self.locals.write();
         Arc::make_mut(&mut locals.everyone).remove(&client.id);
         if locals.everyone.is_empty() {
-            self.attachment.has_clients(false);
+            self.handle.has_clients(false);
         }
         true
     }

@@ -19,14 +19,14 @@ use smallvec::{SmallVec, smallvec};
 
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::{self, IdError, NodeId};
-use crate::engine::presence::Listing;
 use crate::engine::presence::PresenceSource;
+use crate::engine::presence::SnapshotSink;
 use crate::engine::router::Router;
-use crate::engine::{Adapter, Attachment, Engine, JOIN_GRACE_US, Reply, Request};
+use crate::engine::{Adapter, AdapterHandle, Engine, JOIN_GRACE_US, Reply, Request};
 use crate::node::Node;
-use crate::quic::wire::{BroadcastHead, PayloadKind};
+use crate::quic::wire::{BroadcastHeader, PayloadKind};
 use acks::WithAck;
-use client::{Crowd, Entry};
+use client::{ClientSet, Entry};
 
 pub use crate::engine::DataError;
 pub use crate::engine::rpc::server_events::ServerEventHandler;
@@ -99,10 +99,10 @@ impl Namespace {
         if let Some(inner) = adapters.find_map(|adapter| adapter.downcast().ok()) {
             return Ok(Self { inner });
         }
-        let attachment = Attachment::new(engine, &ns)?;
+        let handle = AdapterHandle::new(engine, &ns)?;
         let inner = Arc::new_cyclic(|inner: &Weak<Inner>| {
-            attachment.begin(inner.clone());
-            Inner { attachment, locals: RwLock::default(), next_id: AtomicU64::new(1) }
+            handle.begin(inner.clone());
+            Inner { handle, locals: RwLock::default(), next_id: AtomicU64::new(1) }
         });
         Ok(Self { inner })
     }
@@ -187,7 +187,7 @@ impl fmt::Debug for Namespace {
 
 /// A namespace on this server, shared by its handles and clients.
 pub(crate) struct Inner {
-    attachment: Attachment,
+    handle: AdapterHandle,
     /// The clients of the namespace. Locked for writing while the other servers are told about a change of rooms, so that the
     /// changes of two threads stay in order. No sink is called while it is locked.
     locals: RwLock<Locals>,
@@ -197,17 +197,17 @@ pub(crate) struct Inner {
 impl Inner {
     #[inline]
     fn engine(&self) -> &Arc<Engine> {
-        &self.attachment.engine
+        &self.handle.engine
     }
 
     #[inline]
     fn router(&self) -> &Arc<Router> {
-        &self.attachment.engine.router
+        &self.handle.engine.router
     }
 
     #[inline]
     fn ns(&self) -> &ids::NamespaceId {
-        &self.attachment.ns
+        &self.handle.ns
     }
 
     /// Calls `action` for each selected client on this server. No lock is held meanwhile.
@@ -219,18 +219,20 @@ impl Inner {
         };
         if let ([room], [], None) = (filter.rooms, filter.except, filter.only) {
             // The usual message is to one room. The lock is released before its clients get it.
-            let crowd = self.locals.read().rooms.get(*room).cloned();
-            let others =
-                crowd.iter().flat_map(|crowd| crowd.iter()).filter(|(id, _)| filter.sender != Some(**id));
+            let members = self.locals.read().rooms.get(*room).cloned();
+            let others = members
+                .iter()
+                .flat_map(|members| members.iter())
+                .filter(|(id, _)| filter.sender != Some(**id));
             return others.for_each(|(_, client)| action(client));
         }
         let (chosen, left_out) = {
             let locals = self.locals.read();
             let crowds = |rooms: &[&str]| {
                 // For the usual single room, pushing takes half the time of `collect`.
-                let mut crowds = SmallVec::<[Crowd; 4]>::new();
+                let mut crowds = SmallVec::<[ClientSet; 4]>::new();
                 let found = rooms.iter().filter_map(|room| locals.rooms.get(*room));
-                found.for_each(|crowd| crowds.push(Arc::clone(crowd)));
+                found.for_each(|members| crowds.push(Arc::clone(members)));
                 crowds
             };
             let chosen = match filter.only {
@@ -248,9 +250,9 @@ impl Inner {
         // A client in several rooms is selected once. With few rooms, looking it up in the other rooms is faster than a set of all clients.
         let has_many = chosen.len() + left_out.len() > 4;
         let mut seen: Option<HashSet<ClientId>> =
-            has_many.then(|| left_out.iter().flat_map(|crowd| crowd.keys().copied()).collect());
-        for (place, crowd) in chosen.iter().enumerate() {
-            for (id, client) in crowd.iter() {
+            has_many.then(|| left_out.iter().flat_map(|members| members.keys().copied()).collect());
+        for (place, members) in chosen.iter().enumerate() {
+            for (id, client) in members.iter() {
                 let mut others = chosen[..place].iter().chain(&left_out);
                 let is_meant = match &mut seen {
                     Some(seen) => seen.insert(*id),
@@ -267,8 +269,8 @@ impl Inner {
 /// The clients of one namespace on this server, and its rooms. A room exists while it has clients.
 #[derive(Default)]
 struct Locals {
-    everyone: Crowd,
-    rooms: HashMap<Arc<str>, Crowd>,
+    everyone: ClientSet,
+    rooms: HashMap<Arc<str>, ClientSet>,
 }
 
 /// Selects clients on this server.
@@ -290,13 +292,13 @@ struct Filter<'a> {
 impl Adapter for Inner {
     fn deliver(
         &self,
-        head: &BroadcastHead<'_>,
+        header: &BroadcastHeader<'_>,
         payload: &Bytes,
         late_us: Option<u64>,
         _: Option<&mut crate::engine::Gate<'_>>,
     ) {
-        if head.kind == PayloadKind::Native {
-            let (rooms, except, grace_us) = (&head.rooms[..], &head.except[..], JOIN_GRACE_US);
+        if header.kind == PayloadKind::Native {
+            let (rooms, except, grace_us) = (&header.rooms[..], &header.except[..], JOIN_GRACE_US);
             let filter = Filter { rooms, except, late_us, grace_us, ..Filter::default() };
             self.each(&filter, |client| self.deliver_to(client, payload));
         }
@@ -316,20 +318,20 @@ impl PresenceSource for Inner {
         self.locals.read().rooms.keys().cloned().collect()
     }
 
-    fn list(&self, room: &str, listing: &Listing) {
+    fn list(&self, room: &str, listing: &SnapshotSink) {
         if !listing.only_size() {
             let locals = self.locals.read();
             locals
                 .rooms
                 .get(room)
                 .iter()
-                .flat_map(|crowd| crowd.values())
+                .flat_map(|members| members.values())
                 .for_each(|client| listing.add(client.plain_record()));
         }
     }
 
     fn size(&self, room: &str) -> u64 {
-        self.locals.read().rooms.get(room).map_or(0, |crowd| crowd.len() as u64)
+        self.locals.read().rooms.get(room).map_or(0, |members| members.len() as u64)
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use super::{Acks, ClientId, EmitError, Namespace, Selection};
 use crate::base::ids::NodeId;
 use crate::engine::presence::SocketInfo;
-use crate::engine::{Ask, Engine, Missing, OpenRequest, TooManyRequests};
+use crate::engine::{Engine, Missing, OutgoingRequest, ResponseStream, TooManyRequests};
 use crate::quic::wire::{Op, RoomRecord, SocketRecord, decode_body};
 
 /// Why a request was not sent. It had no effect, and nothing is kept.
@@ -137,7 +137,7 @@ impl Selection<'_> {
         Ok(asked.all(|body| decode_body(body), |node, part| take(&node, part)).await)
     }
 
-    fn ask(&self, op: Op, timeout: Duration, message: &Bytes) -> Result<OpenRequest, AskError> {
+    fn ask(&self, op: Op, timeout: Duration, message: &Bytes) -> Result<ResponseStream, AskError> {
         let socket = self.socket();
         ask(self.inner.engine(), self.request(op, &[], socket.as_deref()), timeout, message)
     }
@@ -145,14 +145,14 @@ impl Selection<'_> {
 
 pub(super) fn ask(
     engine: &Arc<Engine>,
-    ask: Ask<'_>,
+    ask: OutgoingRequest<'_>,
     timeout: Duration,
     message: &Bytes,
-) -> Result<OpenRequest, AskError> {
+) -> Result<ResponseStream, AskError> {
     // Needed for the timeout, and for the tasks that answer on this server.
     Handle::try_current().map_err(|_| AskError::NoRuntime)?;
     engine.rpc.check(&ask, message.len()).map_err(EmitError::from)?;
-    Ok(engine.rpc.ask(ask, Some(timeout), message)?)
+    Ok(engine.rpc.request(ask, Some(timeout), message)?)
 }
 
 impl Namespace {

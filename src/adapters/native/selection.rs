@@ -9,8 +9,8 @@ use smallvec::{SmallVec, smallvec};
 use super::{ClientId, Filter, Inner};
 use crate::base::ids::{IdError, NodeId, RoomKey};
 use crate::engine::router::{Receipt, VOLATILE};
-use crate::engine::{Ask, CLOSE, Targets, everyone};
-use crate::quic::wire::{BroadcastHead, FrameError, Names, Op, PayloadKind};
+use crate::engine::{CLOSE, OutgoingRequest, Targets, everyone};
+use crate::quic::wire::{BroadcastHeader, FrameError, Names, Op, PayloadKind};
 
 /// The bit for "all but one" in the flags of a frame: the socket in the head is left out. Without this bit, that socket is the only
 /// one selected.
@@ -207,18 +207,18 @@ impl<'a> Selection<'a> {
             return Ok(Receipt::default());
         }
         let (router, engine) = (self.inner.router(), self.inner.engine());
-        let head = BroadcastHead { kind, attachments, ..self.head() };
-        self.check(&head, payload.len() + engine.replay.offset_bytes())?;
+        let header = BroadcastHeader { kind, attachments, ..self.header() };
+        self.check(&header, payload.len() + engine.replay.offset_bytes())?;
         if self.local {
-            engine.broadcast(&router.id, &head, &payload, None, None);
+            engine.broadcast(&router.id, &header, &payload, None, None);
             return Ok(Receipt::default());
         }
         let (ns, source) = (self.inner.ns(), crate::engine::replay::Source::Event);
         let rooms = router.event_rooms(ns, &self.rooms);
         Ok(engine
             .replay
-            .publish(source, ns, &rooms, &head, &payload, |gate| {
-                engine.broadcast(&router.id, &head, &payload, None, gate)
+            .publish(source, ns, &rooms, &header, &payload, |gate| {
+                engine.broadcast(&router.id, &header, &payload, None, gate)
             })
             .1)
     }
@@ -235,7 +235,7 @@ impl<'a> Selection<'a> {
     pub async fn emit_wait(self, message: impl Into<Bytes>) -> Result<Receipt, EmitError> {
         self.check_names()?;
         let message = message.into();
-        self.check(&self.head(), message.len())?;
+        self.check(&self.header(), message.len())?;
         self.inner.router().has_room().await;
         self.send(&message)
     }
@@ -249,11 +249,11 @@ impl<'a> Selection<'a> {
 
     /// Checks whether the message fits into a frame, if it is for other servers.
     #[inline]
-    fn check(&self, head: &BroadcastHead<'_>, payload_len: usize) -> Result<(), EmitError> {
+    fn check(&self, header: &BroadcastHeader<'_>, payload_len: usize) -> Result<(), EmitError> {
         if self.local || self.is_nobody() {
             return Ok(());
         }
-        Ok(self.inner.router().check(head, &[], payload_len)?)
+        Ok(self.inner.router().check(header, &[], payload_len)?)
     }
 
     fn is_nobody(&self) -> bool {
@@ -267,18 +267,18 @@ impl<'a> Selection<'a> {
         if self.is_nobody() {
             return Ok(Receipt::default());
         }
-        let head = self.head();
-        self.check(&head, message.len())?;
+        let header = self.header();
+        self.check(&header, message.len())?;
         let filter =
-            Filter { rooms: &head.rooms, except: &head.except, sender: self.sender, ..Filter::default() };
+            Filter { rooms: &header.rooms, except: &header.except, sender: self.sender, ..Filter::default() };
         self.inner.each(&filter, |client| self.inner.deliver_to(client, message));
         if self.local {
             return Ok(Receipt::default());
         }
         let (ns, mut rooms) = (self.inner.ns(), SmallVec::<[RoomKey; 4]>::new());
         self.rooms.iter().for_each(|room| rooms.push(ns.room(room)));
-        self.inner.engine().router.taps.copy(None, &head, message);
-        Ok(self.inner.router().emit(ns, &rooms, head, message))
+        self.inner.engine().router.taps.copy(None, &header, message);
+        Ok(self.inner.router().emit(ns, &rooms, header, message))
     }
 
     /// Makes the selected clients join rooms, also Socket.IO sockets. Never waits for other servers. Clients on this server are in
@@ -344,19 +344,30 @@ impl<'a> Selection<'a> {
     }
 
     /// A request or a command for the selected clients.
-    pub(super) fn request<'s>(&'s self, op: Op, names: &[&'s str], socket: Option<&'s str>) -> Ask<'s> {
+    pub(super) fn request<'s>(
+        &'s self,
+        op: Op,
+        names: &[&'s str],
+        socket: Option<&'s str>,
+    ) -> OutgoingRequest<'s> {
         let (targets, here) = match &self.only {
             Some((node, _)) if *node == self.inner.router().id => (Targets::Nobody, true),
             Some((node, _)) if !self.local => (Targets::Servers(std::slice::from_ref(node)), false),
             None if !self.is_nobody() => (if self.local { Targets::Nobody } else { Targets::All }, true),
             _ => (Targets::Nobody, false),
         };
-        Ask { op, names: names.into(), to: BroadcastHead { socket, ..self.head() }, targets, here }
+        OutgoingRequest {
+            op,
+            names: names.into(),
+            to: BroadcastHeader { socket, ..self.header() },
+            targets,
+            here,
+        }
     }
 
-    fn head(&self) -> BroadcastHead<'_> {
+    fn header(&self) -> BroadcastHeader<'_> {
         let broadcast = if self.only.is_some() { 0 } else { BROADCAST };
-        BroadcastHead {
+        BroadcastHeader {
             flags: broadcast | if self.volatile { VOLATILE } else { 0 },
             rooms: borrowed(&self.rooms),
             except: borrowed(&self.except),

@@ -19,7 +19,7 @@ use crate::quic::wire::{Op, PayloadKind, RoomRecord, SocketRecord, parts};
 impl<'a> Filter<'a> {
     /// `None` if the request is not for clients of the native API on this server.
     fn of(request: &Request<'a, '_>, own: &NodeId) -> Option<Self> {
-        let (from, to) = (request.from, &request.head.to);
+        let (from, to) = (request.from, &request.header.to);
         if to.kind != PayloadKind::Native || to.server.is_some() {
             return None;
         }
@@ -40,19 +40,19 @@ impl<'a> Filter<'a> {
 impl Inner {
     /// Serves a request or a command. Runs on the task that reads the link, or that called this API.
     pub(super) fn serve(&self, request: &Request<'_, '_>, reply: &Reply) {
-        let head = request.head;
+        let header = request.header;
         let Some(filter) = Filter::of(request, &self.router().id) else { return };
-        match head.op {
+        match header.op {
             Op::Deliver => self.deliver_with_ack(&filter, request, reply),
             // Does not fail: the length of the names was checked when the frame was read or made.
             Op::Join => self.each(&filter, |client| {
-                head.names.iter().for_each(|room| drop(self.join(client, room, request.since_us)));
+                header.names.iter().for_each(|room| drop(self.join(client, room, request.since_us)));
             }),
             Op::Leave => self.each(&filter, |client| {
                 let was_in = |room: &&&str| {
                     request.late_us.is_none_or(|late_us| client.was_there(&[**room], late_us, 0))
                 };
-                head.names.iter().filter(was_in).for_each(|room| self.leave(client, room));
+                header.names.iter().filter(was_in).for_each(|room| self.leave(client, room));
             }),
             Op::Disconnect => self.each(&filter, |client| {
                 if self.disconnect(client) {
@@ -64,23 +64,24 @@ impl Inner {
                 self.each(&filter, |client| {
                     rooms.extend(client.rooms.lock().iter().flat_map(HashMap::keys).cloned())
                 });
-                reply.answer_list(parts(rooms.iter().map(|room| room.to_string()).collect()));
+                reply.respond_with_list(parts(rooms.iter().map(|room| room.to_string()).collect()));
             }
             Op::Sockets => {
                 let mut records = Vec::new();
                 self.each(&filter, |client| records.push(client.record()));
-                reply.answer_list(parts(records));
+                reply.respond_with_list(parts(records));
             }
             Op::Count => {
                 let mut clients = 0u64;
                 self.each(&filter, |_| clients += 1);
-                reply.answer_value(&clients);
+                reply.respond_with(&clients);
             }
             Op::RoomSizes => {
                 let locals = self.locals.read();
-                let sizes = locals.rooms.iter().map(|(room, crowd)| (room.to_string(), crowd.len() as u64));
+                let sizes =
+                    locals.rooms.iter().map(|(room, members)| (room.to_string(), members.len() as u64));
                 let records = sizes.map(|(room, members)| RoomRecord { room, members }).collect();
-                reply.answer_list(parts(records));
+                reply.respond_with_list(parts(records));
             }
             // These are not about clients.
             Op::ServerEvent | Op::WatchRooms | Op::WatchClients => {}
@@ -96,8 +97,8 @@ impl Inner {
         let waiting = clients.iter().map(|client| client.id).collect();
         let limit = self.router().max_message_bytes;
         // Before the sinks are called, so that a slow sink does not extend the time for acknowledgements.
-        let run_time = Arc::clone(&self.router().clock.run_time);
-        reply.spawn(collect(acks, waiting, request.head.timeout(), run_time, limit, reply.clone()));
+        let active = Arc::clone(&self.router().clock.active);
+        reply.spawn(collect(acks, waiting, request.header.timeout(), active, limit, reply.clone()));
         for client in &clients {
             let (message, ack) = (request.payload.clone(), AckSender::new(client.id, &to));
             self.user_code(client, || client.sink.deliver_with_ack(message, ack));

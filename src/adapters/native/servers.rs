@@ -13,7 +13,7 @@ use super::requests::ask;
 use super::{AskError, EmitError, Gathered, Inner, Namespace, ServerEventHandler};
 use crate::base::ids::{IdError, NodeId};
 use crate::engine::router::Receipt;
-use crate::engine::{Ask, Targets, everyone};
+use crate::engine::{OutgoingRequest, Targets, everyone};
 use crate::quic::wire::{Op, PayloadKind};
 
 /// An event from another server.
@@ -58,7 +58,7 @@ impl<'a> Servers<'a> {
     pub(crate) fn emit_args(self, name: &str, count: usize, json: &Bytes) -> Result<Receipt, EmitError> {
         self.inner.engine().rpc.check_event(name)?;
         let digits = count.to_string();
-        let mut event = Ask { here: true, ..self.event(name) };
+        let mut event = OutgoingRequest { here: true, ..self.event(name) };
         if count != 1 {
             event.names.push(&digits);
         }
@@ -86,9 +86,15 @@ impl<'a> Servers<'a> {
         Ok(Gathered { value, missing })
     }
 
-    fn event<'e>(&'e self, name: &'e str) -> Ask<'e> {
+    fn event<'e>(&'e self, name: &'e str) -> OutgoingRequest<'e> {
         let to = everyone(self.inner.ns().path(), PayloadKind::Native);
-        Ask { op: Op::ServerEvent, names: smallvec![name], to, targets: self.targets, here: false }
+        OutgoingRequest {
+            op: Op::ServerEvent,
+            names: smallvec![name],
+            to,
+            targets: self.targets,
+            here: false,
+        }
     }
 
     fn payload<T: Serialize + ?Sized>(&self, name: &str, data: &T) -> Result<Bytes, EmitError> {

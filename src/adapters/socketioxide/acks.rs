@@ -14,9 +14,9 @@ use socketioxide_core::adapter::{AckStreamItem, SocketEmitter};
 use tokio::time::{Sleep, sleep};
 
 use super::RoomcastAdapterCtr;
-use crate::base::clock::active::RunTime;
+use crate::base::clock::active::ActiveClock;
 use crate::base::ids::NamespaceId;
-use crate::engine::{OpenRequest, Reply};
+use crate::engine::{Reply, ResponseStream};
 use crate::quic::wire::acks::{NoAck, decode_ack, encode_ack};
 use crate::quic::wire::{EndStatus, FrameError, Op, PayloadKind};
 
@@ -33,7 +33,7 @@ pub struct AckStream<E: SocketEmitter> {
     /// The acknowledgements of sockets on this server. `None` when they have ended.
     here: Option<AfterPause<E::AckStream>>,
     /// The acknowledgements from other servers. `None` when they have ended.
-    asked: Option<OpenRequest>,
+    asked: Option<ResponseStream>,
     /// The format of the parser of this server.
     kind: PayloadKind,
     ctr: RoomcastAdapterCtr,
@@ -43,12 +43,12 @@ pub struct AckStream<E: SocketEmitter> {
 impl<E: SocketEmitter> AckStream<E> {
     pub(super) fn new(
         here: Option<E::AckStream>,
-        asked: Option<OpenRequest>,
+        asked: Option<ResponseStream>,
         kind: PayloadKind,
         ctr: &RoomcastAdapterCtr,
         ns: &NamespaceId,
     ) -> Self {
-        let here = here.map(|acks| AfterPause::new(acks, ctr.run_time()));
+        let here = here.map(|acks| AfterPause::new(acks, ctr.active()));
         Self { here, asked, kind, ctr: ctr.clone(), ns: ns.clone() }
     }
 
@@ -92,14 +92,14 @@ impl<E: SocketEmitter> FusedStream for AckStream<E> {
 /// pause, acknowledgements that have arrived are read before a timeout counts.
 pub(super) struct AfterPause<S> {
     acks: Pin<Box<S>>,
-    run_time: Arc<RunTime>,
+    active: Arc<ActiveClock>,
     /// Runs for [`READING_TIME`] after a pause. Until it ends, no acknowledgement or timeout is returned.
     reading: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> AfterPause<S> {
-    pub(super) fn new(acks: S, run_time: Arc<RunTime>) -> Self {
-        Self { acks: Box::pin(acks), run_time, reading: None }
+    pub(super) fn new(acks: S, active: Arc<ActiveClock>) -> Self {
+        Self { acks: Box::pin(acks), active, reading: None }
     }
 }
 
@@ -107,7 +107,7 @@ impl<S: Stream> Stream for AfterPause<S> {
     type Item = S::Item;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<S::Item>> {
-        if self.reading.is_none() && self.run_time.since_pause().is_some_and(|since| since < READING_TIME) {
+        if self.reading.is_none() && self.active.since_pause().is_some_and(|since| since < READING_TIME) {
             self.reading = Some(Box::pin(sleep(READING_TIME)));
         }
         if let Some(reading) = &mut self.reading {
@@ -193,10 +193,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_was_answered_while_this_process_stood_still_counts() {
         const SECOND: Duration = Duration::from_secs(1);
-        let run_time = Arc::new(RunTime::new(Instant::now()));
-        run_time.watch(true);
+        let active = Arc::new(ActiveClock::new(Instant::now()));
+        active.watch(true);
         let (answer, answered) = oneshot::channel();
-        let mut acks = AfterPause::new(once(timeout(SECOND, answered)), Arc::clone(&run_time));
+        let mut acks = AfterPause::new(once(timeout(SECOND, answered)), Arc::clone(&active));
         assert!(timeout(SECOND / 10, acks.next()).await.is_err());
         advance(SECOND * 10).await;
         tokio::spawn(async {

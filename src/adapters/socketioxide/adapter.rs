@@ -28,7 +28,7 @@ use super::{InitRes, RoomcastAdapterCtr};
 use crate::adapters::native::AskError;
 use crate::base::ids::{IdError, NamespaceId};
 use crate::base::tasks;
-use crate::engine::{Attachment, servers};
+use crate::engine::{AdapterHandle, servers};
 use crate::node::error::StartError;
 use crate::quic::wire::{Op, PayloadKind, SocketRecord};
 
@@ -100,13 +100,13 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         if self.ctr.keeps {
             self.ctr.engine.replay.keep().map_err(|reason| StartError::Config(reason.into()))?;
         }
-        let place = Attachment::new(&self.ctr.engine, &self.ns)?;
+        let handle = AdapterHandle::new(&self.ctr.engine, &self.ns)?;
         let _ = self.me.set(Arc::downgrade(self));
-        place.has_server(self.server.as_str(), true);
+        handle.has_server(self.server.as_str(), true);
         // Even without clients, because socketioxide does not say when the first one connects.
-        place.has_clients(true);
-        place.begin(self.me());
-        self.members.lock().place = Some(place);
+        handle.has_clients(true);
+        handle.begin(self.me());
+        self.members.lock().handle = Some(handle);
         Ok(())
     }
 
@@ -198,7 +198,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// Called before a socket joins or leaves rooms with socketioxide's own `SocketRef`.
     fn bypassed(&self) {
         let (router, ns) = (&self.ctr.engine.router, &self.ns);
-        if self.members.lock().place.is_some() && router.rooms.want_namespace(ns.everyone()) {
+        if self.members.lock().handle.is_some() && router.rooms.want_namespace(ns.everyone()) {
             tracing::warn!(
                 node = %router.id, %ns,
                 "a handler uses rooms with socketioxide's own `SocketRef`, so this server now gets every broadcast of the \
@@ -254,9 +254,9 @@ impl<E> RoomcastAdapter<E> {
         let mut members = self.members.lock();
         let sockets: Vec<Sid> = members.sockets.keys().copied().collect();
         sockets.into_iter().for_each(|sid| members.keep(sid, |_| false));
-        if let Some(place) = members.place.take() {
-            place.has_clients(false);
-            place.has_server(self.server.as_str(), false);
+        if let Some(handle) = members.handle.take() {
+            handle.has_clients(false);
+            handle.has_server(self.server.as_str(), false);
         }
     }
 }
@@ -331,7 +331,7 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
 
     /// The number of servers with the namespace, this one included.
     async fn server_count(&self) -> Result<u16, Self::Error> {
-        let others = self.members.lock().place.as_ref().map_or(0, Attachment::servers_elsewhere);
+        let others = self.members.lock().handle.as_ref().map_or(0, AdapterHandle::servers_elsewhere);
         Ok(u16::try_from(others + 1).unwrap_or(u16::MAX))
     }
 

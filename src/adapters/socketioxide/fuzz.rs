@@ -7,15 +7,15 @@ use socketioxide_core::Value;
 use super::acks::read;
 use super::serve::selected;
 use crate::quic::wire::events::decode_value;
-use crate::quic::wire::{BroadcastHead, PayloadKind};
+use crate::quic::wire::{BroadcastHeader, PayloadKind};
 
 const PARSERS: [PayloadKind; 2] = [PayloadKind::SocketIoText, PayloadKind::SocketIoBytes];
 
 /// Reads the selection and the value of a broadcast or a request.
-pub(crate) fn delivery(head: &BroadcastHead<'_>, payload: &Bytes) {
-    let _ = selected(head);
+pub(crate) fn delivery(header: &BroadcastHeader<'_>, payload: &Bytes) {
+    let _ = selected(header);
     for kind in PARSERS {
-        let length = match decode_value(kind, &head.attachments, payload) {
+        let length = match decode_value(kind, &header.attachments, payload) {
             Ok(Value::Str(text, attachments)) => {
                 text.len() + attachments.iter().flatten().map(Bytes::len).sum::<usize>()
             }

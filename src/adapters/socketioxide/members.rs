@@ -17,19 +17,19 @@ use socketioxide_core::{Sid, Uid};
 use super::SocketRef;
 use super::replay::Sessions;
 use crate::base::hash::{HashMap, HashSet};
-use crate::engine::Attachment;
-use crate::engine::presence::InformedRoom;
+use crate::engine::AdapterHandle;
+use crate::engine::presence::PushedRoom;
 use crate::quic::wire::SocketRecord;
 
 /// A presence event of a room, and the sockets that have its complete list and so get its changes.
-pub(super) type Informed = (Arc<InformedRoom>, HashSet<Sid>);
+pub(super) type Informed = (Arc<PushedRoom>, HashSet<Sid>);
 
 #[derive(Default)]
 pub(super) struct RoomMembers {
     /// The id of the Socket.IO server.
     pub(super) server: Uid,
     /// `None` before the namespace is added and after it is closed. Then joins are ignored.
-    pub(super) place: Option<Attachment>,
+    pub(super) handle: Option<AdapterHandle>,
     pub(super) sessions: Sessions,
     /// The rooms that have sockets, and how many sockets each has.
     pub(super) rooms: HashMap<Arc<str>, usize>,
@@ -119,9 +119,9 @@ impl RoomMembers {
     /// Sets the data of a socket.
     pub(super) fn set_data(&mut self, sid: Sid, data: Weak<Bytes>) {
         self.data.insert(sid, data);
-        if let Some(place) = &self.place {
+        if let Some(handle) = &self.handle {
             let rooms = self.sockets.get(&sid).into_iter().flat_map(HashMap::keys);
-            rooms.for_each(|room| place.here(room, || self.record(sid)));
+            rooms.for_each(|room| handle.upsert_presence(room, || self.record(sid)));
         }
     }
 
@@ -139,8 +139,8 @@ impl RoomMembers {
 
     /// Adds a socket to rooms, from now on or since an earlier time.
     pub(super) fn join(&mut self, sid: Sid, rooms: &[Room], since_us: Option<u64>) {
-        let Some(place) = self.place.as_ref().filter(|_| !rooms.is_empty()) else { return };
-        let joined_us = since_us.unwrap_or_else(|| place.engine.router.clock.now_us());
+        let Some(handle) = self.handle.as_ref().filter(|_| !rooms.is_empty()) else { return };
+        let joined_us = since_us.unwrap_or_else(|| handle.engine.router.clock.now_us());
         self.joined_us = self.joined_us.max(joined_us);
         let of_socket = self.sockets.entry(sid).or_default();
         for room in rooms {
@@ -153,7 +153,7 @@ impl RoomMembers {
             let room: Arc<str> = known.unwrap_or_else(|| (&**room).into());
             let members = self.rooms.entry(Arc::clone(&room)).or_default();
             *members += 1;
-            place.joined(&room, *members == 1, since_us, Some(&|| record(self.server, &self.data, sid)));
+            handle.joined(&room, *members == 1, since_us, Some(&|| record(self.server, &self.data, sid)));
             of_socket.insert(room, joined_us);
         }
     }
@@ -172,8 +172,8 @@ impl RoomMembers {
             for (_, told) in self.informed.get_mut(&room).into_iter().flatten() {
                 told.remove(&sid);
             }
-            if let Some(place) = &self.place {
-                place.left(&room, is_last, Some(&|| sid.as_str().into()));
+            if let Some(handle) = &self.handle {
+                handle.left(&room, is_last, Some(&|| sid.as_str().into()));
             }
         }
         if of_socket.is_empty() {
@@ -181,11 +181,11 @@ impl RoomMembers {
         }
     }
 
-    /// The sockets that get an event about who is in a room: see [`inform`](crate::engine::Adapter::inform). Those that are not here yet
+    /// The sockets that get an event about who is in a room: see [`push_presence`](crate::engine::presence::PresenceSource::push_presence). Those that are not here yet
     /// are still in a middleware, and get the complete list later.
     pub(super) fn informed(
         &mut self,
-        room: &Arc<InformedRoom>,
+        room: &Arc<PushedRoom>,
         newcomers: Option<&[String]>,
         is_here: impl Fn(Sid) -> bool,
     ) -> Vec<Sid> {
@@ -193,11 +193,11 @@ impl RoomMembers {
             return Vec::new();
         }
         let events = self.informed.entry(Arc::clone(&room.room)).or_default();
-        let place = events.iter().position(|(known, _)| Arc::ptr_eq(known, room)).unwrap_or_else(|| {
+        let handle = events.iter().position(|(known, _)| Arc::ptr_eq(known, room)).unwrap_or_else(|| {
             events.push((Arc::clone(room), HashSet::default()));
             events.len() - 1
         });
-        let (_, told) = &mut events[place];
+        let (_, told) = &mut events[handle];
         let Some(newcomers) = newcomers else { return told.iter().copied().collect() };
         let is_in = |sid: &Sid| self.sockets.get(sid).is_some_and(|rooms| rooms.contains_key(&room.room));
         let newcomers = newcomers.iter().filter_map(|id| id.parse().ok()).filter(is_in);

@@ -61,7 +61,7 @@ pub use self::aliases::{
 pub use self::in_order::in_order;
 pub use self::socket::SocketRef;
 use crate::adapters::native::AskError;
-use crate::base::clock::active::RunTime;
+use crate::base::clock::active::ActiveClock;
 use crate::base::ids::NamespaceId;
 use crate::engine::router::counters::Warning;
 use crate::engine::{Engine, Missing};
@@ -119,8 +119,8 @@ impl RoomcastAdapterCtr {
         Self { engine: Arc::clone(engine), warnings: Arc::default(), keeps: false, node: None }
     }
 
-    fn run_time(&self) -> Arc<RunTime> {
-        Arc::clone(&self.engine.router.clock.run_time)
+    fn active(&self) -> Arc<ActiveClock> {
+        Arc::clone(&self.engine.router.clock.active)
     }
 
     /// Counts messages that clients missed because their buffers were full. A message counts once for each client.

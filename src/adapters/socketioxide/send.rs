@@ -13,9 +13,9 @@ use super::acks::AckStream;
 use super::adapter::RoomcastAdapter;
 use crate::adapters::native::{AskError, EmitError};
 use crate::engine::replay::Source;
-use crate::engine::{Ask, Gate, Targets, everyone, servers};
+use crate::engine::{Gate, OutgoingRequest, Targets, everyone, servers};
 use crate::quic::wire::events::{check_encoded, encode_value};
-use crate::quic::wire::{BroadcastHead, Op, decode_body};
+use crate::quic::wire::{BroadcastHeader, Op, decode_body};
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// The selection for the sockets on this server. None if it selects none of them.
@@ -45,12 +45,12 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         };
         let here = match message {
             None => deliver(None),
-            Some((Ask { to, targets: Targets::SocketIoServer(server), .. }, payload)) => {
+            Some((OutgoingRequest { to, targets: Targets::SocketIoServer(server), .. }, payload)) => {
                 let (here, servers) = (deliver(None), servers());
                 engine.router.emit(&servers, &[servers.room(server)], to, &payload);
                 here
             }
-            Some((Ask { to, .. }, payload)) => {
+            Some((OutgoingRequest { to, .. }, payload)) => {
                 let source = if self.ctr.keeps { Source::Adapter } else { Source::Unkept };
                 let rooms = engine.router.event_rooms(&self.ns, &opts.rooms);
                 engine.replay.publish(source, &self.ns, &rooms, &to, &payload, deliver).0
@@ -82,7 +82,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         &'a self,
         packet: &Packet,
         opts: &'a BroadcastOptions,
-    ) -> Result<Option<(Ask<'a>, Bytes)>, AskError> {
+    ) -> Result<Option<(OutgoingRequest<'a>, Bytes)>, AskError> {
         let Some(mut ask) = self.ask(Op::Deliver, opts, &[]) else { return Ok(None) };
         let (payload, attachments) = encode_value(event(packet)?);
         ask.to.attachments = attachments;
@@ -117,7 +117,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         };
         let asked = if let Some((ask, payload)) = message {
             let timeout = timeout.unwrap_or_else(|| self.local.ack_timeout());
-            Some(self.ctr.engine.rpc.ask_after(emit_here, ask, Some(timeout), &payload)?)
+            Some(self.ctr.engine.rpc.request_after(emit_here, ask, Some(timeout), &payload)?)
         } else {
             emit_here();
             None
@@ -132,7 +132,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         op: Op,
         opts: &'a BroadcastOptions,
         names: &'a [Room],
-    ) -> Result<Option<Ask<'a>>, AskError> {
+    ) -> Result<Option<OutgoingRequest<'a>>, AskError> {
         let ask = self.ask(op, opts, names);
         ask.iter().try_for_each(|ask| self.ctr.engine.rpc.check(ask, 0)).map_err(EmitError::from)?;
         Ok(ask)
@@ -142,7 +142,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// meanwhile, so the command has the time from before.
     pub(super) fn command<T>(
         &self,
-        command: Option<Ask<'_>>,
+        command: Option<OutgoingRequest<'_>>,
         opts: &BroadcastOptions,
         execute: impl FnOnce(BroadcastOptions) -> T,
     ) -> Option<T> {
@@ -161,7 +161,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     ) -> Result<(), AskError> {
         let Some(ask) = self.prepare(op, opts, &[])? else { return Ok(()) };
         let engine = &self.ctr.engine;
-        let asked = engine.rpc.ask(ask, Some(engine.rpc.config.timeout), &Bytes::new())?;
+        let asked = engine.rpc.request(ask, Some(engine.rpc.config.timeout), &Bytes::new())?;
         let missing =
             asked.all(|body| decode_body(body), |_, list: Vec<T>| list.into_iter().for_each(&mut each));
         self.ctr.warn_of_missing(&self.ns, op, &missing.await);
@@ -169,9 +169,14 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     /// A request or command without checks. `None` if no other server can have selected sockets.
-    fn ask<'a>(&'a self, op: Op, opts: &'a BroadcastOptions, names: &'a [Room]) -> Option<Ask<'a>> {
+    fn ask<'a>(
+        &'a self,
+        op: Op,
+        opts: &'a BroadcastOptions,
+        names: &'a [Room],
+    ) -> Option<OutgoingRequest<'a>> {
         let targets = self.targets(opts).1?;
-        let to = BroadcastHead {
+        let to = BroadcastHeader {
             flags: opts.flags(),
             rooms: opts.rooms.iter().map(AsRef::as_ref).collect(),
             except: opts.except.iter().map(AsRef::as_ref).collect(),
@@ -179,7 +184,13 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             socket: opts.sid.as_ref().map(Sid::as_str),
             ..everyone(self.ns.path(), self.kind)
         };
-        Some(Ask { op, names: names.iter().map(AsRef::as_ref).collect(), to, targets, here: false })
+        Some(OutgoingRequest {
+            op,
+            names: names.iter().map(AsRef::as_ref).collect(),
+            to,
+            targets,
+            here: false,
+        })
     }
 }
 

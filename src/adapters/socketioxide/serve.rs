@@ -18,31 +18,33 @@ use super::acks::{AfterPause, answer_all};
 use super::adapter::{RoomcastAdapter, everyone};
 use super::members::RoomMembers;
 use crate::engine::presence::PresenceSource;
-use crate::engine::presence::{InformedRoom, Listing};
-use crate::engine::{Adapter, Ask, CLOSE, Gate, Reply, Request, Targets, everyone as everyone_in};
+use crate::engine::presence::{PushedRoom, SnapshotSink};
+use crate::engine::{
+    Adapter, CLOSE, Gate, OutgoingRequest, Reply, Request, Targets, everyone as everyone_in,
+};
 use crate::peers::peer::count;
 use crate::quic::wire::events::{check_encoded, decode_value};
 use crate::quic::wire::{
-    BroadcastHead, EndStatus, FrameError, Op, PayloadKind, RoomRecord, SocketRecord, parts,
+    BroadcastHeader, EndStatus, FrameError, Op, PayloadKind, RoomRecord, SocketRecord, parts,
 };
 
 impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
     fn deliver(
         &self,
-        head: &BroadcastHead<'_>,
+        header: &BroadcastHeader<'_>,
         payload: &Bytes,
         late_us: Option<u64>,
         gate: Option<&mut Gate<'_>>,
     ) {
-        if !self.is_meant(head) || head.kind == PayloadKind::Native {
+        if !self.is_meant(header) || header.kind == PayloadKind::Native {
             return;
         }
         let broadcast =
-            self.packet(head, payload).and_then(|packet| Ok((packet, self.by_id(options(head)?))));
+            self.packet(header, payload).and_then(|packet| Ok((packet, self.by_id(options(header)?))));
         match broadcast {
             Ok((packet, opts)) => {
                 let delivered = self.deliver_here(packet, opts, late_us, gate);
-                if let (Err(errors), Ok(opts)) = (delivered, options(head)) {
+                if let (Err(errors), Ok(opts)) = (delivered, options(header)) {
                     self.dropped(self.by_id(opts), &errors);
                 }
             }
@@ -59,7 +61,7 @@ impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
     }
 
     fn request(&self, request: &Request<'_, '_>, reply: &Reply) {
-        if !self.is_meant(&request.head.to) {
+        if !self.is_meant(&request.header.to) {
             return;
         }
         if let Err(error) = self.serve(request, reply) {
@@ -78,7 +80,7 @@ impl<E: SocketEmitter> PresenceSource for RoomcastAdapter<E> {
         self.members.lock().rooms.keys().cloned().collect()
     }
 
-    fn list(&self, room: &str, listing: &Listing) {
+    fn list(&self, room: &str, listing: &SnapshotSink) {
         if !listing.only_size() {
             let members = self.members.lock();
             let mut opts = BroadcastOptions::default();
@@ -97,20 +99,20 @@ impl<E: SocketEmitter> PresenceSource for RoomcastAdapter<E> {
         self.members.lock().rooms.get(room).map_or(0, |members| *members as u64)
     }
 
-    fn answer(&self, event: &Arc<str>) {
+    fn enable_resync(&self, event: &Arc<str>) {
         let sockets: Vec<_> =
             self.members.lock().known.values().filter_map(|(socket, _)| socket.upgrade()).collect();
         sockets.iter().for_each(|socket| socket.answer(event));
     }
 
-    fn inform(
+    fn push_presence(
         &self,
-        room: &Arc<InformedRoom>,
+        room: &Arc<PushedRoom>,
         newcomers: Option<&[String]>,
-        head: &BroadcastHead<'_>,
+        header: &BroadcastHeader<'_>,
         payload: &Bytes,
     ) {
-        let packet = match self.packet(head, payload) {
+        let packet = match self.packet(header, payload) {
             Ok(packet) => packet,
             Err(error) => return self.warn_of_unreadable(&error),
         };
@@ -144,12 +146,12 @@ impl<E: SocketEmitter> PresenceSource for RoomcastAdapter<E> {
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// Whether a message is for this Socket.IO server. Another one with the same namespace may share the node.
-    fn is_meant(&self, head: &BroadcastHead<'_>) -> bool {
-        head.server.is_none_or(|server| server == self.server.as_str())
+    fn is_meant(&self, header: &BroadcastHeader<'_>) -> bool {
+        header.server.is_none_or(|server| server == self.server.as_str())
     }
 
     fn serve(&self, request: &Request<'_, '_>, reply: &Reply) -> Result<(), FrameError> {
-        let Some(opts) = selected(&request.head.to)?.map(|opts| self.by_id(opts)) else { return Ok(()) };
+        let Some(opts) = selected(&request.header.to)?.map(|opts| self.by_id(opts)) else { return Ok(()) };
         self.there_before(request.late_us, 0, opts, |opts| self.serve_selected(opts, request, reply))
     }
 
@@ -214,9 +216,9 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         request: &Request<'_, '_>,
         reply: &Reply,
     ) -> Result<(), FrameError> {
-        let (head, to) = (request.head, &request.head.to);
-        let names = || -> Vec<Room> { head.names.iter().map(|name| owned(name)).collect() };
-        match head.op {
+        let (header, to) = (request.header, &request.header.to);
+        let names = || -> Vec<Room> { header.names.iter().map(|name| owned(name)).collect() };
+        match header.op {
             // Only for clients of the native API.
             Op::Deliver if to.kind == PayloadKind::Native => {}
             Op::Deliver => {
@@ -227,25 +229,25 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
                 let packet = escaped.unwrap_or(packet);
                 // The packet is sent at once, in order with broadcasts. A task collects the acknowledgements.
                 let (acks, _) = self.enqueue_with_ack(packet, opts, |packet, opts| {
-                    self.local.broadcast_with_ack(packet, opts, head.timeout())
+                    self.local.broadcast_with_ack(packet, opts, header.timeout())
                 });
-                reply.spawn(answer_all(AfterPause::new(acks, self.ctr.run_time()), reply.clone()));
+                reply.spawn(answer_all(AfterPause::new(acks, self.ctr.active()), reply.clone()));
             }
             Op::Join => self.join_selected(opts, &names(), request.since_us),
             Op::Leave => self.leave_selected(opts, &names(), request.late_us),
             Op::Disconnect => {
-                let close = request.head.names.contains(&CLOSE);
+                let close = request.header.names.contains(&CLOSE);
                 let sids = if close { self.local.sockets(opts.clone()) } else { Vec::new() };
                 self.disconnect_selected(opts);
                 self.disconnect_elsewhere(&sids);
             }
             Op::Rooms => {
                 let rooms = self.local.rooms(opts).into_iter().map(Cow::into_owned).collect();
-                reply.answer_list(parts::<String>(rooms));
+                reply.respond_with_list(parts::<String>(rooms));
             }
-            Op::Sockets => reply.answer_list(parts(self.records(opts, to.kind))),
-            Op::Count => reply.answer_value(&(self.connected(opts).len() as u64)),
-            Op::RoomSizes => reply.answer_list(parts(self.room_sizes())),
+            Op::Sockets => reply.respond_with_list(parts(self.records(opts, to.kind))),
+            Op::Count => reply.respond_with(&(self.connected(opts).len() as u64)),
+            Op::RoomSizes => reply.respond_with_list(parts(self.room_sizes())),
             Op::ServerEvent | Op::WatchRooms | Op::WatchClients => {}
         }
         Ok(())
@@ -277,16 +279,16 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         only
     }
 
-    fn packet(&self, head: &BroadcastHead<'_>, payload: &Bytes) -> Result<Packet, FrameError> {
-        if head.kind != self.kind {
+    fn packet(&self, header: &BroadcastHeader<'_>, payload: &Bytes) -> Result<Packet, FrameError> {
+        if header.kind != self.kind {
             return Err(FrameError::Payload("of another Socket.IO parser: all servers must use the same"));
         }
-        if check_encoded(head.kind, payload).is_err() {
+        if check_encoded(header.kind, payload).is_err() {
             return Err(FrameError::Payload(
                 "the event has a reserved name and would disconnect the clients",
             ));
         }
-        Ok(Packet::event(self.local.path().clone(), decode_value(head.kind, &head.attachments, payload)?))
+        Ok(Packet::event(self.local.path().clone(), decode_value(header.kind, &header.attachments, payload)?))
     }
 
     fn warn_of_unreadable(&self, error: &FrameError) {
@@ -326,10 +328,10 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let engine = &self.ctr.engine;
         let elsewhere = engine.adapters.all().into_iter().filter(|(ns, _)| **ns != *self.ns.path());
         for ((ns, _), sid) in elsewhere.flat_map(|other| sids.iter().map(move |sid| (other.clone(), sid))) {
-            let to = BroadcastHead { rooms: smallvec![sid.as_str()], ..everyone_in(&ns, self.kind) };
+            let to = BroadcastHeader { rooms: smallvec![sid.as_str()], ..everyone_in(&ns, self.kind) };
             let targets = Targets::Servers(&[]);
             engine.rpc.command(
-                Ask { op: Op::Disconnect, names: smallvec![], to, targets, here: true },
+                OutgoingRequest { op: Op::Disconnect, names: smallvec![], to, targets, here: true },
                 &Bytes::new(),
             );
         }
@@ -360,7 +362,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
 }
 
 /// The selected sockets. `None` if the message is only for clients of the native API.
-pub(super) fn selected(to: &BroadcastHead<'_>) -> Result<Option<BroadcastOptions>, FrameError> {
+pub(super) fn selected(to: &BroadcastHeader<'_>) -> Result<Option<BroadcastOptions>, FrameError> {
     if to.kind != PayloadKind::Native {
         return options(to).map(Some);
     }
@@ -381,14 +383,14 @@ pub(super) fn selected(to: &BroadcastHead<'_>) -> Result<Option<BroadcastOptions
 }
 
 /// The options of the other server, without flags that this version does not know.
-pub(super) fn options(head: &BroadcastHead<'_>) -> Result<BroadcastOptions, FrameError> {
+pub(super) fn options(header: &BroadcastHeader<'_>) -> Result<BroadcastOptions, FrameError> {
     let id = |sid: &str| sid.parse::<Sid>().map_err(|_| FrameError::Payload("not the id of a socket"));
     let mut opts = BroadcastOptions::default();
-    opts.rooms = head.rooms.iter().map(|room| owned(room)).collect();
-    opts.except = head.except.iter().map(|room| owned(room)).collect();
-    opts.sid = head.socket.map(id).transpose()?;
+    opts.rooms = header.rooms.iter().map(|room| owned(room)).collect();
+    opts.except = header.except.iter().map(|room| owned(room)).collect();
+    opts.sid = header.socket.map(id).transpose()?;
     for flag in [BroadcastFlags::Broadcast, BroadcastFlags::Volatile] {
-        if head.flags & flag as u8 != 0 {
+        if header.flags & flag as u8 != 0 {
             opts.add_flag(flag);
         }
     }

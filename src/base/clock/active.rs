@@ -16,14 +16,14 @@ use tokio::time::{Instant, sleep};
 const LOOK_US: u64 = 400_000;
 /// Pauses are looked for at most this often. In between, a thread reads the clock without a lock.
 const LOOK_AGAIN_US: u64 = 50_000;
-/// The number of pauses that [`RunTime::to_plain`] and [`RunTime::of_plain`] know.
+/// The number of pauses that [`ActiveClock::to_plain`] and [`ActiveClock::of_plain`] know.
 const KNOWN_PAUSES: usize = 64;
 /// A pause of this length is logged.
 pub(crate) const LONG_PAUSE: Duration = Duration::from_secs(1);
 
 /// The time for which this process has run since the start of the server.
 #[derive(Debug)]
-pub(crate) struct RunTime {
+pub(crate) struct ActiveClock {
     started: Instant,
     pauses: Mutex<Pauses>,
     /// Copies of two fields of `pauses`, to read them without the lock. `looked_us` is written last and read first. It is 0 while the clock
@@ -38,13 +38,13 @@ struct Pauses {
     looked_us: Option<u64>,
     /// The sum of all pauses.
     total_us: u64,
-    /// The last pauses: when each ended, on the clock of [`RunTime::now_us`], and the sum of all pauses before it.
+    /// The last pauses: when each ended, on the clock of [`ActiveClock::now_us`], and the sum of all pauses before it.
     last: VecDeque<(u64, u64)>,
-    /// When the last long pause ended, on the clock of [`RunTime::now_us`].
+    /// When the last long pause ended, on the clock of [`ActiveClock::now_us`].
     ended_us: Option<u64>,
 }
 
-impl RunTime {
+impl ActiveClock {
     pub(crate) fn new(started: Instant) -> Self {
         Self { started, pauses: Mutex::default(), looked_us: AtomicU64::new(0), total_us: AtomicU64::new(0) }
     }
@@ -89,7 +89,7 @@ impl RunTime {
     }
 
     /// How long this process has stood still in total.
-    pub(crate) fn stood_still(&self) -> Duration {
+    pub(crate) fn stalled_for(&self) -> Duration {
         Duration::from_micros(self.look(|pauses, _| pauses.total_us))
     }
 
@@ -151,7 +151,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_time_before_a_pause_is_found_on_the_other_clock() {
         let (started, mut times) = (Instant::now(), Vec::new());
-        let time = RunTime::new(started);
+        let time = ActiveClock::new(started);
         time.watch(true);
         for pause in [0, 3_000, 200, 60_000, 0] {
             advance(pause * MS).await;
@@ -167,7 +167,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pauses_do_not_count() {
-        let time = Arc::new(RunTime::new(Instant::now()));
+        let time = Arc::new(ActiveClock::new(Instant::now()));
         // The clock is not read regularly yet.
         advance(5_000 * MS).await;
         assert_eq!(time.now_us(), 5_000_000);
@@ -177,7 +177,7 @@ mod tests {
             time.now_us();
         }
         assert_eq!(
-            (time.now_us(), time.stood_still(), time.since_pause()),
+            (time.now_us(), time.stalled_for(), time.since_pause()),
             (6_000_000, Duration::ZERO, None)
         );
 
@@ -185,7 +185,7 @@ mod tests {
         assert!(tokio::time::timeout(100 * MS, &mut wait).await.is_err());
         advance(60_000 * MS).await;
         assert_eq!(time.since_pause(), Some(Duration::ZERO));
-        assert_eq!((time.now_us(), time.stood_still()), (6_400_000, 59_700 * MS));
+        assert_eq!((time.now_us(), time.stalled_for()), (6_400_000, 59_700 * MS));
         for _ in 0..2 {
             assert!(tokio::time::timeout(200 * MS, &mut wait).await.is_err());
             time.now_us();

@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use self::active::RunTime;
+use self::active::ActiveClock;
 
 /// A multiple of all tick intervals, in microseconds.
 const TICK_CYCLE_US: u64 = 60_000_000;
 
 pub(crate) struct Clock {
     started: Instant,
-    /// The start of a minute on the wall clock: see [`next_beat`](Self::next_beat).
+    /// The start of a minute on the wall clock: see [`next_tick`](Self::next_tick).
     cycle_start: Instant,
     /// The clock for timeouts.
-    pub(crate) run_time: Arc<RunTime>,
+    pub(crate) active: Arc<ActiveClock>,
 }
 
 impl Clock {
@@ -30,21 +30,21 @@ impl Clock {
         let started = Instant::now();
         let into_cycle = Duration::from_micros(wall_clock_us % TICK_CYCLE_US);
         let cycle_start = started.checked_sub(into_cycle).unwrap_or(started);
-        Arc::new(Self { started, cycle_start, run_time: Arc::new(RunTime::new(started)) })
+        Arc::new(Self { started, cycle_start, active: Arc::new(ActiveClock::new(started)) })
     }
 
     /// The first multiple of `pause` after `after`, counted from the beginning of a minute on the wall clock. Periodic work is done at these
     /// times. They are the same on all servers, as far as their wall clocks agree. So a server does its work for all links at once, instead
     /// of waking up for each.
-    pub(crate) fn next_beat(&self, pause: Duration, after: Instant) -> Instant {
+    pub(crate) fn next_tick(&self, pause: Duration, after: Instant) -> Instant {
         let past_beat = (after - self.cycle_start).as_nanos() % pause.as_nanos().max(1);
         after + pause - Duration::from_nanos(u64::try_from(past_beat).unwrap_or(0))
     }
 
     /// The time until periodic work is due again. At least half of `pause`.
-    pub(crate) fn until_beat(&self, pause: Duration) -> Duration {
+    pub(crate) fn until_tick(&self, pause: Duration) -> Duration {
         let now = Instant::now();
-        self.next_beat(pause, now + pause / 2) - now
+        self.next_tick(pause, now + pause / 2) - now
     }
 
     /// The clock of this server, in microseconds. Heartbeats carry this time.
@@ -52,20 +52,20 @@ impl Clock {
         u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// The time for which this process has run, in milliseconds. Timeouts use this clock: see [`RunTime`].
+    /// The time for which this process has run, in milliseconds. Timeouts use this clock: see [`ActiveClock`].
     pub(crate) fn now_ms(&self) -> u64 {
-        self.run_time.now_us() / 1000
+        self.active.now_us() / 1000
     }
 
     /// Converts a time of [`now_us`](Self::now_us) to one of [`now_ms`](Self::now_ms).
     pub(crate) fn to_ms(&self, at_us: u64) -> u64 {
-        self.run_time.of_plain(at_us) / 1000
+        self.active.of_plain(at_us) / 1000
     }
 
     /// Converts a time of [`now_ms`](Self::now_ms) to one of [`now_us`](Self::now_us), which is at most a millisecond later than the true
     /// time.
     pub(crate) fn to_us(&self, at_ms: u64) -> u64 {
-        self.run_time.to_plain(at_ms * 1000 + 999)
+        self.active.to_plain(at_ms * 1000 + 999)
     }
 }
 
@@ -79,7 +79,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_time_of_a_message_is_right_after_a_pause() {
         let clock = Clock::new(0);
-        clock.run_time.watch(true);
+        clock.active.watch(true);
         let (at_ms, at_us) = (clock.now_ms(), clock.now_us());
         advance(Duration::from_secs(10)).await;
         let after = (clock.now_ms(), clock.now_us());

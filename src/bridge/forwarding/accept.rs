@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use crate::base::tasks;
 use crate::bridge::sockets::pair;
-use crate::engine::forwarding::carry;
+use crate::engine::forwarding::splice;
 use crate::node::Node;
 
 /// Returns a function that gives the server while it runs, also while it drains. It does not keep the server running.
@@ -39,7 +39,7 @@ pub fn take_requests(node: &Node, take: impl Fn(i32, SocketAddr) + Send + 'stati
         while let Some((stream, client)) = streams.recv().await {
             match pair() {
                 Ok((near, far)) => {
-                    tasks::spawn(async move { _ = carry(stream, near).await });
+                    tasks::spawn(async move { _ = splice(stream, near).await });
                     take(far, client);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => {}

@@ -23,9 +23,9 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use super::sockets::{Connection, Socket, open, pair};
-use super::{Mailbox, Result};
+use super::{JsQueue, Result};
 use crate::base::tasks;
-use crate::engine::forwarding::{STALL_TIME, carry, count_stuck};
+use crate::engine::forwarding::{STALL_TIME, count_stuck, splice};
 use crate::engine::router::Router;
 use crate::node::Node;
 use crate::peers::peer::count;
@@ -73,17 +73,17 @@ impl Detour {
 }
 
 /// Where the answers to a request go: they contain its number.
-pub struct Asker {
+pub struct RequestOrigin {
     pub number: u32,
     /// The address of the client.
     pub client: Option<SocketAddr>,
-    pub mailbox: Arc<dyn Mailbox>,
+    pub js_queue: Arc<dyn JsQueue>,
 }
 
-impl Asker {
+impl RequestOrigin {
     fn tell(&self, mut head: Value, part: &[u8]) {
         head["detour"] = self.number.into();
-        self.mailbox.put(&head.to_string(), part, true);
+        self.js_queue.put(&head.to_string(), part, true);
     }
 }
 
@@ -92,7 +92,7 @@ impl Asker {
 ///
 /// JavaScript gets the status and headers of the answer with the first part of its body, and each further part when it asks for
 /// [`more`](Detour::more). Must be called in the runtime of the server.
-pub fn ask(node: Option<&Node>, id: String, head: &str, body: Vec<u8>, asker: Asker) -> Detour {
+pub fn ask(node: Option<&Node>, id: String, head: &str, body: Vec<u8>, asker: RequestOrigin) -> Detour {
     let detours = node.map(|node| Arc::clone(node.detours()));
     let wants_more = Arc::<Notify>::default();
     let (request, wanted) = (request(head, body), Arc::clone(&wants_more));
@@ -152,7 +152,7 @@ fn usual_name(name: &HeaderName) -> String {
 
 /// Passes the request for a WebSocket on to the server that its session id names. When that answers, JavaScript has to call
 /// [`connect`](Detour::connect). It also hears of the end. Must be called in the runtime of the server.
-pub fn ask_upgrade(node: Option<&Node>, id: String, request: Vec<u8>, asker: Asker) -> Detour {
+pub fn ask_upgrade(node: Option<&Node>, id: String, request: Vec<u8>, asker: RequestOrigin) -> Detour {
     let detours = node.map(|node| Arc::clone(node.detours()));
     let (takes_client, client) = oneshot::channel::<(Socket, Vec<u8>)>();
     let task = tasks::spawn(async move {
@@ -173,7 +173,7 @@ pub fn ask_upgrade(node: Option<&Node>, id: String, request: Vec<u8>, asker: Ask
                     client.write_all(&answer).await?;
                     stream.write_all(&early).await
                 };
-                if begun.await.is_ok() && !carry(client, stream).await.unwrap_or(true) {
+                if begun.await.is_ok() && !splice(client, stream).await.unwrap_or(true) {
                     count_stuck(&router);
                 }
                 asker.tell(json!({ "more": false }), &[]);
@@ -190,7 +190,7 @@ pub fn ask_upgrade(node: Option<&Node>, id: String, request: Vec<u8>, asker: Ask
 /// Tells JavaScript the answer, the next part whenever it wants more.
 async fn tell_answer(
     answer: Response,
-    asker: &Asker,
+    asker: &RequestOrigin,
     wants_more: &Notify,
     router: &Weak<Router>,
 ) -> Result<()> {

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use serde_json::{from_slice, json};
 
 use crate::base::hash::{HashMap, HashSet};
-use crate::bridge::{Door, Result};
-use crate::engine::presence::Listing;
+use crate::bridge::{JsAdapter, Result};
+use crate::engine::presence::SnapshotSink;
 use crate::quic::wire::SocketRecord;
 
 /// A report of JavaScript about the clients in a room: whether it lists all clients, the ids of clients that have left, and the ids and
@@ -18,16 +18,16 @@ type Told = (bool, Vec<String>, Vec<(String, String)>);
 
 /// The rooms of a namespace in JavaScript that some server watches.
 #[derive(Default)]
-pub(in crate::bridge) struct Mirror {
+pub(in crate::bridge) struct PresenceCache {
     /// Whether the namespace has left the cluster.
     is_closed: bool,
-    rooms: HashMap<Arc<str>, MirroredRoom>,
+    rooms: HashMap<Arc<str>, CachedRoom>,
     /// Rooms whose kind of watch JavaScript has not read yet. JavaScript is called for the first one, and then takes all.
     news: HashSet<Arc<str>>,
 }
 
 #[derive(Default)]
-struct MirroredRoom {
+struct CachedRoom {
     /// Whether the clients are wanted, and not only their number.
     wants_clients: bool,
     /// Whether the clients, or their number, are known.
@@ -35,18 +35,18 @@ struct MirroredRoom {
     /// The data of each client, by its id. The data is empty if only the number is wanted.
     clients: HashMap<Arc<str>, Box<str>>,
     /// Lists for other servers that wait for JavaScript.
-    waiting: Vec<Listing>,
+    waiting: Vec<SnapshotSink>,
 }
 
-impl Door {
+impl JsAdapter {
     /// Lists the clients in a room as soon as JavaScript has told of them.
-    pub(in crate::bridge) fn list_clients(&self, room: &str, listing: &Listing) {
+    pub(in crate::bridge) fn list_clients(&self, room: &str, listing: &SnapshotSink) {
         let is_empty = !self.state.lock().rooms.contains(room);
-        let mut mirror = self.mirror.lock();
-        if mirror.is_closed {
+        let mut cache = self.cache.lock();
+        if cache.is_closed {
             return;
         }
-        let known = mirror.rooms.entry(room.into()).or_default();
+        let known = cache.rooms.entry(room.into()).or_default();
         let wants_more = !listing.only_size() && !known.wants_clients;
         if known.is_told && !wants_more {
             if !listing.only_size() {
@@ -61,48 +61,48 @@ impl Door {
         if is_empty {
             known.waiting.clear();
             // JavaScript has not reported yet that the last clients have left.
-            known.clients.drain().for_each(|(id, _)| self.place.gone(room, || id));
+            known.clients.drain().for_each(|(id, _)| self.handle.remove_presence(room, || id));
         } else {
             known.waiting.push(listing.clone());
         }
         if !is_asked {
-            self.call(&mut mirror, room);
+            self.call(&mut cache, room);
         }
     }
 
     /// The number of clients in a room that is watched.
     pub(in crate::bridge) fn size_of(&self, room: &str) -> u64 {
-        self.mirror.lock().rooms.get(room).map_or(0, |known| known.clients.len() as u64)
+        self.cache.lock().rooms.get(room).map_or(0, |known| known.clients.len() as u64)
     }
 
     /// One of the watches of a room has ended.
     pub(in crate::bridge) fn wants_less(&self, room: &str) {
-        let mut mirror = self.mirror.lock();
-        let Some(known) = mirror.rooms.get_mut(room) else { return };
-        match self.place.engine.presence.subscriptions.wants_clients(&self.place.ns, room) {
-            None => _ = mirror.rooms.remove(room),
+        let mut cache = self.cache.lock();
+        let Some(known) = cache.rooms.get_mut(room) else { return };
+        match self.handle.engine.presence.subscriptions.wants_clients(&self.handle.ns, room) {
+            None => _ = cache.rooms.remove(room),
             Some(false) if known.wants_clients => known.wants_clients = false,
             Some(_) => return,
         }
-        self.call(&mut mirror, room);
+        self.call(&mut cache, room);
     }
 
     /// Tells JavaScript that a room is watched in another way than before.
-    fn call(&self, mirror: &mut Mirror, room: &str) {
-        let is_called = !mirror.news.is_empty();
-        mirror.news.insert(room.into());
+    fn call(&self, cache: &mut PresenceCache, room: &str) {
+        let is_called = !cache.news.is_empty();
+        cache.news.insert(room.into());
         if !is_called {
-            self.mailbox.put(&json!({ "receiver": self.receiver, "watched": true }).to_string(), &[], true);
+            self.js_queue.put(&json!({ "receiver": self.receiver, "watched": true }).to_string(), &[], true);
         }
     }
 
     /// Takes the rooms that are watched in another way than before, as a JSON list of `[room, how]`. `how` is true if the clients are
     /// wanted, false if only their number is wanted, and null if no server watches the room any more.
     pub fn take_watched(&self) -> String {
-        let mut mirror = self.mirror.lock();
-        let rooms = std::mem::take(&mut mirror.news);
+        let mut cache = self.cache.lock();
+        let rooms = std::mem::take(&mut cache.news);
         let wants = |room: Arc<str>| {
-            let wants_clients = mirror.rooms.get(&room).map(|known| known.wants_clients);
+            let wants_clients = cache.rooms.get(&room).map(|known| known.wants_clients);
             json!([&*room, wants_clients])
         };
         serde_json::Value::from(rooms.into_iter().map(wants).collect::<Vec<_>>()).to_string()
@@ -111,19 +111,19 @@ impl Door {
     /// Applies a report of JavaScript, and passes its changes on to the servers that watch the room.
     pub(in crate::bridge) fn told_clients(&self, room: &str, has_data: bool, payload: &[u8]) -> Result<()> {
         let (is_all, mut left, here): Told = from_slice(payload)?;
-        let mut mirror = self.mirror.lock();
+        let mut cache = self.cache.lock();
         // JavaScript may not know yet what is wanted. It reports all clients when it does.
-        let known = mirror.rooms.get_mut(room).filter(|known| known.wants_clients == has_data);
+        let known = cache.rooms.get_mut(room).filter(|known| known.wants_clients == has_data);
         let Some(known) = known else { return Ok(()) };
         if is_all {
             let here: HashSet<&str> = here.iter().map(|(id, _)| &**id).collect();
             left.extend(known.clients.keys().filter(|id| !here.contains(&***id)).map(|id| id.to_string()));
         }
         for (id, _) in left.iter().filter_map(|id| known.clients.remove_entry(&**id)) {
-            self.place.gone(room, || id);
+            self.handle.remove_presence(room, || id);
         }
         for (id, data) in here {
-            self.place.here(room, || self.record(&id, &data));
+            self.handle.upsert_presence(room, || self.record(&id, &data));
             known.clients.insert(id.into(), data.into());
         }
         if is_all {
@@ -144,11 +144,11 @@ impl Door {
     }
 
     /// Tells other servers that no clients are here any more.
-    pub(in crate::bridge) fn close_mirror(&self) {
-        let closed = Mirror { is_closed: true, ..Mirror::default() };
-        let Mirror { rooms, .. } = std::mem::replace(&mut *self.mirror.lock(), closed);
+    pub(in crate::bridge) fn close_cache(&self) {
+        let closed = PresenceCache { is_closed: true, ..PresenceCache::default() };
+        let PresenceCache { rooms, .. } = std::mem::replace(&mut *self.cache.lock(), closed);
         for (room, known) in rooms {
-            known.clients.into_keys().for_each(|id| self.place.gone(&room, || id));
+            known.clients.into_keys().for_each(|id| self.handle.remove_presence(&room, || id));
         }
     }
 }

@@ -9,16 +9,22 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::task::AbortHandle;
 
-use super::{Door, Result};
+use super::{JsAdapter, Result};
 use crate::base::tasks;
 use crate::engine::presence::{MAX_LONG_NAMES, MAX_WATCHES, PresenceWatch};
 
-impl Door {
+impl JsAdapter {
     /// Watches the clients in a room on all servers, or only their number. JavaScript is called with `number` when the first list is complete,
     /// or after the timeout, and then for changes. Must be called in the runtime of the server.
-    pub fn watch(&self, room: &str, only_size: bool, number: u32, timeout_ms: u32) -> Result<DoorWatch> {
-        let engine = &self.place.engine;
-        let watch = engine.presence.watch_clients(self.place.ns.shared_path(), room, only_size);
+    pub fn watch(
+        &self,
+        room: &str,
+        only_size: bool,
+        number: u32,
+        timeout_ms: u32,
+    ) -> Result<JsPresenceWatch> {
+        let engine = &self.handle.engine;
+        let watch = engine.presence.watch_clients(self.handle.ns.shared_path(), room, only_size);
         let watch = watch.ok_or_else(|| {
             let long = engine.router.config.limits.max_room_bytes;
             format!(
@@ -27,12 +33,12 @@ impl Door {
             )
         })?;
         let watch = Arc::new(watch);
-        let (mailbox, receiver) = (Arc::clone(&self.mailbox), self.receiver);
+        let (js_queue, receiver) = (Arc::clone(&self.js_queue), self.receiver);
         let (watched, is_called) = (Arc::clone(&watch), Arc::new(AtomicBool::new(true)));
         let called = Arc::clone(&is_called);
         let task = tasks::spawn(async move {
             let call = |what: &str, value: serde_json::Value| {
-                mailbox.put(
+                js_queue.put(
                     &json!({ "receiver": receiver, "watch": number, what: value }).to_string(),
                     &[],
                     true,
@@ -48,19 +54,19 @@ impl Door {
             }
             call("isOver", true.into());
         });
-        Ok(DoorWatch { watch, is_called, task: task.abort_handle() })
+        Ok(JsPresenceWatch { watch, is_called, task: task.abort_handle() })
     }
 }
 
 /// A room that JavaScript watches on all servers. Dropping it ends the watch.
-pub struct DoorWatch {
+pub struct JsPresenceWatch {
     watch: Arc<PresenceWatch>,
     /// Whether JavaScript is called, and has not taken the changes yet.
     is_called: Arc<AtomicBool>,
     task: AbortHandle,
 }
 
-impl DoorWatch {
+impl JsPresenceWatch {
     /// Takes the changes since the last call, as a JSON list. The first call returns the clients in the room. Each change is
     /// `[key, id, hasLeft, now]`: a number for the server, the id of the client, whether the client has left since the last call, and
     /// `[server, Socket.IO server, data]` if it is in the room now, otherwise null.
@@ -87,7 +93,7 @@ impl DoorWatch {
     }
 }
 
-impl Drop for DoorWatch {
+impl Drop for JsPresenceWatch {
     fn drop(&mut self) {
         self.task.abort();
     }

@@ -9,18 +9,18 @@ use super::Adapter;
 use crate::base::event::RoomEvent;
 use crate::base::ids::{IdError, NamespaceId, RoomKey};
 use crate::engine::Engine;
-use crate::engine::presence::roster::Step;
+use crate::engine::presence::roster::Delta;
 use crate::engine::rpc::servers;
 use crate::quic::wire::SocketRecord;
 
 /// The place of an adapter in its namespace. Dropping it removes the adapter.
-pub(crate) struct Attachment {
+pub(crate) struct AdapterHandle {
     pub(crate) engine: Arc<Engine>,
     pub(crate) ns: NamespaceId,
     id: u64,
 }
 
-impl Attachment {
+impl AdapterHandle {
     /// Reserves a place for an adapter in a namespace. Fails if there are too many namespaces.
     pub(crate) fn new(engine: &Arc<Engine>, ns: &NamespaceId) -> Result<Self, IdError> {
         let id = engine.adapters.reserve(ns)?;
@@ -62,21 +62,21 @@ impl Attachment {
         client: Option<&dyn Fn() -> SocketRecord>,
     ) {
         let router = &self.engine.router;
-        let telling = router.room_events.telling();
+        let sender = router.room_events.sender();
         let members = if is_first { router.rooms.adjust(self.ns.room(room), 1, since_us) } else { 2 };
         if members == 1 {
             router.counters.rooms.fetch_add(1, Ordering::Relaxed);
         }
-        if let Some(telling) = telling {
+        if let Some(sender) = sender {
             let ns = self.ns.shared_path();
             if members == 1 {
-                telling.tell(RoomEvent::RoomCreated { ns: ns.clone(), room: room.clone() });
+                sender.send(RoomEvent::RoomCreated { ns: ns.clone(), room: room.clone() });
             }
             let socket = client.map_or_else(Arc::default, |client| client().id.into());
-            telling.tell(RoomEvent::RoomJoined { ns: ns.clone(), room: room.clone(), socket });
+            sender.send(RoomEvent::RoomJoined { ns: ns.clone(), room: room.clone(), socket });
         }
         if let Some(client) = client {
-            self.here(room, client);
+            self.upsert_presence(room, client);
         }
     }
 
@@ -84,38 +84,38 @@ impl Attachment {
     #[inline]
     pub(crate) fn left(&self, room: &Arc<str>, is_last: bool, id: Option<&dyn Fn() -> Arc<str>>) {
         let router = &self.engine.router;
-        let telling = router.room_events.telling();
+        let sender = router.room_events.sender();
         let members = if is_last { router.rooms.adjust(self.ns.room(room), -1, None) } else { 1 };
         if members == 0 {
             router.counters.rooms.fetch_sub(1, Ordering::Relaxed);
         }
-        if let Some(telling) = telling {
+        if let Some(sender) = sender {
             let ns = self.ns.shared_path();
             let socket = id.map_or_else(Arc::default, |id| id());
-            telling.tell(RoomEvent::RoomLeft { ns: ns.clone(), room: room.clone(), socket });
+            sender.send(RoomEvent::RoomLeft { ns: ns.clone(), room: room.clone(), socket });
             if members == 0 {
-                telling.tell(RoomEvent::RoomDeleted { ns: ns.clone(), room: room.clone() });
+                sender.send(RoomEvent::RoomDeleted { ns: ns.clone(), room: room.clone() });
             }
         }
         if let Some(id) = id {
-            self.gone(room, id);
+            self.remove_presence(room, id);
         }
     }
 
     /// Tells the servers that watch a room that a client is in it, or has new data. The caller must hold the lock for the rooms of the
     /// adapter.
     #[inline]
-    pub(crate) fn here(&self, room: &str, client: impl FnOnce() -> SocketRecord) {
-        self.engine.presence.subscriptions.tell(&self.ns, room, || {
+    pub(crate) fn upsert_presence(&self, room: &str, client: impl FnOnce() -> SocketRecord) {
+        self.engine.presence.subscriptions.publish(&self.ns, room, || {
             let client = client();
-            (Arc::from(&*client.id), Step::Here(Arc::new(client)))
+            (Arc::from(&*client.id), Delta::Here(Arc::new(client)))
         });
     }
 
     /// Tells the servers that watch a room that a client has left it. The caller must hold the lock for the rooms of the adapter.
     #[inline]
-    pub(crate) fn gone(&self, room: &str, id: impl FnOnce() -> Arc<str>) {
-        self.engine.presence.subscriptions.tell(&self.ns, room, || (id(), Step::Left));
+    pub(crate) fn remove_presence(&self, room: &str, id: impl FnOnce() -> Arc<str>) {
+        self.engine.presence.subscriptions.publish(&self.ns, room, || (id(), Delta::Left));
     }
 
     /// Notes whether a Socket.IO server with this id is on this server.
@@ -139,7 +139,7 @@ impl Attachment {
     }
 }
 
-impl Drop for Attachment {
+impl Drop for AdapterHandle {
     fn drop(&mut self) {
         self.end();
     }

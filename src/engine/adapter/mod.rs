@@ -7,11 +7,11 @@ use std::any::Any;
 
 use bytes::Bytes;
 
-pub(crate) use self::handle::Attachment;
-pub(crate) use self::table::Adapters;
+pub(crate) use self::handle::AdapterHandle;
+pub(crate) use self::table::AdapterTable;
 use super::presence::PresenceSource;
 use super::rpc::{Reply, Request};
-use crate::quic::wire::{BroadcastHead, PayloadKind};
+use crate::quic::wire::{BroadcastHeader, PayloadKind};
 
 /// The delivery gate of replay.
 #[cfg(feature = "events")]
@@ -30,7 +30,7 @@ pub(crate) trait Adapter: PresenceSource + Any {
     /// moment](JOIN_GRACE_US) later. A message that replay keeps comes with its `gate`.
     fn deliver(
         &self,
-        head: &BroadcastHead<'_>,
+        header: &BroadcastHeader<'_>,
         payload: &Bytes,
         late_us: Option<u64>,
         gate: Option<&mut Gate<'_>>,

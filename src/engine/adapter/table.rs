@@ -15,7 +15,7 @@ use crate::quic::wire::PayloadKind;
 #[cfg(feature = "events")]
 use crate::quic::wire::events::SocketIoParser;
 
-pub(crate) struct Adapters {
+pub(crate) struct AdapterTable {
     namespaces: RwLock<Namespaces>,
     /// The most namespaces.
     limit: usize,
@@ -37,7 +37,7 @@ struct Namespaces {
 }
 
 /// These functions return adapters and do not call them, because a handler of the user may open a namespace, which needs the lock.
-impl Adapters {
+impl AdapterTable {
     pub(crate) fn new(limit: usize) -> Self {
         Self { namespaces: RwLock::default(), limit, opening: Mutex::default(), closed: Mutex::default() }
     }
@@ -104,7 +104,7 @@ impl Adapters {
     }
 }
 
-impl PresenceSources for Adapters {
+impl PresenceSources for AdapterTable {
     fn of(&self, ns: &str) -> SmallVec<[Arc<dyn PresenceSource>; 1]> {
         Self::of(self, ns).into_iter().map(|adapter| adapter as _).collect()
     }
@@ -120,14 +120,14 @@ mod tests {
 
     use super::*;
     use crate::engine::Gate;
-    use crate::engine::presence::Listing;
+    use crate::engine::presence::SnapshotSink;
     use crate::engine::{Reply, Request};
-    use crate::quic::wire::BroadcastHead;
+    use crate::quic::wire::BroadcastHeader;
 
     struct Nobody;
 
     impl Adapter for Nobody {
-        fn deliver(&self, _: &BroadcastHead<'_>, _: &Bytes, _: Option<u64>, _: Option<&mut Gate<'_>>) {}
+        fn deliver(&self, _: &BroadcastHeader<'_>, _: &Bytes, _: Option<u64>, _: Option<&mut Gate<'_>>) {}
 
         fn clients(&self) -> usize {
             0
@@ -137,7 +137,7 @@ mod tests {
     }
 
     impl PresenceSource for Nobody {
-        fn list(&self, _: &str, _: &Listing) {}
+        fn list(&self, _: &str, _: &SnapshotSink) {}
 
         fn size(&self, _: &str) -> u64 {
             0
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn the_limit_counts_namespaces() {
         const MANY: usize = 100;
-        let (adapters, adapter) = (Adapters::new(MANY), Arc::new(Nobody) as Arc<dyn Adapter>);
+        let (adapters, adapter) = (AdapterTable::new(MANY), Arc::new(Nobody) as Arc<dyn Adapter>);
         let namespace = |number: usize| NamespaceId::new(format!("/{number}")).unwrap();
         let ids = (0..MANY).map(|number| {
             let id = adapters.reserve(&namespace(number)).unwrap();

@@ -18,11 +18,11 @@ use tokio::time::sleep;
 use tower_layer::Layer;
 
 use super::backlogs::{Sessions, close_request};
-use super::polls::Polls;
-use crate::base::ids::RunId;
+use super::polls::DuplicatePollDetector;
+use crate::base::ids::InstanceId;
 use crate::base::tasks;
 use crate::engine::backlog::Backlogs;
-use crate::engine::forwarding::{Detours, STALL_TIME, carry, count_stuck};
+use crate::engine::forwarding::{Forwarder, STALL_TIME, count_stuck, splice};
 use crate::engine::router::Router;
 
 /// The longest answer to a handshake, in bytes. That of engineioxide has about 120.
@@ -31,8 +31,8 @@ const MAX_HANDSHAKE_BYTES: u64 = 4096;
 /// The layer of [`any_server`](crate::any_server).
 #[derive(Clone)]
 pub struct AnyServer {
-    detours: Arc<Detours>,
-    polls: Arc<Polls>,
+    detours: Arc<Forwarder>,
+    polls: Arc<DuplicatePollDetector>,
     sessions: Arc<Sessions>,
     is_displaced: watch::Receiver<bool>,
 }
@@ -58,7 +58,7 @@ impl std::fmt::Debug for AnyServer {
 
 impl AnyServer {
     pub(crate) fn new(
-        detours: &Arc<Detours>,
+        detours: &Arc<Forwarder>,
         backlogs: &Arc<Backlogs>,
         is_displaced: watch::Receiver<bool>,
     ) -> Self {
@@ -172,7 +172,7 @@ impl AnyServer {
     }
 
     /// Passes a request on to another server, and returns its answer.
-    async fn pass_on(self, owner: RunId, id: String, mut request: Request) -> Result<Response, String> {
+    async fn pass_on(self, owner: InstanceId, id: String, mut request: Request) -> Result<Response, String> {
         let client = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
         let upgrade = upgrade_of(&mut request);
         let mut response = self.detours.pass_on(owner, id, client, request).await?;
@@ -225,7 +225,7 @@ fn with_session(uri: &Uri, id: &str, session: &str) -> Option<Uri> {
 /// Copies the data of a WebSocket between client and server until one of them ends it.
 async fn join(client: OnUpgrade, server: OnUpgrade, router: Weak<Router>) {
     let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
-    if !carry(TokioIo::new(client), TokioIo::new(server)).await.unwrap_or(true) {
+    if !splice(TokioIo::new(client), TokioIo::new(server)).await.unwrap_or(true) {
         count_stuck(&router);
     }
 }
@@ -244,7 +244,7 @@ mod tests {
     use super::*;
     use crate::connections::Connections;
     use crate::engine::forwarding::tests::two;
-    use crate::quic::endpoint::MAX_DETOURS;
+    use crate::quic::endpoint::MAX_FORWARDED;
     use crate::{Node, any_server};
 
     async fn serve(node: &Node, app: Router) -> (SocketAddr, Connections) {
@@ -270,7 +270,7 @@ mod tests {
             client
         };
         let peer = &b.engine().router.peers()[0];
-        let streams = || MAX_DETOURS as usize - peer.detour_places.available_permits();
+        let streams = || MAX_FORWARDED as usize - peer.forwarding_permits.available_permits();
         let until = async |clients: usize| {
             while [on_a.count(), on_b.count(), streams()] != [clients; 3] {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -284,7 +284,7 @@ mod tests {
         drop(clients);
         until(0).await;
 
-        let all = Arc::clone(&peer.detour_places).acquire_many_owned(MAX_DETOURS).await.unwrap();
+        let all = Arc::clone(&peer.forwarding_permits).acquire_many_owned(MAX_FORWARDED).await.unwrap();
         let mut answer = [0; 12];
         ask().await.read_exact(&mut answer).await.unwrap();
         assert_eq!(&answer, b"HTTP/1.1 400", "that of this server to an unknown session");

@@ -33,20 +33,20 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 #[cfg(feature = "status")]
-use self::pool::IdleConnections;
+use self::pool::ConnectionPool;
 #[cfg(feature = "status")]
 pub(crate) use self::requests::CLOSE;
 use self::session_id::SessionIds;
 pub(crate) use self::stream::Stream;
 #[cfg(feature = "status")]
-pub(crate) use self::stream::{STALL_TIME, carry};
+pub(crate) use self::stream::{STALL_TIME, splice};
 use self::upgrades::Upgrades;
-use crate::base::ids::RunId;
+use crate::base::ids::InstanceId;
 use crate::engine::router::Router;
 use crate::peers::LinkError;
-use crate::peers::handshake::{self, Card, CloseCode, Greeted, connection_error};
+use crate::peers::handshake::{self, CloseCode, Established, LocalIdentity, connection_error};
 use crate::peers::peer::{LinkState, Peer, count};
-use crate::quic::endpoint::{DETOURS_BYTES, Endpoint, MAX_DETOURS};
+use crate::quic::endpoint::{Endpoint, FORWARDING_WINDOW_BYTES, MAX_FORWARDED};
 use crate::quic::wire::extensions::Extension;
 
 /// The longest time to open a stream for a request, and on the other server, to hand the stream to a listener.
@@ -61,10 +61,10 @@ pub(crate) fn count_stuck(router: &Weak<Router>) {
 
 /// Why a request cannot be passed on.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum DetourError {
+pub(crate) enum ForwardError {
     #[error("the server of the session is not in the cluster")]
     Gone,
-    #[error("{MAX_DETOURS} detours lead to the same server, which is the limit")]
+    #[error("{MAX_FORWARDED} detours lead to the same server, which is the limit")]
     Full,
     #[error("the server of the session did not answer within {} s", OPEN_TIME.as_secs())]
     Late,
@@ -73,33 +73,33 @@ pub(crate) enum DetourError {
 }
 
 /// Takes streams of other servers, each with the address of the client. If that is not known, it is the address of the other server.
-type Taker = mpsc::Sender<(Stream, SocketAddr)>;
+type Acceptor = mpsc::Sender<(Stream, SocketAddr)>;
 
 /// The streams of this server, in both directions.
-pub(crate) struct Detours {
+pub(crate) struct Forwarder {
     pub(crate) ids: SessionIds,
     pub(crate) router: Arc<Router>,
     endpoint: Arc<Endpoint>,
     /// How this server introduces itself now: its address and its incarnation can change.
-    pub(crate) card: Box<dyn Fn() -> Card + Send + Sync>,
+    pub(crate) card: Box<dyn Fn() -> LocalIdentity + Send + Sync>,
     /// The listeners that take streams of other servers.
-    takers: Mutex<Vec<Taker>>,
+    takers: Mutex<Vec<Acceptor>>,
     /// Whether this server has left: it takes no streams any more.
     has_left: watch::Sender<bool>,
     pub(crate) upgrades: Upgrades,
     #[cfg(feature = "status")]
-    pub(crate) idle: Arc<IdleConnections>,
+    pub(crate) idle: Arc<ConnectionPool>,
     /// Whether it was logged that nobody takes streams.
     has_warned: AtomicBool,
     /// Whether it was logged that a server is too old to be asked.
     has_named_older: AtomicBool,
 }
 
-impl Detours {
+impl Forwarder {
     pub(crate) fn new(
         router: Arc<Router>,
         endpoint: Arc<Endpoint>,
-        card: Box<dyn Fn() -> Card + Send + Sync>,
+        card: Box<dyn Fn() -> LocalIdentity + Send + Sync>,
         ids: SessionIds,
     ) -> Arc<Self> {
         let (takers, has_left, has_warned, has_named_older) = Default::default();
@@ -119,8 +119,8 @@ impl Detours {
     }
 
     /// The name of this server in the ids of its sessions.
-    pub(crate) fn owner(&self) -> RunId {
-        RunId::new(&self.router.id, (self.card)().incarnation)
+    pub(crate) fn owner(&self) -> InstanceId {
+        InstanceId::new(&self.router.id, (self.card)().incarnation)
     }
 
     /// Makes the id for clients from the Engine.IO id of a session on this server.
@@ -131,7 +131,7 @@ impl Detours {
     /// A request has an id that names no server, and this server does not know the session. Tells the operator if there is a server of
     /// version 0.1.0, because these make such ids.
     pub(crate) fn unknown(&self) {
-        let is_older = |peer: &Arc<Peer>| peer.link().is_some() && !peer.knows(Extension::Detours);
+        let is_older = |peer: &Arc<Peer>| peer.link().is_some() && !peer.knows(Extension::Forwarding);
         let Some(older) = self.router.peers().into_iter().find(is_older) else { return };
         self.failed();
         if !self.has_named_older.swap(true, Ordering::Relaxed) {
@@ -146,18 +146,23 @@ impl Detours {
     /// Opens a stream to another server, for a client with this address.
     ///
     /// # Errors
-    /// [`DetourError`], at once when the server is known to be gone.
-    pub(crate) async fn open(&self, owner: RunId, client: Option<SocketAddr>) -> Result<Stream, DetourError> {
+    /// [`ForwardError`], at once when the server is known to be gone.
+    pub(crate) async fn open(
+        &self,
+        owner: InstanceId,
+        client: Option<SocketAddr>,
+    ) -> Result<Stream, ForwardError> {
         let opened = timeout(OPEN_TIME, self.try_open(owner, client)).await;
-        let opened = opened.unwrap_or(Err(DetourError::Late));
+        let opened = opened.unwrap_or(Err(ForwardError::Late));
         let counters = &self.router.counters;
         count(if opened.is_ok() { &counters.detours } else { &counters.detours_failed }, 1);
         opened
     }
 
-    async fn try_open(&self, owner: RunId, client: Option<SocketAddr>) -> Result<Stream, DetourError> {
-        let peer = self.peer(owner).ok_or(DetourError::Gone)?;
-        let place = Arc::clone(&peer.detour_places).try_acquire_owned().map_err(|_| DetourError::Full)?;
+    async fn try_open(&self, owner: InstanceId, client: Option<SocketAddr>) -> Result<Stream, ForwardError> {
+        let peer = self.peer(owner).ok_or(ForwardError::Gone)?;
+        let place =
+            Arc::clone(&peer.forwarding_permits).try_acquire_owned().map_err(|_| ForwardError::Full)?;
         let conn = self.connection(&peer).await?;
         let lost = |error: std::io::Error| LinkError::Lost(error.to_string());
         let stream = conn.open_bi().await.map_err(|error| connection_error(&error))?;
@@ -170,23 +175,23 @@ impl Detours {
     }
 
     /// The peer that an id names, if it can be asked.
-    fn peer(&self, owner: RunId) -> Option<Arc<Peer>> {
-        let is_owner = |peer: &Arc<Peer>| RunId::new(&peer.id, peer.incarnation) == owner;
+    fn peer(&self, owner: InstanceId) -> Option<Arc<Peer>> {
+        let is_owner = |peer: &Arc<Peer>| InstanceId::new(&peer.id, peer.incarnation) == owner;
         let peer = self.router.peers().into_iter().find(is_owner)?;
         let is_there = !matches!(peer.state(), LinkState::Unreachable | LinkState::Dead | LinkState::Gone);
-        (is_there && peer.knows(Extension::Detours)).then_some(peer)
+        (is_there && peer.knows(Extension::Forwarding)).then_some(peer)
     }
 
     /// The connection for streams to a peer, which is dialled if there is none.
     async fn connection(&self, peer: &Peer) -> Result<Connection, LinkError> {
-        let mut current = peer.for_detours.lock().await;
+        let mut current = peer.for_forwarding.lock().await;
         if let Some(conn) = current.as_ref().filter(|conn| conn.close_reason().is_none()) {
             return Ok(conn.clone());
         }
         // The other end of the link can be dialled, even if the address of the peer has changed since its start.
         let addr = peer.link().map_or(peer.advertise, |link| link.remote());
         let card = (self.card)();
-        let connecting = self.endpoint.dial_for_detours(addr, &card.cluster.server_name());
+        let connecting = self.endpoint.dial_for_forwarding(addr, &card.cluster.server_name());
         let greeted = handshake::greet(connecting, &card, self.router.config.limits, true).await?;
         if (&greeted.theirs.id, greeted.theirs.incarnation) != (&peer.id, peer.incarnation) {
             CloseCode::Stale.close(&greeted.conn, "another run of the server was expected");
@@ -203,10 +208,10 @@ impl Detours {
     }
 
     /// Accepts the streams of a connection that another server has dialled for them, until it ends.
-    pub(crate) async fn accept(&self, mut greeted: Greeted) {
+    pub(crate) async fn accept(&self, mut greeted: Established) {
         // The limits are raised before the welcome, after which the other server opens streams. One more stream is for the handshake.
-        greeted.conn.set_max_concurrent_bi_streams(VarInt::from_u32(MAX_DETOURS + 1));
-        greeted.conn.set_receive_window(VarInt::from_u32(DETOURS_BYTES));
+        greeted.conn.set_max_concurrent_bi_streams(VarInt::from_u32(MAX_FORWARDED + 1));
+        greeted.conn.set_receive_window(VarInt::from_u32(FORWARDING_WINDOW_BYTES));
         if greeted.welcome(&(self.card)()).await.is_err() || greeted.send.finish().is_err() {
             return;
         }
@@ -229,7 +234,7 @@ impl Detours {
         }
     }
 
-    fn takers(&self) -> Vec<Taker> {
+    fn takers(&self) -> Vec<Acceptor> {
         let mut takers = self.takers.lock();
         takers.retain(|taker| !taker.is_closed());
         if takers.is_empty() && !self.has_warned.swap(true, Ordering::Relaxed) {
@@ -248,7 +253,7 @@ impl Detours {
 }
 
 /// Hands a stream to the first open listener. Without a listener the stream is reset.
-async fn hand_over(stream: (SendStream, RecvStream), server: SocketAddr, takers: Vec<Taker>) {
+async fn hand_over(stream: (SendStream, RecvStream), server: SocketAddr, takers: Vec<Acceptor>) {
     if let (Ok((stream, client)), Some(taker)) = (Stream::accept(stream).await, takers.first()) {
         let _ = taker.send((stream, client.unwrap_or(server))).await;
     }

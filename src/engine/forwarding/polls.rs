@@ -18,7 +18,7 @@ const SOON: Duration = Duration::from_millis(5);
 
 /// The last requests of the sessions on this server. Clients put another text into each address (`t`), so that no cache answers.
 #[derive(Default)]
-pub(super) struct Polls {
+pub(super) struct DuplicatePollDetector {
     hasher: RandomState,
     sessions: Mutex<Sessions>,
 }
@@ -42,7 +42,7 @@ enum Last {
     Same,
 }
 
-impl Polls {
+impl DuplicatePollDetector {
     /// Notes the text of a handshake.
     pub(super) fn begin(&self, session: &str, text: &str) {
         self.note(session, |_| Last::Handshake(self.hasher.hash_one(text)));
@@ -84,7 +84,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_with_the_text_of_the_last_one_is_repeated() {
-        let polls = Polls::default();
+        let polls = DuplicatePollDetector::default();
         polls.begin("a", "t0");
         assert!(!polls.is_repeated("a", "t1"));
         assert!(!polls.is_repeated("b", "t1"));

@@ -20,28 +20,28 @@ const MAX_KEPT: usize = 4096;
 
 /// All requests on one connection have the same session id, client address and method. A stream names the client only once, at its start.
 /// A client sends messages (POST) while it waits for others (GET), so each method has a connection of its own.
-pub(crate) type Way = (String, Option<IpAddr>, Method);
+pub(crate) type PooledConnection = (String, Option<IpAddr>, Method);
 
 /// The connections that are kept, at most one for each way.
 #[derive(Default)]
-pub(crate) struct IdleConnections(Mutex<Table>);
+pub(crate) struct ConnectionPool(Mutex<Table>);
 
 #[derive(Default)]
 struct Table {
-    connections: HashMap<Way, (SendRequest<Body>, Instant)>,
-    /// Whether [`IdleConnections::sweep`] runs.
+    connections: HashMap<PooledConnection, (SendRequest<Body>, Instant)>,
+    /// Whether [`ConnectionPool::sweep`] runs.
     is_swept: bool,
 }
 
-impl IdleConnections {
+impl ConnectionPool {
     /// Takes a connection, if there is one that can send a request now.
-    pub(super) fn take(&self, way: &Way) -> Option<SendRequest<Body>> {
+    pub(super) fn take(&self, way: &PooledConnection) -> Option<SendRequest<Body>> {
         let (connection, _) = self.0.lock().connections.remove(way)?;
         connection.is_ready().then_some(connection)
     }
 
     /// Keeps a connection whose answer has begun. At the limit the connection is dropped, and ends after its answer.
-    pub(crate) fn keep(self: &Arc<Self>, way: Way, connection: SendRequest<Body>) {
+    pub(crate) fn keep(self: &Arc<Self>, way: PooledConnection, connection: SendRequest<Body>) {
         let mut idle = self.0.lock();
         if idle.connections.len() < MAX_KEPT {
             idle.connections.insert(way, (connection, Instant::now()));
@@ -75,7 +75,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn connections_are_kept_for_a_while_and_have_a_limit() {
-        let (kept, mut far) = (Arc::new(IdleConnections::default()), Vec::new());
+        let (kept, mut far) = (Arc::new(ConnectionPool::default()), Vec::new());
         let way = |number: usize| (number.to_string(), None, Method::GET);
         for number in 0..=MAX_KEPT {
             let (near, other) = duplex(64);

@@ -14,10 +14,10 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::Detours;
+use super::Forwarder;
 use super::Stream;
-use super::pool::Way;
-use crate::base::ids::RunId;
+use super::pool::PooledConnection;
+use crate::base::ids::InstanceId;
 use crate::base::tasks;
 use crate::peers::peer::count;
 
@@ -28,11 +28,11 @@ const CONNECTION_HEADERS: [&str; 4] = ["connection", "keep-alive", "proxy-connec
 /// The packet of Engine.IO that ends a session.
 pub(crate) const CLOSE: &str = "1";
 
-impl Detours {
+impl Forwarder {
     /// Passes a request on to another server, for a client with this address, and returns the answer.
     pub(crate) async fn pass_on(
         &self,
-        owner: RunId,
+        owner: InstanceId,
         id: String,
         client: Option<SocketAddr>,
         mut request: Request,
@@ -73,9 +73,9 @@ impl Detours {
     /// Sends a request over a connection that was kept, or else over a new one.
     async fn ask(
         &self,
-        owner: RunId,
+        owner: InstanceId,
         client: Option<SocketAddr>,
-        way: &Way,
+        way: &PooledConnection,
         mut request: Request,
     ) -> Result<(SendRequest<Body>, Response), String> {
         let failed = |error: hyper::Error| {
@@ -107,7 +107,7 @@ impl Detours {
     /// Sends all bytes of a request for a WebSocket to another server. Returns the stream, and the first bytes of the answer.
     pub(crate) async fn upgrade(
         &self,
-        owner: RunId,
+        owner: InstanceId,
         client: Option<SocketAddr>,
         request: &[u8],
     ) -> Result<(Stream, Vec<u8>), String> {

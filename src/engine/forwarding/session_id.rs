@@ -9,7 +9,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64URL;
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
-use crate::base::ids::RunId;
+use crate::base::ids::InstanceId;
 
 /// Makes and decodes session ids.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub(crate) struct SessionIds {
 }
 
 /// The bytes of one part.
-const PART_BYTES: usize = RunId::BYTES;
+const PART_BYTES: usize = InstanceId::BYTES;
 /// The characters of one part.
 const PART: usize = 8;
 
@@ -29,7 +29,7 @@ impl SessionIds {
     }
 
     /// Makes the id for clients from the Engine.IO id of a session on the server `own`.
-    pub(crate) fn name(&self, session: &str, own: RunId) -> String {
+    pub(crate) fn name(&self, session: &str, own: InstanceId) -> String {
         let mut id = session.to_owned();
         BASE64URL.encode_string(own.0, &mut id);
         if let Some(key) = self.keys.first() {
@@ -40,11 +40,11 @@ impl SessionIds {
     }
 
     /// Splits an id into the Engine.IO id and the server of the session. None if no server of the cluster has made the id.
-    pub(crate) fn read<'a>(&self, id: &'a str) -> Option<(&'a str, RunId)> {
+    pub(crate) fn read<'a>(&self, id: &'a str) -> Option<(&'a str, InstanceId)> {
         let (named, sum) = id.split_at_checked(id.len().checked_sub(PART)?)?;
         let (session, owner) = named.split_at_checked(named.len().checked_sub(PART)?)?;
         let part = |text| -> Option<[u8; PART_BYTES]> { BASE64URL.decode(text).ok()?.try_into().ok() };
-        let (sum, owner) = (part(sum)?, RunId(part(owner)?));
+        let (sum, owner) = (part(sum)?, InstanceId(part(owner)?));
         let is_valid = |key| hmac::sign(key, named.as_bytes()).as_ref()[..PART_BYTES].ct_eq(&sum).into();
         self.keys.iter().any(is_valid).then_some((session, owner))
     }
@@ -62,8 +62,8 @@ mod tests {
         SessionIds::new(keys.iter().map(|key| hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes())).collect())
     }
 
-    fn owner(name: &str, run: u64) -> RunId {
-        RunId::new(&NodeId::new(name).unwrap(), Incarnation(run))
+    fn owner(name: &str, run: u64) -> InstanceId {
+        InstanceId::new(&NodeId::new(name).unwrap(), Incarnation(run))
     }
 
     #[test]

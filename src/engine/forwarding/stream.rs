@@ -98,7 +98,7 @@ impl AsyncWrite for Stream {
 ///
 /// # Errors
 /// One of the connections has broken.
-pub(crate) async fn carry(
+pub(crate) async fn splice(
     client: impl AsyncRead + AsyncWrite,
     server: impl AsyncRead + AsyncWrite,
 ) -> io::Result<bool> {
@@ -155,7 +155,7 @@ mod tests {
         let ((client, _stands_still), (mut session, server)) = (duplex(64), duplex(64));
         tokio::spawn(async move { while session.write_all(&[0; 64]).await.is_ok() {} });
         let begin = Instant::now();
-        assert!(!carry(client, server).await.unwrap());
+        assert!(!splice(client, server).await.unwrap());
         assert_eq!(begin.elapsed(), STALL_TIME);
     }
 }

@@ -3,7 +3,7 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::base::ids::{Incarnation, NodeId, RunId};
+use crate::base::ids::{Incarnation, InstanceId, NodeId};
 use crate::node::Node;
 use crate::quic::tls::ClusterSecret;
 
@@ -71,11 +71,11 @@ async fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
     assert!(near.read_u8().await.is_err());
     let peer = &b.engine().router.peers()[0];
     drop(near);
-    assert_eq!(peer.detour_places.available_permits(), MAX_DETOURS as usize);
+    assert_eq!(peer.forwarding_permits.available_permits(), MAX_FORWARDED as usize);
 
     // The limit, a server that is leaving, and one that is gone.
-    let places = Arc::clone(&peer.detour_places).acquire_many_owned(MAX_DETOURS).await.unwrap();
-    assert_eq!(b.detours().open(owner, None).await.unwrap_err(), DetourError::Full);
+    let places = Arc::clone(&peer.forwarding_permits).acquire_many_owned(MAX_FORWARDED).await.unwrap();
+    assert_eq!(b.detours().open(owner, None).await.unwrap_err(), ForwardError::Full);
     drop(places);
     let _streams = a.detours().listen();
     let mut near = b.detours().open(owner, None).await.unwrap();
@@ -85,7 +85,7 @@ async fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
     while b.engine().router.peers().iter().any(|peer| peer.state() != LinkState::Gone) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert_eq!(b.detours().open(owner, None).await.unwrap_err(), DetourError::Gone);
+    assert_eq!(b.detours().open(owner, None).await.unwrap_err(), ForwardError::Gone);
     let counters = &b.engine().router.counters;
     assert_eq!(counters.detours.load(Ordering::Relaxed), 7);
     assert_eq!(counters.detours_failed.load(Ordering::Relaxed), 2);
@@ -161,9 +161,9 @@ async fn slow_clients_hold_up_neither_the_link_nor_other_clients() {
 async fn an_older_server_is_asked_for_no_stream() {
     let b = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
     let (id, addr) = (NodeId::new("older").unwrap(), "127.0.0.1:9".parse().unwrap());
-    let owner = RunId::new(&id, Incarnation(1));
+    let owner = InstanceId::new(&id, Incarnation(1));
     let peer = b.engine().router.add_peer(|slot| Peer::new(id, Incarnation(1), slot, addr, 1));
     peer.pretend_older();
     peer.pretend_link();
-    assert_eq!(b.detours().open(owner, None).await.unwrap_err(), DetourError::Gone);
+    assert_eq!(b.detours().open(owner, None).await.unwrap_err(), ForwardError::Gone);
 }

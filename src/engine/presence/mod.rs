@@ -22,8 +22,8 @@ use std::time::Duration;
 
 #[cfg(test)]
 pub(crate) use self::publisher::MAX_LEFT;
-pub(crate) use self::publisher::{Listing, MAX_WATCHES, Subscriptions};
-pub(crate) use self::push::{InformedRoom, PresenceEvents};
+pub(crate) use self::publisher::{MAX_WATCHES, SnapshotSink, Subscriptions};
+pub(crate) use self::push::{PresenceEvents, PushedRoom};
 pub use self::socket_info::SocketInfo;
 pub(crate) use self::source::{PresenceSource, PresenceSources};
 pub(crate) use self::watches::{PresenceWatch, Watches};
@@ -61,10 +61,10 @@ impl Presence {
             events: PresenceEvents::default(),
         });
         rpc.handlers.on_op(Some(Op::WatchRooms), &presence, |presence, _, reply| {
-            reply.spawn(presence.tell_rooms(reply.clone()));
+            reply.spawn(presence.serve_rooms(reply.clone()));
         });
         rpc.handlers.on_op(Some(Op::WatchClients), &presence, |presence, _, reply| {
-            reply.spawn(presence.tell_clients(reply.clone(), reply.more()));
+            reply.spawn(presence.serve_clients(reply.clone(), reply.more()));
         });
         presence
     }

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::GATHER;
 use crate::base::hash::HashMap;
 use crate::base::ids::NamespaceId;
-use crate::engine::presence::roster::{Changes, Step};
+use crate::engine::presence::roster::{Changes, Delta};
 use crate::engine::presence::{Presence, PresenceSource};
 use crate::engine::rpc::Reply;
 use crate::peers::peer::count;
@@ -53,7 +53,7 @@ struct Subscription {
 #[derive(Default)]
 struct State {
     changes: Changes<Arc<str>>,
-    /// The number of [`Listing`]s that are not complete. Nothing is sent before all are complete.
+    /// The number of [`SnapshotSink`]s that are not complete. Nothing is sent before all are complete.
     listings: usize,
     /// Whether the list was sent.
     is_told: bool,
@@ -75,7 +75,7 @@ struct Stream {
 
 /// Receives the clients in a room from an adapter. When the last clone is dropped, the list is complete.
 #[derive(Clone)]
-pub(crate) struct Listing(Arc<Listed>);
+pub(crate) struct SnapshotSink(Arc<Listed>);
 
 struct Listed(Arc<Subscription>);
 
@@ -85,7 +85,7 @@ impl Drop for Listed {
     }
 }
 
-impl Listing {
+impl SnapshotSink {
     fn new(subscription: &Arc<Subscription>) -> Self {
         subscription.state.lock().listings += 1;
         Self(Arc::new(Listed(Arc::clone(subscription))))
@@ -94,7 +94,7 @@ impl Listing {
     /// Adds a client, or changes its data. The caller must hold the lock for the rooms of the adapter.
     pub(crate) fn add(&self, client: SocketRecord) {
         let id = Arc::from(&*client.id);
-        self.0.0.change(|state| state.changes.add(id, Step::Here(Arc::new(client))));
+        self.0.0.change(|state| state.changes.add(id, Delta::Here(Arc::new(client))));
     }
 
     /// Whether only the number of clients is wanted.
@@ -126,7 +126,7 @@ impl Subscription {
                 return None;
             }
             let is_list = !std::mem::replace(&mut state.is_told, true);
-            state.changes.tell(self.number, is_list)
+            state.changes.to_wire(self.number, is_list)
         };
         if self.only_size {
             let adapters = presence.adapters.of(self.ns.path());
@@ -139,13 +139,13 @@ impl Subscription {
 impl Subscriptions {
     /// Tells the servers that watch a room of a client there. The caller must hold the lock for the rooms of the adapter.
     #[inline]
-    pub(crate) fn tell(&self, ns: &NamespaceId, room: &str, step: impl FnOnce() -> (Arc<str>, Step)) {
+    pub(crate) fn publish(&self, ns: &NamespaceId, room: &str, step: impl FnOnce() -> (Arc<str>, Delta)) {
         if self.count.load(Ordering::Acquire) > 0 {
             self.each(ns, room, step);
         }
     }
 
-    fn each(&self, ns: &NamespaceId, room: &str, step: impl FnOnce() -> (Arc<str>, Step)) {
+    fn each(&self, ns: &NamespaceId, room: &str, step: impl FnOnce() -> (Arc<str>, Delta)) {
         let namespaces = self.namespaces.read();
         let Some(subscriptions) = namespaces.get(ns.path()).and_then(|rooms| rooms.get(room)) else { return };
         let step =
@@ -157,7 +157,7 @@ impl Subscriptions {
                     state.changes.add(Arc::clone(id), step.clone());
                 }
             });
-            if let Some((_, Step::Left)) = step
+            if let Some((_, Delta::Left)) = step
                 && let Some(stream) = subscription.stream.upgrade()
                 && stream.left.fetch_add(1, Ordering::Relaxed) == MAX_LEFT
             {
@@ -170,7 +170,7 @@ impl Subscriptions {
     pub(crate) fn list_for(&self, ns: &NamespaceId, adapter: &dyn PresenceSource) {
         let rooms = self.namespaces.read().get(ns.path()).cloned().unwrap_or_default();
         for subscription in rooms.values().flatten() {
-            adapter.list(&subscription.room, &Listing::new(subscription));
+            adapter.list(&subscription.room, &SnapshotSink::new(subscription));
         }
     }
 
@@ -244,7 +244,7 @@ impl Subscriber {
         if let Some(before) = self.subscriptions.insert(number, Arc::clone(&subscription)) {
             self.end(&before);
         }
-        let listing = Listing::new(&subscription);
+        let listing = SnapshotSink::new(&subscription);
         // Added before the adapters list their clients, so that no change is missed.
         self.presence.subscriptions.add(&subscription);
         for adapter in self.presence.adapters.of(subscription.ns.path()) {
@@ -270,7 +270,7 @@ impl Drop for Subscriber {
 impl Presence {
     /// Answers a request for the clients in some rooms until it ends. `changes` receives messages of the subscriber, which begin and end
     /// subscriptions: see [`WatchChange`].
-    pub(in crate::engine) async fn tell_clients(
+    pub(in crate::engine) async fn serve_clients(
         self: Arc<Self>,
         reply: Reply,
         mut changes: mpsc::Receiver<Bytes>,

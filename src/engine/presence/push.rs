@@ -26,7 +26,7 @@ impl PresenceEvents {
 }
 
 /// A room whose clients on this server get an event.
-pub(crate) struct InformedRoom {
+pub(crate) struct PushedRoom {
     pub(crate) room: Arc<str>,
     pub(crate) event: Arc<str>,
     /// The ids of the clients that have asked for the complete list.
@@ -34,7 +34,7 @@ pub(crate) struct InformedRoom {
     asked: Notify,
 }
 
-impl InformedRoom {
+impl PushedRoom {
     pub(crate) fn new(room: &Arc<str>, event: &Arc<str>) -> Self {
         let (room, event) = (Arc::clone(room), Arc::clone(event));
         Self { room, event, asking: Mutex::default(), asked: Notify::new() }

@@ -16,7 +16,7 @@ use crate::engine::rpc::fan_in::ServerKey;
 /// [`add`](Self::add) and [`remove`](Self::remove) for changes. [`gone`](Self::gone) removes a server. These functions append events to
 /// `out`: [`RoomEvent::RoomOpened`] and [`RoomEvent::RoomClosed`], which alternate for each room.
 #[derive(Debug, Default)]
-pub(crate) struct OpenRooms {
+pub(crate) struct RoomIndex {
     namespaces: HashMap<Arc<str>, HashMap<Arc<str>, Servers>>,
     /// The number of the last snapshot of each server, counted from 1.
     snapshots: HashMap<ServerKey, u32>,
@@ -30,7 +30,7 @@ pub(crate) struct OpenRooms {
 /// The servers that have a room, each with the snapshot that was current when the server last named the room. 0 if it had sent none.
 type Servers = SmallVec<[(ServerKey, u32); 2]>;
 
-impl OpenRooms {
+impl RoomIndex {
     /// An empty table for at most `max_rooms` rooms in all namespaces together.
     pub(crate) fn new(max_rooms: usize) -> Self {
         Self { max_rooms, ..Self::default() }
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn a_room_opens_with_the_first_node_and_closes_with_the_last() {
-        let (mut open, mut out) = (OpenRooms::new(10), Vec::new());
+        let (mut open, mut out) = (RoomIndex::new(10), Vec::new());
         open.add(1, "/", "r", &mut out);
         open.add(2, "/", "r", &mut out);
         open.add(1, "/chat", "r", &mut out);
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn what_a_snapshot_repeats_makes_no_noise() {
-        let (mut open, mut out) = (OpenRooms::new(10), Vec::new());
+        let (mut open, mut out) = (RoomIndex::new(10), Vec::new());
         open.add(1, "/", "stays", &mut out);
         open.add(1, "/", "goes", &mut out);
         out.clear();
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn beyond_the_limit_rooms_are_counted_and_nothing_is_said_of_them() {
-        let (mut open, mut out) = (OpenRooms::new(1), Vec::new());
+        let (mut open, mut out) = (RoomIndex::new(1), Vec::new());
         open.add(1, "/", "a", &mut out);
         open.add(1, "/", "b", &mut out);
         open.add(2, "/", "a", &mut out);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[derive(Debug, Clone)]
-    enum Step {
+    enum Delta {
         Begin(ServerKey),
         Add(ServerKey, u8, u8),
         Remove(ServerKey, u8, u8),
@@ -188,15 +188,15 @@ mod tests {
         Gone(ServerKey),
     }
 
-    fn random_step(random: &mut Unstructured<'_>) -> Result<Step> {
+    fn random_step(random: &mut Unstructured<'_>) -> Result<Delta> {
         let node = random.int_in_range(0..=2)?;
         let (ns, room) = (random.int_in_range(0..=1)?, random.int_in_range(0..=3)?);
         Ok(match random.int_in_range(0..=11)? {
-            0 => Step::Begin(node),
-            1..7 => Step::Add(node, ns, room),
-            7..10 => Step::Remove(node, ns, room),
-            10 => Step::End(node),
-            _ => Step::Gone(node),
+            0 => Delta::Begin(node),
+            1..7 => Delta::Add(node, ns, room),
+            7..10 => Delta::Remove(node, ns, room),
+            10 => Delta::End(node),
+            _ => Delta::Gone(node),
         })
     }
 
@@ -210,21 +210,21 @@ mod tests {
     }
 
     impl Model {
-        fn apply(&mut self, step: &Step, max_rooms: usize) {
+        fn apply(&mut self, step: &Delta, max_rooms: usize) {
             let name = |ns: u8, room: u8| (format!("/{ns}"), format!("r{room}"));
             match *step {
-                Step::Begin(node) => _ = self.said.insert(node, BTreeSet::new()),
-                Step::Add(node, ns, room) => {
+                Delta::Begin(node) => _ = self.said.insert(node, BTreeSet::new()),
+                Delta::Add(node, ns, room) => {
                     let name = name(ns, room);
                     if self.rooms.len() < max_rooms || self.rooms.contains_key(&name) {
                         self.rooms.entry(name.clone()).or_default().insert(node);
                         self.said.entry(node).and_modify(|said| _ = said.insert(name));
                     }
                 }
-                Step::Remove(node, ns, room) => {
+                Delta::Remove(node, ns, room) => {
                     self.rooms.entry(name(ns, room)).and_modify(|nodes| _ = nodes.remove(&node));
                 }
-                Step::End(node) => {
+                Delta::End(node) => {
                     let Some(said) = self.said.remove(&node) else { return };
                     for (name, nodes) in &mut self.rooms {
                         if !said.contains(name) {
@@ -232,7 +232,7 @@ mod tests {
                         }
                     }
                 }
-                Step::Gone(node) => {
+                Delta::Gone(node) => {
                     self.said.remove(&node);
                     self.rooms.values_mut().for_each(|nodes| _ = nodes.remove(&node));
                 }
@@ -245,7 +245,7 @@ mod tests {
     fn agrees_with_a_plain_model() {
         cases(256, |random| {
             let max_rooms = *random.choose(&[3, 100])?;
-            let (mut open, mut model) = (OpenRooms::new(max_rooms), Model::default());
+            let (mut open, mut model) = (RoomIndex::new(max_rooms), Model::default());
             for _ in 0..random.int_in_range(0..=199)? {
                 let step = random_step(random)?;
                 let before: BTreeSet<_> = model.rooms.keys().cloned().collect();
@@ -256,15 +256,15 @@ mod tests {
                 expected.extend(before.difference(&after).map(|(ns, room)| closed(ns, room)));
                 let mut out = Vec::new();
                 match step {
-                    Step::Begin(node) => open.begin(node),
-                    Step::Add(node, ns, room) => {
+                    Delta::Begin(node) => open.begin(node),
+                    Delta::Add(node, ns, room) => {
                         open.add(node, &format!("/{ns}"), &format!("r{room}"), &mut out);
                     }
-                    Step::Remove(node, ns, room) => {
+                    Delta::Remove(node, ns, room) => {
                         open.remove(node, &format!("/{ns}"), &format!("r{room}"), &mut out);
                     }
-                    Step::End(node) => open.end(node, &mut out),
-                    Step::Gone(node) => open.gone(node, &mut out),
+                    Delta::End(node) => open.end(node, &mut out),
+                    Delta::Gone(node) => open.gone(node, &mut out),
                 }
                 out.sort_by_key(|event| format!("{event:?}"));
                 expected.sort_by_key(|event| format!("{event:?}"));

@@ -12,10 +12,10 @@ use tokio::sync::{Mutex, mpsc};
 
 use crate::base::event::RoomEvent;
 use crate::engine::presence::Presence;
-use crate::engine::presence::room_index::OpenRooms;
+use crate::engine::presence::room_index::RoomIndex;
 use crate::engine::rpc::fan_in::ServerKey;
-use crate::engine::rpc::fan_in::{Followed, Follower, Runs, follow_all};
-use crate::engine::rpc::{Ask, Reply, Rpc};
+use crate::engine::rpc::fan_in::{ClusterSubscription, Source, Sources, subscribe_to_all};
+use crate::engine::rpc::{OutgoingRequest, Reply, Rpc};
 use crate::quic::wire::{FrameError, Op, decode_body, encode_body, parts};
 
 /// The namespace in requests for the rooms of all namespaces. Socket.IO paths begin with `/`, so they cannot clash with it.
@@ -27,7 +27,7 @@ const WAITING: usize = 256;
 
 /// An answer of a server. The index of the variant is on the wire, so new variants go to the end.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum RoomNews<'a> {
+pub(crate) enum RoomUpdate<'a> {
     /// Begins the list of all rooms. Earlier rooms that are not in the list are closed.
     Begin,
     /// Rooms of a namespace that have clients.
@@ -44,26 +44,26 @@ pub(crate) enum RoomNews<'a> {
 
 impl Presence {
     /// Answers a request of a watch until the watch ends.
-    pub(in crate::engine) async fn tell_rooms(self: Arc<Self>, reply: Reply) {
+    pub(in crate::engine) async fn serve_rooms(self: Arc<Self>, reply: Reply) {
         // Encoding cannot fail, because each part is far below the limit of an answer.
-        let tell = async |told: RoomNews<'_>| reply.answer(encode_body(&told).unwrap_or_default()).await;
+        let tell = async |told: RoomUpdate<'_>| reply.answer(encode_body(&told).unwrap_or_default()).await;
         'anew: loop {
             // Listens before it lists the rooms, so that no change is missed.
             let mut events = self.router.room_events.listen();
-            tell(RoomNews::Begin).await;
+            tell(RoomUpdate::Begin).await;
             for (ns, adapter) in self.adapters.all() {
                 let rooms = adapter.rooms();
                 for rooms in parts(rooms.iter().map(|room| &**room).collect()) {
-                    tell(RoomNews::Rooms { ns: &ns, rooms }).await;
+                    tell(RoomUpdate::Rooms { ns: &ns, rooms }).await;
                 }
             }
-            tell(RoomNews::End).await;
+            tell(RoomUpdate::End).await;
             while let Some(event) = events.recv().await {
                 match &event {
                     RoomEvent::RoomCreated { ns, room } => {
-                        tell(RoomNews::Rooms { ns, rooms: vec![room] }).await
+                        tell(RoomUpdate::Rooms { ns, rooms: vec![room] }).await
                     }
-                    RoomEvent::RoomDeleted { ns, room } => tell(RoomNews::Deleted { ns, room }).await,
+                    RoomEvent::RoomDeleted { ns, room } => tell(RoomUpdate::Deleted { ns, room }).await,
                     // The watch was too slow, and some changes were dropped.
                     RoomEvent::Missed(_) => continue 'anew,
                     _ => {}
@@ -94,57 +94,57 @@ impl RoomWatch {
 /// Makes a watch, and the future that keeps it up to date. The caller runs this future until the server stops.
 pub(crate) fn watch(rpc: &Arc<Rpc>) -> (RoomWatch, impl Future<Output = ()> + Send + use<>) {
     let (listener, events) = mpsc::channel(WAITING);
-    let rooms = Mutex::new(OpenRooms::new(MAX_ROOMS));
-    let watcher = Arc::new(Watcher { rpc: Arc::clone(rpc), runs: Runs::default(), rooms, listener });
-    let run = async move {
+    let rooms = Mutex::new(RoomIndex::new(MAX_ROOMS));
+    let watcher = Arc::new(Watcher { rpc: Arc::clone(rpc), sources: Sources::default(), rooms, listener });
+    let task = async move {
         tokio::select! {
             () = watcher.listener.closed() => {}
-            () = follow_all(&watcher) => {}
+            () = subscribe_to_all(&watcher) => {}
         }
     };
-    (RoomWatch { events }, run)
+    (RoomWatch { events }, task)
 }
 
 struct Watcher {
     rpc: Arc<Rpc>,
-    runs: Runs<()>,
-    rooms: Mutex<OpenRooms>,
+    sources: Sources<()>,
+    rooms: Mutex<RoomIndex>,
     listener: mpsc::Sender<RoomEvent>,
 }
 
-impl Follower for Watcher {
-    type Own = ();
+impl ClusterSubscription for Watcher {
+    type State = ();
 
     fn rpc(&self) -> &Rpc {
         &self.rpc
     }
 
-    fn runs(&self) -> &Runs<()> {
-        &self.runs
+    fn sources(&self) -> &Sources<()> {
+        &self.sources
     }
 
-    async fn ask(self: &Arc<Self>, run: &Followed<()>) {
+    async fn ask(self: &Arc<Self>, source: &Source<()>) {
         // If this server has reached its limit of requests, it asks again after the pause.
-        let ask = Ask::to_run(Op::WatchRooms, ALL, run.peer.as_ref());
-        let Ok(mut asked) = self.rpc.ask(ask, None, &Bytes::new()) else { return };
+        let ask = OutgoingRequest::to_instance(Op::WatchRooms, ALL, source.peer.as_ref());
+        let Ok(mut asked) = self.rpc.request(ask, None, &Bytes::new()) else { return };
         while let Some((_, told)) = asked.next(|body| Ok::<_, FrameError>(body.clone())).await {
-            if let Err(error) = self.change(|rooms, out| apply(rooms, run.key, &told, out)).await {
-                let (node, peer) = (&self.rpc.router.id, &run.id);
+            if let Err(error) = self.change(|rooms, out| apply(rooms, source.key, &told, out)).await {
+                let (node, peer) = (&self.rpc.router.id, &source.id);
                 tracing::warn!(%node, %peer, %error, "the rooms of another server cannot be decoded: asking again");
                 return;
             }
         }
     }
 
-    async fn gone(&self, run: &Followed<()>) {
-        self.change(|rooms, out| rooms.gone(run.key, out)).await;
-        self.runs.remove(run.key);
+    async fn gone(&self, source: &Source<()>) {
+        self.change(|rooms, out| rooms.gone(source.key, out)).await;
+        self.sources.remove(source.key);
     }
 }
 
 impl Watcher {
     /// Changes the rooms, and sends the events to the listener.
-    async fn change<T>(&self, change: impl FnOnce(&mut OpenRooms, &mut Vec<RoomEvent>) -> T) -> T {
+    async fn change<T>(&self, change: impl FnOnce(&mut RoomIndex, &mut Vec<RoomEvent>) -> T) -> T {
         // Locked until the events are sent, so that they keep their order.
         let (mut rooms, mut out) = (self.rooms.lock().await, Vec::new());
         let was_full = rooms.refused > 0;
@@ -163,16 +163,16 @@ impl Watcher {
 
 /// Applies an answer of a server. Fails if it cannot be decoded.
 pub(crate) fn apply(
-    open: &mut OpenRooms,
+    open: &mut RoomIndex,
     server: ServerKey,
     body: &[u8],
     out: &mut Vec<RoomEvent>,
 ) -> Result<(), FrameError> {
     match decode_body(body)? {
-        RoomNews::Begin => open.begin(server),
-        RoomNews::Rooms { ns, rooms } => rooms.into_iter().for_each(|room| open.add(server, ns, room, out)),
-        RoomNews::End => open.end(server, out),
-        RoomNews::Deleted { ns, room } => open.remove(server, ns, room, out),
+        RoomUpdate::Begin => open.begin(server),
+        RoomUpdate::Rooms { ns, rooms } => rooms.into_iter().for_each(|room| open.add(server, ns, room, out)),
+        RoomUpdate::End => open.end(server, out),
+        RoomUpdate::Deleted { ns, room } => open.remove(server, ns, room, out),
     }
     Ok(())
 }

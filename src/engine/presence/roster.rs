@@ -14,7 +14,7 @@ pub(crate) type ClientKey = (ServerKey, Arc<str>);
 
 /// A change of one client in a room.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum Delta {
     Came(Arc<SocketRecord>),
     /// The client is in the room. It may have come, or its data may have changed.
     Here(Arc<SocketRecord>),
@@ -34,18 +34,18 @@ pub(crate) struct Change {
 
 /// The changes of the clients in a room that the reader has not taken yet.
 ///
-/// Each client has at most one entry. A client that [came](Step::Came) after the last call of [`take`](Self::take) and has left again has
+/// Each client has at most one entry. A client that [came](Delta::Came) after the last call of [`take`](Self::take) and has left again has
 /// none, so the changes need no more memory than the clients at the last call and the clients now.
 #[derive(Debug, Default)]
 pub(crate) struct Changes<K>(HashMap<K, Change>);
 
 impl<K: Hash + Eq> Changes<K> {
-    pub(crate) fn add(&mut self, client: K, step: Step) {
+    pub(crate) fn add(&mut self, client: K, step: Delta) {
         match (self.0.entry(client), step) {
-            (Entry::Occupied(place), Step::Left) if place.get().is_new => _ = place.remove(),
-            (place, Step::Left) => _ = place.insert(Change { has_left: true, ..Change::default() }),
-            (place, Step::Here(record)) => place.or_default().now = Some(record),
-            (place, Step::Came(record)) => {
+            (Entry::Occupied(place), Delta::Left) if place.get().is_new => _ = place.remove(),
+            (place, Delta::Left) => _ = place.insert(Change { has_left: true, ..Change::default() }),
+            (place, Delta::Here(record)) => place.or_default().now = Some(record),
+            (place, Delta::Came(record)) => {
                 place.or_insert(Change { is_new: true, ..Change::default() }).now = Some(record);
             }
         }
@@ -59,7 +59,7 @@ impl<K: Hash + Eq> Changes<K> {
 
 impl Changes<Arc<str>> {
     /// Takes all changes, to report them to another server. If `is_list` is true, they are a list of all clients.
-    pub(crate) fn tell(&mut self, watch: u32, is_list: bool) -> RoomChange {
+    pub(crate) fn to_wire(&mut self, watch: u32, is_list: bool) -> RoomChange {
         let (mut left, mut here) = (Vec::new(), Vec::new());
         for (id, change) in self.take() {
             if change.has_left && !is_list {
@@ -103,7 +103,7 @@ impl Roster {
         &mut self,
         server: ServerKey,
         change: RoomChange,
-        mut changed: impl FnMut(ClientKey, Step),
+        mut changed: impl FnMut(ClientKey, Delta),
     ) -> u64 {
         let (on_server, mut left_out) = (self.servers.entry(server).or_default(), 0);
         on_server.size = change.size;
@@ -113,7 +113,7 @@ impl Roster {
         for id in &change.left {
             if let Some((id, _)) = on_server.clients.remove_entry(&**id) {
                 self.clients -= 1;
-                changed((server, id), Step::Left);
+                changed((server, id), Delta::Left);
             }
         }
         for record in change.here {
@@ -128,14 +128,14 @@ impl Roster {
             let (id, record) = (Arc::<str>::from(&*record.id), Arc::new(record));
             on_server.clients.insert(Arc::clone(&id), Arc::clone(&record));
             self.clients += usize::from(is_new);
-            changed((server, id), if is_new { Step::Came(record) } else { Step::Here(record) });
+            changed((server, id), if is_new { Delta::Came(record) } else { Delta::Here(record) });
         }
         if change.is_last {
             on_server.is_known = true;
             for id in on_server.unnamed.take().into_iter().flatten() {
                 if on_server.clients.remove(&id).is_some() {
                     self.clients -= 1;
-                    changed((server, id), Step::Left);
+                    changed((server, id), Delta::Left);
                 }
             }
         }
@@ -143,10 +143,10 @@ impl Roster {
     }
 
     /// Removes a server with its clients.
-    pub(crate) fn gone(&mut self, server: ServerKey, mut changed: impl FnMut(ClientKey, Step)) {
+    pub(crate) fn gone(&mut self, server: ServerKey, mut changed: impl FnMut(ClientKey, Delta)) {
         let clients = self.servers.remove(&server).map(|server| server.clients).unwrap_or_default();
         self.clients -= clients.len();
-        clients.into_keys().for_each(|id| changed((server, id), Step::Left));
+        clients.into_keys().for_each(|id| changed((server, id), Delta::Left));
     }
 
     /// Whether a server has reported all its clients.
@@ -178,14 +178,14 @@ mod tests {
     #[test]
     fn who_comes_and_leaves_between_two_looks_needs_no_memory() {
         let mut changes = Changes::default();
-        changes.add(0, Step::Left);
+        changes.add(0, Delta::Left);
         for client in 1..1000 {
-            changes.add(client, Step::Came(Arc::new(record("x"))));
-            changes.add(client, Step::Here(Arc::new(record("y"))));
-            changes.add(client, Step::Left);
+            changes.add(client, Delta::Came(Arc::new(record("x"))));
+            changes.add(client, Delta::Here(Arc::new(record("y"))));
+            changes.add(client, Delta::Left);
         }
-        changes.add(0, Step::Came(Arc::new(record("x"))));
-        changes.add(0, Step::Left);
+        changes.add(0, Delta::Came(Arc::new(record("x"))));
+        changes.add(0, Delta::Left);
         let left = Change { has_left: true, ..Change::default() };
         assert_eq!(changes.take().into_iter().collect::<Vec<_>>(), [(0, left)]);
     }
@@ -199,7 +199,7 @@ mod tests {
             let mut steps = Vec::new();
             let change = RoomChange { left, here, ..RoomChange::default() };
             let left_out = room.apply(server, change, |(server, id), step| {
-                steps.push((server, id.to_string(), step != Step::Left));
+                steps.push((server, id.to_string(), step != Delta::Left));
             });
             (left_out, steps)
         };

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::{InformedRoom, Listing};
-use crate::quic::wire::BroadcastHead;
+use super::{PushedRoom, SnapshotSink};
+use crate::quic::wire::BroadcastHeader;
 
 /// The clients and rooms of one adapter.
 pub(crate) trait PresenceSource: Send + Sync {
@@ -14,9 +14,9 @@ pub(crate) trait PresenceSource: Send + Sync {
     fn rooms(&self) -> Vec<Arc<str>>;
 
     /// Lists the clients in a room, while no client can join or leave it. Lists nobody if only the size is wanted. From now on the adapter
-    /// reports changes with its `Attachment`. An adapter that cannot list the clients at once keeps a clone of
+    /// reports changes with its `AdapterHandle`. An adapter that cannot list the clients at once keeps a clone of
     /// `listing`.
-    fn list(&self, room: &str, listing: &Listing);
+    fn list(&self, room: &str, listing: &SnapshotSink);
 
     /// One of the watches of a room has ended. There may be others.
     fn watch_ended(&self, _room: &str) {}
@@ -26,15 +26,15 @@ pub(crate) trait PresenceSource: Send + Sync {
 
     /// Has the connected clients answered when they ask for the lists of a presence event. For clients that connect later, the adapter reads
     /// `presence_events`.
-    fn answer(&self, _event: &Arc<str>) {}
+    fn enable_resync(&self, _event: &Arc<str>) {}
 
     /// Sends a presence event of a room. With `newcomers`, the payload is the complete list, for these clients alone. Otherwise it has the
     /// changes, for all clients that have a list.
-    fn inform(
+    fn push_presence(
         &self,
-        _room: &Arc<InformedRoom>,
+        _room: &Arc<PushedRoom>,
         _newcomers: Option<&[String]>,
-        _head: &BroadcastHead<'_>,
+        _head: &BroadcastHeader<'_>,
         _payload: &Bytes,
     ) {
     }

@@ -12,8 +12,8 @@ use super::publisher::MAX_WATCHES;
 use crate::base::hash::HashMap;
 use crate::base::ids::NodeId;
 use crate::engine::presence::Presence;
-use crate::engine::presence::roster::{Change, Changes, ClientKey, Roster, ServerKey, Step};
-use crate::engine::rpc::fan_in::Runs;
+use crate::engine::presence::roster::{Change, Changes, ClientKey, Delta, Roster, ServerKey};
+use crate::engine::rpc::fan_in::Sources;
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::quic::wire::RoomChange;
 use crate::quic::wire::extensions::Extension;
@@ -26,7 +26,7 @@ const MAX_CLIENTS: usize = 1_000_000;
 pub(crate) struct Watches {
     pub(super) table: Mutex<Table>,
     /// The servers that are followed. Empty before the first watch. Never locked before `table`.
-    pub(in crate::engine) runs: Runs<Untold>,
+    pub(in crate::engine) sources: Sources<PendingWatches>,
     /// Wakes the task at the first watch.
     pub(super) begun: Notify,
     /// Set when this server has stopped.
@@ -47,7 +47,7 @@ pub(super) struct Table {
 
 /// The changes of the watched rooms that a server was not told yet.
 #[derive(Default)]
-pub(crate) struct Untold {
+pub(crate) struct PendingWatches {
     /// By the number of the room. None for a room that is not watched any more.
     pub(super) rooms: Mutex<HashMap<u32, Option<Arc<WatchedRoom>>>>,
     pub(super) wake: Notify,
@@ -67,15 +67,15 @@ impl Table {
 
 impl Watches {
     /// Tells all servers that a room is watched, or not any more.
-    fn tell(&self, number: u32, room: Option<&Arc<WatchedRoom>>) {
-        for run in self.runs.all() {
-            let mut rooms = run.own.rooms.lock();
+    fn announce(&self, number: u32, room: Option<&Arc<WatchedRoom>>) {
+        for source in self.sources.all() {
+            let mut rooms = source.own.rooms.lock();
             // If the server was not told of the watch yet, it does not have to hear of its end.
             if room.is_some() || rooms.remove(&number).is_none() {
                 rooms.insert(number, room.cloned());
             }
             drop(rooms);
-            run.own.wake.notify_one();
+            source.own.wake.notify_one();
         }
     }
 }
@@ -104,7 +104,7 @@ struct User {
 }
 
 impl WatchedRoom {
-    fn change<T>(&self, change: impl FnOnce(&mut Roster, &mut dyn FnMut(ClientKey, Step)) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut Roster, &mut dyn FnMut(ClientKey, Delta)) -> T) -> T {
         let mut state = self.state.lock();
         let State { roster, users } = &mut *state;
         let changed = change(roster, &mut |client, step| {
@@ -128,9 +128,9 @@ impl WatchedRoom {
 }
 
 /// Ends all watches when it is dropped.
-pub(super) struct Over(pub(super) Arc<Presence>);
+pub(super) struct ShutdownGuard(pub(super) Arc<Presence>);
 
-impl Drop for Over {
+impl Drop for ShutdownGuard {
     fn drop(&mut self) {
         let watches = &self.0.watches;
         watches.is_over.store(true, Ordering::Release);
@@ -158,7 +158,7 @@ impl Drop for PresenceWatch {
         if users.is_empty() && table.rooms.remove(number).is_some() {
             table.numbers.remove(&(Arc::clone(ns), Arc::clone(room), *only_size));
             table.long_names -= self.presence.long_name(room);
-            self.presence.watches.tell(*number, None);
+            self.presence.watches.announce(*number, None);
         }
     }
 }
@@ -184,7 +184,7 @@ impl PresenceWatch {
 
     /// The id of the server with this key, which is a part of each [`ClientKey`]. None if the server has left.
     pub(crate) fn server(&self, key: ServerKey) -> Option<NodeId> {
-        self.presence.watches.runs.id(key)
+        self.presence.watches.sources.id(key)
     }
 
     /// Waits until the clients on all servers are known, but not longer than `timeout`, and not for servers that are unreachable. Returns
@@ -194,9 +194,11 @@ impl PresenceWatch {
             |peer: &Arc<Peer>| peer.state() != LinkState::Unreachable && !peer.lacks(Extension::Presence);
         let is_awaited = |peer: &Option<Arc<Peer>>| peer.as_ref().is_none_or(answers);
         let missing = || {
-            let (runs, state) = (self.presence.watches.runs.all(), self.watched.state.lock());
-            let missing = runs.iter().filter(|run| !state.roster.knows(run.key));
-            missing.map(|run| (run.id.clone(), is_awaited(&run.peer))).unzip::<_, _, Vec<_>, Vec<_>>()
+            let (sources, state) = (self.presence.watches.sources.all(), self.watched.state.lock());
+            let missing = sources.iter().filter(|source| !state.roster.knows(source.key));
+            missing
+                .map(|source| (source.id.clone(), is_awaited(&source.peer)))
+                .unzip::<_, _, Vec<_>, Vec<_>>()
         };
         let complete = async {
             loop {
@@ -209,10 +211,10 @@ impl PresenceWatch {
                 heard.await;
             }
         };
-        let run_time = Arc::clone(&self.presence.router.clock.run_time);
+        let active = Arc::clone(&self.presence.router.clock.active);
         tokio::select! {
             missing = complete => missing,
-            () = run_time.sleep(timeout) => missing().0,
+            () = active.sleep(timeout) => missing().0,
         }
     }
 }
@@ -231,8 +233,8 @@ impl Presence {
         only_size: bool,
     ) -> Option<PresenceWatch> {
         let mut table = self.watches.table.lock();
-        if self.watches.runs.all().is_empty() {
-            self.watches.runs.add_new(&self.rpc);
+        if self.watches.sources.all().is_empty() {
+            self.watches.sources.add_new(&self.rpc);
         }
         let (user, name) = (Arc::<User>::default(), (Arc::clone(ns), Arc::<str>::from(room), only_size));
         let known = table.numbers.get(&name).and_then(|number| table.rooms.get(number)).cloned();
@@ -251,7 +253,7 @@ impl Presence {
                 table.rooms.insert(number, Arc::clone(&watched));
                 table.numbers.insert(name, number);
                 table.long_names = long_names;
-                self.watches.tell(number, Some(&watched));
+                self.watches.announce(number, Some(&watched));
                 watched
             }
         };
@@ -259,7 +261,7 @@ impl Presence {
             let mut state = watched.state.lock();
             let mut changes = user.changes.lock();
             let clients = state.roster.clients();
-            clients.for_each(|(client, record)| changes.add(client, Step::Came(Arc::clone(record))));
+            clients.for_each(|(client, record)| changes.add(client, Delta::Came(Arc::clone(record))));
             drop(changes);
             user.wake.notify_one();
             state.users.push(Arc::clone(&user));
@@ -269,7 +271,7 @@ impl Presence {
     }
 
     /// Applies a message of a server about one of the rooms.
-    pub(super) fn heard_clients(&self, key: ServerKey, change: RoomChange) {
+    pub(super) fn apply_change(&self, key: ServerKey, change: RoomChange) {
         // The last user may have dropped the watch while the message was on its way.
         let Some(watched) = self.watches.table.lock().rooms.get(&change.watch).cloned() else { return };
         let is_last = change.is_last;

@@ -12,7 +12,7 @@ use super::SessionId;
 use super::ledger::Ledger;
 use super::verdict::{Cursor, Loss, ReplayRange};
 use crate::base::hash::HashSet;
-use crate::base::ids::{NamespaceId, RoomKey, RunId};
+use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
 use crate::rooms::RoomMap;
 
 /// How long clients wait for all servers. Then they get the messages of those that have answered.
@@ -31,7 +31,7 @@ pub(super) struct Query {
     /// No message before this stamp is needed.
     pub(super) first_readable: u64,
     /// Sorted by origin.
-    pub(super) cursor: Vec<(RunId, u64)>,
+    pub(super) cursor: Vec<(InstanceId, u64)>,
 }
 
 impl Query {
@@ -66,7 +66,7 @@ pub(super) type Queries = RoomMap<(NamespaceId, Query)>;
 pub(super) struct Progress {
     /// The origins whose messages have to wait: of servers that have not answered, and of ended ones and of emitters that this server
     /// has met late, which any server may hold.
-    pub(super) waiting: Arc<HashSet<RunId>>,
+    pub(super) waiting: Arc<HashSet<InstanceId>>,
     pub(super) losses: RoomMap<Vec<Loss>>,
     pub(super) is_complete: bool,
     /// Whether a server has not answered for longer than a crash takes to be noticed.
@@ -85,8 +85,8 @@ pub(super) struct Backfill {
     pub(super) queries: Arc<Queries>,
     pub(super) sessions: Vec<SessionId>,
     /// The servers that were alive at the start. They answer for their own messages; all answer for those of other origins.
-    pub(super) asked: Arc<[RunId]>,
-    pub(super) unanswered: HashSet<RunId>,
+    pub(super) asked: Arc<[InstanceId]>,
+    pub(super) unanswered: HashSet<InstanceId>,
     pub(super) watermark: u64,
     pub(super) losses: RoomMap<Vec<Loss>>,
     /// Whether all sessions get the position.
@@ -105,10 +105,11 @@ impl Backfill {
         ledger: &Ledger,
         now: u64,
         now_ms: u64,
-        silent_ms: impl Fn(RunId) -> u64,
-        met_late: impl FnOnce(&Queries) -> HashSet<RunId>,
+        silent_ms: impl Fn(InstanceId) -> u64,
+        met_late: impl FnOnce(&Queries) -> HashSet<InstanceId>,
     ) -> Option<Outcome> {
-        let awaited: Vec<RunId> = self.unanswered.iter().copied().filter(|id| ledger.is_alive(*id)).collect();
+        let awaited: Vec<InstanceId> =
+            self.unanswered.iter().copied().filter(|id| ledger.is_alive(*id)).collect();
         if awaited.is_empty() {
             let has_newcomer = ledger.alive().any(|id| self.asked.binary_search(&id).is_err());
             if has_newcomer || !self.unanswered.is_empty() {

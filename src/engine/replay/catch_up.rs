@@ -14,7 +14,7 @@ use super::protocol::{RoomName, Version};
 use super::session::{Gate, Room, SessionState, Stage, Waiter};
 use super::ticket::Since;
 use super::verdict::{Horizon, Incomplete, judge, judge_again};
-use crate::base::ids::{RoomKey, RunId};
+use crate::base::ids::{InstanceId, RoomKey};
 
 /// The most messages that one step sends, because it holds the replay lock.
 const BATCH: usize = 256;
@@ -140,7 +140,7 @@ impl SessionState {
         &self,
         keys: &[RoomKey],
         limit: usize,
-        is_next: impl Fn(&Room, RunId) -> bool,
+        is_next: impl Fn(&Room, InstanceId) -> bool,
         cx: &Context<'_>,
     ) -> Vec<Arc<Entry>> {
         let mut found = Vec::new();
@@ -153,7 +153,7 @@ impl SessionState {
         found.sort_unstable_by_key(|entry| entry.message.offset);
         found.dedup_by_key(|entry| entry.message.offset);
         // Estimated stamps need not grow with the numbers.
-        let mut last = (RunId::default(), 0);
+        let mut last = (InstanceId::default(), 0);
         let mut stamped: Vec<_> = (found.into_iter())
             .map(|entry| {
                 let Message { offset, stamp, .. } = entry.message;

@@ -12,7 +12,7 @@ use super::session::{CatchUp, Claim, Gate, Room, SessionState, Stage};
 use super::ticket::Since;
 use super::verdict::Incomplete;
 use crate::base::hash::HashSet;
-use crate::base::ids::{RoomKey, RunId};
+use crate::base::ids::{InstanceId, RoomKey};
 
 /// What to do with a live message for a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub(crate) enum Admission {
     /// The client gets it with its offset. Its membership is older than the message.
     Always,
     /// The client has the message, or gets it from the log later.
-    Held,
+    ReorderBuffer,
 }
 
 impl SessionState {
@@ -33,7 +33,7 @@ impl SessionState {
         let mut admission = Admission::Plain;
         for room in message.rooms().filter_map(|key| self.rooms.get(&key)) {
             if room.range.is_claimed(message.offset) {
-                return Admission::Held;
+                return Admission::ReorderBuffer;
             }
             let is_too_old = is_late && message.stamp < room.range.first_readable();
             admission = match admission {
@@ -47,7 +47,7 @@ impl SessionState {
                 }
                 _ if room.passes(message.offset.origin) && !room.is_resumed => Admission::IfJoined,
                 Admission::IfJoined => Admission::IfJoined,
-                Admission::Plain | Admission::Held => Admission::Held,
+                Admission::Plain | Admission::ReorderBuffer => Admission::ReorderBuffer,
             };
         }
         admission
@@ -160,7 +160,7 @@ impl SessionState {
     }
 
     /// Gates all rooms for one origin, until a backfill has brought its earlier messages.
-    pub(super) fn hold_origin(&mut self, origin: RunId, cx: &Context<'_>) {
+    pub(super) fn hold_origin(&mut self, origin: InstanceId, cx: &Context<'_>) {
         self.suspend(cx, |room| {
             if matches!(room.stage, Stage::Unredeemed(_)) {
                 return false;

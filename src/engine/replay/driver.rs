@@ -13,7 +13,7 @@ use super::session::Stage;
 use super::verdict::{Incomplete, ReplayRange};
 use super::{SessionId, State, instance_of, is_linked};
 use crate::base::hash::{HashMap, HashSet};
-use crate::base::ids::RunId;
+use crate::base::ids::InstanceId;
 use crate::engine::replay::Replay;
 use crate::peers::peer::LinkState;
 use crate::quic::wire::extensions::Extension;
@@ -108,7 +108,7 @@ impl Schedule {
 
 impl Replay {
     /// Runs until the server stops.
-    pub(crate) async fn drive_replay(self: Arc<Self>) {
+    pub(crate) async fn drive(self: Arc<Self>) {
         while !self.keeps() || self.state.lock().is_emitter {
             self.wake.notified().await;
         }
@@ -118,9 +118,9 @@ impl Replay {
         loop {
             let closed = std::mem::take(&mut *self.closed.lock());
             let sessions: Vec<_> = self
-                .with_replay(|state, _| closed.iter().filter_map(|id| state.remove_session(*id)).collect());
+                .with_state(|state, _| closed.iter().filter_map(|id| state.remove_session(*id)).collect());
             drop(sessions);
-            let ready = self.with_replay(|state, now| {
+            let ready = self.with_state(|state, now| {
                 self.tick(state, now, std::mem::take(&mut has_event), &mut fetches);
                 std::mem::take(&mut state.schedule.ready)
             });
@@ -180,7 +180,7 @@ impl Replay {
         }
         if now_ms >= state.schedule.expired_ms + IDLE_MS {
             state.schedule.expired_ms = now_ms;
-            let oldest_ms = self.replay_time_ms() - self.time_ms();
+            let oldest_ms = self.log_time_ms() - self.time_ms();
             state.log.expire(oldest_ms);
             state.direct.retain(|_, (_, at_ms)| now_ms < *at_ms + 2 * IDLE_MS);
             let State { merged, ledger, .. } = state;
@@ -215,7 +215,7 @@ impl Replay {
     fn poll_peers(&self, state: &mut State, now: u64) {
         let (peers, had_legacy) = (self.router.peers(), !state.legacy_peers.is_empty());
         // A peer that has gone may still be listed beside its successor.
-        let linked: HashMap<RunId, _> =
+        let linked: HashMap<InstanceId, _> =
             peers.iter().filter(|peer| is_linked(peer)).map(|peer| (instance_of(peer), peer)).collect();
         for id in state.ledger.alive().filter(|id| !linked.contains_key(id)).collect::<Vec<_>>() {
             state.ledger.set_linked(id, false, now);
@@ -249,7 +249,7 @@ impl Replay {
 
     /// Gives up servers that have not answered within the resume window, and reports the progress of each backfill to its sessions.
     fn poll_backfills(&self, state: &mut State, now: u64, now_ms: u64) {
-        let mut silent_ms = HashMap::<RunId, u64>::default();
+        let mut silent_ms = HashMap::<InstanceId, u64>::default();
         for backfill in state.backfills.values() {
             for server in &backfill.unanswered {
                 silent_ms.entry(*server).or_insert(now_ms - backfill.began_ms);
@@ -303,7 +303,7 @@ impl State {
     }
 
     /// The origins without stamps that have sent to this server, or to these rooms, unless their first message has come here.
-    fn met_late(&self, queries: &Queries) -> HashSet<RunId> {
+    fn met_late(&self, queries: &Queries) -> HashSet<InstanceId> {
         let newest = queries.keys().flat_map(|room| self.log.lists(*room)).filter_map(|list| list.newest());
         let logged = newest.filter(|offset| offset.stamp().is_none()).map(|offset| offset.origin);
         logged
@@ -343,7 +343,7 @@ impl State {
     }
 
     /// Starts a backfill for all rooms that are due. Returns its number, and the servers to ask.
-    fn begin_backfill(&mut self, now: u64, now_ms: u64) -> (u64, Arc<[RunId]>) {
+    fn begin_backfill(&mut self, now: u64, now_ms: u64) -> (u64, Arc<[InstanceId]>) {
         let is_checkpoint = self.next_checkpoint_ms() <= now_ms;
         let schedule = &mut self.schedule;
         schedule.last_backfill += 1;
@@ -354,7 +354,7 @@ impl State {
             schedule.checkpoint = Some((now_ms, now));
         }
         let (id, sessions) = (schedule.last_backfill, Vec::from_iter(std::mem::take(&mut schedule.due)));
-        let mut asked: Vec<RunId> = self.ledger.alive().collect();
+        let mut asked: Vec<InstanceId> = self.ledger.alive().collect();
         asked.sort_unstable();
         let backfill = Backfill {
             began_ms: now_ms,

@@ -18,12 +18,12 @@ use super::log::{Entry, Message};
 use super::verdict::{Horizon, Incomplete, Loss};
 use super::{State, instance_of, is_linked};
 use crate::base::hash::HashSet;
-use crate::base::ids::{RoomKey, RunId};
+use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::Replay;
-use crate::engine::{Ask, OpenRequest, Reply, Targets, everyone, servers};
+use crate::engine::{OutgoingRequest, Reply, ResponseStream, Targets, everyone, servers};
 use crate::peers::peer::Peer;
 use crate::quic::wire::extensions::Extension;
-use crate::quic::wire::{ANSWER_BYTES, EndStatus, Op, PayloadKind, decode_body, encode_body};
+use crate::quic::wire::{EndStatus, Op, PayloadKind, RESPONSE_BYTES, decode_body, encode_body};
 
 /// The name of the server event. Older servers in Node.js would take a name that begins with a zero byte for one of their own.
 pub(super) const REQUEST: &str = "\x01replay";
@@ -52,16 +52,16 @@ pub(super) struct Request {
 pub(super) enum Kind {
     /// Asks for the ledger since `version`, and for messages and losses. Those of the `alive` servers come from these servers. `queries` is
     /// `None` in a handover, which takes all rooms.
-    Fetch { version: u64, alive: Vec<RunId>, queries: Option<Vec<Query>> },
+    Fetch { version: u64, alive: Vec<InstanceId>, queries: Option<Vec<Query>> },
     /// Asks the receiver to fetch the whole log, once the `predecessors` have ended: the servers whose log the sender has taken over. It
     /// responds with [`Part::Accepted`], and later with [`Part::TakenOver`].
-    TakeOver { predecessors: Vec<RunId> },
+    TakeOver { predecessors: Vec<InstanceId> },
     /// Says that the sender has handed its log over. It has no response.
     Farewell(End),
     /// Says that the sender, an emitter, has lost messages that no server has. It has no response.
     Stranded,
     /// Says that the sender, an emitter, has sent messages of this origin before it knew of the receiver. It has no response.
-    Earlier(RunId),
+    Earlier(InstanceId),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -87,7 +87,7 @@ pub(super) struct Status {
     epoch: i64,
     version: u64,
     /// The servers that the sender has given up.
-    lost: Vec<RunId>,
+    lost: Vec<InstanceId>,
 }
 
 /// What a server has sent in response to a fetch, beside messages.
@@ -126,9 +126,9 @@ pub(crate) fn decode(bytes: &[u8]) -> usize {
 
 impl Replay {
     /// Asks a server until it has answered a backfill, or the backfill does not need it any more.
-    pub(super) async fn fetch(self: Arc<Self>, id: u64, server: RunId) {
+    pub(super) async fn fetch(self: Arc<Self>, id: u64, server: InstanceId) {
         loop {
-            let needed = self.with_replay(|state, _| {
+            let needed = self.with_state(|state, _| {
                 let backfill = state.backfills.get(&id).filter(|_| state.ledger.is_alive(server))?;
                 Some((Arc::clone(&backfill.queries), Arc::clone(&backfill.asked)))
             });
@@ -153,10 +153,10 @@ impl Replay {
 
     /// Fetches the whole log of a server that drains, except for the messages of servers that stay. Returns whether all has arrived.
     pub(super) async fn fetch_log(self: &Arc<Self>, peer: &Arc<Peer>) -> bool {
-        let alive = self.with_replay(|state, _| state.ledger.alive().collect::<Vec<_>>());
+        let alive = self.with_state(|state, _| state.ledger.alive().collect::<Vec<_>>());
         let mut fetched = Fetched::default();
         let is_complete = self.fetch_once(peer, &alive, None, &mut fetched).await.is_some();
-        let (mut state, at_ms) = (self.state.lock(), self.replay_time_ms() - self.time_ms());
+        let (mut state, at_ms) = (self.state.lock(), self.log_time_ms() - self.time_ms());
         for (room, loss) in fetched.losses {
             state.log.add_loss(room, loss, at_ms);
         }
@@ -165,9 +165,9 @@ impl Replay {
     }
 
     /// Sends a request to one server.
-    pub(super) fn ask_replay(self: &Arc<Self>, peer: &Arc<Peer>, kind: Kind) -> Option<OpenRequest> {
+    pub(super) fn request(self: &Arc<Self>, peer: &Arc<Peer>, kind: Kind) -> Option<ResponseStream> {
         let (keeps, ns) = (self.keeps(), servers());
-        let request = self.with_replay(|state, stamp| Request {
+        let request = self.with_state(|state, stamp| Request {
             stamp,
             horizon: state.ledger.horizon,
             keeps,
@@ -176,12 +176,13 @@ impl Replay {
             kind,
         });
         let (names, to) = (smallvec![REQUEST], everyone(ns.path(), PayloadKind::Native));
-        let ask = Ask { op: Op::ServerEvent, names, to, targets: Targets::Run(peer), here: false };
-        self.rpc.ask(ask, Some(self.link.resume_window), &encode_body(&request).ok()?).ok()
+        let ask =
+            OutgoingRequest { op: Op::ServerEvent, names, to, targets: Targets::Instance(peer), here: false };
+        self.rpc.request(ask, Some(self.link.resume_window), &encode_body(&request).ok()?).ok()
     }
 
     /// Responds to a request of another server.
-    pub(super) fn serve_replay(self: &Arc<Self>, from: &Arc<Peer>, payload: &[u8], reply: &Reply) {
+    pub(super) fn serve(self: &Arc<Self>, from: &Arc<Peer>, payload: &[u8], reply: &Reply) {
         let Ok(Request { stamp, horizon, keeps, was_apart, has_strays, kind }) = decode_body(payload) else {
             return reply.end_as(EndStatus::Failed);
         };
@@ -241,14 +242,14 @@ impl Replay {
         let is_ahead = |state: &State, Message { offset, .. }: &Message| {
             state.direct.get(&offset.origin).is_some_and(|(last, _)| offset.number > *last)
         };
-        if self.with_replay(|state, _| messages.iter().any(|(message, _)| is_ahead(state, message))) {
+        if self.with_state(|state, _| messages.iter().any(|(message, _)| is_ahead(state, message))) {
             sleep(IN_FLIGHT_TIME).await;
         }
         let mut messages = messages.into_iter().peekable();
         while messages.peek().is_some() {
-            self.with_replay(|state, _| {
+            self.with_state(|state, _| {
                 for (message, age_ms) in messages.by_ref().take(MESSAGES_PER_TURN) {
-                    self.absorb_one(state, message, self.replay_time_ms() - i64::from(age_ms));
+                    self.absorb_one(state, message, self.log_time_ms() - i64::from(age_ms));
                 }
                 state.log.evict();
             });
@@ -283,7 +284,7 @@ impl Replay {
         self: &Arc<Self>,
         peer: &Arc<Peer>,
         queries: &Queries,
-        asked: &[RunId],
+        asked: &[InstanceId],
     ) -> Option<Fetched> {
         let mut fetched = Fetched::default();
         if peer.lacks(Extension::Replay) {
@@ -311,15 +312,15 @@ impl Replay {
     async fn fetch_once(
         self: &Arc<Self>,
         peer: &Arc<Peer>,
-        alive: &[RunId],
+        alive: &[InstanceId],
         queries: Option<Vec<Query>>,
         fetched: &mut Fetched,
     ) -> Option<()> {
         let id = instance_of(peer);
         let (version, own) =
-            self.with_replay(|state, _| (state.merged.get(&id).copied().unwrap_or(0), state.own));
+            self.with_state(|state, _| (state.merged.get(&id).copied().unwrap_or(0), state.own));
         let alive = alive.iter().copied().filter(|server| *server != id).chain([own]).collect();
-        let mut request = self.ask_replay(peer, Kind::Fetch { version, alive, queries })?;
+        let mut request = self.request(peer, Kind::Fetch { version, alive, queries })?;
         let (mut status, mut records, mut messages) = (None, Vec::new(), Vec::new());
         while let Some((_, parts)) = request.next(|body| decode_body::<Vec<Part>>(body)).await {
             for part in parts {
@@ -350,7 +351,7 @@ impl Replay {
         state: &State,
         now: u64,
         version: u64,
-        alive: &[RunId],
+        alive: &[InstanceId],
         queries: Option<Vec<Query>>,
     ) -> Vec<Outgoing> {
         let State { ledger, log, .. } = state;
@@ -367,7 +368,7 @@ impl Replay {
         parts.extend(ledger.records(version).map(|record| Outgoing::Part(Part::Server(record))));
         let is_whole_log = queries.is_none();
         let all = |room: RoomKey| Query { room: room.0, position: 0, first_readable: 0, cursor: Vec::new() };
-        let skipped: HashSet<RunId> = alive.iter().flat_map(|id| [*id, id.of_events()]).collect();
+        let skipped: HashSet<InstanceId> = alive.iter().flat_map(|id| [*id, id.of_events()]).collect();
         let mut sent = HashSet::default();
         for query in queries.unwrap_or_else(|| log.rooms().map(all).collect()) {
             let (room, cursor) = (RoomKey(query.room), query.cursor());
@@ -396,11 +397,11 @@ impl Replay {
 
     /// Sends the parts as fast as the asker takes them.
     async fn send_parts(self: Arc<Self>, parts: Vec<Outgoing>, reply: Reply) {
-        let (now_ms, largest) = (self.replay_time_ms(), self.router.config.limits.max_frame_bytes);
+        let (now_ms, largest) = (self.log_time_ms(), self.router.config.limits.max_frame_bytes);
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for part in parts {
             let size = if let Outgoing::Entry(entry) = &part { entry.message.bytes() } else { 32 };
-            if bytes + size > ANSWER_BYTES && !batch.is_empty() {
+            if bytes + size > RESPONSE_BYTES && !batch.is_empty() {
                 send_batch(&reply, &std::mem::take(&mut batch)).await;
                 bytes = 0;
             }
@@ -433,7 +434,7 @@ pub(super) async fn send_batch(reply: &Reply, parts: &[Part]) {
 
 impl State {
     /// Takes over what another server knows of the cluster.
-    fn merge(&mut self, from: RunId, status: Status, mut records: Vec<Record>, now_us: u64) {
+    fn merge(&mut self, from: InstanceId, status: Status, mut records: Vec<Record>, now_us: u64) {
         self.observe(status.stamp, now_us);
         let now = self.clock.now(now_us);
         self.ledger.merge_horizon(from, status.horizon);
@@ -450,11 +451,12 @@ impl State {
         }
     }
 
-    fn report_end(&mut self, id: RunId, end: End, now: u64) {
-        if let End::HandedOver { heir, .. } = end
-            && heir != self.own
+    fn report_end(&mut self, id: InstanceId, end: End, now: u64) {
+        if let End::HandedOver { successor, .. } = end
+            && successor != self.own
         {
-            self.ledger.merge(Record { id: heir, ended: None, gone: 0, keeps: Some(true), epoch: None }, now);
+            self.ledger
+                .merge(Record { id: successor, ended: None, gone: 0, keeps: Some(true), epoch: None }, now);
         }
         self.ledger.farewell(id, end, now);
     }

@@ -42,7 +42,7 @@ impl Session {
             }
         }
         let version = request.version;
-        let id = replay.with_replay(|state, _| {
+        let id = replay.with_state(|state, _| {
             state.last_session += 1;
             state.note_activity(replay.router.clock.now_us());
             let (id, session) = (

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::exchange::{Kind, Part, send_batch};
 use super::ledger::End;
 use super::{instance_of, is_linked};
-use crate::base::ids::{NodeId, RunId};
+use crate::base::ids::{InstanceId, NodeId};
 use crate::engine::Reply;
 use crate::engine::replay::Replay;
 use crate::peers::peer::Peer;
@@ -37,27 +37,32 @@ impl Replay {
         if !self.is_active.load(Ordering::SeqCst) {
             return;
         }
-        let Ok(Some(end)) = timeout_at(deadline, self.find_heir(is_leaving)).await else { return };
+        let Ok(Some(end)) = timeout_at(deadline, self.find_successor(is_leaving)).await else { return };
         let peers = self.router.peers();
         let farewells: Vec<_> = peers
             .iter()
             .filter(|peer| peer.knows(Extension::Replay))
-            .filter_map(|peer| self.ask_replay(peer, Kind::Farewell(end)))
+            .filter_map(|peer| self.request(peer, Kind::Farewell(end)))
             .collect();
         // The drain waits for every queued frame, so nobody has to wait for the responses.
         drop(farewells);
     }
 
     /// Fetches the log of a server that drains.
-    pub(super) async fn take_over(self: Arc<Self>, from: Arc<Peer>, predecessors: Vec<RunId>, reply: Reply) {
+    pub(super) async fn take_over(
+        self: Arc<Self>,
+        from: Arc<Peer>,
+        predecessors: Vec<InstanceId>,
+        reply: Reply,
+    ) {
         send_batch(&reply, &[Part::Accepted]).await;
         // The fetch leaves out the messages of live servers, and these rely on `from` for theirs.
-        while self.with_replay(|state, _| predecessors.iter().any(|id| state.ledger.is_alive(*id))) {
+        while self.with_state(|state, _| predecessors.iter().any(|id| state.ledger.is_alive(*id))) {
             sleep(PREDECESSOR_PAUSE).await;
         }
-        let began = self.with_replay(|_, now| now);
+        let began = self.with_state(|_, now| now);
         let is_taken_over = self.fetch_log(&from).await
-            && self.with_replay(|state, _| {
+            && self.with_state(|state, _| {
                 if !state.is_draining {
                     state.predecessors.extend(predecessors.into_iter().chain([instance_of(&from)]));
                     state.predecessors.drain(..state.predecessors.len().saturating_sub(MAX_PREDECESSORS));
@@ -70,7 +75,7 @@ impl Replay {
     }
 
     /// Offers the log to one server after the other, until one accepts. Earlier offers stay open, because all servers may be slow.
-    async fn find_heir(self: &Arc<Self>, is_leaving: impl Fn(&NodeId) -> bool) -> Option<End> {
+    async fn find_successor(self: &Arc<Self>, is_leaving: impl Fn(&NodeId) -> bool) -> Option<End> {
         let (until, mut asked, mut offers) = (Instant::now() + SEARCH_TIME, Vec::new(), JoinSet::new());
         let accepted = Arc::new(AtomicUsize::new(0));
         loop {
@@ -80,10 +85,10 @@ impl Replay {
             });
             // The newest server is the last to go in a rolling update.
             let rank = |peer: &&Arc<Peer>| (!is_leaving(&peer.id), peer.incarnation);
-            let heir = peers.iter().filter(|peer| peer.is_replica()).max_by_key(rank);
-            let pause = if let Some(heir) = heir.filter(|_| accepted.load(Ordering::Relaxed) == 0) {
-                asked.push(instance_of(heir));
-                offers.spawn(Arc::clone(self).offer_log(Arc::clone(heir), Arc::clone(&accepted)));
+            let successor = peers.iter().filter(|peer| peer.is_replica()).max_by_key(rank);
+            let pause = if let Some(successor) = successor.filter(|_| accepted.load(Ordering::Relaxed) == 0) {
+                asked.push(instance_of(successor));
+                offers.spawn(Arc::clone(self).offer_log(Arc::clone(successor), Arc::clone(&accepted)));
                 ACCEPT_TIME
             } else if offers.is_empty()
                 && (Instant::now() >= until || peers.iter().all(|peer| is_leaving(&peer.id)))
@@ -102,16 +107,16 @@ impl Replay {
     }
 
     /// Returns the end of this server, if the heir has got everything. `accepted` counts the heirs that are fetching the log.
-    async fn offer_log(self: Arc<Self>, heir: Arc<Peer>, accepted: Arc<AtomicUsize>) -> Option<End> {
+    async fn offer_log(self: Arc<Self>, successor: Arc<Peer>, accepted: Arc<AtomicUsize>) -> Option<End> {
         let predecessors = self.state.lock().predecessors.clone();
-        let mut request = self.ask_replay(&heir, Kind::TakeOver { predecessors })?;
+        let mut request = self.request(&successor, Kind::TakeOver { predecessors })?;
         let read = |body: &bytes::Bytes| decode_body::<Vec<Part>>(body);
         request.next(read).await?;
         accepted.fetch_add(1, Ordering::Relaxed);
         let parts = request.next(read).await.map(|(_, parts)| parts);
         accepted.fetch_sub(1, Ordering::Relaxed);
         match parts?[..] {
-            [Part::TakenOver(began)] => Some(End::HandedOver { heir: instance_of(&heir), began }),
+            [Part::TakenOver(began)] => Some(End::HandedOver { successor: instance_of(&successor), began }),
             _ => None,
         }
     }

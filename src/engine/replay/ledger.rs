@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::verdict::Horizon;
 use crate::base::hash::{HashMap, HashSet};
-use crate::base::ids::RunId;
+use crate::base::ids::InstanceId;
 
 /// The most instances. Above it, the oldest ends are forgotten, and pages with a position from these servers are told [`Lost`](super::Incomplete::Lost).
 const MAX_INSTANCES: usize = 4096;
@@ -25,8 +25,8 @@ const FAREWELL_US: u64 = 600_000;
 pub(super) enum End {
     /// Its process has ended without a handover.
     Crashed,
-    /// `heir` has its log, except for the messages of servers that were alive at the stamp `began`.
-    HandedOver { heir: RunId, began: u64 },
+    /// `successor` has its log, except for the messages of servers that were alive at the stamp `began`.
+    HandedOver { successor: InstanceId, began: u64 },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +65,7 @@ struct Instance {
 /// An instance on the wire.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Record {
-    pub(super) id: RunId,
+    pub(super) id: InstanceId,
     pub(super) ended: Option<(End, u64)>,
     /// For an instance that has ended: the stamp by which it was gone.
     pub(super) gone: u64,
@@ -76,7 +76,7 @@ pub(super) struct Record {
 /// All other instances that this server knows of. Methods that take `now` take the current stamp.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    instances: HashMap<RunId, Instance>,
+    instances: HashMap<InstanceId, Instance>,
     pub(super) horizon: Horizon,
     /// Counts the changes.
     pub(super) version: u64,
@@ -90,7 +90,7 @@ pub(super) struct Ledger {
 
 impl Ledger {
     /// Notes whether this server has a link to an instance.
-    pub(super) fn set_linked(&mut self, id: RunId, is_linked: bool, now: u64) {
+    pub(super) fn set_linked(&mut self, id: InstanceId, is_linked: bool, now: u64) {
         if !is_linked && !self.instances.contains_key(&id) {
             return;
         }
@@ -115,7 +115,7 @@ impl Ledger {
     }
 
     /// Notes that the process of an instance has ended. [`expire`](Self::expire) makes that a crash, unless a handover is reported.
-    pub(super) fn process_ended(&mut self, id: RunId, now: u64) {
+    pub(super) fn process_ended(&mut self, id: InstanceId, now: u64) {
         if let Some(instance) =
             self.instances.get_mut(&id).filter(|it| it.status == Status::Alive && it.crashed_from.is_none())
         {
@@ -124,7 +124,7 @@ impl Ledger {
     }
 
     /// Notes the end that an instance has announced to this server.
-    pub(super) fn farewell(&mut self, id: RunId, end: End, now: u64) {
+    pub(super) fn farewell(&mut self, id: InstanceId, end: End, now: u64) {
         if let Some(instance) = self.instances.get_mut(&id) {
             (instance.has_said_farewell, instance.gone) = (true, now);
         }
@@ -133,7 +133,7 @@ impl Ledger {
 
     /// Takes ends for crashes whose farewell is overdue.
     pub(super) fn expire(&mut self, now: u64) {
-        let is_due = |id: &RunId| self.instances[id].crashed_from.is_some_and(|from| from <= now);
+        let is_due = |id: &InstanceId| self.instances[id].crashed_from.is_some_and(|from| from <= now);
         for id in self.alive().filter(is_due).collect::<Vec<_>>() {
             self.report(id, End::Crashed, now);
         }
@@ -145,7 +145,7 @@ impl Ledger {
     }
 
     /// Notes the end of an instance. A handover replaces a crash.
-    fn report(&mut self, id: RunId, end: End, now: u64) {
+    fn report(&mut self, id: InstanceId, end: End, now: u64) {
         let Some(instance) = self.instances.get_mut(&id) else { return };
         if instance.reported.is_none_or(|before| before == End::Crashed) {
             instance.reported = Some(end);
@@ -154,7 +154,7 @@ impl Ledger {
     }
 
     /// Gives up an instance that does not answer.
-    pub(super) fn lose(&mut self, id: RunId, now: u64) {
+    pub(super) fn lose(&mut self, id: InstanceId, now: u64) {
         if self.is_alive(id) {
             self.instance(id).status = Status::Lost(now);
             (self.horizon.lost_until, self.horizon.last_end, self.last_end) = (now, now, now);
@@ -166,7 +166,7 @@ impl Ledger {
 
     /// Notes that an instance has accepted messages or clients apart from this server: before they met, or after a newer process took its
     /// id. Returns whether that is news.
-    pub(super) fn diverge(&mut self, id: RunId, now: u64) -> bool {
+    pub(super) fn diverge(&mut self, id: InstanceId, now: u64) -> bool {
         let Some(instance) = self.instances.get_mut(&id) else { return false };
         let is_news = !instance.has_said_farewell && !std::mem::replace(&mut instance.has_diverged, true);
         if is_news {
@@ -176,7 +176,7 @@ impl Ledger {
     }
 
     /// Takes over the horizon that an instance has sent.
-    pub(super) fn merge_horizon(&mut self, from: RunId, horizon: Horizon) {
+    pub(super) fn merge_horizon(&mut self, from: InstanceId, horizon: Horizon) {
         self.horizon.merge(horizon);
         self.last_single_copy = self.last_single_copy.max(horizon.single_copy_until);
         if let Some(instance) = self.instances.get_mut(&from) {
@@ -185,7 +185,7 @@ impl Ledger {
     }
 
     /// Notes what an instance has said about itself.
-    pub(super) fn describe(&mut self, id: RunId, keeps: Option<bool>, epoch: Option<i64>) {
+    pub(super) fn describe(&mut self, id: InstanceId, keeps: Option<bool>, epoch: Option<i64>) {
         let Some(instance) = self.instances.get_mut(&id) else { return };
         let before = (instance.keeps, instance.epoch.is_some());
         (instance.keeps, instance.epoch) = (instance.keeps.max(keeps), epoch.or(instance.epoch));
@@ -236,11 +236,11 @@ impl Ledger {
         )
     }
 
-    pub(super) fn alive(&self) -> impl Iterator<Item = RunId> {
+    pub(super) fn alive(&self) -> impl Iterator<Item = InstanceId> {
         self.instances.iter().filter(|(_, instance)| instance.status == Status::Alive).map(|(id, _)| *id)
     }
 
-    pub(super) fn lost(&self) -> impl Iterator<Item = RunId> {
+    pub(super) fn lost(&self) -> impl Iterator<Item = InstanceId> {
         self.instances
             .iter()
             .filter(|(_, instance)| matches!(instance.status, Status::Lost(_)))
@@ -248,7 +248,7 @@ impl Ledger {
     }
 
     /// The instances that are not alive, and whose messages other servers may still have.
-    pub(super) fn recently_ended(&self, now: u64) -> HashSet<RunId> {
+    pub(super) fn recently_ended(&self, now: u64) -> HashSet<InstanceId> {
         let is_recent = |instance: &Instance| match instance.status {
             Status::Alive => false,
             Status::Ended(_, stamp) | Status::Lost(stamp) => stamp.saturating_add(RECENT_US) > now,
@@ -256,15 +256,15 @@ impl Ledger {
         self.instances.iter().filter(|(_, instance)| is_recent(instance)).map(|(id, _)| *id).collect()
     }
 
-    pub(super) fn is_alive(&self, id: RunId) -> bool {
+    pub(super) fn is_alive(&self, id: InstanceId) -> bool {
         self.instances.get(&id).is_some_and(|instance| instance.status == Status::Alive)
     }
 
-    pub(super) fn is_linked(&self, id: RunId) -> bool {
+    pub(super) fn is_linked(&self, id: InstanceId) -> bool {
         self.instances.get(&id).is_some_and(|instance| instance.is_linked)
     }
 
-    pub(super) fn contains(&self, id: RunId) -> bool {
+    pub(super) fn contains(&self, id: InstanceId) -> bool {
         self.instances.contains_key(&id)
     }
 
@@ -273,16 +273,16 @@ impl Ledger {
         self.instances.values().any(|instance| instance.is_linked && instance.keeps == Some(true))
     }
 
-    pub(super) fn is_lost(&self, id: RunId) -> bool {
+    pub(super) fn is_lost(&self, id: InstanceId) -> bool {
         self.instances.get(&id).is_some_and(|instance| matches!(instance.status, Status::Lost(_)))
     }
 
     /// Whether the horizon covers everything that has happened since an instance gave out a position.
-    pub(super) fn vouches_for(&self, id: RunId) -> bool {
+    pub(super) fn vouches_for(&self, id: InstanceId) -> bool {
         self.instances.contains_key(&id) && !self.is_lost(id)
     }
 
-    pub(super) fn epoch(&self, id: RunId) -> Option<i64> {
+    pub(super) fn epoch(&self, id: InstanceId) -> Option<i64> {
         self.instances.get(&id)?.epoch
     }
 
@@ -293,7 +293,7 @@ impl Ledger {
     }
 
     /// Applies a reported end.
-    fn settle(&mut self, id: RunId, now: u64) {
+    fn settle(&mut self, id: InstanceId, now: u64) {
         let instance = self.instance(id);
         let (Status::Alive, false, Some(end)) = (instance.status, instance.is_linked, instance.reported)
         else {
@@ -332,7 +332,7 @@ impl Ledger {
         if self.instances.len() < MAX_INSTANCES {
             return true;
         }
-        let ended = |(id, instance): (&RunId, &Instance)| match instance.status {
+        let ended = |(id, instance): (&InstanceId, &Instance)| match instance.status {
             Status::Alive => None,
             Status::Ended(_, stamp) | Status::Lost(stamp) => Some((stamp, *id)),
         };
@@ -340,7 +340,7 @@ impl Ledger {
         oldest.is_some_and(|(_, id)| self.instances.remove(&id).is_some())
     }
 
-    fn instance(&mut self, id: RunId) -> &mut Instance {
+    fn instance(&mut self, id: InstanceId) -> &mut Instance {
         if !self.instances.contains_key(&id) {
             self.make_room();
             self.version += 1;
@@ -362,7 +362,7 @@ impl Ledger {
         self.instances.entry(id).or_insert_with(new)
     }
 
-    fn touch(&mut self, id: RunId) {
+    fn touch(&mut self, id: InstanceId) {
         self.version += 1;
         self.instance(id).version = self.version;
     }
@@ -372,9 +372,9 @@ impl Ledger {
 mod tests {
     use super::*;
 
-    const A: RunId = RunId([1; 6]);
-    const B: RunId = RunId([2; 6]);
-    const C: RunId = RunId([3; 6]);
+    const A: InstanceId = InstanceId([1; 6]);
+    const B: InstanceId = InstanceId([2; 6]);
+    const C: InstanceId = InstanceId([3; 6]);
 
     fn ledger() -> Ledger {
         let mut ledger = Ledger::default();
@@ -386,7 +386,7 @@ mod tests {
     }
 
     /// Returns the horizon of lost messages.
-    fn end(ledger: &mut Ledger, id: RunId, end: End, now: u64) -> u64 {
+    fn end(ledger: &mut Ledger, id: InstanceId, end: End, now: u64) -> u64 {
         ledger.report(id, end, now);
         assert!(ledger.is_alive(id), "its link is still up");
         ledger.set_linked(id, false, now);
@@ -395,7 +395,7 @@ mod tests {
     }
 
     fn handover(began: u64) -> End {
-        End::HandedOver { heir: C, began }
+        End::HandedOver { successor: C, began }
     }
 
     #[test]
@@ -480,7 +480,7 @@ mod tests {
 
     #[test]
     fn a_server_without_a_log_counts_as_a_source_that_keeps_nothing() {
-        let (mut ledger, id) = (ledger(), RunId([4; 6]));
+        let (mut ledger, id) = (ledger(), InstanceId([4; 6]));
         ledger.set_linked(id, true, 1);
         ledger.describe(id, Some(false), None);
         assert_eq!((end(&mut ledger, id, End::Crashed, 10), ledger.horizon.unkept_until), (0, 10));
@@ -501,7 +501,7 @@ mod tests {
     #[test]
     fn the_oldest_ends_are_forgotten_at_the_limit() {
         let mut ledger = ledger();
-        let id = |number: u64| RunId([9, 9, 9, 9, (number >> 8) as u8, number as u8]);
+        let id = |number: u64| InstanceId([9, 9, 9, 9, (number >> 8) as u8, number as u8]);
         for number in 0..MAX_INSTANCES as u64 {
             ledger.merge(
                 Record {

@@ -16,9 +16,9 @@ use super::log::Message;
 use super::offset::{Encoded, Offset};
 use super::verdict::{Cursor, Incomplete, Loss};
 use super::{State, instance_of};
-use crate::base::ids::{NamespaceId, RoomKey, RunId};
+use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
 use crate::engine::replay::Replay;
-use crate::engine::{Ask, OpenRequest, Reply, Targets, everyone};
+use crate::engine::{OutgoingRequest, Reply, ResponseStream, Targets, everyone};
 use crate::peers::peer::Peer;
 use crate::quic::wire::{EndStatus, Op, PayloadKind, decode_body, encode_body, list, parts};
 
@@ -33,7 +33,7 @@ enum Part {
     About {
         /// The time of the newest message that was evicted, in any room.
         dropped_us: Option<i64>,
-        clocks: Vec<(RunId, Clock)>,
+        clocks: Vec<(InstanceId, Clock)>,
     },
     Message(LegacyMessage),
 }
@@ -83,7 +83,7 @@ impl LegacyMessage {
 /// The messages in a response, for `crate::fuzz`.
 #[cfg(any(test, fuzzing))]
 pub(super) fn decode(bytes: &[u8]) -> Vec<Message> {
-    let _ = decode_body::<(u64, Vec<(RunId, u64)>)>(bytes);
+    let _ = decode_body::<(u64, Vec<(InstanceId, u64)>)>(bytes);
     let message = |part| if let Part::Message(message) = part { message.into_message(0) } else { None };
     decode_body::<Vec<Part>>(bytes).unwrap_or_default().into_iter().filter_map(message).collect()
 }
@@ -102,11 +102,11 @@ impl Replay {
         if !self.keeps() {
             return;
         }
-        let Ok((room, cursor)) = decode_body::<(u64, Vec<(RunId, u64)>)>(payload) else {
+        let Ok((room, cursor)) = decode_body::<(u64, Vec<(InstanceId, u64)>)>(payload) else {
             return reply.end_as(EndStatus::Failed);
         };
         let (room, cursor) = (RoomKey(room), Cursor::from_iter(cursor));
-        let (about, entries, epoch) = self.with_replay(|State { log, ledger, clock, .. }, now| {
+        let (about, entries, epoch) = self.with_state(|State { log, ledger, clock, .. }, now| {
             let epoch = clock.epoch.cast_signed();
             // That server knows by itself which messages are too old.
             let losses =
@@ -133,7 +133,7 @@ impl Replay {
         });
         let messages =
             entries.iter().filter_map(|entry| LegacyMessage::of(&entry.message, epoch)).map(Part::Message);
-        reply.answer_list(parts(std::iter::once(about).chain(messages).collect()));
+        reply.respond_with_list(parts(std::iter::once(about).chain(messages).collect()));
     }
 
     /// Fetches from an older server. Messages of the other `alive` servers come from these. `None` if a response is missing.
@@ -141,13 +141,15 @@ impl Replay {
         self: &Arc<Self>,
         peer: &Arc<Peer>,
         queries: &Queries,
-        alive: &[RunId],
+        alive: &[InstanceId],
         fetched: &mut Fetched,
     ) -> Option<()> {
         let queries: Vec<_> = queries.values().collect();
         for chunk in queries.chunks(PARALLEL) {
-            let requests: Vec<_> =
-                chunk.iter().map(|(ns, query)| self.ask_legacy(peer, ns, query)).collect::<Option<_>>()?;
+            let requests: Vec<_> = chunk
+                .iter()
+                .map(|(ns, query)| self.request_legacy(peer, ns, query))
+                .collect::<Option<_>>()?;
             let mut messages = Vec::new();
             for ((ns, query), request) in chunk.iter().zip(requests) {
                 let mut parts = Vec::new();
@@ -160,7 +162,7 @@ impl Replay {
             }
             let (id, own) = (instance_of(peer), self.origin());
             let is_other =
-                |origin: RunId| origin != id && (origin == own || alive.binary_search(&origin).is_ok());
+                |origin: InstanceId| origin != id && (origin == own || alive.binary_search(&origin).is_ok());
             messages.retain(|(Message { offset, .. }, _)| {
                 !is_other(offset.origin) && !is_other(offset.origin.of_events())
             });
@@ -169,16 +171,17 @@ impl Replay {
         Some(())
     }
 
-    fn ask_legacy(
+    fn request_legacy(
         self: &Arc<Self>,
         peer: &Arc<Peer>,
         ns: &NamespaceId,
         query: &Query,
-    ) -> Option<OpenRequest> {
+    ) -> Option<ResponseStream> {
         let (names, to) = (smallvec![LEGACY_REQUEST], everyone(ns.path(), PayloadKind::Native));
-        let ask = Ask { op: Op::ServerEvent, names, to, targets: Targets::Run(peer), here: false };
+        let ask =
+            OutgoingRequest { op: Op::ServerEvent, names, to, targets: Targets::Instance(peer), here: false };
         self.rpc
-            .ask(ask, Some(self.link.resume_window), &encode_body(&(query.room, &query.cursor)).ok()?)
+            .request(ask, Some(self.link.resume_window), &encode_body(&(query.room, &query.cursor)).ok()?)
             .ok()
     }
 
@@ -190,7 +193,7 @@ impl Replay {
         parts: Vec<Part>,
         messages: &mut Vec<(Message, u32)>,
     ) -> Option<Vec<Loss>> {
-        self.with_replay(|state, now| {
+        self.with_state(|state, now| {
             let loss = |stamp, reason| Loss { stamp, offset: None, reason };
             if parts.is_empty() {
                 // A server with the namespace that does not respond keeps nothing.
@@ -227,7 +230,7 @@ impl Replay {
     }
 
     /// Adds the servers that have ended before this one met them. Pages may have their tickets.
-    fn learn_clocks(&self, state: &mut State, clocks: Vec<(RunId, Clock)>, epoch: i64, now: u64) {
+    fn learn_clocks(&self, state: &mut State, clocks: Vec<(InstanceId, Clock)>, epoch: i64, now: u64) {
         let peers = self.router.peers();
         for (id, Clock { ahead_us, known_us }) in clocks.into_iter().take(MAX_CLOCKS) {
             let is_known = id == state.own

@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use super::driver::CHECKPOINT_MS;
 use super::offset::{Encoded, Offset};
 use super::verdict::{Incomplete, Loss};
-use crate::base::ids::{RoomKey, RunId};
+use crate::base::ids::{InstanceId, RoomKey};
 use crate::quic::wire::{PayloadKind, list};
 use crate::rooms::RoomMap;
 
@@ -94,7 +94,7 @@ impl Entry {
 /// The messages of one origin to one room, in the order of their numbers.
 #[derive(Debug)]
 pub(super) struct List {
-    pub(super) origin: RunId,
+    pub(super) origin: InstanceId,
     entries: VecDeque<Arc<Entry>>,
     /// The newest message that was dropped, and its [`Entry::at_ms`].
     dropped: Option<(Loss, i64)>,
@@ -293,7 +293,7 @@ impl ReplayLog {
     }
 
     /// The list, and the size of its room.
-    fn list(&mut self, room: RoomKey, origin: RunId) -> (&mut List, &mut usize) {
+    fn list(&mut self, room: RoomKey, origin: InstanceId) -> (&mut List, &mut usize) {
         let RoomLog { lists, bytes } = self.rooms.entry(room).or_default();
         let index = lists.iter().position(|list| list.origin == origin).unwrap_or_else(|| {
             lists.push(List { origin, entries: VecDeque::new(), dropped: None });
@@ -337,9 +337,9 @@ pub(super) mod tests {
     use super::*;
     use crate::tests::cases;
 
-    const ORIGINS: [RunId; 3] = [RunId([1; 6]), RunId([2; 6]), RunId([3; 6])];
+    const ORIGINS: [InstanceId; 3] = [InstanceId([1; 6]), InstanceId([2; 6]), InstanceId([3; 6])];
 
-    pub(in crate::engine::replay) fn message(origin: RunId, number: u64, rooms: &[u64]) -> Message {
+    pub(in crate::engine::replay) fn message(origin: InstanceId, number: u64, rooms: &[u64]) -> Message {
         let (except, attachments) = Default::default();
         let (offset, kind, payload) =
             (Offset { origin, number }, PayloadKind::SocketIoText, Bytes::from_static(b"[1]"));

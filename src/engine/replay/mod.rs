@@ -61,7 +61,7 @@ pub use self::verdict::Incomplete;
 use super::router::Router;
 use super::rpc::Rpc;
 use crate::base::hash::{HashMap, HashSet};
-use crate::base::ids::{NamespaceId, RunId};
+use crate::base::ids::{InstanceId, NamespaceId};
 use crate::engine::router::counters::Warning;
 use crate::peers::config::LinkConfig;
 use crate::peers::peer::{Peer, count};
@@ -124,7 +124,7 @@ pub(crate) struct Replay {
 #[derive(Default)]
 struct State {
     /// This instance.
-    own: RunId,
+    own: InstanceId,
     is_emitter: bool,
     clock: LogicalClock,
     log: ReplayLog,
@@ -140,21 +140,21 @@ struct State {
     /// The first and the last stamp that Node.js has given to messages which it has not published yet.
     unpublished: Option<(u64, u64)>,
     /// The origins without stamps that send straight to this server: the last number of each, and when it arrived.
-    direct: HashMap<RunId, (u64, u64)>,
+    direct: HashMap<InstanceId, (u64, u64)>,
     /// The origins and servers that this one has [met](Self::meet).
-    met: HashSet<RunId>,
+    met: HashSet<InstanceId>,
     /// The origins of emitters in `met` whose first message has come here. For any other, only another server may have earlier ones.
-    known_from_first: HashSet<RunId>,
+    known_from_first: HashSet<InstanceId>,
     /// When this server first got a message of an emitter, on its monotonic clock. Servers that it has met later may lack such messages.
     first_direct_us: Option<u64>,
     /// The same, while it knew no other server. Then the emitter may have known none either.
     strays_since_us: Option<u64>,
     /// In an emitter: the origins of its messages, each with the time of the first one.
-    emitted: Vec<(RunId, u64)>,
+    emitted: Vec<(InstanceId, u64)>,
     /// The version of each server's ledger that this one has merged.
-    merged: HashMap<RunId, u64>,
+    merged: HashMap<InstanceId, u64>,
     /// The linked servers of 0.2.0 or older.
-    legacy_peers: HashSet<RunId>,
+    legacy_peers: HashSet<InstanceId>,
     /// Whether this server has published or issued a ticket before it compared its clock with that of another one.
     has_unsynced: bool,
     is_synced: bool,
@@ -163,12 +163,12 @@ struct State {
     /// Set when the handover begins. From then on, this server accepts none, and sends its own messages to every other server.
     is_draining: bool,
     /// The servers whose log this one has taken over, directly or through another one.
-    predecessors: Vec<RunId>,
+    predecessors: Vec<InstanceId>,
 }
 
 /// What a session reads while it changes.
 struct Context<'a> {
-    own: RunId,
+    own: InstanceId,
     /// The current stamp, and the clock for timeouts.
     now: u64,
     now_ms: u64,
@@ -192,11 +192,11 @@ impl Context<'_> {
         Ticket { issuer: self.own, since }.sign(self.keys, ns.path(), room.name.as_deref())
     }
 
-    fn epoch(&self, id: RunId) -> Option<i64> {
+    fn epoch(&self, id: InstanceId) -> Option<i64> {
         if id == self.own { Some(self.epoch.cast_signed()) } else { self.ledger.epoch(id) }
     }
 
-    fn vouches_for(&self, id: RunId) -> bool {
+    fn vouches_for(&self, id: InstanceId) -> bool {
         id == self.own || self.ledger.vouches_for(id)
     }
 
@@ -210,7 +210,7 @@ impl Replay {
     pub(super) fn new(rpc: &Arc<Rpc>, link: LinkConfig) -> Arc<Self> {
         let router = Arc::clone(&rpc.router);
         let (own, clock) =
-            (RunId::new(&router.id, router.incarnation), LogicalClock::new(router.incarnation.0));
+            (InstanceId::new(&router.id, router.incarnation), LogicalClock::new(router.incarnation.0));
         let log = ReplayLog::new(MissedConfig::default().memory_bytes);
         let replay = Arc::new(Self {
             router,
@@ -227,7 +227,7 @@ impl Replay {
             malformed: Warning::default(),
         });
         rpc.handlers.on_internal(exchange::REQUEST, &replay, |replay, from, _, payload, reply| {
-            replay.serve_replay(from, payload, reply);
+            replay.serve(from, payload, reply);
         });
         rpc.handlers.on_internal(legacy::LEGACY_REQUEST, &replay, |replay, _, _, payload, reply| {
             replay.serve_legacy(payload, reply);
@@ -266,7 +266,7 @@ impl Replay {
     }
 
     /// The origin of the messages of this server's adapters.
-    pub(crate) fn origin(&self) -> RunId {
+    pub(crate) fn origin(&self) -> InstanceId {
         self.state.lock().own
     }
 
@@ -302,7 +302,7 @@ impl State {
     }
 
     /// Returns whether this is the first call for an origin or a server. Above [`MAX_MET`] all are forgotten, which costs a backfill for each.
-    fn meet(&mut self, id: RunId) -> bool {
+    fn meet(&mut self, id: InstanceId) -> bool {
         if self.met.len() == MAX_MET {
             self.met.clear();
             self.known_from_first.clear();
@@ -327,8 +327,8 @@ impl State {
 
 impl Replay {
     /// This server has another incarnation now. Pages may have tickets of the earlier one.
-    pub(crate) fn renew_replay_origin(&self, own: RunId) {
-        self.with_replay(|state, now| {
+    pub(crate) fn renew_origin(&self, own: InstanceId) {
+        self.with_state(|state, now| {
             let id = std::mem::replace(&mut state.own, own);
             if id != own {
                 let epoch = Some(state.clock.epoch.cast_signed());
@@ -349,7 +349,7 @@ impl Replay {
     /// The process of a peer has ended. Without a handover before, that is a crash.
     pub(crate) fn peer_ended(&self, peer: &Peer) {
         if self.keeps() {
-            self.with_replay(|state, now| {
+            self.with_state(|state, now| {
                 state.ledger.set_linked(instance_of(peer), is_linked(peer), now);
                 state.ledger.process_ended(instance_of(peer), now);
             });
@@ -358,15 +358,15 @@ impl Replay {
     }
 
     /// Messages from another server, or on the way to Node.js, were lost. Every page hears of it before it gets a later message.
-    pub(crate) fn replay_gap(&self) {
+    pub(crate) fn on_gap(&self) {
         if self.keeps() {
             self.report_gap(&mut self.state.lock());
         }
     }
 
     /// An instance that a newer one has replaced still runs. It may have accepted messages that it can no longer send.
-    pub(crate) fn replay_displaced(&self, id: RunId) {
-        self.with_replay(|state, now| {
+    pub(crate) fn on_displaced(&self, id: InstanceId) {
+        self.with_state(|state, now| {
             if state.ledger.diverge(id, now) {
                 self.report_gap(state);
             }
@@ -404,10 +404,10 @@ impl Replay {
                         || other.depth().2.is_none_or(|oldest_ms| oldest_ms > added_ms)
                 };
                 // One entry for each pair of server and origin.
-                let pair = RunId(std::array::from_fn(|at| instance_of(peer).0[at] ^ origin.0[at]));
+                let pair = InstanceId(std::array::from_fn(|at| instance_of(peer).0[at] ^ origin.0[at]));
                 let is_due = !peer.lacks(Extension::Replay) && !self.state.lock().met.contains(&pair);
                 if is_due && peers.iter().all(has_confirmed) && self.state.lock().meet(pair) {
-                    drop(self.ask_replay(peer, exchange::Kind::Earlier(origin)));
+                    drop(self.request(peer, exchange::Kind::Earlier(origin)));
                 }
             }
         }
@@ -415,7 +415,7 @@ impl Replay {
 
     /// Fetches the messages of an emitter from before it knew of this server. They have to come before its next ones. Otherwise a page that
     /// reconnects meanwhile has a cursor beyond them.
-    fn fetch_earlier(&self, state: &mut State, origin: RunId) {
+    fn fetch_earlier(&self, state: &mut State, origin: InstanceId) {
         for id in state.sessions.keys().copied().collect::<Vec<_>>() {
             self.with_session(state, id, |session, cx| session.hold_origin(origin, cx));
         }
@@ -428,18 +428,18 @@ impl Replay {
         }
         for peer in self.router.peers().iter().filter(|peer| is_linked(peer)) {
             self.has_stranded.store(false, Ordering::Relaxed);
-            drop(self.ask_replay(peer, exchange::Kind::Stranded));
+            drop(self.request(peer, exchange::Kind::Stranded));
         }
     }
 
     /// Messages to another server were lost, so some may have no second copy.
-    pub(super) fn replay_copies_lost(&self) {
-        self.with_replay(|state, now| state.ledger.horizon.single_copy_until = now);
+    pub(super) fn on_copies_lost(&self) {
+        self.with_state(|state, now| state.ledger.horizon.single_copy_until = now);
     }
 
     /// The clock of this server or of a peer has jumped.
-    pub(super) fn replay_clock_jumped(&self) {
-        self.with_replay(|state, now| {
+    pub(super) fn on_clock_jump(&self) {
+        self.with_state(|state, now| {
             state.ledger.horizon.clock_jump = now;
             state.schedule.request(0);
         });
@@ -447,7 +447,7 @@ impl Replay {
     }
 
     /// Locks the state, and reads the current stamp.
-    fn with_replay<T>(&self, change: impl FnOnce(&mut State, u64) -> T) -> T {
+    fn with_state<T>(&self, change: impl FnOnce(&mut State, u64) -> T) -> T {
         let mut state = self.state.lock();
         let now = state.clock.now(self.router.clock.now_us());
         change(&mut state, now)
@@ -501,8 +501,8 @@ impl Replay {
     }
 }
 
-fn instance_of(peer: &Peer) -> RunId {
-    RunId::new(&peer.id, peer.incarnation)
+fn instance_of(peer: &Peer) -> InstanceId {
+    InstanceId::new(&peer.id, peer.incarnation)
 }
 
 fn is_linked(peer: &Peer) -> bool {

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use socketioxide_core::Value;
 
 use super::clock::FIRST_STAMP;
-use crate::base::ids::RunId;
+use crate::base::ids::InstanceId;
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::decode_value;
 
@@ -38,7 +38,7 @@ const BYTES_START: [u8; 3] = [0x81, 0xa1, b'~'];
 /// The name of a kept message, written `ORIGIN.NUMBER`. The numbers of an origin grow, with holes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Offset {
-    pub(crate) origin: RunId,
+    pub(crate) origin: InstanceId,
     pub(crate) number: u64,
 }
 
@@ -60,12 +60,12 @@ impl fmt::Display for Offset {
     }
 }
 
-pub(crate) fn origin_name(origin: RunId) -> String {
+pub(crate) fn origin_name(origin: InstanceId) -> String {
     BASE64URL.encode(origin.0)
 }
 
-pub(super) fn parse_origin(name: &str) -> Option<RunId> {
-    Some(RunId(BASE64URL.decode(name).ok()?.try_into().ok()?))
+pub(super) fn parse_origin(name: &str) -> Option<InstanceId> {
+    Some(InstanceId(BASE64URL.decode(name).ok()?.try_into().ok()?))
 }
 
 /// An encoded Socket.IO event, followed by its attachments. The methods return `None` if it is not a list with a name.
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn each_form_is_what_a_parser_would_write() {
         for (length, number) in [(1, 0), (2, 7), (14, 77), (15, u64::MAX), (16, 1), (300, 1), (65_535, 1)] {
-            let offset = Offset { origin: RunId([0, 1, 2, 250, 251, 252]), number };
+            let offset = Offset { origin: InstanceId([0, 1, 2, 250, 251, 252]), number };
             let event: Vec<Json> = vec!["{\"~\":\"AAAAAAAA.1\"}".into(); length];
             for kind in KINDS {
                 let plain = encode(kind, &event);

@@ -22,7 +22,7 @@ use crate::engine::router::{Copies, Receipt, VOLATILE};
 use crate::peers::peer::Peer;
 use crate::quic::wire::events::check_encoded;
 use crate::quic::wire::extensions::Extension;
-use crate::quic::wire::{BroadcastHead, PayloadKind};
+use crate::quic::wire::{BroadcastHeader, PayloadKind};
 
 /// The bit in the flags of a broadcast whose last argument is an offset, or an empty one. Older servers ignore it.
 const HAS_TRAILER: u8 = 0x80;
@@ -88,7 +88,8 @@ impl Gate<'_> {
         let (State { sessions, members, .. }, message) = (&*self.state, &self.entry.message);
         let selected =
             message.rooms().filter_map(|room| members.get(&room)).flatten().filter_map(|id| sessions.get(id));
-        let held = selected.filter(|session| session.admit(message, self.is_late) == Admission::Held);
+        let held =
+            selected.filter(|session| session.admit(message, self.is_late) == Admission::ReorderBuffer);
         (!self.is_repeat).then(|| held.map(|session| &*session.id).collect())
     }
 
@@ -107,14 +108,14 @@ impl Replay {
         source: Source,
         ns: &NamespaceId,
         route: &[RoomKey],
-        head: &BroadcastHead<'_>,
+        header: &BroadcastHeader<'_>,
         payload: &Bytes,
         deliver: impl FnOnce(Option<&mut Gate<'_>>) -> T,
     ) -> (T, Receipt) {
-        self.router.taps.copy(None, head, payload);
-        let encoded = Encoded { kind: head.kind, attachments: &head.attachments, payload };
-        let with_trailer = || BroadcastHead { flags: head.flags | HAS_TRAILER, ..head.clone() };
-        if is_replayable(head) && self.keeps() && !matches!(source, Source::Unkept) {
+        self.router.taps.copy(None, header, payload);
+        let encoded = Encoded { kind: header.kind, attachments: &header.attachments, payload };
+        let with_trailer = || BroadcastHeader { flags: header.flags | HAS_TRAILER, ..header.clone() };
+        if is_replayable(header) && self.keeps() && !matches!(source, Source::Unkept) {
             let (mut state, now_us) = (self.state.lock(), self.router.clock.now_us());
             let offset = match source {
                 Source::Numbered(offset) => offset,
@@ -127,16 +128,16 @@ impl Replay {
                 let delivered = if state.is_emitter {
                     deliver(None)
                 } else {
-                    let message = message(ns, offset, offset.number, head, Bytes::copy_from_slice(payload));
+                    let message = message(ns, offset, offset.number, header, Bytes::copy_from_slice(payload));
                     self.log_and_deliver(&mut state, message, None, deliver)
                 };
                 let copies = if state.is_draining { Copies::Everywhere } else { Copies::Two };
-                let mut head = with_trailer();
+                let mut header = with_trailer();
                 if state.is_emitter && state.emitted.iter().all(|(origin, _)| *origin != offset.origin) {
                     state.emitted.push((offset.origin, now_us));
-                    head.flags |= IS_FIRST;
+                    header.flags |= IS_FIRST;
                 }
-                let (receipt, has_replica) = self.router.emit_copies(ns, route, head, &wire, copies);
+                let (receipt, has_replica) = self.router.emit_copies(ns, route, header, &wire, copies);
                 if state.is_emitter && receipt.queued == 0 {
                     self.has_stranded.store(true, Ordering::Relaxed);
                 }
@@ -148,13 +149,13 @@ impl Replay {
                 return (delivered, receipt);
             }
         }
-        if is_replayable(head) {
-            self.record_unkept(ns, &head.rooms);
+        if is_replayable(header) {
+            self.record_unkept(ns, &header.rooms);
         }
         let delivered = deliver(None);
         let receipt = match self.keeps().then(|| encoded.escaped()).flatten() {
             Some(escaped) => self.router.emit(ns, route, with_trailer(), &escaped),
-            None => self.router.emit(ns, route, head.clone(), payload),
+            None => self.router.emit(ns, route, header.clone(), payload),
         };
         (delivered, receipt)
     }
@@ -163,26 +164,26 @@ impl Replay {
     pub(in crate::engine) fn receive<T>(
         &self,
         from: &Peer,
-        head: &BroadcastHead<'_>,
+        header: &BroadcastHeader<'_>,
         payload: &Bytes,
         late_us: Option<u64>,
         deliver: impl FnOnce(&Bytes, Option<&mut Gate<'_>>) -> T,
     ) -> T {
         let keeps = self.keeps();
-        if head.kind == PayloadKind::Native || !(keeps || head.flags & HAS_TRAILER != 0) {
+        if header.kind == PayloadKind::Native || !(keeps || header.flags & HAS_TRAILER != 0) {
             return deliver(payload, None);
         }
         // 0.2.0 sets no flag.
-        let has_trailer = head.flags & HAS_TRAILER != 0 || from.lacks(Extension::Replay);
-        let encoded = Encoded { kind: head.kind, attachments: &head.attachments, payload };
+        let has_trailer = header.flags & HAS_TRAILER != 0 || from.lacks(Extension::Replay);
+        let encoded = Encoded { kind: header.kind, attachments: &header.attachments, payload };
         let (offset, plain) =
             has_trailer.then(|| encoded.without_trailer()).flatten().unwrap_or((None, payload.clone()));
-        let is_loggable = keeps && is_replayable(head) && check_encoded(head.kind, &plain).is_ok();
-        let Some(ns) = is_loggable.then(|| NamespaceId::new(head.ns).ok()).flatten() else {
+        let is_loggable = keeps && is_replayable(header) && check_encoded(header.kind, &plain).is_ok();
+        let Some(ns) = is_loggable.then(|| NamespaceId::new(header.ns).ok()).flatten() else {
             return deliver(&plain, None);
         };
         let Some(offset) = offset else {
-            self.record_unkept(&ns, &head.rooms);
+            self.record_unkept(&ns, &header.rooms);
             return deliver(&plain, None);
         };
         let (mut state, now_us) = (self.state.lock(), self.router.clock.now_us());
@@ -199,7 +200,7 @@ impl Replay {
             }
             state.first_direct_us.get_or_insert(now_us);
             let is_new = state.meet(offset.origin);
-            if head.flags & IS_FIRST != 0 {
+            if header.flags & IS_FIRST != 0 {
                 state.known_from_first.insert(offset.origin);
             } else if is_new {
                 if from.lacks(Extension::Replay) {
@@ -215,7 +216,7 @@ impl Replay {
                 .next(now_us)
                 .saturating_sub(late_us.map_or(0, |late_us| now_us.saturating_sub(late_us)))
         };
-        let message = message(&ns, offset, stamp, head, plain.clone());
+        let message = message(&ns, offset, stamp, header, plain.clone());
         self.log_and_deliver(&mut state, message, late_us, |gate| deliver(&plain, gate))
     }
 
@@ -269,7 +270,7 @@ impl Replay {
         deliver: impl FnOnce(Option<&mut Gate<'_>>) -> T,
     ) -> T {
         // From the arrival on, however late it is: a client may have left only now.
-        let (entry, is_new) = state.log.add(message, self.replay_time_ms());
+        let (entry, is_new) = state.log.add(message, self.log_time_ms());
         let mut gate = Gate {
             replay: self,
             state,
@@ -284,15 +285,15 @@ impl Replay {
     }
 
     /// The clock by which messages expire.
-    pub(super) fn replay_time_ms(&self) -> i64 {
+    pub(super) fn log_time_ms(&self) -> i64 {
         self.router.clock.now_ms().cast_signed()
     }
 }
 
 /// Whether a client could ask for the message later. Volatile messages and those to one socket are not kept.
-fn is_replayable(head: &BroadcastHead<'_>) -> bool {
-    let is_to_one = head.rooms.is_empty() && head.flags & BroadcastFlags::Broadcast as u8 == 0;
-    head.flags & VOLATILE == 0 && head.server.is_none() && !is_to_one
+fn is_replayable(header: &BroadcastHeader<'_>) -> bool {
+    let is_to_one = header.rooms.is_empty() && header.flags & BroadcastFlags::Broadcast as u8 == 0;
+    header.flags & VOLATILE == 0 && header.server.is_none() && !is_to_one
 }
 
 fn room_keys(ns: &NamespaceId, rooms: &[&str]) -> smallvec::SmallVec<[u64; 1]> {
@@ -307,20 +308,20 @@ fn message(
     ns: &NamespaceId,
     offset: Offset,
     stamp: u64,
-    head: &BroadcastHead<'_>,
+    header: &BroadcastHeader<'_>,
     payload: Bytes,
 ) -> Message {
-    let is_broadcast = head.flags & BroadcastFlags::Broadcast as u8 != 0;
+    let is_broadcast = header.flags & BroadcastFlags::Broadcast as u8 != 0;
     // Connection state recovery puts its offset among the excepted rooms.
-    let except = head.except.iter().filter(|room| !room.starts_with('\0'));
+    let except = header.except.iter().filter(|room| !room.starts_with('\0'));
     Message {
         offset,
         stamp,
-        rooms: room_keys(ns, &head.rooms),
+        rooms: room_keys(ns, &header.rooms),
         except: except.map(|room| ns.room(room).0).collect(),
-        sender: head.socket.filter(|_| is_broadcast).map_or(0, client_hash),
-        kind: head.kind,
-        attachments: head.attachments.clone(),
+        sender: header.socket.filter(|_| is_broadcast).map_or(0, client_hash),
+        kind: header.kind,
+        attachments: header.attachments.clone(),
         payload,
     }
 }

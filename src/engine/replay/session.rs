@@ -16,7 +16,7 @@ use super::ticket::{Since, Ticket};
 use super::verdict::{Incomplete, ReplayRange};
 use super::{Context, client_hash};
 use crate::base::hash::HashSet;
-use crate::base::ids::{NamespaceId, RoomKey, RunId};
+use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
 use crate::quic::wire::PayloadKind;
 use crate::rooms::RoomMap;
 
@@ -38,7 +38,7 @@ pub(crate) trait ReplayTarget: Send + Sync + 'static {
     fn send(&self, event: Value, is_control: bool) -> bool;
 
     /// The origin whose messages the adapter delivers before the engine knows them.
-    fn local_origin(&self) -> Option<RunId> {
+    fn local_origin(&self) -> Option<InstanceId> {
         None
     }
 
@@ -60,7 +60,7 @@ pub(super) struct Claim {
     pub(super) range: ReplayRange,
     pub(super) ticket: Ticket,
     /// The server that gave the position, or else the ticket.
-    issuer: RunId,
+    issuer: InstanceId,
     /// Whether the page was in the room shortly before its gap. Then the room excepts it from the messages of the gap.
     pub(super) is_recent: bool,
 }
@@ -69,7 +69,7 @@ pub(super) struct Claim {
 pub(super) enum Gate {
     Open,
     /// Open except for these origins, whose servers have not answered.
-    Partial(Arc<HashSet<RunId>>),
+    Partial(Arc<HashSet<InstanceId>>),
     Closed,
 }
 
@@ -90,7 +90,7 @@ pub(super) enum Stage {
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
     /// Set for a claim. The ledger must know its issuer.
-    pub(super) issuer: Option<RunId>,
+    pub(super) issuer: Option<InstanceId>,
     /// A ticket whose time is not converted to a stamp yet.
     pub(super) unresolved: Option<Ticket>,
     /// Whether the page waits for a verdict. Otherwise it only hears of a loss.
@@ -176,7 +176,7 @@ impl Room {
         }
     }
 
-    pub(super) fn passes(&self, origin: RunId) -> bool {
+    pub(super) fn passes(&self, origin: InstanceId) -> bool {
         match &self.gate {
             Gate::Open => true,
             Gate::Partial(held) => !held.contains(&origin),
@@ -185,13 +185,13 @@ impl Room {
     }
 
     /// Whether the messages of an origin come from the log now: the backfill has brought them, and the gate still holds the live ones.
-    pub(super) fn replays(&self, origin: RunId) -> bool {
+    pub(super) fn replays(&self, origin: InstanceId) -> bool {
         !self.passes(origin)
             && self.progress.as_ref().is_some_and(|progress| !progress.waiting.contains(&origin))
     }
 
     /// Moves the cursor to the end of the log for every origin that passes the gate: the client has got these messages as they arrived.
-    pub(super) fn follow_log(&mut self, key: RoomKey, log: &ReplayLog, local: Option<RunId>) {
+    pub(super) fn follow_log(&mut self, key: RoomKey, log: &ReplayLog, local: Option<InstanceId>) {
         let awaited = local.filter(|_| self.catch_up.as_ref().is_some_and(|it| it.awaits_local));
         for list in log.lists(key) {
             if let Some(newest) =

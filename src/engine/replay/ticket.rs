@@ -9,14 +9,14 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64URL;
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
-use crate::base::ids::RunId;
+use crate::base::ids::InstanceId;
 
 const TAG_BYTES: usize = 10;
-const SIGNED_BYTES: usize = RunId::BYTES + 8;
+const SIGNED_BYTES: usize = InstanceId::BYTES + 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Ticket {
-    pub(super) issuer: RunId,
+    pub(super) issuer: InstanceId,
     pub(super) since: Since,
 }
 
@@ -40,7 +40,7 @@ impl Ticket {
         let (issuer, rest) = bytes.split_first_chunk()?;
         let (time, tag) = rest.split_first_chunk()?;
         let kinds = [Since::Stamp(u64::from_be_bytes(*time)), Since::IssuerClock(i64::from_be_bytes(*time))];
-        let mut tickets = kinds.into_iter().map(|since| Self { issuer: RunId(*issuer), since });
+        let mut tickets = kinds.into_iter().map(|since| Self { issuer: InstanceId(*issuer), since });
         tickets.find(|ticket| {
             keys.iter().any(|key| ticket.tag(key, ns, room).as_ref()[..TAG_BYTES].ct_eq(tag).into())
         })
@@ -71,7 +71,7 @@ mod tests {
     fn a_ticket_is_for_one_room_and_cannot_be_changed() {
         let keys = ["new", "old"].map(|text| hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes()));
         for since in [Since::Stamp(5), Since::IssuerClock(-5)] {
-            let ticket = Ticket { issuer: RunId([7; 6]), since };
+            let ticket = Ticket { issuer: InstanceId([7; 6]), since };
             let text = ticket.sign(&keys, "/", Some("a"));
             assert_eq!(Ticket::read(&keys, &text, "/", Some("a")), Some(ticket));
             assert_eq!(Ticket::read(&keys[1..], &text, "/", Some("a")), None);

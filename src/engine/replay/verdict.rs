@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::offset::Offset;
 use crate::base::hash::HashMap;
-use crate::base::ids::RunId;
+use crate::base::ids::InstanceId;
 use crate::engine::JOIN_GRACE_US;
 use crate::engine::router::counters::REPLAY_VERDICTS;
 
@@ -45,7 +45,7 @@ impl Incomplete {
 }
 
 /// The highest number that a page has received from each origin: a version vector.
-pub(super) type Cursor = HashMap<RunId, u64>;
+pub(super) type Cursor = HashMap<InstanceId, u64>;
 
 /// The newest of some messages to a room that a server does not hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,7 +98,7 @@ pub(super) struct ReplayRange {
 
 impl ReplayRange {
     /// The highest number of an origin that the page has.
-    pub(super) fn cursor(&self, origin: RunId) -> Option<u64> {
+    pub(super) fn cursor(&self, origin: InstanceId) -> Option<u64> {
         self.claimed.get(&origin).max(self.sent.get(&origin)).copied()
     }
 
@@ -176,7 +176,7 @@ pub(super) fn judge_again(
 mod tests {
     use super::*;
 
-    const ORIGIN: RunId = RunId([1; 6]);
+    const ORIGIN: InstanceId = InstanceId([1; 6]);
 
     fn range() -> ReplayRange {
         let claimed = Arc::new(Cursor::from_iter([(ORIGIN, 300)]));
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn a_loss_counts_only_if_the_page_lacks_the_message() {
-        let verdict = |stamp, origin: Option<RunId>| {
+        let verdict = |stamp, origin: Option<InstanceId>| {
             let offset = origin.map(|origin| Offset { origin, number: stamp });
             judge(
                 &range(),
@@ -194,7 +194,8 @@ mod tests {
             )
         };
         assert_eq!([verdict(200, None), verdict(300, Some(ORIGIN))], [None; 2]);
-        let lacking = [verdict(201, None), verdict(301, Some(ORIGIN)), verdict(250, Some(RunId([2; 6])))];
+        let lacking =
+            [verdict(201, None), verdict(301, Some(ORIGIN)), verdict(250, Some(InstanceId([2; 6])))];
         assert_eq!(lacking, [Some(Incomplete::Evicted); 3]);
     }
 

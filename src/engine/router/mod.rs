@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 use tokio::sync::broadcast;
 
 use self::counters::Counters;
-use self::room_events::RoomFeed;
+use self::room_events::RoomEventBus;
 use crate::base::clock::Clock;
 use crate::base::event::{DropReason, Event};
 use crate::base::ids::{IdError, Incarnation, NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
@@ -28,7 +28,7 @@ use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{
-    BroadcastHead, Budget, Frame, FrameError, FrameLimits, Head, LEAST_FRAME_BYTES, header_size,
+    BroadcastHeader, Budget, Frame, FrameError, FrameLimits, Header, LEAST_FRAME_BYTES, header_size,
 };
 use crate::rooms::Scope;
 use crate::rooms::actor::RegistryHost;
@@ -99,7 +99,7 @@ pub(crate) struct Router {
     freeing: Mutex<()>,
     pub(crate) counters: Counters,
     pub(crate) events: broadcast::Sender<Event>,
-    pub(crate) room_events: RoomFeed,
+    pub(crate) room_events: RoomEventBus,
     pub(crate) taps: taps::Taps,
     /// Set at the start of the server, if the user has given one.
     pub(crate) tracer: OnceLock<Box<dyn Tracer>>,
@@ -128,7 +128,7 @@ impl Router {
             freeing: Mutex::new(()),
             counters: Counters::default(),
             events: broadcast::channel(config.event_buffer).0,
-            room_events: RoomFeed::new(config.event_buffer),
+            room_events: RoomEventBus::new(config.event_buffer),
             taps: taps::Taps::default(),
             tracer: OnceLock::new(),
             config,
@@ -140,7 +140,7 @@ impl Router {
     #[inline]
     pub(crate) fn check(
         &self,
-        to: &BroadcastHead<'_>,
+        to: &BroadcastHeader<'_>,
         names: &[&str],
         payload_len: usize,
     ) -> Result<(), FrameError> {
@@ -162,10 +162,10 @@ impl Router {
         &self,
         ns: &NamespaceId,
         rooms: &[RoomKey],
-        head: BroadcastHead<'_>,
+        header: BroadcastHeader<'_>,
         payload: &Bytes,
     ) -> Receipt {
-        self.emit_copies(ns, rooms, head, payload, Copies::One).0
+        self.emit_copies(ns, rooms, header, payload, Copies::One).0
     }
 
     /// As [`emit`](Self::emit), and also to servers that only keep a copy. Also returns whether a server with a replay log gets the message.
@@ -173,19 +173,19 @@ impl Router {
         &self,
         ns: &NamespaceId,
         rooms: &[RoomKey],
-        mut head: BroadcastHead<'_>,
+        mut header: BroadcastHeader<'_>,
         payload: &Bytes,
         copies: Copies,
     ) -> (Receipt, bool) {
-        let is_volatile = head.flags & VOLATILE != 0;
+        let is_volatile = header.flags & VOLATILE != 0;
         count(if is_volatile { &self.counters.volatile } else { &self.counters.ordinary }, 1);
         if self.is_alone.load(Ordering::Relaxed) {
             return (Receipt::default(), false);
         }
         let scope = Scope { namespace: ns.everyone(), rooms };
-        let span = self.begin_span(head.ns, "broadcast");
-        head.trace = span.as_ref().map(|span| span.context());
-        let frame = Frame::new(&Head::Broadcast(head), payload, &self.config.limits, &self.budget);
+        let span = self.begin_span(header.ns, "broadcast");
+        header.trace = span.as_ref().map(|span| span.context());
+        let frame = Frame::new(&Header::Broadcast(header), payload, &self.config.limits, &self.budget);
         let pushes = Pushes { copies, ..Pushes::new(self) };
         let targets = match frame {
             Ok(frame) if !is_volatile => {
@@ -225,12 +225,12 @@ impl Router {
     fn send_volatile(&self, frame: &Frame, targets: &PeerSet, pushes: &Pushes<'_>) {
         let bytes = frame.to_bytes();
         self.each(targets, |peer| {
-            if frame.is_long && peer.lacks(Extension::LongHeads) {
+            if frame.is_long && peer.lacks(Extension::LongHeaders) {
                 return pushes.dropped(peer, DropReason::TooLarge);
             }
             // The link comes first, because the extensions are known when there is one.
             let link = peer.link().ok_or(DropReason::NotWritable);
-            let after = || peer.knows(Extension::Placed).then(|| peer.last());
+            let after = || peer.knows(Extension::DatagramSeq).then(|| peer.last());
             let sent = link.and_then(|link| link.send_volatile(bytes.clone(), after()));
             match sent {
                 Ok(()) => count(&peer.counters.volatile_sent, 1),
@@ -443,7 +443,8 @@ impl Queues for Pushes<'_> {
         let push = |peer: &Peer, mut frame: Frame| {
             // The peer may hold newer messages back until this one arrives.
             if let Some(Seq(than)) = at_us.and_then(|_| peer.first_after(number))
-                && let Ok(marked) = frame.behind(&Head::Earlier { than, place: number }, &self.router.budget)
+                && let Ok(marked) =
+                    frame.behind(&Header::Backdated { than, place: number }, &self.router.budget)
             {
                 frame = marked;
             }
@@ -467,7 +468,7 @@ impl Queues for Pushes<'_> {
     }
 
     fn notices_late(&self, peer: PeerSlot) -> bool {
-        self.router.peer(peer).is_none_or(|peer| !peer.lacks(Extension::Emitted))
+        self.router.peer(peer).is_none_or(|peer| !peer.lacks(Extension::QueuedBefore))
     }
 
     fn add_replicas(&self, room: RoomKey, targets: &mut PeerSet) {

@@ -8,7 +8,7 @@ use tokio::sync::broadcast;
 use crate::base::event::{RoomEvent, RoomEvents};
 
 /// The channel for room events. Without listeners, no events are made.
-pub(crate) struct RoomFeed {
+pub(crate) struct RoomEventBus {
     /// Each listener has a clone.
     listeners: Arc<()>,
     /// None after the server has stopped. Locked while a room changes and the event is sent, so that the events have the same order as the
@@ -17,9 +17,9 @@ pub(crate) struct RoomFeed {
 }
 
 /// The locked channel.
-pub(crate) struct Telling<'f>(MutexGuard<'f, Option<broadcast::Sender<RoomEvent>>>);
+pub(crate) struct RoomEventSender<'f>(MutexGuard<'f, Option<broadcast::Sender<RoomEvent>>>);
 
-impl RoomFeed {
+impl RoomEventBus {
     pub(crate) fn new(capacity: usize) -> Self {
         Self { listeners: Arc::default(), channel: Mutex::new(Some(broadcast::channel(capacity).0)) }
     }
@@ -36,8 +36,8 @@ impl RoomFeed {
 
     /// Locks the channel. The caller holds the lock while a room changes. None if there are no listeners.
     #[inline]
-    pub(crate) fn telling(&self) -> Option<Telling<'_>> {
-        (Arc::strong_count(&self.listeners) > 1).then(|| Telling(self.channel.lock()))
+    pub(crate) fn sender(&self) -> Option<RoomEventSender<'_>> {
+        (Arc::strong_count(&self.listeners) > 1).then(|| RoomEventSender(self.channel.lock()))
     }
 
     /// Ends the events, because the server stops. Listeners still get the events that were sent before.
@@ -46,8 +46,8 @@ impl RoomFeed {
     }
 }
 
-impl Telling<'_> {
-    pub(crate) fn tell(&self, event: RoomEvent) {
+impl RoomEventSender<'_> {
+    pub(crate) fn send(&self, event: RoomEvent) {
         if let Some(sender) = &*self.0 {
             // Fails if the last listener has just been dropped.
             let _ = sender.send(event);

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use super::VOLATILE;
 use crate::base::ids::NodeId;
 use crate::peers::peer::count;
-use crate::quic::wire::{BroadcastHead, PayloadKind};
+use crate::quic::wire::{BroadcastHeader, PayloadKind};
 
 /// The most taps on a server. Further requests are rejected and counted.
 const MAX_TAPS: usize = 16;
@@ -50,28 +50,29 @@ pub(crate) struct Taps {
 impl Taps {
     /// Copies an event into the taps of its rooms.
     #[inline]
-    pub(crate) fn copy(&self, emitter: Option<&NodeId>, head: &BroadcastHead<'_>, payload: &[u8]) {
+    pub(crate) fn copy(&self, emitter: Option<&NodeId>, header: &BroadcastHeader<'_>, payload: &[u8]) {
         if self.is_active.load(Ordering::Relaxed) {
-            self.copy_to_taps(emitter, head, payload);
+            self.copy_to_taps(emitter, header, payload);
         }
     }
 
     #[cold]
-    fn copy_to_taps(&self, emitter: Option<&NodeId>, head: &BroadcastHead<'_>, payload: &[u8]) {
+    fn copy_to_taps(&self, emitter: Option<&NodeId>, header: &BroadcastHeader<'_>, payload: &[u8]) {
         let mut taps = self.taps.lock();
         taps.retain(|tap| !tap.events.is_closed());
         self.is_active.store(!taps.is_empty(), Ordering::Relaxed);
-        for tap in taps.iter().filter(|tap| tap.ns == head.ns && head.rooms.contains(&tap.room.as_str())) {
+        for tap in taps.iter().filter(|tap| tap.ns == header.ns && header.rooms.contains(&tap.room.as_str()))
+        {
             let Ok(place) = tap.events.try_reserve() else {
                 count(&tap.left_out, 1);
                 continue;
             };
-            let attached: usize = head.attachments.iter().map(|bytes| *bytes as usize).sum();
+            let attached: usize = header.attachments.iter().map(|bytes| *bytes as usize).sum();
             let event = &payload[..payload.len().saturating_sub(attached)];
             place.send(TappedEvent {
                 emitter: emitter.map(ToString::to_string),
-                kind: head.kind,
-                is_volatile: head.flags & VOLATILE != 0,
+                kind: header.kind,
+                is_volatile: header.flags & VOLATILE != 0,
                 bytes: payload.len() as u64,
                 start: event[..event.len().min(MAX_EVENT_BYTES)].to_vec(),
                 is_cut: event.len() > MAX_EVENT_BYTES,
@@ -104,17 +105,17 @@ mod tests {
         let taps = Taps::default();
         let mut open: Vec<_> = (0..MAX_TAPS).map(|_| taps.add("/", "lobby").unwrap()).collect();
         assert!(taps.add("/", "lobby").is_none());
-        let head =
-            |ns, room| BroadcastHead { ns, rooms: smallvec!["other", room], ..BroadcastHead::default() };
-        taps.copy(None, &head("/admin", "lobby"), b"of another namespace");
-        taps.copy(None, &head("/", "hall"), b"to other rooms");
-        (0..MAX_EVENTS + 3).for_each(|_| taps.copy(None, &head("/", "lobby"), &[b'x'; 5000]));
+        let header =
+            |ns, room| BroadcastHeader { ns, rooms: smallvec!["other", room], ..BroadcastHeader::default() };
+        taps.copy(None, &header("/admin", "lobby"), b"of another namespace");
+        taps.copy(None, &header("/", "hall"), b"to other rooms");
+        (0..MAX_EVENTS + 3).for_each(|_| taps.copy(None, &header("/", "lobby"), &[b'x'; 5000]));
         let (events, left_out) = &mut open[0];
         assert_eq!((events.len(), left_out.load(Ordering::Relaxed)), (MAX_EVENTS, 3));
         let first = events.try_recv().unwrap();
         assert_eq!((first.bytes, first.start.len(), first.is_cut), (5000, MAX_EVENT_BYTES, true));
         drop(open);
-        taps.copy(None, &head("/", "lobby"), b"");
+        taps.copy(None, &header("/", "lobby"), b"");
         assert!(!taps.is_active.load(Ordering::Relaxed));
     }
 }

@@ -18,7 +18,7 @@ const RETRY: Duration = Duration::from_millis(500);
 pub(crate) type ServerKey = u32;
 
 /// A run of a server that is followed. `T` is what the follower keeps for it.
-pub(in crate::engine) struct Followed<T> {
+pub(in crate::engine) struct Source<T> {
     pub(in crate::engine) key: ServerKey,
     pub(in crate::engine) id: NodeId,
     /// None for this server.
@@ -28,62 +28,64 @@ pub(in crate::engine) struct Followed<T> {
 
 /// The runs that are followed.
 #[derive(Default)]
-pub(in crate::engine) struct Runs<T>(Mutex<(Vec<Arc<Followed<T>>>, ServerKey)>);
+pub(in crate::engine) struct Sources<T>(Mutex<(Vec<Arc<Source<T>>>, ServerKey)>);
 
-impl<T: Default> Runs<T> {
-    pub(in crate::engine) fn all(&self) -> Vec<Arc<Followed<T>>> {
+impl<T: Default> Sources<T> {
+    pub(in crate::engine) fn all(&self) -> Vec<Arc<Source<T>>> {
         self.0.lock().0.clone()
     }
 
     /// The id of a server. None if it has gone.
     pub(in crate::engine) fn id(&self, key: ServerKey) -> Option<NodeId> {
-        let runs = &self.0.lock().0;
-        Some(runs[runs.binary_search_by_key(&key, |run| run.key).ok()?].id.clone())
+        let sources = &self.0.lock().0;
+        Some(sources[sources.binary_search_by_key(&key, |source| source.key).ok()?].id.clone())
     }
 
     /// Adds those that are not followed yet.
     pub(in crate::engine) fn add_new(&self, rpc: &Rpc) {
-        let (runs, last) = &mut *self.0.lock();
+        let (sources, last) = &mut *self.0.lock();
         // A dead server stays a peer for a while. If it comes back, an event reports it.
         let others = rpc.router.peers().into_iter().filter(|peer| !peer.is_dead()).map(Some);
         for peer in others.chain([None]) {
             let address = |peer: &Option<Arc<Peer>>| peer.as_ref().map(Arc::as_ptr);
-            if runs.iter().all(|run| address(&run.peer) != address(&peer)) {
+            if sources.iter().all(|source| address(&source.peer) != address(&peer)) {
                 *last += 1;
                 let id = peer.as_ref().map_or(&rpc.router.id, |peer| &peer.id).clone();
-                runs.push(Arc::new(Followed { key: *last, id, peer, own: T::default() }));
+                sources.push(Arc::new(Source { key: *last, id, peer, own: T::default() }));
             }
         }
     }
 
     pub(in crate::engine) fn remove(&self, key: ServerKey) {
-        self.0.lock().0.retain(|run| run.key != key);
+        self.0.lock().0.retain(|source| source.key != key);
     }
 }
 
 /// Has to know what is on every server.
-pub(in crate::engine) trait Follower: Send + Sync + 'static {
-    type Own: Default + Send + Sync;
+pub(in crate::engine) trait ClusterSubscription: Send + Sync + 'static {
+    type State: Default + Send + Sync;
 
     fn rpc(&self) -> &Rpc;
-    fn runs(&self) -> &Runs<Self::Own>;
+    fn sources(&self) -> &Sources<Self::State>;
     /// Asks a server, and takes its answers until the request ends, for example because messages were lost.
-    fn ask(self: &Arc<Self>, run: &Followed<Self::Own>) -> impl Future<Output = ()> + Send;
-    /// Forgets a server that has gone, and removes it from [`runs`](Self::runs).
-    fn gone(&self, run: &Followed<Self::Own>) -> impl Future<Output = ()> + Send;
+    fn ask(self: &Arc<Self>, source: &Source<Self::State>) -> impl Future<Output = ()> + Send;
+    /// Forgets a server that has gone, and removes it from [`sources`](Self::sources).
+    fn gone(&self, source: &Source<Self::State>) -> impl Future<Output = ()> + Send;
 }
 
 /// Follows every server until the future is dropped.
-pub(in crate::engine) async fn follow_all<F: Follower>(follower: &Arc<F>) {
+pub(in crate::engine) async fn subscribe_to_all<F: ClusterSubscription>(follower: &Arc<F>) {
     let mut events = follower.rpc().router.events.subscribe();
     let (mut tasks, mut last) = (JoinSet::new(), 0);
     loop {
-        follower.runs().add_new(follower.rpc());
-        let runs = follower.runs().all();
-        let (new, newest) =
-            (runs.iter().filter(|run| run.key > last), runs.last().map_or(last, |run| run.key));
-        for run in new {
-            tasks.spawn(follow(Arc::clone(follower), Arc::clone(run)));
+        follower.sources().add_new(follower.rpc());
+        let sources = follower.sources().all();
+        let (new, newest) = (
+            sources.iter().filter(|source| source.key > last),
+            sources.last().map_or(last, |source| source.key),
+        );
+        for source in new {
+            tasks.spawn(follow(Arc::clone(follower), Arc::clone(source)));
         }
         last = newest;
         tokio::select! {
@@ -94,11 +96,11 @@ pub(in crate::engine) async fn follow_all<F: Follower>(follower: &Arc<F>) {
     }
 }
 
-async fn follow<F: Follower>(follower: Arc<F>, run: Arc<Followed<F::Own>>) {
+async fn follow<F: ClusterSubscription>(follower: Arc<F>, source: Arc<Source<F::State>>) {
     loop {
-        follower.ask(&run).await;
-        if run.peer.as_deref().is_some_and(Peer::is_dead) {
-            return follower.gone(&run).await;
+        follower.ask(&source).await;
+        if source.peer.as_deref().is_some_and(Peer::is_dead) {
+            return follower.gone(&source).await;
         }
         sleep(RETRY).await;
     }

@@ -9,10 +9,10 @@ use parking_lot::RwLock;
 
 use super::{Reply, Request};
 use crate::peers::peer::Peer;
-use crate::quic::wire::{Op, RequestHead};
+use crate::quic::wire::{Op, RequestHeader};
 
 type OpHandler = Arc<dyn Fn(&Request<'_, '_>, &Reply) + Send + Sync>;
-type InternalHandler = Arc<dyn Fn(&Arc<Peer>, &RequestHead<'_>, &Bytes, &Reply) + Send + Sync>;
+type InternalHandler = Arc<dyn Fn(&Arc<Peer>, &RequestHeader<'_>, &Bytes, &Reply) + Send + Sync>;
 
 #[derive(Default)]
 pub(crate) struct Handlers {
@@ -43,12 +43,12 @@ impl Handlers {
         &self,
         name: &'static str,
         owner: &Arc<T>,
-        serve: fn(Arc<T>, &Arc<Peer>, &RequestHead<'_>, &Bytes, &Reply),
+        serve: fn(Arc<T>, &Arc<Peer>, &RequestHeader<'_>, &Bytes, &Reply),
     ) {
         let owner = Arc::downgrade(owner);
-        let handler: InternalHandler = Arc::new(move |from, head, payload, reply| {
+        let handler: InternalHandler = Arc::new(move |from, header, payload, reply| {
             if let Some(owner) = owner.upgrade() {
-                serve(owner, from, head, payload, reply);
+                serve(owner, from, header, payload, reply);
             }
         });
         self.internal.write().push((name, handler));
@@ -60,8 +60,8 @@ impl Handlers {
         find(Some(op)).or_else(|| find(None)).map(|(_, handler)| Arc::clone(handler))
     }
 
-    pub(super) fn of_internal(&self, head: &RequestHead<'_>) -> Option<InternalHandler> {
-        let (Op::ServerEvent, [name]) = (head.op, &head.names[..]) else { return None };
+    pub(super) fn of_internal(&self, header: &RequestHeader<'_>) -> Option<InternalHandler> {
+        let (Op::ServerEvent, [name]) = (header.op, &header.names[..]) else { return None };
         self.internal.read().iter().find(|(other, _)| other == name).map(|(_, handler)| Arc::clone(handler))
     }
 }

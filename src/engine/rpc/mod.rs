@@ -1,6 +1,6 @@
 //! Requests to other servers, which have answers, and commands, which have none.
 //!
-//! A request is one frame to each server. Each server sends any number of answers, then one [`Head::End`]. If a server leaves or dies
+//! A request is one frame to each server. Each server sends any number of answers, then one [`Header::End`]. If a server leaves or dies
 //! before that, the request does not wait for it, and the result names it. The server that has sent the request is the asker. It limits how
 //! many answers a server may send before the asker takes them, so the number of answers in memory is limited, too.
 
@@ -22,7 +22,7 @@ use tokio::sync::{Semaphore, mpsc};
 use self::handlers::Handlers;
 pub(crate) use self::reply::Reply;
 use self::reply::{MAX_PARTS, Serving};
-use self::responses::{Missing, MissingReason, OpenRequest, Response, TooManyRequests};
+use self::responses::{Missing, MissingReason, Response, ResponseStream, TooManyRequests};
 use self::server_events::ServerEvents;
 use crate::base::event::DropReason;
 use crate::base::hash::HashMap;
@@ -31,13 +31,13 @@ use crate::engine::router::{Pushes, Receipt, Router};
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{
-    BroadcastHead, EndStatus, Frame, FrameError, Head, Names, Op, PayloadKind, RequestHead,
+    BroadcastHeader, EndStatus, Frame, FrameError, Header, Names, Op, PayloadKind, RequestHeader,
 };
 use crate::rooms::Scope;
 
 /// Added to the timeout for acknowledgements of clients. The servers of the clients apply the timeout, and their last answers need time to
 /// arrive.
-pub(super) const ANSWER_GRACE: Duration = Duration::from_millis(500);
+pub(super) const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 /// How many acknowledgements a server may send before the asker takes them.
 const ACK_CREDIT: u32 = 256;
 /// How many other answers, for example parts of a list, a server may send before the asker takes them.
@@ -78,37 +78,37 @@ pub(crate) enum Targets<'a> {
     /// The servers with these ids. The id of this server is ignored.
     Servers(&'a [NodeId]),
     /// This run of a server.
-    Run(&'a Arc<Peer>),
+    Instance(&'a Arc<Peer>),
 }
 
 /// A request or a command.
-pub(crate) struct Ask<'a> {
+pub(crate) struct OutgoingRequest<'a> {
     pub(crate) op: Op,
     /// The rooms to join or to leave, or the name of a server event.
     pub(crate) names: Names<'a>,
     /// The selected clients.
-    pub(crate) to: BroadcastHead<'a>,
+    pub(crate) to: BroadcastHeader<'a>,
     pub(crate) targets: Targets<'a>,
     /// Whether the request is for this server, too.
     pub(crate) here: bool,
 }
 
-impl<'a> Ask<'a> {
+impl<'a> OutgoingRequest<'a> {
     /// A request or a command for all clients of a namespace on one run of a server. None stands for this server.
-    pub(super) fn to_run(op: Op, ns: &'a str, peer: Option<&'a Arc<Peer>>) -> Self {
+    pub(super) fn to_instance(op: Op, ns: &'a str, peer: Option<&'a Arc<Peer>>) -> Self {
         let (names, to) = (SmallVec::new(), everyone(ns, PayloadKind::Native));
-        Self { op, names, to, targets: peer.map_or(Targets::Nobody, Targets::Run), here: peer.is_none() }
+        Self { op, names, to, targets: peer.map_or(Targets::Nobody, Targets::Instance), here: peer.is_none() }
     }
 }
 
 /// Receives the messages of servers about a request.
-pub(super) type Answers = mpsc::UnboundedSender<(PeerSlot, Response)>;
+pub(super) type ResponseSender = mpsc::UnboundedSender<(PeerSlot, Response)>;
 
 /// A request or a command as its handler gets it.
 pub(crate) struct Request<'a, 'h> {
     /// The server that has sent the request.
     pub(crate) from: &'a NodeId,
-    pub(crate) head: &'a RequestHead<'h>,
+    pub(crate) header: &'a RequestHeader<'h>,
     pub(crate) payload: &'a Bytes,
     /// Clients that join by this request count as members since this time, on the clock of this server. None stands for the current time.
     pub(crate) since_us: Option<u64>,
@@ -126,7 +126,7 @@ pub(crate) struct Rpc {
     /// The number of the last request of this server.
     last_id: AtomicU64,
     /// The requests of this server that wait for answers, by their numbers.
-    pub(super) pending: Mutex<HashMap<u64, Answers>>,
+    pub(super) pending: Mutex<HashMap<u64, ResponseSender>>,
     pub(super) serving: Serving,
     /// Limits the parts of lists that wait to be sent: see [`MAX_PARTS`].
     pub(super) list_parts: Arc<Semaphore>,
@@ -147,7 +147,7 @@ impl Rpc {
     }
 
     /// Checks that all target servers can take a request: see [`Router::check`].
-    pub(crate) fn check(&self, ask: &Ask<'_>, payload_len: usize) -> Result<(), FrameError> {
+    pub(crate) fn check(&self, ask: &OutgoingRequest<'_>, payload_len: usize) -> Result<(), FrameError> {
         if matches!(ask.targets, Targets::Nobody) {
             return Ok(());
         }
@@ -155,31 +155,31 @@ impl Rpc {
     }
 
     /// Sends a request. Without a `timeout`, it waits for answers without a limit. After an error, no server has got the request.
-    pub(crate) fn ask(
+    pub(crate) fn request(
         self: &Arc<Self>,
-        ask: Ask<'_>,
+        ask: OutgoingRequest<'_>,
         timeout: Option<Duration>,
         payload: &Bytes,
-    ) -> Result<OpenRequest, TooManyRequests> {
-        self.ask_after(|| (), ask, timeout, payload)
+    ) -> Result<ResponseStream, TooManyRequests> {
+        self.request_after(|| (), ask, timeout, payload)
     }
 
-    /// As [`ask`](Self::ask), but calls `first` before other servers get the request. After an error, it was not called.
-    pub(crate) fn ask_after(
+    /// As [`ask`](Self::request), but calls `first` before other servers get the request. After an error, it was not called.
+    pub(crate) fn request_after(
         self: &Arc<Self>,
         first: impl FnOnce(),
-        ask: Ask<'_>,
+        ask: OutgoingRequest<'_>,
         timeout: Option<Duration>,
         payload: &Bytes,
-    ) -> Result<OpenRequest, TooManyRequests> {
-        let Ask { op, names, to, targets, here } = ask;
+    ) -> Result<ResponseStream, TooManyRequests> {
+        let OutgoingRequest { op, names, to, targets, here } = ask;
         let (mut peers, missing) = self.select(targets);
         let (credit, grace) =
-            if op == Op::Deliver { (ACK_CREDIT, ANSWER_GRACE) } else { (CREDIT, Duration::ZERO) };
+            if op == Op::Deliver { (ACK_CREDIT, RESPONSE_GRACE) } else { (CREDIT, Duration::ZERO) };
         let servers = here.then_some(None).into_iter().chain(peers.iter().cloned().map(Some));
         let longest = timeout.map(|timeout| timeout.saturating_add(grace));
-        let mut asked = OpenRequest::new(self, servers, missing, longest, credit)?;
-        // The states are checked after the request was registered, so that `no_answers` reports all later changes. A server whose link has
+        let mut asked = ResponseStream::new(self, servers, missing, longest, credit)?;
+        // The states are checked after the request was registered, so that `fail_responses` reports all later changes. A server whose link has
         // ended a moment ago gets the request over the next link.
         peers.retain(|peer| {
             let reason = match peer.state() {
@@ -192,16 +192,16 @@ impl Rpc {
         });
         let timeout_ms = timeout.map_or(0, |t| u32::try_from(t.as_millis()).unwrap_or(u32::MAX).max(1));
         let at_us = self.router.clock.now_us();
-        let head = RequestHead { id: asked.id, op, timeout_ms, credit, at_us, names, to };
+        let header = RequestHeader { id: asked.id, op, timeout_ms, credit, at_us, names, to };
         // This server first, because it does not depend on the others.
         first();
         if op == Op::Deliver && !matches!(targets, Targets::Nobody) {
-            self.router.taps.copy(None, &head.to, payload);
+            self.router.taps.copy(None, &header.to, payload);
         }
         if here {
-            self.request(None, &head, payload, None);
+            self.receive(None, &header, payload, None);
         }
-        for (peer, reason) in self.push(&peers, head, payload) {
+        for (peer, reason) in self.push(&peers, header, payload) {
             let has_left = reason == DropReason::PeerGone;
             asked.end(peer.slot, Some(if has_left { MissingReason::Left } else { MissingReason::Failed }));
         }
@@ -209,21 +209,26 @@ impl Rpc {
     }
 
     /// Sends a command. It has no answers.
-    pub(crate) fn command(self: &Arc<Self>, ask: Ask<'_>, payload: &Bytes) -> Receipt {
+    pub(crate) fn command(self: &Arc<Self>, ask: OutgoingRequest<'_>, payload: &Bytes) -> Receipt {
         self.command_at(self.router.clock.now_us(), ask, payload)
     }
 
     /// Sends a command that the user gave at `at_us`. It is not for clients that have connected, or joined the selected rooms, since then.
-    pub(crate) fn command_at(self: &Arc<Self>, at_us: u64, ask: Ask<'_>, payload: &Bytes) -> Receipt {
-        let Ask { op, names, to, targets, here } = ask;
-        let head = RequestHead { id: 0, op, timeout_ms: 0, credit: 0, at_us, names, to };
+    pub(crate) fn command_at(
+        self: &Arc<Self>,
+        at_us: u64,
+        ask: OutgoingRequest<'_>,
+        payload: &Bytes,
+    ) -> Receipt {
+        let OutgoingRequest { op, names, to, targets, here } = ask;
+        let header = RequestHeader { id: 0, op, timeout_ms: 0, credit: 0, at_us, names, to };
         if here {
-            self.request(None, &head, payload, None);
+            self.receive(None, &header, payload, None);
         }
         let (peers, missing) = self.select(targets);
         let targeted = peers.len() + missing.len();
         let gone = missing.into_iter().map(|missing| (missing.node, DropReason::PeerGone));
-        let dropped = self.push(&peers, head, payload);
+        let dropped = self.push(&peers, header, payload);
         let dropped = dropped.into_iter().map(|(peer, reason)| (peer.id.clone(), reason));
         let dropped: Vec<_> = gone.chain(dropped).collect();
         Receipt { targeted, queued: targeted - dropped.len(), dropped }
@@ -233,28 +238,29 @@ impl Rpc {
     fn push<'p>(
         &self,
         peers: &'p [Arc<Peer>],
-        mut head: RequestHead<'_>,
+        mut header: RequestHeader<'_>,
         payload: &Bytes,
     ) -> Vec<(&'p Arc<Peer>, DropReason)> {
         if peers.is_empty() {
             return Vec::new();
         }
-        self.catch_up(peers, &head);
+        self.catch_up(peers, &header);
         let number = self.router.rooms.routes.next_number();
-        let ns = NamespaceId::new(head.to.ns).ok().filter(|_| head.op == Op::Join);
-        let joined: Option<Vec<RoomKey>> = ns.map(|ns| head.names.iter().map(|room| ns.room(room)).collect());
-        let span = self.router.begin_span(head.to.ns, head.op.name());
-        head.to.trace = span.as_ref().map(|span| span.context());
-        let at_us = head.at_us;
+        let ns = NamespaceId::new(header.to.ns).ok().filter(|_| header.op == Op::Join);
+        let joined: Option<Vec<RoomKey>> =
+            ns.map(|ns| header.names.iter().map(|room| ns.room(room)).collect());
+        let span = self.router.begin_span(header.to.ns, header.op.name());
+        header.to.trace = span.as_ref().map(|span| span.context());
+        let at_us = header.at_us;
         let frame =
-            Frame::new(&Head::Request(head), payload, &self.router.config.limits, &self.router.budget);
+            Frame::new(&Header::Request(header), payload, &self.router.config.limits, &self.router.budget);
         let push = |peer: &'p Arc<Peer>| {
             let frame = frame.clone().map_err(|_| DropReason::TooLarge);
             match frame.and_then(|frame| peer.push(frame, number, None, || self.router.clock.now_ms())) {
                 Ok(seq) => {
                     if let Some(joined) = &joined {
                         // Broadcasts to these rooms must not overtake earlier ones, which `catch_up` has queued only for some peers.
-                        let rooms = if peer.lacks(Extension::Emitted) { &[][..] } else { &joined[..] };
+                        let rooms = if peer.lacks(Extension::QueuedBefore) { &[][..] } else { &joined[..] };
                         self.router.rooms.routes.ordered(peer.slot, rooms, seq, at_us);
                     }
                     None
@@ -272,21 +278,21 @@ impl Rpc {
 
     /// Queues broadcasts that the request must not overtake. These are earlier broadcasts to rooms in which the peers have not reported any
     /// members yet. Otherwise a client could leave a room, or be disconnected, before it gets a message that was emitted before.
-    fn catch_up(&self, peers: &[Arc<Peer>], head: &RequestHead<'_>) {
-        let names = match head.op {
+    fn catch_up(&self, peers: &[Arc<Peer>], header: &RequestHeader<'_>) {
+        let names = match header.op {
             // Not for messages to the whole namespace. Each of them would cause the broadcasts to all rooms to be sent to every server.
-            Op::Deliver if head.to.rooms.is_empty() => return,
+            Op::Deliver if header.to.rooms.is_empty() => return,
             Op::Deliver => &[][..],
             // After this command, broadcasts to the new rooms go to the peers at once, so earlier broadcasts must be queued first.
-            Op::Join if !head.to.rooms.is_empty() => &head.names,
+            Op::Join if !header.to.rooms.is_empty() => &header.names,
             Op::Join => &[],
-            Op::Leave => &head.names,
+            Op::Leave => &header.names,
             Op::Disconnect => &[],
             _ => return,
         };
-        let Ok(ns) = NamespaceId::new(head.to.ns) else { return };
+        let Ok(ns) = NamespaceId::new(header.to.ns) else { return };
         // A client that is disconnected leaves all its rooms, so the broadcasts to all rooms are needed.
-        let selected = if head.op == Op::Disconnect { &[][..] } else { &head.to.rooms };
+        let selected = if header.op == Op::Disconnect { &[][..] } else { &header.to.rooms };
         let rooms: SmallVec<[RoomKey; 4]> = selected.iter().chain(names).map(|room| ns.room(room)).collect();
         let scope = Scope { namespace: ns.everyone(), rooms: &rooms };
         let slots = peers.iter().map(|peer| peer.slot);
@@ -295,40 +301,40 @@ impl Rpc {
 
     /// Sends a message about a request to a server. `None` stands for this server. Fails if the frame is too large, but not if the server
     /// has gone.
-    pub(super) fn say(
+    pub(super) fn send(
         &self,
         to: Option<&Arc<Peer>>,
-        head: &Head<'_>,
+        header: &Header<'_>,
         body: &Bytes,
     ) -> Result<(), FrameError> {
         match to {
-            None => self.heard(None, head, body),
+            None => self.on_message(None, header, body),
             Some(peer) => {
                 let mut limits = self.router.config.limits;
-                if peer.lacks(Extension::LongHeads) {
+                if peer.lacks(Extension::LongHeaders) {
                     // Servers of 0.1.0 take no larger frames.
                     limits.max_frame_bytes = self.router.max_message_bytes;
                 }
-                let frame = Frame::new(head, body, &limits, &self.router.budget)?;
+                let frame = Frame::new(header, body, &limits, &self.router.budget)?;
                 let _ = peer.push(frame, 0, None, || self.router.clock.now_ms());
             }
         }
         Ok(())
     }
 
-    /// As [`say`](Self::say), but without a body. Such a frame is never too large.
-    pub(super) fn tell(&self, to: Option<&Arc<Peer>>, head: &Head<'_>) {
-        let _ = self.say(to, head, &Bytes::new());
+    /// As [`send`](Self::send), but without a body. Such a frame is never too large.
+    pub(super) fn send_header(&self, to: Option<&Arc<Peer>>, header: &Header<'_>) {
+        let _ = self.send(to, header, &Bytes::new());
     }
 
     /// Handles a message of a server about a request. `None` stands for this server.
-    pub(super) fn heard(&self, from: Option<&Arc<Peer>>, head: &Head<'_>, body: &Bytes) {
-        let (id, said) = match *head {
-            Head::Credit { id, answers } => return self.serving.grant(from, id, answers),
-            Head::Cancel { id } => return self.serving.cancel(from, id),
+    pub(super) fn on_message(&self, from: Option<&Arc<Peer>>, header: &Header<'_>, body: &Bytes) {
+        let (id, said) = match *header {
+            Header::Credit { id, answers } => return self.serving.grant(from, id, answers),
+            Header::Cancel { id } => return self.serving.cancel(from, id),
             // Copied, because the original keeps the whole buffer of the link in memory.
-            Head::Answer { id } => (id, Response::Answer(Bytes::copy_from_slice(body))),
-            Head::End { id, status } => {
+            Header::Response { id } => (id, Response::Body(Bytes::copy_from_slice(body))),
+            Header::End { id, status } => {
                 let reason = match status {
                     EndStatus::Done => None,
                     EndStatus::Busy => Some(MissingReason::Busy),
@@ -349,7 +355,7 @@ impl Rpc {
         match targets {
             Targets::Nobody => (Vec::new(), Vec::new()),
             Targets::All => (self.router.peers(), Vec::new()),
-            Targets::Run(peer) => (vec![Arc::clone(peer)], Vec::new()),
+            Targets::Instance(peer) => (vec![Arc::clone(peer)], Vec::new()),
             Targets::SocketIoServer(server) => {
                 let ns = servers();
                 let slots = self.router.rooms.routes.lookup(ns.everyone(), &[ns.room(server)]);
@@ -368,7 +374,7 @@ impl Rpc {
     }
 
     /// Ends the wait of all requests for the answers of a peer.
-    pub(crate) fn no_answers(&self, peer: &Peer, reason: MissingReason) {
+    pub(crate) fn fail_responses(&self, peer: &Peer, reason: MissingReason) {
         for answers in self.pending.lock().values() {
             // Requests that do not wait for this peer ignore the message.
             let _ = answers.send((peer.slot, Response::End(Some(reason))));
@@ -376,7 +382,7 @@ impl Rpc {
     }
 
     /// Ends the wait for the answers of a peer to the requests among the frames up to `until`.
-    pub(super) fn lost_answers(&self, peer: &Peer, until: Seq) {
+    pub(super) fn lose_responses(&self, peer: &Peer, until: Seq) {
         for answers in self.pending.lock().values() {
             let _ = answers.send((peer.slot, Response::Lost(until)));
         }
@@ -384,64 +390,64 @@ impl Rpc {
 
     /// Executes a request on this server.
     fn serve(&self, request: &Request<'_, '_>, reply: &Reply) {
-        if request.head.op == Op::ServerEvent {
+        if request.header.op == Op::ServerEvent {
             self.handle(request, reply);
         }
-        if let Some(serve) = self.handlers.of_op(request.head.op) {
+        if let Some(serve) = self.handlers.of_op(request.header.op) {
             serve(request, reply);
         }
         if let (Op::Join, Ok(ns), Some(_)) =
-            (request.head.op, NamespaceId::new(request.head.to.ns), request.since_us)
+            (request.header.op, NamespaceId::new(request.header.to.ns), request.since_us)
         {
             // Another server may have sent the same command later, but its frame arrived first. The joins count since the first command.
-            let rooms = request.head.names.iter().map(|name| ns.room(name));
+            let rooms = request.header.names.iter().map(|name| ns.room(name));
             rooms.for_each(|room| _ = self.router.rooms.adjust(room, 0, request.since_us));
         }
     }
 
     /// Handles a request or command of a server. `None` stands for this server. `late_us` is when a command was given, or set if a request
     /// is late.
-    pub(super) fn request(
+    pub(super) fn receive(
         self: &Arc<Self>,
         from: Option<&Arc<Peer>>,
-        head: &RequestHead<'_>,
+        header: &RequestHeader<'_>,
         payload: &Bytes,
         late_us: Option<u64>,
     ) {
-        let id = head.id;
+        let id = header.id;
         // Belongs to an earlier request, whose number comes first in the payload: see `Op::WatchClients`.
-        if head.op == Op::WatchClients && id == 0 {
+        if header.op == Op::WatchClients && id == 0 {
             if let Some((number, changes)) = payload.split_first_chunk() {
                 let changes = Bytes::copy_from_slice(changes);
                 self.serving.pass(from, u64::from_le_bytes(*number), changes);
             }
             return;
         }
-        let reply = if id == 0 { Some(Reply::nobody()) } else { Reply::new(self, from, id, head.credit) };
+        let reply = if id == 0 { Some(Reply::nobody()) } else { Reply::new(self, from, id, header.credit) };
         let Some(reply) = reply else {
             count(&self.router.counters.requests_rejected, 1);
-            return self.tell(from, &Head::End { id, status: EndStatus::Busy });
+            return self.send_header(from, &Header::End { id, status: EndStatus::Busy });
         };
         let Some(peer) = from else {
-            let request = Request { from: &self.router.id, head, payload, since_us: None, late_us: None };
+            let request = Request { from: &self.router.id, header, payload, since_us: None, late_us: None };
             return self.serve(&request, &reply);
         };
-        if let Some(serve) = self.handlers.of_internal(head) {
-            return serve(peer, head, payload, &reply);
+        if let Some(serve) = self.handlers.of_internal(header) {
+            return serve(peer, header, payload, &reply);
         }
-        if head.op == Op::Deliver && peer.slot == PeerSlot::EMITTER {
-            self.router.taps.copy(Some(&peer.id), &head.to, payload);
+        if header.op == Op::Deliver && peer.slot == PeerSlot::EMITTER {
+            self.router.taps.copy(Some(&peer.id), &header.to, payload);
         }
-        let since_us = self.router.rooms.routes.to_own_clock(peer.slot, head.at_us);
+        let since_us = self.router.rooms.routes.to_own_clock(peer.slot, header.at_us);
         // The clock of an emitter is not compared exactly: `late_us` may be some milliseconds too late.
         let since_us = since_us.or(late_us.map(|late_us| late_us.saturating_sub(EMITTER_US)));
         // Messages behind the command reach the new members, even if the difference between the clocks is not exact.
         let since_us = since_us.map(|since_us| since_us.min(self.router.clock.now_us()));
         // For other requests, it does not matter whether they are late.
-        let late_us = late_us.filter(|_| head.op.is_for_clients());
-        let request = Request { from: &peer.id, head, payload, since_us, late_us };
+        let late_us = late_us.filter(|_| header.op.is_for_clients());
+        let request = Request { from: &peer.id, header, payload, since_us, late_us };
         let serve = || self.serve(&request, &reply);
-        self.router.in_span(head.to.trace, &peer.id, head.to.ns, head.op.name(), serve);
+        self.router.in_span(header.to.trace, &peer.id, header.to.ns, header.op.name(), serve);
     }
 
     /// The number of requests that wait for answers, and of requests that this server is answering.
@@ -451,8 +457,8 @@ impl Rpc {
 }
 
 /// Selects all clients of a namespace.
-pub(crate) fn everyone(ns: &str, kind: PayloadKind) -> BroadcastHead<'_> {
-    BroadcastHead { ns, kind, flags: 0x02, ..BroadcastHead::default() }
+pub(crate) fn everyone(ns: &str, kind: PayloadKind) -> BroadcastHeader<'_> {
+    BroadcastHeader { ns, kind, flags: 0x02, ..BroadcastHeader::default() }
 }
 
 /// By how much the time of a command from an emitter may be too late, in microseconds.

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::base::tasks;
 use crate::engine::rpc::Rpc;
 use crate::peers::peer::{Peer, count};
-use crate::quic::wire::{EndStatus, Head, encode_body};
+use crate::quic::wire::{EndStatus, Header, encode_body};
 
 /// Answers wait while the queue for the asker has more than this many bytes of answers, so that they leave memory for broadcasts.
 const QUEUED_BYTES: usize = 1 << 20;
@@ -29,7 +29,7 @@ const MAX_MORE: usize = 4096;
 /// The requests that this server is answering, by asker and number. The map is ordered because the key contains an address, whose
 /// hash would differ between two runs of a simulation.
 #[derive(Default)]
-pub(in crate::engine) struct Serving(Mutex<BTreeMap<(usize, u64), Weak<Answering>>>);
+pub(in crate::engine) struct Serving(Mutex<BTreeMap<(usize, u64), Weak<Responder>>>);
 
 /// The key of a request. The asker `None` is this server.
 fn key(asker: Option<&Arc<Peer>>, id: u64) -> (usize, u64) {
@@ -75,16 +75,16 @@ impl Serving {
         all.iter().filter_map(Weak::upgrade).map(|answering| answering.close()).count() > 0
     }
 
-    fn get(&self, asker: Option<&Arc<Peer>>, id: u64) -> Option<Arc<Answering>> {
+    fn get(&self, asker: Option<&Arc<Peer>>, id: u64) -> Option<Arc<Responder>> {
         self.0.lock().get(&key(asker, id)).and_then(Weak::upgrade)
     }
 }
 
 /// Sends answers to a request. When the last clone is dropped, the asker gets the end of the answers.
 #[derive(Clone)]
-pub(crate) struct Reply(Option<Arc<Answering>>);
+pub(crate) struct Reply(Option<Arc<Responder>>);
 
-struct Answering {
+struct Responder {
     rpc: Arc<Rpc>,
     /// None if this server is the asker.
     asker: Option<Arc<Peer>>,
@@ -117,7 +117,7 @@ impl Reply {
         if is_full || serving.contains_key(&key(asker, id)) {
             return None;
         }
-        let answering = Arc::new(Answering {
+        let answering = Arc::new(Responder {
             rpc: Arc::clone(rpc),
             asker: asker.cloned(),
             id,
@@ -165,14 +165,14 @@ impl Reply {
             return tokio::task::yield_now().await;
         };
         if let Some(peer) = &answering.asker {
-            peer.has_room(|outbox| outbox.answer_bytes, QUEUED_BYTES).await;
+            peer.has_room(|outbox| outbox.response_bytes, QUEUED_BYTES).await;
         }
         permit.forget();
         answering.send(&body);
     }
 
     /// Sends the only answer to a request. Does not have to wait, because every request allows at least one answer.
-    pub(crate) fn answer_value<T: Serialize>(&self, value: &T) {
+    pub(crate) fn respond_with<T: Serialize>(&self, value: &T) {
         let Some(answering) = &self.0 else { return };
         match (answering.credit.try_acquire(), encode_body(value)) {
             (Ok(permit), Ok(body)) => {
@@ -184,7 +184,7 @@ impl Reply {
     }
 
     /// Sends the parts of a list, as fast as the asker allows. Each part is encoded right before it is sent.
-    pub(crate) fn answer_list<T>(&self, parts: Vec<Vec<T>>)
+    pub(crate) fn respond_with_list<T>(&self, parts: Vec<Vec<T>>)
     where
         T: Serialize + Send + Sync + 'static,
     {
@@ -212,26 +212,26 @@ impl Reply {
     }
 }
 
-impl Answering {
+impl Responder {
     fn close(&self) {
         self.credit.close();
         self.wanted.close();
     }
 
     fn send(&self, body: &Bytes) {
-        if let Err(error) = self.rpc.say(self.asker.as_ref(), &Head::Answer { id: self.id }, body) {
+        if let Err(error) = self.rpc.send(self.asker.as_ref(), &Header::Response { id: self.id }, body) {
             tracing::warn!(node = %self.rpc.router.id, %error, "an answer to another server cannot be sent");
             *self.status.lock() = EndStatus::Failed;
         }
     }
 }
 
-impl Drop for Answering {
+impl Drop for Responder {
     fn drop(&mut self) {
         self.rpc.serving.0.lock().remove(&key(self.asker.as_ref(), self.id));
         if !self.credit.is_closed() {
-            let end = Head::End { id: self.id, status: *self.status.lock() };
-            self.rpc.tell(self.asker.as_ref(), &end);
+            let end = Header::End { id: self.id, status: *self.status.lock() };
+            self.rpc.send_header(self.asker.as_ref(), &end);
         }
     }
 }

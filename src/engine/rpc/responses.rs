@@ -12,11 +12,11 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::sync::mpsc;
 
-use super::ANSWER_GRACE;
+use super::RESPONSE_GRACE;
 use crate::base::ids::{NodeId, PeerSlot, Seq};
 use crate::engine::rpc::Rpc;
 use crate::peers::peer::{Peer, count};
-use crate::quic::wire::Head;
+use crate::quic::wire::Header;
 
 /// Why the answers of a server to a request are missing or incomplete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
@@ -69,7 +69,7 @@ pub struct TooManyRequests {
 
 /// A message of a server about a request.
 pub(in crate::engine) enum Response {
-    Answer(Bytes),
+    Body(Bytes),
     /// The server has finished. The reason is set if its answers are incomplete.
     End(Option<MissingReason>),
     /// Answers to requests among the frames up to this one may be lost, or the requests themselves.
@@ -77,7 +77,7 @@ pub(in crate::engine) enum Response {
 }
 
 /// A request that waits for answers. Dropping it cancels the request on all servers.
-pub(crate) struct OpenRequest {
+pub(crate) struct ResponseStream {
     rpc: Arc<Rpc>,
     /// The number of the request.
     pub(in crate::engine) id: u64,
@@ -114,7 +114,7 @@ impl Pending {
     }
 }
 
-impl OpenRequest {
+impl ResponseStream {
     /// Registers a request to these servers. `None` stands for this server.
     pub(in crate::engine) fn new(
         rpc: &Arc<Rpc>,
@@ -124,7 +124,7 @@ impl OpenRequest {
         credit: u32,
     ) -> Result<Self, TooManyRequests> {
         let deadline = timeout.map(|timeout| -> Pin<Box<dyn Future<Output = ()> + Send + Sync>> {
-            Box::pin(Arc::clone(&rpc.router.clock.run_time).sleep(timeout))
+            Box::pin(Arc::clone(&rpc.router.clock.active).sleep(timeout))
         });
         let id = rpc.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let (to, said) = mpsc::unbounded_channel();
@@ -165,7 +165,7 @@ impl OpenRequest {
             };
             let Some(place) = self.pending.iter().position(|server| server.slot() == slot) else { continue };
             match said {
-                Response::Answer(body) => {
+                Response::Body(body) => {
                     self.extend(cx);
                     self.take(place);
                     let server = self.name(&self.pending[place]);
@@ -219,7 +219,7 @@ impl OpenRequest {
         if let Some(reason) = reason {
             self.miss(self.name(&server), reason);
             // The server may still be working on its answers.
-            self.rpc.tell(server.peer.as_ref(), &Head::Cancel { id: self.id });
+            self.rpc.send_header(server.peer.as_ref(), &Header::Cancel { id: self.id });
         }
     }
 
@@ -254,7 +254,7 @@ impl OpenRequest {
         server.taken += 1;
         if server.taken >= self.grant_at {
             let answers = std::mem::take(&mut server.taken);
-            self.rpc.tell(server.peer.as_ref(), &Head::Credit { id: self.id, answers });
+            self.rpc.send_header(server.peer.as_ref(), &Header::Credit { id: self.id, answers });
         }
     }
 
@@ -263,7 +263,7 @@ impl OpenRequest {
         if let Some(deadline) = &mut self.deadline
             && deadline.as_mut().poll(cx).is_ready()
         {
-            *deadline = Box::pin(Arc::clone(&self.rpc.router.clock.run_time).sleep(ANSWER_GRACE));
+            *deadline = Box::pin(Arc::clone(&self.rpc.router.clock.active).sleep(RESPONSE_GRACE));
         }
     }
 
@@ -277,7 +277,7 @@ impl OpenRequest {
     }
 }
 
-impl Drop for OpenRequest {
+impl Drop for ResponseStream {
     fn drop(&mut self) {
         self.rpc.pending.lock().remove(&self.id);
         self.give_up();

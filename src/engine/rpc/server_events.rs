@@ -113,7 +113,7 @@ impl Rpc {
 
     /// Runs the handlers for an event of another server. Only the first handler answers.
     pub(in crate::engine) fn handle(&self, request: &Request<'_, '_>, reply: &Reply) {
-        let (ns, name) = (request.head.to.ns, request.head.names.first().copied().unwrap_or_default());
+        let (ns, name) = (request.header.to.ns, request.header.names.first().copied().unwrap_or_default());
         let matches = |other: &&Registered| other.ns.path() == ns && *other.name == *name;
         let handlers: Vec<Arc<Handler>> = {
             let all = self.server_events.handlers.lock();

@@ -19,7 +19,7 @@ pub(crate) use super::router::taps::TappedEvent;
 use super::rpc::{Reply, Rpc};
 use crate::base::ids::NodeId;
 use crate::peers::peer::{Peer, count};
-use crate::quic::wire::{ANSWER_BYTES, EndStatus, RequestHead, encode_body};
+use crate::quic::wire::{EndStatus, RESPONSE_BYTES, RequestHeader, encode_body};
 
 /// The name of the server event. With the zero byte, a lost request does not count as a lost message.
 const REQUEST: &str = "\0tap";
@@ -37,8 +37,8 @@ pub(super) fn register(rpc: &Rpc) {
 }
 
 /// Answers with the events of the selected room, until the request is cancelled.
-fn serve(router: Arc<Router>, _: &Arc<Peer>, head: &RequestHead<'_>, _: &Bytes, reply: &Reply) {
-    let to = &head.to;
+fn serve(router: Arc<Router>, _: &Arc<Peer>, header: &RequestHeader<'_>, _: &Bytes, reply: &Reply) {
+    let to = &header.to;
     let Some((mut events, left_out)) = to.rooms.first().and_then(|room| router.taps.add(to.ns, room)) else {
         count(&router.counters.requests_rejected, 1);
         return reply.end_as(EndStatus::Busy);
@@ -50,7 +50,7 @@ fn serve(router: Arc<Router>, _: &Arc<Peer>, head: &RequestHead<'_>, _: &Bytes, 
             answers.answer(encode_body(&batch).unwrap_or_default()).await;
             let Some(first) = events.recv().await else { return };
             let (mut bytes, mut waiting) = (first.start.len(), vec![first]);
-            while bytes < ANSWER_BYTES / 2
+            while bytes < RESPONSE_BYTES / 2
                 && let Ok(event) = events.try_recv()
             {
                 bytes += event.start.len() + 2 * NodeId::MAX_LEN;

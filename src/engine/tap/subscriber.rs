@@ -13,11 +13,11 @@ use super::copies::Copies;
 use super::{Batch, REQUEST, TappedEvent};
 use crate::base::ids::NodeId;
 use crate::engine::rpc::fan_in::ServerKey;
-use crate::engine::rpc::fan_in::{Followed, Follower, Runs, follow_all};
+use crate::engine::rpc::fan_in::{ClusterSubscription, Source, Sources, subscribe_to_all};
 use crate::engine::rpc::responses::MissingReason;
-use crate::engine::rpc::{Ask, Rpc, Targets, everyone};
+use crate::engine::rpc::{OutgoingRequest, Rpc, Targets, everyone};
 use crate::quic::wire::extensions::Extension;
-use crate::quic::wire::{BroadcastHead, Op, PayloadKind, decode_body};
+use crate::quic::wire::{BroadcastHeader, Op, PayloadKind, decode_body};
 
 /// What the tap on a server has brought.
 #[derive(Debug, PartialEq, Eq)]
@@ -36,8 +36,8 @@ pub(crate) enum Tapped {
 /// Taps a room on all servers, until the future is dropped.
 pub(crate) async fn subscribe(rpc: &Arc<Rpc>, ns: &str, room: &str, output: mpsc::Sender<(NodeId, Tapped)>) {
     let (rpc, ns, room) = (Arc::clone(rpc), ns.to_owned(), room.to_owned());
-    let (runs, copies) = Default::default();
-    follow_all(&Arc::new(Subscriber { rpc, ns, room, output, runs, copies })).await;
+    let (sources, copies) = Default::default();
+    subscribe_to_all(&Arc::new(Subscriber { rpc, ns, room, output, sources, copies })).await;
 }
 
 struct Subscriber {
@@ -46,19 +46,19 @@ struct Subscriber {
     room: String,
     output: mpsc::Sender<(NodeId, Tapped)>,
     /// For each server: whether the output has said that its events are missing.
-    runs: Runs<AtomicBool>,
+    sources: Sources<AtomicBool>,
     copies: Mutex<Copies>,
 }
 
 impl Subscriber {
-    async fn send(&self, run: &Followed<AtomicBool>, tapped: Tapped) {
+    async fn send(&self, source: &Source<AtomicBool>, tapped: Tapped) {
         // Fails if nobody listens any more. Then the caller drops this future.
-        let _ = self.output.send((run.id.clone(), tapped)).await;
+        let _ = self.output.send((source.id.clone(), tapped)).await;
     }
 
-    async fn report_missing(&self, run: &Followed<AtomicBool>, tapped: Tapped) {
-        if !run.own.swap(true, Ordering::Relaxed) {
-            self.send(run, tapped).await;
+    async fn report_missing(&self, source: &Source<AtomicBool>, tapped: Tapped) {
+        if !source.own.swap(true, Ordering::Relaxed) {
+            self.send(source, tapped).await;
         }
     }
 
@@ -68,62 +68,64 @@ impl Subscriber {
     }
 }
 
-impl Follower for Subscriber {
-    type Own = AtomicBool;
+impl ClusterSubscription for Subscriber {
+    type State = AtomicBool;
 
     fn rpc(&self) -> &Rpc {
         &self.rpc
     }
 
-    fn runs(&self) -> &Runs<AtomicBool> {
-        &self.runs
+    fn sources(&self) -> &Sources<AtomicBool> {
+        &self.sources
     }
 
-    async fn ask(self: &Arc<Self>, run: &Followed<AtomicBool>) {
-        let Some(peer) = &run.peer else { return };
+    async fn ask(self: &Arc<Self>, source: &Source<AtomicBool>) {
+        let Some(peer) = &source.peer else { return };
         // An older server would pass the request on to the application, and the extensions are known only with the first link.
         tokio::select! {
             () = peer.linked() => {}
             () = tokio::time::sleep(self.rpc.config.timeout) => {}
         }
         if peer.lacks(Extension::Tap) {
-            return self.report_missing(run, Tapped::TooOld).await;
+            return self.report_missing(source, Tapped::TooOld).await;
         } else if !peer.knows(Extension::Tap) {
-            return self.report_missing(run, Tapped::Closed(MissingReason::Unreachable)).await;
+            return self.report_missing(source, Tapped::Closed(MissingReason::Unreachable)).await;
         }
-        let to =
-            BroadcastHead { rooms: smallvec![self.room.as_str()], ..everyone(&self.ns, PayloadKind::Native) };
-        let ask = Ask {
+        let to = BroadcastHeader {
+            rooms: smallvec![self.room.as_str()],
+            ..everyone(&self.ns, PayloadKind::Native)
+        };
+        let ask = OutgoingRequest {
             op: Op::ServerEvent,
             names: smallvec![REQUEST],
             to,
-            targets: Targets::Run(peer),
+            targets: Targets::Instance(peer),
             here: false,
         };
-        let Ok(mut request) = self.rpc.ask(ask, None, &Bytes::new()) else { return };
+        let Ok(mut request) = self.rpc.request(ask, None, &Bytes::new()) else { return };
         while let Some((_, Batch { events, left_out })) =
             request.next(|body| decode_body::<Batch>(body)).await
         {
             if events.is_empty() {
-                run.own.store(false, Ordering::Relaxed);
-                self.copies.lock().opened(run.key);
-                self.send(run, Tapped::Opened).await;
+                source.own.store(false, Ordering::Relaxed);
+                self.copies.lock().opened(source.key);
+                self.send(source, Tapped::Opened).await;
             }
             for event in events {
-                if self.is_new(run.key, &event) {
-                    self.send(run, Tapped::Event(event)).await;
+                if self.is_new(source.key, &event) {
+                    self.send(source, Tapped::Event(event)).await;
                 }
             }
             if left_out > 0 {
-                self.send(run, Tapped::LeftOut(left_out)).await;
+                self.send(source, Tapped::LeftOut(left_out)).await;
             }
         }
-        self.copies.lock().closed(run.key);
+        self.copies.lock().closed(source.key);
         let reason = request.missing.first().map_or(MissingReason::Left, |missing| missing.reason);
-        self.report_missing(run, Tapped::Closed(reason)).await;
+        self.report_missing(source, Tapped::Closed(reason)).await;
     }
 
-    async fn gone(&self, run: &Followed<AtomicBool>) {
-        self.runs.remove(run.key);
+    async fn gone(&self, source: &Source<AtomicBool>) {
+        self.sources.remove(source.key);
     }
 }

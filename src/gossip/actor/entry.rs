@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 
 use crate::base::ids::Incarnation;
 use crate::base::tasks;
-use crate::gossip::table::Run;
+use crate::gossip::table::Instance;
 use crate::peers::actor::PeerActor;
 use crate::peers::handshake::CloseCode;
 use crate::peers::link::{IDLE_PAUSE_MS, Link};
@@ -30,7 +30,7 @@ pub(super) struct Entry {
     /// Whether [`knock`] has closed the link.
     has_crashed: Arc<AtomicBool>,
     /// Whether a firewall refuses knocks, although the server runs.
-    is_guarded: bool,
+    is_firewalled: bool,
 }
 
 /// Counts the ticks in which a packet should have come over a link, and none did.
@@ -58,12 +58,12 @@ impl Unanswered {
 
 impl Entry {
     pub(super) fn new(actor: Addr<PeerActor>, peer: Arc<Peer>, now_ms: u64) -> Self {
-        let (unanswered, has_crashed, is_guarded) = Default::default();
-        Self { actor, peer, needed_ms: now_ms, unanswered, has_crashed, is_guarded }
+        let (unanswered, has_crashed, is_firewalled) = Default::default();
+        Self { actor, peer, needed_ms: now_ms, unanswered, has_crashed, is_firewalled }
     }
 
-    pub(super) fn run(&self) -> Run {
-        Run { id: self.peer.id.clone(), incarnation: self.peer.incarnation, addr: self.peer.advertise }
+    pub(super) fn run(&self) -> Instance {
+        Instance { id: self.peer.id.clone(), incarnation: self.peer.incarnation, addr: self.peer.advertise }
     }
 
     pub(super) fn is_linked(&self) -> bool {
@@ -79,7 +79,7 @@ impl Entry {
     pub(super) fn link_up(&mut self, incarnation: Incarnation) {
         if self.has_crashed(incarnation) {
             self.has_crashed.store(false, Ordering::Release);
-            self.is_guarded = true;
+            self.is_firewalled = true;
         }
     }
 
@@ -95,7 +95,7 @@ impl Entry {
         let addr = self.peer.advertise;
         // Behind a router, another address may be closed for all but the link.
         let is_direct = (link.remote().ip().to_canonical(), link.remote().port()) == (addr.ip(), addr.port());
-        if is_due && is_direct && !self.is_guarded {
+        if is_due && is_direct && !self.is_firewalled {
             let (peer, has_crashed) = (Arc::clone(&self.peer), Arc::clone(&self.has_crashed));
             let platform = Arc::clone(platform);
             tasks::spawn_on(runtime, async move {

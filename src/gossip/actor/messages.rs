@@ -3,15 +3,15 @@
 use actix::{Addr, AsyncContext, Context, Handler, Message};
 
 use super::entry::Entry;
-use super::peers::end_detours;
+use super::peers::end_forwarding;
 use super::{Membership, NEWS, Stage};
 use crate::base::event::Event;
 use crate::base::ids::{NodeId, PeerSlot};
-use crate::gossip::readiness::Progress;
-use crate::gossip::table::{Gossiped, Input, Run, Unlinked};
+use crate::gossip::readiness::Readiness;
+use crate::gossip::table::{GossipEntry, Input, Instance, Unlinked};
 use crate::peers::LinkError;
 use crate::peers::actor::{Change, LinkChange, PeerActor};
-use crate::peers::handshake::{Card, CloseCode};
+use crate::peers::handshake::{CloseCode, LocalIdentity};
 use crate::peers::link::Ended;
 use crate::peers::peer::count;
 use crate::quic::wire::MemberRecord;
@@ -19,7 +19,7 @@ use crate::rooms::actor::Ping;
 
 /// A server has greeted on a new connection. The answer is the peer that takes the connection as its link, or the reason to refuse
 /// it.
-pub(crate) struct Offer(pub(crate) Card);
+pub(crate) struct Offer(pub(crate) LocalIdentity);
 
 impl Message for Offer {
     type Result = Result<Addr<PeerActor>, LinkError>;
@@ -32,15 +32,15 @@ impl Handler<Offer> for Membership {
         if self.stage() >= Stage::Draining {
             return Err(LinkError::Stopping);
         }
-        let Card { id, incarnation, advertise: addr, is_emitter, .. } = card;
-        let run = Run { id: id.clone(), incarnation, addr };
+        let LocalIdentity { id, incarnation, advertise: addr, is_emitter, .. } = card;
+        let run = Instance { id: id.clone(), incarnation, addr };
         if is_emitter {
-            return self.peers.admit_emitter(run, self.parts.link.max_emitters, ctx);
+            return self.peers.admit_emitter(run, self.deps.link.max_emitters, ctx);
         }
         let peer = self.peers.servers.get(&id).map(|entry| entry.peer.incarnation);
         if let Some(known) = self.servers.newest(&id).max(peer).filter(|known| incarnation < *known) {
             #[cfg(feature = "events")]
-            self.parts.engine.replay.replay_displaced(crate::base::ids::RunId::new(&id, incarnation));
+            self.deps.engine.replay.on_displaced(crate::base::ids::InstanceId::new(&id, incarnation));
             return Err(LinkError::Stale { id, got: incarnation, known });
         }
         if id == self.router().id {
@@ -58,7 +58,7 @@ impl Handler<LinkChange> for Membership {
     type Result = ();
 
     fn handle(&mut self, LinkChange { peer, change }: LinkChange, ctx: &mut Self::Context) {
-        let run = Run { id: peer.id.clone(), incarnation: peer.incarnation, addr: self.addr(&peer) };
+        let run = Instance { id: peer.id.clone(), incarnation: peer.incarnation, addr: self.addr(&peer) };
         match change {
             Change::Down(Ended { error: LinkError::Left, .. }) if peer.slot == PeerSlot::EMITTER => {
                 self.peers.retire(&run.id, run.incarnation, CloseCode::Left);
@@ -70,7 +70,7 @@ impl Handler<LinkChange> for Membership {
                 let has_crashed = entry.is_some_and(|entry| entry.has_crashed(run.incarnation));
                 if has_crashed {
                     error = LinkError::Lost("the process of the other server has ended".into());
-                    end_detours(peer, CloseCode::Stale);
+                    end_forwarding(peer, CloseCode::Stale);
                 }
                 tracing::info!(node = %self.router().id, peer = %run.id, reason = %error, "link down");
                 match error {
@@ -82,7 +82,7 @@ impl Handler<LinkChange> for Membership {
                 self.apply(Input::LinkDown { run, error, was_useful, has_crashed }, ctx);
                 self.dial(ctx);
             }
-            Change::Over => {
+            Change::ShutdownGuard => {
                 self.router().remove_peer(&peer);
                 self.apply(Input::Retired(run), ctx);
             }
@@ -91,15 +91,14 @@ impl Handler<LinkChange> for Membership {
 }
 
 impl Membership {
-    fn link_up(&mut self, run: Run, ctx: &mut Context<Self>) {
-        let (node, &Run { ref id, incarnation, addr }) = (&self.parts.card.id, &run);
+    fn link_up(&mut self, run: Instance, ctx: &mut Context<Self>) {
+        let (node, &Instance { ref id, incarnation, addr }) = (&self.deps.card.id, &run);
         self.peers.servers.get_mut(id).into_iter().for_each(|entry| entry.link_up(incarnation));
         if self.servers.get(id).is_some_and(|member| member.linked && member.incarnation == incarnation) {
             tracing::debug!(%node, peer = %id, "another connection is the link now");
         } else {
             tracing::info!(%node, peer = %id, %addr, "link up");
-            if addr == self.parts.card.advertise && !(addr.ip().is_loopback() && self.parts.own_ip.is_some())
-            {
+            if addr == self.deps.card.advertise && !(addr.ip().is_loopback() && self.deps.own_ip.is_some()) {
                 tracing::warn!(%node, peer = %id, %addr,
                     "another server advertises the address of this one, so some servers cannot reach each other: \
                      give each its own address as ROOMCAST_ADVERTISE or with `advertise`");
@@ -128,11 +127,11 @@ impl Handler<NamedMembers> for Membership {
     type Result = ();
 
     fn handle(&mut self, NamedMembers { by, members }: NamedMembers, ctx: &mut Self::Context) {
-        let members = members.into_iter().filter_map(Gossiped::told);
-        if self.parts.card.is_emitter {
+        let members = members.into_iter().filter_map(GossipEntry::told);
+        if self.deps.card.is_emitter {
             self.take(Some(members.collect()), ctx);
             // Every server of the list has a peer now, with or without a link.
-            self.parts.progress.send_replace(Progress::Met);
+            self.deps.progress.send_replace(Readiness::Met);
         } else if self.peers.servers.contains_key(&by) {
             self.apply(Input::Members { by, members: members.map(|said| said.run()).collect() }, ctx);
             self.check_ready(ctx);
@@ -152,7 +151,7 @@ impl Handler<Tried> for Membership {
     type Result = Option<String>;
 
     fn handle(&mut self, _: Tried, _: &mut Self::Context) -> Self::Result {
-        self.servers.dialer().tried(&self.parts.discovery.seeds(), self.parts.card.advertise)
+        self.servers.dialer().tried(&self.deps.discovery.seeds(), self.deps.card.advertise)
     }
 }
 
@@ -169,8 +168,8 @@ impl Handler<ListUnlinked> for Membership {
     fn handle(&mut self, _: ListUnlinked, _: &mut Self::Context) -> Self::Result {
         let is_linked = |id: &NodeId| self.peers.servers.get(id).is_some_and(Entry::is_linked);
         self.servers.unlinked(
-            &self.parts.discovery.seeds(),
-            self.parts.card.advertise,
+            &self.deps.discovery.seeds(),
+            self.deps.card.advertise,
             &is_linked,
             self.now_ms(),
         )

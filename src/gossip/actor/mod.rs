@@ -28,11 +28,11 @@ use crate::gossip::chitchat::{Facts, Gossip};
 use crate::gossip::connect::{dial, dial_and_probe};
 use crate::gossip::discovery::Discovery;
 use crate::gossip::member::{Member, MembersConfig};
-use crate::gossip::readiness::Progress;
-use crate::gossip::table::{Input, Now, Output, Own, Servers};
+use crate::gossip::readiness::Readiness;
+use crate::gossip::table::{Input, LocalNode, MemberTable, Now, Output};
 use crate::peers::LinkError;
 use crate::peers::config::LinkConfig;
-use crate::peers::handshake::Card;
+use crate::peers::handshake::LocalIdentity;
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::platform::Platform;
 use crate::quic::endpoint::Endpoint;
@@ -49,12 +49,12 @@ const NEWS: Duration = Duration::from_millis(20);
 const EXCHANGES: usize = 3;
 
 /// What the actor needs from the node.
-pub(crate) struct Parts {
+pub(crate) struct Deps {
     pub(crate) engine: Arc<Engine>,
     /// `None` for an emitter.
     pub(crate) gossip: Option<Arc<Gossip>>,
     pub(crate) endpoint: Arc<Endpoint>,
-    pub(crate) card: Card,
+    pub(crate) card: LocalIdentity,
     /// `None` if the address to advertise is given.
     pub(crate) own_ip: Option<OwnIp>,
     pub(crate) discovery: Arc<Discovery>,
@@ -64,14 +64,14 @@ pub(crate) struct Parts {
     pub(crate) link: LinkConfig,
     pub(crate) stage: watch::Receiver<Stage>,
     pub(crate) published: watch::Sender<Arc<Vec<Member>>>,
-    pub(crate) progress: watch::Sender<Progress>,
+    pub(crate) progress: watch::Sender<Readiness>,
     pub(crate) random_seed: u64,
     pub(crate) platform: Arc<dyn Platform>,
 }
 
 pub(crate) struct Membership {
-    parts: Parts,
-    servers: Servers,
+    deps: Deps,
+    servers: MemberTable,
     peers: Peers,
     /// When to warn that this server is alone.
     warn_ms: u64,
@@ -95,19 +95,19 @@ pub(crate) enum Stage {
 }
 
 impl Membership {
-    pub(crate) fn new(parts: Parts) -> Self {
-        let own = Own::new(parts.card.id.clone(), parts.card.incarnation, parts.card.is_emitter);
-        let interval_ms = u64::try_from(parts.gossip_interval.as_millis()).unwrap_or(u64::MAX);
-        let servers = Servers::new(own, parts.config.clone(), interval_ms, parts.random_seed);
-        let peers = Peers::new(&parts);
+    pub(crate) fn new(deps: Deps) -> Self {
+        let own = LocalNode::new(deps.card.id.clone(), deps.card.incarnation, deps.card.is_emitter);
+        let interval_ms = u64::try_from(deps.gossip_interval.as_millis()).unwrap_or(u64::MAX);
+        let servers = MemberTable::new(own, deps.config.clone(), interval_ms, deps.random_seed);
+        let peers = Peers::new(&deps);
         let (warn_ms, ticks, in_rooms, exchanges) = (ALONE_MS, 0, [false; 2], None);
-        let new = Self { parts, servers, peers, warn_ms, ticks, in_rooms, exchanges };
+        let new = Self { deps, servers, peers, warn_ms, ticks, in_rooms, exchanges };
         new.set_directory();
         new
     }
 
     fn router(&self) -> &Arc<Router> {
-        &self.parts.engine.router
+        &self.deps.engine.router
     }
 
     fn now_ms(&self) -> u64 {
@@ -115,27 +115,27 @@ impl Membership {
     }
 
     fn stage(&self) -> Stage {
-        *self.parts.stage.borrow()
+        *self.deps.stage.borrow()
     }
 
     /// Gives an input to the table, and carries out its outputs.
     fn apply(&mut self, input: Input, ctx: &mut Context<Self>) {
         let now = Now {
             ms: self.now_ms(),
-            addr: self.parts.card.advertise,
+            addr: self.deps.card.advertise,
             is_linked: &|id| self.peers.servers.get(id).is_some_and(Entry::is_linked),
             peers: &|| self.peers.servers.values().map(Entry::run).collect(),
-            can_dial: &|addr| self.parts.discovery.why_not_dialled(addr).is_none(),
+            can_dial: &|addr| self.deps.discovery.why_not_dialled(addr).is_none(),
         };
         for output in self.servers.handle(input, &now) {
             match output {
                 Output::Dial(addr) => self.spawn_dial(addr, ctx),
                 Output::DialFailed { addr, error, is_new } => self.dial_failed(addr, &error, is_new),
-                Output::Tell(addr) => self.exchange(addr),
+                Output::GossipTo(addr) => self.exchange(addr),
                 Output::Expect(run) => self.peers.expect(&run, ctx),
                 Output::Mark(id, incarnation, state) => self.peers.mark(&id, incarnation, state),
                 Output::Retire(id, incarnation, code) => self.peers.retire(&id, incarnation, code),
-                Output::Renumber { known, new } => self.renumber(known, new),
+                Output::BumpIncarnation { known, new } => self.renumber(known, new),
                 Output::Event(event) => self.announce(event),
                 Output::Publish => self.publish(),
             }
@@ -144,21 +144,21 @@ impl Membership {
 
     fn spawn_dial(&mut self, addr: SocketAddr, ctx: &mut Context<Self>) {
         tracing::debug!(node = %self.router().id, %addr, "dialling");
-        self.parts.card.nonce += 1;
+        self.deps.card.nonce += 1;
         let (router, endpoint, card) =
-            (Arc::clone(self.router()), self.parts.endpoint.quinn(), self.parts.card.clone());
-        let (limit, membership) = (self.parts.link.handshake_timeout, ctx.address());
-        let (platform, begun_ms) = (Arc::clone(&self.parts.platform), self.now_ms());
-        let dialling = self.parts.runtime.spawn(async move {
+            (Arc::clone(self.router()), self.deps.endpoint.quinn(), self.deps.card.clone());
+        let (limit, membership) = (self.deps.link.handshake_timeout, ctx.address());
+        let (platform, begun_ms) = (Arc::clone(&self.deps.platform), self.now_ms());
+        let dialling = self.deps.runtime.spawn(async move {
             let dial = dial(&endpoint, addr, &card, &router, limit, &membership);
             dial_and_probe(dial, &*platform, addr).await
         });
         ctx.spawn(dialling.into_actor(self).map(move |result, own, ctx| {
             let result = result.unwrap_or_else(|error| Err(LinkError::Lost(error.to_string())));
-            let before = own.parts.card.incarnation;
+            let before = own.deps.card.incarnation;
             own.apply(Input::Dialled { addr, begun_ms, result }, ctx);
             // With a new incarnation, this server is alone only until it has dialled again.
-            if own.parts.card.incarnation == before {
+            if own.deps.card.incarnation == before {
                 own.check_ready(ctx);
             }
             own.dial(ctx);
@@ -178,15 +178,15 @@ impl Membership {
     /// Begins an exchange of gossip, unless there were [`EXCHANGES`] already.
     fn exchange(&mut self, addr: SocketAddr) {
         let exchanges = self.exchanges.get_or_insert_default();
-        if let Some(gossip) = self.parts.gossip.as_ref().filter(|_| *exchanges < EXCHANGES) {
+        if let Some(gossip) = self.deps.gossip.as_ref().filter(|_| *exchanges < EXCHANGES) {
             *exchanges += 1;
             gossip.contact(addr);
         }
     }
 
     fn renumber(&mut self, known: Incarnation, new: Incarnation) {
-        let old = std::mem::replace(&mut self.parts.card.incarnation, new);
-        tracing::warn!(node = %self.parts.card.id, %old, %known, %new,
+        let old = std::mem::replace(&mut self.deps.card.incarnation, new);
+        tracing::warn!(node = %self.deps.card.id, %old, %known, %new,
             "the clock went back since the last run of this server, or another process uses its id: this run takes a higher incarnation");
         self.publish();
         self.peers.give_up_all();
@@ -224,10 +224,10 @@ impl Membership {
     /// Publishes the members, this server first. A conflict that began, changed or ended is logged once.
     fn publish(&self) {
         let router = self.router();
-        let mut own = own_member(&self.parts.engine, &self.parts.card, self.stage());
+        let mut own = own_member(&self.deps.engine, &self.deps.card, self.stage());
         own.conflict = self.servers.conflict().cloned();
         let members: Vec<Member> = std::iter::once(own).chain(self.servers.iter().cloned()).collect();
-        let before = self.parts.published.borrow().clone();
+        let before = self.deps.published.borrow().clone();
         if *before == members {
             return;
         }
@@ -241,17 +241,17 @@ impl Membership {
             }
         }
         let is_displaced = members[0].conflict.is_some();
-        self.parts
+        self.deps
             .engine
             .is_displaced
             .send_if_modified(|was| std::mem::replace(was, is_displaced) != is_displaced);
         self.set_directory();
-        self.parts.published.send_replace(Arc::new(members));
+        self.deps.published.send_replace(Arc::new(members));
     }
 
     /// Updates the list of servers that is sent to emitters, and to each server when its link comes up.
     fn set_directory(&self) {
-        let card = &self.parts.card;
+        let card = &self.deps.card;
         let record = |id: &NodeId, Incarnation(incarnation), addr| MemberRecord {
             id: id.as_str().into(),
             incarnation,
@@ -264,7 +264,7 @@ impl Membership {
         members.push(record(&card.id, card.incarnation, card.advertise));
         // A server that is only cut off, or stands still, seems dead, too.
         let away = dead.into_iter().filter(|entry| !entry.has_crashed(entry.peer.incarnation));
-        self.parts.engine.directory.set(members, away.map(known).collect());
+        self.deps.engine.directory.set(members, away.map(known).collect());
         // Emitters get the new list at once: until an emitter has a link to a new server, the clients there miss its messages.
         self.peers.emitters.values().for_each(|emitter| emitter.peer.wake.notify_one());
     }
@@ -276,7 +276,7 @@ impl Membership {
 }
 
 /// The entry of this server in its own list of members.
-pub(crate) fn own_member(engine: &Engine, card: &Card, stage: Stage) -> Member {
+pub(crate) fn own_member(engine: &Engine, card: &LocalIdentity, stage: Stage) -> Member {
     let router = &engine.router;
     Member {
         id: router.id.clone(),

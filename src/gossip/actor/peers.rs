@@ -9,11 +9,11 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::runtime::Handle;
 
-use super::{Entry, Membership, Parts};
+use super::{Deps, Entry, Membership};
 use crate::base::hash::HashMap;
 use crate::base::ids::{Incarnation, NodeId, PeerSlot};
 use crate::engine::{Engine, MissingReason};
-use crate::gossip::table::Run;
+use crate::gossip::table::Instance;
 use crate::peers::LinkError;
 use crate::peers::actor::{PeerActor, Retire};
 use crate::peers::handshake::CloseCode;
@@ -45,19 +45,19 @@ struct GivenUp {
 
 /// Closes the connection for detours to a server. Otherwise their clients would learn that it has gone only when this
 /// connection times out.
-pub(super) fn end_detours(peer: Arc<Peer>, code: CloseCode) {
+pub(super) fn end_forwarding(peer: Arc<Peer>, code: CloseCode) {
     actix::spawn(async move {
-        if let Some(for_detours) = peer.for_detours.lock().await.take() {
-            code.close(&for_detours, "the server has gone");
+        if let Some(for_forwarding) = peer.for_forwarding.lock().await.take() {
+            code.close(&for_forwarding, "the server has gone");
         }
     });
 }
 
 impl Peers {
-    pub(super) fn new(parts: &Parts) -> Self {
-        let (engine, runtime) = (Arc::clone(&parts.engine), parts.runtime.clone());
+    pub(super) fn new(deps: &Deps) -> Self {
+        let (engine, runtime) = (Arc::clone(&deps.engine), deps.runtime.clone());
         let (servers, emitters, given_up) = Default::default();
-        Self { engine, runtime, rng: StdRng::seed_from_u64(!parts.random_seed), servers, emitters, given_up }
+        Self { engine, runtime, rng: StdRng::seed_from_u64(!deps.random_seed), servers, emitters, given_up }
     }
 
     pub(super) fn is_alone(&self) -> bool {
@@ -65,7 +65,7 @@ impl Peers {
     }
 
     /// Makes sure that a server has a peer. From then on messages are queued for it, whether it has a link or not.
-    pub(super) fn expect(&mut self, run: &Run, ctx: &mut Context<Membership>) {
+    pub(super) fn expect(&mut self, run: &Instance, ctx: &mut Context<Membership>) {
         // An actor that has panicked is replaced.
         let is_current = |entry: &Entry| entry.peer.incarnation >= run.incarnation && entry.actor.connected();
         if self.servers.get(&run.id).is_some_and(is_current) {
@@ -90,7 +90,7 @@ impl Peers {
             // Requests do not wait for this server any more. Messages stay queued, in case it comes back.
             let is_dead = state == LinkState::Dead;
             let reason = if is_dead { MissingReason::Left } else { MissingReason::Unreachable };
-            self.engine.rpc.no_answers(peer, reason);
+            self.engine.rpc.fail_responses(peer, reason);
             #[cfg(feature = "events")]
             if is_dead {
                 self.engine.replay.check_stranded(peer);
@@ -101,7 +101,7 @@ impl Peers {
     /// Returns the peer for an emitter that has greeted.
     pub(super) fn admit_emitter(
         &mut self,
-        run: Run,
+        run: Instance,
         limit: usize,
         ctx: &mut Context<Membership>,
     ) -> Result<Addr<PeerActor>, LinkError> {
@@ -155,17 +155,21 @@ impl Peers {
         let engine = Arc::clone(&self.engine);
         let waited = engine.gone(&peer, code == CloseCode::Left);
         actix::spawn(async move {
-            // The actor reports `Change::Over` when its last link has ended, which frees the slot. An actor that has panicked cannot do so.
+            // The actor reports `Change::ShutdownGuard` when its last link has ended, which frees the slot. An actor that has panicked cannot do so.
             if actor.send(Retire(code)).await.is_err() {
                 engine.router.remove_peer(&peer);
             }
-            end_detours(peer, code);
+            end_forwarding(peer, code);
         });
         waited
     }
 
     /// Starts the peer of an incarnation that is new, or that was given up before.
-    fn start(&mut self, &Run { ref id, incarnation, addr }: &Run, ctx: &mut Context<Membership>) -> Entry {
+    fn start(
+        &mut self,
+        &Instance { ref id, incarnation, addr }: &Instance,
+        ctx: &mut Context<Membership>,
+    ) -> Entry {
         let now = self.broadcasts();
         let place = self.given_up.iter().position(|before| before.id == *id);
         let mut given_up = place.and_then(|place| self.given_up.remove(place));

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use actix::Context;
 
-use super::{Membership, Parts, Stage};
-use crate::gossip::readiness::{Alone, Progress, REACHING_MS, UNLISTED_MS};
+use super::{Deps, Membership, Stage};
+use crate::gossip::readiness::{Alone, REACHING_MS, Readiness, UNLISTED_MS};
 use crate::gossip::table::Input;
 use crate::peers::LinkError;
 use crate::peers::peer::LinkState;
@@ -19,17 +19,17 @@ impl Membership {
     /// Decides whether this server is ready for clients.
     pub(super) fn check_ready(&mut self, ctx: &mut Context<Self>) {
         let (now_ms, is_alone) = (self.now_ms(), self.peers.is_alone());
-        let (servers, dialer, parts) = (&self.servers, self.servers.dialer(), &self.parts);
-        let own = parts.card.advertise;
+        let (servers, dialer, deps) = (&self.servers, self.servers.dialer(), &self.deps);
+        let own = deps.card.advertise;
         let alone = || {
-            let seeds = parts.discovery.seeds();
-            let is_unlisted = parts.discovery.is_behind(own.ip());
+            let seeds = deps.discovery.seeds();
+            let is_unlisted = deps.discovery.is_behind(own.ip());
             let strangers = dialer.strangers(&seeds, own).map(LinkError::to_string);
-            match strangers.or_else(|| parts.hidden()) {
+            match strangers.or_else(|| deps.hidden()) {
                 // The addresses in an old answer may be silent by now, or belong to pods of another cluster.
-                _ if is_unlisted && parts.discovery.has_answers() && now_ms < UNLISTED_MS => Alone::Unlisted,
+                _ if is_unlisted && deps.discovery.has_answers() && now_ms < UNLISTED_MS => Alone::Unlisted,
                 Some(reason) => Alone::Refused(reason),
-                None if parts.discovery.only_own(|addr| *addr == own || dialer.is_own(addr)) => Alone::First,
+                None if deps.discovery.only_own(|addr| *addr == own || dialer.is_own(addr)) => Alone::First,
                 None if dialer.is_silence(&seeds, own) => {
                     Alone::Unanswered(dialer.tried(&seeds, own).unwrap_or_default())
                 }
@@ -39,24 +39,24 @@ impl Membership {
         };
         let is_reaching = dialer.dials > 0 && now_ms < REACHING_MS;
         let has_met = !is_alone && !is_reaching && servers.has_met(now_ms, dialer.is_busy(now_ms));
-        let (before, card) = (parts.progress.borrow().clone(), &parts.card);
-        let is_pod = parts.discovery.lists_own;
+        let (before, card) = (deps.progress.borrow().clone(), &deps.card);
+        let is_pod = deps.discovery.lists_own;
         let progress =
             before.clone().next(now_ms, has_met, card.is_emitter, is_pod, is_alone.then_some(alone));
         let node = &card.id;
         if progress != before {
             match (&before, &progress) {
-                (_, Progress::Refused(reason)) => tracing::error!(%node, reason, "cannot join the cluster"),
-                (Progress::Unanswered(reason), Progress::Met) if is_alone => {
+                (_, Readiness::Refused(reason)) => tracing::error!(%node, reason, "cannot join the cluster"),
+                (Readiness::Unanswered(reason), Readiness::Met) if is_alone => {
                     tracing::error!(%node, reason, "starts alone: its clients and those of other servers may miss each other's messages");
                 }
-                (_, Progress::Unlisted) => tracing::info!(%node, "not ready: {}", Progress::UNLISTED),
+                (_, Readiness::Unlisted) => tracing::info!(%node, "not ready: {}", Readiness::UNLISTED),
                 _ => {}
             }
-            if progress == Progress::Met {
+            if progress == Readiness::Met {
                 self.await_absent(ctx);
             }
-            self.parts.progress.send_replace(progress);
+            self.deps.progress.send_replace(progress);
         }
         if has_met {
             self.apply(Input::Met, ctx);
@@ -78,11 +78,11 @@ impl Membership {
 
     /// Logs a warning when this server has seeds and is still alone, and again from time to time.
     fn warn_if_alone(&mut self, now_ms: u64) {
-        let progress = self.parts.progress.borrow().clone();
-        let own = self.parts.card.advertise;
-        let waits_for_dns = progress == Progress::Unlisted
-            || progress == Progress::Looking && self.parts.discovery.is_behind(own.ip());
-        if !self.peers.is_alone() && self.parts.discovery.lists_own {
+        let progress = self.deps.progress.borrow().clone();
+        let own = self.deps.card.advertise;
+        let waits_for_dns = progress == Readiness::Unlisted
+            || progress == Readiness::Looking && self.deps.discovery.is_behind(own.ip());
+        if !self.peers.is_alone() && self.deps.discovery.lists_own {
             // After the others have left, the DNS lists them for a while.
             self.warn_ms = now_ms + UNLISTED_MS;
         } else if !self.peers.is_alone() || waits_for_dns {
@@ -91,10 +91,10 @@ impl Membership {
         if now_ms < self.warn_ms || self.stage() != Stage::Running || self.servers.conflict().is_some() {
             return;
         }
-        let Some(tried) = self.servers.dialer().tried(&self.parts.discovery.seeds(), own) else { return };
+        let Some(tried) = self.servers.dialer().tried(&self.deps.discovery.seeds(), own) else { return };
         self.warn_ms = now_ms + STILL_ALONE_MS;
         let node = &self.router().id;
-        if let Progress::Unanswered(reason) = progress {
+        if let Readiness::Unanswered(reason) = progress {
             tracing::warn!(%node, addr = %own, "not ready: {reason}");
         } else {
             tracing::warn!(%node, addr = %own, tried,
@@ -104,7 +104,7 @@ impl Membership {
     }
 }
 
-impl Parts {
+impl Deps {
     /// If a seed is on another machine and this server advertises a loopback address, explains that others cannot dial it.
     fn hidden(&self) -> Option<String> {
         let own = Some(self.card.advertise).filter(|own| own.ip().is_loopback() && self.own_ip.is_none())?;

@@ -4,13 +4,13 @@ use std::sync::atomic::Ordering;
 
 use actix::{ActorContext, AsyncContext, Context};
 
-use super::{Membership, Parts, Stage, TICK, own_facts};
+use super::{Deps, Membership, Stage, TICK, own_facts};
 use crate::base::event::MemberState;
 use crate::base::ids::NodeId;
 use crate::engine::servers;
 use crate::gossip::chitchat::Gossip;
-use crate::gossip::readiness::Progress;
-use crate::gossip::table::{Gossiped, Input};
+use crate::gossip::readiness::Readiness;
+use crate::gossip::table::{GossipEntry, Input};
 use crate::peers::handshake::CloseCode;
 use crate::quic::wire::extensions::Extension;
 use crate::rooms::peer_set::PeerSet;
@@ -49,16 +49,16 @@ impl Membership {
         // A quiet server stays suspect when its link ends. Otherwise it would be live for a moment before it is dead.
         for entry in self.peers.servers.values_mut().filter(|entry| entry.is_linked()) {
             quiet.push(Input::Quiet(entry.run(), entry.peer.is_quiet(now_ms, QUIET_MS)));
-            let knows = entry.peer.knows(Extension::Missed);
+            let knows = entry.peer.knows(Extension::LostCount);
             let has = |servers: &PeerSet| servers.contains(entry.peer.slot);
             entry.peer.set_clients(!knows || has(&with_clients), knows && !has(&without_recovery));
-            entry.check(now_ms, &self.parts.runtime, &self.parts.platform);
+            entry.check(now_ms, &self.deps.runtime, &self.deps.platform);
         }
         quiet.into_iter().for_each(|input| self.apply(input, ctx));
         // A server that still meets the others has to hear of them soon, also if those that it knows are calm.
-        let has_met = *self.parts.progress.borrow() == Progress::Met;
+        let has_met = *self.deps.progress.borrow() == Readiness::Met;
         let is_calm = has_met && self.stage() == Stage::Running && self.servers.are_calm(now_ms);
-        if let Some(gossip) = &self.parts.gossip {
+        if let Some(gossip) = &self.deps.gossip {
             if self.stage() != Stage::Running || self.ticks.is_multiple_of(FACTS_TICKS) {
                 self.tell_facts(gossip);
             }
@@ -70,14 +70,14 @@ impl Membership {
         }
         self.expire(now_ms);
         #[cfg(feature = "events")]
-        self.parts.engine.replay.report_stranded();
+        self.deps.engine.replay.report_stranded();
         #[cfg(feature = "events")]
-        self.parts.engine.replay.report_earlier();
+        self.deps.engine.replay.report_earlier();
         self.router().log_lost(now_ms, |id| self.why_no_link(id));
         let lookup_ticks = if self.peers.is_alone() { LOOKUP_TICKS_ALONE } else { LOOKUP_TICKS };
         if self.ticks.is_multiple_of(lookup_ticks) {
-            let unlisted = self.peers.is_alone().then(|| self.parts.card.advertise.ip());
-            self.parts.discovery.look_up(&self.parts.runtime, unlisted);
+            let unlisted = self.peers.is_alone().then(|| self.deps.card.advertise.ip());
+            self.deps.discovery.look_up(&self.deps.runtime, unlisted);
         }
         self.router().counters.samples.lock().add(self.router().counters.sample(now_ms));
         self.router().counters.emitters.store(self.peers.emitters.len() as u64, Ordering::Relaxed);
@@ -85,13 +85,13 @@ impl Membership {
             self.look(ctx);
         }
         self.ticks += 1;
-        ctx.run_later(self.router().clock.until_beat(TICK), Self::tick);
+        ctx.run_later(self.router().clock.until_tick(TICK), Self::tick);
     }
 
     /// Notices that this machine has another address now, as after a start without a network.
     fn follow_addr(&mut self) {
         let is_due = self.peers.is_alone() || self.ticks.is_multiple_of(ADDR_TICKS);
-        let Parts { card, discovery, own_ip, .. } = &mut self.parts;
+        let Deps { card, discovery, own_ip, .. } = &mut self.deps;
         let Some(own_ip) = own_ip.as_mut().filter(|_| is_due) else { return };
         if !own_ip.follow(discovery.addresses()) {
             return;
@@ -99,14 +99,14 @@ impl Membership {
         let old = card.advertise;
         card.advertise.set_ip(own_ip.ip);
         tracing::info!(node = %card.id, %old, new = %card.advertise, "the address of this server has changed");
-        self.parts.gossip.iter().for_each(|gossip| self.tell_facts(gossip));
+        self.deps.gossip.iter().for_each(|gossip| self.tell_facts(gossip));
         self.publish();
     }
 
     /// Joins or leaves the [`ROOMS`] of this server, which other servers know within milliseconds. Returns the other servers in each room. A
     /// server whose rooms are not known yet is in both.
     fn update_rooms(&mut self) -> [PeerSet; 2] {
-        let engine = &self.parts.engine;
+        let engine = &self.deps.engine;
         // Counting the clients takes time, so only every 25th tick checks whether the last one has gone.
         let has_clients = self.in_rooms[0] && !self.ticks.is_multiple_of(FACTS_TICKS) || engine.clients() > 0;
         let is_in = [has_clients, !engine.recovers()];
@@ -122,25 +122,25 @@ impl Membership {
 
     fn tell_facts(&self, gossip: &Gossip) {
         let is_leaving = self.stage() != Stage::Running;
-        gossip.tell(own_facts(&self.parts.engine), is_leaving, self.parts.card.advertise);
+        gossip.tell(own_facts(&self.deps.engine), is_leaving, self.deps.card.advertise);
     }
 
     /// Looks what gossip knows, and dials the servers that are due.
     pub(super) fn look(&mut self, ctx: &mut Context<Self>) {
         self.exchanges = None;
-        let view = self.parts.gossip.as_ref().and_then(|gossip| gossip.view());
+        let view = self.deps.gossip.as_ref().and_then(|gossip| gossip.view());
         self.take(view, ctx);
         self.check_ready(ctx);
     }
 
     /// Updates the members from `view`, if there is one, and dials the servers that are due.
-    pub(super) fn take(&mut self, view: Option<Vec<Gossiped>>, ctx: &mut Context<Self>) {
+    pub(super) fn take(&mut self, view: Option<Vec<GossipEntry>>, ctx: &mut Context<Self>) {
         let input = view.map_or(Input::Tick, |view| {
-            let since_pause = self.router().clock.run_time.since_pause();
-            let waking = self.parts.gossip_interval.saturating_mul(WAKING_INTERVALS);
+            let since_pause = self.router().clock.active.since_pause();
+            let waking = self.deps.gossip_interval.saturating_mul(WAKING_INTERVALS);
             let is_waking = since_pause.is_some_and(|since_pause| since_pause < waking);
             let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());
-            let own = view.iter().filter(|said| said.id == self.parts.card.id);
+            let own = view.iter().filter(|said| said.id == self.deps.card.id);
             let newest = own.map(|said| said.incarnation).max();
             self.apply(Input::OwnRun { newest, links_ms: links.map(|link| link.since_ms).collect() }, ctx);
             Input::Gossip { view, is_waking }
@@ -157,14 +157,14 @@ impl Membership {
         let looks_over = self.peers.is_alone() || self.ticks.is_multiple_of(SEED_TICKS);
         let seeds = (looks_over && self.stage() == Stage::Running).then(|| {
             let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());
-            (self.parts.discovery.addresses(), links.map(|link| link.remote()).collect())
+            (self.deps.discovery.addresses(), links.map(|link| link.remote()).collect())
         });
         self.apply(Input::MayDial(seeds), ctx);
     }
 
     /// Drops messages that wait too long for a peer without a link, and ends peers that are not members any more.
     fn expire(&mut self, now_ms: u64) {
-        let window_ms = u64::try_from(self.parts.link.resume_window.as_millis()).unwrap_or(u64::MAX);
+        let window_ms = u64::try_from(self.deps.link.resume_window.as_millis()).unwrap_or(u64::MAX);
         let mut gone = Vec::new();
         for entry in self.peers.servers.values_mut().chain(self.peers.emitters.values_mut()) {
             let peer = &entry.peer;
@@ -174,12 +174,12 @@ impl Membership {
                     peer.ended(back_ms);
                 }
                 if entry.has_crashed(peer.incarnation) || self.servers.has_run_ended(&entry.run()) {
-                    self.parts.engine.peer_ended(peer);
+                    self.deps.engine.peer_ended(peer);
                 }
                 // The cluster takes nothing more from a displaced process, which may be killed soon: its losses are reported at once.
-                let is_displaced = *self.parts.engine.is_displaced.borrow();
+                let is_displaced = *self.deps.engine.is_displaced.borrow();
                 let gap = peer.expire(now_ms, if is_displaced { 0 } else { window_ms });
-                self.parts.engine.router.lost(peer, &gap, None);
+                self.deps.engine.router.lost(peer, &gap, None);
             }
             let is_member = || {
                 self.servers.get(&peer.id).is_some_and(|member| {
@@ -202,7 +202,7 @@ impl Membership {
         let Some(entry) = self.peers.servers.get(id) else { return Some(self.why_dead(id).into()) };
         let peer = (!entry.is_linked()).then_some(&entry.peer)?;
         let addr = self.addr(peer);
-        let never = self.parts.discovery.why_not_dialled(&addr).map(str::to_owned);
+        let never = self.deps.discovery.why_not_dialled(&addr).map(str::to_owned);
         let error = never.or_else(|| self.servers.dialer().failed(&addr).map(ToString::to_string));
         error.map(|error| format!("{addr}: {error}"))
     }

@@ -18,8 +18,8 @@ use tokio::sync::mpsc;
 use self::transport::{LinkTransport, MAX_COUNT};
 use crate::base::ids::{Incarnation, NodeId};
 use crate::gossip::discovery::can_be_dialled;
-use crate::gossip::table::Gossiped;
-use crate::peers::handshake::Card;
+use crate::gossip::table::GossipEntry;
+use crate::peers::handshake::LocalIdentity;
 
 /// The chitchat key that holds a server's [`Facts`] and whether it is leaving. Short, because every server gets it.
 const KEY: &str = "f";
@@ -57,7 +57,7 @@ pub struct Facts {
 }
 
 /// Sends gossip messages over the links.
-pub(crate) trait Carrier: Send + Sync + 'static {
+pub(crate) trait GossipSender: Send + Sync + 'static {
     /// Sends a message to the server at `to`, without waiting. A message that the link does not take is dropped and counted: gossip
     /// repeats itself.
     fn send(&self, to: SocketAddr, message: Bytes);
@@ -71,7 +71,7 @@ pub(crate) type Incoming = mpsc::Receiver<(SocketAddr, Bytes)>;
 
 /// The gossip of one server.
 pub(crate) struct Gossip {
-    carrier: Box<dyn Carrier>,
+    carrier: Box<dyn GossipSender>,
     incoming: tokio::sync::Mutex<Incoming>,
     /// Empty while chitchat does not run.
     chitchat: Mutex<Weak<ChitchatHandle>>,
@@ -85,7 +85,7 @@ pub(crate) struct Gossip {
 }
 
 impl Gossip {
-    pub(crate) fn new(carrier: Box<dyn Carrier>, incoming: Incoming) -> Arc<Self> {
+    pub(crate) fn new(carrier: Box<dyn GossipSender>, incoming: Incoming) -> Arc<Self> {
         Arc::new(Self {
             carrier,
             incoming: tokio::sync::Mutex::new(incoming),
@@ -101,7 +101,7 @@ impl Gossip {
     ///
     /// A server with the cluster's secret can make chitchat panic. Then chitchat is started again, and takes about a second to see
     /// that the other servers are alive. Members whose link works stay live for that time.
-    pub(crate) async fn run(self: Arc<Self>, config: GossipConfig, card: Card) {
+    pub(crate) async fn run(self: Arc<Self>, config: GossipConfig, card: LocalIdentity) {
         let mut before = None;
         loop {
             let ended = self.run_once(&config, &card, &mut before).await;
@@ -115,7 +115,7 @@ impl Gossip {
     async fn run_once(
         self: &Arc<Self>,
         config: &GossipConfig,
-        card: &Card,
+        card: &LocalIdentity,
         before: &mut Option<(Heartbeat, u64)>,
     ) -> anyhow::Result<()> {
         let interval = config.interval.max(Duration::from_millis(10));
@@ -158,7 +158,7 @@ impl Gossip {
     /// Every incarnation that gossip knows, alive or not, without this one. Left out are incarnations with an unusable name or address,
     /// and incarnations that have been dead for more than half of [`GossipConfig::dead_node_grace`]. `None` while chitchat is busy or
     /// restarts.
-    pub(crate) fn view(&self) -> Option<Vec<Gossiped>> {
+    pub(crate) fn view(&self) -> Option<Vec<GossipEntry>> {
         let chitchat = self.handle()?.chitchat().try_lock_owned().ok()?;
         let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
         let doomed: HashSet<&ChitchatId> = chitchat.scheduled_for_deletion_nodes().collect();
@@ -172,7 +172,7 @@ impl Gossip {
             let mut number = || said.next().and_then(|number| number.parse().ok()).unwrap_or(0);
             let moved = state.get(MOVED).and_then(|addr| addr.parse().ok());
             all_moved.extend(moved.map(|addr| (incarnation.gossip_advertise_addr, addr)));
-            Some(Gossiped {
+            Some(GossipEntry {
                 id: NodeId::new(&incarnation.node_id).ok()?,
                 incarnation: Incarnation(incarnation.generation_id),
                 addr: moved.or(Some(incarnation.gossip_advertise_addr)).filter(can_be_dialled)?,

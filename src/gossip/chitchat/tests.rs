@@ -26,7 +26,7 @@ struct Net {
 
 struct Port(Arc<Net>, SocketAddr);
 
-impl Carrier for Port {
+impl GossipSender for Port {
     fn send(&self, to: SocketAddr, message: Bytes) {
         let queues = self.0.queues.lock();
         if queues.contains_key(&self.1)
@@ -59,7 +59,7 @@ impl Drop for Server {
 }
 
 impl Server {
-    fn find(&self, port: u16) -> Option<Gossiped> {
+    fn find(&self, port: u16) -> Option<GossipEntry> {
         self.view().unwrap().into_iter().find(|member| member.id == name(port))
     }
 
@@ -79,8 +79,14 @@ impl Net {
         self.queues.lock().insert(addr(port), sender);
         let gossip = Gossip::new(Box::new(Port(self.clone(), addr(port))), incoming);
         let (cluster, incarnation) = (ClusterName::new("test").unwrap(), Incarnation(incarnation));
-        let card =
-            Card { cluster, id: name(port), incarnation, advertise: first, nonce: 0, is_emitter: false };
+        let card = LocalIdentity {
+            cluster,
+            id: name(port),
+            incarnation,
+            advertise: first,
+            nonce: 0,
+            is_emitter: false,
+        };
         let task = tokio::spawn(Arc::clone(&gossip).run(GossipConfig::default(), card));
         until(|| gossip.handle().is_some()).await;
         Server(gossip, task)

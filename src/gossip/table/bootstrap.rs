@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 
-use super::{LinkSignal, MAX_NAMED, Now, Run, Server, Servers};
+use super::{Instance, LinkSignal, MAX_NAMED, MemberEntry, MemberTable, Now};
 use crate::base::ids::NodeId;
 
 /// A named server counts as dead when its answer takes this many times as long as the slowest answer so far, and at least
@@ -25,8 +25,8 @@ const STARTS_US: u64 = 10_000_000;
 
 /// How far this server has met another one, which a third one has named or a dial has found.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Meeting {
-    pub(super) contact: Contact,
+pub(super) struct Bootstrap {
+    pub(super) contact: BootstrapState,
     /// Since when this server waits for the other one: since it was named, since the first dial, or since its link ended.
     pub(super) since_ms: u64,
     /// Whether the other server will dial this one.
@@ -34,7 +34,7 @@ pub(super) struct Meeting {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Contact {
+pub(super) enum BootstrapState {
     /// This server has not dialled it yet.
     Named,
     /// This server has dialled it, or has a link to it.
@@ -45,23 +45,23 @@ pub(super) enum Contact {
     Absent,
 }
 
-impl Meeting {
+impl Bootstrap {
     /// Whether the server still has to send its list.
     pub(super) fn is_waiting(&self) -> bool {
-        matches!(self.contact, Contact::Named | Contact::Dialled)
+        matches!(self.contact, BootstrapState::Named | BootstrapState::Dialled)
     }
 
     /// This server dials the other one, or has a link to it. The time for the answer begins with the first dial.
     pub(super) fn dialled(&mut self, now_ms: u64) {
-        if self.contact == Contact::Named {
-            (self.contact, self.since_ms) = (Contact::Dialled, now_ms);
+        if self.contact == BootstrapState::Named {
+            (self.contact, self.since_ms) = (BootstrapState::Dialled, now_ms);
         }
     }
 }
 
-impl Servers {
+impl MemberTable {
     /// Another server has named this run, which has to be met.
-    pub(super) fn must_meet(&mut self, run: &Run, is_linked: bool, now: &Now<'_>) {
+    pub(super) fn must_meet(&mut self, run: &Instance, is_linked: bool, now: &Now<'_>) {
         // Another id at the address of this server belongs to an earlier server, which has ended.
         if run.id == self.own.id || run.addr == now.addr || self.own.is_emitter {
             return;
@@ -69,12 +69,12 @@ impl Servers {
         // Of two servers that start at the same time, the one with the smaller id dials.
         let dials = run.id < self.own.id && run.incarnation.0.abs_diff(self.own.incarnation.0) < STARTS_US;
         let is_dialled = is_linked || self.dialer.is_dialled(&run.addr);
-        let contact = if is_dialled { Contact::Dialled } else { Contact::Named };
-        self.name(run, Meeting { contact, since_ms: now.ms, dials });
+        let contact = if is_dialled { BootstrapState::Dialled } else { BootstrapState::Named };
+        self.name(run, Bootstrap { contact, since_ms: now.ms, dials });
     }
 
     /// A server has to be met, because another one has named it or a dial has found it. It may have been named before.
-    pub(super) fn name(&mut self, run @ &Run { ref id, addr, .. }: &Run, meeting: Meeting) {
+    pub(super) fn name(&mut self, run @ &Instance { ref id, addr, .. }: &Instance, meeting: Bootstrap) {
         let before = self.servers.get(id).and_then(|server| Some((server.addr, server.meeting?)));
         let Some(server) = self.server(run, meeting.since_ms) else {
             // The list is older than what is known: the newer run has to be met.
@@ -84,7 +84,7 @@ impl Servers {
             return;
         };
         // A server that was met stays met, because its link may use another address than the one it advertises.
-        if before.is_none_or(|(known, before)| known != addr && before.contact != Contact::Listed) {
+        if before.is_none_or(|(known, before)| known != addr && before.contact != BootstrapState::Listed) {
             server.meeting = Some(meeting);
             if server.link != LinkSignal::Up {
                 server.addr = addr;
@@ -101,12 +101,12 @@ impl Servers {
     pub(super) fn found(&mut self, addr: SocketAddr, there: Option<&NodeId>) {
         for (id, meeting) in self.meetings_at(addr) {
             if Some(id) != there && meeting.is_waiting() {
-                meeting.contact = Contact::Absent;
+                meeting.contact = BootstrapState::Absent;
             }
         }
     }
 
-    fn meetings_at(&mut self, addr: SocketAddr) -> impl Iterator<Item = (&NodeId, &mut Meeting)> {
+    fn meetings_at(&mut self, addr: SocketAddr) -> impl Iterator<Item = (&NodeId, &mut Bootstrap)> {
         let there = self.servers.iter_mut().filter(move |(_, server)| server.addr == addr);
         there.filter_map(|(id, server)| Some((id, server.meeting.as_mut()?)))
     }
@@ -115,8 +115,8 @@ impl Servers {
     /// a new connection takes the place of its link.
     pub(super) fn listed(&mut self, id: &NodeId, now_ms: u64) {
         let meeting = self.servers.get_mut(id).and_then(|server| server.meeting.as_mut());
-        if let Some(meeting) = meeting.filter(|meeting| meeting.contact != Contact::Listed) {
-            meeting.contact = Contact::Listed;
+        if let Some(meeting) = meeting.filter(|meeting| meeting.contact != BootstrapState::Listed) {
+            meeting.contact = BootstrapState::Listed;
             self.slowest_ms = self.slowest_ms.max(now_ms.saturating_sub(meeting.since_ms));
         }
     }
@@ -125,12 +125,12 @@ impl Servers {
     /// machine, even live servers take long to answer.
     pub(crate) fn has_met(&self, now_ms: u64, is_busy: bool) -> bool {
         let mut named = self.servers.values().filter_map(|server| Some((server, server.meeting?))).peekable();
-        let is_over = |(server, meeting): (&Server, Meeting)| {
+        let is_over = |(server, meeting): (&MemberEntry, Bootstrap)| {
             let is_heard = server.link == LinkSignal::Up || now_ms < server.heartbeat.1 + HEARD_MS;
             let limit_ms = if is_busy {
                 // Dials and heartbeats are late then, also those of live servers.
                 LONGEST_BUSY_MS
-            } else if is_heard || meeting.contact == Contact::Named {
+            } else if is_heard || meeting.contact == BootstrapState::Named {
                 LONGEST_MS
             } else {
                 (self.slowest_ms * PATIENCE).clamp(PATIENCE_MS, LONGEST_MS)
@@ -141,10 +141,13 @@ impl Servers {
     }
 
     /// The servers that were named, except those that have ended.
-    pub(crate) fn named(&self) -> impl Iterator<Item = Run> {
+    pub(crate) fn named(&self) -> impl Iterator<Item = Instance> {
         let named = self.servers.iter().filter(|(_, it)| it.meeting.is_some() && it.end.is_none());
-        let run =
-            |(id, it): (&NodeId, &Server)| Run { id: id.clone(), incarnation: it.incarnation, addr: it.addr };
+        let run = |(id, it): (&NodeId, &MemberEntry)| Instance {
+            id: id.clone(),
+            incarnation: it.incarnation,
+            addr: it.addr,
+        };
         named.take(MAX_NAMED).map(run)
     }
 
@@ -158,19 +161,19 @@ impl Servers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gossip::table::Gossiped;
+    use crate::gossip::table::GossipEntry;
     use crate::gossip::table::tests::{at, down, hear, id, run, said, servers, up};
 
-    fn named(since_ms: u64, dials: bool) -> Meeting {
-        Meeting { contact: Contact::Named, since_ms, dials }
+    fn named(since_ms: u64, dials: bool) -> Bootstrap {
+        Bootstrap { contact: BootstrapState::Named, since_ms, dials }
     }
 
-    fn name(servers: &mut Servers, name: &str, port: u16, now_ms: u64) {
+    fn name(servers: &mut MemberTable, name: &str, port: u16, now_ms: u64) {
         servers.name(&run(name, 1, port), named(now_ms, false));
     }
 
     /// A server that has met `a`, which has named `b`.
-    fn named_b(met_ms: u64) -> Servers {
+    fn named_b(met_ms: u64) -> MemberTable {
         let mut servers = servers();
         name(&mut servers, "a", 1, 0);
         name(&mut servers, "b", 2, met_ms);
@@ -244,8 +247,8 @@ mod tests {
 
     #[test]
     fn a_server_that_gossip_hears_is_waited_for() {
-        let beat = |servers: &mut Servers, heartbeat, now_ms| {
-            hear(servers, &[Gossiped { heartbeat, ..said("b", 1, 2, true) }], now_ms);
+        let beat = |servers: &mut MemberTable, heartbeat, now_ms| {
+            hear(servers, &[GossipEntry { heartbeat, ..said("b", 1, 2, true) }], now_ms);
         };
         let mut servers = named_b(10);
         for at_ms in (10..10 + LONGEST_MS).step_by(500) {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use rand::RngExt;
 
-use super::{Now, Output, Servers};
+use super::{MemberTable, Now, Output};
 use crate::base::event::MemberState;
 use crate::base::ids::{Incarnation, NodeId};
 use crate::gossip::member::Conflict;
@@ -21,7 +21,7 @@ const ACCEPTED_MS: u64 = 5_000;
 const UNCONFIRMED_MS: u64 = 60_000;
 
 /// This run of this server.
-pub(crate) struct Own {
+pub(crate) struct LocalNode {
     pub(super) id: NodeId,
     pub(super) incarnation: Incarnation,
     pub(super) is_emitter: bool,
@@ -31,13 +31,13 @@ pub(crate) struct Own {
     conflict_seen_ms: u64,
 }
 
-impl Own {
+impl LocalNode {
     pub(crate) fn new(id: NodeId, incarnation: Incarnation, is_emitter: bool) -> Self {
         Self { id, incarnation, is_emitter, accepted_ms: None, conflict_seen_ms: 0 }
     }
 }
 
-impl Servers {
+impl MemberTable {
     /// The newest other process that uses the id of this server and has a newer incarnation, if one is known.
     pub(crate) fn conflict(&self) -> Option<&Conflict> {
         self.conflict.as_ref()
@@ -45,7 +45,7 @@ impl Servers {
 
     /// Notes a newer incarnation of this server's id. Returns whether this process has taken a higher one.
     pub(super) fn rival(&mut self, known: Incarnation, addr: Option<SocketAddr>, now: &Now<'_>) -> bool {
-        let is_renumbered = self.outnumber(known, now);
+        let is_renumbered = self.refute(known, now);
         if !is_renumbered {
             self.own.conflict_seen_ms = now.ms;
             self.own_run(known, addr);
@@ -62,7 +62,7 @@ impl Servers {
         }
         // Otherwise the others would take this run for an older one.
         if let Some(newest) = newest {
-            self.outnumber(newest, now);
+            self.refute(newest, now);
         }
     }
 
@@ -81,7 +81,7 @@ impl Servers {
     ///
     /// A process that has started after this one is no reason, because its incarnation is not in the future. So two processes with the same
     /// id do not outnumber each other in turns.
-    fn outnumber(&mut self, known: Incarnation, now: &Now<'_>) -> bool {
+    fn refute(&mut self, known: Incarnation, now: &Now<'_>) -> bool {
         let is_new = self.own.accepted_ms.is_none_or(|accepted_ms| now.ms - accepted_ms < NEW_MS);
         // Another process has run for at least 1 ms when this one hears of it.
         let is_future = known.0 > self.own.incarnation.0.saturating_add(now.ms.max(1) * 1000);
@@ -93,7 +93,7 @@ impl Servers {
         self.end_meeting();
         let mut peers = (now.peers)();
         peers.iter().for_each(|run| self.must_meet(run, false, now));
-        self.out.push(Output::Renumber { known, new });
+        self.out.push(Output::BumpIncarnation { known, new });
         // Members get new queues at once. Otherwise they would miss the broadcasts until their next link.
         peers.retain(|run| self.get(&run.id).is_some_and(|member| member.state != MemberState::Dead));
         self.out.extend(peers.into_iter().map(Output::Expect));
@@ -131,7 +131,7 @@ mod tests {
         let now = Now { ms: 1, addr: at(0), is_linked: &|_| true, peers: &peers, can_dial: &|_| true };
         let outputs = servers.handle(Input::Rival(Incarnation(1_000_000), None), &now);
         assert!(
-            matches!(&outputs[..], [Output::Renumber { .. }, Output::Expect(run)] if run.id.as_str() == "a")
+            matches!(&outputs[..], [Output::BumpIncarnation { .. }, Output::Expect(run)] if run.id.as_str() == "a")
         );
     }
 }

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 
 use rand::RngExt;
 
-use super::bootstrap::{Contact, Meeting};
-use super::{LinkSignal, Now, Output, Run, Server, Servers};
+use super::bootstrap::{Bootstrap, BootstrapState};
+use super::{Instance, LinkSignal, MemberEntry, MemberTable, Now, Output};
 use crate::base::event::MemberState;
 use crate::base::ids::NodeId;
 use crate::peers::LinkError;
@@ -17,7 +17,7 @@ const YIELD_MS: u64 = 200;
 /// The same on a busy machine, where a dial takes long.
 const BUSY_YIELD_MS: u64 = 2_000;
 
-impl Servers {
+impl MemberTable {
     pub(super) fn begin_dials(&mut self, seeds: Option<(Vec<SocketAddr>, Vec<SocketAddr>)>, now: &Now<'_>) {
         let is_busy = self.dialer.is_busy(now.ms);
         // Nobody dials an emitter.
@@ -47,7 +47,7 @@ impl Servers {
         &mut self,
         addr: SocketAddr,
         begun_ms: u64,
-        result: Result<Run, LinkError>,
+        result: Result<Instance, LinkError>,
         now: &Now<'_>,
     ) {
         let is_renumbered =
@@ -56,7 +56,8 @@ impl Servers {
             Ok(run) => {
                 self.found(addr, Some(&run.id));
                 if !self.own.is_emitter {
-                    let meeting = Meeting { contact: Contact::Dialled, since_ms: begun_ms, dials: false };
+                    let meeting =
+                        Bootstrap { contact: BootstrapState::Dialled, since_ms: begun_ms, dials: false };
                     self.name(run, meeting);
                 }
             }
@@ -86,9 +87,9 @@ impl Servers {
         let taken: LazyCell<HashSet<SocketAddr>, _> = LazyCell::new(|| {
             self.servers.values().filter(|it| it.link == LinkSignal::Up).map(|it| it.addr).collect()
         });
-        let is_wanted = |(id, server): &(&NodeId, &Server)| {
+        let is_wanted = |(id, server): &(&NodeId, &MemberEntry)| {
             let waits = |since_ms: u64| now_ms.saturating_sub(since_ms) < yield_ms;
-            let is_due = |meeting: Meeting| !meeting.dials || !waits(meeting.since_ms);
+            let is_due = |meeting: Bootstrap| !meeting.dials || !waits(meeting.since_ms);
             if server.meeting.is_some_and(|meeting| meeting.is_waiting() && is_due(meeting)) {
                 return true;
             }

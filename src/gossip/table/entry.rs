@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use super::bootstrap::Meeting;
-use super::{Output, Run};
+use super::bootstrap::Bootstrap;
+use super::{Instance, Output};
 use crate::base::event::{Event, MemberState};
 use crate::base::ids::{Incarnation, NodeId};
 use crate::gossip::chitchat::Facts;
@@ -43,7 +43,7 @@ pub(super) enum End {
 
 /// What is known of the newest incarnation of an id, and the member that is listed under the id.
 #[derive(Debug)]
-pub(super) struct Server {
+pub(super) struct MemberEntry {
     pub(super) incarnation: Incarnation,
     pub(super) addr: SocketAddr,
     /// Whether gossip lists the incarnation.
@@ -61,12 +61,12 @@ pub(super) struct Server {
     /// Set when the server has ended. Gossip may still call it alive for a moment.
     pub(super) end: Option<End>,
     /// How far this server has met it. None if it does not have to.
-    pub(super) meeting: Option<Meeting>,
+    pub(super) meeting: Option<Bootstrap>,
     /// The listed member. It is an older incarnation while the newest one is unconfirmed.
     pub(super) member: Option<Member>,
 }
 
-impl Server {
+impl MemberEntry {
     pub(super) fn new(incarnation: Incarnation, addr: SocketAddr, now_ms: u64) -> Self {
         Self {
             incarnation,
@@ -158,7 +158,7 @@ impl Server {
             let (since_ms, conflict) = (now_ms, None);
             let member =
                 Member { id: id.clone(), incarnation, addr, state, linked, since_ms, facts, conflict };
-            out.push(Output::Expect(Run { id: id.clone(), incarnation, addr }));
+            out.push(Output::Expect(Instance { id: id.clone(), incarnation, addr }));
             out.push(Output::Event(match self.member.replace(member) {
                 None => Event::MemberJoined { id, incarnation, addr },
                 Some(_) => Event::MemberRestarted { id, incarnation, addr },
@@ -186,7 +186,7 @@ impl Server {
             member.since_ms = now_ms;
             if state != MemberState::Dead {
                 // The peer may have been given up while the member was dead.
-                out.push(Output::Expect(Run { id: id.clone(), incarnation, addr }));
+                out.push(Output::Expect(Instance { id: id.clone(), incarnation, addr }));
             }
             let means = match state {
                 MemberState::Dead => LinkState::Dead,

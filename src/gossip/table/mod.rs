@@ -1,6 +1,6 @@
 //! What this server knows of the others (pure).
 //!
-//! There is one [`Server`] for each id, and one function from an input to what has to be done: [`Servers::handle`].
+//! There is one [`MemberEntry`] for each id, and one function from an input to what has to be done: [`MemberTable::handle`].
 
 mod bootstrap;
 mod conflict;
@@ -14,8 +14,8 @@ use std::net::SocketAddr;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-pub(crate) use self::conflict::Own;
-use self::entry::{Detector, End, LinkSignal, Server};
+pub(crate) use self::conflict::LocalNode;
+use self::entry::{Detector, End, LinkSignal, MemberEntry};
 #[cfg(feature = "status")]
 pub(crate) use self::unlinked::Absence;
 pub(crate) use self::unlinked::Unlinked;
@@ -31,7 +31,7 @@ use crate::quic::wire::MemberRecord;
 
 /// One run of a server, and the address that it advertises.
 #[derive(Clone)]
-pub(crate) struct Run {
+pub(crate) struct Instance {
     pub(crate) id: NodeId,
     pub(crate) incarnation: Incarnation,
     pub(crate) addr: SocketAddr,
@@ -42,28 +42,28 @@ pub(crate) struct Run {
 pub(crate) enum Input {
     /// Everything that gossip knows. `is_waking` is true shortly after this process was paused, when the failure detector takes live servers
     /// for dead.
-    Gossip { view: Vec<Gossiped>, is_waking: bool },
+    Gossip { view: Vec<GossipEntry>, is_waking: bool },
     /// The newest incarnation of the own id in gossip, and when each link came up. Comes before [`Gossip`](Self::Gossip), because
-    /// [`Output::Renumber`] gives up all peers.
+    /// [`Output::BumpIncarnation`] gives up all peers.
     OwnRun { newest: Option<Incarnation>, links_ms: Vec<u64> },
     /// A link has come up.
-    LinkUp(Run),
+    LinkUp(Instance),
     /// A link has ended. If the server has left or crashed, it is dead at once, whatever gossip says.
-    LinkDown { run: Run, error: LinkError, was_useful: bool, has_crashed: bool },
+    LinkDown { run: Instance, error: LinkError, was_useful: bool, has_crashed: bool },
     /// The last link of a retired peer has ended.
-    Retired(Run),
+    Retired(Instance),
     /// Only time has passed.
     Tick,
     /// Whether nothing has come over a link for longer than usual. Ignored if the link is not up.
-    Quiet(Run, bool),
+    Quiet(Instance, bool),
     /// A server has sent its list of members.
-    Members { by: NodeId, members: Vec<Run> },
+    Members { by: NodeId, members: Vec<Instance> },
     /// No server has to be met any more.
     Met,
     /// Dials may begin. If it is time to look at the seeds, these are their addresses, and the remote addresses of all links.
     MayDial(Option<(Vec<SocketAddr>, Vec<SocketAddr>)>),
     /// A dial has found a server, or has failed.
-    Dialled { addr: SocketAddr, begun_ms: u64, result: Result<Run, LinkError> },
+    Dialled { addr: SocketAddr, begun_ms: u64, result: Result<Instance, LinkError> },
     /// A greeting or a refusal has named a newer incarnation of the own id.
     Rival(Incarnation, Option<SocketAddr>),
 }
@@ -75,15 +75,15 @@ pub(crate) enum Output {
     /// Count and log a failed dial. `is_new` if the previous dial of the address ended in another way.
     DialFailed { addr: SocketAddr, error: LinkError, is_new: bool },
     /// Begin an exchange of gossip, which tells both servers what the other knows.
-    Tell(SocketAddr),
+    GossipTo(SocketAddr),
     /// Make sure that the run has a peer, so that messages are queued for it.
-    Expect(Run),
+    Expect(Instance),
     /// Set the state of the peer, unless it has a link.
     Mark(NodeId, Incarnation, LinkState),
     /// End the peer, and close its link.
     Retire(NodeId, Incarnation, CloseCode),
     /// Take the `new` incarnation, because `known` is in use, and give up all peers.
-    Renumber { known: Incarnation, new: Incarnation },
+    BumpIncarnation { known: Incarnation, new: Incarnation },
     /// Log the event of a member, and send it to the listeners.
     Event(Event),
     /// Publish the list of members, which may have changed.
@@ -99,13 +99,13 @@ pub(crate) struct Now<'a> {
     /// Whether a server has a link. This is ahead of [`Input::LinkUp`] and [`Input::LinkDown`], which wait in a mailbox.
     pub(crate) is_linked: &'a dyn Fn(&NodeId) -> bool,
     /// The runs that have a peer.
-    pub(crate) peers: &'a dyn Fn() -> Vec<Run>,
+    pub(crate) peers: &'a dyn Fn() -> Vec<Instance>,
     pub(crate) can_dial: &'a dyn Fn(&SocketAddr) -> bool,
 }
 
 /// What gossip says of one incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Gossiped {
+pub(crate) struct GossipEntry {
     pub id: NodeId,
     pub incarnation: Incarnation,
     /// The address that the server advertises.
@@ -121,7 +121,7 @@ pub(crate) struct Gossiped {
     pub facts: Facts,
 }
 
-impl Gossiped {
+impl GossipEntry {
     /// A member that another server has named. `None` if its id is invalid.
     pub(crate) fn told(MemberRecord { id, incarnation, addr }: MemberRecord) -> Option<Self> {
         let (id, incarnation) = (NodeId::new(id).ok()?, Incarnation(incarnation));
@@ -129,8 +129,8 @@ impl Gossiped {
         Some(Self { id, incarnation, addr, has_moved, alive: true, heartbeat, leaving, facts })
     }
 
-    pub(crate) fn run(&self) -> Run {
-        Run { id: self.id.clone(), incarnation: self.incarnation, addr: self.addr }
+    pub(crate) fn run(&self) -> Instance {
+        Instance { id: self.id.clone(), incarnation: self.incarnation, addr: self.addr }
     }
 }
 
@@ -140,7 +140,7 @@ const MAX_NAMED: usize = 1024;
 const CALM_MS: u64 = 5_000;
 /// A cluster with this many other servers is large.
 const LARGE: usize = 10;
-/// The lower limit of [`Servers::still_ms`], which is four intervals of gossip.
+/// The lower limit of [`MemberTable::still_ms`], which is four intervals of gossip.
 const STILL_MS: u64 = 4_000;
 
 /// The members, as this server sees them.
@@ -159,13 +159,13 @@ const STILL_MS: u64 = 4_000;
 /// [`handle`](Self::handle) makes every change. The other methods that the actor can call are getters.
 ///
 /// Memory: one entry for each id that gossip lists, that has a link, that is a member or that has to be met.
-pub(crate) struct Servers {
-    own: Own,
+pub(crate) struct MemberTable {
+    own: LocalNode,
     config: MembersConfig,
     /// A server whose link has ended is gone if its heartbeat has not grown in gossip for this long. The failure detector needs longer to
     /// notice that after a calm time, because it is used to rare gossip.
     still_ms: u64,
-    servers: BTreeMap<NodeId, Server>,
+    servers: BTreeMap<NodeId, MemberEntry>,
     /// Addresses have their own table, because a seed has no id.
     dialer: Dialer,
     conflict: Option<Conflict>,
@@ -176,9 +176,14 @@ pub(crate) struct Servers {
     out: Vec<Output>,
 }
 
-impl Servers {
+impl MemberTable {
     /// An empty list. This server is never in the list itself.
-    pub(crate) fn new(own: Own, config: MembersConfig, gossip_interval_ms: u64, random_seed: u64) -> Self {
+    pub(crate) fn new(
+        own: LocalNode,
+        config: MembersConfig,
+        gossip_interval_ms: u64,
+        random_seed: u64,
+    ) -> Self {
         let (servers, dialer, conflict, slowest_ms, out) = Default::default();
         let still_ms = STILL_MS.max(gossip_interval_ms.saturating_mul(4));
         let rng = StdRng::seed_from_u64(random_seed);
@@ -267,7 +272,7 @@ impl Servers {
     }
 
     /// The same for one incarnation.
-    pub(crate) fn has_run_ended(&self, run: &Run) -> bool {
+    pub(crate) fn has_run_ended(&self, run: &Instance) -> bool {
         self.addr(&run.id, run.incarnation).is_some() && self.has_ended(&run.id)
     }
 
@@ -303,10 +308,10 @@ impl Servers {
         self.out.push(Output::Publish);
     }
 
-    fn link_up(&mut self, run @ &Run { ref id, incarnation, addr }: &Run, now_ms: u64) {
-        let is_heard = |server: &mut Server| server.in_gossip && server.detector != Detector::Gone;
+    fn link_up(&mut self, run @ &Instance { ref id, incarnation, addr }: &Instance, now_ms: u64) {
+        let is_heard = |server: &mut MemberEntry| server.in_gossip && server.detector != Detector::Gone;
         if self.own.id < *id && !self.known(run).is_some_and(is_heard) {
-            self.out.push(Output::Tell(addr));
+            self.out.push(Output::GossipTo(addr));
         }
         self.dialer.link_up(addr, id, now_ms);
         if *id == self.own.id {
@@ -317,15 +322,15 @@ impl Servers {
         self.settle(now_ms);
     }
 
-    fn link_down(&mut self, run: &Run, end: Option<End>, now_ms: u64) {
+    fn link_down(&mut self, run: &Instance, end: Option<End>, now_ms: u64) {
         if let Some(server) = self.known(run) {
             server.link_down(end, now_ms);
         }
         self.settle(now_ms);
     }
 
-    fn gossip(&mut self, view: &[Gossiped], is_waking: bool, now_ms: u64) {
-        let mut newest: BTreeMap<&NodeId, &Gossiped> = BTreeMap::new();
+    fn gossip(&mut self, view: &[GossipEntry], is_waking: bool, now_ms: u64) {
+        let mut newest: BTreeMap<&NodeId, &GossipEntry> = BTreeMap::new();
         for said in view {
             if said.id == self.own.id {
                 // Gossip lists an earlier run of this server for a while after its end. That is no conflict.
@@ -375,13 +380,17 @@ impl Servers {
     }
 
     /// The entry of this incarnation, if it is the newest known one.
-    fn known(&mut self, run: &Run) -> Option<&mut Server> {
+    fn known(&mut self, run: &Instance) -> Option<&mut MemberEntry> {
         self.servers.get_mut(&run.id).filter(|server| server.incarnation == run.incarnation)
     }
 
     /// The entry of this incarnation, which is created if it is new. `None` if a newer incarnation is known.
-    fn server(&mut self, &Run { ref id, incarnation, addr }: &Run, now_ms: u64) -> Option<&mut Server> {
-        let new = || Server::new(incarnation, addr, now_ms);
+    fn server(
+        &mut self,
+        &Instance { ref id, incarnation, addr }: &Instance,
+        now_ms: u64,
+    ) -> Option<&mut MemberEntry> {
+        let new = || MemberEntry::new(incarnation, addr, now_ms);
         // Nobody dials an emitter, and the address may be a seed that has refused it for long.
         if self.own.is_emitter && self.servers.get(id).is_none_or(|known| known.incarnation < incarnation) {
             self.dialer.start_anew(addr);
@@ -389,7 +398,7 @@ impl Servers {
         let server = self.servers.entry(id.clone()).or_insert_with(new);
         if incarnation > server.incarnation {
             // The old member stays listed until `settle`.
-            *server = Server { member: server.member.take(), meeting: server.meeting, ..new() };
+            *server = MemberEntry { member: server.member.take(), meeting: server.meeting, ..new() };
         }
         Some(server).filter(|server| server.incarnation == incarnation)
     }
@@ -397,7 +406,7 @@ impl Servers {
 
 /// Orders the entries that gossip has for one id. The highest one is used, whatever their order in gossip. A newer incarnation ranks
 /// higher. If an incarnation has several addresses, a live one ranks highest, then the address in use, then the lowest address.
-fn rank(said: &Gossiped, current: Option<SocketAddr>) -> impl Ord {
+fn rank(said: &GossipEntry, current: Option<SocketAddr>) -> impl Ord {
     (said.incarnation, said.alive, Some(said.addr) == current, std::cmp::Reverse(said.addr))
 }
 

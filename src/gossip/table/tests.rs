@@ -18,37 +18,37 @@ pub(super) fn at(port: u16) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, 1], port))
 }
 
-pub(super) fn servers() -> Servers {
-    Servers::new(Own::new(id("me"), Incarnation(5), false), MembersConfig::default(), 0, 0)
+pub(super) fn servers() -> MemberTable {
+    MemberTable::new(LocalNode::new(id("me"), Incarnation(5), false), MembersConfig::default(), 0, 0)
 }
 
-pub(super) fn run(name: &str, incarnation: u64, port: u16) -> Run {
+pub(super) fn run(name: &str, incarnation: u64, port: u16) -> Instance {
     said(name, incarnation, port, true).run()
 }
 
-pub(super) fn said(name: &str, incarnation: u64, port: u16, alive: bool) -> Gossiped {
+pub(super) fn said(name: &str, incarnation: u64, port: u16, alive: bool) -> GossipEntry {
     let record = MemberRecord { id: name.into(), incarnation, addr: at(port) };
-    Gossiped { alive, ..Gossiped::told(record).unwrap() }
+    GossipEntry { alive, ..GossipEntry::told(record).unwrap() }
 }
 
 /// The events that an input causes.
-fn events(servers: &mut Servers, input: Input, ms: u64) -> Vec<Event> {
+fn events(servers: &mut MemberTable, input: Input, ms: u64) -> Vec<Event> {
     let now = Now { ms, addr: at(0), is_linked: &|_| false, peers: &Vec::new, can_dial: &|_| true };
     let event = |output| if let Output::Event(event) = output { Some(event) } else { None };
     servers.handle(input, &now).into_iter().filter_map(event).collect()
 }
 
-fn gossip(view: Vec<Gossiped>) -> Input {
+fn gossip(view: Vec<GossipEntry>) -> Input {
     Input::Gossip { view, is_waking: false }
 }
 
-fn link_down(run: Run, end: Option<End>) -> Input {
+fn link_down(run: Instance, end: Option<End>) -> Input {
     let error = if end == Some(End::Goodbye) { LinkError::Left } else { LinkError::Lost(String::new()) };
     Input::LinkDown { run, error, was_useful: true, has_crashed: end == Some(End::Crash) }
 }
 
 /// What has changed, as text.
-fn take(servers: &mut Servers, input: Input, now_ms: u64) -> Vec<String> {
+fn take(servers: &mut MemberTable, input: Input, now_ms: u64) -> Vec<String> {
     let words = |event| match event {
         Event::MemberJoined { id, incarnation, addr } => {
             format!("{id}@{incarnation} joined at {}", addr.port())
@@ -63,33 +63,39 @@ fn take(servers: &mut Servers, input: Input, now_ms: u64) -> Vec<String> {
     events(servers, input, now_ms).into_iter().map(words).collect()
 }
 
-pub(super) fn hear(servers: &mut Servers, view: &[Gossiped], now_ms: u64) -> Vec<String> {
+pub(super) fn hear(servers: &mut MemberTable, view: &[GossipEntry], now_ms: u64) -> Vec<String> {
     take(servers, gossip(view.to_vec()), now_ms)
 }
 
-pub(super) fn up(servers: &mut Servers, name: &str, incarnation: u64, port: u16, now_ms: u64) -> Vec<String> {
+pub(super) fn up(
+    servers: &mut MemberTable,
+    name: &str,
+    incarnation: u64,
+    port: u16,
+    now_ms: u64,
+) -> Vec<String> {
     take(servers, Input::LinkUp(run(name, incarnation, port)), now_ms)
 }
 
-pub(super) fn down(servers: &mut Servers, name: &str, incarnation: u64, now_ms: u64) -> Vec<String> {
+pub(super) fn down(servers: &mut MemberTable, name: &str, incarnation: u64, now_ms: u64) -> Vec<String> {
     take(servers, link_down(run(name, incarnation, 1), None), now_ms)
 }
 
-fn end(servers: &mut Servers, end: End, now_ms: u64) -> Vec<String> {
+fn end(servers: &mut MemberTable, end: End, now_ms: u64) -> Vec<String> {
     take(servers, link_down(run("a", 1, 1), Some(end)), now_ms)
 }
 
-fn tick(servers: &mut Servers, now_ms: u64) -> Vec<String> {
+fn tick(servers: &mut MemberTable, now_ms: u64) -> Vec<String> {
     take(servers, Input::Tick, now_ms)
 }
 
 const NOTHING: [&str; 0] = [];
 
-fn state(servers: &Servers, name: &str) -> Option<MemberState> {
+fn state(servers: &MemberTable, name: &str) -> Option<MemberState> {
     servers.get(&id(name)).map(|member| member.state)
 }
 
-fn dialled(servers: &Servers) -> Vec<String> {
+fn dialled(servers: &MemberTable) -> Vec<String> {
     let newest = |id: &NodeId| servers.newest(id).unwrap();
     servers.to_dial(0, 0).iter().map(|(id, _)| format!("{id}@{}", newest(id))).collect()
 }
@@ -97,7 +103,7 @@ fn dialled(servers: &Servers) -> Vec<String> {
 #[test]
 fn who_is_quiet_is_suspected_until_it_is_heard_or_lost() {
     let mut servers = servers();
-    let quiet = |servers: &mut Servers, incarnation, quiet| {
+    let quiet = |servers: &mut MemberTable, incarnation, quiet| {
         take(servers, Input::Quiet(run("a", incarnation, 1), quiet), 10);
         tick(servers, 10).len()
     };
@@ -159,8 +165,8 @@ fn one_suspects_and_two_evict() {
 #[test]
 fn a_server_without_a_link_whose_heartbeat_stands_still_is_gone() {
     let mut servers = servers();
-    let beat = |servers: &mut Servers, heartbeat, now_ms| {
-        hear(servers, &[Gossiped { heartbeat, ..said("a", 1, 1, true) }], now_ms);
+    let beat = |servers: &mut MemberTable, heartbeat, now_ms| {
+        hear(servers, &[GossipEntry { heartbeat, ..said("a", 1, 1, true) }], now_ms);
         state(servers, "a").unwrap()
     };
     up(&mut servers, "a", 1, 1, 0);
@@ -178,7 +184,7 @@ fn a_server_without_a_link_whose_heartbeat_stands_still_is_gone() {
 fn a_server_that_dies_right_after_its_start_is_gone_as_soon_as_any_other() {
     let mut servers = servers();
     up(&mut servers, "a", 1, 1, 0);
-    let first = [Gossiped { heartbeat: 5, ..said("a", 1, 1, false) }];
+    let first = [GossipEntry { heartbeat: 5, ..said("a", 1, 1, false) }];
     hear(&mut servers, &first, 100);
     down(&mut servers, "a", 1, 3_000);
     hear(&mut servers, &first, 4_099);
@@ -236,7 +242,7 @@ fn a_member_that_only_gossip_reaches_is_unreachable() {
 fn leaving_wins_until_dead() {
     let mut servers = servers();
     up(&mut servers, "a", 1, 1, 0);
-    let leaving = |alive| [Gossiped { leaving: true, ..said("a", 1, 1, alive) }];
+    let leaving = |alive| [GossipEntry { leaving: true, ..said("a", 1, 1, alive) }];
     hear(&mut servers, &leaving(true), 1);
     assert_eq!(state(&servers, "a"), Some(Leaving));
     assert_eq!(down(&mut servers, "a", 1, 2), NOTHING);
@@ -260,7 +266,7 @@ fn a_goodbye_counts_at_once_whatever_gossip_says() {
 fn a_server_that_is_killed_while_it_leaves_is_dead() {
     let mut servers = servers();
     up(&mut servers, "a", 1, 1, 0);
-    let leaves = Gossiped { leaving: true, ..said("a", 1, 1, true) };
+    let leaves = GossipEntry { leaving: true, ..said("a", 1, 1, true) };
     assert_eq!(hear(&mut servers, &[leaves], 1), ["a@1 leaving"]);
     assert_eq!(end(&mut servers, End::Crash, 2), ["a@1 dead"]);
 }
@@ -288,7 +294,7 @@ fn the_newest_incarnation_replaces_the_older_ones() {
     assert_eq!(hear(&mut servers, &[said("a", 2, 1, true)], 4), NOTHING, "gossip is behind");
 
     // The new incarnation is unconfirmed: the old one is dead at once, and the new one is not listed yet.
-    let with = |clients, said| Gossiped { facts: Facts { clients, rooms: 1 }, ..said };
+    let with = |clients, said| GossipEntry { facts: Facts { clients, rooms: 1 }, ..said };
     hear(&mut servers, &[with(7, said("a", 3, 4, true))], 4);
     let changes = hear(&mut servers, &[with(1, said("a", 4, 5, false)), said("a", 3, 4, true)], 5);
     assert_eq!(changes, ["a@3 dead"]);
@@ -313,7 +319,7 @@ fn addresses_move_with_gossip_unless_a_link_knows_better() {
         NOTHING
     );
     up(&mut servers, "a", 1, 3, 6);
-    hear(&mut servers, &[Gossiped { has_moved: true, ..said("a", 1, 7, true) }], 7);
+    hear(&mut servers, &[GossipEntry { has_moved: true, ..said("a", 1, 7, true) }], 7);
     assert_eq!(servers.get(&id("a")).unwrap().addr, at(7), "it says that it has moved");
 }
 
@@ -450,7 +456,7 @@ fn random_step(random: &mut Unstructured<'_>) -> Result<Input> {
     let said = |random: &mut Unstructured<'_>| {
         let name = random.choose(&["a", "a", "a", "a", "b", "b", "b", "c", "c", "me"])?;
         let said = said(name, random.int_in_range(1..=3)?, random.int_in_range(1..=4)?, random.arbitrary()?);
-        Ok(Gossiped { leaving: random.ratio(1, 10)?, ..said })
+        Ok(GossipEntry { leaving: random.ratio(1, 10)?, ..said })
     };
     Ok(match random.int_in_range(0..=9)? {
         0..3 => {
@@ -472,7 +478,7 @@ fn every_history_follows_the_rules() {
     cases(400, |random| {
         // The model does not know servers that are only in gossip.
         let config = MembersConfig { unreachable_ms: u64::MAX, ..MembersConfig::default() };
-        let mut servers = Servers { config, ..servers() };
+        let mut servers = MemberTable { config, ..servers() };
         let mut list = HashMap::new();
         let mut models: HashMap<NodeId, Model> =
             ["a", "b", "c"].into_iter().map(|name| (id(name), Model::default())).collect();
@@ -509,7 +515,7 @@ fn every_history_follows_the_rules() {
 }
 
 fn check(
-    servers: &Servers,
+    servers: &MemberTable,
     list: &HashMap<NodeId, (Incarnation, Option<MemberState>)>,
     id: &NodeId,
     model: &mut Model,

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{LinkSignal, Server, Servers};
+use super::{LinkSignal, MemberEntry, MemberTable};
 use crate::base::event::MemberState;
 use crate::base::ids::NodeId;
 use crate::gossip::discovery::Seed;
@@ -47,7 +47,7 @@ pub(crate) struct Unlinked {
     pub(crate) error: Option<String>,
 }
 
-impl Servers {
+impl MemberTable {
     /// `own` is the address of this server.
     pub(crate) fn unlinked(
         &self,
@@ -109,7 +109,7 @@ impl Servers {
     }
 
     /// Why a member has no working link, and since when. `None` if it has one.
-    fn absence(&self, server: &Server, has_ended: bool, now_ms: u64) -> Option<(Absence, u64)> {
+    fn absence(&self, server: &MemberEntry, has_ended: bool, now_ms: u64) -> Option<(Absence, u64)> {
         let member = server.member.as_ref()?;
         Some(match server.link {
             LinkSignal::Up if member.state == MemberState::Suspect => (Absence::Silent, member.since_ms),

@@ -24,7 +24,7 @@ const MEETING_TIME: Duration = Duration::from_secs(2);
 
 /// An order for clients, or for servers.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Order {
+pub(crate) struct Command {
     pub namespace: String,
     /// The rooms of the clients. None stands for all clients.
     pub rooms: Option<Vec<String>>,
@@ -53,7 +53,7 @@ pub(crate) enum Action {
     },
 }
 
-impl Order {
+impl Command {
     /// The path of the namespace. In the names of Socket.IO, the first slash may be missing. Namespaces of the native API need none, and get no
     /// events.
     pub(crate) fn path(&self) -> String {
@@ -116,7 +116,7 @@ mod tests {
             ("", event(), ""),
             ("chat", Action::Join { rooms: vec!["vip".into()], values: None }, "chat"),
         ] {
-            let order = Order { namespace: namespace.into(), rooms: None, except: vec![], action };
+            let order = Command { namespace: namespace.into(), rooms: None, except: vec![], action };
             assert_eq!(order.path(), path);
         }
     }

@@ -21,7 +21,7 @@ use serde_json::Value as Json;
 
 use crate::ingress::command::from_json::from_json;
 use crate::ingress::command::msgpack::{Token, View};
-use crate::ingress::command::{Action, Event, Order};
+use crate::ingress::command::{Action, Command, Event};
 use crate::quic::wire::MAX_ROOMS;
 use crate::quic::wire::events::SocketIoParser;
 
@@ -39,7 +39,7 @@ pub(in crate::ingress) fn published(
     channel: &str,
     message: &[u8],
     warn: impl FnOnce(&'static str),
-) -> Result<Order> {
+) -> Result<Command> {
     let Some((key, place)) = channel.split_once('#') else {
         return match message {
             [0x80, 2..=5, .., b'.'] => Err(PICKLE.into()),
@@ -67,7 +67,7 @@ pub(in crate::ingress) fn published(
 }
 
 /// The order in an entry for a stream: names of fields, each with its value.
-pub(in crate::ingress) fn streamed(fields: &[Bytes]) -> Result<Order> {
+pub(in crate::ingress) fn streamed(fields: &[Bytes]) -> Result<Command> {
     let field = |name: &str| {
         let found = fields.chunks_exact(2).find(|field| field[0] == name);
         found.map(|field| &field[1][..]).ok_or_else(|| format!("the field {name:?} is missing"))
@@ -91,7 +91,7 @@ pub(in crate::ingress) fn streamed(fields: &[Bytes]) -> Result<Order> {
     }
 }
 
-fn emitted(namespace: &str, packet: View<'_>, options: View<'_>) -> Result<Order> {
+fn emitted(namespace: &str, packet: View<'_>, options: View<'_>) -> Result<Command> {
     let (mut data, flags, mut with_binary) = (packet.get("data"), options.get("flags"), Vec::new());
     // Old encoders have no type for binary data, so their emitters mark the packet.
     if packet.get("type").as_u64() == Some(BINARY_EVENT) || flags.get("binary").is_true() {
@@ -105,7 +105,7 @@ fn emitted(namespace: &str, packet: View<'_>, options: View<'_>) -> Result<Order
 }
 
 /// A request of the adapter for Redis. Older emitters name one socket instead of options.
-fn requested(namespace: &str, request: View<'_>) -> Result<Order> {
+fn requested(namespace: &str, request: View<'_>) -> Result<Command> {
     let options = request.get("opts");
     let is_old = options.is_nil() && !request.get("sid").is_nil();
     let rooms = request.get(if is_old { "room" } else { "rooms" });
@@ -124,10 +124,11 @@ fn requested(namespace: &str, request: View<'_>) -> Result<Order> {
 }
 
 /// A message of the Redis manager of python-socketio.
-fn of_python(message: View<'_>, warn: impl FnOnce(&'static str)) -> Result<Order> {
+fn of_python(message: View<'_>, warn: impl FnOnce(&'static str)) -> Result<Command> {
     let namespace = message.get("namespace").as_str().unwrap_or(MAIN);
     let one = |key| names(message.get(key)).map(Some);
-    let order = |rooms, action| Order { namespace: namespace.to_owned(), rooms, except: Vec::new(), action };
+    let order =
+        |rooms, action| Command { namespace: namespace.to_owned(), rooms, except: Vec::new(), action };
     Ok(match message.get("method").as_str().unwrap_or_default() {
         "emit" if !message.get("callback").is_nil() => {
             return Err("a callback needs a server of python-socketio".into());
@@ -139,7 +140,7 @@ fn of_python(message: View<'_>, warn: impl FnOnce(&'static str)) -> Result<Order
                 volatile: false,
                 parser: SocketIoParser::default(),
             };
-            Order { except: names(message.get("skip_sid"))?, ..order(rooms, action) }
+            Command { except: names(message.get("skip_sid"))?, ..order(rooms, action) }
         }
         "enter_room" => order(one("sid")?, join(message.get("room"))?),
         "leave_room" => order(one("sid")?, Action::Leave(names(message.get("room"))?)),
@@ -198,13 +199,13 @@ fn with_attachments(list: View<'_>) -> Result<Vec<u8>> {
     Ok(filled)
 }
 
-fn order(namespace: &str, options: View<'_>, action: Action) -> Result<Order> {
+fn order(namespace: &str, options: View<'_>, action: Action) -> Result<Command> {
     let rooms = options.get("rooms");
     let is_for_all =
         rooms.is_nil() || matches!(rooms.head(), Token::Text("") | Token::List(0) | Token::Map(0));
     // A list that contains only `undefined` selects no client. Otherwise `emitter.to(user.room)` would reach all if the field is missing.
     let rooms = (!is_for_all).then(|| names(rooms)).transpose()?;
-    Ok(Order { namespace: namespace.to_owned(), rooms, except: names(options.get("except"))?, action })
+    Ok(Command { namespace: namespace.to_owned(), rooms, except: names(options.get("except"))?, action })
 }
 
 /// The rooms in a list, or a single one. Anything but texts and numbers is left out.
@@ -262,12 +263,12 @@ pub(in crate::ingress) fn excerpt(bytes: &[u8]) -> Cow<'_, str> {
 mod tests {
     use super::*;
 
-    fn published(channel: &str, message: &[u8]) -> Result<Order> {
+    fn published(channel: &str, message: &[u8]) -> Result<Command> {
         super::published(channel, message, |_| ())
     }
 
     /// An order in one line: namespace, rooms, excepted rooms, and what to do.
-    fn told(order: Result<Order>) -> String {
+    fn told(order: Result<Command>) -> String {
         let order = match order {
             Ok(order) => order,
             Err(error) => return error,

@@ -18,8 +18,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use self::emitter_payloads::{excerpt, published, streamed};
-use self::resp::{Answer, Command, Decoder, Limits};
-use super::command::{Action, Order, is_token, met};
+use self::resp::{Answer, Decoder, Limits, RespCommand};
+use super::command::{Action, Command, is_token, met};
 use crate::base::parse;
 use crate::base::tcp_port::{Connections, Proof};
 use crate::engine::router::counters::Warning;
@@ -141,13 +141,13 @@ impl Port {
     }
 
     /// Carries out an order from a stream. The answer is the id of its entry.
-    async fn add_entry(&self, order: Result<Order, String>) -> Answer {
+    async fn add_entry(&self, order: Result<Command, String>) -> Answer {
         let servers = self.carry_out(order).await;
         Answer::text(format!("{}-{servers}", self.next_number()))
     }
 
     /// Carries out an order. Returns the number of servers that take part.
-    async fn carry_out(&self, order: Result<Order, String>) -> u64 {
+    async fn carry_out(&self, order: Result<Command, String>) -> u64 {
         let Some(node) = (self.node)() else { return 0 };
         let done = match order {
             Ok(order) => carry_out(&node, order).await,
@@ -164,7 +164,7 @@ impl Port {
     }
 }
 
-async fn carry_out(node: &Node, mut order: Order) -> Result<u64, String> {
+async fn carry_out(node: &Node, mut order: Command) -> Result<u64, String> {
     met(node).await?;
     let engine = node.engine();
     if let Action::Emit { parser, .. } = &mut order.action {
@@ -202,11 +202,11 @@ impl Emitter<'_> {
     ) -> bool {
         let limits = if self.is_known { EMITTER } else { STRANGER };
         let answer = match self.decoder.next(received, limits) {
-            Ok(Some(Command::Whole(command))) => {
+            Ok(Some(RespCommand::Whole(command))) => {
                 let Some((name, args)) = command.split_first() else { return true };
                 Some(self.answer(&excerpt(name).to_ascii_uppercase(), args, stream).await)
             }
-            Ok(Some(Command::TooLarge(name))) => Some(self.too_large(&name, limits).await),
+            Ok(Some(RespCommand::TooLarge(name))) => Some(self.too_large(&name, limits).await),
             Ok(None) => None,
             Err(error) => Some(self.protocol_error(&error)),
         };
@@ -353,10 +353,10 @@ pub(crate) fn decode(bytes: &[u8]) {
     let (mut received, limits) = (bytes.into(), resp::Limits { args: 64, bytes: 16 << 20 });
     let mut decoder = resp::Decoder::default();
     while let Ok(Some(command)) = decoder.next(&mut received, limits) {
-        let resp::Command::Whole(command) = command else { continue };
+        let resp::RespCommand::Whole(command) = command else { continue };
         let [_, channel, message, ..] = &command[..] else { continue };
         let orders = [published(&String::from_utf8_lossy(channel), message, |_| ()), streamed(&command[2..])];
-        for Order { action, .. } in orders.into_iter().flatten() {
+        for Command { action, .. } in orders.into_iter().flatten() {
             if let Action::Emit { event, .. } | Action::ServerEvent(event) = action {
                 let _ = event.for_servers(limits.bytes);
                 let _ = [SocketIoParser::Common, SocketIoParser::MsgPack]

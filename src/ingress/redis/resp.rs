@@ -18,7 +18,7 @@ pub(in crate::ingress) struct Limits {
 
 /// A command of a client.
 #[derive(Debug, PartialEq)]
-pub(in crate::ingress) enum Command {
+pub(in crate::ingress) enum RespCommand {
     /// The name and the arguments.
     Whole(Vec<Bytes>),
     /// The name of a command above [`Limits::bytes`]. Its arguments are discarded as they arrive.
@@ -38,7 +38,7 @@ impl Decoder {
         &mut self,
         received: &mut BytesMut,
         limits: Limits,
-    ) -> Result<Option<Command>, String> {
+    ) -> Result<Option<RespCommand>, String> {
         let mut at = 0;
         if !self.discard(received)? {
             return Ok(None);
@@ -48,7 +48,7 @@ impl Decoder {
             let words = first.split(|byte| byte.is_ascii_whitespace()).filter(|word| !word.is_empty());
             let words = words.map(Bytes::copy_from_slice).collect();
             received.advance(at);
-            return Ok(Some(Command::Whole(words)));
+            return Ok(Some(RespCommand::Whole(words)));
         }
         let count = number(&first[1..]).filter(|count| *count <= limits.args);
         let count = count.ok_or_else(|| format!("a command may have {} arguments", limits.args))?;
@@ -60,7 +60,7 @@ impl Decoder {
                 let name = Bytes::copy_from_slice(&received[ranges.first().cloned().unwrap_or(0..0)]);
                 received.advance(at);
                 self.discard = (length + 2, count - index - 1);
-                return Ok(Some(Command::TooLarge(name)));
+                return Ok(Some(RespCommand::TooLarge(name)));
             }
             ranges.push(at..at + length);
             at += length + 2;
@@ -72,7 +72,7 @@ impl Decoder {
         if at > MAX_KEPT_BYTES {
             *received = BytesMut::from(&received[..]);
         }
-        Ok(Some(Command::Whole(ranges.into_iter().map(|range| command.slice(range)).collect())))
+        Ok(Some(RespCommand::Whole(ranges.into_iter().map(|range| command.slice(range)).collect())))
     }
 
     /// Whether the arguments of a command that is too large are still arriving.
@@ -179,7 +179,7 @@ mod tests {
     const LIMITS: Limits = Limits { args: 3, bytes: 100 };
 
     /// The commands in a stream, which must not depend on where its packets end.
-    fn commands(sent: &[u8]) -> Vec<Command> {
+    fn commands(sent: &[u8]) -> Vec<RespCommand> {
         let cut = |size| {
             let (mut decoder, mut received, mut commands) = (Decoder::default(), BytesMut::new(), Vec::new());
             for packet in sent.chunks(size) {
@@ -193,8 +193,8 @@ mod tests {
         cut(sent.len())
     }
 
-    fn whole(words: &[&'static str]) -> Command {
-        Command::Whole(words.iter().copied().map(Bytes::from).collect())
+    fn whole(words: &[&'static str]) -> RespCommand {
+        RespCommand::Whole(words.iter().copied().map(Bytes::from).collect())
     }
 
     #[test]
@@ -212,7 +212,7 @@ mod tests {
         let sent = format!(
             "*3\r\n$4\r\nXADD\r\n$300\r\n{large}\r\n$4\r\nQUIT\r\nPING\r\n*1\r\n$300\r\n{large}\r\nINFO\r\n"
         );
-        let too_large = |name: &'static str| Command::TooLarge(name.into());
+        let too_large = |name: &'static str| RespCommand::TooLarge(name.into());
         assert_eq!(
             commands(sent.as_bytes()),
             [too_large("XADD"), whole(&["PING"]), too_large(""), whole(&["INFO"])]

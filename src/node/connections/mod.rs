@@ -41,7 +41,7 @@ use tokio_util::either::Either;
 pub use self::halves::{Connection, Reader, Writer};
 pub use self::listener::Tracked;
 use crate::engine::Engine;
-use crate::engine::forwarding::{Detours, Stream};
+use crate::engine::forwarding::{Forwarder, Stream};
 use crate::engine::router::Router;
 use crate::engine::router::counters::Warning;
 use crate::node::Node;
@@ -65,7 +65,7 @@ pub struct Connections {
     /// For the metrics.
     router: Weak<Router>,
     /// Receives the connections that other servers pass on.
-    detours: Weak<Detours>,
+    detours: Weak<Forwarder>,
     /// Has the backlogs of the clients, and says when this server is displaced.
     engine: Weak<Engine>,
 }

@@ -89,7 +89,7 @@ impl Node {
 
     async fn survey(&self) -> Answers {
         let router = &self.engine().router;
-        let sleep = |time| Arc::clone(&router.clock.run_time).sleep(time);
+        let sleep = |time| Arc::clone(&router.clock.active).sleep(time);
         let (mut direct_time, mut survey_time) = (pin!(sleep(DIRECT_TIME)), pin!(sleep(SURVEY_TIME)));
         let linked = self.linked();
         let mut query = self.inner.surveys.exchange.begin(self.engine(), summary::digest(&linked));

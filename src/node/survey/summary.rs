@@ -10,7 +10,7 @@ use super::ServerMetrics;
 use crate::base::event::MemberState;
 use crate::gossip::actor::{ListUnlinked, Stage, own_facts};
 use crate::gossip::member::Member;
-use crate::gossip::readiness::Progress;
+use crate::gossip::readiness::Readiness;
 use crate::gossip::table::Unlinked;
 use crate::node::Node;
 use crate::quic::wire::extensions::Extension;
@@ -113,7 +113,7 @@ impl Node {
         let (unlinked, router) = (unlinked.ok().and_then(Result::ok), &self.engine().router);
         let now_ms = router.clock.now_ms();
         let phase = match (*self.inner.stage.borrow(), self.progress()) {
-            (Stage::Running, Progress::Met) => Phase::Running,
+            (Stage::Running, Readiness::Met) => Phase::Running,
             (Stage::Running, _) => Phase::Starting,
             (Stage::Leaving, _) => Phase::Leaving,
             (Stage::Draining | Stage::Stopped, _) => Phase::Draining,

@@ -37,38 +37,38 @@ const LEAST_OWN: u64 = 1;
 const LEAST_SERVERS: usize = 3;
 
 /// What a link has written.
-pub(super) struct Beat {
+pub(super) struct BatchTimer {
     at: Instant,
     last: Seq,
 }
 
-impl Beat {
+impl BatchTimer {
     pub(super) fn new() -> Self {
         Self { at: Instant::now(), last: Seq(0) }
     }
 
     /// Called when there are broadcasts to write after a pause. On a busy server, waits for the next beat, or until there is something else to
     /// write.
-    pub(super) async fn wait(&mut self, load: Option<&Load>, peer: &Peer) {
+    pub(super) async fn wait(&mut self, load: Option<&CpuLoad>, peer: &Peer) {
         let (now, last) = (Instant::now(), peer.last());
         let before = std::mem::replace(self, Self { at: now, last });
         let messages = u32::try_from(last.0.saturating_sub(before.last.0)).unwrap_or(u32::MAX);
         let Some(load) = load.filter(|_| messages > 0) else { return };
         if load.is_busy(peer.slot, now, now - before.at, messages) {
-            let _ = timeout(until_beat(load.platform.wall_clock(), load.beat), peer.wake.notified()).await;
+            let _ = timeout(until_tick(load.platform.wall_clock(), load.beat), peer.wake.notified()).await;
         }
     }
 }
 
-/// Uses the wall clock: the beats of [`Clock`](crate::base::clock::Clock::next_beat) differ by the milliseconds that servers take to start.
-fn until_beat(now: SystemTime, beat: Duration) -> Duration {
+/// Uses the wall clock: the beats of [`Clock`](crate::base::clock::Clock::next_tick) differ by the milliseconds that servers take to start.
+fn until_tick(now: SystemTime, beat: Duration) -> Duration {
     let since = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     let left = beat.as_nanos() - since % beat.as_nanos();
     Duration::from_nanos(u64::try_from(left).unwrap_or(u64::MAX))
 }
 
 /// How busy a server is, for all its links.
-pub(crate) struct Load {
+pub(crate) struct CpuLoad {
     beat: Duration,
     platform: Arc<dyn Platform>,
     state: Mutex<State>,
@@ -84,7 +84,7 @@ struct State {
     is_full: bool,
 }
 
-impl Load {
+impl CpuLoad {
     pub(crate) fn new(platform: Arc<dyn Platform>) -> Self {
         let state = State { gap: LONGEST_PAUSE, looked: None, servers: PeerSet::default(), is_full: false };
         Self { beat: BEAT, platform, state: Mutex::new(state) }
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
     use crate::platform::Os;
 
-    impl Load {
+    impl CpuLoad {
         /// Of a server that is busy for the next hour. The next beat is decades away.
         pub(in crate::peers::link) fn full() -> Self {
             let looked = Some((Instant::now() + Duration::from_secs(3_600), CpuTimes::default()));
@@ -150,7 +150,7 @@ mod tests {
     }
 
     fn idle() -> State {
-        Load::new(Arc::new(Os)).state.into_inner()
+        CpuLoad::new(Arc::new(Os)).state.into_inner()
     }
 
     fn waits(pause_ms: u64, messages: u32, percents: [u64; 2]) -> bool {
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn all_servers_have_the_same_beats() {
         let at = |ms, nanos| {
-            until_beat(UNIX_EPOCH + Duration::from_millis(ms) + Duration::from_nanos(nanos), BEAT)
+            until_tick(UNIX_EPOCH + Duration::from_millis(ms) + Duration::from_nanos(nanos), BEAT)
         };
         assert_eq!(at(1_700_000_000_003, 0), Duration::from_millis(17));
         assert_eq!(at(1_700_000_000_019, 999_999), Duration::from_nanos(1));

@@ -18,14 +18,14 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// After this time a link is no longer new.
 const NEW: Duration = Duration::from_secs(1);
 
-pub(super) struct Pace {
+pub(super) struct HeartbeatSchedule {
     pause: Duration,
     idle_pause: Duration,
     begun: Instant,
     last: Instant,
 }
 
-impl Pace {
+impl HeartbeatSchedule {
     /// The pace of a link that begins now.
     pub(super) fn new(config: &LinkConfig, now: Instant) -> Self {
         let longest = config.silence_limit / 2;
@@ -46,7 +46,7 @@ impl Pace {
             return self.last + FIRST_PAUSE.max(age).min(self.pause);
         }
         let pause = if is_idle { self.idle_pause } else { self.pause };
-        clock.next_beat(pause, self.last + self.pause / 2)
+        clock.next_tick(pause, self.last + self.pause / 2)
     }
 
     pub(super) fn sent(&mut self, now: Instant) {
@@ -63,7 +63,7 @@ mod tests {
         let start = Instant::now();
         // Started 100 ms after the beginning of a minute.
         let clock = Clock::new(60_100_000);
-        let mut pace = Pace::new(&LinkConfig::default(), start);
+        let mut pace = HeartbeatSchedule::new(&LinkConfig::default(), start);
         let mut times = |count: usize, is_idle| -> Vec<u128> {
             let mut next = || {
                 pace.sent(pace.next(is_idle, &clock));
@@ -86,7 +86,8 @@ mod tests {
     async fn no_setting_makes_a_server_silent_for_long() {
         let clock = Clock::new(1);
         for heartbeat in [Duration::from_secs(3), Duration::MAX] {
-            let mut pace = Pace::new(&LinkConfig { heartbeat, ..LinkConfig::default() }, Instant::now());
+            let mut pace =
+                HeartbeatSchedule::new(&LinkConfig { heartbeat, ..LinkConfig::default() }, Instant::now());
             for _ in 0..20 {
                 let next = pace.next(false, &clock);
                 assert!(next - pace.last <= Duration::from_millis(1_500));

@@ -20,7 +20,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-pub(crate) use self::batching::Load;
+pub(crate) use self::batching::CpuLoad;
 pub(crate) use self::heartbeat::IDLE_PAUSE_MS;
 use self::reader::Reader;
 use self::unreliable::Datagrams;
@@ -28,10 +28,10 @@ use self::writer::Writer;
 use crate::base::clock::Clock;
 use crate::peers::LinkError;
 use crate::peers::config::LinkConfig;
-use crate::peers::handshake::{CloseCode, Greeted, connection_error};
+use crate::peers::handshake::{CloseCode, Established, connection_error};
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, count};
-use crate::quic::wire::{FrameLimits, Head, RoomsPart};
+use crate::quic::wire::{FrameLimits, Header, RoomsPart};
 use crate::rooms::local::Update;
 use crate::rooms::state::Rooms;
 
@@ -46,9 +46,9 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     fn limits(&self) -> FrameLimits;
     /// Whether this server is leaving. Then links end when everything is sent.
     fn is_leaving(&self) -> bool;
-    /// Handles a new frame. Runs on the task of the link, so it must not wait. A [late](crate::base::clock::offset::Difference::late_since) message
+    /// Handles a new frame. Runs on the task of the link, so it must not wait. A [late](crate::base::clock::offset::ClockOffset::late_since) message
     /// was emitted before `late_us` on the clock of this server. Returns whether the message goes to clients with small buffers.
-    fn deliver(&self, from: &Arc<Peer>, head: &Head<'_>, payload: Bytes, late_us: Option<u64>) -> bool;
+    fn deliver(&self, from: &Arc<Peer>, header: &Header<'_>, payload: Bytes, late_us: Option<u64>) -> bool;
     /// Handles a gossip message. Must not wait.
     fn gossip(&self, from: &Peer, message: Bytes);
     /// Handles a message of a survey. Must not wait.
@@ -62,7 +62,7 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     /// Called when the clock of this server or of a peer has jumped.
     fn jumped(&self);
     /// How busy this server is. None before the server has started.
-    fn load(&self) -> Option<&Load>;
+    fn load(&self) -> Option<&CpuLoad>;
     /// The frame with the members of the cluster for an emitter or a server, if it has changed since `seen`. `seen` is the number of the last
     /// one, and is updated.
     fn members(&self, for_emitter: bool, seen: &mut u64) -> Option<Bytes>;
@@ -143,7 +143,7 @@ struct Signals {
     owes: AtomicBool,
     /// The peer has acknowledged a frame over this link.
     progress: AtomicBool,
-    /// Send [`Head::Await`] with this time. 0 if there is nothing to send.
+    /// Send [`Header::Barrier`] with this time. 0 if there is nothing to send.
     asks_us: AtomicU64,
 }
 
@@ -155,8 +155,8 @@ pub(crate) struct Ended {
 }
 
 /// Runs a link until it ends. After that, none of its tasks is left.
-pub(crate) async fn run(greeted: Greeted, peer: Arc<Peer>, host: Arc<dyn LinkHost>) -> Ended {
-    let Greeted { conn, send, reader, .. } = greeted;
+pub(crate) async fn run(greeted: Established, peer: Arc<Peer>, host: Arc<dyn LinkHost>) -> Ended {
+    let Established { conn, send, reader, .. } = greeted;
     let own_resume = peer.own_resume();
     let Some(inbox) = peer.inbox.lock().take() else {
         peer.link_down(host.clock().now_ms());

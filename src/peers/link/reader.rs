@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::unreliable::Datagrams;
 use super::{Ends, LinkHost, Signals};
-use crate::base::clock::offset::{Difference, at_most_now};
+use crate::base::clock::offset::{ClockOffset, at_most_now};
 use crate::base::ids::{PeerSlot, Seq};
 use crate::base::tasks;
 use crate::peers::LinkError;
@@ -21,11 +21,11 @@ use crate::peers::frame_reader::FrameReader;
 use crate::peers::inbox::Inbox;
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, Tally, count};
-use crate::peers::reorder::{Held, Numbered};
+use crate::peers::reorder::{Numbered, ReorderBuffer};
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{
-    BroadcastHead, Head, Heartbeat, LENGTH_BYTES, Op, RequestHead, Resume, RoomsHead, decode_head,
-    decode_keys, frame_len, read_head,
+    BroadcastHeader, Header, Heartbeat, LENGTH_BYTES, Op, RequestHeader, Resume, RoomsHeader, decode_header,
+    decode_keys, frame_len, read_header,
 };
 use crate::rooms::local::Update;
 
@@ -61,9 +61,9 @@ pub(super) struct Reader {
     resume: Option<oneshot::Sender<Resume>>,
     /// The epoch from the [`Resume`] of the peer. 0 before it has arrived.
     epoch: u64,
-    /// Whether the first [`Head::Start`] has arrived.
+    /// Whether the first [`Header::Start`] has arrived.
     has_started: bool,
-    difference: Difference,
+    difference: ClockOffset,
     /// Set while late messages arrive: see [`LinkHost::deliver`].
     late_us: Option<u64>,
     /// The shortest round-trip time so far, in microseconds.
@@ -71,12 +71,12 @@ pub(super) struct Reader {
     /// The bytes of numbered frames since the last acknowledgement.
     unacked: usize,
     tally: Tally,
-    held: Held,
+    held: ReorderBuffer,
     /// When the messages in `held` are delivered at the latest.
     held_until: Instant,
-    /// The last [`Head::Missed`], which belongs to the next start.
+    /// The last [`Header::LostCount`], which belongs to the next start.
     missed: Option<u64>,
-    /// The last [`Head::Earlier`], which belongs to the next numbered frame.
+    /// The last [`Header::Backdated`], which belongs to the next numbered frame.
     earlier: Option<(Seq, u64)>,
     /// The number of messages since other tasks could run.
     step: u32,
@@ -124,7 +124,7 @@ impl Reader {
     pub(super) async fn run(mut self) -> Result<(), LinkError> {
         let limit = self.host.config().silence_limit;
         let pause = (limit / SILENCE_TICKS).max(Duration::from_millis(1));
-        let mut tick = Instant::now() + self.host.clock().until_beat(pause);
+        let mut tick = Instant::now() + self.host.clock().until_tick(pause);
         let (mut silent_ticks, mut heard_ms) = (0, 0);
         loop {
             let Some(block) = self.reader.block()? else {
@@ -141,7 +141,7 @@ impl Reader {
                         self.applied()?;
                     }
                     () = sleep_until(tick) => {
-                        tick = Instant::now() + self.host.clock().until_beat(pause);
+                        tick = Instant::now() + self.host.clock().until_tick(pause);
                         let before_ms = std::mem::replace(&mut heard_ms, self.peer.heard_ms());
                         silent_ticks = if before_ms == heard_ms { silent_ticks + 1 } else { 0 };
                         if silent_ticks >= SILENCE_TICKS {
@@ -237,11 +237,11 @@ impl Reader {
 
     fn frame(&mut self, block: &Bytes, place: Range<usize>) -> Result<(), LinkError> {
         let frame = &block[place.clone()];
-        let mut head = Head::Broadcast(BroadcastHead::default());
-        let used = read_head(frame, &mut head)?;
+        let mut header = Header::Broadcast(BroadcastHeader::default());
+        let used = read_header(frame, &mut header)?;
         let payload = || block.slice(place.start + used..place.end);
-        self.tally.add(head.kind(), LENGTH_BYTES + frame.len(), &self.peer.counters.received);
-        if head.is_numbered() {
+        self.tally.add(header.kind(), LENGTH_BYTES + frame.len(), &self.peer.counters.received);
+        if header.is_numbered() {
             if !self.has_started {
                 return Err(LinkError::Violation("a numbered frame before the start".into()));
             }
@@ -250,38 +250,40 @@ impl Reader {
             self.is_limited |= self.datagrams.release(self.delivered())?;
             if !self.inbox.accept() {
                 count(&self.peer.counters.duplicates, 1);
-            } else if let Head::Knows { until_us } = head {
+            } else if let Header::BarrierAck { until_us } = header {
                 self.held.known(until_us);
                 if self.held.is_waiting() && !self.held.is_over() {
                     self.ask();
                 }
             } else {
-                let late_us = self.late_us(&head);
-                if self.must_wait(&head) {
+                let late_us = self.late_us(&header);
+                if self.must_wait(&header) {
                     self.hold(earlier, block.slice(place), late_us);
                 } else {
-                    self.is_limited |= self.host.deliver(&self.peer, &head, payload(), late_us);
+                    self.is_limited |= self.host.deliver(&self.peer, &header, payload(), late_us);
                 }
             }
             return Ok(());
         }
-        match head {
-            Head::Heartbeat(heartbeat) => self.heartbeat(&heartbeat),
-            Head::Rooms(head) => self.rooms(head, &frame[used..])?,
-            Head::Resume(resume) => {
+        match header {
+            Header::Heartbeat(heartbeat) => self.heartbeat(&heartbeat),
+            Header::Rooms(header) => self.rooms(header, &frame[used..])?,
+            Header::Resume(resume) => {
                 let Some(to_writer) = self.resume.take() else {
                     return Err(LinkError::Violation("a second resume".into()));
                 };
                 self.epoch = resume.epoch;
                 let _ = to_writer.send(resume);
             }
-            Head::Start { first } => self.start(Seq(first))?,
-            Head::Emitted { before_us } => {
+            Header::Start { first } => self.start(Seq(first))?,
+            Header::QueuedBefore { before_us } => {
                 self.late_us = self.difference.late_since(self.host.clock().now_us(), before_us);
             }
-            Head::Missed { messages } => self.missed = Some(messages),
-            Head::Earlier { than, place } => self.earlier = Some((Seq(than), place)),
-            Head::Await { .. } | Head::Members => _ = self.host.deliver(&self.peer, &head, payload(), None),
+            Header::LostCount { messages } => self.missed = Some(messages),
+            Header::Backdated { than, place } => self.earlier = Some((Seq(than), place)),
+            Header::Barrier { .. } | Header::Members => {
+                _ = self.host.deliver(&self.peer, &header, payload(), None)
+            }
             _ => return Err(LinkError::Violation("a hello in the middle of a link".into())),
         }
         Ok(())
@@ -289,21 +291,21 @@ impl Reader {
 
     /// The time for [`LinkHost::deliver`]. A command has its own time, because it must not disconnect clients that have certainly come
     /// later, however soon it arrives.
-    fn late_us(&self, head: &Head<'_>) -> Option<u64> {
-        match head {
-            Head::Request(RequestHead { op: Op::Join | Op::Leave | Op::Disconnect, at_us, .. }) => {
+    fn late_us(&self, header: &Header<'_>) -> Option<u64> {
+        match header {
+            Header::Request(RequestHeader { op: Op::Join | Op::Leave | Op::Disconnect, at_us, .. }) => {
                 self.difference.latest_us(self.host.clock().now_us(), *at_us)
             }
             _ => self.late_us,
         }
     }
 
-    /// Whether a message has to wait, because a client on this server has just joined a room: see [`Held`].
-    fn must_wait(&mut self, head: &Head<'_>) -> bool {
+    /// Whether a message has to wait, because a client on this server has just joined a room: see [`ReorderBuffer`].
+    fn must_wait(&mut self, header: &Header<'_>) -> bool {
         // Commands do not have to wait, because a server sends earlier messages before a command.
-        let is_for_clients = || match head {
-            Head::Broadcast(_) => true,
-            Head::Request(request) => request.op == Op::Deliver,
+        let is_for_clients = || match header {
+            Header::Broadcast(_) => true,
+            Header::Request(request) => request.op == Op::Deliver,
             _ => false,
         };
         self.held.is_waiting() || (is_for_clients() && self.ask())
@@ -314,7 +316,7 @@ impl Reader {
         let (rooms, clock) = (self.host.rooms(), self.host.clock());
         let is_due = self.held.must_ask(rooms.opened_us(), || clock.now_us())
             && self.peer.slot != PeerSlot::EMITTER
-            && self.peer.knows(Extension::Order);
+            && self.peer.knows(Extension::JoinBarrier);
         if is_due {
             let now_us = self.host.clock().now_us();
             self.held.ask(now_us);
@@ -429,10 +431,10 @@ impl Reader {
         difference_us.map_or(peer_us, |us| at_most_now(peer_us, us, now_us, self.round_trip_us))
     }
 
-    fn rooms(&self, head: RoomsHead, payload: &[u8]) -> Result<(), LinkError> {
-        let (opened, closed) = decode_keys(head.opened, payload)?;
-        let since_us = self.at_most_now(head.since_us);
-        self.host.interest(&self.peer, head.part, Update { since_us, opened, closed });
+    fn rooms(&self, header: RoomsHeader, payload: &[u8]) -> Result<(), LinkError> {
+        let (opened, closed) = decode_keys(header.opened, payload)?;
+        let since_us = self.at_most_now(header.since_us);
+        self.host.interest(&self.peer, header.part, Update { since_us, opened, closed });
         Ok(())
     }
 
@@ -472,8 +474,8 @@ impl Drop for Reader {
 
 /// Delivers a message that has waited. Returns the same as [`LinkHost::deliver`].
 fn deliver_held(peer: &Arc<Peer>, host: &dyn LinkHost, message: &Numbered) -> Result<bool, LinkError> {
-    let (head, used) = decode_head(&message.frame)?;
+    let (header, used) = decode_header(&message.frame)?;
     let is_late = || host.clock().now_us() > message.came_us + SHORT_HOLD_US;
     let late_us = message.late_us.or_else(|| is_late().then_some(message.came_us));
-    Ok(host.deliver(peer, &head, message.frame.slice(used..), late_us))
+    Ok(host.deliver(peer, &header, message.frame.slice(used..), late_us))
 }

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::batching::Beat;
+use super::batching::BatchTimer;
 use super::*;
 use crate::base::event::DropReason;
 use crate::base::ids::{Incarnation, NodeId, PeerSlot, RoomKey};
@@ -16,14 +16,14 @@ use crate::engine::tests::{Wire, server};
 use crate::engine::{Engine, everyone};
 use crate::peers::actor::{Change, LinkChange, NewLink, PeerActor, REPLACED};
 use crate::peers::frame_reader::FrameReader;
-use crate::peers::handshake::Card;
+use crate::peers::handshake::LocalIdentity;
 use crate::peers::tiebreak::Dialled;
 use crate::quic::endpoint::{Endpoint, QuicConfig};
 use crate::quic::stream::OutStream;
 use crate::quic::tls::ClusterName;
 use crate::quic::tls::tests::linked;
 use crate::quic::wire::extensions::{self, Extensions};
-use crate::quic::wire::{Budget, Frame, Heartbeat, Kind, LENGTH_BYTES, PayloadKind, Resume, encode_head};
+use crate::quic::wire::{Budget, Frame, Heartbeat, Kind, LENGTH_BYTES, PayloadKind, Resume, encode_header};
 
 const LONG: Duration = Duration::from_secs(20);
 /// Links do not end within this time, even if the other side is silent.
@@ -107,8 +107,8 @@ fn greeted(
     (send, recv): (SendStream, RecvStream),
     host: &Arc<Engine>,
     peer: &Arc<Peer>,
-) -> Greeted {
-    let theirs = Card {
+) -> Established {
+    let theirs = LocalIdentity {
         cluster: ClusterName::new("chat").unwrap(),
         id: peer.id.clone(),
         incarnation: peer.incarnation,
@@ -117,7 +117,7 @@ fn greeted(
         is_emitter: false,
     };
     let (send, reader) = (OutStream::from(send), FrameReader::new(recv, host.limits()));
-    Greeted {
+    Established {
         conn: conn.clone(),
         send,
         reader,
@@ -130,7 +130,7 @@ fn greeted(
 /// A volatile message, as its bytes go over the wire.
 fn message(bytes: usize) -> Bytes {
     let mut frame = Vec::new();
-    encode_head(&Head::Broadcast(everyone("/chat", PayloadKind::Native)), bytes, &mut frame).unwrap();
+    encode_header(&Header::Broadcast(everyone("/chat", PayloadKind::Native)), bytes, &mut frame).unwrap();
     frame.resize(frame.len() + bytes, 7);
     assert!(frame.len() > LENGTH_BYTES + bytes);
     frame.into()
@@ -139,8 +139,8 @@ fn message(bytes: usize) -> Bytes {
 /// The frames with which a link begins.
 fn beginning() -> Vec<u8> {
     let mut frames = Vec::new();
-    encode_head(&Head::Resume(Resume { epoch: 1, received: None }), 0, &mut frames).unwrap();
-    encode_head(&Head::Start { first: 1 }, 0, &mut frames).unwrap();
+    encode_header(&Header::Resume(Resume { epoch: 1, received: None }), 0, &mut frames).unwrap();
+    encode_header(&Header::Start { first: 1 }, 0, &mut frames).unwrap();
     frames
 }
 
@@ -269,8 +269,8 @@ async fn a_paused_link_sends_only_heartbeats() {
     sleep(Duration::from_millis(100)).await;
     let refused = [link.send_volatile(message(10), None), link.send_gossip(Bytes::from_static(b"gossip"))];
     assert_eq!(refused, [Err(DropReason::NotWritable); 2]);
-    let head = Head::Broadcast(everyone("/chat", PayloadKind::Native));
-    let frame = Frame::new(&head, &Bytes::new(), &hosts[0].limits(), &Budget::new(usize::MAX));
+    let header = Header::Broadcast(everyone("/chat", PayloadKind::Native));
+    let frame = Frame::new(&header, &Bytes::new(), &hosts[0].limits(), &Budget::new(usize::MAX));
     peers[0].push(frame.unwrap(), 0, None, || 0).unwrap();
     hosts[0].leave();
     let heartbeats = || peers[1].counters.received[Kind::Heartbeat as usize].frames.load(Ordering::Relaxed);
@@ -294,18 +294,18 @@ async fn a_paused_link_sends_only_heartbeats() {
 async fn only_broadcasts_wait_for_a_beat() {
     let hosts = [server("a", 8, 8), server("b", 8, 8)];
     let [peer, _] = Wire::new(&hosts[0], &hosts[1]).peers;
-    let push = |head: &Head<'_>| {
-        let frame = Frame::new(head, &Bytes::new(), &hosts[0].limits(), &Budget::new(usize::MAX));
+    let push = |header: &Header<'_>| {
+        let frame = Frame::new(header, &Bytes::new(), &hosts[0].limits(), &Budget::new(usize::MAX));
         peer.push(frame.unwrap(), 0, None, || 0).unwrap()
     };
-    let (load, mut beat) = (Load::full(), Beat::new());
+    let (load, mut beat) = (CpuLoad::full(), BatchTimer::new());
     let mut waits = async || timeout(LONG, beat.wait(Some(&load), &peer)).await.is_err();
-    let broadcast = Head::Broadcast(everyone("/chat", PayloadKind::Native));
+    let broadcast = Header::Broadcast(everyone("/chat", PayloadKind::Native));
     push(&broadcast);
     push(&broadcast);
     assert!(waits().await);
     push(&broadcast);
-    push(&Head::Answer { id: 1 });
+    push(&Header::Response { id: 1 });
     assert!(!waits().await);
     assert!(!waits().await, "nothing is new");
 }
@@ -327,7 +327,7 @@ async fn the_heartbeats_of_an_emitter_are_answered() {
     for _ in 0..4 {
         let heartbeat = Heartbeat { applied: 0, clock_us: 0, complete_until_us: 0, difference_us: None };
         let mut frame = Vec::new();
-        encode_head(&Head::Heartbeat(heartbeat), 0, &mut frame).unwrap();
+        encode_header(&Header::Heartbeat(heartbeat), 0, &mut frame).unwrap();
         send.write_all(&frame).await.unwrap();
         sleep(Duration::from_millis(500)).await;
     }
@@ -341,7 +341,7 @@ async fn a_server_that_has_said_goodbye_takes_no_message_for_others() {
     hosts[0].leave();
     assert_eq!(timeout(LONG, leaves).await.unwrap().unwrap().error, LinkError::Stopping);
     let frame =
-        Frame::new(&Head::Answer { id: 1 }, &Bytes::new(), &hosts[0].limits(), &Budget::new(usize::MAX));
+        Frame::new(&Header::Response { id: 1 }, &Bytes::new(), &hosts[0].limits(), &Budget::new(usize::MAX));
     assert_eq!(peers[0].push(frame.unwrap(), 0, None, || 0), Err(DropReason::PeerGone));
 }
 

@@ -25,7 +25,7 @@ use crate::peers::peer::{Peer, count};
 use crate::quic::endpoint::SIDE_BYTES;
 use crate::quic::stream::OutStream;
 use crate::quic::wire::extensions::Extension;
-use crate::quic::wire::{Head, LENGTH_BYTES, decode_head, frame_len};
+use crate::quic::wire::{Header, LENGTH_BYTES, decode_header, frame_len};
 
 /// The largest gossip message, in bytes. chitchat keeps its messages below 64 KiB.
 const MAX_GOSSIP_BYTES: usize = 80 * 1024;
@@ -117,7 +117,7 @@ impl Drop for Streams {
 }
 
 impl Link {
-    /// Sends a frame. Fails with [`DropReason::NotWritable`] if it would have to wait. If the peer knows [`Extension::Placed`], `after` is the
+    /// Sends a frame. Fails with [`DropReason::NotWritable`] if it would have to wait. If the peer knows [`Extension::DatagramSeq`], `after` is the
     /// number of the last frame that was emitted before.
     pub(crate) fn send_volatile(&self, mut frame: Bytes, after: Option<Seq>) -> Result<(), DropReason> {
         if self.is_paused() {
@@ -232,7 +232,7 @@ impl Datagrams {
     /// Takes a message. `delivered` is the last frame that was delivered. Returns the same as [`LinkHost::deliver`](super::LinkHost::deliver).
     pub(super) fn take(&mut self, mut message: Bytes, delivered: Seq) -> Result<bool, LinkError> {
         let mut after = Seq(0);
-        if self.ends.peer.knows(Extension::Placed) {
+        if self.ends.peer.knows(Extension::DatagramSeq) {
             let Some((_, place)) = message.split_last_chunk() else {
                 return Err(LinkError::Violation("a volatile message without its place".into()));
             };
@@ -331,13 +331,13 @@ fn volatile_frame(bytes: &Bytes, ends: &Ends) -> Result<bool, LinkError> {
         return Err(LinkError::Violation("a volatile message that is not one frame".into()));
     }
     let frame = bytes.slice(LENGTH_BYTES..);
-    let (head, used) = decode_head(&frame)?;
-    if !matches!(head, Head::Broadcast(_)) {
+    let (header, used) = decode_header(&frame)?;
+    if !matches!(header, Header::Broadcast(_)) {
         return Err(LinkError::Violation("a volatile frame that is no broadcast".into()));
     }
     count(&ends.peer.counters.volatile_received, 1);
     // Never late, because it does not wait in a queue.
-    Ok(ends.host.deliver(&ends.peer, &head, frame.slice(used..), None))
+    Ok(ends.host.deliver(&ends.peer, &header, frame.slice(used..), None))
 }
 
 fn poll_once<F: Future>(future: F) -> Option<F::Output> {

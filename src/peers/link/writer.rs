@@ -13,8 +13,8 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
-use super::batching::Beat;
-use super::heartbeat::Pace;
+use super::batching::BatchTimer;
+use super::heartbeat::HeartbeatSchedule;
 use super::{Ends, LinkHost, Signals};
 use crate::base::ids::{PeerSlot, Seq};
 use crate::peers::LinkError;
@@ -23,11 +23,11 @@ use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, Taken};
 use crate::quic::stream::OutStream;
 use crate::quic::wire::extensions::Extension;
-use crate::quic::wire::{Frame, Head, Heartbeat, Kind, Resume, encode_head};
+use crate::quic::wire::{Frame, Header, Heartbeat, Kind, Resume, encode_header};
 
 /// About how many bytes of frames go into one write.
 const WRITE_BYTES: usize = 128 * 1024;
-/// Frames in one write were queued within this time, in milliseconds, because [`Head::Emitted`] has only one time for all of them.
+/// Frames in one write were queued within this time, in milliseconds, because [`Header::QueuedBefore`] has only one time for all of them.
 const WRITE_MS: u64 = 20;
 /// The size of the chunks into which small frames are copied. Larger chunks are slower, because the allocator returns their memory to the
 /// system after each use.
@@ -52,13 +52,13 @@ pub(super) struct Writer {
     out: Vec<Bytes>,
     /// The last chunk, into which small frames are copied.
     small: Vec<u8>,
-    beat: Beat,
+    beat: BatchTimer,
 }
 
 impl Writer {
     pub(super) fn new(send: OutStream, ends: Ends) -> Self {
         let Ends { peer, host, signals } = ends;
-        Self { send, peer, host, signals, out: Vec::new(), small: Vec::new(), beat: Beat::new() }
+        Self { send, peer, host, signals, out: Vec::new(), small: Vec::new(), beat: BatchTimer::new() }
     }
 
     pub(super) async fn run(
@@ -66,13 +66,13 @@ impl Writer {
         own: Resume,
         theirs: oneshot::Receiver<Resume>,
     ) -> Result<(), LinkError> {
-        self.add(&Head::Resume(own))?;
+        self.add(&Header::Resume(own))?;
         self.write().await?;
         let Ok(theirs) = theirs.await else { return Err(LinkError::Lost("no resume".into())) };
         let first = self.peer.resume(&theirs);
-        self.add(&Head::Start { first: first.0 })?;
+        self.add(&Header::Start { first: first.0 })?;
 
-        let mut pace = Pace::new(self.host.config(), Instant::now());
+        let mut pace = HeartbeatSchedule::new(self.host.config(), Instant::now());
         let mut is_first = true;
         let mut frames: Vec<Frame> = Vec::new();
         // `sent`: how many updates of the rooms this link has sent. `complete_until_us`: the peer knows of every join before this time.
@@ -80,7 +80,7 @@ impl Writer {
         // The frames of a snapshot that are not sent yet.
         let mut snapshot = Vec::new().into_iter();
         let (is_emitter, mut members_seen) = (self.peer.slot == PeerSlot::EMITTER, 0);
-        let knows_emitted = self.peer.knows(Extension::Emitted);
+        let knows_emitted = self.peer.knows(Extension::QueuedBefore);
         // A new server needs the members, because it links to all of them before it accepts clients.
         self.out.extend(self.host.members(is_emitter, &mut members_seen));
         loop {
@@ -115,7 +115,7 @@ impl Writer {
                 self.out.extend(snapshot.by_ref().take(parts));
             }
             if asks_us > 0 {
-                self.add(&Head::Await { until_us: asks_us })?;
+                self.add(&Header::Barrier { until_us: asks_us })?;
             }
             if is_due {
                 pace.sent(now);
@@ -124,7 +124,7 @@ impl Writer {
                 self.heartbeat(if snapshot.len() == 0 { complete_until_us } else { 0 })?;
             }
             if let Some(last_ms) = last_ms.filter(|_| knows_emitted) {
-                self.add(&Head::Emitted { before_us: self.host.clock().to_us(last_ms) })?;
+                self.add(&Header::QueuedBefore { before_us: self.host.clock().to_us(last_ms) })?;
             }
             let mut left: usize = frames.iter().map(Frame::copied).sum();
             for frame in frames.drain(..) {
@@ -182,15 +182,15 @@ impl Writer {
         if !gap.numbers.is_empty() {
             self.host.lost(&self.peer, gap, true);
         }
-        if self.peer.knows(Extension::Missed) {
-            self.add(&Head::Missed { messages: gap.messages })?;
+        if self.peer.knows(Extension::LostCount) {
+            self.add(&Header::LostCount { messages: gap.messages })?;
         }
-        self.add(&Head::Start { first: first.0 })
+        self.add(&Header::Start { first: first.0 })
     }
 
     fn heartbeat(&mut self, complete_until_us: u64) -> Result<(), LinkError> {
         let difference_us = self.peer.difference_us.load(Ordering::Acquire);
-        self.add(&Head::Heartbeat(Heartbeat {
+        self.add(&Header::Heartbeat(Heartbeat {
             applied: self.peer.applied.load(Ordering::Acquire),
             clock_us: self.host.clock().now_us(),
             complete_until_us,
@@ -209,10 +209,10 @@ impl Writer {
         Err(LinkError::Stopping)
     }
 
-    fn add(&mut self, head: &Head<'_>) -> Result<(), LinkError> {
+    fn add(&mut self, header: &Header<'_>) -> Result<(), LinkError> {
         let before = self.small.len();
-        encode_head(head, 0, &mut self.small)?;
-        self.peer.counters.sent[head.kind() as usize].count(1, self.small.len() - before);
+        encode_header(header, 0, &mut self.small)?;
+        self.peer.counters.sent[header.kind() as usize].count(1, self.small.len() - before);
         Ok(())
     }
 

@@ -3,17 +3,17 @@
 //! Broadcasts, commands for clients and events of the application are messages. The other frames are answers, and requests between servers.
 //! When one of them is lost, the request names the server as missing, or is repeated.
 
-use crate::quic::wire::{Frame, Head, Kind, LENGTH_BYTES, Op, decode_head};
+use crate::quic::wire::{Frame, Header, Kind, LENGTH_BYTES, Op, decode_header};
 
 /// The beginning of names that only servers use.
 const RESERVED: char = '\0';
 
 pub(super) fn is_message(frame: &Frame) -> bool {
-    let is_own = |head: &Head<'_>| match head {
-        Head::Request(request) if request.op == Op::ServerEvent => {
+    let is_own = |header: &Header<'_>| match header {
+        Header::Request(request) if request.op == Op::ServerEvent => {
             request.names.iter().any(|name| name.starts_with(RESERVED))
         }
-        Head::Request(request) => !request.op.is_for_clients(),
+        Header::Request(request) => !request.op.is_for_clients(),
         _ => false,
     };
     match frame.kind() {
@@ -25,17 +25,17 @@ pub(super) fn is_message(frame: &Frame) -> bool {
 
 /// Whether a message is for all clients, and not only for some rooms.
 pub(super) fn is_for_all(frame: &Frame) -> bool {
-    has(frame, |head| matches!(head, Head::Broadcast(to) if to.rooms.is_empty()))
+    has(frame, |header| matches!(header, Header::Broadcast(to) if to.rooms.is_empty()))
 }
 
 /// Whether clients that connect to another server get a message there. With connection state recovery, the message has an offset.
 pub(super) fn is_recovered(frame: &Frame) -> bool {
     has(
         frame,
-        |head| matches!(head, Head::Broadcast(to) if to.except.iter().any(|name| name.starts_with(RESERVED))),
+        |header| matches!(header, Header::Broadcast(to) if to.except.iter().any(|name| name.starts_with(RESERVED))),
     )
 }
 
-fn has(frame: &Frame, is_so: impl FnOnce(&Head<'_>) -> bool) -> bool {
-    decode_head(&frame.to_bytes()[LENGTH_BYTES..]).is_ok_and(|(head, _)| is_so(&head))
+fn has(frame: &Frame, is_so: impl FnOnce(&Header<'_>) -> bool) -> bool {
+    decode_header(&frame.to_bytes()[LENGTH_BYTES..]).is_ok_and(|(header, _)| is_so(&header))
 }

@@ -1,10 +1,10 @@
 //! The queue of numbered frames for a peer. A frame stays in the queue until the peer has acknowledged it (pure).
 //!
 //! The number of a frame is its place among all frames for the peer. Frames do not carry their numbers: each link begins with a
-//! [`Head::Start`], which has the number of the first frame.
+//! [`Header::Start`], which has the number of the first frame.
 //!
 //! Frames can be given up before the peer has them, for example to free memory. When the link comes to the place of such frames, it sends
-//! another [`Head::Start`] with the number of the next frame. The numbers in between are a gap: these frames are lost, and both servers
+//! another [`Header::Start`] with the number of the next frame. The numbers in between are a gap: these frames are lost, and both servers
 //! count them.
 
 mod loss;
@@ -54,7 +54,7 @@ pub(crate) struct Outbox {
     /// The bytes of all frames in the queue, as on the wire.
     pub(crate) bytes: usize,
     /// The part of `bytes` that belongs to answers.
-    pub(crate) answer_bytes: usize,
+    pub(crate) response_bytes: usize,
     /// The numbers above `acked` that are already counted as lost, or that nobody misses.
     lost: Ranges,
     /// The numbers above `acked` that were given up and are no [messages](missed).
@@ -140,7 +140,7 @@ impl Outbox {
         now_ms: impl FnOnce() -> u64,
     ) -> Seq {
         self.bytes += frame.len();
-        self.answer_bytes += answer_len(&frame);
+        self.response_bytes += answer_len(&frame);
         let gathers_ms = self.gathers.map(|(_, since_ms)| since_ms);
         self.put(Some(frame), number, at_ms.or(gathers_ms).unwrap_or_else(now_ms))
     }
@@ -190,7 +190,7 @@ impl Outbox {
         for queued in &mut self.frames {
             if let Some(frame) = queued.frame.take_if(|frame| is_unreadable(frame)) {
                 self.bytes -= frame.len();
-                self.answer_bytes -= answer_len(&frame);
+                self.response_bytes -= answer_len(&frame);
             }
         }
     }
@@ -345,7 +345,7 @@ impl Outbox {
     pub(crate) fn clear(&mut self) -> Gap {
         self.give_up_oldest(self.frames.len());
         (self.frames, self.times) = Default::default();
-        (self.bytes, self.answer_bytes, self.sent) = (0, 0, self.last);
+        (self.bytes, self.response_bytes, self.sent) = (0, 0, self.last);
         self.lose(self.acked.0 + 1..self.last.0 + 1)
     }
 
@@ -382,7 +382,7 @@ impl Outbox {
         self.give_up_oldest(1);
         let queued = self.frames.pop_front()?;
         self.bytes -= queued.frame.as_ref().map_or(0, Frame::len);
-        self.answer_bytes -= queued.frame.as_ref().map_or(0, answer_len);
+        self.response_bytes -= queued.frame.as_ref().map_or(0, answer_len);
         self.removed();
         Some(queued)
     }
@@ -392,7 +392,7 @@ impl Outbox {
         let frames = seq.next().0.saturating_sub(self.first().0).min(self.frames.len() as u64);
         for frame in self.frames.drain(..frames as usize).filter_map(|queued| queued.frame) {
             self.bytes -= frame.len();
-            self.answer_bytes -= answer_len(&frame);
+            self.response_bytes -= answer_len(&frame);
         }
         self.removed();
     }
@@ -441,7 +441,7 @@ impl Outbox {
 }
 
 fn answer_len(frame: &Frame) -> usize {
-    if frame.kind() == Kind::Answer { frame.len() } else { 0 }
+    if frame.kind() == Kind::Response { frame.len() } else { 0 }
 }
 
 /// Frees memory of a queue that was much longer.

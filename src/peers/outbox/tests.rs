@@ -10,7 +10,9 @@ use bytes::Bytes;
 use super::{Gap, Next, Outbox};
 use crate::base::ids::Seq;
 use crate::peers::inbox::Inbox;
-use crate::quic::wire::{BroadcastHead, Budget, Frame, FrameLimits, Head, Op as Operation, RequestHead};
+use crate::quic::wire::{
+    BroadcastHeader, Budget, Frame, FrameLimits, Header, Op as Operation, RequestHeader,
+};
 use crate::tests::cases;
 
 const EPOCH: u64 = 7;
@@ -109,13 +111,16 @@ impl Model {
                 self.now_ms += 1;
                 self.pushed += 1;
                 // The payload is large, so that the frame has a block of its own, which is freed with it.
-                let head =
-                    if message { Head::Broadcast(BroadcastHead::default()) } else { Head::Answer { id: 1 } };
+                let header = if message {
+                    Header::Broadcast(BroadcastHeader::default())
+                } else {
+                    Header::Response { id: 1 }
+                };
                 if !message {
                     self.silent.insert(self.pushed);
                 }
                 let payload = Bytes::from_static(&[0; 4096]);
-                let frame = Frame::new(&head, &payload, &LIMITS, budget).unwrap();
+                let frame = Frame::new(&header, &payload, &LIMITS, budget).unwrap();
                 assert_eq!(self.outbox.push(frame, self.pushed, None, || self.now_ms), Seq(self.pushed));
             }
             Op::Take(count) => {
@@ -244,8 +249,8 @@ fn run(ops: &[Op], trouble: Trouble) {
 }
 
 fn message(rooms: &[&'static str], except: &[&'static str], bytes: usize, budget: &Budget) -> Frame {
-    let head = BroadcastHead { rooms: rooms.into(), except: except.into(), ..BroadcastHead::default() };
-    Frame::new(&Head::Broadcast(head), &Bytes::from(vec![0; bytes]), &LIMITS, budget).unwrap()
+    let header = BroadcastHeader { rooms: rooms.into(), except: except.into(), ..BroadcastHeader::default() };
+    Frame::new(&Header::Broadcast(header), &Bytes::from(vec![0; bytes]), &LIMITS, budget).unwrap()
 }
 
 #[test]
@@ -253,13 +258,15 @@ fn only_messages_are_lost() {
     let budget = Budget::new(usize::MAX);
     let mut outbox = Outbox::new(EPOCH);
     let request = |op, name| {
-        let (names, to) = ([name].into(), BroadcastHead::default());
-        Head::Request(RequestHead { id: 0, op, timeout_ms: 0, credit: 0, at_us: 0, names, to })
+        let (names, to) = ([name].into(), BroadcastHeader::default());
+        Header::Request(RequestHeader { id: 0, op, timeout_ms: 0, credit: 0, at_us: 0, names, to })
     };
     let of_users = [request(Operation::ServerEvent, "vote"), request(Operation::Disconnect, "")];
     let of_servers = [request(Operation::ServerEvent, "\0session"), request(Operation::WatchClients, "")];
-    for head in of_users.iter().chain(&of_servers).chain(&[Head::Answer { id: 1 }, Head::Cancel { id: 1 }]) {
-        outbox.push(Frame::new(head, &Bytes::new(), &LIMITS, &budget).unwrap(), 0, None, || 0);
+    for header in
+        of_users.iter().chain(&of_servers).chain(&[Header::Response { id: 1 }, Header::Cancel { id: 1 }])
+    {
+        outbox.push(Frame::new(header, &Bytes::new(), &LIMITS, &budget).unwrap(), 0, None, || 0);
     }
     assert_eq!(outbox.clear(), Gap { numbers: 1..7, frames: 2, messages: 2 });
     outbox.skip();
@@ -326,7 +333,7 @@ fn a_frame_that_is_rejected_twice_is_given_up() {
 #[test]
 fn late_frames_come_before_newer_ones_only() {
     let budget = Budget::new(usize::MAX);
-    let frame = |id| Frame::new(&Head::Answer { id }, &Bytes::new(), &LIMITS, &budget).unwrap();
+    let frame = |id| Frame::new(&Header::Response { id }, &Bytes::new(), &LIMITS, &budget).unwrap();
     let mut outbox = Outbox::new(EPOCH);
     let newest = u64::from(u32::MAX) + 7;
     outbox.push(frame(1), newest, None, || 0);
@@ -391,7 +398,7 @@ fn nothing_arrives_twice_when_the_peer_forgets() {
 fn frames_that_the_link_gathers_get_the_time_when_it_takes_them() {
     let (budget, mut outbox) = (Budget::new(usize::MAX), Outbox::new(EPOCH));
     let push = |outbox: &mut Outbox, at_ms, now_ms| {
-        let frame = Frame::new(&Head::Answer { id: 1 }, &Bytes::new(), &LIMITS, &budget).unwrap();
+        let frame = Frame::new(&Header::Response { id: 1 }, &Bytes::new(), &LIMITS, &budget).unwrap();
         outbox.push(frame, 0, at_ms, || now_ms)
     };
     push(&mut outbox, None, 10);

@@ -12,14 +12,14 @@ use tokio::sync::{Notify, Semaphore};
 
 pub(crate) use self::counters::{PeerCounters, Tally, count};
 pub(crate) use self::state::LinkState;
-use crate::base::clock::offset::Difference;
+use crate::base::clock::offset::ClockOffset;
 use crate::base::event::DropReason;
 use crate::base::ids::{Incarnation, NodeId, PeerSlot, Seq};
 use crate::peers::inbox::Inbox;
 use crate::peers::link::{IDLE_PAUSE_MS, Link};
 use crate::peers::outbox::{Gap, Next, Outbox};
-use crate::peers::reorder::Held;
-use crate::quic::endpoint::MAX_DETOURS;
+use crate::peers::reorder::ReorderBuffer;
+use crate::quic::endpoint::MAX_FORWARDED;
 use crate::quic::wire::extensions::{Extension, Extensions};
 use crate::quic::wire::{Frame, Kind, Resume};
 
@@ -37,9 +37,9 @@ pub(crate) struct Peer {
     /// None while a link uses the inbox.
     pub(super) inbox: Mutex<Option<Inbox>>,
     /// Messages of the last link that wait for older ones. Taken by the next link.
-    pub(crate) held: Mutex<Held>,
+    pub(crate) held: Mutex<ReorderBuffer>,
     /// What the last link has measured of the clocks.
-    pub(crate) last_difference: Mutex<Difference>,
+    pub(crate) last_difference: Mutex<ClockOffset>,
     /// A [`LinkState`].
     state: AtomicU8,
     link: ArcSwapOption<Link>,
@@ -55,12 +55,12 @@ pub(crate) struct Peer {
     /// The difference between the two clocks that heartbeats report to the peer, in microseconds. `i64::MAX` if it is not known.
     pub(crate) difference_us: AtomicI64,
     /// The connection for requests of clients whose sessions are on the peer. It is dialled with the first request.
-    pub(crate) for_detours: tokio::sync::Mutex<Option<quinn::Connection>>,
+    pub(crate) for_forwarding: tokio::sync::Mutex<Option<quinn::Connection>>,
     /// Limits the number of streams on this connection.
-    pub(crate) detour_places: Arc<Semaphore>,
+    pub(crate) forwarding_permits: Arc<Semaphore>,
     /// Wakes the writer of the link.
     pub(crate) wake: Notify,
-    /// Wakes the writer of the link for broadcasts, which can [wait](crate::peers::link::Load).
+    /// Wakes the writer of the link for broadcasts, which can [wait](crate::peers::link::CpuLoad).
     pub(super) has_broadcasts: Notify,
     /// Wakes tasks that wait in [`until`](Self::until).
     changed: Notify,
@@ -122,8 +122,8 @@ impl Peer {
             applied: AtomicU64::new(0),
             heard_ms: AtomicU64::new(0),
             difference_us: AtomicI64::new(i64::MAX),
-            for_detours: tokio::sync::Mutex::default(),
-            detour_places: Arc::new(Semaphore::new(MAX_DETOURS as usize)),
+            for_forwarding: tokio::sync::Mutex::default(),
+            forwarding_permits: Arc::new(Semaphore::new(MAX_FORWARDED as usize)),
             wake: Notify::new(),
             has_broadcasts: Notify::new(),
             changed: Notify::new(),
@@ -169,7 +169,7 @@ impl Peer {
             if self.state() == LinkState::Gone || outbox.is_over {
                 return Err(DropReason::PeerGone);
             }
-            if frame.is_long && self.lacks(Extension::LongHeads) {
+            if frame.is_long && self.lacks(Extension::LongHeaders) {
                 return Err(DropReason::TooLarge);
             }
             (!outbox.has_unsent(), outbox.push(frame, number, at_ms, now_ms))
@@ -182,9 +182,9 @@ impl Peer {
         Ok(seq)
     }
 
-    /// As [`Outbox::first_after`]. None if the peer does not know [`Extension::Order`].
+    /// As [`Outbox::first_after`]. None if the peer does not know [`Extension::JoinBarrier`].
     pub(crate) fn first_after(&self, number: u64) -> Option<Seq> {
-        if self.knows(Extension::Order) { self.outbox.lock().first_after(number) } else { None }
+        if self.knows(Extension::JoinBarrier) { self.outbox.lock().first_after(number) } else { None }
     }
 
     /// Takes no more frames, because this server leaves. Returns false if a frame still has to be sent.
@@ -413,7 +413,7 @@ impl Peer {
         // Fails after the first link. All links to one run of a peer have the same extensions.
         let _ = self.extensions.set(extensions.clone());
         let mut outbox = self.outbox.lock();
-        if self.lacks(Extension::LongHeads) {
+        if self.lacks(Extension::LongHeaders) {
             // Long frames may have been queued before the extensions were known.
             outbox.give_up(|frame| frame.is_long);
         }

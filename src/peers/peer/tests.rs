@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::quic::wire::{BroadcastHead, Budget, FrameLimits, Head};
+use crate::quic::wire::{BroadcastHeader, Budget, FrameLimits, Header};
 
 impl Peer {
     /// Behaves as if there was a link, for tests without a network.
@@ -31,8 +31,9 @@ fn a_peer_that_was_given_up_goes_on_with_its_numbers_and_counts() {
     };
     let budget = Budget::new(usize::MAX);
     let limits = FrameLimits { max_frame_bytes: usize::MAX, max_room_bytes: usize::MAX };
-    let frame =
-        || Frame::new(&Head::Broadcast(BroadcastHead::default()), &Bytes::new(), &limits, &budget).unwrap();
+    let frame = || {
+        Frame::new(&Header::Broadcast(BroadcastHeader::default()), &Bytes::new(), &limits, &budget).unwrap()
+    };
     let before = new(1);
     before.push(frame(), 0, None, || 0).unwrap();
     count(&before.counters.lost_sent, before.close().frames);

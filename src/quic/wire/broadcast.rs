@@ -1,29 +1,29 @@
 //! Encodes and decodes the heads of broadcasts without bincode. The bytes are the same. With this, a server passes on about 1.15 times as
 //! many small messages (`cargo bench -p roomcast-testing --bench peers -- --systems roomcast --case 256`, with and without).
 
-use super::{BroadcastHead, MAX_ROOMS, PayloadKind};
+use super::{BroadcastHeader, MAX_ROOMS, PayloadKind};
 use crate::base::trace::TraceContext;
 
-/// The index of [`Head::Broadcast`], which is the first byte of the head.
+/// The index of [`Header::Broadcast`], which is the first byte of the head.
 pub(super) const INDEX: u8 = 6;
 
 /// Appends a head.
-pub(super) fn write(head: &BroadcastHead<'_>, out: &mut Vec<u8>) {
+pub(super) fn write(header: &BroadcastHeader<'_>, out: &mut Vec<u8>) {
     out.push(INDEX);
-    text(head.ns, out);
-    out.extend_from_slice(&[head.kind as u8, head.flags]);
-    for names in [&head.rooms, &head.except] {
+    text(header.ns, out);
+    out.extend_from_slice(&[header.kind as u8, header.flags]);
+    for names in [&header.rooms, &header.except] {
         number(names.len(), out);
         names.iter().for_each(|name| text(name, out));
     }
-    for name in [head.server, head.socket] {
+    for name in [header.server, header.socket] {
         out.push(name.is_some().into());
         name.into_iter().for_each(|name| text(name, out));
     }
-    number(head.attachments.len(), out);
-    head.attachments.iter().for_each(|length| number(*length as usize, out));
-    out.push(head.trace.is_some().into());
-    if let Some(trace) = head.trace {
+    number(header.attachments.len(), out);
+    header.attachments.iter().for_each(|length| number(*length as usize, out));
+    out.push(header.trace.is_some().into());
+    if let Some(trace) = header.trace {
         out.extend_from_slice(&trace.trace_id());
         out.extend_from_slice(&trace.span_id());
         out.push(trace.flags());
@@ -56,31 +56,31 @@ fn large_number(number: usize, out: &mut Vec<u8>) {
 
 /// Decodes a head that begins with [`INDEX`] into an empty one. Returns its length. None if the head is invalid.
 #[inline]
-pub(super) fn read<'a>(frame: &'a [u8], head: &mut BroadcastHead<'a>) -> Option<usize> {
+pub(super) fn read<'a>(frame: &'a [u8], header: &mut BroadcastHeader<'a>) -> Option<usize> {
     let mut rest = Rest(frame.get(1..)?);
-    head.ns = rest.text()?;
-    head.kind = match rest.byte()? {
+    header.ns = rest.text()?;
+    header.kind = match rest.byte()? {
         0 => PayloadKind::Native,
         1 => PayloadKind::SocketIoText,
         2 => PayloadKind::SocketIoBytes,
         _ => return None,
     };
-    head.flags = rest.byte()?;
-    for names in [&mut head.rooms, &mut head.except] {
+    header.flags = rest.byte()?;
+    for names in [&mut header.rooms, &mut header.except] {
         for _ in 0..rest.length()? {
             names.push(rest.text()?);
         }
     }
-    for name in [&mut head.server, &mut head.socket] {
+    for name in [&mut header.server, &mut header.socket] {
         if rest.is_set()? {
             *name = Some(rest.text()?);
         }
     }
     for _ in 0..rest.length()? {
-        head.attachments.push(rest.number()?);
+        header.attachments.push(rest.number()?);
     }
     if rest.is_set()? {
-        head.trace = Some(TraceContext::new(*rest.chunk()?, *rest.chunk()?, rest.byte()?).ok()?);
+        header.trace = Some(TraceContext::new(*rest.chunk()?, *rest.chunk()?, rest.byte()?).ok()?);
     }
     Some(frame.len() - rest.0.len())
 }

@@ -13,20 +13,20 @@ pub(crate) enum Extension {
     /// The bytes are the version of roomcast, as text.
     Version = 1,
     /// The server can read [long heads](super::header_size).
-    LongHeads = 2,
-    /// The server can read [`Head::Emitted`](super::Head::Emitted).
-    Emitted = 3,
+    LongHeaders = 2,
+    /// The server can read [`Header::QueuedBefore`](super::Header::QueuedBefore).
+    QueuedBefore = 3,
     /// The server accepts detours: streams with requests of clients whose sessions it has. On a link, this extension has no bytes. With the bytes
-    /// [`FOR_DETOURS`], the connection is for detours, and is not a link.
-    Detours = 4,
-    /// Messages keep their order for a client that has just joined a room: [`Head::Await`](super::Head::Await).
-    Order = 5,
+    /// [`FOR_FORWARDING`], the connection is for detours, and is not a link.
+    Forwarding = 4,
+    /// Messages keep their order for a client that has just joined a room: [`Header::Barrier`](super::Header::Barrier).
+    JoinBarrier = 5,
     /// The server answers [`Op::WatchClients`](super::Op::WatchClients).
     Presence = 6,
     /// A datagram ends with the number of the last frame that was emitted before it, in 8 bytes, the lowest first.
-    Placed = 7,
-    /// The server can read [`Head::Missed`](super::Head::Missed).
-    Missed = 8,
+    DatagramSeq = 7,
+    /// The server can read [`Header::LostCount`](super::Header::LostCount).
+    LostCount = 8,
     /// The server answers the backfills of replay with a logical clock and a ledger, and flags the broadcasts that end with an offset.
     Replay = 9,
     /// The server answers and relays surveys of the cluster's status, which have streams of their own.
@@ -35,8 +35,8 @@ pub(crate) enum Extension {
     Tap = 11,
 }
 
-/// The bytes of [`Extension::Detours`] on a connection for detours.
-const FOR_DETOURS: &[u8] = &[1];
+/// The bytes of [`Extension::Forwarding`] on a connection for detours.
+const FOR_FORWARDING: &[u8] = &[1];
 
 /// The extensions in the Hello of a peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub(crate) struct Extensions {
     /// The version of roomcast. None if the peer has not named it.
     pub(crate) version: Option<String>,
     /// Whether the connection is for streams, and is not a link.
-    pub(crate) is_for_detours: bool,
+    pub(crate) is_for_forwarding: bool,
 }
 
 /// The most extensions in a Hello.
@@ -63,17 +63,17 @@ impl Extensions {
 }
 
 /// Encodes the extensions of this server.
-pub(crate) fn encode(is_for_detours: bool) -> Vec<u8> {
+pub(crate) fn encode(is_for_forwarding: bool) -> Vec<u8> {
     let mut out = Vec::new();
     for (extension, bytes) in [
         (Extension::Version, env!("CARGO_PKG_VERSION").as_bytes()),
-        (Extension::Detours, if is_for_detours { FOR_DETOURS } else { b"" }),
-        (Extension::LongHeads, b""),
-        (Extension::Emitted, b""),
-        (Extension::Order, b""),
+        (Extension::Forwarding, if is_for_forwarding { FOR_FORWARDING } else { b"" }),
+        (Extension::LongHeaders, b""),
+        (Extension::QueuedBefore, b""),
+        (Extension::JoinBarrier, b""),
         (Extension::Presence, b""),
-        (Extension::Placed, b""),
-        (Extension::Missed, b""),
+        (Extension::DatagramSeq, b""),
+        (Extension::LostCount, b""),
         (Extension::Replay, b""),
         #[cfg(feature = "status")]
         (Extension::Survey, b""),
@@ -100,8 +100,8 @@ pub(crate) fn decode(mut bytes: &[u8]) -> Result<Extensions, FrameError> {
         if number < u64::from(u64::BITS) {
             extensions.bits |= 1 << number;
         }
-        if number == Extension::Detours as u64 {
-            extensions.is_for_detours = value.starts_with(FOR_DETOURS);
+        if number == Extension::Forwarding as u64 {
+            extensions.is_for_forwarding = value.starts_with(FOR_FORWARDING);
         }
         if number == Extension::Version as u64 {
             super::limit("version", value.len(), MAX_VERSION_BYTES)?;
@@ -117,10 +117,10 @@ mod tests {
 
     #[test]
     fn own_extensions_are_read_again() {
-        for is_for_detours in [false, true] {
-            let extensions = decode(&encode(is_for_detours)).unwrap();
-            assert!(extensions.has(Extension::Detours));
-            assert_eq!(extensions.is_for_detours, is_for_detours);
+        for is_for_forwarding in [false, true] {
+            let extensions = decode(&encode(is_for_forwarding)).unwrap();
+            assert!(extensions.has(Extension::Forwarding));
+            assert_eq!(extensions.is_for_forwarding, is_for_forwarding);
         }
         let extensions = decode(&encode(false)).unwrap();
         assert!(extensions.has(Extension::Version));

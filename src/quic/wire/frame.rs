@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{FrameError, FrameLimits, Head, Kind, LENGTH_BYTES, encode_head, header_size};
+use super::{FrameError, FrameLimits, Header, Kind, LENGTH_BYTES, encode_header, header_size};
 
 /// Payloads up to this size are copied into the block of their frame.
 const INLINE_BYTES: usize = 2048;
@@ -190,21 +190,21 @@ pub(crate) struct Frame {
 impl Frame {
     /// Encodes a frame. Fails if the frame is over `limits`, or names more rooms than any server can read.
     pub(crate) fn new(
-        head: &Head<'_>,
+        header: &Header<'_>,
         payload: &Bytes,
         limits: &FrameLimits,
         budget: &Budget,
     ) -> Result<Self, FrameError> {
         let max_bytes = limits.max_frame_bytes;
-        if header_size::is_long(head, limits)? {
-            return Self::long(head, payload, max_bytes, budget);
+        if header_size::is_long(header, limits)? {
+            return Self::long(header, payload, max_bytes, budget);
         }
         if payload.len() > INLINE_BYTES {
             let mut bytes = Vec::new();
-            encode(head, payload.len(), &[], max_bytes, &mut bytes)?;
+            encode(header, payload.len(), &[], max_bytes, &mut bytes)?;
             let end = bytes.len() as u32;
             let block = Block::new(None, payload.clone(), bytes, 1, &budget.memory);
-            return Ok(Self { block, start: 0, end, kind: head.kind(), is_long: false });
+            return Ok(Self { block, start: 0, end, kind: header.kind(), is_long: false });
         }
         let mut open = budget.open.lock();
         loop {
@@ -212,22 +212,33 @@ impl Frame {
                 && bytes.len() + payload.len() <= BLOCK_BYTES
             {
                 let (start, capacity) = (bytes.len(), bytes.capacity());
-                encode(head, payload.len(), payload, max_bytes, bytes)?;
+                encode(header, payload.len(), payload, max_bytes, bytes)?;
                 if bytes.capacity() > capacity {
                     open.count(bytes.capacity() - capacity);
                 }
                 // Both fit: the frame begins at `BLOCK_BYTES` or before, and a short head has at most 64 KiB.
                 let (start, end) = (start as u16, bytes.len() as u32);
-                return Ok(Self { block: Arc::clone(&open), start, end, kind: head.kind(), is_long: false });
+                return Ok(Self {
+                    block: Arc::clone(&open),
+                    start,
+                    end,
+                    kind: header.kind(),
+                    is_long: false,
+                });
             }
             open.close();
             *open = Block::small(&budget.memory);
         }
     }
 
-    fn long(head: &Head<'_>, payload: &Bytes, max_bytes: usize, budget: &Budget) -> Result<Self, FrameError> {
+    fn long(
+        header: &Header<'_>,
+        payload: &Bytes,
+        max_bytes: usize,
+        budget: &Budget,
+    ) -> Result<Self, FrameError> {
         let mut bytes = Vec::new();
-        encode_head(head, payload.len(), &mut bytes)?;
+        encode_header(header, payload.len(), &mut bytes)?;
         let got = bytes.len() + payload.len() - LENGTH_BYTES;
         if got > max_bytes {
             return Err(FrameError::TooLarge { got, limit: max_bytes });
@@ -236,13 +247,13 @@ impl Frame {
         bytes.extend_from_slice(payload);
         bytes.shrink_to_fit();
         let block = Block::new(None, bytes.into(), Vec::new(), 1, &budget.memory);
-        Ok(Self { block, start: 0, end: 0, kind: head.kind(), is_long: true })
+        Ok(Self { block, start: 0, end: 0, kind: header.kind(), is_long: true })
     }
 
     /// Makes a copy of this frame with another frame before it, which has no payload. In a queue, they count as one frame.
-    pub(crate) fn behind(&self, head: &Head<'_>, budget: &Budget) -> Result<Self, FrameError> {
+    pub(crate) fn behind(&self, header: &Header<'_>, budget: &Budget) -> Result<Self, FrameError> {
         let mut bytes = Vec::with_capacity(LENGTH_BYTES + 16 + self.in_block());
-        encode_head(head, 0, &mut bytes)?;
+        encode_header(header, 0, &mut bytes)?;
         bytes.extend_from_slice(&self.block.bytes.lock()[usize::from(self.start)..self.end as usize]);
         let end = bytes.len() as u32;
         let payload = self.block.payload.clone();
@@ -331,14 +342,14 @@ impl Frame {
 /// `bytes` is unchanged.
 #[inline]
 fn encode(
-    head: &Head<'_>,
+    header: &Header<'_>,
     payload_len: usize,
     small: &[u8],
     max_bytes: usize,
     bytes: &mut Vec<u8>,
 ) -> Result<(), FrameError> {
     let start = bytes.len();
-    encode_head(head, payload_len, bytes)?;
+    encode_header(header, payload_len, bytes)?;
     let got = bytes.len() - start + payload_len - LENGTH_BYTES;
     if got > max_bytes {
         bytes.truncate(start);

@@ -11,10 +11,10 @@ use crate::base::trace::TraceContext;
 /// The names of rooms. Most messages have one room. More places here would make every head larger, by 16 bytes each.
 pub(crate) type Names<'a> = SmallVec<[&'a str; 1]>;
 
-/// The head of a frame. The index of the variant is on the wire, so new variants go to the end: `Hello` is 0, and `Missed` is 17. Existing
+/// The head of a frame. The index of the variant is on the wire, so new variants go to the end: `Hello` is 0, and `LostCount` is 17. Existing
 /// variants get no new fields, because the payload begins right behind the last field.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Head<'a> {
+pub(crate) enum Header<'a> {
     /// The first frame in each direction.
     #[serde(borrow)]
     Hello(Hello<'a>),
@@ -27,13 +27,13 @@ pub(crate) enum Head<'a> {
     /// Sent regularly, as a sign of life. Acknowledges numbered frames.
     Heartbeat(Heartbeat),
     /// Rooms of the sender. The payload has their keys, with 8 bytes each.
-    Rooms(RoomsHead),
+    Rooms(RoomsHeader),
     /// A message for clients. Numbered.
-    Broadcast(BroadcastHead<'a>),
+    Broadcast(BroadcastHeader<'a>),
     /// A request, or a command, which has no answers. Numbered.
-    Request(RequestHead<'a>),
+    Request(RequestHeader<'a>),
     /// An answer to a request. The payload depends on the [`Op`] of the request. Numbered.
-    Answer { id: u64 },
+    Response { id: u64 },
     /// The sender has finished its answers to a request. Numbered.
     End { id: u64, status: EndStatus },
     /// The sender accepts this many more answers to its request. Numbered.
@@ -43,20 +43,20 @@ pub(crate) enum Head<'a> {
     /// The servers of the cluster, for emitters and new servers. The payload is a list of [`super::MemberRecord`].
     Members,
     /// The next numbered frames were queued before this time on the clock of the sender. Only for servers that know
-    /// [`Extension::Emitted`](super::extensions::Extension::Emitted).
-    Emitted { before_us: u64 },
+    /// [`Extension::QueuedBefore`](super::extensions::Extension::QueuedBefore).
+    QueuedBefore { before_us: u64 },
     /// The sender holds messages of the receiver back, because the receiver may not know all rooms of the sender. The receiver answers with
-    /// [`Knows`](Self::Knows) and the same time. This variant and the next ones are only for servers that know
-    /// [`Extension::Order`](super::extensions::Extension::Order).
-    Await { until_us: u64 },
+    /// [`BarrierAck`](Self::BarrierAck) and the same time. This variant and the next ones are only for servers that know
+    /// [`Extension::JoinBarrier`](super::extensions::Extension::JoinBarrier).
+    Barrier { until_us: u64 },
     /// The sender knows every room that the receiver had opened before this time on the clock of the receiver. All earlier messages of the
     /// sender to these rooms came before this frame. Numbered.
-    Knows { until_us: u64 },
+    BarrierAck { until_us: u64 },
     /// The next frame was emitted before the frame with the number `than`. Several such frames were emitted in the order of `place`.
-    Earlier { than: u64, place: u64 },
+    Backdated { than: u64, place: u64 },
     /// How many messages were lost before the next [`Start`](Self::Start). Only for servers that know
-    /// [`Extension::Missed`](super::extensions::Extension::Missed).
-    Missed { messages: u64 },
+    /// [`Extension::LostCount`](super::extensions::Extension::LostCount).
+    LostCount { messages: u64 },
 }
 
 /// The type of a frame, for metrics and logs.
@@ -67,7 +67,7 @@ pub(crate) enum Kind {
     Rooms,
     Broadcast,
     Request,
-    Answer,
+    Response,
     End,
     Credit,
     Cancel,
@@ -79,7 +79,7 @@ impl Kind {
         ["control", "heartbeat", "rooms", "broadcast", "request", "answer", "end", "credit", "cancel"];
 }
 
-impl Head<'_> {
+impl Header<'_> {
     pub(crate) fn kind(&self) -> Kind {
         match self {
             Self::Hello(_)
@@ -87,16 +87,16 @@ impl Head<'_> {
             | Self::Resume(_)
             | Self::Start { .. }
             | Self::Members
-            | Self::Emitted { .. }
-            | Self::Await { .. }
-            | Self::Earlier { .. }
-            | Self::Missed { .. } => Kind::Control,
+            | Self::QueuedBefore { .. }
+            | Self::Barrier { .. }
+            | Self::Backdated { .. }
+            | Self::LostCount { .. } => Kind::Control,
             Self::Heartbeat(_) => Kind::Heartbeat,
             Self::Rooms(_) => Kind::Rooms,
             Self::Broadcast(_) => Kind::Broadcast,
             Self::Request(_) => Kind::Request,
-            Self::Answer { .. } => Kind::Answer,
-            Self::End { .. } | Self::Knows { .. } => Kind::End,
+            Self::Response { .. } => Kind::Response,
+            Self::End { .. } | Self::BarrierAck { .. } => Kind::End,
             Self::Credit { .. } => Kind::Credit,
             Self::Cancel { .. } => Kind::Cancel,
         }
@@ -173,7 +173,7 @@ pub(crate) struct Heartbeat {
 
 /// Some rooms of the sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RoomsHead {
+pub(crate) struct RoomsHeader {
     pub(crate) part: RoomsPart,
     /// No member joined one of the opened rooms before this time on the clock of the sender.
     pub(crate) since_us: u64,
@@ -181,7 +181,7 @@ pub(crate) struct RoomsHead {
     pub(crate) opened: u32,
 }
 
-/// The meaning of [`Head::Rooms`]. The index of the variant is on the wire, so new variants go to the end.
+/// The meaning of [`Header::Rooms`]. The index of the variant is on the wire, so new variants go to the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RoomsPart {
     /// A part of all rooms of the sender. The first part replaces all earlier rooms.
@@ -206,7 +206,7 @@ pub(crate) enum PayloadKind {
 
 /// A message and the clients that it is for.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BroadcastHead<'a> {
+pub(crate) struct BroadcastHeader<'a> {
     pub(crate) ns: &'a str,
     pub(crate) kind: PayloadKind,
     /// The flags of the Socket.IO broadcast options, as bits: `0x02` broadcast, `0x04` volatile, `0x08` not compressed for clients. Servers
@@ -232,7 +232,7 @@ pub(crate) struct BroadcastHead<'a> {
 
 /// The operation of a request or command. The index of the variant is on the wire, so new variants go to the end.
 ///
-/// The operation applies to the clients that [`RequestHead::to`] selects. If its kind is [`PayloadKind::Native`], these are clients of the
+/// The operation applies to the clients that [`RequestHeader::to`] selects. If its kind is [`PayloadKind::Native`], these are clients of the
 /// native API and sockets of Socket.IO servers. [`Deliver`](Self::Deliver) then only reaches clients of the native API. With another kind,
 /// only sockets of Socket.IO servers are selected. A list is divided into several answers: see [`super::parts`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -255,7 +255,7 @@ pub(crate) enum Op {
     RoomSizes,
     /// Calls the handlers for a server event. Its name is in `names`. The payload and the answers are JSON.
     ServerEvent,
-    /// Answers with the names of all rooms of the server, then with each room that is created or deleted: see `RoomNews` in
+    /// Answers with the names of all rooms of the server, then with each room that is created or deleted: see `RoomUpdate` in
     /// `src/engine/presence/room_watch.rs`.
     WatchRooms,
     /// Answers with the clients in some rooms, then with the changes: see [`WatchChange`](super::WatchChange). The request has no payload.
@@ -290,13 +290,13 @@ impl Op {
 
 /// A request or a command. Servers apply requests and broadcasts in the order in which they were sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RequestHead<'a> {
+pub(crate) struct RequestHeader<'a> {
     /// The number of the request, which is unique in the run of the sender. 0 for a command, which has no answers.
     pub(crate) id: u64,
     pub(crate) op: Op,
     /// How long the sender waits for answers, in milliseconds. 0 for no limit.
     pub(crate) timeout_ms: u32,
-    /// How many answers may be sent before the sender allows more with [`Head::Credit`].
+    /// How many answers may be sent before the sender allows more with [`Header::Credit`].
     pub(crate) credit: u32,
     /// When the request was sent, on the clock of the sender. Joins by this request count from this time on.
     pub(crate) at_us: u64,
@@ -305,10 +305,10 @@ pub(crate) struct RequestHead<'a> {
     pub(crate) names: Names<'a>,
     /// The selected clients, and the format of the payload.
     #[serde(borrow)]
-    pub(crate) to: BroadcastHead<'a>,
+    pub(crate) to: BroadcastHeader<'a>,
 }
 
-impl RequestHead<'_> {
+impl RequestHeader<'_> {
     /// How long clients or handlers may take to answer. None for no limit.
     pub(crate) fn timeout(&self) -> Option<Duration> {
         (self.timeout_ms > 0).then(|| Duration::from_millis(self.timeout_ms.into()))

@@ -1,9 +1,9 @@
 //! The size of heads (pure).
 //!
-//! Servers that do not know [`Extension::LongHeads`](super::extensions::Extension::LongHeads) have lower limits for the number of rooms, the
+//! Servers that do not know [`Extension::LongHeaders`](super::extensions::Extension::LongHeaders) have lower limits for the number of rooms, the
 //! length of names and the size of a head. A head over these limits is long, and such servers do not get it.
 
-use super::{BroadcastHead, FrameError, FrameLimits, Head, MAX_HEAD_BYTES, MAX_ROOMS, limit};
+use super::{BroadcastHeader, FrameError, FrameLimits, Header, MAX_HEAD_BYTES, MAX_ROOMS, limit};
 
 /// The most rooms, and the most excepted rooms, in a short head.
 const SHORT_ROOMS: usize = 1024;
@@ -21,7 +21,7 @@ pub(crate) struct Length {
 /// Returns an upper bound for the size of a head that names one room and nothing else, if it is short. Most messages have such a head.
 /// Without this way around [`measure`], an emit takes 6 % more instructions (callgrind with `peers-worker`, 256 bytes).
 #[inline]
-pub(crate) fn short_bytes(to: &BroadcastHead<'_>, limits: &FrameLimits) -> Option<usize> {
+pub(crate) fn short_bytes(to: &BroadcastHeader<'_>, limits: &FrameLimits) -> Option<usize> {
     let ([room], [], []) = (&to.rooms[..], &to.except[..], &to.attachments[..]) else { return None };
     let bytes = FIXED_BYTES + to.ns.len() + number_bytes(usize::MAX) + room.len();
     let is_short = room.len() <= limits.max_room_bytes && bytes <= MAX_HEAD_BYTES;
@@ -31,7 +31,7 @@ pub(crate) fn short_bytes(to: &BroadcastHead<'_>, limits: &FrameLimits) -> Optio
 /// Measures the head of a broadcast, or of a request with `names`. Fails if a list has more than [`MAX_ROOMS`] entries, which no server can
 /// read.
 pub(crate) fn measure(
-    to: &BroadcastHead<'_>,
+    to: &BroadcastHeader<'_>,
     names: &[&str],
     limits: &FrameLimits,
 ) -> Result<Length, FrameError> {
@@ -63,11 +63,11 @@ fn number_bytes(number: usize) -> usize {
 
 /// Whether a head is long. Fails as [`measure`].
 #[inline]
-pub(crate) fn is_long(head: &Head<'_>, limits: &FrameLimits) -> Result<bool, FrameError> {
-    let (to, names) = match head {
-        Head::Broadcast(to) if short_bytes(to, limits).is_some() => return Ok(false),
-        Head::Broadcast(to) => (to, &[][..]),
-        Head::Request(request) => (&request.to, &request.names[..]),
+pub(crate) fn is_long(header: &Header<'_>, limits: &FrameLimits) -> Result<bool, FrameError> {
+    let (to, names) = match header {
+        Header::Broadcast(to) if short_bytes(to, limits).is_some() => return Ok(false),
+        Header::Broadcast(to) => (to, &[][..]),
+        Header::Request(request) => (&request.to, &request.names[..]),
         _ => return Ok(false),
     };
     Ok(measure(to, names, limits)?.is_long)

@@ -1,6 +1,6 @@
 //! Encodes and decodes frames. Only this module uses bincode.
 //!
-//! The bytes of a frame are `length (u32, little endian) | head (bincode) | payload`. The length counts head and payload. [`Head`] and the
+//! The bytes of a frame are `length (u32, little endian) | header (bincode) | payload`. The length counts head and payload. [`Header`] and the
 //! types in it have every field. `docs/protocol.md` in the repository describes the life of a link.
 //!
 //! bincode writes the fields of a type in their order:
@@ -44,12 +44,14 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::frame::{Budget, Frame};
 pub(crate) use self::header::{
-    BroadcastHead, EndStatus, Head, Heartbeat, Hello, Kind, Names, Op, PayloadKind, Refusal, RefusalKind,
-    RequestHead, Resume, RoomsHead, RoomsPart,
+    BroadcastHeader, EndStatus, Header, Heartbeat, Hello, Kind, Names, Op, PayloadKind, Refusal, RefusalKind,
+    RequestHeader, Resume, RoomsHeader, RoomsPart,
 };
 pub(crate) use self::presence::{RoomChange, WatchChange};
 pub use self::response::AckError;
-pub(crate) use self::response::{ANSWER_BYTES, Acknowledged, MemberRecord, RoomRecord, SocketRecord, parts};
+pub(crate) use self::response::{
+    Acknowledged, MemberRecord, RESPONSE_BYTES, RoomRecord, SocketRecord, parts,
+};
 use crate::base::ids::{NamespaceId, NodeId, RoomKey};
 
 /// The version of the protocol. Servers with different versions do not link.
@@ -113,15 +115,19 @@ const BINCODE: Configuration = bincode::config::standard();
 
 /// Appends the length field and the head of a frame whose payload has `payload_len` bytes. Fails if the frame is over 4 GiB. Then `out` is
 /// unchanged.
-pub(crate) fn encode_head(head: &Head<'_>, payload_len: usize, out: &mut Vec<u8>) -> Result<(), FrameError> {
+pub(crate) fn encode_header(
+    header: &Header<'_>,
+    payload_len: usize,
+    out: &mut Vec<u8>,
+) -> Result<(), FrameError> {
     let start = out.len();
     out.put_u32_le(0);
-    let encoded = match head {
-        Head::Broadcast(head) => {
-            broadcast::write(head, out);
+    let encoded = match header {
+        Header::Broadcast(header) => {
+            broadcast::write(header, out);
             Ok(())
         }
-        head => bincode::serde::encode_into_std_write(head, out, BINCODE).map(drop),
+        header => bincode::serde::encode_into_std_write(header, out, BINCODE).map(drop),
     };
     let head_len = out.len() - start - LENGTH_BYTES;
     let length = u32::try_from(head_len + payload_len);
@@ -150,33 +156,33 @@ pub(crate) fn frame_len(buf: &[u8], limits: &FrameLimits) -> Result<Option<usize
 }
 
 /// Decodes the head of a frame, given without its length field. Also returns where the payload begins.
-pub(crate) fn decode_head(frame: &[u8]) -> Result<(Head<'_>, usize), FrameError> {
-    let mut head = Head::Broadcast(BroadcastHead::default());
-    let used = read_head(frame, &mut head)?;
-    Ok((head, used))
+pub(crate) fn decode_header(frame: &[u8]) -> Result<(Header<'_>, usize), FrameError> {
+    let mut header = Header::Broadcast(BroadcastHeader::default());
+    let used = read_header(frame, &mut header)?;
+    Ok((header, used))
 }
 
-/// As [`decode_head`], but writes the fields of a broadcast to where they stay, if `head` is an empty one. To copy them takes a twentieth of
+/// As [`decode_header`], but writes the fields of a broadcast to where they stay, if `header` is an empty one. To copy them takes a twentieth of
 /// the time of a server that receives small messages (a profile of `cargo bench -p roomcast-testing --bench peers -- --systems roomcast --case
 /// 256`).
 #[inline]
-pub(crate) fn read_head<'a>(frame: &'a [u8], head: &mut Head<'a>) -> Result<usize, FrameError> {
-    let used = if let Head::Broadcast(head) = head
+pub(crate) fn read_header<'a>(frame: &'a [u8], header: &mut Header<'a>) -> Result<usize, FrameError> {
+    let used = if let Header::Broadcast(header) = header
         && frame.first() == Some(&broadcast::INDEX)
     {
         let invalid = "a field of a broadcast is cut off, invalid or over its limit";
-        broadcast::read(frame, head).ok_or_else(|| FrameError::Head(invalid.into()))?
+        broadcast::read(frame, header).ok_or_else(|| FrameError::Head(invalid.into()))?
     } else {
         let used;
-        (*head, used) = bincode::serde::borrow_decode_from_slice(frame, BINCODE)
+        (*header, used) = bincode::serde::borrow_decode_from_slice(frame, BINCODE)
             .map_err(|error| FrameError::Head(error.to_string()))?;
         used
     };
-    check(head, frame.len() - used)?;
+    check(header, frame.len() - used)?;
     Ok(used)
 }
 
-/// Decodes the payload of [`Head::Rooms`]: the keys of opened and of closed rooms.
+/// Decodes the payload of [`Header::Rooms`]: the keys of opened and of closed rooms.
 pub(crate) fn decode_keys(opened: u32, payload: &[u8]) -> Result<(Vec<RoomKey>, Vec<RoomKey>), FrameError> {
     let (keys, rest) = payload.as_chunks::<8>();
     let key = |bytes: &[u8; 8]| RoomKey(u64::from_le_bytes(*bytes));
@@ -186,7 +192,7 @@ pub(crate) fn decode_keys(opened: u32, payload: &[u8]) -> Result<(Vec<RoomKey>, 
     }
 }
 
-/// Encodes a whole frame of [`Head::Rooms`].
+/// Encodes a whole frame of [`Header::Rooms`].
 pub(crate) fn encode_rooms(
     part: RoomsPart,
     since_us: u64,
@@ -196,16 +202,20 @@ pub(crate) fn encode_rooms(
     let payload_len = (opened.len() + closed.len()) * 8;
     let mut frame = Vec::with_capacity(32 + payload_len);
     let opened_len = u32::try_from(opened.len()).unwrap_or(u32::MAX);
-    encode_head(&Head::Rooms(RoomsHead { part, since_us, opened: opened_len }), payload_len, &mut frame)?;
+    encode_header(
+        &Header::Rooms(RoomsHeader { part, since_us, opened: opened_len }),
+        payload_len,
+        &mut frame,
+    )?;
     opened.iter().chain(closed).for_each(|key| frame.put_u64_le(key.0));
     Ok(frame.into())
 }
 
 /// Encodes a whole frame with a value as its payload.
-pub(crate) fn encode_frame<T: Serialize>(head: &Head<'_>, value: &T) -> Result<Bytes, FrameError> {
+pub(crate) fn encode_frame<T: Serialize>(header: &Header<'_>, value: &T) -> Result<Bytes, FrameError> {
     let payload = encode_body(value)?;
     let mut frame = Vec::with_capacity(16 + payload.len());
-    encode_head(head, payload.len(), &mut frame)?;
+    encode_header(header, payload.len(), &mut frame)?;
     frame.extend_from_slice(&payload);
     Ok(frame.into())
 }
@@ -230,14 +240,14 @@ pub(crate) fn decode_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, F
     if used == body.len() { Ok(value) } else { Err(FrameError::Payload("more than a value")) }
 }
 
-fn check(head: &Head<'_>, payload_len: usize) -> Result<(), FrameError> {
-    match head {
-        Head::Broadcast(broadcast) => check_broadcast(broadcast, payload_len),
-        Head::Request(request) => check_broadcast(&request.to, payload_len),
-        Head::Start { first } if *first > MAX_FIRST => {
+fn check(header: &Header<'_>, payload_len: usize) -> Result<(), FrameError> {
+    match header {
+        Header::Broadcast(broadcast) => check_broadcast(broadcast, payload_len),
+        Header::Request(request) => check_broadcast(&request.to, payload_len),
+        Header::Start { first } if *first > MAX_FIRST => {
             Err(FrameError::Head("a first number over the limit".into()))
         }
-        Head::Hello(hello) => {
+        Header::Hello(hello) => {
             limit("cluster name", hello.cluster.len(), 255)?;
             limit("node id", hello.node.len(), NodeId::MAX_LEN)?;
             limit("advertised address", hello.advertise.len(), 64)
@@ -248,7 +258,7 @@ fn check(head: &Head<'_>, payload_len: usize) -> Result<(), FrameError> {
 
 /// Checks the fields of a broadcast, except for the lengths of lists, which are checked while they are decoded.
 #[inline]
-fn check_broadcast(broadcast: &BroadcastHead<'_>, payload_len: usize) -> Result<(), FrameError> {
+fn check_broadcast(broadcast: &BroadcastHeader<'_>, payload_len: usize) -> Result<(), FrameError> {
     limit("namespace", broadcast.ns.len(), NamespaceId::MAX_LEN)?;
     let attached: u64 = broadcast.attachments.iter().map(|len| u64::from(*len)).sum();
     if attached > payload_len as u64 {

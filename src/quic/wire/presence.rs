@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::encoded_len;
-use super::response::{ANSWER_BYTES, SocketRecord, parts};
+use super::response::{RESPONSE_BYTES, SocketRecord, parts};
 
 /// A change of the rooms that a server watches. Lists of these changes are in the payloads of commands: see
 /// [`Op::WatchClients`](super::Op::WatchClients).
@@ -44,9 +44,9 @@ pub(crate) struct RoomChange {
 }
 
 impl RoomChange {
-    /// Divides a change into several of about [`ANSWER_BYTES`].
+    /// Divides a change into several of about [`RESPONSE_BYTES`].
     pub(crate) fn divide(self) -> Vec<Self> {
-        if encoded_len(&self) <= ANSWER_BYTES {
+        if encoded_len(&self) <= RESPONSE_BYTES {
             return vec![self];
         }
         let (watch, size) = (self.watch, self.size);
@@ -78,7 +78,7 @@ mod tests {
         let parts = change.clone().divide();
         assert!(
             parts.len() > 5
-                && parts.iter().all(|part| part.watch == 3 && encoded_len(part) < ANSWER_BYTES + 100)
+                && parts.iter().all(|part| part.watch == 3 && encoded_len(part) < RESPONSE_BYTES + 100)
         );
         assert!(parts.iter().enumerate().all(|(at, part)| part.is_first == (at == 0)));
         assert!(parts.iter().rev().enumerate().all(|(at, part)| part.is_last == (at == 0)));

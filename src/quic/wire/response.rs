@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{FrameError, encoded_len};
 
 /// Lists are divided into answers of about this size.
-pub(crate) const ANSWER_BYTES: usize = 32 * 1024;
+pub(crate) const RESPONSE_BYTES: usize = 32 * 1024;
 
 /// A client. Answers to [`Op::Sockets`](super::Op::Sockets) are lists of these.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,7 +106,7 @@ pub(crate) struct MemberRecord {
     pub(crate) addr: std::net::SocketAddr,
 }
 
-/// Divides a list into parts of about [`ANSWER_BYTES`], each for one answer. An empty list has no parts.
+/// Divides a list into parts of about [`RESPONSE_BYTES`], each for one answer. An empty list has no parts.
 pub(crate) fn parts<T: Serialize>(items: Vec<T>) -> Vec<Vec<T>> {
     let mut parts: Vec<Vec<T>> = Vec::new();
     let mut room = 0;
@@ -116,7 +116,7 @@ pub(crate) fn parts<T: Serialize>(items: Vec<T>) -> Vec<Vec<T>> {
             Some(part) => part.push(item),
             None => {
                 parts.push(vec![item]);
-                room = ANSWER_BYTES;
+                room = RESPONSE_BYTES;
             }
         }
         room = room.saturating_sub(bytes);
@@ -161,9 +161,9 @@ mod tests {
         // Each takes 32 bytes, with its length.
         let items: Vec<String> = (0..10_000).map(|item| format!("{item:031}")).collect();
         let cut = parts(items.clone());
-        assert!(cut.len() == 10 && cut.iter().all(|part| part.len() <= ANSWER_BYTES / 32), "{}", cut.len());
+        assert!(cut.len() == 10 && cut.iter().all(|part| part.len() <= RESPONSE_BYTES / 32), "{}", cut.len());
         assert_eq!(cut.concat(), items);
-        let large = ["a", "b"].map(|letter| letter.repeat(10 * ANSWER_BYTES));
+        let large = ["a", "b"].map(|letter| letter.repeat(10 * RESPONSE_BYTES));
         assert_eq!(parts(large.to_vec()), large.map(|item| [item]));
     }
 }

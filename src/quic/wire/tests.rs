@@ -6,8 +6,8 @@ use crate::tests::cases;
 
 const LIMITS: FrameLimits = FrameLimits { max_frame_bytes: 1 << 20, max_room_bytes: 256 };
 
-fn broadcast<'a>(rooms: Names<'a>) -> BroadcastHead<'a> {
-    BroadcastHead {
+fn broadcast<'a>(rooms: Names<'a>) -> BroadcastHeader<'a> {
+    BroadcastHeader {
         ns: "/chat",
         kind: PayloadKind::Native,
         flags: 2,
@@ -20,8 +20,8 @@ fn broadcast<'a>(rooms: Names<'a>) -> BroadcastHead<'a> {
     }
 }
 
-fn request<'a>(names: Names<'a>, to: BroadcastHead<'a>) -> Head<'a> {
-    Head::Request(RequestHead {
+fn request<'a>(names: Names<'a>, to: BroadcastHeader<'a>) -> Header<'a> {
+    Header::Request(RequestHeader {
         id: u64::MAX,
         op: Op::Join,
         timeout_ms: 1,
@@ -32,34 +32,37 @@ fn request<'a>(names: Names<'a>, to: BroadcastHead<'a>) -> Head<'a> {
     })
 }
 
-fn encode(head: &Head<'_>, payload: &[u8]) -> Result<Vec<u8>, FrameError> {
+fn encode(header: &Header<'_>, payload: &[u8]) -> Result<Vec<u8>, FrameError> {
     let mut wire = Vec::new();
-    encode_head(head, payload.len(), &mut wire)?;
+    encode_header(header, payload.len(), &mut wire)?;
     wire.extend_from_slice(payload);
     Ok(wire)
 }
 
-fn round_trip(head: &Head<'_>, payload: &[u8]) {
-    let wire = encode(head, payload).unwrap();
+fn round_trip(header: &Header<'_>, payload: &[u8]) {
+    let wire = encode(header, payload).unwrap();
     let length = frame_len(&wire, &LIMITS).unwrap().unwrap();
     assert_eq!(length + LENGTH_BYTES, wire.len());
-    let (read, used) = decode_head(&wire[LENGTH_BYTES..]).unwrap();
+    let (read, used) = decode_header(&wire[LENGTH_BYTES..]).unwrap();
     // Compared as text, because `SmallVec` makes the lifetime of a head invariant.
-    assert_eq!(format!("{read:?}"), format!("{head:?}"));
+    assert_eq!(format!("{read:?}"), format!("{header:?}"));
     assert_eq!(&wire[LENGTH_BYTES + used..], payload);
     // The bytes must be those of bincode, even if the head is encoded without it.
-    assert_eq!(wire[LENGTH_BYTES..][..used], bincode::serde::encode_to_vec(head, BINCODE).unwrap());
+    assert_eq!(wire[LENGTH_BYTES..][..used], bincode::serde::encode_to_vec(header, BINCODE).unwrap());
 }
 
 #[test]
 fn frames_survive_the_wire() {
-    round_trip(&Head::Broadcast(broadcast(smallvec!["lobby", "other"])), b"hello");
+    round_trip(&Header::Broadcast(broadcast(smallvec!["lobby", "other"])), b"hello");
     let trace = TraceContext::new([1; 16], [2; 8], 1).ok();
-    round_trip(&Head::Broadcast(BroadcastHead { server: Some("s"), trace, ..broadcast(smallvec![]) }), b"");
-    let attachments = smallvec![250, 251, 65_535, 65_536];
-    round_trip(&Head::Broadcast(BroadcastHead { attachments, ..broadcast(smallvec![]) }), &[0; 200_000]);
     round_trip(
-        &Head::Heartbeat(Heartbeat {
+        &Header::Broadcast(BroadcastHeader { server: Some("s"), trace, ..broadcast(smallvec![]) }),
+        b"",
+    );
+    let attachments = smallvec![250, 251, 65_535, 65_536];
+    round_trip(&Header::Broadcast(BroadcastHeader { attachments, ..broadcast(smallvec![]) }), &[0; 200_000]);
+    round_trip(
+        &Header::Heartbeat(Heartbeat {
             applied: u64::MAX,
             clock_us: 1,
             complete_until_us: 0,
@@ -68,7 +71,7 @@ fn frames_survive_the_wire() {
         b"",
     );
     round_trip(
-        &Head::Hello(Hello {
+        &Header::Hello(Hello {
             protocol: PROTOCOL,
             cluster: "c",
             node: "n",
@@ -79,14 +82,14 @@ fn frames_survive_the_wire() {
         }),
         b"",
     );
-    round_trip(&Head::Refused(Refusal { kind: RefusalKind::Stale { newer: 7 }, text: "why" }), b"");
-    round_trip(&Head::Resume(Resume { epoch: 3, received: Some((1, 2)) }), b"");
+    round_trip(&Header::Refused(Refusal { kind: RefusalKind::Stale { newer: 7 }, text: "why" }), b"");
+    round_trip(&Header::Resume(Resume { epoch: 3, received: Some((1, 2)) }), b"");
 }
 
 #[test]
 fn the_head_of_a_broadcast_is_small() {
-    let head = BroadcastHead { except: smallvec![], socket: None, ..broadcast(smallvec!["lobby"]) };
-    assert!(encode(&Head::Broadcast(head), &[0; 128]).unwrap().len() <= 128 + 27);
+    let header = BroadcastHeader { except: smallvec![], socket: None, ..broadcast(smallvec!["lobby"]) };
+    assert!(encode(&Header::Broadcast(header), &[0; 128]).unwrap().len() <= 128 + 27);
 }
 
 #[test]
@@ -98,9 +101,10 @@ fn a_join_costs_the_peers_few_bytes() {
 #[test]
 fn limits_are_errors() {
     let many: Names<'_> = std::iter::repeat_n("r", MAX_ROOMS + 1).collect();
-    for head in [request(many.clone(), broadcast(smallvec![])), Head::Broadcast(broadcast(many.clone()))] {
-        let wire = encode(&head, b"").unwrap();
-        assert!(matches!(decode_head(&wire[LENGTH_BYTES..]), Err(FrameError::Head(_))));
+    for header in [request(many.clone(), broadcast(smallvec![])), Header::Broadcast(broadcast(many.clone()))]
+    {
+        let wire = encode(&header, b"").unwrap();
+        assert!(matches!(decode_header(&wire[LENGTH_BYTES..]), Err(FrameError::Head(_))));
     }
     let error = header_size::measure(&broadcast(many), &[], &LIMITS).unwrap_err();
     assert_eq!(error, FrameError::Limit { field: "rooms", got: MAX_ROOMS + 1, limit: MAX_ROOMS });
@@ -109,22 +113,22 @@ fn limits_are_errors() {
     assert_eq!(error, FrameError::TooLarge { got: (1 << 20) + 1, limit: 1 << 20 });
 
     let mut wire = b"before".to_vec();
-    assert!(encode_head(&Head::Broadcast(broadcast(smallvec![])), u32::MAX as usize, &mut wire).is_err());
+    assert!(encode_header(&Header::Broadcast(broadcast(smallvec![])), u32::MAX as usize, &mut wire).is_err());
     assert_eq!(&wire[..], b"before");
 
-    let wire = encode(&Head::Start { first: MAX_FIRST + 1 }, b"").unwrap();
-    assert!(decode_head(&wire[LENGTH_BYTES..]).is_err());
-    let attached = BroadcastHead { attachments: smallvec![u32::MAX, u32::MAX], ..broadcast(smallvec![]) };
-    let wire = encode(&Head::Broadcast(attached), b"abc").unwrap();
-    assert!(matches!(decode_head(&wire[LENGTH_BYTES..]), Err(FrameError::Payload(_))));
+    let wire = encode(&Header::Start { first: MAX_FIRST + 1 }, b"").unwrap();
+    assert!(decode_header(&wire[LENGTH_BYTES..]).is_err());
+    let attached = BroadcastHeader { attachments: smallvec![u32::MAX, u32::MAX], ..broadcast(smallvec![]) };
+    let wire = encode(&Header::Broadcast(attached), b"abc").unwrap();
+    assert!(matches!(decode_header(&wire[LENGTH_BYTES..]), Err(FrameError::Payload(_))));
 }
 
 #[test]
 fn room_keys_survive_the_wire() {
     let keys = [RoomKey(1), RoomKey(u64::MAX), RoomKey(3)];
     let wire = encode_rooms(RoomsPart::Update, 5, &keys[..2], &keys[2..]).unwrap();
-    let (head, used) = decode_head(&wire[LENGTH_BYTES..]).unwrap();
-    assert_eq!(head, Head::Rooms(RoomsHead { part: RoomsPart::Update, since_us: 5, opened: 2 }));
+    let (header, used) = decode_header(&wire[LENGTH_BYTES..]).unwrap();
+    assert_eq!(header, Header::Rooms(RoomsHeader { part: RoomsPart::Update, since_us: 5, opened: 2 }));
     let payload = &wire[LENGTH_BYTES + used..];
     assert_eq!(decode_keys(2, payload), Ok((keys[..2].to_vec(), keys[2..].to_vec())));
     assert!(decode_keys(2, &payload[..9]).is_err() && decode_keys(2, &payload[..8]).is_err());
@@ -133,14 +137,14 @@ fn room_keys_survive_the_wire() {
 #[test]
 fn a_frame_counts_once_for_the_budget() {
     let (budget, limits) = (Budget::new(2_500), FrameLimits { max_frame_bytes: 10_000, ..LIMITS });
-    let head = Head::Broadcast(broadcast(smallvec!["lobby"]));
-    let small = Frame::new(&head, &Bytes::from_static(&[1; 100]), &limits, &budget).unwrap();
+    let header = Header::Broadcast(broadcast(smallvec!["lobby"]));
+    let small = Frame::new(&header, &Bytes::from_static(&[1; 100]), &limits, &budget).unwrap();
     let shared = small.clone();
     let one = budget.used();
-    let large = Frame::new(&head, &vec![2; 9_000].into(), &limits, &budget).unwrap();
+    let large = Frame::new(&header, &vec![2; 9_000].into(), &limits, &budget).unwrap();
     assert!(budget.used() > budget.limit);
 
-    let medium = Frame::new(&head, &vec![2; 3_000].into(), &limits, &budget).unwrap();
+    let medium = Frame::new(&header, &vec![2; 3_000].into(), &limits, &budget).unwrap();
     let mut copy = Vec::new();
     medium.write_to(&mut copy, &mut Vec::new());
     assert_eq!([copy.len(), medium.copied()], [medium.len(); 2]);
@@ -157,12 +161,12 @@ fn a_frame_counts_once_for_the_budget() {
         Vec::from(out.swap_remove(0)).capacity() < 1_000,
         "what waits for a slow peer holds no more than its bytes"
     );
-    assert!(Frame::new(&head, &vec![2; 10_000].into(), &limits, &budget).is_err());
+    assert!(Frame::new(&header, &vec![2; 10_000].into(), &limits, &budget).is_err());
     drop((small, large));
     assert_eq!(budget.used(), one);
 
     let many: Vec<_> =
-        (0..1_000).map(|_| Frame::new(&head, &vec![1; 100].into(), &limits, &budget).unwrap()).collect();
+        (0..1_000).map(|_| Frame::new(&header, &vec![1; 100].into(), &limits, &budget).unwrap()).collect();
     let bytes = many.iter().map(Frame::len).sum::<usize>();
     assert!((bytes..bytes * 5 / 4).contains(&budget.used()), "{} for {bytes}", budget.used());
     drop((many, shared));
@@ -173,8 +177,8 @@ fn a_frame_counts_once_for_the_budget() {
 
 #[test]
 fn links_share_the_small_frames_of_a_full_block() {
-    let (budget, head) = (Budget::new(usize::MAX), Head::Answer { id: 1 });
-    let frame = |number: u8| Frame::new(&head, &vec![number; 1_000].into(), &LIMITS, &budget).unwrap();
+    let (budget, header) = (Budget::new(usize::MAX), Header::Response { id: 1 });
+    let frame = |number: u8| Frame::new(&header, &vec![number; 1_000].into(), &LIMITS, &budget).unwrap();
     let (mut full, mut next) = (frame(0), frame(1));
     for number in 2.. {
         if !full.append(&next) {
@@ -205,7 +209,7 @@ fn any_bytes_are_decoded_or_rejected() {
     cases(256, |random| {
         let len = random.int_in_range(0..=2047)?;
         let bytes = random.bytes(len)?;
-        let _ = decode_head(bytes);
+        let _ = decode_header(bytes);
         let _ = decode_body::<Vec<SocketRecord>>(bytes);
         Ok(())
     });
@@ -227,18 +231,18 @@ fn what_is_encoded_can_be_decoded() {
         let attachments = random.int_in_range(0..=19_999)?;
         let len = random.int_in_range(0..=299)?;
         let payload = random.bytes(len)?;
-        let to = BroadcastHead {
+        let to = BroadcastHeader {
             except,
             attachments: (0..attachments).map(|at| u32::from(at < payload.len())).collect(),
             ..broadcast(rooms)
         };
         let none = Names::new();
-        for (head, names) in
-            [(Head::Broadcast(to.clone()), &none), (request(asked.clone(), to.clone()), &asked)]
+        for (header, names) in
+            [(Header::Broadcast(to.clone()), &none), (request(asked.clone(), to.clone()), &asked)]
         {
-            round_trip(&head, payload);
+            round_trip(&header, payload);
             let length = header_size::measure(&to, names, &LIMITS).unwrap();
-            let spare = length.bytes.checked_sub(encode(&head, b"").unwrap().len() - LENGTH_BYTES);
+            let spare = length.bytes.checked_sub(encode(&header, b"").unwrap().len() - LENGTH_BYTES);
             assert!(spare.is_some_and(|spare| spare < 100), "{length:?}: {spare:?} more than there are");
         }
         Ok(())

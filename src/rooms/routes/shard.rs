@@ -2,7 +2,7 @@
 
 use crate::base::ids::{PeerSlot, RoomKey};
 use crate::rooms::RoomMap;
-use crate::rooms::late_join::Recent;
+use crate::rooms::late_join::LateJoinBuffer;
 use crate::rooms::peer_set::{PeerSet, place};
 
 /// The number of shards, a power of two.
@@ -24,7 +24,7 @@ pub(super) struct Shard {
     pub(super) unknown: PeerSet,
     /// The peers that want every broadcast of a namespace. Mostly empty.
     namespaces: Vec<(RoomKey, PeerSet)>,
-    pub(super) recent: Recent,
+    pub(super) recent: LateJoinBuffer,
 }
 
 impl Shard {

@@ -11,7 +11,7 @@ use std::time::Duration;
 pub use self::push::Inform;
 use super::{AskError, Namespace, SocketInfo};
 use crate::base::ids::NodeId;
-use crate::engine::presence::groups::{Key, People};
+use crate::engine::presence::groups::{Groups, Key};
 pub use crate::engine::presence::groups::{PresenceChange, Present};
 use crate::engine::presence::{MAX_WATCHES, PresenceWatch};
 
@@ -76,7 +76,7 @@ impl Presence {
     /// [`max_room_bytes`](crate::node::config::LinkConfig::max_room_bytes).
     pub async fn watch(self) -> Result<PresenceList, AskError> {
         let (watch, missing) = self.begin(false, None).await?;
-        let mut list = PresenceList { watch, missing, people: People::new(self.key) };
+        let mut list = PresenceList { watch, missing, people: Groups::new(self.key) };
         let _ = list.update();
         Ok(list)
     }
@@ -109,7 +109,7 @@ impl Presence {
 pub struct PresenceList {
     watch: PresenceWatch,
     missing: Vec<NodeId>,
-    people: People,
+    people: Groups,
 }
 
 impl PresenceList {
@@ -147,7 +147,7 @@ impl PresenceList {
         None
     }
 
-    /// Applies the changes since the last call, and returns them: see [`People::apply`].
+    /// Applies the changes since the last call, and returns them: see [`Groups::apply`].
     pub(super) fn update(&mut self) -> (Vec<PresenceChange>, Vec<SocketInfo>) {
         self.people.apply(self.watch.take(), |server| self.watch.server(server))
     }

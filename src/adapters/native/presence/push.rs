@@ -16,8 +16,8 @@ use crate::base::event::RoomEvent;
 use crate::base::hash::{HashMap, HashSet};
 use crate::engine::everyone;
 use crate::engine::presence::groups::Key;
-use crate::engine::presence::{GATHER, InformedRoom};
-use crate::quic::wire::BroadcastHead;
+use crate::engine::presence::{GATHER, PushedRoom};
+use crate::quic::wire::BroadcastHeader;
 use crate::quic::wire::events::{SocketIoParser, check_name, encode_event};
 
 /// The least time between two events of a room is this, multiplied by the number of clients in the room, and at least [`GATHER`]. So all
@@ -115,7 +115,7 @@ impl Inform {
         let mut rooms = HashMap::<Arc<str>, JoinSet<()>>::default();
         let engine = inform.ns.inner.engine();
         engine.presence.events.add(inform.ns.inner.ns().shared_path(), &inform.event);
-        engine.adapters.of(inform.ns.path()).iter().for_each(|adapter| adapter.answer(&inform.event));
+        engine.adapters.of(inform.ns.path()).iter().for_each(|adapter| adapter.enable_resync(&inform.event));
         // Before the rooms are listed, so that none is missed.
         let mut events = engine.router.room_events.listen().only(inform.ns.path());
         let begin = |rooms: &mut HashMap<_, _>, room: Arc<str>| {
@@ -152,9 +152,9 @@ impl Inform {
                 return tracing::warn!(%ns, %room, %error, "the clients in a room do not hear who is there");
             }
         };
-        let mut list = PresenceList { watch, missing, people: super::People::new(presence.key) };
+        let mut list = PresenceList { watch, missing, people: super::Groups::new(presence.key) };
         let (mut told, own) = (HashMap::<Arc<str>, Value>::default(), &self.ns.inner.router().id);
-        let informed = Arc::new(InformedRoom::new(&room, &self.event));
+        let informed = Arc::new(PushedRoom::new(&room, &self.event));
         // Changes that the clients have not been told yet, clients that ask for the complete list, and the earliest time to answer both.
         let (mut news, mut asking, mut due) = (HashMap::<_, _>::default(), Vec::new(), Instant::now());
         loop {
@@ -197,13 +197,13 @@ impl Inform {
     }
 
     /// Sends the event to clients on this server: see [`Adapter::inform`](crate::engine::Adapter::inform).
-    fn tell(&self, room: &Arc<InformedRoom>, newcomers: Option<&[String]>, data: &impl Serialize) {
+    fn tell(&self, room: &Arc<PushedRoom>, newcomers: Option<&[String]>, data: &impl Serialize) {
         let (engine, ns) = (self.ns.inner.engine(), self.ns.path());
         match encode_event(self.parser, &self.event, data) {
             Ok((kind, (payload, attachments))) => {
-                let head = BroadcastHead { attachments, ..everyone(ns, kind) };
+                let header = BroadcastHeader { attachments, ..everyone(ns, kind) };
                 let adapters = engine.adapters.of(ns);
-                adapters.iter().for_each(|adapter| adapter.inform(room, newcomers, &head, &payload));
+                adapters.iter().for_each(|adapter| adapter.push_presence(room, newcomers, &header, &payload));
             }
             Err(error) => {
                 tracing::warn!(%ns, event = &*self.event, error, "clients do not hear who is in their room")

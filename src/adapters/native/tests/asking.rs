@@ -19,8 +19,8 @@ async fn every_selection_means_the_same_clients_on_both_servers() {
     let (a, b) = (server("a", 16, 16), server("b", 16, 16));
     let (here, there) = (open(&a), open(&b));
     let wire = Wire::new(&a, &b);
-    let crowd = |ns: &Namespace| [client(ns, &["r", "s"]).0, client(ns, &["r"]).0, client(ns, &[]).0];
-    let (ours, theirs) = (crowd(&here), crowd(&there));
+    let members = |ns: &Namespace| [client(ns, &["r", "s"]).0, client(ns, &["r"]).0, client(ns, &[]).0];
+    let (ours, theirs) = (members(&here), members(&there));
     wire.tell(1);
     let count = async |selection: Selection<'_>| *wire.run(selection.count()).await.unwrap();
     assert_eq!(count(here.all()).await, 6);

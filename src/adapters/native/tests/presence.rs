@@ -7,12 +7,12 @@ use arbtest::arbitrary::Unstructured;
 use super::*;
 use crate::engine::Gate;
 use crate::engine::presence::PresenceSource;
-use crate::engine::presence::{Listing, MAX_LEFT, MAX_WATCHES, PresenceWatch};
-use crate::engine::{Adapter, Attachment, MissingReason, Reply, Request};
+use crate::engine::presence::{MAX_LEFT, MAX_WATCHES, PresenceWatch, SnapshotSink};
+use crate::engine::{Adapter, AdapterHandle, MissingReason, Reply, Request};
 use crate::peers::link::LinkHost;
 use crate::peers::outbox::Gap;
 use crate::peers::peer::LinkState;
-use crate::quic::wire::{BroadcastHead, SocketRecord};
+use crate::quic::wire::{BroadcastHeader, SocketRecord};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
@@ -27,7 +27,7 @@ fn two_for(max_frame_bytes: usize) -> (Arc<Engine>, Arc<Engine>, Wire) {
     let wire = Wire::new(&a, &b);
     wire.peers.iter().for_each(|peer| peer.pretend_greeted());
     for engine in [&a, &b] {
-        tokio::spawn(Arc::clone(&engine.presence).follow_clients());
+        tokio::spawn(Arc::clone(&engine.presence).run_subscriber());
     }
     (a, b, wire)
 }
@@ -80,7 +80,7 @@ async fn a_dead_server_takes_its_clients_with_it_until_it_is_back() {
     becomes(&mut list, &wire, &["ann", "bob"]).await;
     // The other server is paused. The request to it ends, and its clients stay in the list.
     wire.peers[0].link_down(0);
-    a.rpc.no_answers(&wire.peers[0], MissingReason::Unreachable);
+    a.rpc.fail_responses(&wire.peers[0], MissingReason::Unreachable);
     tokio::time::sleep(Duration::from_secs(3)).await;
     becomes(&mut list, &wire, &["ann", "bob"]).await;
     assert!(wire.peers[0].without_link(LinkState::Unreachable));
@@ -89,7 +89,7 @@ async fn a_dead_server_takes_its_clients_with_it_until_it_is_back() {
     assert_eq!(other.missing(), std::slice::from_ref(&b.router.id));
     assert!(began.elapsed() < Duration::from_secs(1), "it does not wait for a server that cannot be reached");
     assert!(wire.peers[0].without_link(LinkState::Dead));
-    a.rpc.no_answers(&wire.peers[0], MissingReason::Left);
+    a.rpc.fail_responses(&wire.peers[0], MissingReason::Left);
     becomes(&mut list, &wire, &["ann"]).await;
     // On the paused clock, this ends only when every other task waits.
     tokio::time::sleep(Duration::from_secs(60)).await;
@@ -111,7 +111,7 @@ async fn answers_that_were_lost_are_made_up_for_by_a_new_list() {
     let frames = &mut Vec::new();
     wire.peers[1].take(usize::MAX, u64::MAX, || 0, frames);
     assert!(!frames.is_empty());
-    a.rpc.no_answers(&wire.peers[0], MissingReason::Lost);
+    a.rpc.fail_responses(&wire.peers[0], MissingReason::Lost);
     becomes(&mut list, &wire, &["eve"]).await;
     drop(eve);
     becomes(&mut list, &wire, &[]).await;
@@ -121,10 +121,10 @@ async fn answers_that_were_lost_are_made_up_for_by_a_new_list() {
 async fn nothing_is_stored_or_sent_where_nobody_watches() {
     let (a, b, wire) = two();
     let (here, there) = (open(&a), open(&b));
-    let adapter = Attachment::new(&b, &crate::base::ids::NamespaceId::new("/chat").unwrap()).unwrap();
+    let adapter = AdapterHandle::new(&b, &crate::base::ids::NamespaceId::new("/chat").unwrap()).unwrap();
     let costs_nothing = async |room: &str| {
-        adapter.here(room, || unreachable!("the client is not read"));
-        adapter.gone(room, || unreachable!("the client is not read"));
+        adapter.upsert_presence(room, || unreachable!("the client is not read"));
+        adapter.remove_presence(room, || unreachable!("the client is not read"));
         let bob = client(&there, &[]).0;
         bob.join(room).unwrap();
         bob.set_data("bob").unwrap();
@@ -152,7 +152,7 @@ async fn clients_on_an_older_server_are_missing_and_nobody_waits_for_them() {
     let (a, b) = (server("a", 16, 16), server("b", 16, 16));
     let wire = Wire::new(&a, &b);
     wire.peers[0].pretend_older();
-    tokio::spawn(Arc::clone(&a.presence).follow_clients());
+    tokio::spawn(Arc::clone(&a.presence).run_subscriber());
     let (here, there) = (open(&a), open(&b));
     let (_ann, _bob) = (join(&here, "ann"), join(&there, "bob"));
     let begun = tokio::time::Instant::now();
@@ -164,7 +164,7 @@ async fn clients_on_an_older_server_are_missing_and_nobody_waits_for_them() {
 #[tokio::test(start_paused = true)]
 async fn as_many_rooms_are_watched_as_the_limit_says() {
     let engine = server("a", 16, 16);
-    tokio::spawn(Arc::clone(&engine.presence).follow_clients());
+    tokio::spawn(Arc::clone(&engine.presence).run_subscriber());
     let (ns, path) = (open(&engine), Arc::<str>::from("/of a namespace with a long name"));
     let watch = |room: usize| engine.presence.watch_clients(&path, &room.to_string(), true);
     let mut watches: Vec<PresenceWatch> = (0..MAX_WATCHES).map(|room| watch(room).unwrap()).collect();
@@ -204,7 +204,7 @@ async fn the_names_of_watched_rooms_have_a_limit() {
         (0..700).map_while(|room| a.presence.watch_clients(&"/chat".into(), &name(room), false)).collect();
     assert_eq!(long.len(), (4 << 20) / 100_000);
     let mut list = run(&wire, here.presence("r").watch()).await.unwrap();
-    a.rpc.no_answers(&wire.peers[0], MissingReason::Lost);
+    a.rpc.fail_responses(&wire.peers[0], MissingReason::Lost);
     let _eve = join(&there, "eve");
     becomes(&mut list, &wire, &["bob", "eve"]).await;
     assert!(here.presence(name(0)).watch_count().await.is_err(), "it is another watch");
@@ -214,12 +214,12 @@ async fn the_names_of_watched_rooms_have_a_limit() {
 
 /// An adapter that lists its clients later.
 struct Slow {
-    attachment: Attachment,
-    listings: Mutex<Vec<Listing>>,
+    handle: AdapterHandle,
+    listings: Mutex<Vec<SnapshotSink>>,
 }
 
 impl Adapter for Slow {
-    fn deliver(&self, _: &BroadcastHead<'_>, _: &Bytes, _: Option<u64>, _: Option<&mut Gate<'_>>) {}
+    fn deliver(&self, _: &BroadcastHeader<'_>, _: &Bytes, _: Option<u64>, _: Option<&mut Gate<'_>>) {}
 
     fn clients(&self) -> usize {
         1
@@ -233,7 +233,7 @@ impl PresenceSource for Slow {
         vec!["r".into()]
     }
 
-    fn list(&self, room: &str, listing: &Listing) {
+    fn list(&self, room: &str, listing: &SnapshotSink) {
         assert_eq!(room, "r");
         self.listings.lock().push(listing.clone());
     }
@@ -247,12 +247,12 @@ impl PresenceSource for Slow {
 #[tokio::test(start_paused = true)]
 async fn a_list_waits_for_every_adapter_of_the_namespace() {
     let engine = server("a", 16, 16);
-    tokio::spawn(Arc::clone(&engine.presence).follow_clients());
+    tokio::spawn(Arc::clone(&engine.presence).run_subscriber());
     let slow = || {
-        let attachment =
-            Attachment::new(&engine, &crate::base::ids::NamespaceId::new("/chat").unwrap()).unwrap();
-        let slow = Arc::new(Slow { attachment, listings: Mutex::default() });
-        slow.attachment.begin(Arc::downgrade(&slow) as _);
+        let handle =
+            AdapterHandle::new(&engine, &crate::base::ids::NamespaceId::new("/chat").unwrap()).unwrap();
+        let slow = Arc::new(Slow { handle, listings: Mutex::default() });
+        slow.handle.begin(Arc::downgrade(&slow) as _);
         slow
     };
     let (first, watch) = (slow(), engine.presence.watch_clients(&"/chat".into(), "r", false).unwrap());
@@ -276,10 +276,10 @@ async fn a_list_waits_for_every_adapter_of_the_namespace() {
 async fn changes_that_nobody_takes_have_a_limit() {
     let (a, b, wire) = two();
     let (here, there) = (open(&a), open(&b));
-    let second = Attachment::new(&b, &crate::base::ids::NamespaceId::new("/chat").unwrap()).unwrap();
+    let second = AdapterHandle::new(&b, &crate::base::ids::NamespaceId::new("/chat").unwrap()).unwrap();
     let mut list = run(&wire, here.presence("r").watch()).await.unwrap();
     for client in 0..=MAX_LEFT {
-        second.gone("r", || client.to_string().into());
+        second.remove_presence("r", || client.to_string().into());
     }
     let _ann = join(&there, "ann");
     becomes(&mut list, &wire, &["ann"]).await;
@@ -300,7 +300,7 @@ async fn rooms_of_a_dead_server_are_closed_until_it_is_back() {
     assert_eq!(next().await, opened);
     wire.peers[0].link_down(0);
     assert!(wire.peers[0].without_link(LinkState::Dead));
-    a.rpc.no_answers(&wire.peers[0], MissingReason::Left);
+    a.rpc.fail_responses(&wire.peers[0], MissingReason::Left);
     assert_eq!(next().await, RoomEvent::RoomClosed { ns, room });
     // On the paused clock, this ends only when every other task waits.
     tokio::time::sleep(Duration::from_secs(60)).await;

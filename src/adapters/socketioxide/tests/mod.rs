@@ -232,9 +232,9 @@ fn a_reserved_event_reaches_nobody() {
     assert_eq!((pair.from.reached(), pair.wire.carry(0)), (vec![], 0));
 
     // An older server sends this event.
-    let head = crate::engine::everyone("/chat", PayloadKind::SocketIoText);
+    let header = crate::engine::everyone("/chat", PayloadKind::SocketIoText);
     let payload = Bytes::from_static(br#"["disconnect",1]"#);
-    pair.a.router.emit(&NamespaceId::new("/chat").unwrap(), &[], head, &payload);
+    pair.a.router.emit(&NamespaceId::new("/chat").unwrap(), &[], header, &payload);
     assert_eq!((pair.wire.carry(0), pair.to.reached()), (1, vec![]));
     assert_eq!(pair.b.router.counters.client_drops.load(Ordering::Relaxed), 1);
 }

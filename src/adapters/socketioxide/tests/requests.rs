@@ -17,7 +17,7 @@ use super::{Pair, event, everyone, flagged, join, one, to, wants};
 use crate::adapters::native::AskError;
 use crate::adapters::native::Namespace;
 use crate::engine::tests::{Wire, now, server};
-use crate::engine::{Ask, MissingReason, Targets};
+use crate::engine::{MissingReason, OutgoingRequest, Targets};
 use crate::quic::wire::{Op, PayloadKind, RoomRecord, SocketRecord, decode_body};
 use crate::tests::cases;
 
@@ -69,7 +69,7 @@ fn sorted(mut sids: Vec<Sid>) -> Vec<Sid> {
 }
 
 /// On both servers: a socket in `lobby`, one in `lobby` and `quiet`, and one in no room. Returns the sockets of each server.
-fn crowd(pair: &Pair) -> [[Sid; 3]; 2] {
+fn members(pair: &Pair) -> [[Sid; 3]; 2] {
     [(&pair.sender, &pair.from), (&pair.receiver, &pair.to)].map(|(adapter, sockets)| {
         let sids = [sockets.connect(), sockets.connect(), sockets.connect()];
         join(adapter, sids[0], &["lobby"]);
@@ -116,7 +116,7 @@ fn selections([a, b]: [[Sid; 3]; 2], there: Uid) -> Vec<(BroadcastOptions, Vec<S
 #[tokio::test]
 async fn every_operation_selects_the_same_sockets_everywhere() {
     let pair = Pair::new();
-    let sids = crowd(&pair);
+    let sids = members(&pair);
     let reached = || sorted([pair.from.reached(), pair.to.reached()].concat());
     for (opts, expected) in selections(sids, pair.to.server) {
         let expected = sorted(expected);
@@ -137,7 +137,7 @@ async fn every_operation_selects_the_same_sockets_everywhere() {
     pair.nothing_is_left().await;
     for index in 0..selections(sids, pair.to.server).len() {
         let pair = Pair::new();
-        let sids = crowd(&pair);
+        let sids = members(&pair);
         let (opts, expected) = selections(sids, pair.to.server).swap_remove(index);
         now(pair.sender.disconnect_socket(opts)).unwrap();
         let stay = sids.concat().into_iter().filter(|sid| !expected.contains(sid)).collect();
@@ -232,7 +232,7 @@ async fn what_is_missing_ends_and_is_logged() {
     let day = Some(Duration::from_secs(86_400));
     let acks = pair.sender.broadcast_with_ack(event(text("[1]")), everyone(), day).await.unwrap();
     pair.wire.carry(0);
-    pair.a.rpc.no_answers(&pair.wire.peers[0], MissingReason::Left);
+    pair.a.rpc.fail_responses(&pair.wire.peers[0], MissingReason::Left);
     assert_eq!(collect(acks).await, [(here, Ok(text("[1]")))]);
     assert!(was_logged());
 }
@@ -281,12 +281,12 @@ async fn too_many_requests_are_an_error_and_reach_nobody() {
 }
 
 /// A request of the native API to the other server. It is about all clients of the namespace, unless `edit` changes it.
-async fn ask(pair: &Pair, op: Op, edit: impl FnOnce(&mut Ask<'_>)) -> Vec<Bytes> {
+async fn ask(pair: &Pair, op: Op, edit: impl FnOnce(&mut OutgoingRequest<'_>)) -> Vec<Bytes> {
     let mut to = crate::engine::everyone("/chat", PayloadKind::Native);
     to.flags = 0;
-    let mut ask = Ask { op, names: Default::default(), to, targets: Targets::All, here: false };
+    let mut ask = OutgoingRequest { op, names: Default::default(), to, targets: Targets::All, here: false };
     edit(&mut ask);
-    let (asked, mut bodies) = (pair.a.rpc.ask(ask, None, &Bytes::new()).unwrap(), Vec::new());
+    let (asked, mut bodies) = (pair.a.rpc.request(ask, None, &Bytes::new()).unwrap(), Vec::new());
     let answers = asked.all(|body| Ok::<_, AskError>(body.clone()), |_, body| bodies.push(body));
     assert_eq!(pair.wire.run(answers).await, []);
     bodies
@@ -295,11 +295,11 @@ async fn ask(pair: &Pair, op: Op, edit: impl FnOnce(&mut Ask<'_>)) -> Vec<Bytes>
 #[tokio::test]
 async fn the_native_api_is_answered_too() {
     let pair = Pair::new();
-    let [_, sids] = crowd(&pair);
+    let [_, sids] = members(&pair);
     let data = std::sync::Arc::new(Bytes::from_static(b"user-1"));
     pair.receiver.members.lock().data.insert(sids[1], std::sync::Arc::downgrade(&data));
 
-    let count = async |edit: fn(&mut Ask<'_>)| {
+    let count = async |edit: fn(&mut OutgoingRequest<'_>)| {
         let count = ask(&pair, Op::Count, edit).await;
         count.first().map(|count| decode_body::<u64>(count).unwrap())
     };
@@ -340,12 +340,12 @@ fn no_bytes_of_another_server_are_a_panic() {
                 *random.choose(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789!")?,
             ));
         }
-        let mut head = crate::engine::everyone("/chat", PayloadKind::SocketIoText);
-        head.socket = Some(sid.as_str());
+        let mut header = crate::engine::everyone("/chat", PayloadKind::SocketIoText);
+        header.socket = Some(sid.as_str());
         for _ in 0..random.int_in_range(0..=3)? {
-            head.attachments.push(random.int_in_range(0..=99)?);
+            header.attachments.push(random.int_in_range(0..=99)?);
         }
-        fuzz::delivery(&head, &Bytes::copy_from_slice(bytes));
+        fuzz::delivery(&header, &Bytes::copy_from_slice(bytes));
         let cut = random.int_in_range(0..=59)?;
         fuzz::acknowledgement(&[&good[..cut.min(good.len())], bytes].concat().into());
         Ok(())

@@ -88,10 +88,10 @@ impl Client {
     async fn http(&self, method: &str, body: &str) -> String {
         let mut stream = TcpStream::connect(self.addr).await.unwrap();
         let (path, length) = (&self.path, body.len());
-        let head = format!(
+        let header = format!(
             "{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
         );
-        stream.write_all(head.as_bytes()).await.unwrap();
+        stream.write_all(header.as_bytes()).await.unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
         answer.split_once("\r\n\r\n").unwrap().1.to_owned()

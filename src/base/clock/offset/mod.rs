@@ -35,7 +35,7 @@ const TOLD_AFTER_US: u64 = 6_000;
 
 /// The difference between the clock of this server and the clock of a peer.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Difference {
+pub(crate) struct ClockOffset {
     /// The smallest `own clock - peer's clock`.
     smallest: Option<i64>,
     /// When `smallest` was updated.
@@ -78,7 +78,7 @@ impl Bounds {
     }
 }
 
-impl Difference {
+impl ClockOffset {
     /// The difference for the next link, which has to be measured anew. It remembers enough to notice a jump that has ended this link, or
     /// an earlier one.
     pub(crate) fn for_next_link(&self) -> Self {

@@ -21,7 +21,7 @@ struct Pair {
 
 #[derive(Default)]
 struct Side {
-    difference: Difference,
+    difference: ClockOffset,
     /// Set for a server of the first release. It keeps the smallest difference of the last 15 to 30 s, and ends the link when the sum of
     /// both differences is less than -4 ms.
     released: Option<[i64; 2]>,
@@ -130,7 +130,7 @@ fn only_what_waited_is_late() {
             assert_eq!(checked, Ok(()));
         }
     }
-    assert_eq!(Difference::default().late_since(SECOND_US, 0), None, "nothing is measured");
+    assert_eq!(ClockOffset::default().late_since(SECOND_US, 0), None, "nothing is measured");
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn servers_of_the_first_release_keep_their_links() {
 
 #[test]
 fn heartbeats_behind_a_large_message_do_not_make_joins_count_earlier() {
-    let mut difference = Difference::default();
+    let mut difference = ClockOffset::default();
     difference.note(5_000_300, 5_000_000, None);
     for second in 6..36 {
         difference.note(second * SECOND_US, (second - 4) * SECOND_US, None);
@@ -160,7 +160,7 @@ fn heartbeats_behind_a_large_message_do_not_make_joins_count_earlier() {
 
 #[test]
 fn a_jump_is_reported_once_and_measured_at_once() {
-    let mut difference = Difference::default();
+    let mut difference = ClockOffset::default();
     assert_eq!((difference.told_us(), difference.theirs_us()), (None, None));
     // The clock of the peer is 5 s behind, and each trip takes 300 us.
     assert_eq!(difference.note(10_000_300, 5_000_000, None), None);
@@ -174,8 +174,8 @@ fn a_jump_is_reported_once_and_measured_at_once() {
 }
 
 /// For the link after one on which the clock of the peer was 5 s behind.
-fn next_link() -> Difference {
-    let mut difference = Difference::default();
+fn next_link() -> ClockOffset {
+    let mut difference = ClockOffset::default();
     difference.note(9_000_300, 4_000_000, Some(300 - 5_000_000));
     difference.for_next_link()
 }
@@ -209,7 +209,7 @@ fn a_link_that_is_faster_than_the_last_one_is_no_jump() {
 
 #[test]
 fn a_jump_is_reported_after_a_link_that_measured_little() {
-    let mut one_sided = Difference::default();
+    let mut one_sided = ClockOffset::default();
     one_sided.note(9_000_300, 4_000_000, None);
     assert_eq!(one_sided.for_next_link().note(10_000_300, 35_000_000, None), Some(30_000_000));
     let mut slow = next_link();
@@ -242,7 +242,7 @@ fn converted_times_are_never_negative() {
 
 #[test]
 fn a_server_notices_a_jump_of_its_own_clock_on_a_link_that_survives() {
-    let (mut own, mut other, mut jumps) = (Difference::default(), Difference::default(), Vec::new());
+    let (mut own, mut other, mut jumps) = (ClockOffset::default(), ClockOffset::default(), Vec::new());
     for beat in 1..10 {
         let now_us = beat * 500_000;
         let own_us = now_us + if beat > 3 { 20_000_000 } else { 0 };

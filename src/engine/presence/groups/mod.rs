@@ -36,7 +36,7 @@ pub enum PresenceChange {
 }
 
 /// The clients by their keys.
-pub(crate) struct People {
+pub(crate) struct Groups {
     key: Key,
     /// The key of each client, and its number in the group.
     clients: HashMap<ClientKey, (Arc<str>, u64)>,
@@ -45,7 +45,7 @@ pub(crate) struct People {
     last: u64,
 }
 
-impl People {
+impl Groups {
     pub(crate) fn new(key: Key) -> Self {
         Self { key, clients: HashMap::default(), groups: HashMap::default(), last: 0 }
     }

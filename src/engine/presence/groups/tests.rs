@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use arbtest::arbitrary::{Result, Unstructured};
 
 use super::*;
-use crate::engine::presence::roster::{Changes, Roster, Step};
+use crate::engine::presence::roster::{Changes, Delta, Roster};
 use crate::quic::wire::RoomChange;
 use crate::tests::cases;
 
@@ -29,8 +29,8 @@ impl Server {
     fn change(&mut self, client: u8, data: Option<Vec<u8>>) {
         let id = client.to_string();
         let step = match &data {
-            Some(data) => Step::Here(Arc::new(record(client, data))),
-            None => Step::Left,
+            Some(data) => Delta::Here(Arc::new(record(client, data))),
+            None => Delta::Left,
         };
         self.changes.add(id.into(), step);
         match data {
@@ -39,9 +39,9 @@ impl Server {
         };
     }
 
-    fn tell(&mut self) {
+    fn to_wire(&mut self) {
         let is_list = !std::mem::replace(&mut self.is_listed, true);
-        self.sent.extend(self.changes.tell(1, is_list).divide());
+        self.sent.extend(self.changes.to_wire(1, is_list).divide());
     }
 
     /// The request has ended, and the next one begins with a list.
@@ -64,13 +64,13 @@ fn key(client: &SocketInfo) -> String {
     format!("user {}", client.data[0] % 4)
 }
 
-type Groups = BTreeMap<String, Vec<SocketInfo>>;
+type Expected = BTreeMap<String, Vec<SocketInfo>>;
 
 /// The user, with what the changes have told.
 struct User {
     waiting: Changes<ClientKey>,
-    people: People,
-    told: Groups,
+    people: Groups,
+    told: Expected,
     /// The clients that were reported as newcomers since the last [`World::settle`].
     newcomers: BTreeSet<(NodeId, String)>,
 }
@@ -94,7 +94,7 @@ impl User {
                 }
             }
         }
-        let list: Groups = self.people.list().map(|it| (it.key.to_string(), it.clients)).collect();
+        let list: Expected = self.people.list().map(|it| (it.key.to_string(), it.clients)).collect();
         assert_eq!(list, self.told, "the changes give the new list");
         assert!(list.values().all(|clients| !clients.is_empty()) && list.len() == self.people.len());
     }
@@ -161,7 +161,7 @@ impl World {
                     }
                 }
             }
-            9..=11 => self.servers[server].tell(),
+            9..=11 => self.servers[server].to_wire(),
             12..=15 => self.arrive(server),
             16..=17 => self.read(),
             18 => {
@@ -178,7 +178,7 @@ impl World {
     /// Everything arrives and is read. The list is the truth.
     fn settle(&mut self) {
         for server in 0..SERVERS {
-            self.servers[server].tell();
+            self.servers[server].to_wire();
             while !self.servers[server].sent.is_empty() {
                 self.arrive(server);
             }
@@ -187,7 +187,7 @@ impl World {
         let clients = self.servers.iter().flat_map(|server| {
             server.clients.iter().map(|(id, data)| SocketInfo::new(&node(server.key), record(*id, data)))
         });
-        let mut truth = Groups::new();
+        let mut truth = Expected::new();
         clients.for_each(|client| truth.entry(key(&client)).or_default().push(client));
         let mut list = self.user.told.clone();
         for clients in truth.values_mut().chain(list.values_mut()) {
@@ -203,7 +203,7 @@ impl World {
 #[test]
 fn a_list_ends_as_the_truth_and_its_changes_lead_there() {
     cases(256, |random| {
-        let people = People::new(Arc::new(key));
+        let people = Groups::new(Arc::new(key));
         let (waiting, told, newcomers) = Default::default();
         let user = User { waiting, people, told, newcomers };
         let (room, joined, expected) = (Roster::new(100), BTreeSet::new(), BTreeSet::new());
