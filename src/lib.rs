@@ -124,8 +124,8 @@ pub use engine::forwarding::layer::AnyServer;
 pub use engine::presence::room_watch::RoomWatch;
 pub use engine::router::Receipt;
 pub use engine::{Missing, MissingReason, TooManyRequests};
-pub use gossip::chitchat::Facts;
 pub use gossip::discovery::Resolver;
+pub use gossip::member::Facts;
 pub use gossip::member::{Conflict, Member};
 #[cfg(feature = "events")]
 pub use ingress::emitter::{ConnectError, Emitter, Lost};

@@ -29,7 +29,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use self::adapter::AdapterTable;
-pub(crate) use self::adapter::{Adapter, AdapterHandle, Gate, JOIN_GRACE_US};
+pub(crate) use self::adapter::{Adapter, AdapterHandle, Gate};
 use self::backlog::Backlogs;
 use self::directory::Directory;
 use self::link_host::Links;

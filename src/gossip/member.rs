@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 
 use crate::base::event::MemberState;
 use crate::base::ids::{Incarnation, NodeId};
-use crate::gossip::chitchat::Facts;
 
 /// A member of the cluster: one incarnation of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,4 +66,14 @@ impl Default for MembersConfig {
     fn default() -> Self {
         Self { dead_linger_ms: 60_000, unheard_ms: 10_000, unreachable_ms: 3_000 }
     }
+}
+
+/// Counts that each server tells the others, for their status pages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Facts {
+    /// The clients of the server.
+    pub clients: u64,
+    /// The rooms that have clients on the server.
+    pub rooms: u64,
 }

@@ -3,7 +3,6 @@
 #[expect(clippy::module_inception, reason = "the actor has the name of what it does")]
 pub(crate) mod actor;
 pub(crate) mod chitchat;
-pub(crate) mod connect;
 pub(crate) mod discovery;
 pub(crate) mod member;
 pub(crate) mod readiness;

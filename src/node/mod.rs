@@ -39,7 +39,7 @@ use crate::gossip::member::Member;
 use crate::gossip::readiness::Readiness;
 use crate::node::config::Config;
 use crate::node::error::StartError;
-use crate::peers::handshake::CloseCode;
+use crate::peers::close::CloseCode;
 use crate::quic::endpoint::Endpoint;
 use crate::quic::tls::ClusterName;
 

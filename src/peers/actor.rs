@@ -9,8 +9,10 @@ use tokio::runtime::Handle;
 use crate::base::ids::NodeId;
 use crate::base::tasks;
 use crate::peers::LinkError;
-use crate::peers::handshake::{CloseCode, Established};
-use crate::peers::link::{self, Ended, Link, LinkHost};
+use crate::peers::close::CloseCode;
+use crate::peers::connection::Link;
+use crate::peers::handshake::Established;
+use crate::peers::link::{self, Ended, LinkHost};
 use crate::peers::peer::Peer;
 use crate::peers::tiebreak::{Dialled, replaces};
 
@@ -76,7 +78,12 @@ impl PeerActor {
             ctx.cancel_future(report);
         }
         let since_ms = self.host.clock().now_ms();
-        let link = Link::new(greeted.conn.clone(), since_ms, &self.peer, self.runtime.clone());
+        let link = Link::new(
+            greeted.conn.clone(),
+            since_ms,
+            Arc::<Peer>::downgrade(&self.peer),
+            self.runtime.clone(),
+        );
         // Set before the task starts, because the next message to this actor may have to close the link.
         self.peer.link_up(Arc::new(link), &greeted.extensions);
         self.tell(Change::Up);

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use quinn::{ReadError, RecvStream};
 
 use crate::peers::LinkError;
-use crate::peers::handshake::connection_error;
+use crate::peers::close::connection_error;
 use crate::quic::wire::{FrameLimits, LENGTH_BYTES, frame_len};
 
 /// Cuts the bytes of a stream into frames.

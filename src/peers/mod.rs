@@ -1,7 +1,9 @@
 //! The other servers. Each run of another server is a [`Peer`](peer::Peer), with a queue of frames and a link.
 
 pub(crate) mod actor;
+pub(crate) mod close;
 pub(crate) mod config;
+pub(crate) mod connection;
 mod frame_reader;
 pub(crate) mod handshake;
 pub(crate) mod inbox;

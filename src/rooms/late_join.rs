@@ -13,6 +13,10 @@ use crate::quic::wire::Frame;
 use crate::rooms::peer_set::PeerSet;
 use crate::rooms::{RoomMap, Scope};
 
+/// How much older than a join a late broadcast may seem and still reach the client, in microseconds. While a clock is corrected, the times of
+/// another server are not exact, and a client must not miss what was emitted after its join.
+pub(crate) const JOIN_GRACE_US: u64 = 50_000;
+
 /// The memory for a broadcast and one of its rooms, without the frame, in bytes.
 pub(crate) const RECORD_BYTES: usize = 200;
 

@@ -1,9 +1,10 @@
-//! Checks two rules for the source code: a module uses only modules of lower layers, and a file whose documentation says "(pure)" uses no
+//! Checks three rules for the source code: a module uses only modules of lower layers, imports have no cycles, and a file whose documentation says "(pure)" uses no
 //! clocks, sockets or tasks. Also runs tests with random input.
 
 #[cfg(feature = "socketioxide")]
 mod recorded;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
@@ -101,6 +102,68 @@ fn no_import_points_up() {
             }
         }
     }
+}
+
+/// The module of a file, as the segments of its path.
+fn module_of(file: &Path) -> Vec<String> {
+    let segments = file.with_extension("");
+    segments.iter().map(|it| it.to_str().unwrap().to_owned()).filter(|it| it != "mod").collect()
+}
+
+/// The absolute paths that the `use` declarations of a module import from this crate.
+fn imports(module: &[String], text: &str) -> Vec<Vec<String>> {
+    let code = code(text).collect::<Vec<_>>().join("\n");
+    let mut imports = Vec::new();
+    for declaration in code.split("use ").skip(1).filter_map(|rest| rest.split(';').next()) {
+        let (prefix, list) = declaration.split_once('{').unwrap_or(("", declaration));
+        for item in list.trim_end_matches('}').split(',') {
+            let mut path = module.to_vec();
+            let written = format!("{prefix}{}", item.trim());
+            if !["crate::", "self::", "super::"].iter().any(|root| written.starts_with(root)) {
+                continue;
+            }
+            for segment in written.split("::") {
+                match segment {
+                    "crate" => path.clear(),
+                    "super" => _ = path.pop(),
+                    "self" | "" => {}
+                    name => path.push(name.to_owned()),
+                }
+            }
+            imports.push(path);
+        }
+    }
+    imports
+}
+
+/// A `mod.rs` and the files beside it may use each other. An import of what it re-exports counts for the file that defines the item.
+#[test]
+fn the_modules_of_a_folder_have_no_import_cycle() {
+    let modules: BTreeMap<_, _> = files()
+        .into_iter()
+        .filter(|(top, ..)| !["lib", "nodejs"].contains(&top.as_str()))
+        .map(|(_, path, text)| (module_of(&path), imports(&module_of(&path), &text)))
+        .collect();
+    let mut edges = BTreeSet::new();
+    for (module, imports) in &modules {
+        for import in imports {
+            let (name, parent) = import.split_last().unwrap();
+            let reexport = modules.get(parent).and_then(|all| all.iter().find(|it| it.last() == Some(name)));
+            let target = reexport.unwrap_or(import);
+            let common = module.iter().zip(target).take_while(|(a, b)| a == b).count();
+            if let (Some(from), Some(to)) = (module.get(..=common), target.get(..=common))
+                && modules.contains_key(to)
+            {
+                edges.insert((from.join("::"), to.join("::")));
+            }
+        }
+    }
+    assert!(edges.len() > 200, "only {} imports were found", edges.len());
+    // Removes the imports of modules that import nothing, until only cycles and their users are left.
+    while let Some(edge) = edges.iter().find(|(_, to)| edges.iter().all(|(from, _)| from != to)).cloned() {
+        edges.remove(&edge);
+    }
+    assert!(edges.is_empty(), "these imports are in a cycle or lead to one: {edges:#?}");
 }
 
 #[test]

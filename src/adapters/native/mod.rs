@@ -22,9 +22,10 @@ use crate::base::ids::{self, IdError, NodeId};
 use crate::engine::presence::PresenceSource;
 use crate::engine::presence::SnapshotSink;
 use crate::engine::router::Router;
-use crate::engine::{Adapter, AdapterHandle, Engine, JOIN_GRACE_US, Reply, Request};
+use crate::engine::{Adapter, AdapterHandle, Engine, Reply, Request};
 use crate::node::Node;
 use crate::quic::wire::{BroadcastHeader, PayloadKind};
+use crate::rooms::late_join::JOIN_GRACE_US;
 use acks::WithAck;
 use client::{ClientSet, Entry};
 

@@ -16,7 +16,7 @@ use socketioxide_core::adapter::{
 };
 use socketioxide_core::packet::Packet;
 use socketioxide_core::parser::Parse;
-use socketioxide_core::{Sid, Uid, Value};
+use socketioxide_core::{Sid, Value};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -24,9 +24,9 @@ use super::acks::AckStream;
 use super::backlog::SocketBacklogs;
 use super::members::RoomMembers;
 use super::replay::room_names;
-use super::{InitRes, RoomcastAdapterCtr};
+use super::{InitRes, RoomcastAdapter, RoomcastAdapterCtr};
 use crate::adapters::native::AskError;
-use crate::base::ids::{IdError, NamespaceId};
+use crate::base::ids::NamespaceId;
 use crate::base::tasks;
 use crate::engine::{AdapterHandle, servers};
 use crate::node::error::StartError;
@@ -39,36 +39,6 @@ const RECONCILE_PAUSE: Duration = Duration::from_millis(50);
 const RECONCILE_PAUSE_PER_SOCKET: Duration = Duration::from_micros(20);
 /// How many sockets are checked before other tasks may run.
 const SOCKETS_PER_TURN: usize = 64;
-
-/// The adapter of a Socket.IO namespace on a server of the cluster.
-///
-/// A broadcast first goes to the sockets on this server, then to the servers that have clients in its rooms, or to the server of
-/// the selected socket. Joins, leaves and disconnections do the same, in order with broadcasts. None of these waits for another
-/// server.
-///
-/// For acknowledgements, rooms and lists of sockets, every server with the namespace is asked. The log names servers whose answers
-/// are missing. With `.local()`, other servers are not asked.
-///
-/// An operation that is too large or names too many rooms fails with an [`AskError`], and has no effect on any server.
-pub struct RoomcastAdapter<E> {
-    pub(super) local: CoreLocalAdapter<E>,
-    pub(super) ctr: RoomcastAdapterCtr,
-    pub(super) ns: NamespaceId,
-    /// The id of the Socket.IO server.
-    pub(super) server: Uid,
-    /// The format of the parser of this server.
-    pub(super) kind: PayloadKind,
-    /// Locked while a socket joins or leaves rooms, so that it changes together with `local`. The replay lock comes before it.
-    pub(super) members: Mutex<RoomMembers>,
-    pub(super) backlogs: SocketBacklogs,
-    me: OnceLock<Weak<Self>>,
-    /// Why the namespace cannot be opened.
-    rejected: Option<IdError>,
-    /// The runtime in which the namespace was opened.
-    runtime: Option<Handle>,
-    /// How many sockets have disconnected since a task began to call [`reconcile`](Self::reconcile). 0 if there is none.
-    going: AtomicUsize,
-}
 
 /// Selects all sockets of the namespace.
 pub(super) fn everyone() -> BroadcastOptions {

@@ -8,7 +8,7 @@ use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, SocketEmitter
 use socketioxide_core::packet::{Packet, PacketData};
 use socketioxide_core::{Sid, Value};
 
-use super::adapter::RoomcastAdapter;
+use super::RoomcastAdapter;
 use super::members::Connection;
 use crate::base::hash::HashMap;
 use crate::engine::backlog::{Backlog, Lease};

@@ -11,7 +11,7 @@ use socketioxide_core::adapter::errors::SocketError;
 use socketioxide_core::adapter::{BroadcastOptions, SocketEmitter};
 use tokio::time::sleep;
 
-use super::adapter::RoomcastAdapter;
+use super::RoomcastAdapter;
 use super::members::Connection;
 use crate::base::tasks;
 

@@ -2,19 +2,12 @@
 //! room gets its first socket or loses its last one.
 
 use std::collections::VecDeque;
-use std::future::ready;
 use std::sync::{Arc, Weak};
 
-use ::socketioxide::adapter::Adapter;
-use ::socketioxide::extract::AckSender;
-use ::socketioxide::socket::Socket;
-use ::socketioxide::{SendError, SocketError};
 use bytes::Bytes;
-use serde::ser::{Error, Serialize, Serializer};
 use socketioxide_core::adapter::Room;
 use socketioxide_core::{Sid, Uid};
 
-use super::SocketRef;
 use super::replay::Sessions;
 use crate::base::hash::{HashMap, HashSet};
 use crate::engine::AdapterHandle;
@@ -67,38 +60,6 @@ pub(super) trait Connection: Send + Sync {
     /// Lets the client ask for the lists of an event. A later handler of the application replaces this one. No lock may be held, because this
     /// waits for a handler that is just being called.
     fn answer(&self, event: &Arc<str>);
-}
-
-impl<A: Adapter> Connection for Socket<A> {
-    fn is_connected(&self) -> bool {
-        self.connected()
-    }
-
-    fn answer(&self, event: &Arc<str>) {
-        let list = Arc::downgrade(event);
-        self.on(format!("{event}?"), move |socket: SocketRef<A>, ack: AckSender<A>| {
-            if let (Some(adapter), Some(event)) = (socket.adapter(), list.upgrade()) {
-                adapter.members.lock().ask(socket.id, &event);
-            }
-            // A client with the option `retries` sends nothing else before this.
-            let _ = ack.send(&());
-            ready(())
-        });
-    }
-
-    fn is_full(&self) -> bool {
-        // socketioxide takes a place in the buffer before it encodes the data. As that fails, it sends nothing.
-        matches!(self.emit("", &Unsendable), Err(SendError::Socket(SocketError::InternalChannelFull)))
-    }
-}
-
-/// Data that cannot be encoded.
-struct Unsendable;
-
-impl Serialize for Unsendable {
-    fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
-        Err(S::Error::custom("never sent"))
-    }
 }
 
 impl RoomMembers {
@@ -208,7 +169,7 @@ impl RoomMembers {
     }
 
     /// A client asks for the complete lists of an event. Until it gets them, it gets no changes.
-    fn ask(&mut self, sid: Sid, event: &str) {
+    pub(super) fn ask(&mut self, sid: Sid, event: &str) {
         for room in self.sockets.get(&sid).into_iter().flat_map(HashMap::keys) {
             for (room, told) in self.informed.get_mut(room).into_iter().flatten() {
                 if *room.event == *event && told.remove(&sid) {

@@ -46,29 +46,64 @@ mod socket;
 mod tests;
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
 
-use socketioxide_core::adapter::Spawnable;
+use parking_lot::Mutex;
+use socketioxide_core::Uid;
 use socketioxide_core::adapter::errors::AdapterError;
+use socketioxide_core::adapter::{CoreLocalAdapter, Spawnable};
+use tokio::runtime::Handle;
 
 pub use self::acks::AckStream;
-pub use self::adapter::RoomcastAdapter;
 pub use self::aliases::{
     AckSender, BroadcastOperators, ConfOperators, RemoteSocket, Socket, SocketIo, SocketIoBuilder,
     SocketIoLayer, SocketIoService, ack,
 };
+use self::backlog::SocketBacklogs;
 pub use self::in_order::in_order;
+use self::members::RoomMembers;
 pub use self::socket::SocketRef;
 use crate::adapters::native::AskError;
 use crate::base::clock::active::ActiveClock;
-use crate::base::ids::NamespaceId;
+use crate::base::ids::{IdError, NamespaceId};
 use crate::engine::router::counters::Warning;
 use crate::engine::{Engine, Missing};
 use crate::node::Node;
 use crate::node::error::StartError;
 use crate::peers::peer::count;
-use crate::quic::wire::Op;
+use crate::quic::wire::{Op, PayloadKind};
+
+/// The adapter of a Socket.IO namespace on a server of the cluster.
+///
+/// A broadcast first goes to the sockets on this server, then to the servers that have clients in its rooms, or to the server of
+/// the selected socket. Joins, leaves and disconnections do the same, in order with broadcasts. None of these waits for another
+/// server.
+///
+/// For acknowledgements, rooms and lists of sockets, every server with the namespace is asked. The log names servers whose answers
+/// are missing. With `.local()`, other servers are not asked.
+///
+/// An operation that is too large or names too many rooms fails with an [`AskError`], and has no effect on any server.
+pub struct RoomcastAdapter<E> {
+    local: CoreLocalAdapter<E>,
+    ctr: RoomcastAdapterCtr,
+    ns: NamespaceId,
+    /// The id of the Socket.IO server.
+    server: Uid,
+    /// The format of the parser of this server.
+    kind: PayloadKind,
+    /// Locked while a socket joins or leaves rooms, so that it changes together with `local`. The replay lock comes before it.
+    members: Mutex<RoomMembers>,
+    backlogs: SocketBacklogs,
+    me: OnceLock<Weak<Self>>,
+    /// Why the namespace cannot be opened.
+    rejected: Option<IdError>,
+    /// The runtime in which the namespace was opened.
+    runtime: Option<Handle>,
+    /// How many sockets have disconnected since a task began to call `reconcile`. 0 if there is none.
+    going: AtomicUsize,
+}
 
 /// The adapter of a Socket.IO server in the cluster. The types of this module have it by default.
 pub type Adapter = RoomcastAdapter<::socketioxide::adapter::Emitter>;

@@ -10,15 +10,15 @@ use socketioxide_core::packet::{Packet, PacketData};
 use socketioxide_core::parser::Parse;
 use socketioxide_core::{Sid, Value};
 
-use super::adapter::RoomcastAdapter;
+use super::RoomcastAdapter;
 use crate::base::hash::{HashMap, HashSet};
-use crate::engine::JOIN_GRACE_US;
 use crate::engine::replay::offset::{Encoded, Offset};
 use crate::engine::replay::{
     Admission, Gate, ReplayTarget, ResumeRequest, RoomName, Session, SessionId, Version,
 };
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::encode_value;
+use crate::rooms::late_join::JOIN_GRACE_US;
 
 /// The most messages in [`Sessions::early`] for one socket.
 const MAX_EARLY: usize = 64;

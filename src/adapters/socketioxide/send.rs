@@ -9,8 +9,8 @@ use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, Room, SocketE
 use socketioxide_core::packet::{Packet, PacketData};
 use socketioxide_core::{Sid, Value};
 
+use super::RoomcastAdapter;
 use super::acks::AckStream;
-use super::adapter::RoomcastAdapter;
 use crate::adapters::native::{AskError, EmitError};
 use crate::engine::replay::Source;
 use crate::engine::{Gate, OutgoingRequest, Targets, everyone, servers};

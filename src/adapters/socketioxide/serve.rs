@@ -14,8 +14,9 @@ use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, Room, SocketE
 use socketioxide_core::packet::Packet;
 use tokio::runtime::Handle;
 
+use super::RoomcastAdapter;
 use super::acks::{AfterPause, answer_all};
-use super::adapter::{RoomcastAdapter, everyone};
+use super::adapter::everyone;
 use super::members::RoomMembers;
 use crate::engine::presence::PresenceSource;
 use crate::engine::presence::{PushedRoom, SnapshotSink};

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::fmt;
+use std::future::ready;
 use std::ops::Deref;
 use std::ptr;
 use std::sync::{Arc, Weak};
@@ -9,12 +10,12 @@ use std::time::{Duration, SystemTime};
 
 use ::socketioxide::ack::AckStream;
 use ::socketioxide::adapter::Adapter;
-use ::socketioxide::extract::SocketRef as Inner;
+use ::socketioxide::extract::{AckSender, SocketRef as Inner};
 use ::socketioxide::handler::{DisconnectHandler, FromConnectParts, FromDisconnectParts, FromMessageParts};
 use ::socketioxide::socket::{DisconnectReason, Socket};
 use ::socketioxide::{ParserError, SendError, SocketError};
 use bytes::Bytes;
-use serde::Serialize;
+use serde::ser::{Error, Serialize, Serializer};
 use socketioxide_core::Value;
 use socketioxide_core::adapter::{BroadcastOptions, Room, RoomParam};
 use socketioxide_core::packet::Packet;
@@ -397,5 +398,37 @@ impl<A: Adapter> FromDisconnectParts<A> for SocketRef<A> {
         let socket_ref = Self { socket: Arc::clone(socket).into(), was_connected: true };
         socket_ref.seen_going(socket);
         Ok(socket_ref)
+    }
+}
+
+impl<A: Adapter> Connection for Socket<A> {
+    fn is_connected(&self) -> bool {
+        self.connected()
+    }
+
+    fn answer(&self, event: &Arc<str>) {
+        let list = Arc::downgrade(event);
+        self.on(format!("{event}?"), move |socket: SocketRef<A>, ack: AckSender<A>| {
+            if let (Some(adapter), Some(event)) = (socket.adapter(), list.upgrade()) {
+                adapter.members.lock().ask(socket.id, &event);
+            }
+            // A client with the option `retries` sends nothing else before this.
+            let _ = ack.send(&());
+            ready(())
+        });
+    }
+
+    fn is_full(&self) -> bool {
+        // socketioxide takes a place in the buffer before it encodes the data. As that fails, it sends nothing.
+        matches!(self.emit("", &Unsendable), Err(SendError::Socket(SocketError::InternalChannelFull)))
+    }
+}
+
+/// Data that cannot be encoded.
+struct Unsendable;
+
+impl Serialize for Unsendable {
+    fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
+        Err(S::Error::custom("never sent"))
     }
 }

@@ -19,15 +19,11 @@ pub(crate) type Gate<'a> = super::replay::Gate<'a>;
 #[cfg(not(feature = "events"))]
 pub(crate) type Gate<'a> = &'a ();
 
-/// How much older than a join a late broadcast may seem and still reach the client, in microseconds. While a clock is corrected, the times of
-/// another server are not exact, and a client must not miss what was emitted after its join.
-pub(crate) const JOIN_GRACE_US: u64 = 50_000;
-
 /// Serves the clients of one namespace on this server.
 pub(crate) trait Adapter: PresenceSource + Any {
     /// Delivers a message to the clients. Runs on the task that reads the link, so it must not wait. `late_us` is set if the message arrives
     /// late: when it was sent. Clients that connected later are left out, and so are those that joined its rooms more than [a
-    /// moment](JOIN_GRACE_US) later. A message that replay keeps comes with its `gate`.
+    /// moment](crate::rooms::late_join::JOIN_GRACE_US) later. A message that replay keeps comes with its `gate`.
     fn deliver(
         &self,
         header: &BroadcastHeader<'_>,

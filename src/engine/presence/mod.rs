@@ -13,23 +13,24 @@ pub(crate) mod room_index;
 pub(crate) mod room_watch;
 pub(crate) mod roster;
 mod socket_info;
-mod source;
 mod subscriber;
 mod watches;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use smallvec::SmallVec;
+
 #[cfg(test)]
 pub(crate) use self::publisher::MAX_LEFT;
 pub(crate) use self::publisher::{MAX_WATCHES, SnapshotSink, Subscriptions};
 pub(crate) use self::push::{PresenceEvents, PushedRoom};
 pub use self::socket_info::SocketInfo;
-pub(crate) use self::source::{PresenceSource, PresenceSources};
 pub(crate) use self::watches::{PresenceWatch, Watches};
 use super::router::Router;
 use super::rpc::Rpc;
-use crate::quic::wire::Op;
+use crate::quic::wire::{BroadcastHeader, Op};
 
 /// The most bytes of all names over `max_room_bytes` among the watched rooms. After a lost message, a server gets all names again at once,
 /// and they have to fit into the memory for messages. For shorter names, [`MAX_WATCHES`] is enough.
@@ -68,4 +69,45 @@ impl Presence {
         });
         presence
     }
+}
+
+/// The clients and rooms of one adapter.
+pub(crate) trait PresenceSource: Send + Sync {
+    /// All rooms with members.
+    fn rooms(&self) -> Vec<Arc<str>>;
+
+    /// Lists the clients in a room, while no client can join or leave it. Lists nobody if only the size is wanted. From now on the adapter
+    /// reports changes with its `AdapterHandle`. An adapter that cannot list the clients at once keeps a clone of
+    /// `listing`.
+    fn list(&self, room: &str, listing: &SnapshotSink);
+
+    /// One of the watches of a room has ended. There may be others.
+    fn watch_ended(&self, _room: &str) {}
+
+    /// The number of clients in a room.
+    fn size(&self, room: &str) -> u64;
+
+    /// Has the connected clients answered when they ask for the lists of a presence event. For clients that connect later, the adapter reads
+    /// `presence_events`.
+    fn enable_resync(&self, _event: &Arc<str>) {}
+
+    /// Sends a presence event of a room. With `newcomers`, the payload is the complete list, for these clients alone. Otherwise it has the
+    /// changes, for all clients that have a list.
+    fn push_presence(
+        &self,
+        _room: &Arc<PushedRoom>,
+        _newcomers: Option<&[String]>,
+        _head: &BroadcastHeader<'_>,
+        _payload: &Bytes,
+    ) {
+    }
+}
+
+/// The adapters of this server.
+pub(crate) trait PresenceSources: Send + Sync {
+    /// The adapters of a namespace.
+    fn of(&self, ns: &str) -> SmallVec<[Arc<dyn PresenceSource>; 1]>;
+
+    /// All adapters, with the paths of their namespaces.
+    fn all(&self) -> Vec<(Arc<str>, Arc<dyn PresenceSource>)>;
 }

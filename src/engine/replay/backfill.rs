@@ -61,6 +61,14 @@ impl Query {
 /// The queries of a backfill, each with its namespace.
 pub(super) type Queries = RoomMap<(NamespaceId, Query)>;
 
+/// What a server has sent in response to a fetch, beside messages.
+#[derive(Default)]
+pub(super) struct Fetched {
+    /// `None` if the server gives no stamps.
+    pub(super) watermark: Option<u64>,
+    pub(super) losses: Vec<(RoomKey, Loss)>,
+}
+
 /// What the rooms of a backfill may rely on.
 #[derive(Debug)]
 pub(super) struct Progress {

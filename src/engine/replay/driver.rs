@@ -11,15 +11,13 @@ use super::backfill::{Backfill, Outcome, Queries, Query};
 use super::catch_up::Next;
 use super::session::Stage;
 use super::verdict::{Incomplete, ReplayRange};
-use super::{SessionId, State, instance_of, is_linked};
+use super::{CHECKPOINT_MS, SessionId, State, instance_of, is_linked};
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::InstanceId;
 use crate::engine::replay::Replay;
 use crate::peers::peer::LinkState;
 use crate::quic::wire::extensions::Extension;
 
-/// The pause between two checkpoints in a quiet cluster, which is that of Socket.IO's ping.
-pub(super) const CHECKPOINT_MS: u64 = 25_000;
 /// The shortest pause between two checkpoints, while servers end.
 const CHECKPOINT_PAUSE_MS: u64 = 250;
 /// The shortest pause between two backfills. Clients that reconnect meanwhile share the next one. It grows with the number of servers, and of

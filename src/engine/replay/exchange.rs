@@ -11,7 +11,7 @@ use smallvec::smallvec;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use super::backfill::{Queries, Query};
+use super::backfill::{Fetched, Queries, Query};
 use super::catch_up::form;
 use super::ledger::{End, Record};
 use super::log::{Entry, Message};
@@ -88,14 +88,6 @@ pub(super) struct Status {
     version: u64,
     /// The servers that the sender has given up.
     lost: Vec<InstanceId>,
-}
-
-/// What a server has sent in response to a fetch, beside messages.
-#[derive(Default)]
-pub(super) struct Fetched {
-    /// `None` if the server gives no stamps.
-    watermark: Option<u64>,
-    pub(super) losses: Vec<(RoomKey, Loss)>,
 }
 
 /// A part that is not encoded yet.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use super::SessionId;
 use super::protocol::{ResumeRequest, RoomName, Version};
 use super::session::{ReplayTarget, SessionState, Waiter};
 use super::verdict::Incomplete;
@@ -13,9 +14,6 @@ use super::{Context, State};
 use crate::base::ids::{NamespaceId, RoomKey};
 use crate::engine::replay::Replay;
 use crate::peers::peer::count;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SessionId(u64);
 
 /// A client whose page has sent the field `roomcast`. Dropping it ends the session.
 pub(crate) struct Session {

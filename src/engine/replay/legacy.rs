@@ -9,8 +9,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 
+use super::backfill::Fetched;
 use super::backfill::{Queries, Query};
-use super::exchange::Fetched;
 use super::ledger::{End, Record};
 use super::log::Message;
 use super::offset::{Encoded, Offset};

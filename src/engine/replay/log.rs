@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use super::driver::CHECKPOINT_MS;
+use super::CHECKPOINT_MS;
 use super::offset::{Encoded, Offset};
 use super::verdict::{Incomplete, Loss};
 use crate::base::ids::{InstanceId, RoomKey};

@@ -49,7 +49,7 @@ pub(crate) use self::delivery::Admission;
 use self::driver::Schedule;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::exchange::decode;
-pub(crate) use self::handle::{Session, SessionId};
+pub(crate) use self::handle::Session;
 use self::ledger::{End, Ledger};
 use self::log::ReplayLog;
 pub(crate) use self::protocol::{ResumeRequest, RoomName, Version};
@@ -71,6 +71,8 @@ use crate::rooms::RoomMap;
 const NO_KEY: &str = "replay (`keep_missed`, `keepMissed`) needs a secret to sign its tickets, also with certificates from files: give \
                       all servers the same one, as ROOMCAST_SECRET or with `secret`; `openssl rand -hex 32` makes one";
 
+/// The pause between two checkpoints in a quiet cluster, which is that of Socket.IO's ping.
+const CHECKPOINT_MS: u64 = 25_000;
 /// The most entries in [`State::met`].
 const MAX_MET: usize = 4096;
 
@@ -97,6 +99,9 @@ impl Default for MissedConfig {
         Self { time: Duration::from_secs(60), memory_bytes: 64 << 20 }
     }
 }
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SessionId(u64);
 
 /// The replay state of a server.
 pub(crate) struct Replay {

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::offset::Offset;
 use crate::base::hash::HashMap;
 use crate::base::ids::InstanceId;
-use crate::engine::JOIN_GRACE_US;
 use crate::engine::router::counters::REPLAY_VERDICTS;
+use crate::rooms::late_join::JOIN_GRACE_US;
 
 /// Why a replay may lack messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]

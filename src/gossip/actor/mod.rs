@@ -1,5 +1,6 @@
 //! The actor `Membership` turns messages and ticks into inputs for the table of other servers, and carries out its outputs.
 
+pub(crate) mod connect;
 mod entry;
 mod messages;
 mod peers;
@@ -24,9 +25,10 @@ use crate::base::event::{Event, MemberState};
 use crate::base::ids::{Incarnation, NodeId};
 use crate::engine::Engine;
 use crate::engine::router::Router;
-use crate::gossip::chitchat::{Facts, Gossip};
-use crate::gossip::connect::{dial, dial_and_probe};
+use crate::gossip::actor::connect::{dial, dial_and_probe};
+use crate::gossip::chitchat::Gossip;
 use crate::gossip::discovery::Discovery;
+use crate::gossip::member::Facts;
 use crate::gossip::member::{Member, MembersConfig};
 use crate::gossip::readiness::Readiness;
 use crate::gossip::table::{Input, LocalNode, MemberTable, Now, Output};

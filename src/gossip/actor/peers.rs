@@ -16,7 +16,7 @@ use crate::engine::{Engine, MissingReason};
 use crate::gossip::table::Instance;
 use crate::peers::LinkError;
 use crate::peers::actor::{PeerActor, Retire};
-use crate::peers::handshake::CloseCode;
+use crate::peers::close::CloseCode;
 use crate::peers::peer::{LinkState, Memory, Peer};
 
 /// The most servers that are remembered. Each pod that crashes adds one, and most never come back. The oldest is forgotten first.

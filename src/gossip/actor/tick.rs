@@ -11,7 +11,7 @@ use crate::engine::servers;
 use crate::gossip::chitchat::Gossip;
 use crate::gossip::readiness::Readiness;
 use crate::gossip::table::{GossipEntry, Input};
-use crate::peers::handshake::CloseCode;
+use crate::peers::close::CloseCode;
 use crate::quic::wire::extensions::Extension;
 use crate::rooms::peer_set::PeerSet;
 

@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 use self::transport::{LinkTransport, MAX_COUNT};
 use crate::base::ids::{Incarnation, NodeId};
 use crate::gossip::discovery::can_be_dialled;
+use crate::gossip::member::Facts;
 use crate::gossip::table::GossipEntry;
 use crate::peers::handshake::LocalIdentity;
 
@@ -44,16 +45,6 @@ impl Default for GossipConfig {
     fn default() -> Self {
         Self { interval: Duration::from_secs(1), dead_node_grace: Duration::from_secs(120) }
     }
-}
-
-/// Counts that each server tells the others, for their status pages.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Facts {
-    /// The clients of the server.
-    pub clients: u64,
-    /// The rooms that have clients on the server.
-    pub rooms: u64,
 }
 
 /// Sends gossip messages over the links.

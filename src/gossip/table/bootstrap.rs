@@ -6,6 +6,7 @@
 
 use std::net::SocketAddr;
 
+use super::entry::{Bootstrap, BootstrapState};
 use super::{Instance, LinkSignal, MAX_NAMED, MemberEntry, MemberTable, Now};
 use crate::base::ids::NodeId;
 
@@ -22,42 +23,6 @@ const LONGEST_BUSY_MS: u64 = 300_000;
 const HEARD_MS: u64 = 1_000;
 /// Two servers count as started at the same time if their start times (incarnations) differ by less than this, in microseconds.
 const STARTS_US: u64 = 10_000_000;
-
-/// How far this server has met another one, which a third one has named or a dial has found.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Bootstrap {
-    pub(super) contact: BootstrapState,
-    /// Since when this server waits for the other one: since it was named, since the first dial, or since its link ended.
-    pub(super) since_ms: u64,
-    /// Whether the other server will dial this one.
-    pub(super) dials: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum BootstrapState {
-    /// This server has not dialled it yet.
-    Named,
-    /// This server has dialled it, or has a link to it.
-    Dialled,
-    /// The server has sent its list of members.
-    Listed,
-    /// The server is not at its address.
-    Absent,
-}
-
-impl Bootstrap {
-    /// Whether the server still has to send its list.
-    pub(super) fn is_waiting(&self) -> bool {
-        matches!(self.contact, BootstrapState::Named | BootstrapState::Dialled)
-    }
-
-    /// This server dials the other one, or has a link to it. The time for the answer begins with the first dial.
-    pub(super) fn dialled(&mut self, now_ms: u64) {
-        if self.contact == BootstrapState::Named {
-            (self.contact, self.since_ms) = (BootstrapState::Dialled, now_ms);
-        }
-    }
-}
 
 impl MemberTable {
     /// Another server has named this run, which has to be met.

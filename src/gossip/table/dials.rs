@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use rand::RngExt;
 
-use super::bootstrap::{Bootstrap, BootstrapState};
+use super::entry::{Bootstrap, BootstrapState};
 use super::{Instance, LinkSignal, MemberEntry, MemberTable, Now, Output};
 use crate::base::event::MemberState;
 use crate::base::ids::NodeId;

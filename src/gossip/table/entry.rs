@@ -2,13 +2,12 @@
 
 use std::net::SocketAddr;
 
-use super::bootstrap::Bootstrap;
 use super::{Instance, Output};
 use crate::base::event::{Event, MemberState};
 use crate::base::ids::{Incarnation, NodeId};
-use crate::gossip::chitchat::Facts;
+use crate::gossip::member::Facts;
 use crate::gossip::member::{Member, MembersConfig};
-use crate::peers::handshake::CloseCode;
+use crate::peers::close::CloseCode;
 use crate::peers::peer::LinkState;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -208,6 +207,42 @@ impl MemberEntry {
             self.member = None;
             out.push(Output::Retire(id.clone(), incarnation, CloseCode::Stale));
             out.push(Output::Event(Event::MemberLeft { id, incarnation }));
+        }
+    }
+}
+
+/// How far this server has met another one, which a third one has named or a dial has found.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Bootstrap {
+    pub(super) contact: BootstrapState,
+    /// Since when this server waits for the other one: since it was named, since the first dial, or since its link ended.
+    pub(super) since_ms: u64,
+    /// Whether the other server will dial this one.
+    pub(super) dials: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum BootstrapState {
+    /// This server has not dialled it yet.
+    Named,
+    /// This server has dialled it, or has a link to it.
+    Dialled,
+    /// The server has sent its list of members.
+    Listed,
+    /// The server is not at its address.
+    Absent,
+}
+
+impl Bootstrap {
+    /// Whether the server still has to send its list.
+    pub(super) fn is_waiting(&self) -> bool {
+        matches!(self.contact, BootstrapState::Named | BootstrapState::Dialled)
+    }
+
+    /// This server dials the other one, or has a link to it. The time for the answer begins with the first dial.
+    pub(super) fn dialled(&mut self, now_ms: u64) {
+        if self.contact == BootstrapState::Named {
+            (self.contact, self.since_ms) = (BootstrapState::Dialled, now_ms);
         }
     }
 }

@@ -21,11 +21,11 @@ pub(crate) use self::unlinked::Absence;
 pub(crate) use self::unlinked::Unlinked;
 use crate::base::event::{Event, MemberState};
 use crate::base::ids::{Incarnation, NodeId};
-use crate::gossip::chitchat::Facts;
+use crate::gossip::member::Facts;
 use crate::gossip::member::{Conflict, Member, MembersConfig};
 use crate::gossip::table::dialer::Dialer;
 use crate::peers::LinkError;
-use crate::peers::handshake::CloseCode;
+use crate::peers::close::CloseCode;
 use crate::peers::peer::LinkState;
 use crate::quic::wire::MemberRecord;
 

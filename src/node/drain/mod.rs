@@ -11,7 +11,7 @@ use super::Node;
 use crate::base::ids::Seq;
 use crate::engine::router::Pushes;
 use crate::gossip::actor::Stage;
-use crate::peers::handshake::CloseCode;
+use crate::peers::close::CloseCode;
 use crate::peers::peer::{LinkState, Peer};
 
 /// After a Socket.IO server has closed, its disconnect handlers have this time to emit.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
-use super::assemble::Response;
+use super::evidence::Response;
 use super::summary::{Summary, digest};
 use crate::base::tasks;
 use crate::engine::Engine;

@@ -4,6 +4,7 @@
 //! direct link is asked through one that has a link to it.
 
 mod assemble;
+mod evidence;
 mod exchange;
 mod problems;
 mod report;
@@ -17,7 +18,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use self::assemble::{Answers, Response, assemble};
+use self::assemble::{Answers, assemble};
+use self::evidence::Response;
 use self::exchange::Exchange;
 pub use self::report::{BrokenLink, ClusterReport, Problem, ServerMetrics, ServerReport};
 use self::summary::Summary;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::assemble::{Server, State};
+use super::evidence::{Server, State};
 use super::report::Problem;
 use super::summary::{Phase, Summary};
 

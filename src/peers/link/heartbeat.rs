@@ -6,10 +6,8 @@ use tokio::time::Instant;
 
 use crate::base::clock::Clock;
 use crate::peers::config::LinkConfig;
+use crate::peers::peer::IDLE_PAUSE_MS;
 
-/// The pause between two heartbeats of an idle link. The peer must hear from this server before its `silence_limit` is over, even if this
-/// process stands still for two seconds.
-pub(crate) const IDLE_PAUSE_MS: u64 = 2_000;
 /// The pause after the first heartbeat of a link. It grows with the age of the link until it is [`LinkConfig::heartbeat`], so that both
 /// servers soon know how their clocks differ.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);

@@ -9,26 +9,24 @@ mod tests;
 mod unreliable;
 mod writer;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quinn::Connection;
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 pub(crate) use self::batching::CpuLoad;
-pub(crate) use self::heartbeat::IDLE_PAUSE_MS;
 use self::reader::Reader;
 use self::unreliable::Datagrams;
 use self::writer::Writer;
 use crate::base::clock::Clock;
 use crate::peers::LinkError;
+use crate::peers::close::{CloseCode, connection_error};
 use crate::peers::config::LinkConfig;
-use crate::peers::handshake::{CloseCode, Established, connection_error};
+use crate::peers::handshake::Established;
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::{FrameLimits, Header, RoomsPart};
@@ -66,61 +64,6 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     /// The frame with the members of the cluster for an emitter or a server, if it has changed since `seen`. `seen` is the number of the last
     /// one, and is updated.
     fn members(&self, for_emitter: bool, seen: &mut u64) -> Option<Bytes>;
-}
-
-/// The connection of a link, for volatile messages and gossip.
-#[derive(Debug)]
-pub(crate) struct Link {
-    conn: Connection,
-    /// When the link came up, in milliseconds on the clock of this server.
-    pub(crate) since_ms: u64,
-    streams: unreliable::Streams,
-    /// Whether messages wait: see [`pause`](Self::pause).
-    is_paused: AtomicBool,
-}
-
-impl Link {
-    pub(crate) fn new(conn: Connection, since_ms: u64, peer: &Arc<Peer>, runtime: Handle) -> Self {
-        Self {
-            conn,
-            since_ms,
-            streams: unreliable::Streams::new(peer, runtime),
-            is_paused: AtomicBool::new(false),
-        }
-    }
-
-    /// Lets messages wait, and drops volatile ones and gossip, so that nearly nothing but heartbeats is sent. Without `is_paused`, sends
-    /// everything again.
-    pub(crate) fn pause(&self, is_paused: bool) {
-        self.is_paused.store(is_paused, Ordering::Release);
-    }
-
-    pub(super) fn is_paused(&self) -> bool {
-        self.is_paused.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn close(&self, code: CloseCode, reason: &str) {
-        code.close(&self.conn, reason);
-    }
-
-    /// The smoothed round-trip time.
-    pub(crate) fn round_trip(&self) -> Duration {
-        self.conn.rtt()
-    }
-
-    /// How many packets were sent and received.
-    pub(crate) fn packets(&self) -> (u64, u64) {
-        let stats = self.conn.stats();
-        (stats.udp_tx.datagrams, stats.udp_rx.datagrams)
-    }
-
-    pub(crate) fn is_closed(&self) -> bool {
-        self.conn.close_reason().is_some()
-    }
-
-    pub(crate) fn remote(&self) -> SocketAddr {
-        self.conn.remote_address()
-    }
 }
 
 /// The shared state of the tasks of a link.

@@ -9,12 +9,15 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::batching::BatchTimer;
+use tokio::runtime::Handle;
+
 use super::*;
 use crate::base::event::DropReason;
 use crate::base::ids::{Incarnation, NodeId, PeerSlot, RoomKey};
 use crate::engine::tests::{Wire, server};
 use crate::engine::{Engine, everyone};
 use crate::peers::actor::{Change, LinkChange, NewLink, PeerActor, REPLACED};
+use crate::peers::connection::Link;
 use crate::peers::frame_reader::FrameReader;
 use crate::peers::handshake::LocalIdentity;
 use crate::peers::tiebreak::Dialled;
@@ -95,7 +98,8 @@ fn start_with(
     host: &Arc<Engine>,
     peer: &Arc<Peer>,
 ) -> JoinHandle<Ended> {
-    let link = Link::new(conn.clone(), host.clock().now_ms(), peer, Handle::current());
+    let link =
+        Link::new(conn.clone(), host.clock().now_ms(), Arc::<Peer>::downgrade(peer), Handle::current());
     peer.link_up(Arc::new(link), &extensions);
     tokio::spawn(run(greeted(extensions, conn, streams, host, peer), Arc::clone(peer), Arc::clone(host) as _))
 }

@@ -18,7 +18,7 @@ use super::heartbeat::HeartbeatSchedule;
 use super::{Ends, LinkHost, Signals};
 use crate::base::ids::{PeerSlot, Seq};
 use crate::peers::LinkError;
-use crate::peers::handshake::connection_error;
+use crate::peers::close::connection_error;
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, Taken};
 use crate::quic::stream::OutStream;

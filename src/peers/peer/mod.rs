@@ -15,13 +15,17 @@ pub(crate) use self::state::LinkState;
 use crate::base::clock::offset::ClockOffset;
 use crate::base::event::DropReason;
 use crate::base::ids::{Incarnation, NodeId, PeerSlot, Seq};
+use crate::peers::connection::{DropCounter, Link};
 use crate::peers::inbox::Inbox;
-use crate::peers::link::{IDLE_PAUSE_MS, Link};
 use crate::peers::outbox::{Gap, Next, Outbox};
 use crate::peers::reorder::ReorderBuffer;
 use crate::quic::endpoint::MAX_FORWARDED;
 use crate::quic::wire::extensions::{Extension, Extensions};
 use crate::quic::wire::{Frame, Kind, Resume};
+
+/// The pause between two heartbeats of an idle link. The peer must hear from this server before its `silence_limit` is over, even if this
+/// process stands still for two seconds.
+pub(crate) const IDLE_PAUSE_MS: u64 = 2_000;
 
 /// Another server, or an emitter.
 pub(crate) struct Peer {
@@ -500,3 +504,9 @@ impl Peer {
 
 #[cfg(test)]
 mod tests;
+
+impl DropCounter for Peer {
+    fn count_drop(&self, reason: DropReason) {
+        Self::count_drop(self, reason);
+    }
+}
