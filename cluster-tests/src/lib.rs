@@ -30,12 +30,12 @@ pub mod backend;
 pub mod checker;
 #[doc(hidden)]
 pub mod cluster;
+mod event_log;
 #[doc(hidden)]
 pub mod history;
 mod local;
 #[doc(hidden)]
 pub mod network;
-mod news;
 mod programs;
 #[doc(hidden)]
 pub mod relay;

@@ -14,9 +14,9 @@ use tokio::time::timeout;
 
 use crate::agent::{Agent, Answer, Ask, Recorder, id};
 use crate::backend::{Backend, Configure};
+use crate::event_log::News;
 use crate::history::{Entry, What};
 use crate::network::Rule;
-use crate::news::News;
 use crate::relay::Relay;
 use crate::runtime::Background;
 

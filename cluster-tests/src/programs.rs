@@ -23,9 +23,9 @@ use tokio::task::block_in_place;
 
 use crate::agent::{Answer, Ask, Listed, id, number_of, stamp, unstamp};
 use crate::backend::Backend;
+use crate::event_log::News;
 use crate::history::{Entry, Queued, Run, What};
 use crate::network::Rule;
-use crate::news::News;
 use crate::relay::Relay;
 use crate::socketio::Client;
 

@@ -5,11 +5,11 @@ use std::path::Path;
 use serde_json::json;
 use tokio::process::Command;
 
-use crate::program::{self, JS, Process, Server};
+use crate::processes::{self, JS, Process, Server};
 
 /// Runs a script with the addresses of the pages of servers; none when the test is to be skipped.
 fn script(name: &str) -> Option<impl Fn(&[(&str, std::net::SocketAddr)]) -> Process> {
-    let (node, chromium) = (program::node()?, program::chromium()?);
+    let (node, chromium) = (processes::node()?, processes::chromium()?);
     let name = name.to_owned();
     Some(move |pages: &[(&str, std::net::SocketAddr)]| {
         let mut options = json!({ "chromium": chromium });
@@ -46,7 +46,7 @@ async fn the_dashboard_shows_that_a_server_is_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_dashboard_shows_partitions_splits_and_rollouts() {
-    let Some(script) = program::slow().and_then(|()| script("dashboard-cluster.mjs")) else { return };
+    let Some(script) = processes::slow().and_then(|()| script("dashboard-cluster.mjs")) else { return };
     let [a] = Server::cluster(&[]).await;
     let mut script = script(&[("a", a.admin)]);
     for check in 0..7 {

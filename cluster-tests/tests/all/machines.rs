@@ -8,11 +8,11 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
-use crate::clients::Clients;
-use crate::commands::{ROOT, block};
-use crate::pages::folder;
+use crate::cli::{ROOT, block};
+use crate::docs::folder;
 use crate::presence::seen;
-use crate::program::{self, Process, Server, get, until};
+use crate::processes::{self, Process, Server, get, until};
+use crate::socketio_clients::Clients;
 
 /// Six machines in a network without a default route. The last two have no address yet.
 const MACHINES: &str = r#"
@@ -116,14 +116,14 @@ async fn on_machines(name: &str, script: &str) -> Option<Process> {
         let mut command = Command::new("unshare");
         command.args(["--map-root-user", "--net", "--mount", "--pid", "--fork", "--kill-child"]);
         command.args(["sh", "-c", &format!("{MACHINES}{script}"), "sh"]).args(program);
-        command.env("ROOMCAST_SECRET", program::secret()).env("RUST_LOG", "info").env("NO_COLOR", "1");
+        command.env("ROOMCAST_SECRET", processes::secret()).env("RUST_LOG", "info").env("NO_COLOR", "1");
         command
     };
     let tools = run("nft list tables && curl --version", &["true"]).stdin(Stdio::null()).output().await;
     let has_network = tools.is_ok_and(|output| output.status.success());
     let install = "install `unshare`, `ip`, `nft` and `curl`, or run it as root";
-    program::require("networks of its own", install, has_network.then_some(()))?;
-    Some(Process::spawn(name, run(script, &[program::chat().to_str().unwrap(), "--node"])))
+    processes::require("networks of its own", install, has_network.then_some(()))?;
+    Some(Process::spawn(name, run(script, &[processes::chat().to_str().unwrap(), "--node"])))
 }
 
 #[tokio::test]
@@ -145,8 +145,8 @@ async fn servers_without_a_default_route_link() {
 
 #[tokio::test]
 async fn own_machines_are_a_cluster_behind_their_firewalls() {
-    let has_tools = ["openssl", "ufw", "tcpdump", "ping"].iter().all(|tool| program::tool(tool).is_some());
-    let Some(node) = program::node().filter(|_| has_tools) else { return };
+    let has_tools = ["openssl", "ufw", "tcpdump", "ping"].iter().all(|tool| processes::tool(tool).is_some());
+    let Some(node) = processes::node().filter(|_| has_tools) else { return };
     let folder = folder("machines");
     fs::write(folder.join("look.sh"), block("docs/networks.md", "sh", "tcpdump")).unwrap();
     let scripts =

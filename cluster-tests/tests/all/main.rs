@@ -3,29 +3,29 @@
 #![expect(clippy::unwrap_used, reason = "these are tests, also the functions that help them")]
 
 mod addon;
-mod alarms;
-mod any_server;
-mod at_the_client;
+mod alerts;
 mod balancer;
 mod browser;
-mod clients;
-mod commands;
-mod histories;
-mod joins;
-mod kit;
+mod cli;
+mod compatibility;
+mod delivery;
+mod docs;
+mod forwarding;
+mod forwarding_faults;
+mod harness;
+mod late_join;
 #[cfg(target_os = "linux")]
 mod machines;
+mod node_api;
 mod nodejs;
-mod nodes;
-mod pages;
 mod presence;
-mod program;
+mod processes;
 mod redis_emitters;
-mod released;
 mod replay;
-mod returns;
-mod roaming;
+mod replay_faults;
+mod replay_oracle;
 mod scenarios;
 mod seeded;
+mod socketio_clients;
 mod status;
 mod timeline;

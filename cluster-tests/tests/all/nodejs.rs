@@ -11,7 +11,7 @@ use tokio::process::Command;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
-use crate::program::{self, Process};
+use crate::processes::{self, Process};
 
 /// More than all of them take on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(600);
@@ -26,7 +26,7 @@ async fn the_npm_package_works_with_the_newest_node_js_and_the_newest_packages()
     if node().await.is_none() {
         return;
     }
-    let Some(newest) = program::newest_packages() else { return };
+    let Some(newest) = processes::newest_packages() else { return };
     // Node.js looks for packages where a file is.
     let copy = r#"rm -rf "$0/dist" "$0/tests" && cp -r dist tests roomcast.node "$0""#;
     run(Command::new("sh").args(["-c", copy]).arg(&newest)).await;
@@ -48,15 +48,15 @@ async fn a_rust_server_asks_and_orders_about_the_clients_of_a_node_js_server() {
     main.on_server_event("sum", sum).unwrap().detach();
 
     let mut js = Command::new(node);
-    js.arg("tests/asked-server.mjs").arg(rust.local_addr().to_string()).current_dir(program::PACKAGE);
+    js.arg("tests/asked-server.mjs").arg(rust.local_addr().to_string()).current_dir(processes::PACKAGE);
     let mut js = js.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
     let mut lines = BufReader::new(js.stdout.take().unwrap()).lines();
-    let line = timeout(program::DEADLINE, lines.next_line()).await.expect("it starts").unwrap().unwrap();
+    let line = timeout(processes::DEADLINE, lines.next_line()).await.expect("it starts").unwrap().unwrap();
     let told: Value = serde_json::from_str(&line).unwrap();
     assert_eq!(told["sums"], json!([6]));
 
     let id = told["id"].as_str().unwrap().to_owned();
-    let next = main.servers().emit_with_ack::<i32>("next", &1, program::DEADLINE).await.unwrap();
+    let next = main.servers().emit_with_ack::<i32>("next", &1, processes::DEADLINE).await.unwrap();
     assert_eq!((next.value[0].1, &next.missing[..]), (2, &[][..]));
     assert_eq!(main.to("room").count().await.unwrap().value, 1);
     assert_eq!(main.to("nobody").count().await.unwrap().value, 0);
@@ -75,7 +75,7 @@ async fn a_rust_server_asks_and_orders_about_the_clients_of_a_node_js_server() {
     expected.sort();
     assert_eq!(rooms, expected);
     main.to("other").disconnect().unwrap();
-    assert!(timeout(program::DEADLINE, js.wait()).await.expect("it ends").unwrap().success());
+    assert!(timeout(processes::DEADLINE, js.wait()).await.expect("it ends").unwrap().success());
 }
 
 /// The user of a client, which Rust servers set as text, and Node.js servers as `socket.data.user`.
@@ -98,7 +98,7 @@ async fn rust_and_node_js_see_the_same_people() {
     };
     let _ann = join("ann");
     let mut js = Command::new(node);
-    js.arg("tests/present-server.mjs").arg(rust.local_addr().to_string()).current_dir(program::PACKAGE);
+    js.arg("tests/present-server.mjs").arg(rust.local_addr().to_string()).current_dir(processes::PACKAGE);
     let mut js = Process::spawn("the Node.js server", js);
     let mut list = main.presence("hall").by(user).watch().await.unwrap();
     let mut becomes = async |expected: Value| {
@@ -107,7 +107,7 @@ async fn rust_and_node_js_see_the_same_people() {
             if Value::Object(people.collect()) == expected {
                 break;
             }
-            timeout(program::DEADLINE, list.next()).await.expect("Rust sees it").unwrap();
+            timeout(processes::DEADLINE, list.next()).await.expect("Rust sees it").unwrap();
         }
         js.logs(&[&expected.to_string()]).await;
     };
@@ -126,9 +126,9 @@ async fn rust_and_node_js_see_the_same_people() {
 /// Node.js, with the package built once; none when the tests are to be skipped.
 pub(crate) async fn node() -> Option<PathBuf> {
     static BUILT: OnceCell<()> = OnceCell::const_new();
-    let node = program::node_with(program::PACKAGE)?;
+    let node = processes::node_with(processes::PACKAGE)?;
     let build = async {
-        std::fs::copy(program::addon(), format!("{}/roomcast.node", program::PACKAGE)).unwrap();
+        std::fs::copy(processes::addon(), format!("{}/roomcast.node", processes::PACKAGE)).unwrap();
         run(Command::new(&node).args(COMPILER)).await;
     };
     BUILT.get_or_init(|| build).await;
@@ -138,9 +138,9 @@ pub(crate) async fn node() -> Option<PathBuf> {
 /// Runs a program that has to succeed. Returns what it printed.
 pub(crate) async fn run(command: &mut Command) -> String {
     command
-        .current_dir(program::PACKAGE)
+        .current_dir(processes::PACKAGE)
         .env_remove("ROOMCAST_SECRET")
-        .env_remove(program::EXTRA_CERTIFICATES)
+        .env_remove(processes::EXTRA_CERTIFICATES)
         .stdin(Stdio::null())
         .kill_on_drop(true);
     let output = timeout(DEADLINE, command.output()).await.expect("it ends").expect("it starts");

@@ -14,9 +14,9 @@ use socketioxide::handler::ConnectHandler;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::clients::Clients;
-use crate::nodes::{chat, cluster};
-use crate::program::{DEADLINE, until};
+use crate::node_api::{chat, cluster};
+use crate::processes::{DEADLINE, until};
+use crate::socketio_clients::Clients;
 
 pub(crate) fn name(client: &SocketInfo) -> String {
     String::from_utf8_lossy(&client.data).into_owned()

@@ -5,8 +5,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
-use crate::clients::Clients;
-use crate::program::{self, JS, Server, ask, get, own_ip, until};
+use crate::processes::{self, JS, Server, ask, get, own_ip, until};
+use crate::socketio_clients::Clients;
 
 const TOKEN: &str = "change-me";
 
@@ -24,7 +24,7 @@ async fn servers() -> Option<([Server; 2], Clients, String)> {
 }
 
 async fn output(mut program: Command) -> String {
-    let output = tokio::time::timeout(program::DEADLINE, program.kill_on_drop(true).output()).await;
+    let output = tokio::time::timeout(processes::DEADLINE, program.kill_on_drop(true).output()).await;
     let output = output.expect("it ends").unwrap();
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && error.is_empty(), "{error}");
@@ -33,7 +33,7 @@ async fn output(mut program: Command) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn emitters_in_node_js_need_only_another_url() {
-    let Some(node) = program::node() else { return };
+    let Some(node) = processes::node() else { return };
     let Some(([a, _b], clients, url)) = servers().await else { return };
     let mut program = Command::new(node);
     program.arg("emitters.mjs").arg(url).current_dir(JS);
@@ -65,9 +65,9 @@ async fn emitters_in_node_js_need_only_another_url() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn emitters_in_python_need_only_another_url() {
     let packages = ["python-socketio==5.20.0", "redis==8.2.1", "socket.io-emitter==0.1.5.1"];
-    let Some(python) = program::python_with("emitters", &packages) else { return };
+    let Some(python) = processes::python_with("emitters", &packages) else { return };
     // Needs an older client of Redis.
-    let older = program::python_with("emitters-async", &["socket.io-redis-emitter==0.0.3"]);
+    let older = processes::python_with("emitters-async", &["socket.io-redis-emitter==0.0.3"]);
     let Some(older) = older else { return };
     let Some((_servers, clients, url)) = servers().await else { return };
     let host = url.rsplit_once('@').unwrap().1.trim_end_matches(":6379").to_owned();
@@ -92,10 +92,10 @@ async fn python_socketio_sends_one_argument_for_a_list_and_none_for_none() {
 manager = socketio.RedisManager(sys.argv[1], write_only=True)
 for data in [[1, 2], [], None, {'a': None}, 100 / 7.3]:
     manager.emit('said', data, room='lobby')";
-    let Some(()) = program::slow() else { return };
+    let Some(()) = processes::slow() else { return };
     for version in ["5.13.0", "5.14.0", "5.20.0"] {
         let packages = [&format!("python-socketio=={version}"), "redis==8.2.1"];
-        let Some(python) = program::python_with(&format!("python-socketio-{version}"), &packages) else {
+        let Some(python) = processes::python_with(&format!("python-socketio-{version}"), &packages) else {
             return;
         };
         let Some(([a, _b], clients, url)) = servers().await else { return };
@@ -119,7 +119,7 @@ async fn a_server_with_little_memory_survives_messages_of_many_small_values() {
     use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
     const ITEMS: usize = 4 << 20;
-    let Some(()) = program::slow() else { return };
+    let Some(()) = processes::slow() else { return };
     let Some(([a, _b], clients, url)) = servers().await else { return };
     let status = std::fs::read_to_string(format!("/proc/{}/status", a.process.id())).unwrap();
     let used = status.lines().find_map(|line| line.strip_prefix("VmData:")?.trim().strip_suffix(" kB"));
@@ -174,7 +174,7 @@ async fn what_is_wrong_is_said_where_it_does_no_harm() {
         stream.write_all(text.as_bytes()).await.unwrap();
         let mut answer = String::new();
         let read = stream.read_to_string(&mut answer);
-        tokio::time::timeout(program::DEADLINE, read).await.expect("the connection ends").unwrap();
+        tokio::time::timeout(processes::DEADLINE, read).await.expect("the connection ends").unwrap();
         answer
     };
     let command = |args: &[&str]| {

@@ -15,7 +15,7 @@ use socketioxide::handler::ConnectHandler;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
-use crate::program::{self, Answering, DEADLINE, until};
+use crate::processes::{self, Answering, DEADLINE, until};
 
 /// More than the grace of a join.
 const MOMENT: Duration = Duration::from_millis(200);
@@ -41,7 +41,7 @@ impl Server {
         let mut config = Config::default();
         configure(&mut config);
         let builder = Node::builder().listen("127.0.0.1:0").config(config);
-        let builder = builder.secret(ClusterSecret::parse(&program::secret()).unwrap());
+        let builder = builder.secret(ClusterSecret::parse(&processes::secret()).unwrap());
         let node = builder.seeds(others.iter().map(|other| other.node.local_addr())).start().await.unwrap();
         let adapter = RoomcastAdapterCtr::new(&node).keep_missed();
         let (layer, io) = socketioxide::SocketIo::builder()

@@ -17,7 +17,7 @@ use roomcast_testing::scenarios::{ALL, Scenario};
 use roomcast_testing::simulation::Simulation;
 use roomcast_testing::{Cluster, Rule, Setup};
 
-use crate::{program, seeded};
+use crate::{processes, seeded};
 
 /// The scenarios that belong to the slow tests.
 const LONG: [&str; 3] = ["fleet", "many_restarts", "minutes"];
@@ -80,11 +80,11 @@ fn passes_and_repeats(scenario: &Scenario, servers: usize, seed: u64) {
         command.args([scenario.name, &seed.to_string(), &servers.to_string()]);
         command
     };
-    if LONG.contains(&scenario.name) && program::slow().is_none() {
+    if LONG.contains(&scenario.name) && processes::slow().is_none() {
         return;
     }
     let repeat = scenario.repeat(servers, seed);
-    if program::runs_slow_tests() || ["split", "clock_back"].contains(&scenario.name) {
+    if processes::runs_slow_tests() || ["split", "clock_back"].contains(&scenario.name) {
         seeded::assert_repeats(command, seed, &repeat);
     } else {
         seeded::assert_passes(&mut command(seed), &repeat);

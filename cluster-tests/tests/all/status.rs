@@ -15,11 +15,11 @@ use serde_json::json;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
-use crate::clients::Clients;
-use crate::commands::sh;
-use crate::program::{self, DEADLINE, Process, Server, get, until};
-use crate::released::Release;
+use crate::cli::sh;
+use crate::compatibility::Release;
+use crate::processes::{self, DEADLINE, Process, Server, get, until};
 use crate::seeded;
+use crate::socketio_clients::Clients;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -64,22 +64,22 @@ async fn succeeds(script: &str) -> String {
 }
 
 fn watch(server: &Server, room: &str) -> Process {
-    let mut command = Command::new(program::roomcast());
+    let mut command = Command::new(processes::roomcast());
     command
         .args(["watch", room, "--seed", &server.listen.to_string()])
-        .env("ROOMCAST_SECRET", program::secret());
+        .env("ROOMCAST_SECRET", processes::secret());
     Process::spawn("roomcast watch", command)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_server_reports_a_partial_partition_a_split_and_a_stall() {
-    let Some(()) = program::slow() else { return };
+    let Some(()) = processes::slow() else { return };
     let (relay, mut servers) = (Relay::new(3, 1), Vec::new());
     for (index, id) in ["a", "b", "c"].into_iter().enumerate() {
         let seeds = (0..index).map(|seed| relay.address(seed).to_string()).collect::<Vec<_>>().join(",");
         let variables = [("ROOMCAST_SEEDS", seeds), ("ROOMCAST_ADVERTISE", relay.address(index).to_string())];
         let free = [SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0); 3];
-        servers.push(Server::of(program::chat(), id, free, variables).await);
+        servers.push(Server::of(processes::chat(), id, free, variables).await);
         relay.attach(index, servers[index].listen);
     }
     let set = |one, other, rule: Rule| {
@@ -125,7 +125,7 @@ async fn a_new_server_reports_a_stalled_seed_on_its_own_machine() {
     let [stalled] = Server::cluster(&[]).await;
     stalled.process.signal("STOP").await;
     let seeds = [("ROOMCAST_SEEDS", stalled.listen.to_string())];
-    let new = Server::of(program::chat(), "new", [SocketAddr::new(stalled.listen.ip(), 0); 3], seeds).await;
+    let new = Server::of(processes::chat(), "new", [SocketAddr::new(stalled.listen.ip(), 0); 3], seeds).await;
     report_of(&new, |report| has(report, "seed new")).await;
 }
 
@@ -145,7 +145,7 @@ async fn dropped_messages_are_a_problem() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_of_0_2_0_is_listed_as_too_old_and_is_no_problem() {
     let Some(released) = Release::V0_2_0.build() else { return };
-    let [a, old] = Server::cluster_of([program::chat(), &released.server], &[]).await;
+    let [a, old] = Server::cluster_of([processes::chat(), &released.server], &[]).await;
     let report = report_of(&a, |report| report.healthy && states(report) == ["ready", "too_old"]).await;
     assert_eq!((report.servers[1].version.as_deref(), report.servers[1].metrics), (Some("0.2.0"), None));
     let (is_success, printed) = sh(&format!("roomcast status {}", old.admin)).await;

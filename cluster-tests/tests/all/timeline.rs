@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::pages::folder;
+use crate::docs::folder;
 
 /// Returns the exit code, the standard output and the standard error.
 fn scenario(folder: &Path, arguments: &[&str]) -> (Option<i32>, String, String) {

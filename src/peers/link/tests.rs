@@ -4,13 +4,12 @@ use std::sync::atomic::Ordering;
 
 use actix::Actor;
 use quinn::{RecvStream, SendStream};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::batching::BatchTimer;
-use tokio::runtime::Handle;
-
 use super::*;
 use crate::base::event::DropReason;
 use crate::base::ids::{Incarnation, NodeId, PeerSlot, RoomKey};

@@ -12,7 +12,7 @@ use roomcast::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::program::{self, Server};
+use crate::processes::{self, Server};
 
 /// Long enough for any machine. Nothing waits for so long when all is well.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -244,7 +244,7 @@ async fn a_question_that_is_dropped_for_memory_ends_before_its_time_is_over() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_emitter_reaches_servers_that_have_only_ipv6() {
-    if program::require("IPv6", "enable it in the system", UdpSocket::bind("[::1]:0").ok()).is_none() {
+    if processes::require("IPv6", "enable it in the system", UdpSocket::bind("[::1]:0").ok()).is_none() {
         return;
     }
     let secret = ClusterSecret::generate().unwrap();
@@ -318,7 +318,7 @@ async fn a_server_that_drains_hands_over_everything() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_listens_on_the_ipv6_wildcard_hears_ipv4() {
-    if program::require("IPv6", "enable it in the system", UdpSocket::bind("[::]:0").ok()).is_none() {
+    if processes::require("IPv6", "enable it in the system", UdpSocket::bind("[::]:0").ok()).is_none() {
         return;
     }
     let secret = ClusterSecret::generate().unwrap();
@@ -431,8 +431,8 @@ async fn a_process_that_has_ended_is_noticed_at_its_port() {
 async fn a_question_waits_for_a_server_that_stands_still() {
     let [server] = Server::cluster(&[]).await;
     let _client = roomcast_testing::Client::connect(server.http).await;
-    let secret = ClusterSecret::parse(&program::secret()).unwrap();
-    let node = builder("z", &secret).listen(std::net::SocketAddr::new(program::own_ip(), 0).to_string());
+    let secret = ClusterSecret::parse(&processes::secret()).unwrap();
+    let node = builder("z", &secret).listen(std::net::SocketAddr::new(processes::own_ip(), 0).to_string());
     let node = node.seeds([server.listen.to_string()]).start().await.unwrap();
     node.ready().await;
     let everyone = node.namespace("/").unwrap();

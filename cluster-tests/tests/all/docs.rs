@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use crate::clients::{Clients, all_is_heard_in_order};
-use crate::commands::{ROOT, block, blocks, sh};
-use crate::program::{self, Process};
+use crate::cli::{ROOT, block, blocks, sh};
+use crate::processes::{self, Process};
+use crate::socketio_clients::{Clients, all_is_heard_in_order};
 
 /// The README and the manual, from the root of the repository.
 fn pages() -> Vec<String> {
@@ -38,7 +38,7 @@ fn side(diff: &str, without: char) -> String {
 pub(crate) fn rustc(file: &Path, to: &Path, options: &[&str]) {
     let mut rustc = Command::new("rustc");
     rustc.arg(file).arg("-o").arg(to).args(["--edition=2024", "--cap-lints=allow"]).args(options);
-    for (name, library) in program::libraries() {
+    for (name, library) in processes::libraries() {
         rustc.arg("-L").arg(library.parent().unwrap());
         rustc.arg(format!("--extern={name}={}", library.display()));
     }

@@ -15,12 +15,12 @@ use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 
-use crate::clients::Clients;
-use crate::commands::ROOT;
+use crate::cli::ROOT;
+use crate::docs::{compile_code, folder, rustc};
 use crate::nodejs;
-use crate::pages::{compile_code, folder, rustc};
 use crate::presence;
-use crate::program::{self, DEADLINE, PACKAGE, Process, Server, cargo_build, get, own_ip, until};
+use crate::processes::{self, DEADLINE, PACKAGE, Process, Server, cargo_build, get, own_ip, until};
+use crate::socketio_clients::Clients;
 
 /// Copies the commit `$0` into the folder `$1`, so that its dependencies are those that are built already: with the profile of today, with
 /// the features of today through one more member, and with the lock file of today, unless a package has changed that makes the bytes between
@@ -83,7 +83,7 @@ impl Release {
     /// Builds the programs of this release once; none when the test is to be skipped.
     pub(crate) fn build(self) -> Option<&'static Released> {
         if !self.is_enabled() {
-            program::slow()?;
+            processes::slow()?;
         }
         Some(self.build_from(self.source()?))
     }
@@ -106,12 +106,12 @@ impl Release {
     }
 
     fn is_enabled(self) -> bool {
-        self == Self::NEWEST || program::runs_slow_tests()
+        self == Self::NEWEST || processes::runs_slow_tests()
     }
 
     /// The folder with the source of this release; none when the test is to be skipped.
     fn source(self) -> Option<PathBuf> {
-        program::require("the history of the repository", "run `git fetch --unshallow`", self.copy())
+        processes::require("the history of the repository", "run `git fetch --unshallow`", self.copy())
     }
 
     /// Copies the source out of the repository once; none if the repository lacks the commit.
@@ -119,7 +119,7 @@ impl Release {
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         let commit = self.commit();
-        let folder = program::profile().join(format!("release-{commit}"));
+        let folder = processes::profile().join(format!("release-{commit}"));
         if !folder.exists() {
             let found = Command::new("git").current_dir(ROOT).args(["cat-file", "-e", commit]).output();
             if !found.is_ok_and(|output| output.status.success()) {
@@ -193,7 +193,7 @@ impl Released {
 #[test]
 fn the_newest_release_does_not_share_todays_library() {
     let Some(released) = Release::NEWEST.build() else { return };
-    let (_, today) = program::libraries().iter().find(|(name, _)| name == "roomcast").unwrap();
+    let (_, today) = processes::libraries().iter().find(|(name, _)| name == "roomcast").unwrap();
     assert_ne!(&released.library, today);
 }
 
@@ -227,10 +227,10 @@ async fn are_one_cluster(release: Release) {
     let seeds = old.listen.to_string();
     // Only new servers take upper case for the name of the cluster.
     let variables = [("ROOMCAST_SEEDS", seeds.clone()), ("ROOMCAST_CLUSTER", "RoomCast".to_owned())];
-    let new = Server::of(program::server(), "new", free, variables).await;
+    let new = Server::of(processes::server(), "new", free, variables).await;
     let js = |id: &str, package: &Path| {
         let mut command = tokio::process::Command::new(&node);
-        command.arg(package.join(SERVER_JS)).args([id, &program::secret(), &seeds]);
+        command.arg(package.join(SERVER_JS)).args([id, &processes::secret(), &seeds]);
         Process::spawn(id, command)
     };
     let (old_js, new_js) = (js("old-js", released.package(&node).await), js("new-js", PACKAGE.as_ref()));
@@ -262,9 +262,9 @@ async fn are_one_cluster(release: Release) {
         assert_eq!(clients.ask(client, "greet", "hello").await, json!(heard), "{client}");
         clients.emit(client, "message", json!({ "room": "lobby", "text": client })).await;
     }
-    for (emitter, text) in [(program::emitter(), "new emitter"), (&released.emitter, "old emitter")] {
+    for (emitter, text) in [(processes::emitter(), "new emitter"), (&released.emitter, "old emitter")] {
         let mut command = Command::new(emitter);
-        command.args([&seeds, "lobby", text]).env("ROOMCAST_SECRET", program::secret());
+        command.args([&seeds, "lobby", text]).env("ROOMCAST_SECRET", processes::secret());
         assert!(command.status().unwrap().success());
     }
     let expected = ["new", "new emitter", "new-js", "old", "old emitter", "old-js"];
@@ -295,7 +295,7 @@ async fn are_in_the_list_until_they_leave(release: Release) {
     let Some(mut clients) = Clients::start() else { return };
     let free = SocketAddr::new(own_ip(), 0);
     let older = Server::of(&released.server, "older", [free; 3], []).await;
-    let secret = ClusterSecret::parse(&program::secret()).unwrap();
+    let secret = ClusterSecret::parse(&processes::secret()).unwrap();
     let node = Node::builder().listen(free.to_string()).seeds([older.listen]).secret(secret);
     let node = node.start().await.unwrap();
     node.ready().await;
@@ -319,7 +319,7 @@ async fn clients_that_move_to_a_server_of_0_1_0_get_nothing_twice() {
     let free = [SocketAddr::new(own_ip(), 0); 3];
     let older = Server::of(&released.server, "older", free, []).await;
     let newer =
-        Server::of(program::server(), "newer", free, [("ROOMCAST_SEEDS", older.listen.to_string())]).await;
+        Server::of(processes::server(), "newer", free, [("ROOMCAST_SEEDS", older.listen.to_string())]).await;
     clients.connect("ann", newer.http, json!({})).await;
     for room in 0..20 {
         let (room, moved) = (format!("room {room}"), format!("bob {room}"));
@@ -356,7 +356,7 @@ async fn an_idle_server_is_no_suspect(release: Release, version: &str) {
     let Some(released) = release.build() else { return };
     let free = SocketAddr::new(own_ip(), 0);
     let older = Server::of(&released.server, "older", [free; 3], []).await;
-    let secret = ClusterSecret::parse(&program::secret()).unwrap();
+    let secret = ClusterSecret::parse(&processes::secret()).unwrap();
     let node = Node::builder().id("idle").listen(free.to_string()).seeds([older.listen]).secret(secret);
     let node = node.start().await.unwrap();
     let end = Instant::now() + DEADLINE;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
-use crate::program::{self, Answering, DEADLINE, Server, until};
+use crate::processes::{self, Answering, DEADLINE, Server, until};
 
 const CLIENTS: usize = 24;
 const ROOMS: usize = 3;
@@ -45,7 +45,7 @@ struct Ledger {
 /// The second server is in Node.js.
 fn programs() -> [&'static Path; 3] {
     let node_js = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/nodejs/tests/returns-server.mjs");
-    [program::returns(), Path::new(node_js), program::returns()]
+    [processes::returns(), Path::new(node_js), processes::returns()]
 }
 
 /// Three servers, and clients behind a proxy.
@@ -64,7 +64,7 @@ struct Returning {
 
 impl Returning {
     async fn start(is_alone: bool, parser: &str) -> Option<Self> {
-        Self::of(programs(), &[Path::new(program::PACKAGE)], is_alone, parser).await
+        Self::of(programs(), &[Path::new(processes::PACKAGE)], is_alone, parser).await
     }
 
     /// The same with other programs, and with pages that have the `keepUp` of these npm packages.
@@ -236,7 +236,7 @@ fn seed() -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_are_cut_off_miss_nothing() {
-    for parser in ["json"].into_iter().chain(program::slow().map(|()| "msgpack")) {
+    for parser in ["json"].into_iter().chain(processes::slow().map(|()| "msgpack")) {
         let Some(mut cluster) = Returning::start(false, parser).await else { return };
         for pause in [700, 1500, 300, 2000] {
             cluster.cut().await;
@@ -258,7 +258,7 @@ async fn clients_of_servers_that_are_killed_and_ended_miss_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_of_a_server_that_stands_still_miss_nothing() {
-    let Some(()) = program::slow() else { return };
+    let Some(()) = processes::slow() else { return };
     let Some(mut cluster) = Returning::start(false, "json").await else { return };
     for server in 0..2 {
         cluster.servers[server].process.signal("STOP").await;
@@ -294,14 +294,14 @@ async fn a_client_alone_in_its_room_misses_nothing_of_a_killed_server() {
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_of_0_2_0_and_today_miss_nothing_in_a_rolling_update() {
-    let Some(()) = program::slow() else { return };
-    let Some(released) = crate::released::Release::V0_2_0.build() else { return };
+    let Some(()) = processes::slow() else { return };
+    let Some(released) = crate::compatibility::Release::V0_2_0.build() else { return };
     let Some(node) = crate::nodejs::node().await else { return };
     let old_rust = released.returns.as_deref().expect("0.2.0 has a replay server");
     let old_package = released.package(&node).await;
     let old_js = old_package.join("tests/returns-server.mjs");
     let (mixed, packages) =
-        ([program::returns(), old_rust, &old_js], [Path::new(program::PACKAGE), old_package]);
+        ([processes::returns(), old_rust, &old_js], [Path::new(processes::PACKAGE), old_package]);
     let Some(mut cluster) = Returning::of(mixed, &packages, false, "json").await else { return };
     for server in [0, 1, 0, 2, 0, 1] {
         cluster.move_to(server).await;

@@ -9,8 +9,8 @@ use serde_json::json;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::clients::Clients;
-use crate::program::{self, DEADLINE, JS, Process, Server, ask, get, own_ip};
+use crate::processes::{self, DEADLINE, JS, Process, Server, ask, get, own_ip};
+use crate::socketio_clients::Clients;
 
 pub(crate) const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -31,11 +31,11 @@ pub(crate) fn block(page: &str, language: &str, text: &str) -> String {
 
 /// Runs a script in a shell that finds `roomcast`. Returns whether it succeeded, and what it printed.
 pub(crate) async fn sh(script: &str) -> (bool, String) {
-    let folder = program::roomcast().parent().unwrap().display();
+    let folder = processes::roomcast().parent().unwrap().display();
     let mut command = Command::new("sh");
     command
         .args(["-ec", &format!("PATH=\"{folder}:$PATH\"\n{script}")])
-        .env("ROOMCAST_SECRET", program::secret());
+        .env("ROOMCAST_SECRET", processes::secret());
     let output =
         timeout(DEADLINE, command.output()).await.unwrap_or_else(|_| panic!("it does not end: {script}"));
     let output = output.unwrap();
@@ -95,7 +95,7 @@ async fn the_command_line_acts_on_clients_of_all_servers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn settings_are_taken_as_people_type_them() {
     let free = [SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0); 3];
-    let secret = format!("\"0x{}\"", program::secret().to_uppercase());
+    let secret = format!("\"0x{}\"", processes::secret().to_uppercase());
     let same = [
         ("ROOMCAST_HTTP", "\"localhost:0\""),
         ("ROOMCAST_LISTEN", "'localhost:0'"),
@@ -104,7 +104,7 @@ async fn settings_are_taken_as_people_type_them() {
     ];
     let start = async |id, more: &[(&'static str, &str)]| {
         let variables = same.iter().chain(more).map(|(name, value)| (*name, (*value).to_owned()));
-        Server::of(program::chat(), id, free, variables).await
+        Server::of(processes::chat(), id, free, variables).await
     };
     let a = start("a", &[("ROOMCAST_SEED", "b:1"), ("ROOMCAST_CLUSTER", "MyShop")]).await;
     a.process.logs(&["nothing reads", "ROOMCAST_SEED: did you mean ROOMCAST_SEEDS?"]).await;
@@ -126,7 +126,7 @@ async fn programs_in_other_languages_emit_over_http() {
     for (program, language, text) in
         [("curl", "sh", "curl http"), ("python3", "python", "urlopen"), ("php", "php", "<?php")]
     {
-        if program::tool(program).is_none() {
+        if processes::tool(program).is_none() {
             continue;
         }
         let script = block(page, language, text).replace("127.0.0.1:9001", &a.admin.to_string());
@@ -180,7 +180,7 @@ async fn a_scenario_is_played_with_any_program() {
     let page = block("docs/test-a-split.md", "sh", "just partition --run target/debug/examples/hello");
     let line = page.lines().find_map(|line| line.strip_prefix("just partition --run ")).unwrap();
     let (program, name) = line.split_once(' ').unwrap();
-    assert!(program::hello().ends_with(program.trim_start_matches("target/debug/")));
+    assert!(processes::hello().ends_with(program.trim_start_matches("target/debug/")));
     let play = async |command: &str, login: &[&str]| {
         // Each wait in it has a limit.
         let mut scenario = Command::new(env!("CARGO_BIN_EXE_scenario"));
@@ -188,7 +188,7 @@ async fn a_scenario_is_played_with_any_program() {
         let output = output.output().await.unwrap();
         (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     };
-    let hello = program::hello().display();
+    let hello = processes::hello().display();
     let (code, printed) = play(&hello.to_string(), &[]).await;
     assert!(code == Some(0) && printed.ends_with("every promise was kept\n"), "{printed}");
     let (code, printed) = play("echo out of order; exit 7", &[]).await;
@@ -196,12 +196,12 @@ async fn a_scenario_is_played_with_any_program() {
         code == Some(1) && printed.contains("exit status: 7") && printed.contains("out of order"),
         "{printed}"
     );
-    let moved = program::moved().display();
+    let moved = processes::moved().display();
     let (code, printed) = play(&moved.to_string(), &[]).await;
     assert!(code == Some(1) && printed.contains("`--auth`") && printed.contains("who are you?"), "{printed}");
     let (code, printed) = play(&moved.to_string(), &["--auth", "ann"]).await;
     assert!(code == Some(2) && printed.contains("needs JSON in quotes"), "{printed}");
-    if program::tool("curl").is_none() {
+    if processes::tool("curl").is_none() {
         return;
     }
     // Each client is out of the lobby again and again, and nobody tells.
@@ -213,7 +213,7 @@ async fn a_scenario_is_played_with_any_program() {
         (while sleep 1; do order leave; sleep 0.3; order join; done) &
         {moved}"#
     );
-    let folder = crate::pages::folder("broken-promise");
+    let folder = crate::docs::folder("broken-promise");
     let timeline = folder.join("play.svg");
     let options = ["--auth", r#"{"name": "ann"}"#, "--timeline", timeline.to_str().unwrap()];
     let (code, printed) = play(&command, &options).await;
@@ -261,11 +261,11 @@ async fn the_first_command_starts_three_servers() {
     };
     let has_own_network = run(Path::new("true")).output().await.is_ok_and(|output| output.status.success());
     let install = "install `unshare` and `ip`, or run it as root";
-    if program::require("a network of its own", install, has_own_network.then_some(())).is_none() {
+    if processes::require("a network of its own", install, has_own_network.then_some(())).is_none() {
         return;
     }
     assert!(block("README.md", "sh", "cargo test").starts_with("cargo run --example chat "));
-    let mut chat = Process::spawn("chat", run(program::chat()));
+    let mut chat = Process::spawn("chat", run(processes::chat()));
     for line in [
         "three servers found each other in ",
         "a  chat http://127.0.0.1:3001/  status http://127.0.0.1:9001/ ",
@@ -283,7 +283,7 @@ async fn the_first_command_starts_three_servers() {
 /// The servers and the client of the tutorial, started by its own lines.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tutorial_works() {
-    let (Some(node), Some(_)) = (program::node(), program::tool("openssl")) else { return };
+    let (Some(node), Some(_)) = (processes::node(), processes::tool("openssl")) else { return };
     let page = "docs/tutorial.md";
     // An address that nobody else uses: the ports of the page are free there.
     let ip = own_ip().to_string();
@@ -296,7 +296,7 @@ async fn the_tutorial_works() {
         let mut command = Command::new("sh");
         command
             .args(["-c", &line.replace("target/secret", &secret.display().to_string())])
-            .arg(program::hello());
+            .arg(processes::hello());
         command.env("HTTP", format!("{ip}:3001")).env("NO_COLOR", "1");
         Process::spawn(line, command)
     };

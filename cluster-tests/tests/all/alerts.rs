@@ -13,9 +13,9 @@ use socketioxide::SocketIo;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
-use crate::clients::Clients;
-use crate::nodes::cluster;
-use crate::program::{self, Server, own_ip, until};
+use crate::node_api::cluster;
+use crate::processes::{self, Server, own_ip, until};
+use crate::socketio_clients::Clients;
 
 /// How many messages a server keeps for a client here.
 const BUFFER: usize = 32;
@@ -87,7 +87,7 @@ async fn a_dead_server_counts_as_dead_and_with_what_its_clients_missed() {
     let [a, b, c] = Server::cluster(&[]).await;
     let mut config = Config::default();
     config.link.resume_window = Duration::from_secs(4);
-    let secret = ClusterSecret::parse(&program::secret()).unwrap();
+    let secret = ClusterSecret::parse(&processes::secret()).unwrap();
     let node = Node::builder().id("z").secret(secret).listen(format!("{}:0", own_ip())).config(config);
     let node = node.seeds([a.listen.to_string()]).start().await.unwrap();
     node.ready().await;

@@ -30,8 +30,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::balancer::Balancer;
-use crate::clients::Clients;
-use crate::program::{DEADLINE, Server, get, until};
+use crate::processes::{DEADLINE, Server, get, until};
+use crate::socketio_clients::Clients;
 
 /// The addresses of clients, as the application sees them.
 type Seen = Arc<Mutex<HashSet<SocketAddr>>>;

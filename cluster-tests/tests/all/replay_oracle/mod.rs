@@ -1,6 +1,6 @@
 //! Replay in simulated clusters: servers drain, crash, stall and are cut off, and an [`oracle`] judges every reconnect.
 //!
-//! `ROOMCAST_SEEDS=1000 cargo test --release -p roomcast-testing --test all histories::every_verdict` is the sweep.
+//! `ROOMCAST_SEEDS=1000 cargo test --release -p roomcast-testing --test all replay_oracle::every_verdict` is the sweep.
 
 mod oracle;
 mod page;
@@ -12,19 +12,19 @@ use std::time::Duration;
 use self::oracle::BUSY;
 use self::server::Source;
 use self::world::{CLIENTS, KEPT, LATE, LOBBY, World};
-use crate::{program, seeded};
+use crate::{processes, seeded};
 
 const SECOND: Duration = Duration::from_secs(1);
 const FAULTS: usize = 9;
 
 #[test]
 fn every_verdict_is_right_whatever_happens() {
-    seeded::play(2..=if program::runs_slow_tests() { 5 } else { 2 }, anything);
+    seeded::play(2..=if processes::runs_slow_tests() { 5 } else { 2 }, anything);
 }
 
 #[test]
 fn a_seed_repeats_what_clients_get() {
-    let Some(()) = program::slow() else { return };
+    let Some(()) = processes::slow() else { return };
     seeded::play_twice(1, anything);
 }
 

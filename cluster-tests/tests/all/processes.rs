@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::commands::ROOT;
+use crate::cli::ROOT;
 
 /// The JavaScript of the tests and its packages.
 pub(crate) const JS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/js");

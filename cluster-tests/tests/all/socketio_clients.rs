@@ -23,9 +23,9 @@ use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use crate::commands::block;
-use crate::pages::{folder, rustc};
-use crate::program::{self, JS, Process, until};
+use crate::cli::block;
+use crate::docs::{folder, rustc};
+use crate::processes::{self, JS, Process, until};
 
 /// Clients of the official library, all in one process of Node.js: see `js/clients.mjs`.
 pub(crate) struct Clients(pub(crate) Process);
@@ -33,7 +33,7 @@ pub(crate) struct Clients(pub(crate) Process);
 impl Clients {
     /// None when the test is to be skipped.
     pub(crate) fn start() -> Option<Self> {
-        let mut command = Command::new(program::node()?);
+        let mut command = Command::new(processes::node()?);
         command.arg(Path::new(JS).join("clients.mjs"));
         Some(Self(Process::spawn("clients.mjs", command)))
     }
@@ -220,7 +220,7 @@ pub(crate) async fn all_is_heard_in_order(clients: &mut Clients, listener: &str,
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_code_that_people_copy_misses_nothing() {
     let Some(mut clients) = Clients::start() else { return };
-    let mut command = Command::new(program::hello());
+    let mut command = Command::new(processes::hello());
     command.env("HTTP", "127.0.0.1:0").env("ROOMCAST_ID", "hello");
     let hello = Process::spawn("hello", command);
     let addr = hello.line("hello serves clients on http://").await.parse().unwrap();

@@ -22,8 +22,8 @@ use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::program::{self, Answering, DEADLINE, Process, get, own_ip};
-use crate::released::Release;
+use crate::compatibility::Release;
+use crate::processes::{self, Answering, DEADLINE, Process, get, own_ip};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const A: usize = 0;
@@ -118,7 +118,7 @@ async fn rolling_update_from_0_2_0() {
 /// Servers of a released version are updated to today's one after the other, and back. Both run the same small program.
 async fn rolling_update(release: Release) {
     let Some(released) = release.build() else { return };
-    let today = program::server();
+    let today = processes::server();
     let Some(mut cluster) = Talking::of(&released.server, &[]).await else { return };
     for program in [today, &released.server] {
         cluster.program = program;
@@ -149,8 +149,8 @@ async fn two_data_centres() {
 /// sends each new client the list of all clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backlog_for_a_large_room() {
-    let Some(()) = program::slow() else { return };
-    let Some(mut cluster) = Talking::of(program::server(), &[]).await else { return };
+    let Some(()) = processes::slow() else { return };
+    let Some(mut cluster) = Talking::of(processes::server(), &[]).await else { return };
     cluster.call("quiet", json!({})).await;
     for _ in 0..LISTENERS / WAVE {
         cluster.connect(B, WAVE).await;
@@ -194,7 +194,7 @@ struct Row {
 impl Talking {
     /// Returns when every client hears every other one. These pairs of servers never exchange a packet.
     async fn start(apart: &[(usize, usize)]) -> Option<Self> {
-        Self::of(program::chat(), apart).await
+        Self::of(processes::chat(), apart).await
     }
 
     /// The same with another program.

@@ -5,13 +5,13 @@
 //!
 //! A simulation that runs in [`entropy::with_seed`] has the same [`trace`] each time.
 
-mod crew;
 pub mod entropy;
 mod machine;
 mod packets;
 mod platform;
 mod socket;
 pub mod trace;
+mod worker_pool;
 
 use std::collections::HashMap;
 use std::io;
@@ -25,12 +25,12 @@ use parking_lot::Mutex;
 use roomcast::Resolver;
 use roomcast::{ClusterSecret, Config, Incarnation, Node};
 
-use self::crew::Crew;
 use self::machine::Machine;
 use self::packets::Packets;
 pub use self::packets::Traffic;
 use self::platform::SimulatedOs;
 use self::socket::Socket;
+use self::worker_pool::Crew;
 use crate::agent::{Answer, Ask, Recorder, id};
 use crate::backend::{Backend, Configure};
 use crate::history::{Entry, What};

@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::balancer::Balancer;
+use crate::compatibility::Release;
 use crate::nodejs;
-use crate::program::{self, Answering, DEADLINE, Server, get};
-use crate::released::Release;
+use crate::processes::{self, Answering, DEADLINE, Server, get};
 
 /// A server in Node.js that these clients can use.
 const NODE_JS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/nodejs/tests/roaming-server.mjs");
@@ -31,16 +31,16 @@ const C: usize = 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_come_back_while_servers_are_killed_frozen_and_updated() {
-    come_back([program::chat(); 3], "Rust").await;
+    come_back([processes::chat(); 3], "Rust").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_of_servers_in_node_js_come_back_too() {
     if nodejs::node().await.is_some() {
-        if program::slow().is_some() {
+        if processes::slow().is_some() {
             come_back([Path::new(NODE_JS); 3], "Node.js").await;
         }
-        come_back([Path::new(NODE_JS), program::chat(), Path::new(NODE_JS)], "Rust and Node.js").await;
+        come_back([Path::new(NODE_JS), processes::chat(), Path::new(NODE_JS)], "Rust and Node.js").await;
     }
 }
 
@@ -79,7 +79,7 @@ async fn come_back(programs: [&Path; 3], scenario: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn affinity_ends_after_a_rolling_update() {
     let Some(released) = Release::V0_1_0.build() else { return };
-    let today = program::chat();
+    let today = processes::chat();
     let Some(mut cluster) = Roaming::start([&released.server; 3], true).await else { return };
     for server in [A, B, C] {
         cluster.restart(today, server, "TERM").await;

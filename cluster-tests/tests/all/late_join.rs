@@ -14,8 +14,8 @@ use socketioxide::handler::ConnectHandler;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
-use crate::clients::Clients;
-use crate::program::until;
+use crate::processes::until;
+use crate::socketio_clients::Clients;
 
 /// How often a client joins a room.
 const ROUNDS: usize = 200;
