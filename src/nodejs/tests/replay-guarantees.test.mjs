@@ -99,6 +99,27 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
     assert.deepEqual(await host.receives(2), guest.texts);
   });
 
+  test("when its WebSocket drops a message, as uWebSockets.js does above `maxBackpressure`", async (t) => {
+    const [server] = await start(t, 1);
+    server.io.engine.once("connection", ({ transport }) => {
+      const { socket } = transport;
+      // The transport of engine.io for uWebSockets.js, over a socket of `ws`.
+      transport.socket = {
+        getBufferedAmount: () => 0,
+        close: () => socket.close(),
+        send: (data) => (data.includes("dropped") ? 2 : (socket.send(data), 1)),
+      };
+      transport.send = (packets) => packets.forEach((packet) => transport.parser.encodePacket(packet, true, (data) => transport.socket.send(data)));
+    });
+    const page = await Page.open(t, server, ["talk"], { transports: ["websocket"] });
+    const closed = once(page.client, "disconnect");
+    ["before", "dropped", "after"].forEach((text) => server.io.to("talk").emit("said", text));
+    await closed;
+    assert.deepEqual(page.texts, ["before"]);
+    assert.deepEqual(await page.connect(server, ["talk"]), [true]);
+    assert.deepEqual(page.texts, ["before", "dropped", "after"]);
+  });
+
   test("when an `onAnyOutgoing` listener throws or broadcasts", async (t) => {
     const [server] = await start(t, 1);
     const [first, second] = [await Page.open(t, server, ["talk"]), await Page.open(t, server, ["talk"])];

@@ -4,6 +4,7 @@ import { Adapter, type BroadcastOptions } from "socket.io-adapter";
 import type { RoomcastAdapter } from "../adapter";
 import type { NativeSession } from "../native";
 import type { Packets, Received } from "../packets";
+import type { Connection } from "./dropped-writes";
 
 /** The members of a Socket.IO socket that replay uses. Some are private in its types, and some are missing in older versions. */
 export interface Socket {
@@ -13,11 +14,9 @@ export interface Socket {
   rooms: Set<unknown>;
   handshake: { auth?: { roomcast?: unknown } };
   acks: Map<number, unknown>;
-  conn: {
+  conn: Connection & {
     readyState: string;
     writeBuffer: unknown[];
-    close(): unknown;
-    once(event: string, listener: () => void): unknown;
     off(event: string, listener: () => void): unknown;
   };
   client: { writeToEngine(parts: unknown[], options: object): void };

@@ -4,6 +4,7 @@ import { isMark } from "../client";
 import type { NativeSession } from "../native";
 import type { Payload } from "../packets";
 import { nameOf } from "../rooms";
+import { closeOnDrop } from "./dropped-writes";
 import { ESCAPE, GREETING, REPLAY_EVENT, endsInMark, fromDirect } from "./forms";
 import type { Host, Socket } from "./host";
 
@@ -34,11 +35,11 @@ export class Session {
     private readonly host: Host,
     readonly socket: Socket,
     private readonly native: NativeSession,
-    /** The sessions of the namespace that have a gated room. This one adds and removes itself. */
     /** Called if the connection ends during a middleware, which may never finish. */
     private readonly onAbort: () => void,
   ) {
     socket.conn.once("close", onAbort);
+    closeOnDrop(socket.conn, () => host.warn("dropped", "a page was disconnected because uWebSockets.js dropped a message: raise `maxBackpressure`"));
     this.version = native.version;
     this.gate(native.gated() ? [null] : []);
   }
