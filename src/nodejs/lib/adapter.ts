@@ -1,12 +1,12 @@
 // The adapter of one namespace: serves the clients here, then sends on what other servers need.
 
 import type { BroadcastOptions } from "socket.io-adapter";
-import { clientsOf, endUpgrades, refuseClients } from "./any-server";
+import { clientsOf, endUpgrades, refuseClients } from "./forwarding/index";
 import { isMark } from "./client";
 import { type Node, type Question, callUser } from "./node";
 import type { Payload } from "./packets";
-import type { Watch } from "./presence";
-import { Recovery } from "./recovery";
+import type { Watch } from "./presence/index";
+import { Recovery } from "./recovery/index";
 import { hostOf } from "./recovery/host";
 import { Replay } from "./replay";
 import { ESCAPE, type LocalEvent } from "./replay/forms";
@@ -15,7 +15,7 @@ import { NUMBERS, hasTwin, isShared, nameOf, textOf, typesOf } from "./rooms";
 import { fromJson, toJson } from "./values";
 import { joinWrites } from "./writes";
 import { BROADCAST, GRACE_MS, HANDSHAKE, RECOVERY, ServingAdapter, UNCOMPRESSED, VOLATILE } from "./serving";
-import { Telling } from "./telling";
+import { Telling } from "./presence/reporter";
 
 /** `server` is the id of a Socket.IO server, if only one is meant. */
 type Options = BroadcastOptions & { server?: string };

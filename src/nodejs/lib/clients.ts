@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { RoomcastAdapter } from "./adapter";
-import { clientsOf, detoursOf, endUpgrades, refuseClients } from "./any-server";
+import { clientsOf, detoursOf, endUpgrades, refuseClients } from "./forwarding/index";
 import type { IncompleteReason } from "./client";
 import { callUser } from "./node";
 

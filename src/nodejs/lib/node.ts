@@ -4,7 +4,7 @@ import { randomBytes } from "node:crypto";
 import { EventEmitter } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import debugModule from "debug";
-import { AnyServer } from "./any-server";
+import { AnyServer } from "./forwarding/index";
 import { Backlogs } from "./backlog";
 import { Displacement } from "./displacement";
 import { Incoming } from "./incoming";

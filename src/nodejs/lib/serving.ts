@@ -8,7 +8,7 @@ import { type Node, type Selected, callUser } from "./node";
 import { Packets, type Payload, Received } from "./packets";
 import { waitPatiently } from "./patience";
 import { encode, type Entry } from "./records";
-import type { Recovery } from "./recovery";
+import type { Recovery } from "./recovery/index";
 import type { Replay } from "./replay";
 import { type LocalEvent, endsInMark } from "./replay/forms";
 import { meant, nameOf, textOf } from "./rooms";

@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { after, before, beforeEach, mock, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Copier, Copies } from "../dist/recovery/copies.js";
-import { Recovery } from "../dist/recovery.js";
+import { Copier, Copies } from "../dist/recovery/replication.js";
+import { Recovery } from "../dist/recovery/index.js";
 import { until } from "./cluster.mjs";
 
 const pid = "p".repeat(20);

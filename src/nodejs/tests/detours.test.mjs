@@ -10,7 +10,7 @@ import { after, before, describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Server } from "socket.io";
 import { WebSocket } from "ws";
-import { detoursOf } from "../dist/any-server.js";
+import { detoursOf } from "../dist/forwarding/index.js";
 import { closeInSlices, createAdapter } from "../dist/index.js";
 import { balance } from "./balancer.mjs";
 import { makeCertificate } from "./certificate.mjs";

@@ -1,7 +1,7 @@
 // The room subscriptions of a server with `alongside`. With sharded Redis, a room has a channel. The official adapter subscribes to it while the
 // room has members. Here the subscription also lasts while a client may come back to the room.
 
-import type { Coverage } from "../replay/coverage";
+import type { Coverage } from "./coverage";
 import { nameOf } from "../rooms";
 
 /** The length of a socket id. In the mode `dynamic`, nothing is published on the channel of a room whose name has this length. */

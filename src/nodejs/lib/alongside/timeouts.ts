@@ -1,7 +1,7 @@
 // One error for a request to both clusters. A server with `alongside` is asked in both, and counts once.
 
 import { timedOut } from "../adapter";
-import type { OldResult } from "../old-cluster";
+import type { OldResult } from "./legacy-cluster";
 
 /** How a request over roomcast has ended. */
 export interface RoomcastResult {

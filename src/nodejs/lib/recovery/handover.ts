@@ -2,7 +2,7 @@
 
 import { type Host, catchUp } from "./host";
 import { type Message, size } from "./log";
-import { type Parcel, bare, lengthOf } from "./parcels";
+import { type Parcel, bare, lengthOf } from "./transfer";
 import { type Origin, type Sessions, type Stored, isNew } from "./sessions";
 
 /** The longest time of a handover, in milliseconds. If it is too short for all messages, the oldest ones are lost. */

@@ -3,7 +3,7 @@
 import { nameOf } from "../rooms";
 import type { Host } from "./host";
 import { Log, type Message, readOffset } from "./log";
-import { type Parcel, lengthOf, pack, unpack } from "./parcels";
+import { type Parcel, lengthOf, pack, unpack } from "./transfer";
 
 /** Messages of this age have reached every server that they are for, in milliseconds. */
 const SETTLED_MS = 2000;

@@ -3,8 +3,8 @@
 import { type IncomingMessage, type Server, type ServerResponse, createServer } from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { TLSSocket } from "node:tls";
-import { type Connection, type Detour, Detours, openSocket } from "./detours";
-import type { NativeNode } from "./native";
+import { type Connection, type Detour, Detours, openSocket } from "./forwarder";
+import type { NativeNode } from "../native";
 
 /** The most bytes of headers in a request that another server passes on. High, because that server has checked its own limit. */
 const HEADER_BYTES = 1 << 20;

@@ -10,8 +10,8 @@
 //     it is for their members and ears: `alongside/cutover.ts` decides that by the stamp of the message.
 
 import { promisify } from "node:util";
-import { type Lane, findStamp } from "./alongside/cutover";
-import { Subscriber } from "./alongside/subscriber";
+import { type Lane, findStamp } from "./cutover";
+import { Subscriber } from "./sharded-connection";
 
 /** Old servers ignore it: in front of the id of a server, or beside the data of a message. */
 const MARK = "roomcast";

@@ -1,7 +1,7 @@
 // Reports to the engine which sockets join and leave the rooms that some server watches, and their data. The engine keeps the lists.
 
-import type { RoomcastAdapter } from "./adapter";
-import { nameOf } from "./rooms";
+import type { RoomcastAdapter } from "../adapter";
+import { nameOf } from "../rooms";
 
 /** How often the data of watched sockets is compared with what was told last, in milliseconds: nothing says when `socket.data` changes. */
 const PAUSE_MS = 1000;

@@ -3,7 +3,7 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { Socket } from "node:net";
 import type { Duplex } from "node:stream";
-import type { NativeDetour, NativeNode } from "./native";
+import type { NativeDetour, NativeNode } from "../native";
 
 /** When a WebSocket has ended, how long its client may read nothing of what is left, in milliseconds. */
 const GOODBYE_MS = 5000;

@@ -1,12 +1,12 @@
 // Watches who is in a room, on all servers.
 
 import { EventEmitter } from "node:events";
-import { LONGEST_MS, RoomcastAdapter } from "./adapter";
-import type { NativeWatch } from "./native";
-import { callUser } from "./node";
-import { People, type Present, type PresenceChange, type PresenceKey } from "./people";
-import { isShared, nameOf } from "./rooms";
-import { GRACE_MS } from "./serving";
+import { LONGEST_MS, RoomcastAdapter } from "../adapter";
+import type { NativeWatch } from "../native";
+import { callUser } from "../node";
+import { People, type Present, type PresenceChange, type PresenceKey } from "./groups";
+import { isShared, nameOf } from "../rooms";
+import { GRACE_MS } from "../serving";
 
 /** A namespace; or a server, for its namespace `/`. */
 export interface NamespaceOrServer {

@@ -3,10 +3,10 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { nameOf } from "../rooms";
-import type { Copies } from "./copies";
+import type { Copies } from "./replication";
 import { ANSWER_MS, type Host, PATIENCE_MS, RETRY_MS, catchUp } from "./host";
 import { readOffset } from "./log";
-import { type Parcel, bare, joinParts, pack } from "./parcels";
+import { type Parcel, bare, joinParts, pack } from "./transfer";
 import { LATE_MS, type Sessions } from "./sessions";
 
 /** A client that has come back, as it names itself. */

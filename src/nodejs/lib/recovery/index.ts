@@ -8,14 +8,14 @@
 //   heir, hold, inherit  A server that closes gives its sessions to another one (`handover.ts`).
 //   holder, copy         Another server keeps copies of the sessions, in case their server crashes (`copies.ts`).
 
-import type { Payload } from "./packets";
-import { Copier, Copies, type Copy } from "./recovery/copies";
-import { Handover } from "./recovery/handover";
-import { type Host, catchUp } from "./recovery/host";
-import { Log, type Message, isOffset } from "./recovery/log";
-import { Moves } from "./recovery/moves";
-import { type Session, Sessions } from "./recovery/sessions";
-import { SocketEmits } from "./recovery/socket-emits";
+import type { Payload } from "../packets";
+import { Copier, Copies, type Copy } from "./replication";
+import { Handover } from "./handover";
+import { type Host, catchUp } from "./host";
+import { Log, type Message, isOffset } from "./log";
+import { Moves } from "./migration";
+import { type Session, Sessions } from "./sessions";
+import { SocketEmits } from "./socket-emits";
 
 /** The longest time for which clients may stay away, in milliseconds: a timer takes no longer one. */
 const LONGEST_MS = 2 ** 31 - 1;

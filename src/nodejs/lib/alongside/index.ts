@@ -2,18 +2,18 @@
 
 import { createHash } from "node:crypto";
 import type { BroadcastOptions } from "socket.io-adapter";
-import { LONGEST_MS, RoomcastAdapter } from "./adapter";
-import { Channels } from "./alongside/channels";
-import { type Lane, Cutovers, findStamp } from "./alongside/cutover";
-import { type RoomcastResult, combinedError } from "./alongside/timeouts";
-import { type Selected, callUser } from "./node";
-import { OldCluster, type OldResult } from "./old-cluster";
-import { waitPatiently } from "./patience";
-import { ANSWER_MS } from "./recovery/host";
-import { OLD } from "./recovery/log";
-import { Coverage } from "./replay/coverage";
-import { hasTwin, nameOf } from "./rooms";
-import { GRACE_MS, type IncomingRequest, RECOVERY } from "./serving";
+import { LONGEST_MS, RoomcastAdapter } from "../adapter";
+import { Channels } from "./channels";
+import { type Lane, Cutovers, findStamp } from "./cutover";
+import { type RoomcastResult, combinedError } from "./timeouts";
+import { type Selected, callUser } from "../node";
+import { OldCluster, type OldResult } from "./legacy-cluster";
+import { waitPatiently } from "../patience";
+import { ANSWER_MS } from "../recovery/host";
+import { OLD } from "../recovery/log";
+import { Coverage } from "./coverage";
+import { hasTwin, nameOf } from "../rooms";
+import { GRACE_MS, type IncomingRequest, RECOVERY } from "../serving";
 
 /** How often to look at the old cluster, in milliseconds: at first after this time, and then ever more seldom. */
 const FIRST_LOOK_MS = 10;

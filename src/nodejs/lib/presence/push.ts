@@ -1,12 +1,12 @@
 // Keeps the clients of this server informed of who is in their rooms.
 
 import { Adapter } from "socket.io-adapter";
-import type { RoomcastAdapter } from "./adapter";
-import { RESERVED_EVENTS } from "./emitter";
-import type { NativeWatch } from "./native";
-import { People, type Present } from "./people";
-import { type NamespaceOrServer, type PresenceOptions, Watch, adapterOf, checkFunction, warnOf } from "./presence";
-import { hasTwin, isShared, nameOf } from "./rooms";
+import type { RoomcastAdapter } from "../adapter";
+import { RESERVED_EVENTS } from "../emitter";
+import type { NativeWatch } from "../native";
+import { People, type Present } from "./groups";
+import { type NamespaceOrServer, type PresenceOptions, Watch, adapterOf, checkFunction, warnOf } from "./index";
+import { hasTwin, isShared, nameOf } from "../rooms";
 
 /**
  * The time between two events of a room is at least the first of these, and at least the second for each client in the room, in milliseconds.
