@@ -1,8 +1,9 @@
 // The adapter of one namespace: serves the clients here, then sends on what other servers need.
 
 import type { BroadcastOptions } from "socket.io-adapter";
-import { clientsOf, endUpgrades, refuseClients } from "./forwarding/index";
 import { isMark } from "./client";
+import { clientsOf, refuseClients } from "./connections";
+import { endUpgrades } from "./forwarding/index";
 import { type Node, type Question, callUser } from "./node";
 import type { Payload } from "./packets";
 import type { Watch } from "./presence/index";

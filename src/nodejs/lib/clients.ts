@@ -2,8 +2,9 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { RoomcastAdapter } from "./adapter";
-import { clientsOf, detoursOf, endUpgrades, refuseClients } from "./forwarding/index";
 import type { IncompleteReason } from "./client";
+import { clientsOf, refuseClients } from "./connections";
+import { detoursOf, endUpgrades } from "./forwarding/index";
 import { callUser } from "./node";
 
 /** What chooses clients in Socket.IO: a server, a namespace, or what `io.to("room")` returns. */

@@ -1,6 +1,6 @@
 // A server whose id a newer process has taken is cut off from the cluster. It releases its clients, and takes no new ones while that lasts.
 
-import { clientsOf, refuseClients } from "./forwarding/index";
+import { clientsOf, refuseClients } from "./connections";
 
 export class Displacement {
   /** For each Socket.IO server that refuses clients, the function that ends this. */

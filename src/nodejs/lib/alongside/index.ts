@@ -1,33 +1,27 @@
 // A server that moves from another cluster: it is a member of both.
 
-import { createHash } from "node:crypto";
 import type { BroadcastOptions } from "socket.io-adapter";
 import { LONGEST_MS, RoomcastAdapter } from "../adapter";
-import { Channels } from "./channels";
-import { type Lane, Cutovers, findStamp } from "./cutover";
-import { type RoomcastResult, combinedError } from "./timeouts";
 import { type Selected, callUser } from "../node";
-import { OldCluster, type OldResult } from "./legacy-cluster";
 import { waitPatiently } from "../patience";
 import { ANSWER_MS } from "../recovery/host";
-import { OLD } from "../recovery/log";
-import { Coverage } from "./coverage";
 import { hasTwin, nameOf } from "../rooms";
 import { GRACE_MS, type IncomingRequest, RECOVERY } from "../serving";
+import { Channels } from "./channels";
+import { Coverage } from "./coverage";
+import { type Lane, Cutovers, findStamp } from "./cutover";
+import { OldCluster, type OldResult } from "./legacy-cluster";
+import { Names } from "./legacy-offsets";
+import { ClusterMonitor } from "./monitor";
+import { type RoomcastResult, combinedError } from "./timeouts";
 
-/** How often to look at the old cluster, in milliseconds: at first after this time, and then ever more seldom. */
-const FIRST_LOOK_MS = 10;
-const LOOK_MS = 10_000;
-/** How long equal messages of old servers are counted, in milliseconds. */
-const PERIOD_MS = 10_000;
-/** More than the messages that can arrive in this time. */
-const MOST_IN_PERIOD = 1e6;
 /** The name of a server event without a listener, and of a room without members. */
 const PROBE = `${RECOVERY}probe`;
 
 export class AlongsideAdapter extends RoomcastAdapter {
   private old!: OldCluster;
-  private looking: NodeJS.Timeout | undefined;
+  /** Only in the namespace `/`. */
+  private monitor: ClusterMonitor | undefined;
   private readonly names = new Names();
   private channels!: Channels;
   /** Shared by all namespaces of the Socket.IO server, so that a namespace that opens later needs no cutover of its own. */
@@ -84,7 +78,14 @@ export class AlongsideAdapter extends RoomcastAdapter {
     }
     if (nsp.name === "/") {
       this.probeIfLinked();
-      this.look();
+      this.monitor = new ClusterMonitor({
+        node,
+        joinedNames: this.joinedNames,
+        countLegacy: () => this.inTime(this.old.count()),
+        countLinked: () => super.serverCount(),
+        probe: () => this.probeIfLinked(),
+      });
+      this.monitor.start();
     }
   }
 
@@ -211,37 +212,6 @@ export class AlongsideAdapter extends RoomcastAdapter {
     }
   }
 
-  /**
-   * Looks at both clusters: servers of roomcast find each other through the old one. What is wrong is told when it is seen twice, because a server
-   * that restarts is back by then, and one that ends has left both clusters.
-   */
-  private look(pauseMs = FIRST_LOOK_MS, before?: string, times = 0): void {
-    const looking = setTimeout(async () => {
-      const known = [...this.joinedNames];
-      const seen = await this.inTime(this.old.count()).catch(() => undefined);
-      const linked = await super.serverCount();
-      if (this.looking !== looking) {
-        // Closed meanwhile.
-        return;
-      }
-      if (seen) {
-        const addresses = seen.joined.map(({ address }) => address);
-        this.node.lookAt("alongside", addresses);
-        // Names that have come during this look are newer than its result.
-        known.forEach((name) => this.joinedNames.delete(name));
-        this.node.members().filter(({ address }) => addresses.includes(address)).forEach(({ id }) => this.joinedNames.add(id));
-      }
-      this.probeIfLinked();
-      const news = seen && newsOf(seen.old, seen.joined.length, linked);
-      times = news === before ? times + 1 : 1;
-      if (news && times === 2) {
-        process.emitWarning(news);
-      }
-      this.look(Math.min(pauseMs * 4, LOOK_MS), news, pauseMs < LOOK_MS ? 0 : times);
-    }, pauseMs).unref();
-    this.looking = looking;
-  }
-
   /** Limits the wait for the old servers to the timeout of requests. While the broker is away, its client would wait for ever. */
   private inTime<T>(answer: Promise<T>, opts?: any): Promise<T> {
     return new Promise((resolve, reject) => {
@@ -256,8 +226,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
   }
 
   protected override async end(): Promise<void> {
-    clearTimeout(this.looking);
-    this.looking = undefined;
+    this.monitor?.stop();
     await super.end();
     if (this.adapters.get(this.nsp.name) === this) {
       this.adapters.delete(this.nsp.name);
@@ -446,42 +415,4 @@ interface Gathered<T> {
   roomcastError?: any;
   oldSockets: OldResult["answers"];
   error?: Error;
-}
-
-/** What to warn of. `old` servers are only in the old cluster, `joined` ones in both, and roomcast links `linked`. */
-function newsOf(old: number, joined: number, linked: number): string | undefined {
-  if (joined > linked) {
-    const text = `\`alongside\` runs on ${joined} servers, but roomcast links this one to ${linked - 1} others`;
-    return `${text}. Keep \`alongside\` until all are linked: check that all have the same secret and cluster name, and that UDP is let through`;
-  }
-  if (old === 0) {
-    const text = "all servers of the cluster are on roomcast now: `alongside` can be removed";
-    return `${text}, unless other programs still emit through the old cluster`;
-  }
-  if (joined < linked) {
-    return `servers on roomcast without \`alongside\`: ${linked - joined}. Their clients and those of old servers miss each other's messages`;
-  }
-}
-
-/**
- * Names messages of old servers, which have no names. Each new server gives a message the same name, so a client that changes servers misses none
- * and gets none twice. The name is a hash of the message. Where that is taken, a number follows, which begins anew in each period. Each server
- * counts by itself, so the names of equal messages can differ between servers: `docs/from-redis.md` states the effect.
- */
-class Names {
-  private period = 0;
-  private readonly counts = new Map<string, number>();
-
-  next(body: Buffer, rooms: string[], except: string[], isTaken: (offset: string) => boolean): string {
-    const period = Math.floor(Date.now() / PERIOD_MS);
-    if (period !== this.period) {
-      this.period = period;
-      this.counts.clear();
-    }
-    const text = OLD + createHash("sha1").update(JSON.stringify([rooms, except])).update(body).digest("base64url").slice(0, 16);
-    const count = (this.counts.get(text) ?? 0) + 1;
-    this.counts.set(text, count);
-    const first = `0@${text}`;
-    return isTaken(first) ? `${(period * MOST_IN_PERIOD + count).toString(36)}@${text}` : first;
-  }
 }

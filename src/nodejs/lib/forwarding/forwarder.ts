@@ -2,19 +2,13 @@
 
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { Socket } from "node:net";
-import type { Duplex } from "node:stream";
 import type { NativeDetour, NativeNode } from "../native";
+import type { Connection } from "./engine-io";
 
 /** When a WebSocket has ended, how long its client may read nothing of what is left, in milliseconds. */
 const GOODBYE_MS = 5000;
 /** How long a message may take to arrive after its client has left, in milliseconds. */
 const LATE_MS = 60_000;
-
-/** The connection of a client. Programs may give the HTTP server other streams than sockets of the system. */
-export type Connection = Duplex & {
-  setTimeout?(ms: number, listener?: () => void): unknown;
-  setNoDelay?(): unknown;
-};
 
 /** What comes from the engine for a request or a WebSocket. */
 interface Answer {

@@ -1,0 +1,33 @@
+// Assigns recovery offsets to the messages of legacy servers, which have none. Every roomcast server derives the same offset for a message, so a
+// client that changes servers neither misses it nor receives it twice.
+
+import { createHash } from "node:crypto";
+import { OLD } from "../recovery/log";
+
+/** How long equal messages of old servers are counted, in milliseconds. */
+const PERIOD_MS = 10_000;
+/** More than the messages that can arrive in this time. */
+const MOST_IN_PERIOD = 1e6;
+
+/**
+ * Names messages of old servers, which have no names. Each new server gives a message the same name, so a client that changes servers misses none
+ * and gets none twice. The name is a hash of the message. Where that is taken, a number follows, which begins anew in each period. Each server
+ * counts by itself, so the names of equal messages can differ between servers: `docs/from-redis.md` states the effect.
+ */
+export class Names {
+  private period = 0;
+  private readonly counts = new Map<string, number>();
+
+  next(body: Buffer, rooms: string[], except: string[], isTaken: (offset: string) => boolean): string {
+    const period = Math.floor(Date.now() / PERIOD_MS);
+    if (period !== this.period) {
+      this.period = period;
+      this.counts.clear();
+    }
+    const text = OLD + createHash("sha1").update(JSON.stringify([rooms, except])).update(body).digest("base64url").slice(0, 16);
+    const count = (this.counts.get(text) ?? 0) + 1;
+    this.counts.set(text, count);
+    const first = `0@${text}`;
+    return isTaken(first) ? `${(period * MOST_IN_PERIOD + count).toString(36)}@${text}` : first;
+  }
+}

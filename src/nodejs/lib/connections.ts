@@ -1,0 +1,43 @@
+// Lists the connections of a Socket.IO server, and refuses new ones while it drains or is displaced. Open sessions are still served.
+
+/** Makes a Socket.IO server refuse new clients, until its HTTP server listens again or the result is called. */
+export function refuseClients({ engine, httpServer }: any): () => void {
+  const { allowRequest } = engine.opts;
+  // First, so that the original function is restored last if this is called twice.
+  httpServer?.prependOnceListener("listening", () => (engine.opts.allowRequest = allowRequest));
+  const reason = "the server is closing";
+  const refuse = (req: any, answer: unknown): unknown => {
+    if (typeof answer !== "function") {
+      // `@socket.io/bun-engine` also asks about the requests of open sessions, and waits for a promise.
+      return new URL(req.url).searchParams.has("sid") ? Promise.resolve() : Promise.reject(reason);
+    }
+    if (!engine.onWebSocket) {
+      // On uWebSockets.js.
+      return answer(reason, false);
+    }
+    // With status 503, load balancers send the request to another server. engine.io would answer 403, and the client would wait.
+    const { res, socket } = req;
+    if (!res) {
+      // Without a listener, an error would end the process.
+      socket.on("error", () => {});
+      socket.end("HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: 0\r\n\r\n", () => socket.destroy());
+    } else if (!res.headersSent) {
+      res.shouldKeepAlive = false;
+      res.writeHead(503).end(reason);
+    }
+    // As engine.io does.
+    engine.emit("connection_error", { req, code: 4, message: "Forbidden", context: { message: reason } });
+  };
+  engine.opts.allowRequest = refuse;
+  return () => {
+    // Otherwise a later call refuses clients for its own reason.
+    if (engine.opts.allowRequest === refuse) {
+      engine.opts.allowRequest = allowRequest;
+    }
+  };
+}
+
+/** The clients of a server of engine.io. `@socket.io/bun-engine` has them in a map. */
+export function clientsOf({ clients }: any): any[] {
+  return clients instanceof Map ? [...clients.values()] : Object.values(clients);
+}
