@@ -1,13 +1,58 @@
 // Reads the records of the engine, and hands each to its receiver. Messages that are read together go to each client in one write.
 
+import type { Displacement } from "./displacement";
+import type { AnyServer } from "./forwarding/index";
 import type { NativeNode } from "./native";
-import { type Node, callUser } from "./node";
+import type { Packets } from "./packets";
 import { Reader } from "./records";
+import type { Replay } from "./replay";
 
 /** How long to read before yielding to the event loop, in milliseconds. */
 const TURN_MS = 10;
 /** The value of `writable` of a transport while messages gather for it. To engine.io, the transport is busy. */
 const GATHERS = 0;
+
+/** The adapter of one namespace, as its node sees it. */
+export interface Receiver {
+  /** The number by which the engine addresses it. */
+  number: number;
+  readonly nsp: any;
+  readonly packets: Pick<Packets, "kind">;
+  readonly replay: Pick<Replay, "session">;
+  /** Delivers a broadcast from another server. */
+  deliver(head: BroadcastHead, body: Buffer, beforeUs: number, replayOffset?: string, held?: string[] | true): void;
+  /** Handles a request, a command or a presence signal. */
+  serve(head: any, body: Buffer): void;
+  /** Messages from other servers were lost. */
+  lose(): void;
+}
+
+/** The recipients and the payload layout of a broadcast. */
+interface BroadcastHead {
+  kind: string;
+  flags: number;
+  rooms: string[];
+  except: string[];
+  socket: string | null;
+  attachments: number[];
+}
+
+/** The parts of the node to which records are dispatched. */
+interface IncomingHost {
+  readonly id: string;
+  readonly receivers: ReadonlyMap<number, Receiver>;
+  /** The pending requests, by id. */
+  readonly questions: ReadonlyMap<number, { answer?(head: any, payload: Buffer): void }>;
+  readonly anyServer: Pick<AnyServer, "detours" | "take"> | undefined;
+  readonly displacement: Displacement;
+  /** Completes a pending request. */
+  end(id: number, missing: string[], error?: string): void;
+  /** Emits a cluster event. */
+  happened(event: object): void;
+  lookUpSeeds(): void;
+  /** Reports an unreadable record. */
+  dropped(error: unknown, isMissed: boolean): void;
+}
 
 export class Incoming {
   private readonly reader = new Reader();
@@ -16,7 +61,11 @@ export class Incoming {
   /** The connections that were written to since reading began. */
   private readonly written = new Set<any>();
 
-  constructor(private readonly node: Node) {}
+  constructor(
+    private readonly node: IncomingHost,
+    /** Runs code that can call listeners of the application. */
+    private readonly callUser: (code: () => void) => void,
+  ) {}
 
   /** Reads the records that wait. After the time `end`, it goes on in the next turn of the event loop. */
   read(native: NativeNode, end = performance.now() + TURN_MS): void {
@@ -123,7 +172,7 @@ export class Incoming {
     this.gathering = [];
     for (const connection of connections) {
       connection.transport.writable = true;
-      callUser(() => connection.flush());
+      this.callUser(() => connection.flush());
     }
   }
 }

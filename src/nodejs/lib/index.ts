@@ -7,12 +7,12 @@ import type { NodeOptions } from "./options";
 
 export { closeInSlices, countSockets, rejoin, type RejoinOptions, type RejoinReason, type Selection, type Slices } from "./clients";
 export { Emitter, type BroadcastOperator, type DefaultEventsMap } from "./emitter";
-export { type InformOptions, informPresence } from "./presence/push";
+export { type InformOptions, informPresence } from "./presence/index";
 export { Node };
 export type { Member } from "./node";
 export type { NodeOptions, RoomcastOptions } from "./options";
 export type { SeedFunction } from "./seeds";
-export type { Present, PresenceChange, PresenceKey, PresentClient } from "./presence/groups";
+export type { Present, PresenceChange, PresenceKey, PresentClient } from "./presence/index";
 export { type NamespaceOrServer, type PresenceCount, type PresenceList, type PresenceOptions, watchPresence, watchPresenceCount } from "./presence/index";
 
 /** The adapter of a namespace, as programs see it: its class has parts that are for this package only. */

@@ -7,13 +7,12 @@ import debugModule from "debug";
 import { AnyServer } from "./forwarding/index";
 import { Backlogs } from "./backlog";
 import { Displacement } from "./displacement";
-import { Incoming } from "./incoming";
+import { Incoming, type Receiver } from "./incoming";
 import { start, type NativeNode, type NativeNamespace } from "./native";
 import { type OwnOptions, type NodeOptions, readOptions } from "./options";
 import { Outgoing } from "./outgoing";
 import { lastPause, watchPauses } from "./patience";
 import { type SeedFunction, lookUpSeeds } from "./seeds";
-import type { ServingAdapter } from "./serving";
 import { Warnings } from "./warnings";
 
 const debug = debugModule("roomcast");
@@ -106,9 +105,9 @@ export class Node extends EventEmitter {
   /** @internal */
   readonly outgoing = new Outgoing(this);
   /** @internal */
-  readonly incoming = new Incoming(this);
+  readonly incoming = new Incoming(this, callUser);
   /** @internal The adapters here, by number. Several Socket.IO servers may have one for the same namespace. */
-  readonly receivers = new Map<number, ServingAdapter>();
+  readonly receivers = new Map<number, Receiver>();
   private lastReceiver = 0;
   /** @internal When a client went last, on the clock of `performance`. */
   lastGone = -Infinity;
@@ -293,7 +292,7 @@ export class Node extends EventEmitter {
   }
 
   /** @internal Adds a namespace of a Socket.IO server. */
-  open(namespace: string, server: object, receiver: ServingAdapter): NativeNamespace {
+  open(namespace: string, server: object, receiver: Receiver): NativeNamespace {
     receiver.number = ++this.lastReceiver;
     const isBinary = receiver.packets.kind === "SocketIoBytes";
     const native = this.engine.open(namespace, this.serverId(server), receiver.number, isBinary, this.options.keepMissed);
@@ -302,7 +301,7 @@ export class Node extends EventEmitter {
   }
 
   /** @internal Returns whether others are open. */
-  closed({ number }: ServingAdapter): boolean {
+  closed({ number }: Receiver): boolean {
     this.receivers.delete(number);
     return this.receivers.size > 0;
   }

@@ -1,22 +1,37 @@
 // Collects records for the engine until the end of this turn of the event loop, because each call of the addon costs some microseconds. An
 // emitter keeps them until it is linked to the servers.
 
-import type { Node } from "./node";
 import type { Entry } from "./records";
-import type { ServingAdapter } from "./serving";
+import type { Warnings } from "./warnings";
 
 /** The memory of a record without its payload, in bytes. */
 const RECORD_BYTES = 200;
 
+/** The parts of the node that the queue uses. */
+interface OutgoingHost {
+  readonly options: { queueBytes: number };
+  readonly warnings: Warnings;
+  readonly isEmitter: boolean;
+  readonly isLinked: boolean;
+  readonly hasLeft: boolean;
+  dropped(error: unknown): void;
+}
+
+/** The adapter that queued a record. */
+interface Sender {
+  /** Passes a batch to the engine, and returns the errors of rejected records. */
+  send(records: Entry[]): string[];
+}
+
 export class Outgoing {
   /** In the order of the calls. */
-  private unsent: { from: ServingAdapter; records: Entry[] }[] = [];
+  private unsent: { from: Sender; records: Entry[] }[] = [];
   /** The memory of the records that wait until this emitter is linked. */
   private bytes = 0;
 
-  constructor(private readonly node: Node) {}
+  constructor(private readonly node: OutgoingHost) {}
 
-  add(from: ServingAdapter, record: Entry): void {
+  add(from: Sender, record: Entry): void {
     const { node } = this;
     const [head, payload] = record;
     if (node.hasLeft && ("emit" in head || "publish" in head || "ask" in head)) {

@@ -32,6 +32,15 @@ export interface PresenceChange extends Present {
 /** Returns the key of a client. A client without a key is not in the list. */
 export type PresenceKey = (client: PresentClient) => string | number | null | undefined;
 
+/** How the clients in a room are listed. */
+export interface PresenceOptions {
+  /**
+   * Returns the key of a client. Clients with the same key are one entry, for example the tabs of one person. A client whose key is `undefined`
+   * or `null` is not in the list. Without this function, each client is an entry of its own.
+   */
+  key?: PresenceKey | undefined;
+}
+
 /**
  * A change as the engine tells of it: the number of the server, the id of the client, and whether the client has left. If it is in the room,
  * the name of the server, the id of the Socket.IO server and the data follow.

@@ -1,96 +1,20 @@
 // Watches who is in a room, on all servers.
 
-import { EventEmitter } from "node:events";
 import { LONGEST_MS, RoomcastAdapter } from "../adapter";
+import { RESERVED_EVENTS } from "../emitter";
 import type { NativeWatch } from "../native";
 import { callUser } from "../node";
-import { People, type Present, type PresenceChange, type PresenceKey } from "./groups";
 import { isShared, nameOf } from "../rooms";
-import { GRACE_MS } from "../serving";
+import { People, type Present, type PresenceChange, type PresenceKey, type PresenceOptions } from "./groups";
+import { type InformOptions, pushPresence } from "./push";
+import { Watch, type WatchHost, warnOf } from "./watch";
+
+export type { Present, PresenceChange, PresenceKey, PresenceOptions, PresentClient } from "./groups";
+export type { InformOptions } from "./push";
 
 /** A namespace; or a server, for its namespace `/`. */
 export interface NamespaceOrServer {
   adapter: any;
-}
-
-/** How the clients in a room are listed. */
-export interface PresenceOptions {
-  /**
-   * Returns the key of a client. Clients with the same key are one entry, for example the tabs of one person. A client whose key is `undefined`
-   * or `null` is not in the list. Without this function, each client is an entry of its own.
-   */
-  key?: PresenceKey | undefined;
-}
-
-/** A room that is watched. */
-export abstract class Watch extends EventEmitter {
-  /** The servers that had not told of their clients when the watch began. Their clients come later, as changes. */
-  missing: string[] = [];
-  /** @internal Ends when the first list is complete. */
-  readonly begun: Promise<void>;
-  private readonly native: NativeWatch;
-  private readonly number: number;
-  private begin!: (error?: Error) => void;
-
-  /** @internal */
-  constructor(
-    /** @internal */
-    protected readonly adapter: RoomcastAdapter,
-    name: string,
-    onlySize: boolean,
-    mostMs = LONGEST_MS,
-  ) {
-    super();
-    const { requestsTimeout, watches } = adapter;
-    const native = adapter.native;
-    if (!native || adapter.isClosed) {
-      throw new Error(`nobody can watch who is in a room of the namespace ${adapter.nsp.name}: it is not in the cluster, or it is closed`);
-    }
-    this.number = ++adapter.lastWatch;
-    const waitMs = Math.min(Math.ceil(Math.max(requestsTimeout, 0) || 0), mostMs);
-    this.native = native.watch(name, onlySize, this.number, waitMs);
-    watches.set(this.number, this);
-    this.begun = new Promise((resolve, reject) => {
-      // Who waits for the first list wants this process to run until then.
-      const alive = setTimeout(() => {}, waitMs + GRACE_MS);
-      this.begin = (error) => {
-        clearTimeout(alive);
-        if (error) {
-          reject(error);
-        } else {
-          resolve();
-        }
-      };
-    });
-  }
-
-  /** Ends the watch. `io.close()` does it, too. The event `close` follows. */
-  close(): void {
-    if (!this.adapter.watches.delete(this.number)) {
-      return;
-    }
-    this.native.close();
-    this.begin(new Error("the server was closed before it knew who is in the room"));
-    callUser(() => this.emit("close"));
-  }
-
-  /** @internal Takes what the engine says. */
-  hear({ missing, isOver }: { missing?: string[]; isOver?: boolean }): void {
-    if (isOver) {
-      this.close();
-      return;
-    }
-    if (missing) {
-      this.missing = missing;
-    }
-    this.changed(this.native, !!missing);
-    if (missing) {
-      this.begin();
-    }
-  }
-
-  /** @internal Takes what has changed. */
-  protected abstract changed(native: NativeWatch, isFirst: boolean): void;
 }
 
 /**
@@ -102,8 +26,8 @@ export class PresenceList extends Watch {
   private readonly people: People;
 
   /** @internal */
-  constructor(adapter: RoomcastAdapter, name: string, key: PresenceKey | undefined) {
-    super(adapter, name, false);
+  constructor(adapter: WatchHost, name: string, key: PresenceKey | undefined) {
+    super(adapter, name, false, LONGEST_MS);
     this.people = new People(key, (error) => warnOf(adapter, "key", error));
   }
 
@@ -191,9 +115,44 @@ export async function watchPresence(
  * players.on("change", (count) => console.log(`${count} players`));
  */
 export async function watchPresenceCount(namespace: NamespaceOrServer, room: string): Promise<PresenceCount> {
-  const count = new PresenceCount(adapterOf(namespace), nameOfOne(room), true);
+  const count = new PresenceCount(adapterOf(namespace), nameOfOne(room), true, LONGEST_MS);
   await count.begun;
   return count;
+}
+
+/**
+ * Keeps the clients of this server informed of who is in their rooms, on all servers. Each server informs its own clients, so call this on
+ * every server.
+ *
+ * The event has three arguments: a list of `[key, value]`, whether this list is complete, and the room. A client that joins a room first gets
+ * the complete list, and then the changes. The value of a key that has left is `null`. A client that emits the name of the event with a
+ * question mark, such as `people?`, gets the complete lists of its rooms again. Rust servers do the same.
+ *
+ * @example
+ * informPresence(io.of("/"), "people", {
+ *   rooms: "lobby",
+ *   key: (client) => client.data.user,
+ *   value: ({ clients }) => clients.length,
+ * });
+ *
+ * // In the browser:
+ * socket.on("people", (people, isComplete, room) => {
+ *   if (isComplete) list.clear();
+ *   for (const [user, devices] of people) show(user, devices); // null: has left
+ * });
+ *
+ * @returns an object whose `close()` ends this; `io.close()` does it, too
+ */
+export function informPresence(namespace: NamespaceOrServer, event: string, options: InformOptions): { close(): void } {
+  const adapter = adapterOf(namespace);
+  if (typeof event !== "string" || RESERVED_EVENTS.has(event)) {
+    throw new Error(`"${event}" is no name for an event: expected a string that is not reserved`);
+  }
+  checkFunction("key", options?.key);
+  if (!checkFunction("value", options?.value)) {
+    throw new TypeError("the option value is missing: expected a function that returns what clients see, like ({ clients }) => clients.length");
+  }
+  return pushPresence(adapter, adapter.telling, event, options);
 }
 
 function nameOfOne(room: string): string {
@@ -203,8 +162,7 @@ function nameOfOne(room: string): string {
   return nameOf(room);
 }
 
-/** @internal */
-export function adapterOf(namespace: NamespaceOrServer): RoomcastAdapter {
+function adapterOf(namespace: NamespaceOrServer): RoomcastAdapter {
   const server = namespace as any;
   const adapter = typeof server?.of === "function" ? server.of("/").adapter : server?.adapter;
   if (!(adapter instanceof RoomcastAdapter)) {
@@ -213,16 +171,9 @@ export function adapterOf(namespace: NamespaceOrServer): RoomcastAdapter {
   return adapter;
 }
 
-/** @internal */
-export function checkFunction<T>(name: string, value: T): T {
+function checkFunction<T>(name: string, value: T): T {
   if (value !== undefined && typeof value !== "function") {
     throw new TypeError(`invalid option ${name}: expected a function, not ${JSON.stringify(value)}`);
   }
   return value;
-}
-
-/** @internal An error in a function of the user, which is called for any client. */
-export function warnOf(adapter: RoomcastAdapter, name: string, error: unknown): void {
-  const text = error instanceof Error ? (error.stack ?? error.message) : String(error);
-  adapter.node.warnings.warn(`presence ${name}`, `a client is left out of a list, because \`${name}\` has thrown: ${text}`);
 }

@@ -1,12 +1,11 @@
 // Keeps the clients of this server informed of who is in their rooms.
 
 import { Adapter } from "socket.io-adapter";
-import type { RoomcastAdapter } from "../adapter";
-import { RESERVED_EVENTS } from "../emitter";
 import type { NativeWatch } from "../native";
-import { People, type Present } from "./groups";
-import { type NamespaceOrServer, type PresenceOptions, Watch, adapterOf, checkFunction, warnOf } from "./index";
 import { hasTwin, isShared, nameOf } from "../rooms";
+import { People, type PresenceOptions, type Present } from "./groups";
+import type { Telling } from "./reporter";
+import { Watch, type WatchHost, warnOf } from "./watch";
 
 /**
  * The time between two events of a room is at least the first of these, and at least the second for each client in the room, in milliseconds.
@@ -32,6 +31,9 @@ export interface InformOptions extends PresenceOptions {
   rooms: string | readonly string[] | ((room: string) => boolean);
 }
 
+/** The parts of the adapter that pushing uses. Events go out through `broadcast` of the base class. */
+type PushHost = Adapter & WatchHost & { readonly node: { serverId(server: object): string }; readonly recovery: object | undefined };
+
 /** What clients were told of an entry, also as JSON, because the value may be changed later. */
 interface Told {
   value: unknown;
@@ -52,7 +54,8 @@ class InformedRoom extends Watch {
   private timer: NodeJS.Timeout | undefined;
 
   constructor(
-    adapter: RoomcastAdapter,
+    protected override readonly adapter: PushHost,
+    private readonly reporter: Telling,
     private readonly room: string,
     private readonly event: string,
     private readonly options: InformOptions,
@@ -94,7 +97,7 @@ class InformedRoom extends Watch {
     }
     const { nsp } = this.adapter;
     const server = this.adapter.node.serverId(nsp.server);
-    const ids = newcomers.flatMap(({ id, server: of }) => (of === server && this.adapter.telling.has(this.room, id) ? [id] : []));
+    const ids = newcomers.flatMap(({ id, server: of }) => (of === server && this.reporter.has(this.room, id) ? [id] : []));
     ids.forEach((id) => this.left(id));
     this.tellSoon();
     this.tellAll(ids);
@@ -160,38 +163,8 @@ class InformedRoom extends Watch {
   }
 }
 
-/**
- * Keeps the clients of this server informed of who is in their rooms, on all servers. Each server informs its own clients, so call this on
- * every server.
- *
- * The event has three arguments: a list of `[key, value]`, whether this list is complete, and the room. A client that joins a room first gets
- * the complete list, and then the changes. The value of a key that has left is `null`. A client that emits the name of the event with a
- * question mark, such as `people?`, gets the complete lists of its rooms again. Rust servers do the same.
- *
- * @example
- * informPresence(io.of("/"), "people", {
- *   rooms: "lobby",
- *   key: (client) => client.data.user,
- *   value: ({ clients }) => clients.length,
- * });
- *
- * // In the browser:
- * socket.on("people", (people, isComplete, room) => {
- *   if (isComplete) list.clear();
- *   for (const [user, devices] of people) show(user, devices); // null: has left
- * });
- *
- * @returns an object whose `close()` ends this; `io.close()` does it, too
- */
-export function informPresence(namespace: NamespaceOrServer, event: string, options: InformOptions): { close(): void } {
-  const adapter = adapterOf(namespace);
-  if (typeof event !== "string" || RESERVED_EVENTS.has(event)) {
-    throw new Error(`"${event}" is no name for an event: expected a string that is not reserved`);
-  }
-  checkFunction("key", options?.key);
-  if (!checkFunction("value", options?.value)) {
-    throw new TypeError("the option value is missing: expected a function that returns what clients see, like ({ clients }) => clients.length");
-  }
+/** @internal Pushes the presence lists of the selected rooms to their local clients, from the creation of each room until its deletion. */
+export function pushPresence(adapter: PushHost, reporter: Telling, event: string, options: InformOptions): { close(): void } {
   const isWanted = readRooms(options.rooms);
   const rooms = new Map<string, InformedRoom>();
   const begin = (room: unknown) => {
@@ -204,7 +177,7 @@ export function informPresence(namespace: NamespaceOrServer, event: string, opti
       if (rooms.has(name) || !isWanted(name)) {
         return;
       }
-      const informed = new InformedRoom(adapter, name, event, options);
+      const informed = new InformedRoom(adapter, reporter, name, event, options);
       rooms.set(name, informed);
       // It ends with the room.
       informed.begun.catch(() => {});
@@ -220,7 +193,7 @@ export function informPresence(namespace: NamespaceOrServer, event: string, opti
     }
   };
   const left = (room: unknown, id: string) => rooms.get(nameOf(room))?.left(id);
-  const endAnswers = adapter.telling.answer(`${event}?`, (id) => rooms.forEach((room) => room.ask(id)));
+  const endAnswers = reporter.answer(`${event}?`, (id) => rooms.forEach((room) => room.ask(id)));
   adapter.on("create-room", begin).on("delete-room", end).on("leave-room", left);
   [...adapter.rooms.keys()].forEach(begin);
   return {

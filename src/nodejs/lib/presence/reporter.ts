@@ -1,13 +1,26 @@
 // Reports to the engine which sockets join and leave the rooms that some server watches, and their data. The engine keeps the lists.
 
-import type { RoomcastAdapter } from "../adapter";
+import type { Adapter } from "socket.io-adapter";
+import type { NativeNamespace } from "../native";
+import type { OwnOptions } from "../options";
 import { nameOf } from "../rooms";
+import type { Warnings } from "../warnings";
 
 /** How often the data of watched sockets is compared with what was told last, in milliseconds: nothing says when `socket.data` changes. */
 const PAUSE_MS = 1000;
 /** The most sockets of this process that are compared at a time, and how long this may take, in milliseconds. The others follow next time. */
 const SOCKETS_AT_A_TIME = 2000;
 const LONGEST_MS = 20;
+
+/** The parts of the adapter that the reporter uses. */
+export interface ReporterHost extends Pick<Adapter, "nsp" | "rooms" | "sids"> {
+  readonly node: { options: Pick<OwnOptions, "maxDataBytes" | "presenceData">; warnings: Warnings };
+  readonly native: Pick<NativeNamespace, "takeWatched"> | undefined;
+  /** Maps cluster room names to local rooms. */
+  known(names: string[]): Set<any>;
+  /** Queues a record for the engine. */
+  order(head: object, payload: string): void;
+}
 
 /** A room that some server watches. */
 interface Room {
@@ -32,7 +45,7 @@ export class Telling {
   /** Sockets whose data cannot be told, which is reported once for each. */
   private readonly warned = new WeakSet<object>();
 
-  constructor(private readonly adapter: RoomcastAdapter) {}
+  constructor(private readonly adapter: ReporterHost) {}
 
   /** Takes which rooms are watched, where this has changed. */
   update(): void {

@@ -1,11 +1,7 @@
 // What recovery needs from the adapter, from Socket.IO and from other servers.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import type { RoomcastAdapter } from "../adapter";
-import { callUser } from "../node";
 import type { Payload } from "../packets";
-import { RECOVERY } from "../serving";
-import type { Client, Session } from "./sessions";
 
 /** A server that does not answer within this time is silent, in milliseconds. */
 export const ANSWER_MS = 1000;
@@ -13,8 +9,25 @@ export const ANSWER_MS = 1000;
 export const PATIENCE_MS = 6000;
 /** The pause before a silent server is asked again, in milliseconds. */
 export const RETRY_MS = 250;
-/** The default of `waitMs`. The timeout in the options is only for the questions of the user. */
-const WAIT_MS = 5000;
+
+/** What Socket.IO keeps of a client. */
+export interface Session {
+  sid: string;
+  /** The private id, which only the client knows. */
+  pid: string;
+  rooms: any[];
+  data: unknown;
+}
+
+/** A client that is connected. */
+export interface Client {
+  sid: string;
+  pid: string;
+  /** The client needs nothing older than this. */
+  start: number;
+  /** How many times the client came back. */
+  returns: number;
+}
 
 export interface AskOptions {
   /** The only server that is asked. */
@@ -52,45 +65,6 @@ export interface Host {
   disconnect(client: Client): void;
 }
 
-export function hostOf(adapter: RoomcastAdapter): Host {
-  const { nsp, packets } = adapter;
-  const node = adapter.node;
-  const { pingInterval = 25_000, pingTimeout = 20_000 } = nsp.server.opts;
-  return {
-    serverId: node.serverId(nsp.server),
-    // engine.io waits a second time when something else than the answer comes.
-    silenceMs: pingInterval + 2 * pingTimeout,
-    hold: (room) => adapter.hold(room),
-    whenHeld: () => adapter.whenHeld(),
-    release: (room) => adapter.release(room),
-    areLinksMissing: () => node.areLinksMissing(),
-    isAnyAlive: (servers) =>
-      servers.length > 0 && node.members().some(({ id, state }) => servers.includes(id) && state !== "dead" && state !== "leaving"),
-    servers: () => adapter.native?.servers() ?? 1,
-    ask: async (name, data, options = {}) => {
-      try {
-        return adapter.native && !adapter.isClosed ? await ask(adapter, name, data, options) : [];
-      } catch (error) {
-        node.dropped(error);
-        return [];
-      }
-    },
-    decode: (payload, offset) => [...packets.decode(payload), offset],
-    session: ({ sid, pid }) => {
-      const socket = adapter.socket(sid);
-      return socket?.pid === pid ? { sid, pid, rooms: [...socket.rooms], data: socket.data } : undefined;
-    },
-    disconnect: ({ sid, pid }) => {
-      const socket = nsp.sockets.get(sid);
-      if (socket?.pid === pid) {
-        // Otherwise engine.io waits up to 30 s for the next request of long-polling, and keeps the process running.
-        socket.conn.transport.discard?.();
-        callUser(() => socket.conn.onClose("transport close"));
-      }
-    },
-  };
-}
-
 /**
  * Waits for the messages that other servers have sent so far, which come before their answers. After a server stood still, or two could not
  * reach each other, the links have to come back first. Returns whether nothing is missing.
@@ -110,26 +84,4 @@ export async function catchUp(host: Host): Promise<boolean> {
     }
     await sleep(RETRY_MS);
   }
-}
-
-/** A question is an event for servers with a reserved name. */
-function ask(adapter: RoomcastAdapter, name: string, data: object, { server, waitMs = WAIT_MS, isEnough, miss }: AskOptions): Promise<any[]> {
-  return new Promise((resolve) => {
-    const answers: any[] = [];
-    const look = () => isEnough?.(answers) && resolve(answers);
-    look();
-    const payload = { body: Buffer.from(JSON.stringify(data)), attachments: [] };
-    adapter.ask("ServerEvent", [RECOVERY + name], { rooms: new Set(), server }, waitMs, payload, {
-      answer: ({ failed }, body) => {
-        if (!failed) {
-          answers.push(JSON.parse(body.toString()));
-          look();
-        }
-      },
-      end: (missing) => {
-        miss?.(missing);
-        resolve(answers);
-      },
-    });
-  });
 }

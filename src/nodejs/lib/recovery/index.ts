@@ -11,10 +11,10 @@
 import type { Payload } from "../packets";
 import { Copier, Copies, type Copy } from "./replication";
 import { Handover } from "./handover";
-import { type Host, catchUp } from "./host";
+import { type Host, type Session, catchUp } from "./host";
 import { Log, type Message, isOffset } from "./log";
 import { Moves } from "./migration";
-import { type Session, Sessions } from "./sessions";
+import { Sessions } from "./sessions";
 import { SocketEmits } from "./socket-emits";
 
 /** The longest time for which clients may stay away, in milliseconds: a timer takes no longer one. */

@@ -4,9 +4,8 @@
 // changes once a second, because nothing says when `socket.data` changes.
 
 import { setImmediate as turn, setTimeout as sleep } from "node:timers/promises";
-import type { Host } from "./host";
+import type { Host, Session } from "./host";
 import { readOffset } from "./log";
-import type { Session } from "./sessions";
 
 /** How long a change of a session may wait before another server knows it, in milliseconds. */
 const PAUSE_MS = 1000;

@@ -1,7 +1,7 @@
 // The sessions of this server, and which messages each of their clients has missed. The rooms of a client that has gone stay open meanwhile.
 
 import { nameOf } from "../rooms";
-import type { Host } from "./host";
+import type { Client, Host, Session } from "./host";
 import { Log, type Message, readOffset } from "./log";
 import { type Parcel, lengthOf, pack, unpack } from "./transfer";
 
@@ -11,25 +11,6 @@ const SETTLED_MS = 2000;
 const LATEST_MS = 20_000;
 /** How much later a message may reach one server than another, in milliseconds. */
 export const LATE_MS = 200;
-
-/** What Socket.IO keeps of a client. */
-export interface Session {
-  sid: string;
-  /** The private id, which only the client knows. */
-  pid: string;
-  rooms: any[];
-  data: unknown;
-}
-
-/** A client that is connected. */
-export interface Client {
-  sid: string;
-  pid: string;
-  /** The client needs nothing older than this. */
-  start: number;
-  /** How many times the client came back. */
-  returns: number;
-}
 
 /** The session of a client that has gone. */
 export interface Stored {

@@ -2,8 +2,8 @@
 //
 // The names of the fields are released. Servers of 0.1.0 ignore most optional fields, and do not send them.
 
+import type { Session } from "./host";
 import type { Log, Message } from "./log";
-import type { Session } from "./sessions";
 
 export interface Parcel {
   from: string;

@@ -1,0 +1,96 @@
+// A subscription to the presence of one room. The engine holds the list; a watch takes its changes whenever the engine signals them.
+
+import { EventEmitter } from "node:events";
+import type { NativeNamespace, NativeWatch } from "../native";
+import { callUser } from "../node";
+import { GRACE_MS } from "../serving";
+import type { Warnings } from "../warnings";
+
+/** @internal The parts of the adapter that a watch uses. */
+export interface WatchHost {
+  readonly nsp: { name: string };
+  readonly node: { warnings: Warnings };
+  readonly native: Pick<NativeNamespace, "watch"> | undefined;
+  readonly isClosed: boolean;
+  readonly requestsTimeout: number;
+  /** The open watches, by the number under which the engine signals them. */
+  readonly watches: Map<number, Watch>;
+  lastWatch: number;
+}
+
+/** A room that is watched. */
+export abstract class Watch extends EventEmitter {
+  /** The servers that had not told of their clients when the watch began. Their clients come later, as changes. */
+  missing: string[] = [];
+  /** @internal Ends when the first list is complete. */
+  readonly begun: Promise<void>;
+  private readonly native: NativeWatch;
+  private readonly number: number;
+  private begin!: (error?: Error) => void;
+
+  /** @internal */
+  constructor(
+    /** @internal */
+    protected readonly adapter: WatchHost,
+    name: string,
+    onlySize: boolean,
+    mostMs: number,
+  ) {
+    super();
+    const { requestsTimeout, watches } = adapter;
+    const native = adapter.native;
+    if (!native || adapter.isClosed) {
+      throw new Error(`nobody can watch who is in a room of the namespace ${adapter.nsp.name}: it is not in the cluster, or it is closed`);
+    }
+    this.number = ++adapter.lastWatch;
+    const waitMs = Math.min(Math.ceil(Math.max(requestsTimeout, 0) || 0), mostMs);
+    this.native = native.watch(name, onlySize, this.number, waitMs);
+    watches.set(this.number, this);
+    this.begun = new Promise((resolve, reject) => {
+      // Who waits for the first list wants this process to run until then.
+      const alive = setTimeout(() => {}, waitMs + GRACE_MS);
+      this.begin = (error) => {
+        clearTimeout(alive);
+        if (error) {
+          reject(error);
+        } else {
+          resolve();
+        }
+      };
+    });
+  }
+
+  /** Ends the watch. `io.close()` does it, too. The event `close` follows. */
+  close(): void {
+    if (!this.adapter.watches.delete(this.number)) {
+      return;
+    }
+    this.native.close();
+    this.begin(new Error("the server was closed before it knew who is in the room"));
+    callUser(() => this.emit("close"));
+  }
+
+  /** @internal Takes what the engine says. */
+  hear({ missing, isOver }: { missing?: string[]; isOver?: boolean }): void {
+    if (isOver) {
+      this.close();
+      return;
+    }
+    if (missing) {
+      this.missing = missing;
+    }
+    this.changed(this.native, !!missing);
+    if (missing) {
+      this.begin();
+    }
+  }
+
+  /** @internal Takes what has changed. */
+  protected abstract changed(native: NativeWatch, isFirst: boolean): void;
+}
+
+/** @internal An error in a function of the user, which is called for any client. */
+export function warnOf(adapter: WatchHost, name: string, error: unknown): void {
+  const text = error instanceof Error ? (error.stack ?? error.message) : String(error);
+  adapter.node.warnings.warn(`presence ${name}`, `a client is left out of a list, because \`${name}\` has thrown: ${text}`);
+}

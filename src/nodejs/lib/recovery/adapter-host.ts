@@ -1,0 +1,83 @@
+// Implements the `Host` of recovery on an adapter. It is the only file of this folder that reaches the node and the engine.
+
+import type { BroadcastOptions } from "socket.io-adapter";
+import type { NativeNamespace } from "../native";
+import { type Node, type Question, callUser } from "../node";
+import type { Packets, Payload } from "../packets";
+import { RECOVERY } from "../serving";
+import type { AskOptions, Host } from "./host";
+
+/** The default of `waitMs`. The timeout in the options is only for the questions of the user. */
+const WAIT_MS = 5000;
+
+/** The parts of the adapter that recovery uses. */
+interface AdapterParts extends Pick<Host, "hold" | "whenHeld" | "release"> {
+  readonly nsp: any;
+  readonly node: Pick<Node, "serverId" | "areLinksMissing" | "members" | "dropped">;
+  readonly packets: Packets;
+  readonly native: Pick<NativeNamespace, "servers"> | undefined;
+  readonly isClosed: boolean;
+  socket(id: string): any;
+  ask(op: string, names: string[], opts: BroadcastOptions & { server?: string }, timeoutMs: number, payload: Payload, request: Question): void;
+}
+
+export function hostOf(adapter: AdapterParts): Host {
+  const { nsp, packets } = adapter;
+  const node = adapter.node;
+  const { pingInterval = 25_000, pingTimeout = 20_000 } = nsp.server.opts;
+  return {
+    serverId: node.serverId(nsp.server),
+    // engine.io waits a second time when something else than the answer comes.
+    silenceMs: pingInterval + 2 * pingTimeout,
+    hold: (room) => adapter.hold(room),
+    whenHeld: () => adapter.whenHeld(),
+    release: (room) => adapter.release(room),
+    areLinksMissing: () => node.areLinksMissing(),
+    isAnyAlive: (servers) =>
+      servers.length > 0 && node.members().some(({ id, state }) => servers.includes(id) && state !== "dead" && state !== "leaving"),
+    servers: () => adapter.native?.servers() ?? 1,
+    ask: async (name, data, options = {}) => {
+      try {
+        return adapter.native && !adapter.isClosed ? await ask(adapter, name, data, options) : [];
+      } catch (error) {
+        node.dropped(error);
+        return [];
+      }
+    },
+    decode: (payload, offset) => [...packets.decode(payload), offset],
+    session: ({ sid, pid }) => {
+      const socket = adapter.socket(sid);
+      return socket?.pid === pid ? { sid, pid, rooms: [...socket.rooms], data: socket.data } : undefined;
+    },
+    disconnect: ({ sid, pid }) => {
+      const socket = nsp.sockets.get(sid);
+      if (socket?.pid === pid) {
+        // Otherwise engine.io waits up to 30 s for the next request of long-polling, and keeps the process running.
+        socket.conn.transport.discard?.();
+        callUser(() => socket.conn.onClose("transport close"));
+      }
+    },
+  };
+}
+
+/** A question is an event for servers with a reserved name. */
+function ask(adapter: AdapterParts, name: string, data: object, { server, waitMs = WAIT_MS, isEnough, miss }: AskOptions): Promise<any[]> {
+  return new Promise((resolve) => {
+    const answers: any[] = [];
+    const look = () => isEnough?.(answers) && resolve(answers);
+    look();
+    const payload = { body: Buffer.from(JSON.stringify(data)), attachments: [] };
+    adapter.ask("ServerEvent", [RECOVERY + name], { rooms: new Set(), server }, waitMs, payload, {
+      answer: ({ failed }, body) => {
+        if (!failed) {
+          answers.push(JSON.parse(body.toString()));
+          look();
+        }
+      },
+      end: (missing) => {
+        miss?.(missing);
+        resolve(answers);
+      },
+    });
+  });
+}

@@ -1,0 +1,81 @@
+// Implements the `Host` of replay on an adapter. The namespace is hooked only if `keepMissed` is set.
+
+import { Adapter } from "socket.io-adapter";
+import type { NativeNamespace } from "../native";
+import type { Node } from "../node";
+import type { Packets } from "../packets";
+import type { Host, Socket } from "./host";
+
+/** The parts of the adapter that replay uses. */
+interface AdapterParts extends Adapter {
+  readonly node: Pick<Node, "options" | "ask" | "outgoing" | "warnings">;
+  readonly packets: Packets;
+  readonly native: Pick<NativeNamespace, "session"> | undefined;
+  readonly isClosed: boolean;
+  readonly recovery: object | undefined;
+  readonly replay: { close(id: string): void };
+  socket(id: string): Socket | undefined;
+}
+
+export function hostOf(adapter: AdapterParts): Host {
+  const { nsp, node, packets } = adapter;
+  const isEnabled = node.options.keepMissed;
+  const connecting = isEnabled && nsp.run && !nsp._preConnectSockets ? trackMiddlewares(adapter) : undefined;
+  const handshakes = isEnabled && nsp.run ? keepHandshakes(adapter) : undefined;
+  return {
+    packets,
+    isEnabled,
+    hasRecovery: () => adapter.recovery !== undefined,
+    socket: (id) => adapter.socket(id) ?? connecting?.get(id),
+    handshake: (socket) => (handshakes?.has(socket) ? handshakes.get(socket) : socket.handshake.auth?.roomcast),
+    openSession: (id, handshake) => (adapter.isClosed ? undefined : adapter.native?.session(id, handshake)),
+    request: (end) => node.ask({ end }),
+    flush: () => node.outgoing.flush(),
+    broadcast: (packet, opts) => Adapter.prototype.broadcast.call(adapter, packet, opts),
+    forEach: (opts, visit) => (adapter as any).apply(opts, visit),
+    writer: (packet, flags) => {
+      const options = { preEncoded: true, volatile: flags?.volatile, compress: flags?.compress };
+      const parts = (adapter as any)._encode(packet, options);
+      return (socket) => socket.client.writeToEngine(parts, options);
+    },
+    warn: (kind, text) => node.warnings.warn(kind, text),
+  };
+}
+
+/** Keeps the field `roomcast` of each socket from before the middlewares, which may replace `auth` with a validated copy. */
+function keepHandshakes({ nsp }: AdapterParts): WeakMap<Socket, unknown> {
+  const handshakes = new WeakMap<Socket, unknown>();
+  const run = nsp.run.bind(nsp);
+  nsp.run = (socket: Socket, done: (error?: Error) => void): void => {
+    const handshake = socket.handshake.auth?.roomcast;
+    if (handshake !== undefined) {
+      handshakes.set(socket, handshake);
+    }
+    run(socket, done);
+  };
+  return handshakes;
+}
+
+/** Lists the sockets that are in a middleware. Older versions of Socket.IO have no such list, and do not tell the adapter of a rejection. */
+function trackMiddlewares(adapter: AdapterParts): Map<string, Socket> {
+  const { nsp } = adapter;
+  const connecting = new Map<string, Socket>();
+  const run = nsp.run.bind(nsp);
+  nsp.run = (socket: Socket, done: (error?: Error) => void): void => {
+    const forget = (): boolean => connecting.delete(socket.id);
+    connecting.set(socket.id, socket);
+    socket.conn.once("close", forget);
+    run(socket, (error?: Error) => {
+      socket.conn.off("close", forget);
+      done(error);
+      // Socket.IO connects or rejects the socket in the next tick.
+      process.nextTick(() => {
+        forget();
+        if (error) {
+          adapter.replay.close(socket.id);
+        }
+      });
+    });
+  };
+  return connecting;
+}
