@@ -16,7 +16,7 @@ import { NUMBERS, hasTwin, isShared, nameOf, textOf, typesOf } from "./rooms";
 import { fromJson, toJson } from "./values";
 import { joinWrites } from "./writes";
 import { BROADCAST, GRACE_MS, HANDSHAKE, RECOVERY, ServingAdapter, UNCOMPRESSED, VOLATILE } from "./serving";
-import { Telling } from "./presence/reporter";
+import { PresenceReporter } from "./presence/reporter";
 
 /** `server` is the id of a Socket.IO server, if only one is meant. */
 type Options = BroadcastOptions & { server?: string };
@@ -30,7 +30,7 @@ export class RoomcastAdapter extends ServingAdapter {
   readonly requests: ReadonlyMap<number, unknown> = this.node.questions;
   readonly ackRequests = this.requests;
   /** @internal Tells other servers who is in the rooms that they watch. */
-  readonly telling = new Telling(this);
+  readonly telling = new PresenceReporter(this);
   readonly replay: Replay = new Replay(replayHostOf(this));
   /** The first part of the offsets of messages that are kept for replay. */
   private origin: string | undefined;
@@ -90,7 +90,7 @@ export class RoomcastAdapter extends ServingAdapter {
       if (event === "join-room" && room !== id && this.native && this.nsp.sockets.has(id)) {
         this.joins.add(id, room, this.sinceUs ?? this.native.now());
       }
-      this.telling.moved(room, id, event === "leave-room");
+      this.telling.membershipChanged(room, id, event === "leave-room");
     }
     return super.emit(event, ...args);
   }
@@ -103,7 +103,7 @@ export class RoomcastAdapter extends ServingAdapter {
     const isNew = !this.sids.has(id);
     super.addAll(id, rooms);
     if (isNew) {
-      const isReplaced = this.isClosed && this.nsp.server._nsps.get(this.nsp.name) !== this.nsp && this.replay.sendAway(id);
+      const isReplaced = this.isClosed && this.nsp.server._nsps.get(this.nsp.name) !== this.nsp && this.replay.forceReconnect(id);
       if (this.isClosed && !isReplaced) {
         this.node.warnings.warn("closed", `clients of ${this.nsp.name} get nothing from other servers: this namespace was closed`);
       }
@@ -190,7 +190,7 @@ export class RoomcastAdapter extends ServingAdapter {
     if (head.watched) {
       this.telling.update();
     } else if (head.watch !== undefined) {
-      this.watches.get(head.watch)?.hear(head);
+      this.watches.get(head.watch)?.handle(head);
     } else {
       super.serve(head, body);
     }

@@ -6,9 +6,9 @@
 import type { NativeNode } from "./native";
 
 /** The shortest pause between two measurements, in milliseconds. */
-const PAUSE_MS = 50;
+const MIN_INTERVAL_MS = 50;
 /** A pause is at least this many times as long as the measurement before it. */
-const PAUSE_FACTOR = 20;
+const INTERVAL_FACTOR = 20;
 /** The memory of a queued packet beside its data, in bytes. */
 const PACKET_BYTES = 96;
 
@@ -91,7 +91,7 @@ export class Backlogs {
     engine.on("flush", (connection, packets) => {
       const response = connection.transport.name === "polling" ? connection.transport.res : undefined;
       this.flushed.set(connection, { packets, response, isSeen: false });
-      this.schedule(PAUSE_MS);
+      this.schedule(MIN_INTERVAL_MS);
       // Many polls in one turn of the event loop would copy far more than the limit before the timer runs.
       this.copiedBytes += response ? unread(packets).reduce((bytes, { data }) => bytes + sizeOf(data), 0) : 0;
       if (this.copiedBytes > this.limit / 8) {
@@ -101,13 +101,13 @@ export class Backlogs {
     });
   }
 
-  private schedule(pauseMs: number): void {
+  private schedule(delayMs: number): void {
     if (!this.isScheduled) {
       this.isScheduled = true;
       setTimeout(() => {
         this.isScheduled = false;
         this.enforce();
-      }, pauseMs).unref();
+      }, delayMs).unref();
     }
   }
 
@@ -137,7 +137,7 @@ export class Backlogs {
     }
     this.native.reportBacklog(total, evicted);
     if (this.flushed.size > 0) {
-      this.schedule(Math.max(PAUSE_MS, PAUSE_FACTOR * (performance.now() - began)));
+      this.schedule(Math.max(MIN_INTERVAL_MS, INTERVAL_FACTOR * (performance.now() - began)));
     }
   }
 

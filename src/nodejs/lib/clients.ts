@@ -4,7 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { RoomcastAdapter } from "./adapter";
 import type { IncompleteReason } from "./client";
 import { clientsOf, refuseClients } from "./connections";
-import { detoursOf, endUpgrades } from "./forwarding/index";
+import { forwardsOf, endUpgrades } from "./forwarding/index";
 import { callUser } from "./node";
 
 /** What chooses clients in Socket.IO: a server, a namespace, or what `io.to("room")` returns. */
@@ -119,7 +119,7 @@ export async function closeInSlices(io: { engine: any; of(name: string): { adapt
   await endUpgrades(io);
   const clients: { close(): void }[] = clientsOf(io.engine);
   // Those of other servers whose requests come through this one have to go elsewhere, too.
-  clients.push(...Array.from(detoursOf(io.engine), (detour) => ({ close: () => detour.destroy() })));
+  clients.push(...Array.from(forwardsOf(io.engine), (detour) => ({ close: () => detour.destroy() })));
   const size = Math.max(clientsPerSlice, Math.ceil(clients.length / (Math.floor(timeoutMs / intervalMs) || 1)), 1);
   while (clients.length > 0) {
     if (adapter instanceof RoomcastAdapter) {

@@ -6,14 +6,14 @@ export function refuseClients({ engine, httpServer }: any): () => void {
   // First, so that the original function is restored last if this is called twice.
   httpServer?.prependOnceListener("listening", () => (engine.opts.allowRequest = allowRequest));
   const reason = "the server is closing";
-  const refuse = (req: any, answer: unknown): unknown => {
-    if (typeof answer !== "function") {
+  const refuse = (req: any, callback: unknown): unknown => {
+    if (typeof callback !== "function") {
       // `@socket.io/bun-engine` also asks about the requests of open sessions, and waits for a promise.
       return new URL(req.url).searchParams.has("sid") ? Promise.resolve() : Promise.reject(reason);
     }
     if (!engine.onWebSocket) {
       // On uWebSockets.js.
-      return answer(reason, false);
+      return callback(reason, false);
     }
     // With status 503, load balancers send the request to another server. engine.io would answer 403, and the client would wait.
     const { res, socket } = req;

@@ -10,7 +10,7 @@ import type { Replay } from "./replay";
 /** How long to read before yielding to the event loop, in milliseconds. */
 const TURN_MS = 10;
 /** The value of `writable` of a transport while messages gather for it. To engine.io, the transport is busy. */
-const GATHERS = 0;
+const CORKED = 0;
 
 /** The adapter of one namespace, as its node sees it. */
 export interface Receiver {
@@ -43,7 +43,7 @@ interface IncomingHost {
   readonly receivers: ReadonlyMap<number, Receiver>;
   /** The pending requests, by id. */
   readonly questions: ReadonlyMap<number, { answer?(head: any, payload: Buffer): void }>;
-  readonly anyServer: Pick<AnyServer, "detours" | "take"> | undefined;
+  readonly anyServer: Pick<AnyServer, "forwarder" | "accept"> | undefined;
   readonly displacement: Displacement;
   /** Completes a pending request. */
   end(id: number, missing: string[], error?: string): void;
@@ -57,7 +57,7 @@ interface IncomingHost {
 export class Incoming {
   private readonly reader = new Reader();
   /** The connections of clients whose messages wait until reading ends. */
-  private gathering: any[] = [];
+  private corked: any[] = [];
   /** The connections that were written to since reading began. */
   private readonly written = new Set<any>();
 
@@ -76,18 +76,18 @@ export class Incoming {
         break;
       }
     }
-    this.writeGathered();
+    this.uncork();
     this.written.clear();
   }
 
   /** Handles a record that its receiver has put aside. */
-  takeDeferred(take: () => void): void {
+  dispatchDeferred(take: () => void): void {
     try {
       take();
     } catch (error) {
       this.node.dropped(error, true);
     }
-    this.writeGathered();
+    this.uncork();
   }
 
   /** Makes messages for a client wait until reading ends. Returns whether the client takes this message, which may be volatile. */
@@ -95,12 +95,12 @@ export class Incoming {
     const { transport } = connection;
     if (!transport.writable) {
       // Messages that are read together were not sent together, so the client is as ready as before the first one.
-      return !isVolatile || transport.writable === GATHERS || this.written.has(connection);
+      return !isVolatile || transport.writable === CORKED || this.written.has(connection);
     }
     if (transport.name !== "websocket" || transport.socket._socket) {
       // All messages for this client stay in order, in the buffer that engine.io has for a busy client.
-      transport.writable = GATHERS;
-      this.gathering.push(connection);
+      transport.writable = CORKED;
+      this.corked.push(connection);
     } else {
       // uWebSockets.js joins writes by itself.
       this.written.add(connection);
@@ -109,7 +109,7 @@ export class Incoming {
   }
 
   /** Hands a record to its receiver. */
-  take(head: any, payload: Buffer): void {
+  dispatch(head: any, payload: Buffer): void {
     const { node } = this;
     if (Array.isArray(head)) {
       const [receiver, kind, flags, rooms, except, socket, attachments, beforeUs, replay] = head;
@@ -125,8 +125,8 @@ export class Incoming {
       return;
     }
     // All other records can call the user's code, which may take long.
-    this.gathering.forEach((connection) => this.written.add(connection));
-    this.writeGathered();
+    this.corked.forEach((connection) => this.written.add(connection));
+    this.uncork();
     if (head.answerTo !== undefined) {
       if (head.missing) {
         node.end(head.answerTo, head.missing, head.error);
@@ -140,9 +140,9 @@ export class Incoming {
     } else if (head.displaced !== undefined) {
       node.displacement.set(head.displaced, Array.from(node.receivers.values(), ({ nsp }) => nsp.server));
     } else if (head.detour) {
-      node.anyServer?.detours.open.get(head.detour)?.(head, payload);
+      node.anyServer?.forwarder.pending.get(head.detour)?.(head, payload);
     } else if (head.socket !== undefined) {
-      node.anyServer?.take(head.socket, head.address, head.port);
+      node.anyServer?.accept(head.socket, head.address, head.port);
     } else if (head.seeds) {
       node.lookUpSeeds();
     } else if (head.lost) {
@@ -159,7 +159,7 @@ export class Incoming {
     try {
       return this.reader.next((head, payload) => {
         isForClients = Array.isArray(head) || head.request?.op === "Deliver";
-        this.take(head, payload);
+        this.dispatch(head, payload);
       });
     } catch (error) {
       this.node.dropped(error, isForClients);
@@ -167,9 +167,9 @@ export class Incoming {
     }
   }
 
-  private writeGathered(): void {
-    const connections = this.gathering;
-    this.gathering = [];
+  private uncork(): void {
+    const connections = this.corked;
+    this.corked = [];
     for (const connection of connections) {
       connection.transport.writable = true;
       this.callUser(() => connection.flush());

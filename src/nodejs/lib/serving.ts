@@ -140,7 +140,7 @@ export abstract class ServingAdapter extends Adapter {
     }
     const opts = this.select(head);
     if (opts) {
-      this.recovery?.sessions.whoHas(offset).forEach((id) => opts.except!.add(id));
+      this.recovery?.sessions.clientsWith(offset).forEach((id) => opts.except!.add(id));
       this.exceptNewer(opts, beforeUs, JOIN_GRACE_US, replayOffset !== undefined);
       this.delivered(head, () => this.replay.broadcast(event, opts));
     }

@@ -31,7 +31,7 @@ async function start(subscriptionMode, { keepMissed = false, maxDisconnectionDur
     // Redis has then processed all earlier commands of the subscriber.
     await sub.ping();
     const names = await pub.sendCommand(["PUBSUB", "SHARDCHANNELS", "socket.io#/chat#*#"]);
-    return names.map((name) => name.split("#")[2]).filter((room) => room !== adapter.old.member.uid).sort();
+    return names.map((name) => name.split("#")[2]).filter((room) => room !== adapter.legacy.responder.uid).sort();
   };
   return { io, adapter, channels, url: `http://127.0.0.1:${http.address().port}` };
 }
@@ -49,7 +49,7 @@ for (const mode of ["dynamic", "dynamic-private"]) {
     const server = await start(mode, { maxDisconnectionDuration: 1 });
     await visit(server);
     await until("no channel is left", async () => {
-      server.adapter.recovery.sessions.forget();
+      server.adapter.recovery.sessions.expire();
       return (await server.channels()).length === 0;
     });
   });
@@ -84,7 +84,7 @@ test("a room that closes and opens at once keeps its channel", OPTIONS, async ()
     both.socket.leave("all");
     both.socket.join("all");
   }
-  await both.adapter.old.member.subClient.ping();
+  await both.adapter.legacy.responder.subClient.ping();
   await checkHears(old.io.to("all"), both.client);
 });
 
@@ -100,8 +100,8 @@ test("a namespace that opens before Redis has confirmed its closing keeps its ch
     return { client, socket };
   };
   const first = await connect();
-  const { old: last } = first.socket.nsp.adapter;
-  await last.member.subClient.ping();
+  const { legacy: last } = first.socket.nsp.adapter;
+  await last.responder.subClient.ping();
   proxy.pause();
   closing.push(proxy.resume);
   first.socket.disconnect();
@@ -121,14 +121,14 @@ for (const isHandover of [false, true]) {
     from.link(to);
     await untilLinked([from, to]);
     const steps = [];
-    const { subClient } = to.adapter.old.member;
+    const { subClient } = to.adapter.legacy.responder;
     const { sSubscribe } = subClient;
     subClient.sSubscribe = (channel, ...rest) => sSubscribe(channel, ...rest).then(() => channel.endsWith("#from#") && steps.push("subscribed"));
     // Without the time limit, which a busy machine can reach.
-    const { subscriber } = to.adapter.old;
-    const { subscribed } = subscriber;
+    const { sharded } = to.adapter.legacy;
+    const { subscribed } = sharded;
     let waiting;
-    subscriber.subscribed = () => (waiting = subscribed.call(subscriber));
+    sharded.subscribed = () => (waiting = subscribed.call(sharded));
     const { whenHeld } = to.adapter;
     to.adapter.whenHeld = async () => {
       await Promise.all([whenHeld.call(to.adapter), waiting]);

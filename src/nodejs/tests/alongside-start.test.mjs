@@ -153,8 +153,8 @@ test("a Redis that stalls during the cutover delays messages for a limited time,
   let hasPassed = false;
   receiver.client.on("end", () => (hasPassed = true));
   // Without a stamp, it comes through Redis alone, behind the other copies.
-  sender.adapter.old.member.uid = "old";
-  sender.adapter.old.send("broadcast", { type: 2, data: ["end"] }, { rooms: new Set(), except: new Set(), flags: {} });
+  sender.adapter.legacy.responder.uid = "old";
+  sender.adapter.legacy.send("broadcast", { type: 2, data: ["end"] }, { rooms: new Set(), except: new Set(), flags: {} });
   proxy.resume();
   await until("Redis has delivered everything", () => hasPassed);
   assert.deepEqual((await received(10)).sort((a, b) => a - b), range(1, 10));
@@ -209,12 +209,12 @@ function createReceiver(count) {
   const [sender, receiver] = [0, 1].map(() => new Cutovers(NEVER_MS, () => {}));
   const stamps = [undefined, ...range(1, count).map(() => sender.nextStamp(0))];
   const got = [];
-  const fromOld = (number) => receiver.fromOld(stamps[number], (counts) => counts && got.push(number));
+  const fromLegacy = (number) => receiver.fromLegacy(stamps[number], (counts) => counts && got.push(number));
   const fromRoomcast = (number, provesLink, bytes = 1) => {
     const take = () => got.push(number);
     receiver.fromRoomcast(stamps[number], { bytes, linkedUs: provesLink ? 0 : undefined, take, skip: () => {}, defer: () => take });
   };
-  return { got, fromOld, fromRoomcast };
+  return { got, fromLegacy, fromRoomcast };
 }
 
 /** All ways to merge two lists. */
@@ -237,8 +237,8 @@ test("each message arrives once and in order, however the copies from the two cl
     for (const request of range(first, 7)) {
       for (const resent of [[], ...range(1, first - 1).map((number) => [number])]) {
         for (const order of merges(all, [...resent, ...range(first, 6)].map((number) => -number))) {
-          const { got, fromOld, fromRoomcast } = createReceiver(6);
-          order.forEach((number) => (number > 0 ? fromOld(number) : fromRoomcast(-number, -number === request)));
+          const { got, fromLegacy, fromRoomcast } = createReceiver(6);
+          order.forEach((number) => (number > 0 ? fromLegacy(number) : fromRoomcast(-number, -number === request)));
           assert.equal(got.join(), all.join(), `${order} with the request ${request}`);
         }
       }
@@ -248,11 +248,11 @@ test("each message arrives once and in order, however the copies from the two cl
 
 test("copies stop waiting at the limits of their queue", () => {
   for (const [count, bytes] of [[10_002, 1], [18, 1 << 20]]) {
-    const { got, fromOld, fromRoomcast } = createReceiver(count);
+    const { got, fromLegacy, fromRoomcast } = createReceiver(count);
     range(2, count - 1).forEach((number) => fromRoomcast(number, true, bytes));
     assert.deepEqual(got, []);
     fromRoomcast(count, true, bytes);
-    range(1, count).forEach(fromOld);
+    range(1, count).forEach(fromLegacy);
     assert.deepEqual(got, [...range(2, count), 1]);
   }
 });

@@ -59,7 +59,7 @@ for (const kind of ["@socket.io/redis-adapter", "@socket.io/redis-adapter, shard
     const expected = { message: timedOut(2), missing, answers: ["asker", "new-1", "old-1"] };
     await failsWith(fetch, expected);
     // The new server is silent in both clusters.
-    stall(silent.adapter.old.member);
+    stall(silent.adapter.legacy.responder);
     await Promise.all([
       failsWith(fetch, expected),
       failsWith(() => adapter.countSockets({ rooms: new Set(), except: new Set(), flags: {} }), { ...expected, answers: 3 }),

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, before, beforeEach, mock, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Copier, Copies } from "../dist/recovery/replication.js";
+import { ReplicaStore, Replicator } from "../dist/recovery/replication.js";
 import { Recovery } from "../dist/recovery/index.js";
 import { until } from "./cluster.mjs";
 
@@ -63,7 +63,7 @@ function emit(from, text, ...others) {
 async function connect(server) {
   server.clients.set(pid, session);
   server.recovery.sessions.connect(session.sid, pid);
-  await until("another server has a copy", () => [...servers.values()].some(({ recovery }) => recovery.copies.find(pid)));
+  await until("another server has a copy", () => [...servers.values()].some(({ recovery }) => recovery.replicas.find(pid)));
 }
 
 const missed = (restored) => restored && restored.missed().map(([text]) => text);
@@ -95,7 +95,7 @@ test("a client gets what it missed, although the server crashes to which it came
   // This answer does not reach the client.
   assert.deepEqual(missed(await c.recovery.restore(pid, last)), ["missed"]);
   c.clients.set(pid, session);
-  await until("another server has a copy", () => [a, b].some(({ recovery }) => recovery.copies.find(pid)?.copyOf === "c"));
+  await until("another server has a copy", () => [a, b].some(({ recovery }) => recovery.replicas.find(pid)?.copyOf === "c"));
   servers.delete("c");
   assert.deepEqual(missed(await b.recovery.restore(pid, last)), ["missed"]);
 });
@@ -130,12 +130,12 @@ test("the newest copy counts, and not that of a server that stood still", async 
   const [a, ...others] = ["a", "b", "c"].map((id) => start(id, serve(id)));
   const last = emit(a, "last");
   await connect(a);
-  const old = others.find(({ recovery }) => recovery.copies.find(pid));
+  const old = others.find(({ recovery }) => recovery.replicas.find(pid));
   const other = others.find((server) => server !== old);
   still = old.id;
   mock.timers.tick(1000);
   a.clients.set(pid, { ...session, rooms: ["sid"] });
-  await until("another server has a copy", () => other.recovery.copies.find(pid));
+  await until("another server has a copy", () => other.recovery.replicas.find(pid));
   still = undefined;
   servers.delete("a");
   assert.deepEqual((await other.recovery.restore(pid, last)).rooms, ["sid"]);
@@ -258,8 +258,8 @@ test("a client gets nothing twice that comes late to its new server", async () =
   const last = ["1", "2", "3"].map((text) => emit(a, text, b, c)).at(-1);
   a.recovery.sessions.persist(session);
   assert.deepEqual(missed(await c.recovery.restore(pid, last)), []);
-  assert.deepEqual(c.recovery.sessions.whoHas(offset), [session.sid]);
-  assert.deepEqual(c.recovery.sessions.whoHas(emit(b, "new")), []);
+  assert.deepEqual(c.recovery.sessions.clientsWith(offset), [session.sid]);
+  assert.deepEqual(c.recovery.sessions.clientsWith(emit(b, "new")), []);
 });
 
 /** A server of the first version. */
@@ -331,7 +331,7 @@ test("data that does not fit costs only its own client the copy", async () => {
     a.recovery.sessions.connect(pid, pid);
   }
   await connect(a);
-  assert.deepEqual(Object.keys(odd).map((pid) => b.recovery.copies.find(pid)), [undefined, undefined]);
+  assert.deepEqual(Object.keys(odd).map((pid) => b.recovery.replicas.find(pid)), [undefined, undefined]);
 });
 
 test("a server that closes hands over any number of sessions", async () => {
@@ -476,12 +476,12 @@ test("another server is asked only when something has changed, but for a rare si
     return name === "copy" ? [++told] : ["b"];
   };
   const copy = { session: { ...session }, start: 0, returns: 0 };
-  const copier = new Copier({ serverId: "a", ask, servers: () => count }, () => [copy], 600_000);
+  const copier = new Replicator({ serverId: "a", ask, servers: () => count }, () => [copy], 600_000);
   /** Looks so many times, and returns how often the other server was told something. */
   const look = async (times = 1) => {
     const before = told;
     for (let time = 0; time < times; time++) {
-      await copier.look();
+      await copier.sync();
     }
     return told - before;
   };
@@ -503,10 +503,10 @@ test("a server without sessions tells nothing, until there are some again", asyn
   const ask = async (name, data) => (name === "copy" ? [news.push(data)] : ["b"]);
   const copy = { session, start: 0, returns: 0 };
   let sessions = [];
-  const copier = new Copier({ serverId: "a", ask, servers: () => 2 }, () => sessions, 1000, () => sessions.length > 0);
+  const copier = new Replicator({ serverId: "a", ask, servers: () => 2 }, () => sessions, 1000, () => sessions.length > 0);
   for (let time = 0; time < 2; time++) {
     sessions = [copy];
-    copier.begin();
+    copier.start();
     await until("the other server has it", () => news.length > 0);
     sessions = [];
     await until("nothing is looked for any more", () => !copier.isRunning);
@@ -518,18 +518,18 @@ test("a server without sessions tells nothing, until there are some again", asyn
 });
 
 test("copies take no more memory than they may", () => {
-  const copies = new Copies(1000, 60_000);
+  const copies = new ReplicaStore(1000, 60_000);
   const news = { from: "a", now: 0, isFirst: true, gone: [] };
   const copy = JSON.stringify({ session });
   const changed = Array.from({ length: 100 }, (_, number) => [String(number), copy]);
   const kept = () => changed.filter(([pid]) => copies.find(pid)).length;
-  assert.equal(copies.learn({ ...news, changed }), true);
+  assert.equal(copies.apply({ ...news, changed }), true);
   assert.equal(kept(), Math.floor(1000 / copy.length));
-  assert.equal(copies.learn({ ...news, isFirst: false, changed: [["99", copy]], gone: ["0"] }), true);
+  assert.equal(copies.apply({ ...news, isFirst: false, changed: [["99", copy]], gone: ["0"] }), true);
   assert.equal(kept(), Math.floor(1000 / copy.length));
   assert.ok(copies.find("99"));
   // A server that was not told everything says so.
-  assert.equal(copies.learn({ ...news, from: "b", isFirst: false, changed }), false);
-  assert.equal(copies.learn({ ...news, changed: [] }), true);
+  assert.equal(copies.apply({ ...news, from: "b", isFirst: false, changed }), false);
+  assert.equal(copies.apply({ ...news, changed: [] }), true);
   assert.equal(kept(), 0);
 });

@@ -10,7 +10,7 @@ import { after, before, describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Server } from "socket.io";
 import { WebSocket } from "ws";
-import { detoursOf } from "../dist/forwarding/index.js";
+import { forwardsOf } from "../dist/forwarding/index.js";
 import { closeInSlices, createAdapter } from "../dist/index.js";
 import { balance } from "./balancer.mjs";
 import { makeCertificate } from "./certificate.mjs";
@@ -50,7 +50,7 @@ describe("two servers", { timeout: 250_000 }, () => {
   const session = (id) => home.io.engine.clients[id];
 
   async function ended() {
-    await until("the session and its streams have ended", () => home.io.engine.clientsCount === 0 && [...detoursOf(other.io.engine)].length === 0);
+    await until("the session and its streams have ended", () => home.io.engine.clientsCount === 0 && [...forwardsOf(other.io.engine)].length === 0);
   }
 
   test("a session ends when the connection of its client breaks", async () => {
@@ -183,7 +183,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     for (const server of [home, other]) {
       const id = await start(home);
       const client = send(server, `POST ${path(id)} HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n4`);
-      await until("the request is there", () => session(id).transport.dataReq || [...detoursOf(server.io.engine)].length === 1);
+      await until("the request is there", () => session(id).transport.dataReq || [...forwardsOf(server.io.engine)].length === 1);
       client.destroy();
       await ended();
     }
@@ -193,7 +193,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     const closing = await startServer([home.node.address]);
     const id = await start(home);
     const client = send(closing, `POST ${path(id)} HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n4`);
-    await until("the request is there", () => [...detoursOf(closing.io.engine)].length === 1);
+    await until("the request is there", () => [...forwardsOf(closing.io.engine)].length === 1);
     await closing.io.close();
     client.destroy();
     await poll(home.url, id, "1");

@@ -33,8 +33,8 @@ process.on("message", async (message) => {
     await io.close();
     process.disconnect();
   } else if (message === "copies") {
-    const { sources } = io.of("/").adapter.recovery.copies;
-    process.send([...sources.values()].flatMap(({ copies }) => [...copies.keys()]));
+    const { sources } = io.of("/").adapter.recovery.replicas;
+    process.send([...sources.values()].flatMap(({ replicas }) => [...replicas.keys()]));
   } else if (message === "sockets") {
     process.send((await io.fetchSockets()).length);
   } else if (message === "status") {

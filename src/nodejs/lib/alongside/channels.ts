@@ -19,7 +19,7 @@ export class Channels {
 
   constructor(
     /** The official adapter. */
-    private readonly member: any,
+    private readonly responder: any,
     createCoverage: (unsubscribe: (name: string) => void) => Coverage | undefined,
   ) {
     this.coverage = createCoverage((name) => this.unsubscribe(name));
@@ -27,7 +27,7 @@ export class Channels {
 
   /** A room has its first member. */
   open(room: unknown): void {
-    this.add(room, this.member.sids.has(room));
+    this.add(room, this.responder.sids.has(room));
   }
 
   /** A room is kept for a client that may come back. Its socket has gone, so only the length tells a socket id from another room. */
@@ -66,17 +66,17 @@ export class Channels {
       this.covered.add(name);
       this.coverage.add(name);
     }
-    const hasChannel = !isPrivate || this.member.opts?.subscriptionMode === "dynamic-private";
+    const hasChannel = !isPrivate || this.responder.opts?.subscriptionMode === "dynamic-private";
     if (hasChannel && !this.subscribed.has(name)) {
       this.subscribed.set(name, room);
-      this.tell("create-room", room);
+      this.emitRoomEvent("create-room", room);
     }
   }
 
   private unsubscribe(name: string): void {
     const room = this.subscribed.get(name);
     if (this.subscribed.delete(name) && !this.successor?.uses(name)) {
-      this.tell("delete-room", room);
+      this.emitRoomEvent("delete-room", room);
     }
   }
 
@@ -85,14 +85,14 @@ export class Channels {
   }
 
   /** The official adapter skips the rooms of connected sockets. It sees no sockets here, so that both events of a room have the same effect. */
-  private tell(event: "create-room" | "delete-room", room: unknown): void {
-    const { member } = this;
-    const { sids } = member;
-    member.sids = NO_SOCKETS;
+  private emitRoomEvent(event: "create-room" | "delete-room", room: unknown): void {
+    const { responder } = this;
+    const { sids } = responder;
+    responder.sids = NO_SOCKETS;
     try {
-      member.emit(event, room);
+      responder.emit(event, room);
     } finally {
-      member.sids = sids;
+      responder.sids = sids;
     }
   }
 }

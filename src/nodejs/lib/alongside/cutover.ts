@@ -69,10 +69,10 @@ export class Cutovers {
   }
 
   /** Takes a copy from the old cluster. `handle` is called at once, and learns whether this copy is the one that counts. */
-  fromOld(text: string, handle: (counts: boolean) => void): void {
+  fromLegacy(text: string, handle: (isChosen: boolean) => void): void {
     const stamp = parse(text);
     if (stamp && stamp.sender !== this.id) {
-      this.cutoverOf(stamp).fromOld(stamp, handle);
+      this.cutoverOf(stamp).fromLegacy(stamp, handle);
     } else {
       handle(false);
     }
@@ -97,13 +97,13 @@ export class Cutovers {
     let cutover = this.senders.get(sender);
     if (!cutover) {
       if (this.senders.size >= MAX_SENDERS) {
-        const [quietest] = [...this.senders].reduce((a, b) => (b[1].heardAtMs < a[1].heardAtMs ? b : a));
+        const [quietest] = [...this.senders].reduce((a, b) => (b[1].lastSeenMs < a[1].lastSeenMs ? b : a));
         this.senders.delete(quietest);
       }
       cutover = new Cutover(this.limits, this.onContact);
       this.senders.set(sender, cutover);
     }
-    cutover.heardAtMs = performance.now();
+    cutover.lastSeenMs = performance.now();
     return cutover;
   }
 }
@@ -116,7 +116,7 @@ export function findStamp(except: readonly unknown[] | undefined): string | unde
 
 /** The change from the old cluster to roomcast, for the messages of one sender. */
 class Cutover {
-  heardAtMs = 0;
+  lastSeenMs = 0;
   /** From this number on, only roomcast copies count. */
   private cut = Infinity;
   /** The number of a request that has come over roomcast. It becomes the cut when the old cluster has delivered the earlier messages. */
@@ -132,14 +132,14 @@ class Cutover {
   /** For each lane, the roomcast copies that wait for earlier messages. */
   private readonly waiting: { number: number; bytes: number; take: () => void }[][] = [[], []];
   /** Whether roomcast copies have stopped waiting. */
-  private isOver = false;
+  private hasStoppedWaiting = false;
 
   constructor(
     private readonly limits: Limits,
     private readonly onContact: () => void,
   ) {}
 
-  fromOld({ lane, number }: Stamp, handle: (counts: boolean) => void): void {
+  fromLegacy({ lane, number }: Stamp, handle: (isChosen: boolean) => void): void {
     if (this.passed.every((passed) => passed === 0)) {
       this.onContact();
     }
@@ -155,7 +155,7 @@ class Cutover {
   fromRoomcast({ lane, number }: Stamp, copy: Copy): void {
     if (this.highest === 0) {
       this.onContact();
-      waitPatiently(this.limits.waitMs, () => this.end());
+      waitPatiently(this.limits.waitMs, () => this.stopWaiting());
     }
     this.highest = Math.max(this.highest, number);
     if (copy.linkedUs !== undefined && copy.linkedUs > this.joinedUs + ROUTED_US) {
@@ -170,7 +170,7 @@ class Cutover {
     }
     const waiting = this.waiting[lane];
     if (waiting.length >= MAX_WAITING || this.taken.size > MAX_WAITING) {
-      this.end();
+      this.stopWaiting();
     }
     if (waiting.length === 0 && this.isDue(lane, number)) {
       return copy.take();
@@ -178,7 +178,7 @@ class Cutover {
     waiting.push({ number, bytes: copy.bytes, take: copy.defer() });
     this.limits.waitingBytes += copy.bytes;
     if (this.limits.waitingBytes > MAX_WAITING_BYTES) {
-      this.end();
+      this.stopWaiting();
     }
   }
 
@@ -205,9 +205,9 @@ class Cutover {
   }
 
   /** Stops waiting. Copies below the cut that the old cluster brings later still count, out of order. */
-  private end(): void {
+  private stopWaiting(): void {
     this.cutAt(this.highest + 1);
-    this.isOver = true;
+    this.hasStoppedWaiting = true;
     this.release(0);
     this.release(1);
   }
@@ -229,7 +229,7 @@ class Cutover {
 
   /** Whether the old cluster has no earlier message left to deliver. */
   private isDue(lane: Lane, number: number): boolean {
-    return this.isOver || this.passed[lane] >= Math.min(number, this.cut) - 1;
+    return this.hasStoppedWaiting || this.passed[lane] >= Math.min(number, this.cut) - 1;
   }
 }
 

@@ -4,14 +4,14 @@ import type { BroadcastOptions } from "socket.io-adapter";
 import { LONGEST_MS, RoomcastAdapter } from "../adapter";
 import { type Selected, callUser } from "../node";
 import { waitPatiently } from "../patience";
-import { ANSWER_MS } from "../recovery/host";
+import { RESPONSE_MS } from "../recovery/host";
 import { hasTwin, nameOf } from "../rooms";
 import { GRACE_MS, type IncomingRequest, RECOVERY } from "../serving";
 import { Channels } from "./channels";
 import { Coverage } from "./coverage";
 import { type Lane, Cutovers, findStamp } from "./cutover";
-import { OldCluster, type OldResult } from "./legacy-cluster";
-import { Names } from "./legacy-offsets";
+import { LegacyCluster, type LegacyResult } from "./legacy-cluster";
+import { LegacyOffsets } from "./legacy-offsets";
 import { ClusterMonitor } from "./monitor";
 import { type RoomcastResult, combinedError } from "./timeouts";
 
@@ -19,20 +19,20 @@ import { type RoomcastResult, combinedError } from "./timeouts";
 const PROBE = `${RECOVERY}probe`;
 
 export class AlongsideAdapter extends RoomcastAdapter {
-  private old!: OldCluster;
+  private legacy!: LegacyCluster;
   /** Only in the namespace `/`. */
   private monitor: ClusterMonitor | undefined;
-  private readonly names = new Names();
+  private readonly offsets = new LegacyOffsets();
   private channels!: Channels;
   /** Shared by all namespaces of the Socket.IO server, so that a namespace that opens later needs no cutover of its own. */
   private cutovers!: Cutovers;
   /** Shared in the same way: the newest adapter of each namespace, until it has closed. */
   private adapters!: Map<string, AlongsideAdapter>;
   /** Shared in the same way: the names of the servers with `alongside`, from their probes and from the last look at the old cluster. */
-  private joinedNames!: Set<string>;
+  private dualIds!: Set<string>;
   private nextProbe: NodeJS.Immediate | undefined;
   /** The stamp of the copy from the old cluster that is carried out now. */
-  private oldStamp: string | undefined;
+  private legacyStamp: string | undefined;
 
   /** Joins the other cluster. */
   join(createAdapter: (nsp: any) => any): void {
@@ -41,11 +41,11 @@ export class AlongsideAdapter extends RoomcastAdapter {
     // Half of the timeout, so that a request that has waited is still answered in time.
     this.cutovers = main?.cutovers ?? new Cutovers(Math.min(this.requestsTimeout / 2, LONGEST_MS), () => this.probeSoon());
     this.adapters = main?.adapters ?? new Map();
-    this.joinedNames = main?.joinedNames ?? new Set();
+    this.dualIds = main?.dualIds ?? new Set();
     // The last adapter of this namespace may still hand its sessions over. If it left later, it would end the subscriptions of this one.
     const last = this.adapters.get(nsp.name);
-    last?.old.makeWay();
-    this.old = new OldCluster(
+    last?.legacy.closeForSuccessor();
+    this.legacy = new LegacyCluster(
       {
         nsp,
         name: node.id,
@@ -54,13 +54,13 @@ export class AlongsideAdapter extends RoomcastAdapter {
         wants: (room) => node.options.keepMissed || rooms.has(room) || rooms.has(+room as any) || !!this.recovery?.sessions.holds(room),
         deliver: (packet, opts) => {
           try {
-            this.hear(packet, opts);
+            this.deliverLegacy(packet, opts);
           } catch (error) {
             node.dropped(error);
           }
         },
         route: (stamp, handle) => this.route(stamp, handle),
-        inTime: (answer, opts) => this.inTime(answer, opts),
+        withTimeout: (response, opts) => this.withTimeout(response, opts),
         address: () => node.address,
         sizeOf: (value) => this.packets.encode([value]).body.length,
         fail: (error) => node.warnings.warn("old", `messages from and to the old cluster may be missing: ${error instanceof Error ? error.message : String(error)}`),
@@ -68,9 +68,9 @@ export class AlongsideAdapter extends RoomcastAdapter {
       createAdapter,
     );
     const isDynamic = nsp.name !== "/" && nsp.server.parentNsps.size > 0;
-    const isSharded = this.old.member.listenerCount("create-room") > 0;
+    const isSharded = this.legacy.responder.listenerCount("create-room") > 0;
     const needsCoverage = node.options.keepMissed && (isDynamic || isSharded);
-    this.channels = new Channels(this.old.member, (unsubscribe) => (needsCoverage ? new Coverage((room) => this.markUnkept([room]), unsubscribe) : undefined));
+    this.channels = new Channels(this.legacy.responder, (unsubscribe) => (needsCoverage ? new Coverage((room) => this.markUnkept([room]), unsubscribe) : undefined));
     last?.channels.yieldTo(this.channels);
     this.adapters.set(nsp.name, this);
     if (isDynamic) {
@@ -80,8 +80,8 @@ export class AlongsideAdapter extends RoomcastAdapter {
       this.probeIfLinked();
       this.monitor = new ClusterMonitor({
         node,
-        joinedNames: this.joinedNames,
-        countLegacy: () => this.inTime(this.old.count()),
+        dualIds: this.dualIds,
+        countLegacy: () => this.withTimeout(this.legacy.count()),
         countLinked: () => super.serverCount(),
         probe: () => this.probeIfLinked(),
       });
@@ -89,28 +89,28 @@ export class AlongsideAdapter extends RoomcastAdapter {
     }
   }
 
-  private route(stamp: string, handle: (counts: boolean) => void): void {
-    this.cutovers.fromOld(stamp, (counts) => {
-      this.oldStamp = counts ? stamp : undefined;
+  private route(stamp: string, handle: (isChosen: boolean) => void): void {
+    this.cutovers.fromLegacy(stamp, (isChosen) => {
+      this.legacyStamp = isChosen ? stamp : undefined;
       try {
-        handle(counts);
+        handle(isChosen);
       } finally {
-        this.oldStamp = undefined;
+        this.legacyStamp = undefined;
       }
     });
   }
 
   override addAll(id: string, rooms: Set<string>): void {
     super.addAll(id, rooms);
-    if (this.oldStamp && this.native) {
+    if (this.legacyStamp && this.native) {
       // The time of the command is unknown, and later messages of its sender may have come over roomcast already.
       rooms.forEach((room) => this.joins.backdate(id, room, -Infinity));
-      this.cutovers.joined(this.oldStamp, this.native.now());
+      this.cutovers.joined(this.legacyStamp, this.native.now());
     }
   }
 
   /** Delivers a message from the old cluster to the clients here. */
-  private hear(packet: any, opts: BroadcastOptions): void {
+  private deliverLegacy(packet: any, opts: BroadcastOptions): void {
     if (!opts.flags?.volatile) {
       this.markUnkept(opts.rooms);
     }
@@ -122,9 +122,9 @@ export class AlongsideAdapter extends RoomcastAdapter {
     const { recovery } = this;
     // A new server sends the offset that the message has on roomcast.
     const given = findStamp(except) && except.at(-1)!.startsWith(RECOVERY) ? except.pop()!.slice(RECOVERY.length) : undefined;
-    const name = given ?? this.names.next(payload.body, rooms, except, (offset) => recovery.log.has(offset));
+    const name = given ?? this.offsets.next(payload.body, rooms, except, (offset) => recovery.log.has(offset));
     const offset = recovery.keep({ payload: this.replay.toRecoveryLog({ payload, data: packet.data }), rooms, except }, name);
-    recovery.sessions.whoHas(offset).forEach((id) => opts.except!.add(id));
+    recovery.sessions.clientsWith(offset).forEach((id) => opts.except!.add(id));
     this.replay.broadcast({ payload, data: packet.data, trailer: offset }, opts);
   }
 
@@ -154,7 +154,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
       return super.serve(head, body);
     }
     if (request!.op === "ServerEvent" && request!.names[0] === PROBE) {
-      this.joinedNames.add(JSON.parse(body.toString()).name);
+      this.dualIds.add(JSON.parse(body.toString()).name);
     }
     this.cutovers.fromRoomcast(stamp, {
       bytes: body.length,
@@ -170,7 +170,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
     const copy = Buffer.from(body);
     return () => {
       if (!this.isClosed) {
-        this.node.incoming.takeDeferred(() => handle(copy));
+        this.node.incoming.dispatchDeferred(() => handle(copy));
       }
     };
   }
@@ -185,7 +185,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
     if (!this.isClosed && !this.node.hasLeft && this.others() > 0) {
       const opts = this.stamped({ rooms: new Set([PROBE]), flags: {} }, 0);
       super.serverSideEmit([PROBE, { name: this.node.id }], opts.except);
-      this.old.send("delSockets", opts, []);
+      this.legacy.send("delSockets", opts, []);
     }
   }
 
@@ -200,9 +200,9 @@ export class AlongsideAdapter extends RoomcastAdapter {
   }
 
   /** The names of the other servers on roomcast that are known to run `alongside`. */
-  private othersJoined(): string[] {
+  private otherDualIds(): string[] {
     const others = this.node.members().slice(1);
-    return others.filter(({ id, state }) => state !== "dead" && this.joinedNames.has(id)).map(({ id }) => id);
+    return others.filter(({ id, state }) => state !== "dead" && this.dualIds.has(id)).map(({ id }) => id);
   }
 
   /** Makes replays of these rooms incomplete if their gap includes this moment. No rooms stand for a broadcast to everybody. */
@@ -213,16 +213,16 @@ export class AlongsideAdapter extends RoomcastAdapter {
   }
 
   /** Limits the wait for the old servers to the timeout of requests. While the broker is away, its client would wait for ever. */
-  private inTime<T>(answer: Promise<T>, opts?: any): Promise<T> {
+  private withTimeout<T>(response: Promise<T>, opts?: any): Promise<T> {
     return new Promise((resolve, reject) => {
       const end = () => reject(new Error("the servers of the old cluster did not answer in time"));
-      const late = setTimeout(end, Math.min((opts?.flags?.timeout ?? this.requestsTimeout) + GRACE_MS, LONGEST_MS)).unref();
-      answer.then(resolve, reject).finally(() => clearTimeout(late));
+      const timer = setTimeout(end, Math.min((opts?.flags?.timeout ?? this.requestsTimeout) + GRACE_MS, LONGEST_MS)).unref();
+      response.then(resolve, reject).finally(() => clearTimeout(timer));
     });
   }
 
   override init(): void | Promise<void> {
-    return this.old.member.init();
+    return this.legacy.responder.init();
   }
 
   protected override async end(): Promise<void> {
@@ -232,7 +232,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
       this.adapters.delete(this.nsp.name);
     }
     this.channels.close();
-    await this.old.close();
+    await this.legacy.close();
   }
 
   override emit(event: string | symbol, ...args: any[]): boolean {
@@ -240,7 +240,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
     if (event === "create-room") {
       this.channels.open(room);
     } else if (event !== "delete-room") {
-      this.old?.member.emit(event, ...args);
+      this.legacy?.responder.emit(event, ...args);
     } else if (!hasTwin(this.rooms, room) && !this.recovery?.sessions.holds(nameOf(room))) {
       this.channels.release(nameOf(room));
     }
@@ -253,11 +253,11 @@ export class AlongsideAdapter extends RoomcastAdapter {
   }
 
   override whenHeld(): Promise<void> | undefined {
-    const subscribed = this.old.subscriber?.subscribed();
+    const subscribed = this.legacy.sharded?.subscribed();
     return (
       subscribed &&
       new Promise((resolve) => {
-        const cancel = waitPatiently(ANSWER_MS, resolve);
+        const cancel = waitPatiently(RESPONSE_MS, resolve);
         void subscribed.catch(() => {}).then(cancel).then(resolve);
       })
     );
@@ -276,12 +276,12 @@ export class AlongsideAdapter extends RoomcastAdapter {
     }
     if (this.node.hasLeft) {
       super.broadcast(packet, { ...opts, flags: { ...opts.flags, local: true } });
-      return this.old.broadcastUnmarked(packet, opts);
+      return this.legacy.broadcastUnmarked(packet, opts);
     }
     const stamped = this.stamped(opts, 0);
     const except = new Set(stamped.except);
     super.broadcast(packet, stamped, (offset) => offset && except.add(RECOVERY + offset));
-    this.old.send("broadcast", packet, { ...opts, except });
+    this.legacy.send("broadcast", packet, { ...opts, except });
   }
 
   override broadcastWithAck(packet: any, opts: any, count: (clients: number) => void, ack: (...args: any[]) => void): void {
@@ -289,21 +289,21 @@ export class AlongsideAdapter extends RoomcastAdapter {
     if (local || (isOne && this.sids.has([...opts.rooms][0] as string))) {
       return super.broadcastWithAck(packet, opts, count, ack);
     }
-    let countOld = (clients: number) => {
-      countOld = () => {};
+    let countLegacy = (clients: number) => {
+      countLegacy = () => {};
       count(clients);
     };
     // When the one client has answered, nobody waits for the old servers any more.
-    const answered = (oldClients: number) => (...args: any[]) => {
+    const ackWith = (legacyClients: number) => (...args: any[]) => {
       ack(...args);
       if (isOne) {
-        countOld(oldClients);
+        countLegacy(legacyClients);
       }
     };
-    const stamped = this.stamped(opts, this.old.requestLane);
-    super.broadcastWithAck(packet, stamped, count, answered(0));
+    const stamped = this.stamped(opts, this.legacy.requestLane);
+    super.broadcastWithAck(packet, stamped, count, ackWith(0));
     this.expectCounts(this.counted! + 1);
-    this.old.broadcastWithAck(packet, stamped, (clients) => countOld(clients), answered(1));
+    this.legacy.broadcastWithAck(packet, stamped, (clients) => countLegacy(clients), ackWith(1));
   }
 
   override addSockets(opts: any, rooms: string[]): void {
@@ -324,15 +324,15 @@ export class AlongsideAdapter extends RoomcastAdapter {
     }
     const stamped = this.stamped(opts, 0);
     onRoomcast(stamped);
-    this.old.send(method, stamped, value);
+    this.legacy.send(method, stamped, value);
   }
 
   override async fetchSockets(opts: any): Promise<any[]> {
     if (opts.flags?.local || this.listed) {
       return super.fetchSockets(opts);
     }
-    const { value, roomcastError, oldSockets, error } = await this.gatherBoth(opts, (opts) => super.fetchSockets(opts));
-    const sockets = [...(value ?? []), ...oldSockets];
+    const { value, roomcastError, legacySockets, error } = await this.gatherBoth(opts, (opts) => super.fetchSockets(opts));
+    const sockets = [...(value ?? []), ...legacySockets];
     if (error) {
       throw Object.assign(error, { sockets: [...(roomcastError?.sockets ?? []), ...(await this.shown(sockets))] });
     }
@@ -343,8 +343,8 @@ export class AlongsideAdapter extends RoomcastAdapter {
     if (opts.flags?.local) {
       return super.countSockets(opts);
     }
-    const { value, roomcastError, oldSockets, error } = await this.gatherBoth(opts, (opts) => super.countSockets(opts));
-    const count = (value ?? roomcastError.count ?? 0) + oldSockets.length;
+    const { value, roomcastError, legacySockets, error } = await this.gatherBoth(opts, (opts) => super.countSockets(opts));
+    const count = (value ?? roomcastError.count ?? 0) + legacySockets.length;
     if (error) {
       throw Object.assign(error, { count });
     }
@@ -353,59 +353,59 @@ export class AlongsideAdapter extends RoomcastAdapter {
 
   override async allRooms(): Promise<Set<string>> {
     // The request over roomcast has no stamp. A server may answer in both clusters, which does not change a set.
-    const { value, oldSockets, error } = await this.gatherBoth({ rooms: new Set(), flags: {} }, () => super.allRooms());
+    const { value, legacySockets, error } = await this.gatherBoth({ rooms: new Set(), flags: {} }, () => super.allRooms());
     if (error) {
       throw error;
     }
-    return new Set([...value!, ...oldSockets.flatMap(({ rooms }) => rooms)]);
+    return new Set([...value!, ...legacySockets.flatMap(({ rooms }) => rooms)]);
   }
 
   /** Asks both clusters about sockets. `value` and `roomcastError` are the outcome of `onRoomcast`, and `error` is that of the whole request. */
   private async gatherBoth<T>(opts: any, onRoomcast: (opts: any) => Promise<T>): Promise<Gathered<T>> {
-    const stamped = this.stamped(opts, this.old.requestLane);
+    const stamped = this.stamped(opts, this.legacy.requestLane);
     const others = this.others();
-    const here: Promise<{ value?: T; roomcastError?: any }> = onRoomcast(stamped).then(
+    const roomcast: Promise<{ value?: T; roomcastError?: any }> = onRoomcast(stamped).then(
       (value) => ({ value }),
       (roomcastError) => ({ roomcastError }),
     );
-    const [{ value, roomcastError }, old] = await Promise.all([here, this.old.fetchSockets(stamped)]);
-    const error = this.node.options.partialSockets ? roomcastError : this.errorOf({ error: roomcastError, others }, old);
-    return { value, roomcastError, oldSockets: old.answers, error };
+    const [{ value, roomcastError }, legacy] = await Promise.all([roomcast, this.legacy.fetchSockets(stamped)]);
+    const error = this.node.options.partialSockets ? roomcastError : this.errorOf({ error: roomcastError, others }, legacy);
+    return { value, roomcastError, legacySockets: legacy.responses, error };
   }
 
-  private errorOf(result: Omit<RoomcastResult, "joined">, old: OldResult): Error | undefined {
-    return result.error || old.error ? combinedError({ ...result, joined: this.othersJoined() }, old) : undefined;
+  private errorOf(result: Omit<RoomcastResult, "dual">, legacy: LegacyResult): Error | undefined {
+    return result.error || legacy.error ? combinedError({ ...result, dual: this.otherDualIds() }, legacy) : undefined;
   }
 
   override async serverCount(): Promise<number> {
     if (this.counted !== undefined) {
       return super.serverCount();
     }
-    const [seen, size] = await Promise.all([this.inTime(this.old.count()).catch(() => undefined), this.inTime(this.old.size()).catch(() => 0)]);
+    const [census, size] = await Promise.all([this.withTimeout(this.legacy.count()).catch(() => undefined), this.withTimeout(this.legacy.size()).catch(() => 0)]);
     const linked = this.others() + 1;
-    if (seen) {
-      return seen.old + Math.max(linked, seen.joined.filter(({ hasCutover }) => hasCutover).length);
+    if (census) {
+      return census.legacy + Math.max(linked, census.dual.filter(({ hasCutover }) => hasCutover).length);
     }
     // A server of the old cluster is silent, or the broker is. Without the broker, this server still reaches the others.
-    return linked + Math.max(0, size - 1 - Math.min(this.othersJoined().length, linked - 1));
+    return linked + Math.max(0, size - 1 - Math.min(this.otherDualIds().length, linked - 1));
   }
 
   override serverSideEmit(packet: any[]): void {
-    const stamp = this.cutovers.nextStamp(this.old.requestLane);
+    const stamp = this.cutovers.nextStamp(this.legacy.requestLane);
     const except = new Set([stamp]);
     const ack = packet.at(-1);
     if (typeof ack !== "function") {
       super.serverSideEmit(packet, except);
-      return this.old.emit(packet, stamp);
+      return this.legacy.emit(packet, stamp);
     }
     const args = packet.slice(0, -1);
     const others = this.others();
-    type Answer = [error: RoomcastResult["error"], answers: unknown[]];
-    let settle!: (...answer: Answer) => void;
-    const here = new Promise<Answer>((resolve) => (settle = (...answer) => resolve(answer)));
+    type Outcome = [error: RoomcastResult["error"], answers: unknown[]];
+    let settle!: (...response: Outcome) => void;
+    const roomcast = new Promise<Outcome>((resolve) => (settle = (...response) => resolve(response)));
     super.serverSideEmit([...args, settle], except);
-    void Promise.all([here, this.old.ask(args, stamp)]).then(([[error, answers], old]) => {
-      callUser(() => ack(this.errorOf({ error, others, answers: answers.length }, old) ?? null, [...answers, ...old.answers]));
+    void Promise.all([roomcast, this.legacy.ask(args, stamp)]).then(([[error, responses], legacy]) => {
+      callUser(() => ack(this.errorOf({ error, others, responses: responses.length }, legacy) ?? null, [...responses, ...legacy.responses]));
     });
   }
 }
@@ -413,6 +413,6 @@ export class AlongsideAdapter extends RoomcastAdapter {
 interface Gathered<T> {
   value?: T;
   roomcastError?: any;
-  oldSockets: OldResult["answers"];
+  legacySockets: LegacyResult["responses"];
   error?: Error;
 }

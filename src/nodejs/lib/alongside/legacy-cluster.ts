@@ -2,28 +2,28 @@
 // Everything is sent through the publisher role (`legacy-roles.ts`), which has no sockets, so nothing is delivered locally a second time.
 
 import { type Lane, findStamp } from "./cutover";
-import { joinOthers, joinRedis } from "./legacy-hooks";
-import { GHOSTS, GHOST_OF, type Host, type Joined, LegacyRoles, MARK, type Options, derive, publishMethod } from "./legacy-roles";
-import { Subscriber } from "./sharded-connection";
+import { hookClusterAdapter, hookRedisAdapter } from "./legacy-hooks";
+import { PUBLISHERS_ROOM, PUBLISHER_PREFIX, type Host, type DualServer, LegacyRoles, MARK, type Options, derive, publishMethod } from "./legacy-roles";
+import { ShardedConnection } from "./sharded-connection";
 
 /** How a request to the old cluster has ended. */
-export interface OldResult {
+export interface LegacyResult {
   /** The sockets, or the answers of handlers. */
-  answers: any[];
+  responses: any[];
   /** The names of the servers that have left the answer to roomcast. Servers of 0.2.0 give none. */
-  ghosts: string[];
+  deferred: string[];
   /** The number of servers that were asked. */
   asked: number;
   missing: number;
   error?: Error;
 }
 
-export class OldCluster {
-  readonly member: any;
+export class LegacyCluster {
+  readonly responder: any;
   /** The lane of server events, and of messages that have answers. The adapter for Redis streams sends them beside its stream. */
   readonly requestLane: Lane;
   /** Only with sharded Redis. */
-  readonly subscriber: Subscriber | undefined;
+  readonly sharded: ShardedConnection | undefined;
   private readonly roles: LegacyRoles;
   private closing: Promise<void> | undefined;
 
@@ -32,14 +32,14 @@ export class OldCluster {
     createAdapter: (nsp: any) => any,
   ) {
     this.roles = new LegacyRoles(host, createAdapter);
-    const { member } = this.roles;
-    this.member = member;
-    this.requestLane = member.constructor.name === "RedisStreamsAdapter" ? 1 : 0;
-    this.subscriber = member.dynamicChannel && Subscriber.of(member.subClient);
-    if (member.redisListeners) {
-      joinRedis(this.roles);
-    } else if (member.publish) {
-      joinOthers(this.roles, () => !!this.closing);
+    const { responder } = this.roles;
+    this.responder = responder;
+    this.requestLane = responder.constructor.name === "RedisStreamsAdapter" ? 1 : 0;
+    this.sharded = responder.dynamicChannel && ShardedConnection.of(responder.subClient);
+    if (responder.redisListeners) {
+      hookRedisAdapter(this.roles);
+    } else if (responder.publish) {
+      hookClusterAdapter(this.roles, () => !!this.closing);
     } else {
       throw new TypeError("it is no official adapter for several servers, or older than @socket.io/redis-adapter 8.1");
     }
@@ -47,17 +47,17 @@ export class OldCluster {
 
   /** Leaves the old cluster. */
   async close(): Promise<void> {
-    await (this.closing ??= Promise.resolve(this.member.close()));
+    await (this.closing ??= Promise.resolve(this.responder.close()));
   }
 
   /** Leaves the old cluster right before another adapter of the same namespace joins it. */
-  makeWay(): void {
-    const { member } = this;
-    if (member.dynamicChannel && !this.closing) {
+  closeForSuccessor(): void {
+    const { responder } = this;
+    if (responder.dynamicChannel && !this.closing) {
       // With sharded Redis, messages would be lost between an unsubscription and the next subscription. So only this adapter's own channel ends,
       // and its listeners on the others fall silent.
-      member.onMessage = () => {};
-      this.closing = derive(member, { channel: member.responseChannel, rooms: new Map() }).close();
+      responder.onMessage = () => {};
+      this.closing = derive(responder, { channel: responder.responseChannel, rooms: new Map() }).close();
     }
     this.close().catch((error) => this.host.fail(error));
   }
@@ -65,117 +65,117 @@ export class OldCluster {
   /** Sends something to the old servers: a method of the official adapter, with its arguments. */
   send(method: "broadcast" | "addSockets" | "delSockets" | "disconnectSockets", ...args: unknown[]): void {
     // Some are asynchronous.
-    void Promise.resolve(this.roles.ghost[method](...args)).catch(() => {});
+    void Promise.resolve(this.roles.publisher[method](...args)).catch(() => {});
   }
 
   /** Sends a broadcast that has no copy on roomcast. New servers take it as that of an old server. */
   broadcastUnmarked(packet: any, opts: Options): void {
-    void Promise.resolve(this.roles.unmarkedGhost.broadcast(packet, opts)).catch(() => {});
+    void Promise.resolve(this.roles.unmarkedPublisher.broadcast(packet, opts)).catch(() => {});
   }
 
   /** Sends a server event that has no acknowledgement. */
   emit(args: unknown[], stamp: string): void {
-    void Promise.resolve(this.ghostFor(stamp).serverSideEmit(args)).catch(() => {});
+    void Promise.resolve(this.publisherFor(stamp).serverSideEmit(args)).catch(() => {});
   }
 
   /** How many servers the broker knows, with this one. It needs no answer of theirs. */
   size(): Promise<number> {
-    return this.roles.ghost.serverCount();
+    return this.roles.publisher.serverCount();
   }
 
   /** How many old servers there are, and the servers that have joined them. */
-  async count(): Promise<{ old: number; joined: Joined[] }> {
-    const opts = { rooms: new Set([GHOSTS]), except: new Set(), flags: {} };
-    const [all, ghosts] = await Promise.all([this.size(), this.roles.ghost.fetchSockets(opts)]);
-    return { old: all - ghosts.length, joined: ghosts.map(({ data }: any) => data) };
+  async count(): Promise<{ legacy: number; dual: DualServer[] }> {
+    const opts = { rooms: new Set([PUBLISHERS_ROOM]), except: new Set(), flags: {} };
+    const [all, publishers] = await Promise.all([this.size(), this.roles.publisher.fetchSockets(opts)]);
+    return { legacy: all - publishers.length, dual: publishers.map(({ data }: any) => data) };
   }
 
   /** Has old servers ask their clients. `count` gets the number of these clients, once. */
   broadcastWithAck(packet: any, opts: Options, count: (clients: number) => void, ack: (...args: unknown[]) => void): void {
     let [servers, clients, expected] = [0, 0, Infinity];
-    const look = () => {
+    const finishIfCounted = () => {
       if (servers >= expected) {
         expected = Infinity;
         count(clients);
       }
     };
-    this.roles.ghost.broadcastWithAck(
+    this.roles.publisher.broadcastWithAck(
       packet,
       opts,
-      (there: number) => {
+      (remoteClients: number) => {
         servers += 1;
-        clients += there;
-        look();
+        clients += remoteClients;
+        finishIfCounted();
       },
       ack,
     );
-    this.roles.ghost.serverCount().then(
+    this.roles.publisher.serverCount().then(
       (all: number) => {
         expected = all;
-        look();
+        finishIfCounted();
       },
       () => count(0),
     );
   }
 
   /** Asks the handlers of a server event. */
-  ask(args: unknown[], stamp: string): Promise<OldResult> {
-    const ask = (ghost: any) =>
+  ask(args: unknown[], stamp: string): Promise<LegacyResult> {
+    const ask = (publisher: any) =>
       new Promise<unknown[]>((resolve, reject) => {
-        const ack = (error: Error | null, answers: unknown[]) => (error ? reject(error) : resolve(answers));
-        Promise.resolve(ghost.serverSideEmit([...args, ack])).catch(reject);
+        const ack = (error: Error | null, responses: unknown[]) => (error ? reject(error) : resolve(responses));
+        Promise.resolve(publisher.serverSideEmit([...args, ack])).catch(reject);
       });
-    return this.request(stamp, ask, (answer) => answer);
+    return this.request(stamp, ask, (response) => response);
   }
 
   /** Asks for sockets. The excepted rooms end with the stamp. */
-  fetchSockets(opts: Options): Promise<OldResult> {
-    const fetch = (ghost: any) => ghost.fetchSockets(opts);
+  fetchSockets(opts: Options): Promise<LegacyResult> {
+    const fetch = (publisher: any) => publisher.fetchSockets(opts);
     return this.request(findStamp([...opts.except])!, fetch, (socket) => socket.id, opts);
   }
 
   /** Runs a request. After a timeout, the answers and counts come from the official adapter's record of it, because its errors lack them. */
-  private async request(stamp: string, run: (ghost: any) => Promise<any[]>, textOf: (answer: any) => unknown, opts?: Options): Promise<OldResult> {
-    const { member } = this;
-    const result: OldResult = { answers: [], ghosts: [], asked: 0, missing: 0 };
+  private async request(stamp: string, send: (publisher: any) => Promise<any[]>, textOf: (response: any) => unknown, opts?: Options): Promise<LegacyResult> {
+    const { responder } = this;
+    const result: LegacyResult = { responses: [], deferred: [], asked: 0, missing: 0 };
     let record: any;
-    const ghost = this.ghostFor(stamp, (id) => {
-      record = member.customRequests?.get(id) ?? member.requests?.get(id);
+    const publisher = this.publisherFor(stamp, (id) => {
+      record = responder.customRequests?.get(id) ?? responder.requests?.get(id);
       result.asked = missingOf(record);
     });
-    let answers: any[];
+    let responses: any[];
     try {
-      answers = await this.host.inTime(run(ghost), opts);
+      responses = await this.host.withTimeout(send(publisher), opts);
     } catch (error: any) {
-      answers = record?.sockets ?? record?.responses ?? [];
+      responses = record?.sockets ?? record?.responses ?? [];
       Object.assign(result, { error, missing: missingOf(record) });
     }
-    for (const answer of answers) {
-      const text = textOf(answer);
-      if (typeof text === "string" && text.startsWith(GHOST_OF)) {
-        result.ghosts.push(text.slice(GHOST_OF.length));
+    for (const response of responses) {
+      const text = textOf(response);
+      if (typeof text === "string" && text.startsWith(PUBLISHER_PREFIX)) {
+        result.deferred.push(text.slice(PUBLISHER_PREFIX.length));
       } else if (text !== MARK) {
-        result.answers.push(answer);
+        result.responses.push(response);
       }
     }
     return result;
   }
 
   /** The ghost for one server event or request. It puts the stamp beside the data, and reports the id of the request when that is sent. */
-  private ghostFor(stamp: string, onSend?: (requestId: string) => void): any {
-    const { ghost, member } = this.roles;
-    if (member.redisListeners) {
+  private publisherFor(stamp: string, onSend?: (requestId: string) => void): any {
+    const { publisher, responder } = this.roles;
+    if (responder.redisListeners) {
       const publish = (channel: string, json: string) => {
         onSend?.(JSON.parse(json).requestId);
-        ghost.pubClient.publish(channel, `{"${MARK}":${JSON.stringify(stamp)},${json.slice(1)}`);
+        publisher.pubClient.publish(channel, `{"${MARK}":${JSON.stringify(stamp)},${json.slice(1)}`);
       };
-      return derive(ghost, { pubClient: { publish } });
+      return derive(publisher, { pubClient: { publish } });
     }
-    const send = publishMethod(member);
-    return derive(ghost, {
+    const send = publishMethod(responder);
+    return derive(publisher, {
       [send]: (message: any) => {
         onSend?.(message.data.requestId);
-        return ghost[send]({ ...message, data: { ...message.data, [MARK]: stamp } });
+        return publisher[send]({ ...message, data: { ...message.data, [MARK]: stamp } });
       },
     });
   }

@@ -13,42 +13,42 @@ const REDIS_FETCH_SOCKETS = 5;
 const REDIS_SERVER_SIDE_EMIT = 6;
 
 /** All official adapters but the classic one for Redis send the same messages, and have different names for their methods. */
-export function joinOthers(roles: LegacyRoles, isClosing: () => boolean): void {
-  const { member, ghost, ear, host } = roles;
-  const send = publishMethod(member);
-  const hear = member.onMessage ? "onMessage" : "onEvent";
-  const take = member[hear];
-  Object.assign(ghost, {
+export function hookClusterAdapter(roles: LegacyRoles, isClosing: () => boolean): void {
+  const { responder, publisher, subscriber, host } = roles;
+  const send = publishMethod(responder);
+  const receiveMethod = responder.onMessage ? "onMessage" : "onEvent";
+  const receive = responder[receiveMethod];
+  Object.assign(publisher, {
     [send]: (message: any) => {
       const data = { [MARK]: 1, ...message.data };
-      return roles.pass(host.sizeOf(data), () => member[send]({ ...message, data }));
+      return roles.sendBounded(host.sizeOf(data), () => responder[send]({ ...message, data }));
     },
-    doPublishResponse: (server: string, response: any) => member.doPublishResponse(server, response),
-    scheduleHeartbeat: () => member.scheduleHeartbeat(),
+    doPublishResponse: (server: string, response: any) => responder.doPublishResponse(server, response),
+    scheduleHeartbeat: () => responder.scheduleHeartbeat(),
   });
-  roles.unmarkedGhost[send] = (message: any) => roles.pass(host.sizeOf(message.data), () => member[send](message));
-  member[hear] = (event: any, offset?: string) => {
+  roles.unmarkedPublisher[send] = (message: any) => roles.sendBounded(host.sizeOf(message.data), () => responder[send](message));
+  responder[receiveMethod] = (event: any, offset?: string) => {
     // The adapter for MongoDB gets the message inside an event.
     const { type, data, nsp } = event.fullDocument ?? event;
-    const part = type === BROADCAST && data.requestId === undefined ? ear : member;
+    const role = type === BROADCAST && data.requestId === undefined ? subscriber : responder;
     if (!data?.[MARK]) {
-      return take.call(part, event, offset);
+      return receive.call(role, event, offset);
     }
     // Some adapters also hear other namespaces, or go on hearing after they have closed. Each copy must be routed once.
     const stamp = nsp === host.nsp.name && !isClosing() && stampOf(data);
     if (!stamp) {
-      return take.call(ghost, event, offset);
+      return receive.call(publisher, event, offset);
     }
     const isEvent = type === SERVER_SIDE_EMIT;
-    const idle = isEvent || type === FETCH_SOCKETS ? roles.namedGhost : ghost;
-    host.route(stamp, (counts) => take.call(counts && (!isEvent || listensTo(host, data.packet)) ? part : idle, event, offset));
+    const idle = isEvent || type === FETCH_SOCKETS ? roles.namedPublisher : publisher;
+    host.route(stamp, (isChosen) => receive.call(isChosen && (!isEvent || listensTo(host, data.packet)) ? role : idle, event, offset));
   };
 }
 
 /** The classic adapter for Redis. */
-export function joinRedis(roles: LegacyRoles): void {
-  const { member, ghost, ear, host } = roles;
-  const { onmessage, onrequest, pubClient, subClient, redisListeners, parser, responseChannel, specificResponseChannel } = member;
+export function hookRedisAdapter(roles: LegacyRoles): void {
+  const { responder, publisher, subscriber, host } = roles;
+  const { onmessage, onrequest, pubClient, subClient, redisListeners, parser, responseChannel, specificResponseChannel } = responder;
   const isMarked = (server: unknown) => String(server).startsWith(MARK);
   const decode = (message: Buffer) => {
     try {
@@ -58,58 +58,58 @@ export function joinRedis(roles: LegacyRoles): void {
       return [];
     }
   };
-  let heardStamp: string | undefined;
-  ear.parser = {
+  let receivedStamp: string | undefined;
+  subscriber.parser = {
     decode: (message: Buffer) => {
-      const heard = decode(message);
-      const isFromGhost = isMarked(heard[0]);
-      heardStamp = isFromGhost ? findStamp(heard[2]?.except) : undefined;
-      return (isFromGhost && !heardStamp) || heard[0] === roles.unmarkedGhost.uid ? [] : heard;
+      const decoded = decode(message);
+      const isFromPublisher = isMarked(decoded[0]);
+      receivedStamp = isFromPublisher ? findStamp(decoded[2]?.except) : undefined;
+      return (isFromPublisher && !receivedStamp) || decoded[0] === roles.unmarkedPublisher.uid ? [] : decoded;
     },
   };
-  ear.apply = (opts: Options) => {
-    const packet = roles.heard;
-    return heardStamp ? host.route(heardStamp, (counts) => counts && host.deliver(packet, opts)) : host.deliver(packet, opts);
+  subscriber.apply = (opts: Options) => {
+    const packet = roles.received;
+    return receivedStamp ? host.route(receivedStamp, (isChosen) => isChosen && host.deliver(packet, opts)) : host.deliver(packet, opts);
   };
   const isRedisV4 = typeof pubClient.pSubscribe === "function";
   // Before version 4, the client of Redis returns no promise.
   const send = (isRedisV4 ? pubClient.publish : promisify(pubClient.publish)).bind(pubClient);
   const publish = (channel: string, message: string | Buffer) => {
     // The official adapter leaves an error unhandled, which would end the process.
-    roles.pass(message.length, () => send(channel, message)).catch(() => {});
+    roles.sendBounded(message.length, () => send(channel, message)).catch(() => {});
   };
-  const safe = derive(member, { pubClient: { publish } });
-  ghost.pubClient = safe.pubClient;
-  member.onmessage = (...args: unknown[]) => onmessage.apply(ear, args);
-  member.onrequest = (channel: Buffer | string, message: Buffer) => {
-    const request = String(channel).startsWith(member.requestChannel) ? decode(message) : {};
+  const safe = derive(responder, { pubClient: { publish } });
+  publisher.pubClient = safe.pubClient;
+  responder.onmessage = (...args: unknown[]) => onmessage.apply(subscriber, args);
+  responder.onrequest = (channel: Buffer | string, message: Buffer) => {
+    const request = String(channel).startsWith(responder.requestChannel) ? decode(message) : {};
     if (!isMarked(request.uid)) {
       return onrequest.call(safe, channel, message);
     }
     const stamp = stampOf(request);
     if (!stamp) {
-      return onrequest.call(ghost, channel, message);
+      return onrequest.call(publisher, channel, message);
     }
     const isEvent = request.type === REDIS_SERVER_SIDE_EMIT;
-    const idle = isEvent || request.type === REDIS_FETCH_SOCKETS ? roles.namedGhost : ghost;
-    host.route(stamp, (counts) => onrequest.call(counts && (!isEvent || listensTo(host, request.data)) ? safe : idle, channel, message));
+    const idle = isEvent || request.type === REDIS_FETCH_SOCKETS ? roles.namedPublisher : publisher;
+    host.route(stamp, (isChosen) => onrequest.call(isChosen && (!isEvent || listensTo(host, request.data)) ? safe : idle, channel, message));
   };
   // The id is also part of the name of a channel, for answers to this server alone.
-  member.uid = MARK + member.uid;
-  member.specificResponseChannel = `${responseChannel}${member.uid}#`;
+  responder.uid = MARK + responder.uid;
+  responder.specificResponseChannel = `${responseChannel}${responder.uid}#`;
   if (isRedisV4) {
     const listener = redisListeners.get("sub");
     void subClient.unsubscribe(specificResponseChannel, listener, true);
-    void subClient.subscribe(member.specificResponseChannel, listener, true);
+    void subClient.subscribe(responder.specificResponseChannel, listener, true);
     return;
   }
   void subClient.unsubscribe(specificResponseChannel);
-  void subClient.subscribe(member.specificResponseChannel);
+  void subClient.subscribe(responder.specificResponseChannel);
   // With these clients, the adapter has bound its methods before they were replaced.
   for (const [event, method] of [["pmessageBuffer", "onmessage"], ["messageBuffer", "onrequest"]]) {
     subClient.off(event, redisListeners.get(event));
-    redisListeners.set(event, member[method]);
-    subClient.on(event, member[method]);
+    redisListeners.set(event, responder[method]);
+    subClient.on(event, responder[method]);
   }
 }
 

@@ -2,19 +2,19 @@
 // client that changes servers neither misses it nor receives it twice.
 
 import { createHash } from "node:crypto";
-import { OLD } from "../recovery/log";
+import { LEGACY_PREFIX } from "../recovery/log";
 
 /** How long equal messages of old servers are counted, in milliseconds. */
 const PERIOD_MS = 10_000;
 /** More than the messages that can arrive in this time. */
-const MOST_IN_PERIOD = 1e6;
+const MAX_PER_PERIOD = 1e6;
 
 /**
  * Names messages of old servers, which have no names. Each new server gives a message the same name, so a client that changes servers misses none
  * and gets none twice. The name is a hash of the message. Where that is taken, a number follows, which begins anew in each period. Each server
  * counts by itself, so the names of equal messages can differ between servers: `docs/from-redis.md` states the effect.
  */
-export class Names {
+export class LegacyOffsets {
   private period = 0;
   private readonly counts = new Map<string, number>();
 
@@ -24,10 +24,10 @@ export class Names {
       this.period = period;
       this.counts.clear();
     }
-    const text = OLD + createHash("sha1").update(JSON.stringify([rooms, except])).update(body).digest("base64url").slice(0, 16);
+    const text = LEGACY_PREFIX + createHash("sha1").update(JSON.stringify([rooms, except])).update(body).digest("base64url").slice(0, 16);
     const count = (this.counts.get(text) ?? 0) + 1;
     this.counts.set(text, count);
     const first = `0@${text}`;
-    return isTaken(first) ? `${(period * MOST_IN_PERIOD + count).toString(36)}@${text}` : first;
+    return isTaken(first) ? `${(period * MAX_PER_PERIOD + count).toString(36)}@${text}` : first;
   }
 }

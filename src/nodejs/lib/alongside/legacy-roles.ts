@@ -10,11 +10,11 @@
 /** Old servers ignore it: in front of the id of a server, or beside the data of a message. */
 export const MARK = "roomcast";
 /** Only ghosts have a socket in this room. */
-export const GHOSTS = "\0roomcast";
+export const PUBLISHERS_ROOM = "\0roomcast";
 /** A ghost answers a stamped request with this text, followed by the name of its server on roomcast. */
-export const GHOST_OF = "\0roomcast:";
+export const PUBLISHER_PREFIX = "\0roomcast:";
 /** The most bytes that may wait for the broker in this process. While the broker is away, its client would keep everything. */
-const MOST_WAITING = 64 << 20;
+const MAX_BACKLOG_BYTES = 64 << 20;
 /** What a message takes besides its data, in bytes. */
 const MESSAGE_BYTES = 500;
 
@@ -25,7 +25,7 @@ export interface Options {
 }
 
 /** A server with `alongside`, as it describes itself in the old cluster. */
-export interface Joined {
+export interface DualServer {
   address: string;
   /** Whether it takes messages from the old cluster until it is linked. Servers of 0.2.0 do not. */
   hasCutover?: boolean;
@@ -43,9 +43,9 @@ export interface Host {
   /** Delivers a message to the clients here. */
   deliver(packet: any, opts: Options): void;
   /** Takes a stamped message. `handle` is called at once, and learns whether this copy counts instead of the one from roomcast. */
-  route(stamp: string, handle: (counts: boolean) => void): void;
+  route(stamp: string, handle: (isChosen: boolean) => void): void;
   /** Rejects if an answer takes longer than a request with these options may. */
-  inTime<T>(answer: Promise<T>, opts?: Options): Promise<T>;
+  withTimeout<T>(response: Promise<T>, opts?: Options): Promise<T>;
   /** Where other servers find this one over roomcast. */
   address(): string;
   /** How many bytes something takes when it is sent. */
@@ -55,68 +55,68 @@ export interface Host {
 }
 
 /** The bytes that wait for the broker in this process. */
-let waiting = 0;
+let backlogBytes = 0;
 
 export class LegacyRoles {
-  readonly member: any;
-  readonly ghost: any;
+  readonly responder: any;
+  readonly publisher: any;
   /** The ghost for stamped requests. It names this server, so that a timeout counts it once. */
-  readonly namedGhost: any;
+  readonly namedPublisher: any;
   /** The ghost that sends without the mark, as an old server does. */
-  readonly unmarkedGhost: any;
-  readonly ear: any;
+  readonly unmarkedPublisher: any;
+  readonly subscriber: any;
   /** The message that the ear has last heard. */
-  heard: unknown;
+  received: unknown;
 
   constructor(
     readonly host: Host,
     createAdapter: (nsp: any) => any,
   ) {
     const { nsp, rooms, sids } = host;
-    const member = createAdapter(nsp);
-    this.member = Object.assign(member, { rooms, sids });
-    this.ear = derive(member, {
+    const responder = createAdapter(nsp);
+    this.responder = Object.assign(responder, { rooms, sids });
+    this.subscriber = derive(responder, {
       // With connection state recovery, the official adapter would add its own offsets to messages.
       nsp: derive(nsp, { server: { opts: {} } }),
       hasRoom: host.wants,
       // An adapter first encodes a message, and then looks for its sockets.
-      encoder: { encode: (heard: unknown) => ((this.heard = heard), []) },
-      apply: (opts: Options) => host.deliver(this.heard, opts),
+      encoder: { encode: (packet: unknown) => ((this.received = packet), []) },
+      apply: (opts: Options) => host.deliver(this.received, opts),
     });
-    this.ghost = derive(member, {
+    this.publisher = derive(responder, {
       rooms: new Map(),
       sids: new Map(),
       nsp: derive(nsp, { sockets: new Map(), _onServerSideEmit: (args: any[]) => typeof args.at(-1) === "function" && args.at(-1)(MARK) }),
       encoder: { encode: () => [] },
       apply: ({ rooms }: Options, action: (socket: object) => void) => {
-        if (rooms.has(GHOSTS)) {
-          action({ id: member.uid, handshake: {}, rooms: [], data: { address: host.address(), hasCutover: true } satisfies Joined });
+        if (rooms.has(PUBLISHERS_ROOM)) {
+          action({ id: responder.uid, handshake: {}, rooms: [], data: { address: host.address(), hasCutover: true } satisfies DualServer });
         }
       },
-      serverCount: () => this.pass(0, () => member.serverCount()),
+      serverCount: () => this.sendBounded(0, () => responder.serverCount()),
     });
-    const name = GHOST_OF + host.name;
-    this.namedGhost = derive(this.ghost, {
-      nsp: derive(this.ghost.nsp, { _onServerSideEmit: (args: any[]) => typeof args.at(-1) === "function" && args.at(-1)(name) }),
+    const name = PUBLISHER_PREFIX + host.name;
+    this.namedPublisher = derive(this.publisher, {
+      nsp: derive(this.publisher.nsp, { _onServerSideEmit: (args: any[]) => typeof args.at(-1) === "function" && args.at(-1)(name) }),
       apply: (_: Options, action: (socket: object) => void) => action({ id: name, handshake: {}, rooms: [], data: {} }),
     });
-    this.unmarkedGhost = derive(this.ghost, { uid: member.uid });
+    this.unmarkedPublisher = derive(this.publisher, { uid: responder.uid });
   }
 
   /** Sends something through the client of the broker. Fails if too much waits there already. */
-  async pass<T>(bytes: number, send: () => T | Promise<T>): Promise<T> {
+  async sendBounded<T>(bytes: number, send: () => T | Promise<T>): Promise<T> {
     bytes += MESSAGE_BYTES;
-    waiting += bytes;
+    backlogBytes += bytes;
     try {
-      if (waiting > MOST_WAITING) {
-        throw new Error(`more than ${MOST_WAITING >> 20} MiB wait for the broker`);
+      if (backlogBytes > MAX_BACKLOG_BYTES) {
+        throw new Error(`more than ${MAX_BACKLOG_BYTES >> 20} MiB wait for the broker`);
       }
       return await send();
     } catch (error) {
       this.host.fail(error);
       throw error;
     } finally {
-      waiting -= bytes;
+      backlogBytes -= bytes;
     }
   }
 }

@@ -2,18 +2,18 @@
 // warning needs two consecutive observations: by then a restarting server is back, and a stopping one has left both clusters.
 
 import type { Node } from "../node";
-import type { Joined } from "./legacy-roles";
+import type { DualServer } from "./legacy-roles";
 
 /** How often to look at the old cluster, in milliseconds: at first after this time, and then ever more seldom. */
-const FIRST_LOOK_MS = 10;
-const LOOK_MS = 10_000;
+const FIRST_CHECK_MS = 10;
+const MAX_INTERVAL_MS = 10_000;
 
 export interface MonitorHost {
   node: Pick<Node, "lookAt" | "members">;
   /** The ids of the servers that run `alongside`. Each check updates the set. */
-  joinedNames: Set<string>;
+  dualIds: Set<string>;
   /** Counts the legacy servers, and lists the servers with `alongside`. Rejects after the request timeout. */
-  countLegacy(): Promise<{ old: number; joined: Joined[] }>;
+  countLegacy(): Promise<{ legacy: number; dual: DualServer[] }>;
   /** The number of servers that roomcast links, including this one. */
   countLinked(): Promise<number>;
   /** Sends a cutover probe through both clusters. */
@@ -26,7 +26,7 @@ export class ClusterMonitor {
   constructor(private readonly host: MonitorHost) {}
 
   start(): void {
-    this.schedule(FIRST_LOOK_MS, undefined, 0);
+    this.schedule(FIRST_CHECK_MS, undefined, 0);
   }
 
   stop(): void {
@@ -37,9 +37,9 @@ export class ClusterMonitor {
   /** Schedules the next check. `lastWarning` has been observed in `times` consecutive checks. */
   private schedule(intervalMs: number, lastWarning: string | undefined, times: number): void {
     const { host } = this;
-    const { node, joinedNames } = host;
+    const { node, dualIds } = host;
     const timer = setTimeout(async () => {
-      const known = [...joinedNames];
+      const known = [...dualIds];
       const census = await host.countLegacy().catch(() => undefined);
       const linked = await host.countLinked();
       if (this.timer !== timer) {
@@ -47,35 +47,35 @@ export class ClusterMonitor {
         return;
       }
       if (census) {
-        const addresses = census.joined.map(({ address }) => address);
+        const addresses = census.dual.map(({ address }) => address);
         node.lookAt("alongside", addresses);
         // Ids that probes have added during this check are newer than its result.
-        known.forEach((name) => joinedNames.delete(name));
-        node.members().filter(({ address }) => addresses.includes(address)).forEach(({ id }) => joinedNames.add(id));
+        known.forEach((name) => dualIds.delete(name));
+        node.members().filter(({ address }) => addresses.includes(address)).forEach(({ id }) => dualIds.add(id));
       }
       host.probe();
-      const warning = census && newsOf(census.old, census.joined.length, linked);
+      const warning = census && warningFor(census.legacy, census.dual.length, linked);
       times = warning === lastWarning ? times + 1 : 1;
       if (warning && times === 2) {
         process.emitWarning(warning);
       }
-      this.schedule(Math.min(intervalMs * 4, LOOK_MS), warning, intervalMs < LOOK_MS ? 0 : times);
+      this.schedule(Math.min(intervalMs * 4, MAX_INTERVAL_MS), warning, intervalMs < MAX_INTERVAL_MS ? 0 : times);
     }, intervalMs).unref();
     this.timer = timer;
   }
 }
 
 /** What to warn of. `old` servers are only in the old cluster, `joined` ones in both, and roomcast links `linked`. */
-function newsOf(old: number, joined: number, linked: number): string | undefined {
-  if (joined > linked) {
-    const text = `\`alongside\` runs on ${joined} servers, but roomcast links this one to ${linked - 1} others`;
+function warningFor(legacy: number, dual: number, linked: number): string | undefined {
+  if (dual > linked) {
+    const text = `\`alongside\` runs on ${dual} servers, but roomcast links this one to ${linked - 1} others`;
     return `${text}. Keep \`alongside\` until all are linked: check that all have the same secret and cluster name, and that UDP is let through`;
   }
-  if (old === 0) {
+  if (legacy === 0) {
     const text = "all servers of the cluster are on roomcast now: `alongside` can be removed";
     return `${text}, unless other programs still emit through the old cluster`;
   }
-  if (joined < linked) {
-    return `servers on roomcast without \`alongside\`: ${linked - joined}. Their clients and those of old servers miss each other's messages`;
+  if (dual < linked) {
+    return `servers on roomcast without \`alongside\`: ${linked - dual}. Their clients and those of old servers miss each other's messages`;
   }
 }

@@ -4,18 +4,18 @@
 // its constructor, and ignores the promises of both commands, so the order is kept on the client itself.
 
 /** An unsubscription that Redis has not confirmed. */
-interface Ending {
+interface PendingUnsubscribe {
   /** Resolves when it is confirmed, and the waiting subscriptions are sent. */
   done: Promise<void>;
   /** The subscriptions that wait for it. A further unsubscription cancels them. */
   waiting: Set<() => void>;
 }
 
-const subscribers = new WeakMap<object, Subscriber>();
+const connections = new WeakMap<object, ShardedConnection>();
 
-export class Subscriber {
+export class ShardedConnection {
   /** By channel. */
-  private readonly endings = new Map<unknown, Ending>();
+  private readonly unsubscribing = new Map<unknown, PendingUnsubscribe>();
 
   private constructor(private readonly client: any) {
     if (client.sSubscribe) {
@@ -24,29 +24,29 @@ export class Subscriber {
   }
 
   /** The one subscriber of a client of Redis. */
-  static of(client: object): Subscriber {
-    const subscriber = subscribers.get(client) ?? new Subscriber(client);
-    subscribers.set(client, subscriber);
-    return subscriber;
+  static of(client: object): ShardedConnection {
+    const connection = connections.get(client) ?? new ShardedConnection(client);
+    connections.set(client, connection);
+    return connection;
   }
 
   /** Resolves when the subscriptions that were asked for so far are in effect. A client of Redis Cluster asks only one node, if any. */
   async subscribed(): Promise<void> {
-    await Promise.all(Array.from(this.endings.values(), ({ done }) => done));
+    await Promise.all(Array.from(this.unsubscribing.values(), ({ done }) => done));
     await this.client.ping?.();
   }
 
   private keepOrder(): void {
-    const { client, endings } = this;
+    const { client, unsubscribing } = this;
     const [subscribe, unsubscribe] = [client.sSubscribe.bind(client), client.sUnsubscribe.bind(client)];
     client.sSubscribe = (channel: unknown, ...rest: unknown[]): Promise<void> => {
-      const ending = endings.get(channel);
-      if (!ending) {
+      const pending = unsubscribing.get(channel);
+      if (!pending) {
         return subscribe(channel, ...rest);
       }
       let sent: Promise<void> | undefined;
-      ending.waiting.add(() => (sent = (async () => subscribe(channel, ...rest))()));
-      const result = ending.done.then(() => sent);
+      pending.waiting.add(() => (sent = (async () => subscribe(channel, ...rest))()));
+      const result = pending.done.then(() => sent);
       // The client may be closed by then, which must not end the process.
       result.catch(() => {});
       return result;
@@ -55,18 +55,18 @@ export class Subscriber {
       if (typeof channel !== "string" || rest.length > 0) {
         return unsubscribe(channel, ...rest);
       }
-      const ending = endings.get(channel);
-      if (ending) {
-        ending.waiting.clear();
-        return ending.done;
+      const pending = unsubscribing.get(channel);
+      if (pending) {
+        pending.waiting.clear();
+        return pending.done;
       }
       const waiting = new Set<() => void>();
       const end = () => {
-        endings.delete(channel);
+        unsubscribing.delete(channel);
         waiting.forEach((send) => send());
       };
       const result = unsubscribe(channel);
-      endings.set(channel, { done: result.then(end, end), waiting });
+      unsubscribing.set(channel, { done: result.then(end, end), waiting });
       return result;
     };
   }

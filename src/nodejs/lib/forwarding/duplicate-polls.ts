@@ -8,13 +8,13 @@ import { type EngineIo, type EngineSocket, query, sessionId } from "./engine-io"
  * Two requests for messages with less time between them, in milliseconds, are not the same request sent twice: a proxy that repeats a request
  * first waits until its connection has ended.
  */
-const SOON_MS = 5;
+const MIN_RETRY_MS = 5;
 
 export class DuplicatePollDetector {
   /** The parameter `t` of the last request for messages of each client, and its time. Clients change `t` so that no cache answers. */
   private readonly polls = new WeakMap<EngineSocket, { text: string; at: number }>();
 
-  endIfRepeated(engine: EngineIo, req: IncomingMessage): void {
+  closeIfDuplicate(engine: EngineIo, req: IncomingMessage): void {
     const client = engine.clients[sessionId(req)];
     const { t, transport } = query(req);
     const text = String(t ?? "");
@@ -26,7 +26,7 @@ export class DuplicatePollDetector {
     const at = performance.now();
     this.polls.set(client, { text, at });
     // Some clients send the same `t` with all requests, and those for Dart send the time in milliseconds.
-    const isNew = last?.text !== text || at - last.at < SOON_MS || (client.request && query(client.request).t === t);
+    const isNew = last?.text !== text || at - last.at < MIN_RETRY_MS || (client.request && query(client.request).t === t);
     if (!isNew) {
       client.transport.onError("an answer was lost");
     }

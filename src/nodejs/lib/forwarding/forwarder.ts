@@ -6,12 +6,12 @@ import type { NativeDetour, NativeNode } from "../native";
 import type { Connection } from "./engine-io";
 
 /** When a WebSocket has ended, how long its client may read nothing of what is left, in milliseconds. */
-const GOODBYE_MS = 5000;
+const LINGER_MS = 5000;
 /** How long a message may take to arrive after its client has left, in milliseconds. */
-const LATE_MS = 60_000;
+const ABANDONED_POST_MS = 60_000;
 
 /** What comes from the engine for a request or a WebSocket. */
-interface Answer {
+interface ResponsePart {
   /** The number of the request. */
   detour: number;
   /** With the first part of the answer to a request. */
@@ -23,61 +23,61 @@ interface Answer {
 }
 
 /** A request or a WebSocket that is passed on. */
-export interface Detour {
+export interface Forward {
   /** Refuses the request, or closes the WebSocket. */
   destroy(): void;
 }
 
 /** Passes requests and WebSockets on, and calls `refuse` if the other server does not answer: then the session is unknown. */
-export class Detours {
-  private last = 0;
+export class Forwarder {
+  private lastId = 0;
   /** What takes the answers from the engine, by the numbers of the requests. */
-  readonly open = new Map<number, (answer: Answer, part: Buffer) => void>();
+  readonly pending = new Map<number, (response: ResponsePart, part: Buffer) => void>();
 
   constructor(private readonly native: NativeNode) {}
 
   /** Passes a request of long-polling on. Calls `begin` right before the answer. */
-  passRequest(req: IncomingMessage, res: ServerResponse, id: string, body: Buffer, begin: () => void, refuse: () => void): Detour {
-    const number = this.next();
+  forwardRequest(req: IncomingMessage, res: ServerResponse, id: string, body: Buffer, beforeResponse: () => void, refuse: () => void): Forward {
+    const requestId = this.nextId();
     const { remoteAddress = "", remotePort = 0 } = req.socket;
     // HTTP/2 has another name for the host, and HTTP/1.0 may have none.
     const host = req.headers.host === undefined ? ["host", req.headers[":authority"] ?? ""] : [];
     // Node.js takes characters in addresses that the engine refuses.
     const url = req.url?.replace(/[^!$-;=?-~]/g, (letter) => `%${letter.charCodeAt(0).toString(16).padStart(2, "0")}`);
     const head = JSON.stringify([req.method, url, ...host, ...req.rawHeaders]);
-    const native = this.native.ask(number, id, remoteAddress, remotePort, head, body);
-    const end = () => this.end(number, native);
-    let hasLeft = res.closed || res.headersSent;
+    const native = this.native.ask(requestId, id, remoteAddress, remotePort, head, body);
+    const end = () => this.end(requestId, native);
+    let isClientGone = res.closed || res.headersSent;
     const fail = () => {
-      if (!this.open.has(number)) {
+      if (!this.pending.has(requestId)) {
         // It was refused before, or all of the answer is there.
         return;
       }
       end();
       if (res.headersSent) {
         res.destroy();
-      } else if (!hasLeft) {
+      } else if (!isClientGone) {
         refuse();
       }
     };
     res.on("close", () => {
-      hasLeft = true;
+      isClientGone = true;
       // What a client sends arrives, also if it does not wait for the answer.
       if (req.method !== "POST") {
         end();
-      } else if (this.open.has(number)) {
-        setTimeout(end, LATE_MS).unref();
+      } else if (this.pending.has(requestId)) {
+        setTimeout(end, ABANDONED_POST_MS).unref();
       }
     });
-    this.open.set(number, ({ status, headers = {}, more, failed }, part) => {
-      if (hasLeft) {
+    this.pending.set(requestId, ({ status, headers = {}, more, failed }, part) => {
+      if (isClientGone) {
         return end();
       }
       if (failed) {
         return fail();
       }
       if (status) {
-        begin();
+        beforeResponse();
         // Packages such as `compression` expect a text where there is one value.
         Object.entries(headers).forEach(([name, values]) => res.setHeader(name, values.length === 1 ? values[0] : values));
         res.writeHead(status);
@@ -93,7 +93,7 @@ export class Detours {
           native.more();
         }
       } else {
-        this.open.delete(number);
+        this.pending.delete(requestId);
         res.end(data);
       }
     });
@@ -101,15 +101,15 @@ export class Detours {
   }
 
   /** Passes the request for a WebSocket on, and then the WebSocket. Calls `ended` at its end. */
-  passUpgrade(req: IncomingMessage, socket: Connection, head: Buffer, id: string, ended: () => void, refuse: () => void): Detour {
-    const number = this.next();
+  forwardUpgrade(req: IncomingMessage, socket: Connection, head: Buffer, id: string, onEnd: () => void, refuse: () => void): Forward {
+    const requestId = this.nextId();
     const { remoteAddress = "", remotePort = 0 } = req.socket;
     const headers = req.rawHeaders.map((text, index) => text + (index % 2 ? "\r\n" : ": ")).join("");
     const request = Buffer.concat([Buffer.from(`${req.method} ${req.url} HTTP/1.1\r\n${headers}\r\n`, "latin1"), head]);
-    const native = this.native.askUpgrade(number, id, remoteAddress, remotePort, request);
+    const native = this.native.askUpgrade(requestId, id, remoteAddress, remotePort, request);
     const end = () => {
-      this.end(number, native);
-      ended();
+      this.end(requestId, native);
+      onEnd();
     };
     const leave = () => {
       end();
@@ -118,10 +118,10 @@ export class Detours {
     // Without a listener, an error would end the process. `close` follows.
     socket.on("error", () => {});
     socket.once("end", leave).once("close", leave);
-    this.open.set(number, ({ more, failed }) => {
+    this.pending.set(requestId, ({ more, failed }) => {
       if (more) {
         socket.off("end", leave);
-        connect(socket, native, leave);
+        splice(socket, native, leave);
       } else if (failed) {
         socket.off("end", leave).off("close", leave);
         end();
@@ -140,27 +140,27 @@ export class Detours {
   }
 
   /** The engine has 32 bits for the number of a request. */
-  private next(): number {
-    this.last = (this.last % 0xffff_ffff) + 1;
-    return this.last;
+  private nextId(): number {
+    this.lastId = (this.lastId % 0xffff_ffff) + 1;
+    return this.lastId;
   }
 
-  private end(number: number, native: NativeDetour): void {
-    if (this.open.delete(number)) {
+  private end(requestId: number, native: NativeDetour): void {
+    if (this.pending.delete(requestId)) {
       native.end();
     }
   }
 }
 
 /** Connects a client with the WebSocket that another server has opened for it. */
-function connect(socket: Connection, native: NativeDetour, leave: () => void): void {
+function splice(socket: Connection, native: NativeDetour, leave: () => void): void {
   // engine.io does the same for its own WebSockets.
   socket.setTimeout?.(0);
   socket.setNoDelay?.();
   const handle = findHandle(socket);
-  let other: number | null;
+  let upstreamFd: number | null;
   try {
-    other = native.connect(handle?.fd, socket.read() ?? Buffer.alloc(0));
+    upstreamFd = native.connect(handle?.fd, socket.read() ?? Buffer.alloc(0));
   } catch {
     // This process has too many open files, or it runs on Windows. The engine answers that the request has failed.
     return;
@@ -173,25 +173,25 @@ function connect(socket: Connection, native: NativeDetour, leave: () => void): v
     // Another server of engine.io on the same HTTP server ends sockets that nobody has written to.
     Object.defineProperty(socket, "bytesWritten", { value: 1 });
   }
-  if (other === null) {
+  if (upstreamFd === null) {
     return;
   }
   // When the client has left, the engine still passes on what it has sent.
   socket.off("close", leave);
-  const there = openSocket(other);
-  there.on("error", () => {});
-  socket.pipe(there).pipe(socket, { end: false });
-  socket.on("close", () => there.destroy());
-  there.on("close", () => socket.end(() => socket.destroy()));
+  const upstream = openSocket(upstreamFd);
+  upstream.on("error", () => {});
+  socket.pipe(upstream).pipe(socket, { end: false });
+  socket.on("close", () => upstream.destroy());
+  upstream.on("close", () => socket.end(() => socket.destroy()));
 }
 
 /** Ends the connection of a client that reads nothing more. */
 function endWhenIdle(socket: Connection): void {
   const end = () => socket.destroy();
   if (socket.setTimeout) {
-    socket.setTimeout(GOODBYE_MS, end);
+    socket.setTimeout(LINGER_MS, end);
   } else {
-    setTimeout(end, GOODBYE_MS).unref();
+    setTimeout(end, LINGER_MS).unref();
   }
 }
 

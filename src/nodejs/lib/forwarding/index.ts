@@ -4,13 +4,13 @@ import { type IncomingMessage, type Server, createServer } from "node:http";
 import type { TLSSocket } from "node:tls";
 import type { NativeNode } from "../native";
 import { type EngineIo, type Handlers, sessionId } from "./engine-io";
-import { Detours, openSocket } from "./forwarder";
-import { Entrance, type InterceptorHost, entrances } from "./interceptor";
+import { Forwarder, openSocket } from "./forwarder";
+import { EngineIoInterceptor, type InterceptorHost, interceptors } from "./interceptor";
 
-export { detoursOf, endUpgrades } from "./interceptor";
+export { forwardsOf, endUpgrades } from "./interceptor";
 
 /** The most bytes of headers in a request that another server passes on. High, because that server has checked its own limit. */
-const HEADER_BYTES = 1 << 20;
+const MAX_HEADER_BYTES = 1 << 20;
 /** In Bun, `node:http` cannot serve or send requests over sockets that it has not opened itself. */
 const isBun = "bun" in process.versions;
 
@@ -22,17 +22,17 @@ interface SocketIoServer {
 
 /** Passes requests on for the Socket.IO servers of a node. */
 export class AnyServer implements InterceptorHost {
-  private readonly known = new WeakSet<SocketIoServer>();
+  private readonly servers = new WeakSet<SocketIoServer>();
   /** For each session whose id names this node, the server of engine.io that has it. The keys are the ids that clients have. */
-  readonly sessions = new Map<string, Entrance>();
+  readonly sessions = new Map<string, EngineIoInterceptor>();
   /** Answers requests from other servers if their session has ended. */
-  private last: Entrance | undefined;
+  private fallback: EngineIoInterceptor | undefined;
   /** Parses the requests that other servers pass on. It listens on no port. */
-  private readonly server = createServer({ maxHeaderSize: HEADER_BYTES, keepAliveTimeout: 0 });
-  readonly detours: Detours;
+  private readonly server = createServer({ maxHeaderSize: MAX_HEADER_BYTES, keepAliveTimeout: 0 });
+  readonly forwarder: Forwarder;
 
   constructor(readonly native: NativeNode) {
-    this.detours = new Detours(native);
+    this.forwarder = new Forwarder(native);
     // These requests are never passed on a second time.
     this.server.on("request", (req, res) => {
       if ("deno" in process.versions) {
@@ -51,10 +51,10 @@ export class AnyServer implements InterceptorHost {
 
   /** Adds a Socket.IO server. Its server of engine.io may come later. */
   add(io: SocketIoServer): void {
-    if (this.known.has(io)) {
+    if (this.servers.has(io)) {
       return;
     }
-    this.known.add(io);
+    this.servers.add(io);
     const bind = io.bind.bind(io);
     io.bind = (engine) => {
       const bound = bind(engine);
@@ -68,7 +68,7 @@ export class AnyServer implements InterceptorHost {
   }
 
   /** Takes a connection that another server passes on, with the address of the client. */
-  take(fd: number, remoteAddress: string, remotePort: number): void {
+  accept(fd: number, remoteAddress: string, remotePort: number): void {
     const socket = openSocket(fd);
     const client = { remoteAddress, remotePort, remoteFamily: remoteAddress.includes(":") ? "IPv6" : "IPv4" };
     Object.entries(client).forEach(([name, value]) => Object.defineProperty(socket, name, { value }));
@@ -85,13 +85,13 @@ export class AnyServer implements InterceptorHost {
 
   private findHandlers(req: IncomingMessage): Handlers {
     const id = sessionId(req);
-    const { engine, own } = this.sessions.get(id) ?? this.last!;
+    const { engine, original } = this.sessions.get(id) ?? this.fallback!;
     const { encrypted } = (engine.clients[id]?.request?.socket ?? {}) as Partial<TLSSocket>;
     if (encrypted) {
       // The session began with HTTPS.
       Object.assign(req.socket, { encrypted });
     }
-    return own;
+    return original;
   }
 
   private addEngine(engine: EngineIo, httpServer?: Server): void {
@@ -106,10 +106,10 @@ export class AnyServer implements InterceptorHost {
       }
       return;
     }
-    if (!this.last) {
+    if (!this.fallback) {
       this.native.takeRequests();
     }
-    this.last = entrances.get(engine) ?? new Entrance(engine, this, httpServer);
-    this.last.anyServer = this;
+    this.fallback = interceptors.get(engine) ?? new EngineIoInterceptor(engine, this, httpServer);
+    this.fallback.anyServer = this;
   }
 }

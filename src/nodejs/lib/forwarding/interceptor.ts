@@ -5,7 +5,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { NativeNode } from "../native";
 import { DuplicatePollDetector } from "./duplicate-polls";
 import { type Connection, type EngineIo, type EngineSocket, type Handlers, type Packet, sessionId } from "./engine-io";
-import type { Detour, Detours } from "./forwarder";
+import type { Forward, Forwarder } from "./forwarder";
 
 /** The packet of engine.io that ends a session. */
 const CLOSE = "1";
@@ -15,20 +15,20 @@ const UPGRADE_MS = 1000;
 /** The forwarding state that the interceptors of one node share. */
 export interface InterceptorHost {
   readonly native: Pick<NativeNode, "isElsewhere">;
-  readonly sessions: Map<string, Entrance>;
-  readonly detours: Detours;
+  readonly sessions: Map<string, EngineIoInterceptor>;
+  readonly forwarder: Forwarder;
   nameSession(id: string): string;
 }
 
 /** All servers of engine.io that pass requests on. */
-export const entrances = new WeakMap<object, Entrance>();
+export const interceptors = new WeakMap<object, EngineIoInterceptor>();
 
 /** Makes a server of engine.io pass on the requests whose session is on another server. */
-export class Entrance {
+export class EngineIoInterceptor {
   /** The original handlers of engine.io. */
-  readonly own: Handlers;
+  readonly original: Handlers;
   /** The requests and WebSockets that are passed on now, the oldest first. */
-  readonly detours = new Set<Detour>();
+  readonly forwards = new Set<Forward>();
   private readonly polls = new DuplicatePollDetector();
   /** When the last WebSocket was passed on, on the clock of `performance`. */
   upgradedAt = -Infinity;
@@ -41,11 +41,11 @@ export class Entrance {
     public anyServer: InterceptorHost,
     httpServer?: Server,
   ) {
-    entrances.set(engine, this);
+    interceptors.set(engine, this);
     const handleRequest = engine.handleRequest.bind(engine);
-    this.own = {
+    this.original = {
       handleRequest: (req, res) => {
-        this.polls.endIfRepeated(engine, req);
+        this.polls.closeIfDuplicate(engine, req);
         handleRequest(req, res);
       },
       handleUpgrade: engine.handleUpgrade.bind(engine),
@@ -58,7 +58,7 @@ export class Entrance {
     });
     engine.handleRequest = (req, res) => this.handleRequest(req, res);
     engine.handleUpgrade = (req, socket, head) => this.handleUpgrade(req, socket, head);
-    const end = () => this.detours.forEach((detour) => detour.destroy());
+    const end = () => this.forwards.forEach((forward) => forward.destroy());
     const close = engine.close.bind(engine);
     engine.close = () => {
       end();
@@ -100,79 +100,79 @@ export class Entrance {
     const id = sessionId(req);
     // The HTTP server closes when all connections have ended. Over a new connection, the client reaches another server.
     const endConnection = () => (res.shouldKeepAlive &&= !this.isClosing);
-    const answer = () => {
+    const handleLocally = () => {
       endConnection();
       this.findHandlers(id).handleRequest(req, res);
     };
     if (!this.isElsewhere(id)) {
-      return answer();
+      return handleLocally();
     }
     const { maxHttpBufferSize, maxBufferedChunks = Infinity, httpRequestBodyTimeout } = this.engine.opts;
-    const parts: Buffer[] = [];
+    const chunks: Buffer[] = [];
     let bytes = 0;
-    let late: NodeJS.Timeout | undefined;
+    let bodyTimer: NodeJS.Timeout | undefined;
     const stop = () => {
-      clearTimeout(late);
-      req.off("data", take).off("end", pass);
-      res.off("close", breakOff);
-      this.detours.delete(reading);
+      clearTimeout(bodyTimer);
+      req.off("data", onData).off("end", forwardBody);
+      res.off("close", onAbort);
+      this.forwards.delete(reading);
     };
     // The session ends, as on its own server.
-    const breakOff = () => (req.method === "POST" ? pass(Buffer.from(CLOSE)) : stop());
+    const onAbort = () => (req.method === "POST" ? forwardBody(Buffer.from(CLOSE)) : stop());
     // With the limits of engine.io.
-    const refuse = () => {
+    const onTimeout = () => {
       if (!res.headersSent) {
         res.writeHead(408).end();
       }
-      breakOff();
+      onAbort();
       req.destroy();
     };
-    const take = (part: Buffer) => {
-      parts.push(part);
-      bytes += part.length;
-      if (bytes > maxHttpBufferSize || parts.length > maxBufferedChunks) {
+    const onData = (chunk: Buffer) => {
+      chunks.push(chunk);
+      bytes += chunk.length;
+      if (bytes > maxHttpBufferSize || chunks.length > maxBufferedChunks) {
         // The other server refuses what is too large, and ends the session. If its own limit is higher, it finds no packet in this text.
-        pass(Buffer.alloc(Math.min(bytes, maxHttpBufferSize + 1), "x"));
+        forwardBody(Buffer.alloc(Math.min(bytes, maxHttpBufferSize + 1), "x"));
         req.pause();
         res.once("finish", () => req.destroy());
       }
     };
-    const pass = (body = Buffer.concat(parts)) => {
+    const forwardBody = (body = Buffer.concat(chunks)) => {
       stop();
-      const detour = this.anyServer.detours.passRequest(req, res, encodeURIComponent(id), body, endConnection, answer);
+      const forward = this.anyServer.forwarder.forwardRequest(req, res, encodeURIComponent(id), body, endConnection, handleLocally);
       if (!res.closed) {
-        this.detours.add(detour);
-        res.once("close", () => this.detours.delete(detour));
+        this.forwards.add(forward);
+        res.once("close", () => this.forwards.delete(forward));
       }
     };
     // A server that closes does not wait for the rest of a request.
-    const reading: Detour = {
+    const reading: Forward = {
       destroy: () => {
         // `closeInSlices` may come later.
-        if (this.detours.has(reading)) {
+        if (this.forwards.has(reading)) {
           stop();
-          answer();
+          handleLocally();
         }
       },
     };
     if (req.readableEnded) {
       // The program has read it before.
-      return pass();
+      return forwardBody();
     }
-    this.detours.add(reading);
-    res.once("close", breakOff);
+    this.forwards.add(reading);
+    res.once("close", onAbort);
     if (httpRequestBodyTimeout) {
-      late = setTimeout(refuse, httpRequestBodyTimeout);
+      bodyTimer = setTimeout(onTimeout, httpRequestBodyTimeout);
     }
     // The program may have paused it.
-    req.on("data", take).on("end", pass).resume();
+    req.on("data", onData).on("end", forwardBody).resume();
   }
 
   private handleUpgrade(req: IncomingMessage, socket: Connection, head: Buffer): void {
     const id = sessionId(req);
-    const answer = () => this.findHandlers(id).handleUpgrade(req, socket, head);
+    const handleLocally = () => this.findHandlers(id).handleUpgrade(req, socket, head);
     if (!this.isElsewhere(id)) {
-      return answer();
+      return handleLocally();
     }
     if (this.isClosing) {
       // The client goes on with long-polling.
@@ -180,9 +180,9 @@ export class Entrance {
       return;
     }
     this.upgradedAt = performance.now();
-    const ended = () => this.detours.delete(detour);
-    const detour: Detour = this.anyServer.detours.passUpgrade(req, socket, head, encodeURIComponent(id), ended, answer);
-    this.detours.add(detour);
+    const onEnd = () => this.forwards.delete(forward);
+    const forward: Forward = this.anyServer.forwarder.forwardUpgrade(req, socket, head, encodeURIComponent(id), onEnd, handleLocally);
+    this.forwards.add(forward);
   }
 
   /** Whether the session with this id is on another server. */
@@ -192,7 +192,7 @@ export class Entrance {
   }
 
   private findHandlers(id: string): Handlers {
-    return (this.anyServer.sessions.get(id) ?? this).own;
+    return (this.anyServer.sessions.get(id) ?? this).original;
   }
 }
 
@@ -201,11 +201,11 @@ export class Entrance {
  * use it nor go on with long-polling, and would notice only when a ping is missing.
  */
 export async function endUpgrades({ engine, httpServer }: any): Promise<void> {
-  const entrance = entrances.get(engine);
-  const waitMs = entrance ? entrance.upgradedAt + UPGRADE_MS - performance.now() : 0;
-  if (entrance && !entrance.isClosing) {
-    entrance.isClosing = true;
-    httpServer?.once("listening", () => (entrance.isClosing = false));
+  const interceptor = interceptors.get(engine);
+  const waitMs = interceptor ? interceptor.upgradedAt + UPGRADE_MS - performance.now() : 0;
+  if (interceptor && !interceptor.isClosing) {
+    interceptor.isClosing = true;
+    httpServer?.once("listening", () => (interceptor.isClosing = false));
   }
   if (waitMs > 0) {
     await sleep(waitMs);
@@ -213,6 +213,6 @@ export async function endUpgrades({ engine, httpServer }: any): Promise<void> {
 }
 
 /** The requests and WebSockets that a server of engine.io passes on now, the oldest first. */
-export function detoursOf(engine: object): Iterable<{ destroy(): unknown }> {
-  return entrances.get(engine)?.detours ?? [];
+export function forwardsOf(engine: object): Iterable<{ destroy(): unknown }> {
+  return interceptors.get(engine)?.forwards ?? [];
 }

@@ -54,20 +54,20 @@ interface Newcomer {
   server: string | null;
 }
 
-interface Known {
+interface KnownClient {
   key: string | undefined;
   text: string;
 }
 
-export class People {
+export class Groups {
   /** All clients, those without a key included. */
-  readonly known = new Map<string, Known>();
+  readonly known = new Map<string, KnownClient>();
   private readonly groups = new Map<string, Map<string, PresentClient>>();
 
   constructor(
     private readonly key: PresenceKey | undefined,
     /** Is told of errors in `key`. The client has no key then. */
-    private readonly failed: (error: unknown) => void,
+    private readonly onKeyError: (error: unknown) => void,
   ) {}
 
   get size(): number {
@@ -88,7 +88,7 @@ export class People {
       const before = this.known.get(name);
       if (!now) {
         this.known.delete(name);
-        this.change(touched, before?.key, (group) => group.delete(name));
+        this.updateGroup(touched, before?.key, (group) => group.delete(name));
         continue;
       }
       const [node, server, text] = now;
@@ -99,28 +99,28 @@ export class People {
         const client = { id, node, data: readData(text) };
         const key = this.keyOf(client, server);
         if (before?.key !== key) {
-          this.change(touched, before?.key, (group) => group.delete(name));
+          this.updateGroup(touched, before?.key, (group) => group.delete(name));
         }
         this.known.set(name, { key, text });
-        this.change(touched, key, (group) => group.set(name, client));
+        this.updateGroup(touched, key, (group) => group.set(name, client));
       }
     }
-    const told = [...touched].flatMap(([key, wasThere]): PresenceChange[] => {
+    const groupChanges = [...touched].flatMap(([key, existed]): PresenceChange[] => {
       const clients = [...(this.groups.get(key)?.values() ?? [])];
-      const isThere = clients.length > 0;
-      return isThere || wasThere ? [{ type: !isThere ? "left" : wasThere ? "changed" : "came", key, clients }] : [];
+      const exists = clients.length > 0;
+      return exists || existed ? [{ type: !exists ? "left" : existed ? "changed" : "came", key, clients }] : [];
     });
-    return { changes: told, newcomers };
+    return { changes: groupChanges, newcomers };
   }
 
   /** Changes the group of a key. A client without a key is in none. */
-  private change(touched: Map<string, boolean>, key: string | undefined, change: (group: Map<string, PresentClient>) => void): void {
+  private updateGroup(touched: Map<string, boolean>, key: string | undefined, update: (group: Map<string, PresentClient>) => void): void {
     if (key === undefined) {
       return;
     }
     const group = this.groups.get(key) ?? new Map<string, PresentClient>();
     touched.set(key, touched.get(key) ?? group.size > 0);
-    change(group);
+    update(group);
     if (group.size > 0) {
       this.groups.set(key, group);
     } else {
@@ -144,7 +144,7 @@ export class People {
       }
       return String(key);
     } catch (error) {
-      this.failed(error);
+      this.onKeyError(error);
       return undefined;
     }
   }

@@ -5,7 +5,7 @@ import { RESERVED_EVENTS } from "../emitter";
 import type { NativeWatch } from "../native";
 import { callUser } from "../node";
 import { isShared, nameOf } from "../rooms";
-import { People, type Present, type PresenceChange, type PresenceKey, type PresenceOptions } from "./groups";
+import { Groups, type Present, type PresenceChange, type PresenceKey, type PresenceOptions } from "./groups";
 import { type InformOptions, pushPresence } from "./push";
 import { Watch, type WatchHost, warnOf } from "./watch";
 
@@ -23,22 +23,22 @@ export interface NamespaceOrServer {
  * Events: `change` (a list of `PresenceChange`), `close` (the watch has ended).
  */
 export class PresenceList extends Watch {
-  private readonly people: People;
+  private readonly groups: Groups;
 
   /** @internal */
   constructor(adapter: WatchHost, name: string, key: PresenceKey | undefined) {
     super(adapter, name, false, LONGEST_MS);
-    this.people = new People(key, (error) => warnOf(adapter, "key", error));
+    this.groups = new Groups(key, (error) => warnOf(adapter, "key", error));
   }
 
   /** The number of entries in the list. */
   get size(): number {
-    return this.people.size;
+    return this.groups.size;
   }
 
   /** Who is in the room now, in no particular order. */
   list(): Present[] {
-    return this.people.list();
+    return this.groups.list();
   }
 
   override on(event: "change", listener: (changes: PresenceChange[]) => void): this;
@@ -49,7 +49,7 @@ export class PresenceList extends Watch {
 
   /** @internal */
   protected changed(native: NativeWatch, isFirst: boolean): void {
-    const { changes } = this.people.apply(JSON.parse(native.take()));
+    const { changes } = this.groups.apply(JSON.parse(native.take()));
     if (!isFirst && changes.length > 0) {
       callUser(() => this.emit("change", changes));
     }
@@ -103,7 +103,7 @@ export async function watchPresence(
     throw new TypeError("expected options, such as { key: (client) => client.data.user }");
   }
   const list = new PresenceList(adapterOf(namespace), nameOfOne(room), checkFunction("key", options.key));
-  await list.begun;
+  await list.ready;
   return list;
 }
 
@@ -116,7 +116,7 @@ export async function watchPresence(
  */
 export async function watchPresenceCount(namespace: NamespaceOrServer, room: string): Promise<PresenceCount> {
   const count = new PresenceCount(adapterOf(namespace), nameOfOne(room), true, LONGEST_MS);
-  await count.begun;
+  await count.ready;
   return count;
 }
 

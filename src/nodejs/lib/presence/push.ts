@@ -3,8 +3,8 @@
 import { Adapter } from "socket.io-adapter";
 import type { NativeWatch } from "../native";
 import { hasTwin, isShared, nameOf } from "../rooms";
-import { People, type PresenceOptions, type Present } from "./groups";
-import type { Telling } from "./reporter";
+import { Groups, type PresenceOptions, type Present } from "./groups";
+import type { PresenceReporter } from "./reporter";
 import { Watch, type WatchHost, warnOf } from "./watch";
 
 /**
@@ -12,10 +12,10 @@ import { Watch, type WatchHost, warnOf } from "./watch";
  * So the clients of a room together get at most 10,000 changes a second, and a client that keeps asking for the complete list gets at most
  * 10,000 entries. New clients do not wait for their list.
  */
-const PAUSE_MS = 50;
-const PAUSE_PER_CLIENT_MS = 0.1;
+const MIN_INTERVAL_MS = 50;
+const INTERVAL_PER_CLIENT_MS = 0.1;
 /** How long the first list of a room waits for other servers, in milliseconds. The clients of slower ones are changes. */
-const FIRST_LIST_MS = 500;
+const FIRST_SNAPSHOT_MS = 500;
 
 /** What clients are told, and in which rooms. */
 export interface InformOptions extends PresenceOptions {
@@ -35,33 +35,33 @@ export interface InformOptions extends PresenceOptions {
 type PushHost = Adapter & WatchHost & { readonly node: { serverId(server: object): string }; readonly recovery: object | undefined };
 
 /** What clients were told of an entry, also as JSON, because the value may be changed later. */
-interface Told {
+interface SentValue {
   value: unknown;
   text: string;
 }
 
 /** A room with clients here that are informed. */
-class InformedRoom extends Watch {
+class PushedRoom extends Watch {
   /** The clients here that have a complete list. */
-  private readonly informed = new Set<string>();
+  private readonly synced = new Set<string>();
   /** The clients that have asked for it again. */
-  private readonly asking = new Set<string>();
-  private readonly people: People;
-  private readonly told = new Map<string, Told>();
+  private readonly resyncing = new Set<string>();
+  private readonly groups: Groups;
+  private readonly sent = new Map<string, SentValue>();
   /** Changes that clients have not heard of, by key, and when they will, on the clock of `performance`. */
-  private readonly news = new Map<string, unknown>();
-  private due = 0;
+  private readonly pending = new Map<string, unknown>();
+  private nextFlushAt = 0;
   private timer: NodeJS.Timeout | undefined;
 
   constructor(
     protected override readonly adapter: PushHost,
-    private readonly reporter: Telling,
+    private readonly reporter: PresenceReporter,
     private readonly room: string,
     private readonly event: string,
     private readonly options: InformOptions,
   ) {
-    super(adapter, room, false, FIRST_LIST_MS);
-    this.people = new People(options.key, (error) => warnOf(adapter, "key", error));
+    super(adapter, room, false, FIRST_SNAPSHOT_MS);
+    this.groups = new Groups(options.key, (error) => warnOf(adapter, "key", error));
   }
 
   override close(): void {
@@ -70,68 +70,68 @@ class InformedRoom extends Watch {
   }
 
   /** A client asks for the complete list. Until it gets it, it gets no changes. Those without a list get one anyway. */
-  ask(id: string): void {
-    if (this.informed.delete(id)) {
-      this.asking.add(id);
-      this.tellSoon();
+  requestResync(id: string): void {
+    if (this.synced.delete(id)) {
+      this.resyncing.add(id);
+      this.flushWhenDue();
     }
   }
 
   left(id: string): void {
-    this.informed.delete(id);
-    this.asking.delete(id);
+    this.synced.delete(id);
+    this.resyncing.delete(id);
   }
 
   protected changed(native: NativeWatch): void {
-    const { changes, newcomers } = this.people.apply(JSON.parse(native.take()));
+    const { changes, newcomers } = this.groups.apply(JSON.parse(native.take()));
     for (const { type, ...present } of changes) {
-      const before = this.told.get(present.key);
-      const now = type === "left" ? undefined : this.read(present);
+      const before = this.sent.get(present.key);
+      const now = type === "left" ? undefined : this.project(present);
       if (now && now.text !== before?.text) {
-        this.told.set(present.key, now);
-        this.news.set(present.key, now.value);
+        this.sent.set(present.key, now);
+        this.pending.set(present.key, now.value);
       } else if (!now && before) {
-        this.told.delete(present.key);
-        this.news.set(present.key, null);
+        this.sent.delete(present.key);
+        this.pending.set(present.key, null);
       }
     }
     const { nsp } = this.adapter;
     const server = this.adapter.node.serverId(nsp.server);
     const ids = newcomers.flatMap(({ id, server: of }) => (of === server && this.reporter.has(this.room, id) ? [id] : []));
     ids.forEach((id) => this.left(id));
-    this.tellSoon();
-    this.tellAll(ids);
+    this.flushWhenDue();
+    this.sendSnapshot(ids);
   }
 
   /** Sends the changes, and the complete list to clients that ask, as soon as the pause is over. */
-  private tellSoon(): void {
-    const waitMs = this.due - performance.now();
+  private flushWhenDue(): void {
+    const waitMs = this.nextFlushAt - performance.now();
     if (waitMs > 0) {
       this.timer ??= setTimeout(() => {
         this.timer = undefined;
-        this.tellSoon();
+        this.flushWhenDue();
       }, waitMs).unref();
       return;
     }
-    if (this.news.size > 0 || this.asking.size > 0) {
-      this.due = performance.now() + Math.max(PAUSE_MS, PAUSE_PER_CLIENT_MS * this.people.known.size);
+    if (this.pending.size > 0 || this.resyncing.size > 0) {
+      this.nextFlushAt = performance.now() + Math.max(MIN_INTERVAL_MS, INTERVAL_PER_CLIENT_MS * this.groups.known.size);
     }
-    if (this.news.size > 0) {
-      this.tell(this.informed, [...this.news], false);
-      this.news.clear();
+    if (this.pending.size > 0) {
+      this.sendTo(this.synced, [...this.pending], false);
+      this.pending.clear();
     }
-    this.tellAll([...this.asking]);
-    this.asking.clear();
+    this.sendSnapshot([...this.resyncing]);
+    this.resyncing.clear();
   }
 
-  private tellAll(ids: string[]): void {
+  private sendSnapshot(ids: string[]): void {
     if (ids.length > 0) {
-      this.tell(ids, Array.from(this.told, ([key, { value }]) => [key, value]), true);
-      ids.forEach((id) => this.informed.add(id));
+      this.sendTo(ids, Array.from(this.sent, ([key, { value }]) => [key, value]), true);
+      ids.forEach((id) => this.synced.add(id));
     }
   }
 
-  private read(present: Present): Told | undefined {
+  private project(present: Present): SentValue | undefined {
     try {
       const value = this.options.value(present);
       return value === undefined || value === null ? undefined : { value, text: JSON.stringify(value) };
@@ -142,7 +142,7 @@ class InformedRoom extends Watch {
   }
 
   /** Sends the event to some clients here, and to nobody else in their own rooms. It is encoded once. */
-  private tell(ids: Iterable<string>, people: unknown[], isComplete: boolean): void {
+  private sendTo(ids: Iterable<string>, entries: unknown[], isComplete: boolean): void {
     const { sockets } = this.adapter.nsp;
     const apply = (_: unknown, send: (socket: unknown) => void) => {
       for (const id of ids) {
@@ -153,7 +153,7 @@ class InformedRoom extends Watch {
       }
     };
     // Past connection state recovery: a client that comes back gets a complete list.
-    const data: unknown[] = [this.event, people, isComplete, this.room];
+    const data: unknown[] = [this.event, entries, isComplete, this.room];
     if (this.adapter.recovery) {
       // The client would take a text at the end for the name of the last message that it got.
       data.push(null);
@@ -164,9 +164,9 @@ class InformedRoom extends Watch {
 }
 
 /** @internal Pushes the presence lists of the selected rooms to their local clients, from the creation of each room until its deletion. */
-export function pushPresence(adapter: PushHost, reporter: Telling, event: string, options: InformOptions): { close(): void } {
+export function pushPresence(adapter: PushHost, reporter: PresenceReporter, event: string, options: InformOptions): { close(): void } {
   const isWanted = readRooms(options.rooms);
-  const rooms = new Map<string, InformedRoom>();
+  const rooms = new Map<string, PushedRoom>();
   const begin = (room: unknown) => {
     // A room with the id of a socket is its own.
     if (!isShared(room) || adapter.sids.has(room as string) || adapter.isClosed) {
@@ -177,10 +177,10 @@ export function pushPresence(adapter: PushHost, reporter: Telling, event: string
       if (rooms.has(name) || !isWanted(name)) {
         return;
       }
-      const informed = new InformedRoom(adapter, reporter, name, event, options);
-      rooms.set(name, informed);
+      const pushed = new PushedRoom(adapter, reporter, name, event, options);
+      rooms.set(name, pushed);
       // It ends with the room.
-      informed.begun.catch(() => {});
+      pushed.ready.catch(() => {});
     } catch (error) {
       adapter.node.warnings.warn("inform", `clients do not hear who is in their room: ${(error as Error).message}`);
     }
@@ -193,12 +193,12 @@ export function pushPresence(adapter: PushHost, reporter: Telling, event: string
     }
   };
   const left = (room: unknown, id: string) => rooms.get(nameOf(room))?.left(id);
-  const endAnswers = reporter.answer(`${event}?`, (id) => rooms.forEach((room) => room.ask(id)));
+  const disableResync = reporter.intercept(`${event}?`, (id) => rooms.forEach((room) => room.requestResync(id)));
   adapter.on("create-room", begin).on("delete-room", end).on("leave-room", left);
   [...adapter.rooms.keys()].forEach(begin);
   return {
     close() {
-      endAnswers();
+      disableResync();
       adapter.off("create-room", begin).off("delete-room", end).off("leave-room", left);
       rooms.forEach((room) => room.close());
       rooms.clear();

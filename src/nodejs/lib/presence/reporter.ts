@@ -7,10 +7,10 @@ import { nameOf } from "../rooms";
 import type { Warnings } from "../warnings";
 
 /** How often the data of watched sockets is compared with what was told last, in milliseconds: nothing says when `socket.data` changes. */
-const PAUSE_MS = 1000;
+const SCAN_INTERVAL_MS = 1000;
 /** The most sockets of this process that are compared at a time, and how long this may take, in milliseconds. The others follow next time. */
-const SOCKETS_AT_A_TIME = 2000;
-const LONGEST_MS = 20;
+const SCAN_BATCH_SOCKETS = 2000;
+const SCAN_BUDGET_MS = 20;
 
 /** The parts of the adapter that the reporter uses. */
 export interface ReporterHost extends Pick<Adapter, "nsp" | "rooms" | "sids"> {
@@ -23,7 +23,7 @@ export interface ReporterHost extends Pick<Adapter, "nsp" | "rooms" | "sids"> {
 }
 
 /** A room that some server watches. */
-interface Room {
+interface WatchedRoom {
   /** Whether its clients are wanted, and not only their number. */
   wantsClients: boolean;
   /** The ids of sockets that have joined or left since the last report, each with whether it has left. It may have come back. */
@@ -31,17 +31,17 @@ interface Room {
 }
 
 /** Tells of the sockets of one namespace. */
-export class Telling {
+export class PresenceReporter {
   /** By the names that the rooms have in the cluster. */
-  private readonly rooms = new Map<string, Room>();
+  private readonly rooms = new Map<string, WatchedRoom>();
   /** The rooms with changes. */
   private readonly changed = new Set<string>();
   /** The data that was told of each socket, as JSON. */
   readonly data = new Map<string, string>();
   /** The functions that answer an event of clients, by the name of the event. */
-  private readonly answers = new Map<string, Set<(id: string) => void>>();
+  private readonly handlers = new Map<string, Set<(id: string) => void>>();
   /** The sockets whose `onevent` is replaced. */
-  private readonly answered = new WeakSet<object>();
+  private readonly hooked = new WeakSet<object>();
   /** Sockets whose data cannot be told, which is reported once for each. */
   private readonly warned = new WeakSet<object>();
 
@@ -56,19 +56,19 @@ export class Telling {
         const ids = [...this.adapter.known([name])].flatMap((room) => [...(this.adapter.rooms.get(room) ?? [])]);
         const room = { wantsClients, changed: new Map(ids.map((id) => [id, false])) };
         this.rooms.set(name, room);
-        this.tell(name, room, true);
+        this.report(name, room, true);
       }
     }
     if (this.rooms.size > 0) {
-      tellings.add(this);
-      timer ??= setInterval(compareSome, PAUSE_MS).unref();
+      reporters.add(this);
+      timer ??= setInterval(scanBatch, SCAN_INTERVAL_MS).unref();
     } else {
       this.close();
     }
   }
 
   /** A socket has joined or left a room. */
-  moved(room: unknown, id: string, hasLeft: boolean): void {
+  membershipChanged(room: unknown, id: string, hasLeft: boolean): void {
     const name = this.rooms.size > 0 ? nameOf(room) : "";
     const watched = this.rooms.get(name);
     if (!watched) {
@@ -83,36 +83,36 @@ export class Telling {
 
   /** A socket is connected. It may have joined rooms before. */
   connected(id: string): void {
-    this.adapter.sids.get(id)?.forEach((room) => this.moved(room, id, false));
-    this.listen(this.adapter.nsp.sockets.get(id));
+    this.adapter.sids.get(id)?.forEach((room) => this.membershipChanged(room, id, false));
+    this.hook(this.adapter.nsp.sockets.get(id));
   }
 
   /** Calls `answer` with the id of each client that emits an event. Returns a function that ends this. */
-  answer(event: string, answer: (id: string) => void): () => void {
-    const answers = this.answers.get(event) ?? new Set();
-    this.answers.set(event, answers.add(answer));
-    this.adapter.nsp.sockets.forEach((socket: any) => this.listen(socket));
+  intercept(event: string, handler: (id: string) => void): () => void {
+    const handlers = this.handlers.get(event) ?? new Set();
+    this.handlers.set(event, handlers.add(handler));
+    this.adapter.nsp.sockets.forEach((socket: any) => this.hook(socket));
     return () => {
-      answers.delete(answer);
-      if (answers.size === 0 && this.answers.get(event) === answers) {
-        this.answers.delete(event);
+      handlers.delete(handler);
+      if (handlers.size === 0 && this.handlers.get(event) === handlers) {
+        this.handlers.delete(event);
       }
     };
   }
 
   /** Takes the events that are answered here before the application sees them, because its middlewares may refuse unknown names. */
-  private listen(socket: any): void {
-    if (!socket || this.answers.size === 0 || this.answered.has(socket)) {
+  private hook(socket: any): void {
+    if (!socket || this.handlers.size === 0 || this.hooked.has(socket)) {
       return;
     }
-    this.answered.add(socket);
+    this.hooked.add(socket);
     const { onevent } = socket;
     socket.onevent = (packet: any) => {
-      const answers = this.answers.get(packet.data?.[0]);
-      if (!answers) {
+      const handlers = this.handlers.get(packet.data?.[0]);
+      if (!handlers) {
         return onevent.call(socket, packet);
       }
-      answers.forEach((answer) => answer(socket.id));
+      handlers.forEach((handler) => handler(socket.id));
       if (packet.id !== undefined) {
         // A client with the option `retries` sends nothing else before this.
         socket.ack(packet.id)();
@@ -129,7 +129,7 @@ export class Telling {
   close(): void {
     this.rooms.clear();
     this.data.clear();
-    tellings.delete(this);
+    reporters.delete(this);
   }
 
   private flush(): void {
@@ -138,12 +138,12 @@ export class Telling {
     for (const name of names) {
       const room = this.rooms.get(name);
       if (room) {
-        this.tell(name, room, false);
+        this.report(name, room, false);
       }
     }
   }
 
-  private tell(name: string, room: Room, isAll: boolean): void {
+  private report(name: string, room: WatchedRoom, isSnapshot: boolean): void {
     const left: string[] = [];
     const here: [id: string, data: string][] = [];
     const names = [...this.adapter.known([name])];
@@ -153,29 +153,29 @@ export class Telling {
         left.push(id);
       }
       if (isHere) {
-        here.push([id, room.wantsClients ? this.newest(id) : ""]);
+        here.push([id, room.wantsClients ? this.currentData(id) : ""]);
       }
     }
     room.changed.clear();
-    this.adapter.order({ present: [name, room.wantsClients] }, JSON.stringify([isAll, left, here]));
+    this.adapter.order({ present: [name, room.wantsClients] }, JSON.stringify([isSnapshot, left, here]));
   }
 
   /** The data of a socket that has joined a room. If the data has changed, the other rooms of the socket get it, too. */
-  private newest(id: string): string {
+  private currentData(id: string): string {
     if (this.data.has(id)) {
-      this.compare(id);
+      this.reportIfChanged(id);
     }
-    return this.data.get(id) ?? this.read(id);
+    return this.data.get(id) ?? this.serialize(id);
   }
 
   /** The data of a socket for other servers, which is remembered. */
-  private read(id: string): string {
+  private serialize(id: string): string {
     const socket = this.adapter.nsp.sockets.get(id)!;
     const { options, warnings } = this.adapter.node;
     let text = "{}";
     let fault: string | undefined;
     try {
-      text = JSON.stringify(this.choose(socket)) ?? text;
+      text = JSON.stringify(this.selectData(socket)) ?? text;
       const bytes = Buffer.byteLength(text);
       if (bytes > options.maxDataBytes) {
         fault = `which has ${bytes} bytes as JSON: the limit is ${options.maxDataBytes}, the option maxDataBytes`;
@@ -196,7 +196,7 @@ export class Telling {
   }
 
   /** What the user lets lists have of a socket. */
-  private choose(socket: unknown): unknown {
+  private selectData(socket: unknown): unknown {
     const { options, warnings } = this.adapter.node;
     const { presenceData } = options;
     try {
@@ -209,11 +209,11 @@ export class Telling {
   }
 
   /** Tells of the data of a socket if it has changed. */
-  compare(id: string): void {
+  reportIfChanged(id: string): void {
     const rooms = [...(this.adapter.sids.get(id) ?? [])].filter((room) => room !== id && this.rooms.get(nameOf(room))?.wantsClients);
     if (rooms.length === 0 || !this.adapter.nsp.sockets.has(id)) {
       this.data.delete(id);
-    } else if (this.data.get(id) !== this.read(id)) {
+    } else if (this.data.get(id) !== this.serialize(id)) {
       const report = JSON.stringify([false, [], [[id, this.data.get(id)]]]);
       rooms.forEach((room) => this.adapter.order({ present: [nameOf(room), true] }, report));
     }
@@ -221,30 +221,30 @@ export class Telling {
 }
 
 /** The namespaces of this process with watched rooms. */
-const tellings = new Set<Telling>();
+const reporters = new Set<PresenceReporter>();
 let timer: NodeJS.Timeout | undefined;
-let sockets = everySocket();
+let scan = scanSteps();
 
-function* everySocket(): Generator<() => void> {
-  for (const telling of tellings) {
-    for (const id of telling.data.keys()) {
-      yield () => telling.compare(id);
+function* scanSteps(): Generator<() => void> {
+  for (const reporter of reporters) {
+    for (const id of reporter.data.keys()) {
+      yield () => reporter.reportIfChanged(id);
     }
   }
 }
 
 /** Goes on where it ended the last time. */
-function compareSome(): void {
-  const end = performance.now() + LONGEST_MS;
-  for (let count = 0; count < SOCKETS_AT_A_TIME && performance.now() < end; count++) {
-    const next = sockets.next();
+function scanBatch(): void {
+  const end = performance.now() + SCAN_BUDGET_MS;
+  for (let count = 0; count < SCAN_BATCH_SOCKETS && performance.now() < end; count++) {
+    const next = scan.next();
     if (next.done) {
-      sockets = everySocket();
+      scan = scanSteps();
       break;
     }
     next.value();
   }
-  if (tellings.size === 0) {
+  if (reporters.size === 0) {
     clearInterval(timer);
     timer = undefined;
   }

@@ -23,10 +23,10 @@ export abstract class Watch extends EventEmitter {
   /** The servers that had not told of their clients when the watch began. Their clients come later, as changes. */
   missing: string[] = [];
   /** @internal Ends when the first list is complete. */
-  readonly begun: Promise<void>;
+  readonly ready: Promise<void>;
   private readonly native: NativeWatch;
   private readonly number: number;
-  private begin!: (error?: Error) => void;
+  private settle!: (error?: Error) => void;
 
   /** @internal */
   constructor(
@@ -34,7 +34,7 @@ export abstract class Watch extends EventEmitter {
     protected readonly adapter: WatchHost,
     name: string,
     onlySize: boolean,
-    mostMs: number,
+    maxWaitMs: number,
   ) {
     super();
     const { requestsTimeout, watches } = adapter;
@@ -43,14 +43,14 @@ export abstract class Watch extends EventEmitter {
       throw new Error(`nobody can watch who is in a room of the namespace ${adapter.nsp.name}: it is not in the cluster, or it is closed`);
     }
     this.number = ++adapter.lastWatch;
-    const waitMs = Math.min(Math.ceil(Math.max(requestsTimeout, 0) || 0), mostMs);
+    const waitMs = Math.min(Math.ceil(Math.max(requestsTimeout, 0) || 0), maxWaitMs);
     this.native = native.watch(name, onlySize, this.number, waitMs);
     watches.set(this.number, this);
-    this.begun = new Promise((resolve, reject) => {
+    this.ready = new Promise((resolve, reject) => {
       // Who waits for the first list wants this process to run until then.
-      const alive = setTimeout(() => {}, waitMs + GRACE_MS);
-      this.begin = (error) => {
-        clearTimeout(alive);
+      const keepAlive = setTimeout(() => {}, waitMs + GRACE_MS);
+      this.settle = (error) => {
+        clearTimeout(keepAlive);
         if (error) {
           reject(error);
         } else {
@@ -66,12 +66,12 @@ export abstract class Watch extends EventEmitter {
       return;
     }
     this.native.close();
-    this.begin(new Error("the server was closed before it knew who is in the room"));
+    this.settle(new Error("the server was closed before it knew who is in the room"));
     callUser(() => this.emit("close"));
   }
 
   /** @internal Takes what the engine says. */
-  hear({ missing, isOver }: { missing?: string[]; isOver?: boolean }): void {
+  handle({ missing, isOver }: { missing?: string[]; isOver?: boolean }): void {
     if (isOver) {
       this.close();
       return;
@@ -81,7 +81,7 @@ export abstract class Watch extends EventEmitter {
     }
     this.changed(this.native, !!missing);
     if (missing) {
-      this.begin();
+      this.settle();
     }
   }
 

@@ -8,7 +8,7 @@ import { RECOVERY } from "../serving";
 import type { AskOptions, Host } from "./host";
 
 /** The default of `waitMs`. The timeout in the options is only for the questions of the user. */
-const WAIT_MS = 5000;
+const DEFAULT_WAIT_MS = 5000;
 
 /** The parts of the adapter that recovery uses. */
 interface AdapterParts extends Pick<Host, "hold" | "whenHeld" | "release"> {
@@ -61,22 +61,22 @@ export function hostOf(adapter: AdapterParts): Host {
 }
 
 /** A question is an event for servers with a reserved name. */
-function ask(adapter: AdapterParts, name: string, data: object, { server, waitMs = WAIT_MS, isEnough, miss }: AskOptions): Promise<any[]> {
+function ask(adapter: AdapterParts, name: string, data: object, { server, waitMs = DEFAULT_WAIT_MS, isEnough, miss }: AskOptions): Promise<any[]> {
   return new Promise((resolve) => {
-    const answers: any[] = [];
-    const look = () => isEnough?.(answers) && resolve(answers);
-    look();
+    const responses: any[] = [];
+    const resolveIfEnough = () => isEnough?.(responses) && resolve(responses);
+    resolveIfEnough();
     const payload = { body: Buffer.from(JSON.stringify(data)), attachments: [] };
     adapter.ask("ServerEvent", [RECOVERY + name], { rooms: new Set(), server }, waitMs, payload, {
       answer: ({ failed }, body) => {
         if (!failed) {
-          answers.push(JSON.parse(body.toString()));
-          look();
+          responses.push(JSON.parse(body.toString()));
+          resolveIfEnough();
         }
       },
       end: (missing) => {
         miss?.(missing);
-        resolve(answers);
+        resolve(responses);
       },
     });
   });

@@ -4,9 +4,9 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { Payload } from "../packets";
 
 /** A server that does not answer within this time is silent, in milliseconds. */
-export const ANSWER_MS = 1000;
+export const RESPONSE_MS = 1000;
 /** How long a client waits for servers that cannot reach each other, in milliseconds. A server that has crashed counts as dead before. */
-export const PATIENCE_MS = 6000;
+export const PARTITION_TIMEOUT_MS = 6000;
 /** The pause before a silent server is asked again, in milliseconds. */
 export const RETRY_MS = 250;
 
@@ -34,7 +34,7 @@ export interface AskOptions {
   server?: string;
   waitMs?: number;
   /** Whether no more answers are needed. */
-  isEnough?: (answers: any[]) => boolean;
+  isEnough?: (responses: any[]) => boolean;
   /** Gets the names of the servers that have not answered. */
   miss?: (servers: string[]) => void;
 }
@@ -70,13 +70,13 @@ export interface Host {
  * reach each other, the links have to come back first. Returns whether nothing is missing.
  */
 export async function catchUp(host: Host): Promise<boolean> {
-  const end = performance.now() + PATIENCE_MS;
+  const end = performance.now() + PARTITION_TIMEOUT_MS;
   for (;;) {
-    let silent: string[] = [];
+    let unresponsive: string[] = [];
     // No server has a handler for this question. The empty answer is enough.
-    await host.ask("catch up", {}, { waitMs: ANSWER_MS, miss: (servers) => (silent = servers) });
-    const isAnyAlive = host.isAnyAlive(silent);
-    if (silent.length === 0 || !(isAnyAlive || host.areLinksMissing())) {
+    await host.ask("catch up", {}, { waitMs: RESPONSE_MS, miss: (servers) => (unresponsive = servers) });
+    const isAnyAlive = host.isAnyAlive(unresponsive);
+    if (unresponsive.length === 0 || !(isAnyAlive || host.areLinksMissing())) {
       return true;
     }
     if (performance.now() > end) {

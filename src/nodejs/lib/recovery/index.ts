@@ -9,18 +9,18 @@
 //   holder, copy         Another server keeps copies of the sessions, in case their server crashes (`copies.ts`).
 
 import type { Payload } from "../packets";
-import { Copier, Copies, type Copy } from "./replication";
+import { Replicator, ReplicaStore, type Replica } from "./replication";
 import { Handover } from "./handover";
 import { type Host, type Session, catchUp } from "./host";
 import { Log, type Message, isOffset } from "./log";
-import { Moves } from "./migration";
+import { SessionMigration } from "./migration";
 import { Sessions } from "./sessions";
 import { SocketEmits } from "./socket-emits";
 
 /** The longest time for which clients may stay away, in milliseconds: a timer takes no longer one. */
 const LONGEST_MS = 2 ** 31 - 1;
 /** Old messages are forgotten in this many steps during the time for which each is kept. */
-const STEPS = 10;
+const EXPIRY_STEPS = 10;
 /** The type of the Socket.IO packet for an event. */
 const EVENT = 2;
 
@@ -32,9 +32,9 @@ export class Recovery {
   /** Clients that have come back and are not connected yet, by their ids, and what they missed. */
   readonly returning = new Map<string, () => unknown[][]>();
   /** Copies of the sessions of other servers. */
-  private readonly copies: Copies;
-  private readonly copier: Copier;
-  private readonly moves: Moves;
+  private readonly replicas: ReplicaStore;
+  private readonly replicator: Replicator;
+  private readonly migration: SessionMigration;
   private readonly handover: Handover;
   /** The time of the newest message in the log at each of the last steps. */
   private readonly steps: number[] = [];
@@ -48,14 +48,14 @@ export class Recovery {
   ) {
     maxMs = maxMs < LONGEST_MS ? maxMs : LONGEST_MS;
     // A client has everything from before the last sign of life of its connection, so it needs nothing older than this.
-    const keepMs = maxMs + host.silenceMs;
+    const retentionMs = maxMs + host.silenceMs;
     this.log = new Log(maxBytes, host.serverId);
-    this.sessions = new Sessions(host, this.log, maxMs, maxBytes, () => this.copier.begin());
-    this.copier = new Copier(host, () => this.toCopy(), keepMs, () => !this.sessions.isEmpty());
-    this.copies = new Copies(maxBytes / 4, keepMs);
-    this.moves = new Moves(host, this.sessions, this.copies);
-    this.handover = new Handover(host, this.sessions, this.moves.giving);
-    this.timer = setInterval(() => this.forget(), Math.max(1000, keepMs / STEPS)).unref();
+    this.sessions = new Sessions(host, this.log, maxMs, maxBytes, () => this.replicator.start());
+    this.replicator = new Replicator(host, () => this.toReplicate(), retentionMs, () => !this.sessions.isEmpty());
+    this.replicas = new ReplicaStore(maxBytes / 4, retentionMs);
+    this.migration = new SessionMigration(host, this.sessions, this.replicas);
+    this.handover = new Handover(host, this.sessions, this.migration.transfers);
+    this.timer = setInterval(() => this.expire(), Math.max(1000, retentionMs / EXPIRY_STEPS)).unref();
   }
 
   /** Keeps a message, and returns its offset. A message from another server has its offset already. */
@@ -63,7 +63,7 @@ export class Recovery {
     const { rooms, isLocal, isOwn, payload } = message;
     // A payload may also have a text, which is not kept.
     const { body, attachments } = payload;
-    const served = this.sessions.whoHas(offset);
+    const served = this.sessions.clientsWith(offset);
     const except = served.length > 0 ? message.except.concat(served) : message.except;
     return this.log.keep({ rooms, except, payload: { body, attachments }, isLocal, isOwn }, Date.now(), offset).offset;
   }
@@ -74,7 +74,7 @@ export class Recovery {
       return null;
     }
     this.sessions.disconnect(pid);
-    await this.moves.fetch(pid, offset);
+    await this.migration.fetch(pid, offset);
     if (this.host.areLinksMissing()) {
       // Whether this server missed something shows when it is linked to the others again.
       await catchUp(this.host);
@@ -106,9 +106,9 @@ export class Recovery {
     switch (name) {
       case "find":
         // Servers of 0.1.0 ask for the rooms alone.
-        return data.isNew ? this.moves.find(data) : this.sessions.roomsOf(data.pid);
+        return data.isNew ? this.migration.find(data) : this.sessions.roomsOf(data.pid);
       case "take":
-        return this.moves.take(data);
+        return this.migration.take(data);
       case "holder":
       case "heir":
         return this.handover.isLeaving ? undefined : this.host.serverId;
@@ -117,7 +117,7 @@ export class Recovery {
       case "inherit":
         return this.handover.inherit(data);
       case "copy":
-        return this.copies.learn(data) || undefined;
+        return this.replicas.apply(data) || undefined;
     }
   }
 
@@ -125,12 +125,12 @@ export class Recovery {
   async close(): Promise<void> {
     this.handover.isLeaving = true;
     clearInterval(this.timer);
-    await this.copier.close();
+    await this.replicator.close();
     await this.handover.leave();
   }
 
   /** All sessions of this server. A client that has come back may not have got what it missed, so only its offset says what it has. */
-  private *toCopy(): Iterable<Copy> {
+  private *toReplicate(): Iterable<Replica> {
     for (const client of this.sessions.clients.values()) {
       const session = this.host.session(client);
       if (session) {
@@ -143,14 +143,14 @@ export class Recovery {
     }
   }
 
-  private forget(): void {
+  private expire(): void {
     // By steps, not by the clock: while this process stands still, no connection ends, either.
     this.steps.push(this.log.lastAt);
-    if (this.steps.length > STEPS) {
+    if (this.steps.length > EXPIRY_STEPS) {
       this.log.forget(this.steps.shift()!);
     }
-    this.copies.forget();
-    this.sessions.forget();
+    this.replicas.expire();
+    this.sessions.expire();
   }
 }
 

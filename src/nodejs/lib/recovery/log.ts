@@ -22,7 +22,7 @@ export interface Message {
   isOwn?: boolean;
 }
 
-interface Shelf {
+interface RoomLog {
   messages: Message[];
   bytes: number;
   /** When the last message came that was dropped to save memory. */
@@ -36,13 +36,13 @@ const STEP_DIGITS = 36 ** 2;
 /** Milliseconds since 1970 are more than this, and a number that only counts messages is less. */
 const FIRST_MS = 1e12;
 /** In the offset of a message of an old cluster, this and a hash of the message stand for the server. */
-export const OLD = "old-";
+export const LEGACY_PREFIX = "old-";
 /** An offset: a number, which is the time on newer servers, and the id of a server. */
 const OFFSET = /^[0-9a-z]{1,16}@[\w-]{1,32}$/;
 
 export class Log {
   /** The messages by room. Those to everybody are under `undefined`. A message to several rooms takes the memory of the first. */
-  private readonly shelves = new Map<string | undefined, Shelf>();
+  private readonly rooms = new Map<string | undefined, RoomLog>();
   private readonly messages = new Map<string, Message>();
   /** The offset of the last message of each server, by the id of the server. */
   readonly newest = new Map<string, string>();
@@ -67,7 +67,7 @@ export class Log {
   limit(maxBytes: number): void {
     this.maxBytes = maxBytes;
     if (this.bytes > maxBytes) {
-      this.shrink();
+      this.evict();
     }
   }
 
@@ -75,19 +75,19 @@ export class Log {
   keep({ rooms, except, payload, isLocal, isOwn }: Omit<Message, "offset" | "at">, now: number, offset = ""): Message {
     const at = Math.max(this.lastAt + 1 / STEPS_PER_MS, now);
     this.lastAt = at;
-    const message: Message = { offset: offset || this.name(at), rooms, except, payload, at, isLocal, isOwn };
+    const message: Message = { offset: offset || this.offsetAt(at), rooms, except, payload, at, isLocal, isOwn };
     this.messages.set(message.offset, message);
     const server = message.offset.slice(message.offset.indexOf("@") + 1);
-    if (!server.startsWith(OLD)) {
+    if (!server.startsWith(LEGACY_PREFIX)) {
       this.newest.set(server, message.offset);
     }
     if (message.payload) {
       const rooms = message.rooms.length > 0 ? message.rooms : [undefined];
-      rooms.forEach((room) => this.shelf(room).messages.push(message));
-      this.shelf(rooms[0]).bytes += size(message);
+      rooms.forEach((room) => this.roomLog(room).messages.push(message));
+      this.roomLog(rooms[0]).bytes += size(message);
       this.bytes += size(message);
       if (this.bytes > this.maxBytes) {
-        this.shrink();
+        this.evict();
       }
     }
     return message;
@@ -110,7 +110,7 @@ export class Log {
   after(names: string[], at: number): Message[] {
     const found = new Set<Message>();
     for (const room of [undefined, ...names]) {
-      const messages = this.shelves.get(room)?.messages ?? [];
+      const messages = this.rooms.get(room)?.messages ?? [];
       for (let index = messages.length - 1; index >= 0 && messages[index].at > at; index--) {
         found.add(messages[index]);
       }
@@ -132,14 +132,14 @@ export class Log {
 
   /** When the last message to these rooms came that was dropped to save memory. */
   lostFor(names: string[]): number {
-    return Math.max(...[undefined, ...names].map((room) => this.shelves.get(room)?.lostAt ?? 0));
+    return Math.max(...[undefined, ...names].map((room) => this.rooms.get(room)?.lostAt ?? 0));
   }
 
   /** Clients miss a message for good, because it never came, or there is no time to give it to another server. */
   lose({ rooms, at }: Pick<Message, "rooms" | "at">): void {
     for (const room of rooms.length > 0 ? rooms : [undefined]) {
-      const shelf = this.shelf(room);
-      shelf.lostAt = Math.max(shelf.lostAt, at);
+      const roomLog = this.roomLog(room);
+      roomLog.lostAt = Math.max(roomLog.lostAt, at);
     }
   }
 
@@ -153,16 +153,16 @@ export class Log {
   forget(at: number): void {
     this.forgottenAt = at;
     this.newest.forEach((offset, server) => this.has(offset) || this.newest.delete(server));
-    for (const [room, shelf] of this.shelves) {
-      const first = shelf.messages.findIndex((message) => message.at > at);
-      this.drop(room, shelf, first < 0 ? shelf.messages.length : first);
-      if (shelf.messages.length === 0 && shelf.lostAt <= at) {
-        this.shelves.delete(room);
+    for (const [room, roomLog] of this.rooms) {
+      const first = roomLog.messages.findIndex((message) => message.at > at);
+      this.drop(room, roomLog, first < 0 ? roomLog.messages.length : first);
+      if (roomLog.messages.length === 0 && roomLog.lostAt <= at) {
+        this.rooms.delete(room);
       }
     }
   }
 
-  private name(at: number): string {
+  private offsetAt(at: number): string {
     const ms = Math.floor(at);
     if (ms !== this.ms) {
       // To write a number in base 36 takes longer than all the rest.
@@ -171,18 +171,18 @@ export class Log {
     return `${this.digits}${(STEP_DIGITS + (at - ms) * STEPS_PER_MS).toString(36).slice(1)}@${this.server}`;
   }
 
-  private shelf(room: string | undefined): Shelf {
-    let shelf = this.shelves.get(room);
-    if (!shelf) {
-      shelf = { messages: [], bytes: 0, lostAt: 0 };
-      this.shelves.set(room, shelf);
+  private roomLog(room: string | undefined): RoomLog {
+    let roomLog = this.rooms.get(room);
+    if (!roomLog) {
+      roomLog = { messages: [], bytes: 0, lostAt: 0 };
+      this.rooms.set(room, roomLog);
     }
-    return shelf;
+    return roomLog;
   }
 
   /** Drops the oldest messages of the rooms that take the most memory, down to the same size for each of them. */
-  private shrink(): void {
-    const sizes = Float64Array.from(this.shelves.values(), ({ bytes }) => bytes).sort();
+  private evict(): void {
+    const sizes = Float64Array.from(this.rooms.values(), ({ bytes }) => bytes).sort();
     // Down to nine tenths, so that a full log is not cut for each message.
     let left = this.maxBytes * 0.9;
     let index = 0;
@@ -190,31 +190,31 @@ export class Log {
       left -= sizes[index++];
     }
     const share = left / (sizes.length - index);
-    for (const [room, shelf] of this.shelves) {
+    for (const [room, roomLog] of this.rooms) {
       let count = 0;
-      for (let bytes = shelf.bytes; bytes > share; count++) {
-        bytes -= pays(room, shelf.messages[count]) ? size(shelf.messages[count]) : 0;
+      for (let bytes = roomLog.bytes; bytes > share; count++) {
+        bytes -= isChargedTo(room, roomLog.messages[count]) ? size(roomLog.messages[count]) : 0;
       }
       if (count > 0) {
-        shelf.lostAt = shelf.messages[count - 1].at;
-        this.lostAt = Math.max(this.lostAt, shelf.lostAt);
-        this.drop(room, shelf, count);
+        roomLog.lostAt = roomLog.messages[count - 1].at;
+        this.lostAt = Math.max(this.lostAt, roomLog.lostAt);
+        this.drop(room, roomLog, count);
       }
     }
     // Messages to several rooms were dropped from the first one only.
-    for (const shelf of this.shelves.values()) {
-      const lost = shelf.messages.filter(({ payload }) => !payload);
+    for (const roomLog of this.rooms.values()) {
+      const lost = roomLog.messages.filter(({ payload }) => !payload);
       if (lost.length > 0) {
-        shelf.lostAt = Math.max(shelf.lostAt, lost.at(-1)!.at);
-        shelf.messages = shelf.messages.filter(({ payload }) => payload);
+        roomLog.lostAt = Math.max(roomLog.lostAt, lost.at(-1)!.at);
+        roomLog.messages = roomLog.messages.filter(({ payload }) => payload);
       }
     }
   }
 
-  private drop(room: string | undefined, shelf: Shelf, count: number): void {
-    for (const message of shelf.messages.splice(0, count)) {
-      if (message.payload && pays(room, message)) {
-        shelf.bytes -= size(message);
+  private drop(room: string | undefined, roomLog: RoomLog, count: number): void {
+    for (const message of roomLog.messages.splice(0, count)) {
+      if (message.payload && isChargedTo(room, message)) {
+        roomLog.bytes -= size(message);
         this.bytes -= size(message);
         this.messages.delete(message.offset);
         // It may be in other rooms, too.
@@ -241,7 +241,7 @@ export function readOffset(offset: string): { at: number; server: string } {
 }
 
 /** Whether the memory of a message counts for a room. */
-function pays(room: string | undefined, { rooms }: Message): boolean {
+function isChargedTo(room: string | undefined, { rooms }: Message): boolean {
   return rooms[0] === room;
 }
 

@@ -3,20 +3,20 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { nameOf } from "../rooms";
-import type { Copies } from "./replication";
-import { ANSWER_MS, type Host, PATIENCE_MS, RETRY_MS, catchUp } from "./host";
+import type { ReplicaStore } from "./replication";
+import { RESPONSE_MS, type Host, PARTITION_TIMEOUT_MS, RETRY_MS, catchUp } from "./host";
 import { readOffset } from "./log";
-import { type Parcel, bare, joinParts, pack } from "./transfer";
+import { type TransferBatch, offsetOnly, mergeParts, pack } from "./transfer";
 import { LATE_MS, type Sessions } from "./sessions";
 
 /** A client that has come back, as it names itself. */
-interface Wanted {
+interface SessionQuery {
   pid: string;
   offset: string;
 }
 
 /** The answer to `find`. */
-interface Found {
+interface FindResponse {
   /** The server that answers. Servers of 0.1.0 do not say it. */
   server?: string;
   /** The rooms of the session, if the server has the session or a copy. */
@@ -35,13 +35,13 @@ interface Found {
 }
 
 /** `take` for the server that has the session. */
-interface Take extends Wanted {
+interface TakeRequest extends SessionQuery {
   /** Whether messages may come late to the server that asks. */
   isLate?: boolean;
 }
 
 /** `take` for all servers, after a crash. */
-interface Search extends Wanted {
+interface RebuildRequest extends SessionQuery {
   names: string[];
   /** How old the messages may be, in milliseconds. */
   age: number;
@@ -49,39 +49,39 @@ interface Search extends Wanted {
   servers: string[];
 }
 
-export class Moves {
+export class SessionMigration {
   /** The sessions that are being given to other servers. */
-  readonly giving = new Set<Promise<unknown>>();
+  readonly transfers = new Set<Promise<unknown>>();
 
   constructor(
     private readonly host: Host,
     private readonly sessions: Sessions,
-    private readonly copies: Copies,
+    private readonly replicas: ReplicaStore,
   ) {}
 
   /** Stores the session of a client on this server, if the cluster has it. The servers in `asked` have failed to give it. */
-  async fetch(pid: string, offset: string, asked: unknown[] = [], end = performance.now() + PATIENCE_MS): Promise<void> {
+  async fetch(pid: string, offset: string, asked: unknown[] = [], end = performance.now() + PARTITION_TIMEOUT_MS): Promise<void> {
     const { host, sessions } = this;
     const askedAt = Date.now();
     const before = sessions.find(pid);
-    const own = this.know({ pid, offset });
-    let silent: string[] = [];
-    const miss = (servers: string[]) => (silent = servers);
-    const answers = await host.ask("find", { pid, offset, isNew: true, copyOf: own.copyOf }, { waitMs: ANSWER_MS, miss });
+    const own = this.lookUp({ pid, offset });
+    let unresponsive: string[] = [];
+    const onMissing = (servers: string[]) => (unresponsive = servers);
+    const responses = await host.ask("find", { pid, offset, isNew: true, copyOf: own.copyOf }, { waitMs: RESPONSE_MS, miss: onMissing });
     const now = sessions.find(pid);
     if (now && now !== before) {
       // Its server has closed meanwhile, and given it to this one.
       return;
     }
     // Servers of 0.1.0 answer with the rooms alone, and only if they have the session.
-    const found = [own, ...answers.map((answer): Found => (Array.isArray(answer) ? { names: answer, returns: Infinity } : answer))];
+    const found = [own, ...responses.map((response): FindResponse => (Array.isArray(response) ? { names: response, returns: Infinity } : response))];
     const best = newest(found);
     if (best && ((best === own && !own.copyOf) || asked.includes(best.server))) {
       return;
     }
     const isReached = best?.copyOf && found.some(({ reaches }) => reaches === best.copyOf);
     // A silent server may have the session, and only that server knows which messages the client got last.
-    const isWorthWaiting = best ? best.copyOf && (isReached || host.areLinksMissing()) : host.isAnyAlive(silent);
+    const isWorthWaiting = best ? best.copyOf && (isReached || host.areLinksMissing()) : host.isAnyAlive(unresponsive);
     if (isWorthWaiting && performance.now() <= end) {
       await sleep(RETRY_MS);
       return this.fetch(pid, offset, asked, end);
@@ -93,63 +93,63 @@ export class Moves {
     const since = Date.now() - LATE_MS;
     sessions.hold(best.names!);
     await host.whenHeld();
-    const parcel = await (best.copyOf ? this.gather({ pid, offset }, best, found, askedAt) : this.takeFrom({ pid, offset }, best, askedAt));
-    if (parcel) {
-      sessions.unpack(parcel, since);
+    const batch = await (best.copyOf ? this.rebuild({ pid, offset }, best, found, askedAt) : this.takeFrom({ pid, offset }, best, askedAt));
+    if (batch) {
+      sessions.unpack(batch, since);
     }
     sessions.release(best.names!);
-    if (!parcel && !best.copyOf) {
+    if (!batch && !best.copyOf) {
       // The server may have closed meanwhile, and given the session to another one.
       await this.fetch(pid, offset, [...asked, best.server], end);
     }
   }
 
   /** Answers `find`. To the server that asks, a broken link looks like a crash, so this server tries the server of a copy, too. */
-  async find(question: Wanted & { copyOf?: string }): Promise<Found> {
-    const found = this.know(question);
-    const server = found.copyOf ?? question.copyOf;
+  async find(request: SessionQuery & { copyOf?: string }): Promise<FindResponse> {
+    const found = this.lookUp(request);
+    const server = found.copyOf ?? request.copyOf;
     if (server === undefined || server === this.host.serverId) {
       return found;
     }
-    const answers = await this.host.ask("holder", {}, { server, waitMs: ANSWER_MS / 2 });
-    return answers.length > 0 ? { ...found, reaches: server } : found;
+    const responses = await this.host.ask("holder", {}, { server, waitMs: RESPONSE_MS / 2 });
+    return responses.length > 0 ? { ...found, reaches: server } : found;
   }
 
   /** Answers `take`. */
-  take(question: Take | Search): Promise<Parcel | undefined> | Parcel | undefined {
-    if (!this.sessions.roomsOf(question.pid)) {
-      return "servers" in question ? this.part(question) : undefined;
+  take(request: TakeRequest | RebuildRequest): Promise<TransferBatch | undefined> | TransferBatch | undefined {
+    if (!this.sessions.roomsOf(request.pid)) {
+      return "servers" in request ? this.localPart(request) : undefined;
     }
-    const given = this.give(question);
-    this.giving.add(given);
-    return given.finally(() => this.giving.delete(given));
+    const transfer = this.transfer(request);
+    this.transfers.add(transfer);
+    return transfer.finally(() => this.transfers.delete(transfer));
   }
 
   /** What this server knows of a client. */
-  private know({ pid, offset }: Wanted): Found {
-    const { host, sessions, copies } = this;
+  private lookUp({ pid, offset }: SessionQuery): FindResponse {
+    const { host, sessions, replicas } = this;
     const now = Date.now();
     const { at, server } = readOffset(offset);
-    const sentAt = sessions.log.timeOf(offset) ?? (server === host.serverId ? at : copies.timeOf(offset));
+    const sentAt = sessions.log.timeOf(offset) ?? (server === host.serverId ? at : replicas.timeOf(offset));
     const found = { server: host.serverId, age: sentAt && now - sentAt };
     const names = sessions.roomsOf(pid);
     if (names) {
       return { ...found, names, returns: (sessions.find(pid) ?? sessions.clients.get(pid))?.returns };
     }
-    const { copy, copyOf, clock = 0, toldAt } = copies.find(pid) ?? {};
-    return copy
-      ? { ...found, names: copy.session.rooms.map(nameOf), returns: copy.returns, copyOf, startAge: now - copy.start - clock, toldAt }
+    const { replica, copyOf, clockOffset = 0, toldAt } = replicas.find(pid) ?? {};
+    return replica
+      ? { ...found, names: replica.session.rooms.map(nameOf), returns: replica.returns, copyOf, startAge: now - replica.start - clockOffset, toldAt }
       : found;
   }
 
-  private async takeFrom(wanted: Wanted, { server }: Found, askedAt: number): Promise<Parcel | undefined> {
+  private async takeFrom(query: SessionQuery, { server }: FindResponse, askedAt: number): Promise<TransferBatch | undefined> {
     const isLate = Date.now() - askedAt > LATE_MS;
-    const [parcel] = await this.host.ask("take", { ...wanted, isLate }, { server, waitMs: PATIENCE_MS + 2 * ANSWER_MS });
-    return parcel;
+    const [batch] = await this.host.ask("take", { ...query, isLate }, { server, waitMs: PARTITION_TIMEOUT_MS + 2 * RESPONSE_MS });
+    return batch;
   }
 
   /** Gives a session away, with the messages that the client missed, and the offsets of those that it got last. */
-  private async give({ pid, offset, isLate }: Take): Promise<Parcel | undefined> {
+  private async transfer({ pid, offset, isLate }: TakeRequest): Promise<TransferBatch | undefined> {
     const { host, sessions } = this;
     sessions.disconnect(pid);
     // If this server closes and hands the session over meanwhile, the other server asks again, and finds it there.
@@ -157,13 +157,13 @@ export class Moves {
     if (!taken) {
       return undefined;
     }
-    const had = [...sessions.broughtBy(taken.stored.session.sid), ...taken.had, { offset, at: taken.start }].map(bare);
-    const parcel = sessions.parcel(`${host.serverId} ${pid}`, [...had, ...taken.missed], [taken.stored]);
-    return isLate ? { ...parcel, seen: [...sessions.log.newest.values()] } : parcel;
+    const received = [...sessions.broughtBy(taken.stored.session.sid), ...taken.received, { offset, at: taken.start }].map(offsetOnly);
+    const batch = sessions.toBatch(`${host.serverId} ${pid}`, [...received, ...taken.missed], [taken.stored]);
+    return isLate ? { ...batch, seen: [...sessions.log.newest.values()] } : batch;
   }
 
   /** Puts together what all servers have for a client whose own server has crashed. */
-  private async gather(wanted: Wanted, copy: Found, found: Found[], foundAt: number): Promise<Parcel | undefined> {
+  private async rebuild(query: SessionQuery, replica: FindResponse, found: FindResponse[], foundAt: number): Promise<TransferBatch | undefined> {
     const { serverId } = this.host;
     const ages = found.flatMap(({ age }) => age ?? []);
     if (ages.length === 0) {
@@ -171,34 +171,34 @@ export class Moves {
       return undefined;
     }
     // The server that sent the message knows the greatest age.
-    const age = Math.min(copy.startAge!, Math.max(...ages)) + Date.now() - foundAt;
+    const age = Math.min(replica.startAge!, Math.max(...ages)) + Date.now() - foundAt;
     const servers = found.flatMap(({ server }) => server ?? []);
-    const search = { ...wanted, names: copy.names!, age, servers };
-    const own = this.part(search);
+    const request = { ...query, names: replica.names!, age, servers };
+    const own = this.localPart(request);
     // A server that was too late for the list may answer now. It does not replace one of the list.
-    const isAll = (parts: Parcel[]) => servers.every((server) => server === serverId || parts.some(({ from }) => from === server));
+    const haveAllResponded = (parts: TransferBatch[]) => servers.every((server) => server === serverId || parts.some(({ from }) => from === server));
     const askedAt = performance.now();
-    const isEnough = (parts: Parcel[]) => {
+    const isEnough = (parts: TransferBatch[]) => {
       // A server may hear the question late, so it is asked for older messages than needed. They are cut when its answer is here.
       const last = parts.at(-1);
       if (last?.isPart) {
         const oldest = age + LATE_MS + performance.now() - askedAt;
         last.entries = last.entries.filter(({ age }) => age <= oldest);
       }
-      return isAll(parts) || parts.some(({ isPart }) => !isPart);
+      return haveAllResponded(parts) || parts.some(({ isPart }) => !isPart);
     };
-    const parts: Parcel[] = await this.host.ask("take", { ...search, age: age + ANSWER_MS }, { waitMs: ANSWER_MS, isEnough });
+    const parts: TransferBatch[] = await this.host.ask("take", { ...request, age: age + RESPONSE_MS }, { waitMs: RESPONSE_MS, isEnough });
     parts.push(own);
-    const whole = parts.find(({ isPart }) => !isPart);
-    if (whole || !isAll(parts) || parts.some(({ isIncomplete }) => isIncomplete)) {
+    const complete = parts.find(({ isPart }) => !isPart);
+    if (complete || !haveAllResponded(parts) || parts.some(({ isIncomplete }) => isIncomplete)) {
       // The server was only slow, and has given the session itself. Or a message may be missing.
-      return whole;
+      return complete;
     }
-    return joinParts(`${serverId} ${wanted.pid}`, parts, { offset: wanted.offset, rooms: [], except: [], age });
+    return mergeParts(`${serverId} ${query.pid}`, parts, { offset: query.offset, rooms: [], except: [], age });
   }
 
   /** The messages of this server for a client whose own server has crashed, and the session, if its copy is here. */
-  private part({ pid, offset, names, age, servers }: Search): Parcel {
+  private localPart({ pid, offset, names, age, servers }: RebuildRequest): TransferBatch {
     const { log, maxMs } = this.sessions;
     const now = Date.now();
     const last = readOffset(offset);
@@ -209,11 +209,11 @@ export class Moves {
       const isLater = server !== last.server || at > last.at;
       return isLater && !isLocal && (isOwn || !servers.includes(server));
     });
-    const { copy, toldAt } = this.copies.take(pid) ?? {};
+    const { replica, toldAt } = this.replicas.take(pid) ?? {};
     return {
       from: this.host.serverId,
       entries: pack(messages, now),
-      sessions: copy ? [{ session: copy.session, names, left: maxMs, returns: copy.returns, toldAt }] : [],
+      sessions: replica ? [{ session: replica.session, names, left: maxMs, returns: replica.returns, toldAt }] : [],
       isPart: true,
       isIncomplete: log.lostFor(names) > since || messages.some(({ payload }) => !payload),
     };
@@ -221,7 +221,7 @@ export class Moves {
 }
 
 /** The answer with the newest session: a server that stood still may have an old one. A copy counts only if its server has not answered. */
-function newest(found: Found[]): Found | undefined {
+function newest(found: FindResponse[]): FindResponse | undefined {
   const servers = found.flatMap(({ server }) => server ?? []);
   return found
     .filter(({ names, copyOf }) => names && !servers.includes(copyOf!))

@@ -3,17 +3,17 @@
 import { nameOf } from "../rooms";
 import type { Client, Host, Session } from "./host";
 import { Log, type Message, readOffset } from "./log";
-import { type Parcel, lengthOf, pack, unpack } from "./transfer";
+import { type TransferBatch, jsonBytes, pack, unpack } from "./transfer";
 
 /** Messages of this age have reached every server that they are for, in milliseconds. */
 const SETTLED_MS = 2000;
 /** The longest delay of a message to a server that could not be reached, in milliseconds. */
-const LATEST_MS = 20_000;
+const MAX_DELAY_MS = 20_000;
 /** How much later a message may reach one server than another, in milliseconds. */
 export const LATE_MS = 200;
 
 /** The session of a client that has gone. */
-export interface Stored {
+export interface StoredSession {
   session: Session;
   /** The rooms, as other servers know them. */
   names: string[];
@@ -41,7 +41,7 @@ export class Sessions {
   /** By `pid`. */
   readonly clients = new Map<string, Client>();
   /** By `pid`. */
-  private readonly stored = new Map<string, Stored>();
+  private readonly stored = new Map<string, StoredSession>();
   /** The open rooms, and how often each is held. */
   private readonly held = new Map<string, number>();
   /** The origins of the sessions that closing servers have announced, by the name of their parcels. */
@@ -83,7 +83,7 @@ export class Sessions {
   }
 
   /** Makes a stored session that of a connected client. Fails if a message for it may be missing. */
-  resume(pid: string, offset: string): { stored: Stored; missed: Message[] } | undefined {
+  resume(pid: string, offset: string): { stored: StoredSession; missed: Message[] } | undefined {
     const taken = this.remove(pid, offset);
     if (!taken) {
       return undefined;
@@ -93,7 +93,7 @@ export class Sessions {
     if (origin) {
       const arrived = { sid, origin };
       this.arrived.push(arrived);
-      setTimeout(() => this.arrived.splice(this.arrived.indexOf(arrived), 1), origin.seen ? LATEST_MS : SETTLED_MS).unref();
+      setTimeout(() => this.arrived.splice(this.arrived.indexOf(arrived), 1), origin.seen ? MAX_DELAY_MS : SETTLED_MS).unref();
       // With these messages, the log of this server is enough for the client from now on.
       start = this.log.lastAt;
       missed = missed.map(({ payload }) => this.log.keep({ rooms: [sid], except: [], isLocal: true, payload }, Date.now()));
@@ -106,7 +106,7 @@ export class Sessions {
    * Removes a stored session. Returns what its client missed after an offset, and what it got shortly before. Does nothing if a message may be
    * missing.
    */
-  remove(pid: string, offset: string): { stored: Stored; start: number; had: Message[]; missed: Message[] } | undefined {
+  remove(pid: string, offset: string): { stored: StoredSession; start: number; received: Message[]; missed: Message[] } | undefined {
     const stored = this.find(pid);
     if (!stored) {
       return undefined;
@@ -124,7 +124,7 @@ export class Sessions {
       return undefined;
     }
     this.drop(pid);
-    return { stored, start, had: recent.filter(({ at }) => at <= start), missed };
+    return { stored, start, received: recent.filter(({ at }) => at <= start), missed };
   }
 
   /** The messages that came with a client from another server just now. */
@@ -132,7 +132,7 @@ export class Sessions {
     return this.arrived.flatMap(({ sid, origin }) => (sid === id ? [...origin.log.all()] : []));
   }
 
-  find(pid: string): Stored | undefined {
+  find(pid: string): StoredSession | undefined {
     const stored = this.stored.get(pid);
     if (stored && stored.until < Date.now()) {
       this.drop(pid);
@@ -142,7 +142,7 @@ export class Sessions {
   }
 
   /** All stored sessions. Drops those that are too old. */
-  all(): Stored[] {
+  all(): StoredSession[] {
     return [...this.stored.keys()].flatMap((pid) => this.find(pid) ?? []);
   }
 
@@ -157,7 +157,7 @@ export class Sessions {
   }
 
   /** The ids of the clients that got a message on their last server, although it reaches this one only now. */
-  whoHas(offset: string | undefined): string[] {
+  clientsWith(offset: string | undefined): string[] {
     return offset === undefined ? [] : this.arrived.filter(({ origin }) => isKnown(offset, origin)).map(({ sid }) => sid);
   }
 
@@ -171,14 +171,14 @@ export class Sessions {
   }
 
   /** Packs sessions and messages for another server. Leaves out sessions that JSON cannot hold. */
-  parcel(from: string, messages: Message[], stored: Stored[]): Parcel {
+  toBatch(from: string, messages: Message[], stored: StoredSession[]): TransferBatch {
     const now = Date.now();
     const sessions = stored.map((stored) => {
       const { session, names, until, start, returns } = stored;
       const { forgottenAt } = stored.origin?.log ?? this.log;
       return { session, names, left: until - now, start: start === undefined ? start : Math.max(start, forgottenAt), lostAt: this.lostAt(stored), returns };
     });
-    return { from, entries: pack(messages, now), sessions: sessions.filter(({ session }) => lengthOf(session) > 0) };
+    return { from, entries: pack(messages, now), sessions: sessions.filter(({ session }) => jsonBytes(session) > 0) };
   }
 
   /** Opens the rooms of sessions that a closing server sends next, in parcels with this name. They may never come. */
@@ -194,7 +194,7 @@ export class Sessions {
   }
 
   /** Stores the sessions of a parcel. Unless it was expected, their rooms have been open here `since` this time. */
-  unpack({ from, entries, sessions, seen }: Parcel, since = 0): void {
+  unpack({ from, entries, sessions, seen }: TransferBatch, since = 0): void {
     const now = Date.now();
     const origin = this.expected.get(from) ?? this.newOrigin(since);
     origin.seen = seen && new Map(seen.map(readOffset).map(({ server, at }) => [server, at]));
@@ -232,7 +232,7 @@ export class Sessions {
   }
 
   /** Forgets old sessions with their logs, and clients that have left for good. */
-  forget(): void {
+  expire(): void {
     const origins = this.all().flatMap(({ origin }) => origin ?? []);
     this.logs = new Set([...this.expected.values(), ...origins].map(({ log }) => log));
     this.limit();
@@ -249,7 +249,7 @@ export class Sessions {
     this.log.limit(this.maxBytes / 2 + left);
   }
 
-  private store(stored: Stored): void {
+  private store(stored: StoredSession): void {
     this.drop(stored.session.pid);
     this.stored.set(stored.session.pid, stored);
     this.hold(stored.names);
@@ -257,7 +257,7 @@ export class Sessions {
   }
 
   /** The time of the last message for a client that is lost, on the clock of the log that its offset belongs to. */
-  private lostAt({ names, origin, lostAt = 0 }: Stored): number {
+  private lostAt({ names, origin, lostAt = 0 }: StoredSession): number {
     if (origin && this.log.lostFor(names) > origin.since) {
       return Number.MAX_VALUE;
     }

@@ -5,10 +5,10 @@
 import type { Session } from "./host";
 import type { Log, Message } from "./log";
 
-export interface Parcel {
+export interface TransferBatch {
   from: string;
-  entries: Packed[];
-  sessions: Moved[];
+  entries: WireMessage[];
+  sessions: WireSession[];
   /** Whether this is only what one of several servers knows of the client. */
   isPart?: boolean;
   /** Whether a message may be missing in this part. */
@@ -18,7 +18,7 @@ export interface Parcel {
 }
 
 /** A message. */
-export interface Packed {
+export interface WireMessage {
   offset: string;
   rooms: string[];
   except: string[];
@@ -32,7 +32,7 @@ export interface Packed {
 }
 
 /** A session that moves to another server. */
-export interface Moved {
+export interface WireSession {
   session: Session;
   names: string[];
   /** For how long the client may still come back, in milliseconds. */
@@ -47,7 +47,7 @@ export interface Moved {
   toldAt?: number;
 }
 
-export function pack(messages: Message[], now: number): Packed[] {
+export function pack(messages: Message[], now: number): WireMessage[] {
   return messages.map(({ offset, rooms, except, at, payload }) => ({
     offset,
     rooms,
@@ -60,7 +60,7 @@ export function pack(messages: Message[], now: number): Packed[] {
 }
 
 /** Adds messages to a log, in their order. */
-export function unpack(entries: Packed[], log: Log, now: number): void {
+export function unpack(entries: WireMessage[], log: Log, now: number): void {
   for (const { body, attachments = [], age, at, offset, rooms, except } of entries) {
     const payload = body === undefined ? undefined : { body: Buffer.from(body, "base64"), attachments };
     log.keep({ rooms, except, payload }, at ?? now - age, offset);
@@ -68,7 +68,7 @@ export function unpack(entries: Packed[], log: Log, now: number): void {
 }
 
 /** Puts together what several servers know of a client, which got `last` as its last message. */
-export function joinParts(from: string, parts: Parcel[], last: Packed): Parcel {
+export function mergeParts(from: string, parts: TransferBatch[], last: WireMessage): TransferBatch {
   // The times of different servers cannot be compared, but the ages can.
   const entries = parts.flatMap(({ entries }) => entries).map((entry) => ({ ...entry, at: undefined }));
   const missed = [...new Map(entries.map((entry) => [entry.offset, entry])).values()].sort((a, b) => b.age - a.age);
@@ -83,12 +83,12 @@ export function joinParts(from: string, parts: Parcel[], last: Packed): Parcel {
 }
 
 /** A message of which only the offset matters. */
-export function bare({ offset, at }: Pick<Message, "offset" | "at">): Message {
+export function offsetOnly({ offset, at }: Pick<Message, "offset" | "at">): Message {
   return { offset, rooms: [], except: [], at };
 }
 
 /** The bytes of something as JSON; 0 if JSON cannot hold it. */
-export function lengthOf(data: unknown): number {
+export function jsonBytes(data: unknown): number {
   try {
     return Buffer.byteLength(JSON.stringify(data) ?? "");
   } catch {

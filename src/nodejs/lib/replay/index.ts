@@ -71,7 +71,7 @@ export class Replay {
    * Socket.IO removes an empty child namespace although a client is still in its middleware. Closes the transport of a page with replay, so that
    * it reconnects to a new namespace with its tickets. Returns whether the socket is such a page.
    */
-  sendAway(id: string): boolean {
+  forceReconnect(id: string): boolean {
     const socket = this.host.isEnabled ? this.host.socket(id) : undefined;
     if (!socket || this.host.handshake(socket) === undefined) {
       return false;

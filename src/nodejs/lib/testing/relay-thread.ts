@@ -21,7 +21,7 @@ async function bind(): Promise<Socket> {
   return socket.on("error", () => {});
 }
 
-function carry(packet: Buffer, fromPort: number, to: number): void {
+function relay(packet: Buffer, fromPort: number, to: number): void {
   const [from, source] = [...hosts].find(([, { inside }]) => inside === fromPort) ?? [];
   const { cut = false, loss = 0, delayMs = 0 } = rules.get(`${from} ${to}`) ?? {};
   if (from === undefined || cut || Math.random() < loss) {
@@ -47,7 +47,7 @@ async function execute(command: Command): Promise<Ports | undefined> {
       const inside = free.address().port;
       await new Promise<void>((resolve) => free.close(resolve));
       hosts.set(command.server, { outside, inside });
-      outside.on("message", (packet, { port }) => carry(packet, port, command.server));
+      outside.on("message", (packet, { port }) => relay(packet, port, command.server));
       return { inside, outside: outside.address().port };
     }
     case "close":

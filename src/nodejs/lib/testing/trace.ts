@@ -9,9 +9,9 @@ export class Trace {
   private dropped = 0;
 
   /** `who` is the id of a server, or `*` for the test. */
-  add(who: string, what: string): void {
+  add(source: string, text: string): void {
     const seconds = ((performance.now() - this.began) / 1000).toFixed(3);
-    if (this.entries.push(`${seconds.padStart(9)}  ${who.padEnd(3)} ${what}`) > MAX_ENTRIES) {
+    if (this.entries.push(`${seconds.padStart(9)}  ${source.padEnd(3)} ${text}`) > MAX_ENTRIES) {
       this.entries.shift();
       this.dropped += 1;
     }
