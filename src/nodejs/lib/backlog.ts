@@ -1,24 +1,24 @@
 // Bounds the memory of messages that wait for slow clients: at the limit, the client with the longest backlog is disconnected.
 //
-// engine.io keeps what a transport cannot take in `writeBuffer`, without a limit. A transport can only fall behind after a flush, so only
-// the connections that have flushed recently are measured, and a message costs nothing but one entry in a map.
+// engine.io applies no backpressure: it queues packets for a busy transport in `writeBuffer`, without a limit. A transport can only fall behind after
+// a flush, so only recently flushed connections are measured, and a message costs just one map entry.
 
 import type { NativeNode } from "./native";
 
-/** The shortest pause between two measurements, in milliseconds. */
+/** The minimum interval between two measurements, in milliseconds. */
 const MIN_INTERVAL_MS = 50;
-/** A pause is at least this many times as long as the measurement before it. */
+/** An interval is at least this many times as long as the measurement before it. */
 const INTERVAL_FACTOR = 20;
 /** The memory of a queued packet beside its data, in bytes. */
 const PACKET_BYTES = 96;
 
-/** A packet of engine.io. All recipients of a broadcast share its `options`, and its data if that is binary. */
+/** An engine.io packet. All recipients of a broadcast share its `options`, and its data if that is binary. */
 interface Packet {
   data?: string | ArrayBufferView | ArrayBuffer;
   options?: { wsPreEncodedFrame?: object };
 }
 
-/** A socket of engine.io. */
+/** An engine.io socket. */
 interface Connection {
   readyState: string;
   writeBuffer: Packet[];
@@ -53,7 +53,7 @@ interface Backlog extends Size {
 }
 
 interface Size {
-  /** All bytes, and those that no other client shares. */
+  /** The total size, and the part that no other client shares. */
   bytes: number;
   ownBytes: number;
   shared: Shared[];
@@ -69,7 +69,7 @@ export class Backlogs {
   private readonly engines = new WeakSet<Engine>();
   /** The connections that may be behind, each with its last flush. */
   private readonly flushed = new Map<Connection, Flush>();
-  /** The bytes that responses to polls have copied since the last measurement. */
+  /** The bytes copied into poll responses since the last measurement. */
   private copiedBytes = 0;
   private readonly limit: number;
   private isScheduled = false;
@@ -82,7 +82,7 @@ export class Backlogs {
     this.limit = native.backlogLimit();
   }
 
-  /** Adds the clients of a server of engine.io. */
+  /** Tracks the clients of an engine.io server. */
   watch(engine: Engine | undefined): void {
     if (!engine || this.engines.has(engine)) {
       return;

@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-// The command line `roomcast`, which is in the addon: `npx roomcast status`.
+// The entry point of the `roomcast` command, as in `npx roomcast status`. The addon implements it.
 
 import { getNative } from "./native";
 

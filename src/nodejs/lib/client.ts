@@ -11,8 +11,8 @@ export interface ClientSocket {
 }
 
 /**
- * Keeps the lists of who is in the rooms of this client, from the event of `informPresence`, or of `inform` in Rust. Calls `show` with each
- * new list: a map from keys to values. A client that leaves a room hears no more of it, so its last list stays.
+ * Maintains the presence lists of this client's rooms, from the event of `informPresence`, or of `inform` in Rust. Calls `show` with each new list: a
+ * map from keys to values. A client that leaves a room gets no more updates for it, so its last list stays.
  *
  * ```js
  * const end = listPresence(socket, "people", (people, room) => draw(people));
@@ -27,7 +27,7 @@ export function listPresence<Value>(
 ): () => void {
   const rooms = new Map<string, Map<string, Value>>();
   const listen = (changes: [string, Value | null][], isComplete: boolean, room: string) => {
-    // Changes that arrive before the complete list are in it.
+    // Changes that arrive before the complete list are included in it.
     if (!isComplete && !rooms.has(room)) {
       return;
     }
@@ -42,13 +42,13 @@ export function listPresence<Value>(
   socket.on(event, listen);
   const client = socket as any;
   if (client.connected) {
-    // The complete lists may have come before. This event goes past the queue of the option `retries`: servers of 0.1.1 do not acknowledge
-    // it, and other events would wait.
+    // The complete lists may have arrived earlier, so request a resync. This event bypasses the queue of the option `retries`: 0.1.1 servers do not
+    // acknowledge it, and other events would wait.
     Object.assign(client.flags ?? {}, { fromQueue: true });
     client.emit?.(`${event}?`);
   }
   return () => {
-    // An event that is just being emitted still calls its listener.
+    // An event that is currently being dispatched still calls its listener.
     show = () => {};
     client.off?.(event, listen);
   };

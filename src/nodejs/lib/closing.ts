@@ -1,17 +1,17 @@
-// How a Socket.IO server closes, in every version of Socket.IO.
+// Gives `io.close()` the same shutdown order in every version of Socket.IO. The HTTP server reports `close` only after the adapters have closed.
 
 import type { Server } from "node:http";
 import type { Node } from "./node";
 
 /**
- * Has `io.close()` deliver what has arrived, free the port before clients hear of the end, and wait for the adapters. By itself, Socket.IO keeps the
- * port until they have closed, and versions before 4.7.5 neither close them nor return a promise.
+ * Makes `io.close()` deliver the received messages, free the port before clients are disconnected, and wait for the adapters. By itself, Socket.IO
+ * keeps the port until the adapters have closed, and versions before 4.7.5 neither close them nor return a promise.
  */
 export function closeInOrder(io: any, node: Node): void {
   const close = io.close.bind(io);
   io.close = async (listener?: (error?: Error) => void): Promise<void> => {
     node.catchUp();
-    // Now, because a namespace may end with its last client.
+    // Collected now, because a namespace may be removed with its last client.
     const namespaces = new Set<any>(io._nsps.values());
     let end = () => {};
     if (io.httpServer) {
@@ -31,7 +31,7 @@ export function closeInOrder(io: any, node: Node): void {
   };
 }
 
-/** Closes the adapters of these namespaces, and of those that handlers open meanwhile. */
+/** Closes the adapters of these namespaces, and of any namespace that a handler opens in the meantime. */
 async function closeAdapters(io: any, namespaces: Set<any>): Promise<void> {
   const closed = new Set<any>();
   while (namespaces.size > 0) {
@@ -41,7 +41,7 @@ async function closeAdapters(io: any, namespaces: Set<any>): Promise<void> {
   }
 }
 
-/** Frees the port of an HTTP server. Programs may exit when the server says that it has closed, so it says that only after `end`. */
+/** Frees the port of an HTTP server. Applications may exit on its `close` event, so that event is delayed until `end` resolves. */
 function freePort(httpServer: Server, end: Promise<void>): void {
   const { close, emit, listening }: any = httpServer;
   httpServer.emit = (event: string, ...args: unknown[]) => {

@@ -1,21 +1,21 @@
 // Lists the connections of a Socket.IO server, and refuses new ones while it drains or is displaced. Open sessions are still served.
 
-/** Makes a Socket.IO server refuse new clients, until its HTTP server listens again or the result is called. */
+/** Makes a Socket.IO server refuse new clients, until its HTTP server listens again or the returned function is called. */
 export function refuseClients({ engine, httpServer }: any): () => void {
   const { allowRequest } = engine.opts;
-  // First, so that the original function is restored last if this is called twice.
+  // Prepended, so that the original function is restored last if this is called twice.
   httpServer?.prependOnceListener("listening", () => (engine.opts.allowRequest = allowRequest));
   const reason = "the server is closing";
   const refuse = (req: any, callback: unknown): unknown => {
     if (typeof callback !== "function") {
-      // `@socket.io/bun-engine` also asks about the requests of open sessions, and waits for a promise.
+      // `@socket.io/bun-engine` also calls this for the requests of open sessions, and awaits a promise.
       return new URL(req.url).searchParams.has("sid") ? Promise.resolve() : Promise.reject(reason);
     }
     if (!engine.onWebSocket) {
       // On uWebSockets.js.
       return callback(reason, false);
     }
-    // With status 503, load balancers send the request to another server. engine.io would answer 403, and the client would wait.
+    // On status 503, load balancers retry on another server. engine.io would respond with 403, and the client would wait.
     const { res, socket } = req;
     if (!res) {
       // Without a listener, an error would end the process.
@@ -37,7 +37,7 @@ export function refuseClients({ engine, httpServer }: any): () => void {
   };
 }
 
-/** The clients of a server of engine.io. `@socket.io/bun-engine` has them in a map. */
+/** The clients of an engine.io server. `@socket.io/bun-engine` keeps them in a map. */
 export function clientsOf({ clients }: any): any[] {
   return clients instanceof Map ? [...clients.values()] : Object.values(clients);
 }

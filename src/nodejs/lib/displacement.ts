@@ -1,9 +1,10 @@
-// A server whose id a newer process has taken is cut off from the cluster. It releases its clients, and takes no new ones while that lasts.
+// A server is displaced, and cut off from the cluster, when a newer process takes its id. While that lasts, it disconnects its clients and refuses
+// new ones.
 
 import { clientsOf, refuseClients } from "./connections";
 
 export class Displacement {
-  /** For each Socket.IO server that refuses clients, the function that ends this. */
+  /** For each Socket.IO server that refuses clients, the function that makes it accept them again. */
   private readonly refusing = new Map<object, () => void>();
 
   constructor(

@@ -1,4 +1,4 @@
-// Reads the records of the engine, and hands each to its receiver. Messages that are read together go to each client in one write.
+// Reads the records from the engine, and dispatches them in order. Messages that are read together are batched into one write per client.
 
 import type { Displacement } from "./displacement";
 import type { AnyServer } from "./forwarding/index";
@@ -9,7 +9,7 @@ import type { Replay } from "./replay";
 
 /** How long to read before yielding to the event loop, in milliseconds. */
 const TURN_MS = 10;
-/** The value of `writable` of a transport while messages gather for it. To engine.io, the transport is busy. */
+/** The value of `transport.writable` while a batch is collected for it. To engine.io, the transport is busy. */
 const CORKED = 0;
 
 /** The adapter of one namespace, as its node sees it. */
@@ -56,7 +56,7 @@ interface IncomingHost {
 
 export class Incoming {
   private readonly reader = new Reader();
-  /** The connections of clients whose messages wait until reading ends. */
+  /** The client connections whose messages are buffered until reading ends. */
   private corked: any[] = [];
   /** The connections that were written to since reading began. */
   private readonly written = new Set<any>();
@@ -67,7 +67,7 @@ export class Incoming {
     private readonly callUser: (code: () => void) => void,
   ) {}
 
-  /** Reads the records that wait. After the time `end`, it goes on in the next turn of the event loop. */
+  /** Reads the queued records. After the deadline `end`, it continues in the next turn of the event loop. */
   read(native: NativeNode, end = performance.now() + TURN_MS): void {
     this.reader.refill((memory) => native.take(memory));
     while (this.readOne()) {
@@ -80,7 +80,7 @@ export class Incoming {
     this.written.clear();
   }
 
-  /** Handles a record that its receiver has put aside. */
+  /** Handles a record that its receiver has deferred. */
   dispatchDeferred(take: () => void): void {
     try {
       take();
@@ -90,7 +90,7 @@ export class Incoming {
     this.uncork();
   }
 
-  /** Makes messages for a client wait until reading ends. Returns whether the client takes this message, which may be volatile. */
+  /** Corks a client connection until reading ends. Returns whether the client accepts this message, which may be volatile. */
   gather(connection: any, isVolatile: boolean): boolean {
     const { transport } = connection;
     if (!transport.writable) {
@@ -98,17 +98,17 @@ export class Incoming {
       return !isVolatile || transport.writable === CORKED || this.written.has(connection);
     }
     if (transport.name !== "websocket" || transport.socket._socket) {
-      // All messages for this client stay in order, in the buffer that engine.io has for a busy client.
+      // All messages for this client stay in order, in engine.io's write buffer for a busy client.
       transport.writable = CORKED;
       this.corked.push(connection);
     } else {
-      // uWebSockets.js joins writes by itself.
+      // uWebSockets.js batches writes by itself.
       this.written.add(connection);
     }
     return true;
   }
 
-  /** Hands a record to its receiver. */
+  /** Dispatches a record to its receiver. */
   dispatch(head: any, payload: Buffer): void {
     const { node } = this;
     if (Array.isArray(head)) {
@@ -124,7 +124,7 @@ export class Incoming {
       }
       return;
     }
-    // All other records can call the user's code, which may take long.
+    // All other records can call application code, which may take long.
     this.corked.forEach((connection) => this.written.add(connection));
     this.uncork();
     if (head.answerTo !== undefined) {

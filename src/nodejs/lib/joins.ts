@@ -1,9 +1,10 @@
-// When clients connected and joined rooms. A message or command from another server must not reach clients that arrived after it was sent.
+// The times at which clients connected and joined rooms. A message or command from another server must not reach clients that arrived after it was
+// sent.
 
-/** How long the times are kept at least, in microseconds. Messages of other servers are hardly ever later than that. */
+/** The minimum retention of the times, in microseconds. Messages from other servers are hardly ever delayed for longer. */
 const RETENTION_US = 30_000_000;
 
-/** Times are on the clock of the engine. A connection counts as a join to the room with the id of the socket. */
+/** Times are on the engine clock. A connection counts as a join to the room that is named after the socket id. */
 export class RecentJoins {
   /** The time of each join, by socket id and room. */
   private readonly times = new Map<string, Map<unknown, number>>();
@@ -18,7 +19,7 @@ export class RecentJoins {
     this.times.set(id, (this.times.get(id) ?? new Map()).set(room, us));
   }
 
-  /** Moves a join back to an earlier time, at which another server has ordered the same join. */
+  /** Moves a join back to an earlier time, at which another server issued the same join command. */
   backdate(id: string, room: unknown, us: number): void {
     if (this.isAfter(id, room, us)) {
       this.times.get(id)!.set(room, us);

@@ -1,5 +1,5 @@
-// Collects records for the engine until the end of this turn of the event loop, because each call of the addon costs some microseconds. An
-// emitter keeps them until it is linked to the servers.
+// Batches records for the engine until the end of this turn of the event loop, because each addon call costs some microseconds. Records keep
+// their order across namespaces. An emitter queues them until it is linked to the servers.
 
 import type { Entry } from "./records";
 import type { Warnings } from "./warnings";
@@ -26,7 +26,7 @@ interface Sender {
 export class Outgoing {
   /** In the order of the calls. */
   private unsent: { from: Sender; records: Entry[] }[] = [];
-  /** The memory of the records that wait until this emitter is linked. */
+  /** The memory of the records that are queued until this emitter is linked. */
   private bytes = 0;
 
   constructor(private readonly node: OutgoingHost) {}
@@ -58,7 +58,7 @@ export class Outgoing {
     return this.unsent.length === 0;
   }
 
-  /** Gives all records to the engine, unless this emitter is not linked yet. */
+  /** Passes all records to the engine, unless this emitter is not linked yet. */
   flush(): void {
     if (!this.node.isLinked) {
       return;

@@ -1,9 +1,9 @@
-// Calls the function that gives the seeds. The engine decides when, and treats the result as it treats an answer of the DNS.
+// Calls the application's seed function. The engine decides when, and treats the result like a DNS response. A failure is reported, never thrown.
 
-/** Gives the current seeds, each as `host:port` or `host:first-last`. */
+/** Returns the current seeds, each as `host:port` or `host:first-last`. */
 export type SeedFunction = () => readonly string[] | Promise<readonly string[]>;
 
-/** The longest text of an error, which appears in the log and on the status endpoint. */
+/** The maximum length of an error message, which appears in the log and on the status endpoint. */
 const MAX_ERROR_LENGTH = 200;
 
 /** Never rejects: `set` gets the seeds, or the reason why there are none. */

@@ -1,5 +1,5 @@
-// The room subscriptions of a server with `alongside`. With sharded Redis, a room has a channel. The official adapter subscribes to it while the
-// room has members. Here the subscription also lasts while a client may come back to the room.
+// The room subscriptions of a server with `alongside`. With sharded Redis, each room has a channel, to which the official adapter subscribes while
+// the room has members. Here the subscription also lasts while a client may reconnect to the room.
 
 import type { Coverage } from "./coverage";
 import { nameOf } from "../rooms";
@@ -8,9 +8,9 @@ import { nameOf } from "../rooms";
 const ID_LENGTH = 20;
 
 export class Channels {
-  /** The rooms that the official adapter has subscribed to, by their names in the cluster. */
+  /** The rooms that the official adapter has subscribed to, by cluster room name. */
   private readonly subscribed = new Map<string, unknown>();
-  /** The open rooms that `coverage` knows. It ends their subscriptions. */
+  /** The open rooms that `coverage` tracks. It ends their subscriptions. */
   private readonly covered = new Set<string>();
   private readonly coverage: Coverage | undefined;
   /** The channels of a newer adapter of the namespace, over the same connection. */
@@ -30,12 +30,12 @@ export class Channels {
     this.add(room, this.responder.sids.has(room));
   }
 
-  /** A room is kept for a client that may come back. Its socket has gone, so only the length tells a socket id from another room. */
+  /** Holds a room for a client that may reconnect. Its socket is gone, so only the length distinguishes a socket id from another room name. */
   hold(name: string): void {
     this.add(name, name.length === ID_LENGTH);
   }
 
-  /** A room has no members, and is not kept for any client. */
+  /** A room has no members, and is not held for any client. */
   release(name: string): void {
     if (this.covered.delete(name)) {
       this.coverage!.release(name);
@@ -44,7 +44,7 @@ export class Channels {
     }
   }
 
-  /** From now on, the subscriptions that a newer adapter of the namespace uses are not ended here. */
+  /** From now on, subscriptions that a newer adapter of the namespace uses are left in place. */
   yieldTo(successor: Channels): void {
     this.successor = successor;
   }
@@ -84,7 +84,7 @@ export class Channels {
     return this.subscribed.has(name) || !!this.successor?.uses(name);
   }
 
-  /** The official adapter skips the rooms of connected sockets. It sees no sockets here, so that both events of a room have the same effect. */
+  /** The official adapter skips the rooms of connected sockets. Its sockets are hidden here, so that both room events are treated alike. */
   private emitRoomEvent(event: "create-room" | "delete-room", room: unknown): void {
     const { responder } = this;
     const { sids } = responder;

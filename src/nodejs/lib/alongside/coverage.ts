@@ -1,12 +1,12 @@
-// Which rooms a server with `alongside` hears in the old cluster. Messages of old servers are not kept, so a replay is only complete for a gap in
-// which none was sent. A server cannot know that for the time before it listened: with sharded Redis it only hears the rooms that it subscribes
-// to, and a dynamic namespace hears nothing while it is closed.
+// Tracks the rooms whose legacy broadcasts this server receives. Legacy messages are not in the replay log, so a replay is complete only if none was
+// sent during the gap. A server cannot know that for the time before it subscribed: with sharded Redis it only receives the rooms that it subscribes
+// to, and a dynamic namespace receives nothing while it is closed.
 
-/** How long a room stays covered after its last member has gone, in milliseconds: the time for which messages are kept. */
+/** How long a room stays covered after its last member has left, in milliseconds: the retention of the replay log. */
 const LINGER_MS = 60_000;
 
 export class Coverage {
-  /** The covered rooms. Those without members have the timer that ends their coverage. */
+  /** The covered rooms. A room without members has the timer that ends its coverage. */
   private readonly rooms = new Map<string, NodeJS.Timeout | undefined>();
 
   constructor(
@@ -15,7 +15,7 @@ export class Coverage {
     private readonly unsubscribe: (room: string) => void,
   ) {}
 
-  /** A room gets a member. Every returning client is such a member, so no replay is judged without this mark. */
+  /** A room gains a member. Every reconnecting client is such a member, so no replay is judged without this record. */
   add(room: string): void {
     if (!this.rooms.has(room)) {
       this.markUnkept(room);
@@ -24,7 +24,7 @@ export class Coverage {
     this.rooms.set(room, undefined);
   }
 
-  /** A room has lost its last member, who may come back. */
+  /** A room has lost its last member, which may reconnect. */
   release(room: string): void {
     clearTimeout(this.rooms.get(room));
     this.rooms.set(room, setTimeout(() => this.remove(room), LINGER_MS).unref());

@@ -1,35 +1,35 @@
-// Chooses one of the two copies of each message from another server with `alongside`.
+// Deduplicates the messages of other servers with `alongside`: of the two copies of each message, exactly one is chosen.
 //
-// Such a server numbers its messages, and sends each one through both clusters. A receiver takes the copies from the old cluster until roomcast
-// links it to the sender, and the roomcast copies from then on. The first roomcast copies wait until the old cluster has delivered the earlier
-// messages. Each receiver decides alone, so a sender need not know who is starting.
+// Such a server numbers its messages, and sends each one through both clusters. A receiver uses the legacy copies until roomcast links it to the
+// sender, and the roomcast copies from then on. The first roomcast copies are held back until the legacy cluster has delivered the earlier messages.
+// Each receiver decides alone, so a sender need not know which servers are starting.
 
 import { randomBytes } from "node:crypto";
 import { waitPatiently } from "../patience";
 
-/** The sender, its lane, and the number of the message. */
+/** The sender id, the lane, and the sequence number of the message. */
 // eslint-disable-next-line no-control-regex -- No room of an application begins with this character.
 const STAMP = /^\x01([\w-]{8})([01])([\da-z]{1,10})$/;
-/** The most senders that are remembered. The one that has been silent for longest is forgotten first. */
+/** The maximum number of tracked senders. The sender that has been silent for longest is evicted first. */
 const MAX_SENDERS = 4096;
-/** The most roomcast copies of one sender that wait. At this limit, and at the next one, they stop waiting. */
+/** The maximum number of held-back roomcast copies per sender. At this limit, or at the byte limit, they are released. */
 const MAX_WAITING = 10_000;
-/** The most bytes in the waiting copies of all senders. */
+/** The maximum size of the held-back copies of all senders, in bytes. */
 const MAX_WAITING_BYTES = 16 << 20;
-/** How long after a join its sender knows the room, and routes broadcasts to it, in microseconds. */
+/** The time after a join by which the sender knows the room and routes broadcasts to it, in microseconds. */
 const ROUTED_US = 50_000;
 
-/** The old cluster keeps the order of messages within a lane. Only the adapter for Redis streams has two. */
+/** The legacy cluster preserves message order within a lane. Only the Redis streams adapter has two lanes. */
 export type Lane = 0 | 1;
 
 /** A message that has arrived over roomcast. */
 export interface Copy {
   bytes: number;
-  /** A time at which the sender was linked, on the clock of the engine. A broadcast has none, because it can be a resend from before the link. */
+  /** A time at which the sender was linked, on the engine clock. A broadcast has none, because it can be a resend from before the link. */
   linkedUs?: number;
   /** Handles the message now. */
   take(): void;
-  /** Discards the message, which the old cluster delivers. */
+  /** Discards the message, which the legacy cluster delivers. */
   skip(): void;
   /** Returns a function that handles the message later. */
   defer(): () => void;
@@ -41,9 +41,9 @@ interface Stamp {
   number: number;
 }
 
-/** What all senders of one receiver share. */
+/** The limits that all senders of one receiver share. */
 interface Limits {
-  /** How long roomcast copies wait for the old cluster, in milliseconds. */
+  /** How long roomcast copies wait for the legacy cluster, in milliseconds. */
   readonly waitMs: number;
   waitingBytes: number;
 }
@@ -57,7 +57,7 @@ export class Cutovers {
 
   constructor(
     waitMs: number,
-    /** Called when a sender is first heard in one of the clusters. */
+    /** Called when the first message of a sender arrives through either cluster. */
     private readonly onContact: () => void,
   ) {
     this.limits = { waitMs, waitingBytes: 0 };
@@ -68,7 +68,7 @@ export class Cutovers {
     return `\x01${this.id}${lane}${(++this.lastNumber).toString(36)}`;
   }
 
-  /** Takes a copy from the old cluster. `handle` is called at once, and learns whether this copy is the one that counts. */
+  /** Handles a legacy copy. `handle` is called synchronously, and learns whether this copy is the chosen one. */
   fromLegacy(text: string, handle: (isChosen: boolean) => void): void {
     const stamp = parse(text);
     if (stamp && stamp.sender !== this.id) {
@@ -78,7 +78,7 @@ export class Cutovers {
     }
   }
 
-  /** Takes a copy from roomcast. */
+  /** Handles a roomcast copy. */
   fromRoomcast(text: string, copy: Copy): void {
     const stamp = parse(text);
     if (stamp) {
@@ -88,7 +88,7 @@ export class Cutovers {
     }
   }
 
-  /** Notes that the copy from the old cluster with this stamp has joined a client to a room. `nowUs` is on the clock of the engine. */
+  /** Records that the legacy copy with this stamp has joined a client to a room. `nowUs` is on the engine clock. */
   joined(text: string, nowUs: number): void {
     this.cutoverOf(parse(text)!).joined(nowUs);
   }
@@ -110,28 +110,27 @@ export class Cutovers {
 
 /** The stamp among the excepted rooms of a message, if it has one. */
 export function findStamp(except: readonly unknown[] | undefined): string | undefined {
-  // Only the offset of connection state recovery can follow it.
+  // Only the recovery offset can follow it.
   return except?.slice(-2).reverse().find((room): room is string => typeof room === "string" && room.startsWith("\x01"));
 }
 
-/** The change from the old cluster to roomcast, for the messages of one sender. */
+/** The cutover from the legacy cluster to roomcast, for the messages of one sender. */
 class Cutover {
   lastSeenMs = 0;
-  /** From this number on, only roomcast copies count. */
+  /** From this sequence number on, only roomcast copies are chosen. */
   private cut = Infinity;
-  /** The number of a request that has come over roomcast. It becomes the cut when the old cluster has delivered the earlier messages. */
+  /** The number of a request that arrived over roomcast. It becomes the cut once the legacy cluster has delivered the earlier messages. */
   private nextCut = Infinity;
-  /** When a copy from the old cluster has last joined a client to a room. */
+  /** When a legacy copy last joined a client to a room. */
   private joinedUs = -Infinity;
-  /** For each lane, the highest number that has come through the old cluster. */
+  /** For each lane, the highest number received through the legacy cluster. */
   private readonly passed = [0, 0];
-  /** The highest number that has come over roomcast. */
+  /** The highest number received over roomcast. */
   private highest = 0;
-  /** The numbers below the cut whose roomcast copies count, because they came first. */
+  /** The numbers below the cut whose roomcast copies were chosen, because they arrived first. */
   private readonly taken = new Set<number>();
   /** For each lane, the roomcast copies that wait for earlier messages. */
   private readonly waiting: { number: number; bytes: number; take: () => void }[][] = [[], []];
-  /** Whether roomcast copies have stopped waiting. */
   private hasStoppedWaiting = false;
 
   constructor(
@@ -143,7 +142,7 @@ class Cutover {
     if (this.passed.every((passed) => passed === 0)) {
       this.onContact();
     }
-    // Earlier messages that only roomcast has brought go first.
+    // Earlier messages that only roomcast has delivered go first.
     this.pass(lane, number - 1);
     try {
       handle(number < this.cut && !this.taken.delete(number));
@@ -182,7 +181,7 @@ class Cutover {
     }
   }
 
-  /** Postpones the cut: until the sender knows the room, only the old cluster brings its broadcasts to the new member. */
+  /** Postpones the cut: until the sender knows the room, only the legacy cluster delivers its broadcasts to the new member. */
   joined(nowUs: number): void {
     this.joinedUs = nowUs;
     this.nextCut = Infinity;
@@ -197,14 +196,14 @@ class Cutover {
     }
   }
 
-  /** Sets the cut once, behind all that the old cluster has delivered. */
+  /** Sets the cut once, after the last message that the legacy cluster has delivered. */
   private cutAt(number: number): void {
     if (this.cut === Infinity) {
       this.cut = Math.max(number, Math.max(...this.passed) + 1);
     }
   }
 
-  /** Stops waiting. Copies below the cut that the old cluster brings later still count, out of order. */
+  /** Releases all held-back copies. Legacy copies below the cut that arrive later are still chosen, out of order. */
   private stopWaiting(): void {
     this.cutAt(this.highest + 1);
     this.hasStoppedWaiting = true;
@@ -227,7 +226,7 @@ class Cutover {
     }
   }
 
-  /** Whether the old cluster has no earlier message left to deliver. */
+  /** Whether the legacy cluster has no earlier message left to deliver. */
   private isDue(lane: Lane, number: number): boolean {
     return this.hasStoppedWaiting || this.passed[lane] >= Math.min(number, this.cut) - 1;
   }

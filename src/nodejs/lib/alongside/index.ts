@@ -1,4 +1,5 @@
-// A server that moves from another cluster: it is a member of both.
+// `alongside`: the adapter of a server that migrates from an official adapter. It is a member of both clusters, roomcast and the legacy one, and is
+// called a dual server. It sends each message through both, and every receiver handles exactly one copy (`cutover.ts`).
 
 import type { BroadcastOptions } from "socket.io-adapter";
 import { LONGEST_MS, RoomcastAdapter } from "../adapter";
@@ -26,23 +27,23 @@ export class AlongsideAdapter extends RoomcastAdapter {
   private channels!: Channels;
   /** Shared by all namespaces of the Socket.IO server, so that a namespace that opens later needs no cutover of its own. */
   private cutovers!: Cutovers;
-  /** Shared in the same way: the newest adapter of each namespace, until it has closed. */
+  /** Also shared: the newest adapter of each namespace, until it has closed. */
   private adapters!: Map<string, AlongsideAdapter>;
-  /** Shared in the same way: the names of the servers with `alongside`, from their probes and from the last look at the old cluster. */
+  /** Also shared: the ids of the dual servers, from their probes and from the monitor's last check. */
   private dualIds!: Set<string>;
   private nextProbe: NodeJS.Immediate | undefined;
-  /** The stamp of the copy from the old cluster that is carried out now. */
+  /** The stamp of the legacy copy that is being handled. */
   private legacyStamp: string | undefined;
 
-  /** Joins the other cluster. */
+  /** Joins the legacy cluster. */
   join(createAdapter: (nsp: any) => any): void {
     const { nsp, rooms, sids, node } = this;
     const main: AlongsideAdapter | undefined = nsp.name === "/" ? undefined : nsp.server.sockets.adapter;
-    // Half of the timeout, so that a request that has waited is still answered in time.
+    // Half of the timeout, so that a request that was held back still gets its response in time.
     this.cutovers = main?.cutovers ?? new Cutovers(Math.min(this.requestsTimeout / 2, LONGEST_MS), () => this.probeSoon());
     this.adapters = main?.adapters ?? new Map();
     this.dualIds = main?.dualIds ?? new Set();
-    // The last adapter of this namespace may still hand its sessions over. If it left later, it would end the subscriptions of this one.
+    // The previous adapter of this namespace may still be in its handover. If it left later, it would end the subscriptions of this one.
     const last = this.adapters.get(nsp.name);
     last?.legacy.closeForSuccessor();
     this.legacy = new LegacyCluster(
@@ -103,13 +104,13 @@ export class AlongsideAdapter extends RoomcastAdapter {
   override addAll(id: string, rooms: Set<string>): void {
     super.addAll(id, rooms);
     if (this.legacyStamp && this.native) {
-      // The time of the command is unknown, and later messages of its sender may have come over roomcast already.
+      // The time of the command is unknown, and later messages of its sender may already have arrived over roomcast.
       rooms.forEach((room) => this.joins.backdate(id, room, -Infinity));
       this.cutovers.joined(this.legacyStamp, this.native.now());
     }
   }
 
-  /** Delivers a message from the old cluster to the clients here. */
+  /** Delivers a legacy broadcast to the local clients. */
   private deliverLegacy(packet: any, opts: BroadcastOptions): void {
     if (!opts.flags?.volatile) {
       this.markUnkept(opts.rooms);
@@ -120,7 +121,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
     const payload = this.packets.encode(packet.data);
     const [rooms, except] = [Array.from(opts.rooms, nameOf), Array.from(opts.except!, nameOf)];
     const { recovery } = this;
-    // A new server sends the offset that the message has on roomcast.
+    // A dual server sends the offset that the message has on roomcast.
     const given = findStamp(except) && except.at(-1)!.startsWith(RECOVERY) ? except.pop()!.slice(RECOVERY.length) : undefined;
     const name = given ?? this.offsets.next(payload.body, rooms, except, (offset) => recovery.log.has(offset));
     const offset = recovery.keep({ payload: this.replay.toRecoveryLog({ payload, data: packet.data }), rooms, except }, name);
@@ -135,7 +136,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
       return deliver(body);
     }
     const deliverLate = (body: Buffer) => {
-      // The position of a page that has disconnected meanwhile may be past this message.
+      // The position of a page that has disconnected in the meantime may be past this message.
       this.markUnkept(head.rooms);
       deliver(body);
     };
@@ -165,7 +166,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
     });
   }
 
-  /** Returns a function that handles a record later. It has a copy of the body, whose memory is used again. */
+  /** Returns a function that handles a record later. It copies the body, whose buffer is reused. */
   private defer(body: Buffer, handle: (body: Buffer) => void): () => void {
     const copy = Buffer.from(body);
     return () => {
@@ -175,12 +176,12 @@ export class AlongsideAdapter extends RoomcastAdapter {
     };
   }
 
-  /** The options of a message that goes through both clusters. */
+  /** Adds a stamp to the options of a message that goes through both clusters. */
   private stamped(opts: any, lane: Lane): any {
     return { ...opts, except: new Set(opts.except).add(this.cutovers.nextStamp(lane)) };
   }
 
-  /** Sends a message without an effect through both clusters, so that receivers finish their cutover also while this server emits nothing. */
+  /** Sends a no-op through both clusters, so that receivers finish their cutover even while this server emits nothing. */
   private probeIfLinked(): void {
     if (!this.isClosed && !this.node.hasLeft && this.others() > 0) {
       const opts = this.stamped({ rooms: new Set([PROBE]), flags: {} }, 0);
@@ -199,20 +200,20 @@ export class AlongsideAdapter extends RoomcastAdapter {
     return (this.native?.servers() ?? 1) - 1;
   }
 
-  /** The names of the other servers on roomcast that are known to run `alongside`. */
+  /** The ids of the other roomcast servers that are known to run `alongside`. */
   private otherDualIds(): string[] {
     const others = this.node.members().slice(1);
     return others.filter(({ id, state }) => state !== "dead" && this.dualIds.has(id)).map(({ id }) => id);
   }
 
-  /** Makes replays of these rooms incomplete if their gap includes this moment. No rooms stand for a broadcast to everybody. */
+  /** Makes replays of these rooms incomplete if their gap includes this moment. An empty list stands for a broadcast to the whole namespace. */
   private markUnkept(rooms: Iterable<unknown>): void {
     if (this.node.options.keepMissed) {
       this.native?.unkept(Array.from(rooms, nameOf));
     }
   }
 
-  /** Limits the wait for the old servers to the timeout of requests. While the broker is away, its client would wait for ever. */
+  /** Applies the request timeout to a legacy request. While the broker is unreachable, its client would wait forever. */
   private withTimeout<T>(response: Promise<T>, opts?: any): Promise<T> {
     return new Promise((resolve, reject) => {
       const end = () => reject(new Error("the servers of the old cluster did not answer in time"));
@@ -293,7 +294,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
       countLegacy = () => {};
       count(clients);
     };
-    // When the one client has answered, nobody waits for the old servers any more.
+    // Once the single client has acknowledged, the legacy servers are no longer awaited.
     const ackWith = (legacyClients: number) => (...args: any[]) => {
       ack(...args);
       if (isOne) {
@@ -352,7 +353,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
   }
 
   override async allRooms(): Promise<Set<string>> {
-    // The request over roomcast has no stamp. A server may answer in both clusters, which does not change a set.
+    // The roomcast request has no stamp. A server may respond in both clusters, which does not change a set.
     const { value, legacySockets, error } = await this.gatherBoth({ rooms: new Set(), flags: {} }, () => super.allRooms());
     if (error) {
       throw error;
@@ -360,7 +361,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
     return new Set([...value!, ...legacySockets.flatMap(({ rooms }) => rooms)]);
   }
 
-  /** Asks both clusters about sockets. `value` and `roomcastError` are the outcome of `onRoomcast`, and `error` is that of the whole request. */
+  /** Queries the sockets of both clusters. `value` and `roomcastError` are the outcome of `onRoomcast`; `error` covers the whole request. */
   private async gatherBoth<T>(opts: any, onRoomcast: (opts: any) => Promise<T>): Promise<Gathered<T>> {
     const stamped = this.stamped(opts, this.legacy.requestLane);
     const others = this.others();
@@ -386,7 +387,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
     if (census) {
       return census.legacy + Math.max(linked, census.dual.filter(({ hasCutover }) => hasCutover).length);
     }
-    // A server of the old cluster is silent, or the broker is. Without the broker, this server still reaches the others.
+    // A legacy server or the broker is unresponsive. Without the broker, this server still reaches the other roomcast servers.
     return linked + Math.max(0, size - 1 - Math.min(this.otherDualIds().length, linked - 1));
   }
 

@@ -6,13 +6,13 @@ import { hookClusterAdapter, hookRedisAdapter } from "./legacy-hooks";
 import { PUBLISHERS_ROOM, PUBLISHER_PREFIX, type Host, type DualServer, LegacyRoles, MARK, type Options, derive, publishMethod } from "./legacy-roles";
 import { ShardedConnection } from "./sharded-connection";
 
-/** How a request to the old cluster has ended. */
+/** The outcome of a request to the legacy cluster. */
 export interface LegacyResult {
-  /** The sockets, or the answers of handlers. */
+  /** The sockets, or the responses of event handlers. */
   responses: any[];
-  /** The names of the servers that have left the answer to roomcast. Servers of 0.2.0 give none. */
+  /** The ids of the servers that respond over roomcast instead. 0.2.0 servers send no id. */
   deferred: string[];
-  /** The number of servers that were asked. */
+  /** The number of servers that were sent the request. */
   asked: number;
   missing: number;
   error?: Error;
@@ -20,7 +20,7 @@ export interface LegacyResult {
 
 export class LegacyCluster {
   readonly responder: any;
-  /** The lane of server events, and of messages that have answers. The adapter for Redis streams sends them beside its stream. */
+  /** The lane of server events, and of messages that have responses. The Redis streams adapter sends these outside its stream. */
   readonly requestLane: Lane;
   /** Only with sharded Redis. */
   readonly sharded: ShardedConnection | undefined;
@@ -45,30 +45,30 @@ export class LegacyCluster {
     }
   }
 
-  /** Leaves the old cluster. */
+  /** Leaves the legacy cluster. */
   async close(): Promise<void> {
     await (this.closing ??= Promise.resolve(this.responder.close()));
   }
 
-  /** Leaves the old cluster right before another adapter of the same namespace joins it. */
+  /** Leaves the legacy cluster right before another adapter of the same namespace joins it. */
   closeForSuccessor(): void {
     const { responder } = this;
     if (responder.dynamicChannel && !this.closing) {
-      // With sharded Redis, messages would be lost between an unsubscription and the next subscription. So only this adapter's own channel ends,
-      // and its listeners on the others fall silent.
+      // With sharded Redis, messages would be lost between an unsubscription and the next subscription. So only this adapter's own channel is
+      // unsubscribed, and its listeners on the other channels are muted.
       responder.onMessage = () => {};
       this.closing = derive(responder, { channel: responder.responseChannel, rooms: new Map() }).close();
     }
     this.close().catch((error) => this.host.fail(error));
   }
 
-  /** Sends something to the old servers: a method of the official adapter, with its arguments. */
+  /** Calls a sending method of the official adapter, as the publisher. */
   send(method: "broadcast" | "addSockets" | "delSockets" | "disconnectSockets", ...args: unknown[]): void {
-    // Some are asynchronous.
+    // Some of these methods are asynchronous.
     void Promise.resolve(this.roles.publisher[method](...args)).catch(() => {});
   }
 
-  /** Sends a broadcast that has no copy on roomcast. New servers take it as that of an old server. */
+  /** Sends a broadcast that has no roomcast copy. Dual servers treat it as the broadcast of a legacy server. */
   broadcastUnmarked(packet: any, opts: Options): void {
     void Promise.resolve(this.roles.unmarkedPublisher.broadcast(packet, opts)).catch(() => {});
   }
@@ -78,19 +78,19 @@ export class LegacyCluster {
     void Promise.resolve(this.publisherFor(stamp).serverSideEmit(args)).catch(() => {});
   }
 
-  /** How many servers the broker knows, with this one. It needs no answer of theirs. */
+  /** The number of servers that the broker knows, including this one. It needs no response from them. */
   size(): Promise<number> {
     return this.roles.publisher.serverCount();
   }
 
-  /** How many old servers there are, and the servers that have joined them. */
+  /** Counts the legacy servers, and lists the dual servers. */
   async count(): Promise<{ legacy: number; dual: DualServer[] }> {
     const opts = { rooms: new Set([PUBLISHERS_ROOM]), except: new Set(), flags: {} };
     const [all, publishers] = await Promise.all([this.size(), this.roles.publisher.fetchSockets(opts)]);
     return { legacy: all - publishers.length, dual: publishers.map(({ data }: any) => data) };
   }
 
-  /** Has old servers ask their clients. `count` gets the number of these clients, once. */
+  /** Has the legacy servers collect acknowledgements from their clients. `count` is called once, with the number of these clients. */
   broadcastWithAck(packet: any, opts: Options, count: (clients: number) => void, ack: (...args: unknown[]) => void): void {
     let [servers, clients, expected] = [0, 0, Infinity];
     const finishIfCounted = () => {
@@ -118,7 +118,7 @@ export class LegacyCluster {
     );
   }
 
-  /** Asks the handlers of a server event. */
+  /** Sends a server event, and collects the responses of its handlers. */
   ask(args: unknown[], stamp: string): Promise<LegacyResult> {
     const ask = (publisher: any) =>
       new Promise<unknown[]>((resolve, reject) => {
@@ -128,13 +128,13 @@ export class LegacyCluster {
     return this.request(stamp, ask, (response) => response);
   }
 
-  /** Asks for sockets. The excepted rooms end with the stamp. */
+  /** Fetches sockets. The excepted rooms must end with the stamp. */
   fetchSockets(opts: Options): Promise<LegacyResult> {
     const fetch = (publisher: any) => publisher.fetchSockets(opts);
     return this.request(findStamp([...opts.except])!, fetch, (socket) => socket.id, opts);
   }
 
-  /** Runs a request. After a timeout, the answers and counts come from the official adapter's record of it, because its errors lack them. */
+  /** Runs a request. After a timeout, responses and counts come from the official adapter's request record, because its errors lack them. */
   private async request(stamp: string, send: (publisher: any) => Promise<any[]>, textOf: (response: any) => unknown, opts?: Options): Promise<LegacyResult> {
     const { responder } = this;
     const result: LegacyResult = { responses: [], deferred: [], asked: 0, missing: 0 };
@@ -161,7 +161,7 @@ export class LegacyCluster {
     return result;
   }
 
-  /** The ghost for one server event or request. It puts the stamp beside the data, and reports the id of the request when that is sent. */
+  /** The publisher for one server event or request. It adds the stamp beside the data, and reports the request id when the request is sent. */
   private publisherFor(stamp: string, onSend?: (requestId: string) => void): any {
     const { publisher, responder } = this.roles;
     if (responder.redisListeners) {
@@ -181,7 +181,7 @@ export class LegacyCluster {
   }
 }
 
-/** How many servers have not answered a request. Each family of official adapters has its own form of record. */
+/** The number of servers that have not responded to a request. Each family of official adapters has its own record format. */
 function missingOf(record: any): number {
   if (!record) {
     return 0;

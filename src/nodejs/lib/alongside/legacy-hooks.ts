@@ -4,15 +4,15 @@ import { promisify } from "node:util";
 import { findStamp } from "./cutover";
 import { type Host, type LegacyRoles, MARK, type Options, derive, publishMethod } from "./legacy-roles";
 
-/** Types of messages in all official adapters but the classic one for Redis. */
+/** Message types of all official adapters except the classic Redis adapter. */
 const BROADCAST = 3;
 const FETCH_SOCKETS = 7;
 const SERVER_SIDE_EMIT = 9;
-/** Types of requests in the classic adapter for Redis. */
+/** Request types of the classic Redis adapter. */
 const REDIS_FETCH_SOCKETS = 5;
 const REDIS_SERVER_SIDE_EMIT = 6;
 
-/** All official adapters but the classic one for Redis send the same messages, and have different names for their methods. */
+/** Hooks any official adapter except the classic Redis adapter. They all send the same messages, but their method names differ. */
 export function hookClusterAdapter(roles: LegacyRoles, isClosing: () => boolean): void {
   const { responder, publisher, subscriber, host } = roles;
   const send = publishMethod(responder);
@@ -28,13 +28,13 @@ export function hookClusterAdapter(roles: LegacyRoles, isClosing: () => boolean)
   });
   roles.unmarkedPublisher[send] = (message: any) => roles.sendBounded(host.sizeOf(message.data), () => responder[send](message));
   responder[receiveMethod] = (event: any, offset?: string) => {
-    // The adapter for MongoDB gets the message inside an event.
+    // The MongoDB adapter receives the message inside an event.
     const { type, data, nsp } = event.fullDocument ?? event;
     const role = type === BROADCAST && data.requestId === undefined ? subscriber : responder;
     if (!data?.[MARK]) {
       return receive.call(role, event, offset);
     }
-    // Some adapters also hear other namespaces, or go on hearing after they have closed. Each copy must be routed once.
+    // Some adapters also receive other namespaces, or keep receiving after they have closed. Each copy must be routed once.
     const stamp = nsp === host.nsp.name && !isClosing() && stampOf(data);
     if (!stamp) {
       return receive.call(publisher, event, offset);
@@ -45,7 +45,7 @@ export function hookClusterAdapter(roles: LegacyRoles, isClosing: () => boolean)
   };
 }
 
-/** The classic adapter for Redis. */
+/** Hooks the classic Redis adapter. */
 export function hookRedisAdapter(roles: LegacyRoles): void {
   const { responder, publisher, subscriber, host } = roles;
   const { onmessage, onrequest, pubClient, subClient, redisListeners, parser, responseChannel, specificResponseChannel } = responder;
@@ -72,7 +72,7 @@ export function hookRedisAdapter(roles: LegacyRoles): void {
     return receivedStamp ? host.route(receivedStamp, (isChosen) => isChosen && host.deliver(packet, opts)) : host.deliver(packet, opts);
   };
   const isRedisV4 = typeof pubClient.pSubscribe === "function";
-  // Before version 4, the client of Redis returns no promise.
+  // Before version 4, the Redis client returns no promise.
   const send = (isRedisV4 ? pubClient.publish : promisify(pubClient.publish)).bind(pubClient);
   const publish = (channel: string, message: string | Buffer) => {
     // The official adapter leaves an error unhandled, which would end the process.
@@ -94,7 +94,7 @@ export function hookRedisAdapter(roles: LegacyRoles): void {
     const idle = isEvent || request.type === REDIS_FETCH_SOCKETS ? roles.namedPublisher : publisher;
     host.route(stamp, (isChosen) => onrequest.call(isChosen && (!isEvent || listensTo(host, request.data)) ? safe : idle, channel, message));
   };
-  // The id is also part of the name of a channel, for answers to this server alone.
+  // The id is also part of the name of this server's private response channel.
   responder.uid = MARK + responder.uid;
   responder.specificResponseChannel = `${responseChannel}${responder.uid}#`;
   if (isRedisV4) {
@@ -113,12 +113,12 @@ export function hookRedisAdapter(roles: LegacyRoles): void {
   }
 }
 
-/** Whether a server event has a listener here. As on roomcast, nobody waits for a server without one. */
+/** Whether a server event has a local listener. As on roomcast, the sender does not wait for a server without one. */
 function listensTo(host: Host, [event]: unknown[]): boolean {
   return host.nsp.listenerCount(event) > 0;
 }
 
-/** The stamp in the data of a marked message. Servers of 0.2.0 send none. */
+/** The stamp in the data of a marked message. 0.2.0 servers send none. */
 function stampOf(data: any): string | undefined {
   return typeof data[MARK] === "string" ? data[MARK] : findStamp(data.opts?.except);
 }

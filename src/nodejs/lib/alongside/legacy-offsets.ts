@@ -4,15 +4,14 @@
 import { createHash } from "node:crypto";
 import { LEGACY_PREFIX } from "../recovery/log";
 
-/** How long equal messages of old servers are counted, in milliseconds. */
+/** The period over which identical legacy messages are counted, in milliseconds. */
 const PERIOD_MS = 10_000;
-/** More than the messages that can arrive in this time. */
+/** An upper bound for the messages that can arrive in one period. */
 const MAX_PER_PERIOD = 1e6;
 
 /**
- * Names messages of old servers, which have no names. Each new server gives a message the same name, so a client that changes servers misses none
- * and gets none twice. The name is a hash of the message. Where that is taken, a number follows, which begins anew in each period. Each server
- * counts by itself, so the names of equal messages can differ between servers: `docs/from-redis.md` states the effect.
+ * The offset is a hash of the message. If that offset is taken, a counter is added, which restarts in each period. Each server counts independently,
+ * so the offsets of identical messages can differ between servers: `docs/from-redis.md` states the effect.
  */
 export class LegacyOffsets {
   private period = 0;

@@ -7,15 +7,15 @@
 // Everything that a publisher sends is marked. On a server that also gets the message over roomcast, it goes to the publisher, which responds on
 // behalf of no client. Otherwise it goes to the responder or the subscriber. `cutover.ts` decides this by the stamp of the message.
 
-/** Old servers ignore it: in front of the id of a server, or beside the data of a message. */
+/** Marks the messages of a publisher, as a prefix of the server id or as a field beside the data. Legacy servers ignore it. */
 export const MARK = "roomcast";
-/** Only ghosts have a socket in this room. */
+/** Only publishers have a socket in this room. */
 export const PUBLISHERS_ROOM = "\0roomcast";
-/** A ghost answers a stamped request with this text, followed by the name of its server on roomcast. */
+/** A publisher responds to a stamped request with this prefix, followed by the roomcast id of its server. */
 export const PUBLISHER_PREFIX = "\0roomcast:";
-/** The most bytes that may wait for the broker in this process. While the broker is away, its client would keep everything. */
+/** The limit of this process's backlog for the broker, in bytes. While the broker is unreachable, its client would buffer everything. */
 const MAX_BACKLOG_BYTES = 64 << 20;
-/** What a message takes besides its data, in bytes. */
+/** The overhead of a message beside its data, in bytes. */
 const MESSAGE_BYTES = 500;
 
 export interface Options {
@@ -24,48 +24,48 @@ export interface Options {
   flags?: any;
 }
 
-/** A server with `alongside`, as it describes itself in the old cluster. */
+/** A server with `alongside`, as it describes itself in the legacy cluster. */
 export interface DualServer {
   address: string;
-  /** Whether it takes messages from the old cluster until it is linked. Servers of 0.2.0 do not. */
+  /** Whether it uses legacy copies until it is linked. 0.2.0 servers do not. */
   hasCutover?: boolean;
 }
 
-/** What the adapter of this server does for it. */
+/** The services that the roles need from the roomcast adapter. */
 export interface Host {
   nsp: any;
-  /** The name of this server on roomcast. */
+  /** The roomcast id of this server. */
   name: string;
   rooms: Map<string, Set<string>>;
   sids: Map<string, Set<string>>;
-  /** Whether a client may want what is sent to a room: one that is there, or one that may come back. */
+  /** Whether a connected client, or one that may reconnect, may need the broadcasts to a room. */
   wants(room: string): boolean;
-  /** Delivers a message to the clients here. */
+  /** Delivers a message to the local clients. */
   deliver(packet: any, opts: Options): void;
-  /** Takes a stamped message. `handle` is called at once, and learns whether this copy counts instead of the one from roomcast. */
+  /** Routes a stamped message. `handle` is called synchronously, and learns whether this copy is chosen over the roomcast copy. */
   route(stamp: string, handle: (isChosen: boolean) => void): void;
-  /** Rejects if an answer takes longer than a request with these options may. */
+  /** Rejects if the response takes longer than the timeout of a request with these options. */
   withTimeout<T>(response: Promise<T>, opts?: Options): Promise<T>;
-  /** Where other servers find this one over roomcast. */
+  /** The address at which other servers reach this one over roomcast. */
   address(): string;
-  /** How many bytes something takes when it is sent. */
+  /** The encoded size of a value, in bytes. */
   sizeOf(value: unknown): number;
-  /** A message could not be read or sent. */
+  /** Reports a message that could not be read or sent. */
   fail(error: unknown): void;
 }
 
-/** The bytes that wait for the broker in this process. */
+/** This process's backlog for the broker, in bytes. */
 let backlogBytes = 0;
 
 export class LegacyRoles {
   readonly responder: any;
   readonly publisher: any;
-  /** The ghost for stamped requests. It names this server, so that a timeout counts it once. */
+  /** The publisher that responds to stamped requests. It names this server, so that a timeout counts it once. */
   readonly namedPublisher: any;
-  /** The ghost that sends without the mark, as an old server does. */
+  /** The publisher that sends without the mark, as a legacy server does. */
   readonly unmarkedPublisher: any;
   readonly subscriber: any;
-  /** The message that the ear has last heard. */
+  /** The packet that the subscriber received last. */
   received: unknown;
 
   constructor(
@@ -79,7 +79,7 @@ export class LegacyRoles {
       // With connection state recovery, the official adapter would add its own offsets to messages.
       nsp: derive(nsp, { server: { opts: {} } }),
       hasRoom: host.wants,
-      // An adapter first encodes a message, and then looks for its sockets.
+      // An adapter first encodes a message, and then looks up its sockets.
       encoder: { encode: (packet: unknown) => ((this.received = packet), []) },
       apply: (opts: Options) => host.deliver(this.received, opts),
     });
@@ -103,7 +103,7 @@ export class LegacyRoles {
     this.unmarkedPublisher = derive(this.publisher, { uid: responder.uid });
   }
 
-  /** Sends something through the client of the broker. Fails if too much waits there already. */
+  /** Sends through the broker client. Fails if the backlog is over its limit. */
   async sendBounded<T>(bytes: number, send: () => T | Promise<T>): Promise<T> {
     bytes += MESSAGE_BYTES;
     backlogBytes += bytes;
@@ -125,7 +125,7 @@ export function publishMethod(adapter: any): "doPublish" | "publish" {
   return adapter.doPublish ? "doPublish" : "publish";
 }
 
-/** An object with these fields, and otherwise those of another one. */
+/** Creates an object that inherits from `from` and overrides these fields. */
 export function derive(from: object, fields: object): any {
   return Object.assign(Object.create(from), fields);
 }

@@ -4,7 +4,7 @@
 import type { Node } from "../node";
 import type { DualServer } from "./legacy-roles";
 
-/** How often to look at the old cluster, in milliseconds: at first after this time, and then ever more seldom. */
+/** The delay of the first check, in milliseconds. The interval then grows up to `MAX_INTERVAL_MS`. */
 const FIRST_CHECK_MS = 10;
 const MAX_INTERVAL_MS = 10_000;
 
@@ -65,7 +65,7 @@ export class ClusterMonitor {
   }
 }
 
-/** What to warn of. `old` servers are only in the old cluster, `joined` ones in both, and roomcast links `linked`. */
+/** The warning for a census, if any. `legacy` servers are only in the legacy cluster, `dual` ones in both, and roomcast links `linked`. */
 function warningFor(legacy: number, dual: number, linked: number): string | undefined {
   if (dual > linked) {
     const text = `\`alongside\` runs on ${dual} servers, but roomcast links this one to ${linked - 1} others`;

@@ -1,7 +1,7 @@
-// The subscriber connection of sharded Redis.
+// The subscriber connection of sharded Redis. A subscription is sent only after a pending unsubscription from its channel is confirmed.
 //
-// The package `redis` loses a subscription to a channel whose unsubscription Redis has not confirmed yet. The official adapter also subscribes in
-// its constructor, and ignores the promises of both commands, so the order is kept on the client itself.
+// Otherwise the package `redis` loses the subscription. The official adapter also subscribes in its constructor, and ignores the promises of both
+// commands, so the order is enforced on the client itself.
 
 /** An unsubscription that Redis has not confirmed. */
 interface PendingUnsubscribe {
@@ -23,14 +23,14 @@ export class ShardedConnection {
     }
   }
 
-  /** The one subscriber of a client of Redis. */
+  /** The single instance for a Redis client. */
   static of(client: object): ShardedConnection {
     const connection = connections.get(client) ?? new ShardedConnection(client);
     connections.set(client, connection);
     return connection;
   }
 
-  /** Resolves when the subscriptions that were asked for so far are in effect. A client of Redis Cluster asks only one node, if any. */
+  /** Resolves when all subscriptions requested so far are in effect. A Redis Cluster client pings at most one node. */
   async subscribed(): Promise<void> {
     await Promise.all(Array.from(this.unsubscribing.values(), ({ done }) => done));
     await this.client.ping?.();

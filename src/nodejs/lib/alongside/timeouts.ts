@@ -1,17 +1,17 @@
-// One error for a request to both clusters. A server with `alongside` is asked in both, and counts once.
+// Combines the errors of a request to both clusters into one. A dual server gets the request in both clusters, and counts once.
 
 import { timedOut } from "../adapter";
 import type { LegacyResult } from "./legacy-cluster";
 
-/** How a request over roomcast has ended. */
+/** The outcome of a request over roomcast. */
 export interface RoomcastResult {
-  /** After a timeout, it names the servers that have not answered. */
+  /** After a timeout, it lists the servers that have not responded. */
   error?: (Error & { missing?: string[] }) | null;
   /** The number of other servers on roomcast. */
   others: number;
-  /** The names of the other servers on roomcast that are known to run `alongside`. */
+  /** The ids of the other roomcast servers that are known to run `alongside`. */
   dual: string[];
-  /** The number of answers, if servers without a listener owe none. */
+  /** The number of responses, for requests to which servers without a listener need not respond. */
   responses?: number;
 }
 
@@ -22,7 +22,7 @@ export function combinedError({ error, others, dual, responses }: RoomcastResult
   }
   const names = error?.missing ?? [];
   if (legacy.error && legacy.missing === 0) {
-    // The broker has not said how many servers there are.
+    // The broker has not reported the number of servers.
     return Object.assign(legacy.error, { missing: names });
   }
   if (!error && !legacy.error) {
@@ -33,7 +33,7 @@ export function combinedError({ error, others, dual, responses }: RoomcastResult
   const missingInBoth = Math.min(legacy.missing, unresponsiveDual);
   const missing = names.length + legacy.missing - missingInBoth;
   const withoutAlongside = Math.max(others - dual.length, unresponsive.length - unresponsiveDual);
-  // A server that has crashed leaves the old cluster first.
+  // A server that has crashed leaves the legacy cluster first.
   const crashed = unresponsiveDual - missingInBoth;
   const servers = Math.max(legacy.asked + withoutAlongside + crashed, others, missing);
   const expected = responses === undefined ? servers : Math.min(servers, responses + legacy.responses.length + missing);

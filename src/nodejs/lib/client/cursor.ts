@@ -1,6 +1,6 @@
-// Offsets name messages, and cursors summarize the offsets that a client has received.
+// Offsets identify messages, and a cursor summarizes the offsets that a client has received: the highest number from each origin.
 
-/** An offset: the origin, which is the emitting server instance, and the number of the message there. */
+/** An offset: the origin, which is the emitting server incarnation, and the number of the message there. */
 const OFFSET = /^([\w-]{8})\.(\d{1,20})$/;
 /** The number of origins that servers accept in a cursor. */
 const MAX_ORIGINS = 4096;

@@ -3,21 +3,21 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 import type { Duplex } from "node:stream";
 
-/** The connection of a client. Programs may give the HTTP server other streams than sockets of the system. */
+/** A client connection. Applications may give the HTTP server streams that are not OS sockets. */
 export type Connection = Duplex & {
   setTimeout?(ms: number, listener?: () => void): unknown;
   setNoDelay?(): unknown;
 };
 
-/** What answers requests in a server of engine.io. */
+/** The request handlers of an engine.io server. */
 export type Handlers = Pick<EngineIo, "handleRequest" | "handleUpgrade">;
 
-/** A server of engine.io. */
+/** An engine.io server. */
 export interface EngineIo {
-  /** Missing if it does not use the HTTP server of Node.js. */
+  /** Absent if the server does not use the Node.js HTTP server. */
   onWebSocket?: unknown;
   opts: { transports?: string[]; maxHttpBufferSize: number; maxBufferedChunks?: number; httpRequestBodyTimeout?: number };
-  /** The sessions here, by their ids. */
+  /** The local sessions, by id. */
   clients: Record<string, EngineSocket>;
   handleRequest(req: IncomingMessage, res: ServerResponse): void;
   handleUpgrade(req: IncomingMessage, socket: Connection, head: Buffer): void;
@@ -32,21 +32,21 @@ export interface Packet {
 
 export interface EngineSocket {
   id: string;
-  /** The version of the protocol of Engine.IO. */
+  /** The Engine.IO protocol version. */
   protocol: number;
-  /** The first request of the session. Missing with WebTransport. */
+  /** The handshake request of the session. Absent with WebTransport. */
   request?: IncomingMessage;
   transport: { name: string; onError(reason: string): void };
   once(event: "close", listener: () => void): void;
 }
 
-/** The parameters of a request. */
+/** The query parameters of a request. */
 export function query(req: IncomingMessage & { _query?: Record<string, unknown> }): Record<string, unknown> {
   // engine.io uses the same field.
   return (req._query ??= Object.fromEntries(new URLSearchParams(req.url?.replace(/^[^?]*/, ""))));
 }
 
-/** The id of the session that a request names; empty for a new one. */
+/** The session id of a request; empty for a handshake. */
 export function sessionId(req: IncomingMessage): string {
   return String(query(req).sid ?? "");
 }

@@ -1,48 +1,49 @@
-// Requests and WebSockets of clients that other servers answer.
+// The sending side of forwarding: proxies a client's request or WebSocket, through the engine, to the server that owns its session. If that server
+// does not respond, the request is handled locally, where the session is unknown.
 
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { Socket } from "node:net";
 import type { NativeDetour, NativeNode } from "../native";
 import type { Connection } from "./engine-io";
 
-/** When a WebSocket has ended, how long its client may read nothing of what is left, in milliseconds. */
+/** How long a client may stall on the remaining data after its WebSocket has ended, in milliseconds. */
 const LINGER_MS = 5000;
-/** How long a message may take to arrive after its client has left, in milliseconds. */
+/** How long a POST is still forwarded after its client has disconnected, in milliseconds. */
 const ABANDONED_POST_MS = 60_000;
 
-/** What comes from the engine for a request or a WebSocket. */
+/** A record from the engine for a forwarded request or WebSocket. */
 interface ResponsePart {
-  /** The number of the request. */
+  /** The request id. */
   detour: number;
-  /** With the first part of the answer to a request. */
+  /** Set in the first part of a response. */
   status?: number;
   headers?: Record<string, string[]>;
-  /** Whether more follows. Of a WebSocket, first that it is open, and then that it has ended. */
+  /** Whether more parts follow. For a WebSocket, `true` means that it is open, and the next record that it has ended. */
   more?: boolean;
   failed?: boolean;
 }
 
-/** A request or a WebSocket that is passed on. */
+/** A request or a WebSocket that is being forwarded. */
 export interface Forward {
   /** Refuses the request, or closes the WebSocket. */
   destroy(): void;
 }
 
-/** Passes requests and WebSockets on, and calls `refuse` if the other server does not answer: then the session is unknown. */
+/** Forwards requests and WebSockets. Calls `refuse` if the owner does not respond: the session is then unknown. */
 export class Forwarder {
   private lastId = 0;
-  /** What takes the answers from the engine, by the numbers of the requests. */
+  /** The handlers of response parts, by request id. */
   readonly pending = new Map<number, (response: ResponsePart, part: Buffer) => void>();
 
   constructor(private readonly native: NativeNode) {}
 
-  /** Passes a request of long-polling on. Calls `begin` right before the answer. */
+  /** Forwards a long-polling request. Calls `beforeResponse` right before the response head is written. */
   forwardRequest(req: IncomingMessage, res: ServerResponse, id: string, body: Buffer, beforeResponse: () => void, refuse: () => void): Forward {
     const requestId = this.nextId();
     const { remoteAddress = "", remotePort = 0 } = req.socket;
-    // HTTP/2 has another name for the host, and HTTP/1.0 may have none.
+    // HTTP/2 has another name for the host header, and HTTP/1.0 may have none.
     const host = req.headers.host === undefined ? ["host", req.headers[":authority"] ?? ""] : [];
-    // Node.js takes characters in addresses that the engine refuses.
+    // Node.js accepts characters in URLs that the engine rejects.
     const url = req.url?.replace(/[^!$-;=?-~]/g, (letter) => `%${letter.charCodeAt(0).toString(16).padStart(2, "0")}`);
     const head = JSON.stringify([req.method, url, ...host, ...req.rawHeaders]);
     const native = this.native.ask(requestId, id, remoteAddress, remotePort, head, body);
@@ -50,7 +51,7 @@ export class Forwarder {
     let isClientGone = res.closed || res.headersSent;
     const fail = () => {
       if (!this.pending.has(requestId)) {
-        // It was refused before, or all of the answer is there.
+        // Already refused, or the response is complete.
         return;
       }
       end();
@@ -62,7 +63,7 @@ export class Forwarder {
     };
     res.on("close", () => {
       isClientGone = true;
-      // What a client sends arrives, also if it does not wait for the answer.
+      // A client's message is delivered even if the client does not wait for the response.
       if (req.method !== "POST") {
         end();
       } else if (this.pending.has(requestId)) {
@@ -78,17 +79,17 @@ export class Forwarder {
       }
       if (status) {
         beforeResponse();
-        // Packages such as `compression` expect a text where there is one value.
+        // Packages such as `compression` expect a string for a single value.
         Object.entries(headers).forEach(([name, values]) => res.setHeader(name, values.length === 1 ? values[0] : values));
         res.writeHead(status);
         if (more) {
           res.on("drain", () => native.more());
         }
       }
-      // The memory of `part` is used again.
+      // The buffer of `part` is reused.
       const data = Buffer.from(part);
       if (more) {
-        // Programs and packages such as `compression` replace `write`. Then it may lose its callback, or return nothing.
+        // Backpressure. Applications and packages such as `compression` replace `write`, which may then drop its callback or return nothing.
         if ((res.write(data) as unknown) !== false) {
           native.more();
         }
@@ -100,7 +101,7 @@ export class Forwarder {
     return { destroy: fail };
   }
 
-  /** Passes the request for a WebSocket on, and then the WebSocket. Calls `ended` at its end. */
+  /** Forwards an upgrade request, and then its WebSocket. Calls `onEnd` when either ends. */
   forwardUpgrade(req: IncomingMessage, socket: Connection, head: Buffer, id: string, onEnd: () => void, refuse: () => void): Forward {
     const requestId = this.nextId();
     const { remoteAddress = "", remotePort = 0 } = req.socket;
@@ -129,7 +130,7 @@ export class Forwarder {
       } else {
         end();
         if ((socket as any)._handle === null) {
-          // The engine has the connection.
+          // The engine owns the connection.
           socket.destroy();
         } else {
           endWhenIdle(socket);
@@ -139,7 +140,7 @@ export class Forwarder {
     return { destroy: leave };
   }
 
-  /** The engine has 32 bits for the number of a request. */
+  /** Request ids have 32 bits in the engine. */
   private nextId(): number {
     this.lastId = (this.lastId % 0xffff_ffff) + 1;
     return this.lastId;
@@ -152,7 +153,7 @@ export class Forwarder {
   }
 }
 
-/** Connects a client with the WebSocket that another server has opened for it. */
+/** Splices a client connection to the WebSocket that the owner has opened for it. */
 function splice(socket: Connection, native: NativeDetour, leave: () => void): void {
   // engine.io does the same for its own WebSockets.
   socket.setTimeout?.(0);
@@ -162,21 +163,21 @@ function splice(socket: Connection, native: NativeDetour, leave: () => void): vo
   try {
     upstreamFd = native.connect(handle?.fd, socket.read() ?? Buffer.alloc(0));
   } catch {
-    // This process has too many open files, or it runs on Windows. The engine answers that the request has failed.
+    // This process has too many open files, or it runs on Windows. The engine reports the request as failed.
     return;
   }
   if (handle) {
-    // The engine has the connection now. For the HTTP server and the program, the socket stays open as long as the WebSocket.
+    // The engine now owns the connection. To the HTTP server and the application, the socket stays open as long as the WebSocket.
     handle.close();
-    // Node.js calls `_final` when the program ends the socket.
+    // Node.js calls `_final` when the application ends the socket.
     Object.assign(socket, { _handle: null, _final: leave });
-    // Another server of engine.io on the same HTTP server ends sockets that nobody has written to.
+    // Another engine.io server on the same HTTP server ends sockets to which nothing was written.
     Object.defineProperty(socket, "bytesWritten", { value: 1 });
   }
   if (upstreamFd === null) {
     return;
   }
-  // When the client has left, the engine still passes on what it has sent.
+  // After the client has disconnected, the engine still forwards the data that it has sent.
   socket.off("close", leave);
   const upstream = openSocket(upstreamFd);
   upstream.on("error", () => {});
@@ -185,7 +186,7 @@ function splice(socket: Connection, native: NativeDetour, leave: () => void): vo
   upstream.on("close", () => socket.end(() => socket.destroy()));
 }
 
-/** Ends the connection of a client that reads nothing more. */
+/** Ends the connection of a client once it has stopped reading. */
 function endWhenIdle(socket: Connection): void {
   const end = () => socket.destroy();
   if (socket.setTimeout) {
@@ -196,8 +197,8 @@ function endWhenIdle(socket: Connection): void {
 }
 
 /**
- * What Node.js has for a connection that the engine can take over, so that the data costs the event loop nothing. That does not work with
- * HTTPS, and with streams that are no sockets of the system.
+ * The Node.js handle of a connection that the engine can take over, so that its data bypasses the event loop. There is none for HTTPS, or for streams
+ * that are not OS sockets.
  */
 function findHandle(socket: any): { fd: number; close(): void } | undefined {
   const { _handle: handle, encrypted, writableLength } = socket;

@@ -1,4 +1,6 @@
-// Load balancers need no sticky sessions: each server passes the requests of clients on to the server that has their session.
+// Session forwarding (the option `anyServer`): load balancers need no sticky sessions, because each server forwards client requests to the server
+// that owns their session. A request is forwarded at most once. This file is the receiving side; `interceptor.ts` decides which requests are
+// forwarded, and `forwarder.ts` sends them.
 
 import { type IncomingMessage, type Server, createServer } from "node:http";
 import type { TLSSocket } from "node:tls";
@@ -9,7 +11,7 @@ import { EngineIoInterceptor, type InterceptorHost, interceptors } from "./inter
 
 export { forwardsOf, endUpgrades } from "./interceptor";
 
-/** The most bytes of headers in a request that another server passes on. High, because that server has checked its own limit. */
+/** The header limit of a forwarded request, in bytes. It is high, because the forwarding server has checked its own limit. */
 const MAX_HEADER_BYTES = 1 << 20;
 /** In Bun, `node:http` cannot serve or send requests over sockets that it has not opened itself. */
 const isBun = "bun" in process.versions;
@@ -20,23 +22,23 @@ interface SocketIoServer {
   bind(engine: EngineIo): unknown;
 }
 
-/** Passes requests on for the Socket.IO servers of a node. */
+/** Session forwarding for the Socket.IO servers of one node. */
 export class AnyServer implements InterceptorHost {
   private readonly servers = new WeakSet<SocketIoServer>();
-  /** For each session whose id names this node, the server of engine.io that has it. The keys are the ids that clients have. */
+  /** The interceptor of each session whose id names this node. The keys are the ids that clients hold. */
   readonly sessions = new Map<string, EngineIoInterceptor>();
-  /** Answers requests from other servers if their session has ended. */
+  /** Handles forwarded requests whose session has ended. */
   private fallback: EngineIoInterceptor | undefined;
-  /** Parses the requests that other servers pass on. It listens on no port. */
+  /** Parses forwarded requests. It listens on no port. */
   private readonly server = createServer({ maxHeaderSize: MAX_HEADER_BYTES, keepAliveTimeout: 0 });
   readonly forwarder: Forwarder;
 
   constructor(readonly native: NativeNode) {
     this.forwarder = new Forwarder(native);
-    // These requests are never passed on a second time.
+    // These requests are never forwarded a second time.
     this.server.on("request", (req, res) => {
       if ("deno" in process.versions) {
-        // In Deno, a second answer over the same connection may not arrive.
+        // In Deno, a second response over the same connection may not arrive.
         res.setHeader("connection", "close");
       }
       req.socket.ref();
@@ -49,7 +51,7 @@ export class AnyServer implements InterceptorHost {
     });
   }
 
-  /** Adds a Socket.IO server. Its server of engine.io may come later. */
+  /** Adds a Socket.IO server. Its engine.io server may be bound later. */
   add(io: SocketIoServer): void {
     if (this.servers.has(io)) {
       return;
@@ -58,7 +60,7 @@ export class AnyServer implements InterceptorHost {
     const bind = io.bind.bind(io);
     io.bind = (engine) => {
       const bound = bind(engine);
-      // The adapters that this server had before have done the same by now, so the latest one counts.
+      // Earlier adapters of this server have done the same by now, so the latest one wins.
       this.addEngine(engine, io.httpServer);
       return bound;
     };
@@ -67,19 +69,19 @@ export class AnyServer implements InterceptorHost {
     }
   }
 
-  /** Takes a connection that another server passes on, with the address of the client. */
+  /** Accepts a connection that another server forwards, with the address of the client. */
   accept(fd: number, remoteAddress: string, remotePort: number): void {
     const socket = openSocket(fd);
     const client = { remoteAddress, remotePort, remoteFamily: remoteAddress.includes(":") ? "IPv6" : "IPv4" };
     Object.entries(client).forEach(([name, value]) => Object.defineProperty(socket, name, { value }));
-    // The other server keeps this connection for the next request. Until then, the connection does not keep this process running.
+    // The other server pools this connection for its next request. While idle, it does not keep this process alive.
     socket.unref();
     this.server.emit("connection", socket);
   }
 
-  /** What follows the id of a session for its client. It names this node. */
+  /** The suffix of a session id that names this node. Only the client sees it. */
   nameSession(id: string): string {
-    // As servers in Rust read it.
+    // Encoded as Rust servers read it.
     return this.native.nameSession(encodeURIComponent(id));
   }
 
@@ -96,7 +98,7 @@ export class AnyServer implements InterceptorHost {
 
   private addEngine(engine: EngineIo, httpServer?: Server): void {
     if (!engine.onWebSocket || isBun) {
-      // `@socket.io/bun-engine` has no such option, and always takes both.
+      // `@socket.io/bun-engine` has no such option, and always accepts both transports.
       if (engine.opts.transports?.includes("polling") ?? true) {
         const reason = isBun ? "in Bun" : "because this Socket.IO server does not use the HTTP server of Node.js";
         process.emitWarning(

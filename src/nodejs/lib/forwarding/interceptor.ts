@@ -7,9 +7,9 @@ import { DuplicatePollDetector } from "./duplicate-polls";
 import { type Connection, type EngineIo, type EngineSocket, type Handlers, type Packet, sessionId } from "./engine-io";
 import type { Forward, Forwarder } from "./forwarder";
 
-/** The packet of engine.io that ends a session. */
+/** The engine.io packet that ends a session. */
 const CLOSE = "1";
-/** How long a client takes at most until it uses its new WebSocket, in milliseconds. */
+/** The longest time that a client takes to switch to its new WebSocket, in milliseconds. */
 const UPGRADE_MS = 1000;
 
 /** The forwarding state that the interceptors of one node share. */
@@ -20,19 +20,19 @@ export interface InterceptorHost {
   nameSession(id: string): string;
 }
 
-/** All servers of engine.io that pass requests on. */
+/** The interceptor of each engine.io server that forwards requests. */
 export const interceptors = new WeakMap<object, EngineIoInterceptor>();
 
-/** Makes a server of engine.io pass on the requests whose session is on another server. */
+/** Makes an engine.io server forward the requests whose session is on another server. */
 export class EngineIoInterceptor {
   /** The original handlers of engine.io. */
   readonly original: Handlers;
-  /** The requests and WebSockets that are passed on now, the oldest first. */
+  /** The requests and WebSockets that are being forwarded, oldest first. */
   readonly forwards = new Set<Forward>();
   private readonly polls = new DuplicatePollDetector();
-  /** When the last WebSocket was passed on, on the clock of `performance`. */
+  /** When the last upgrade was forwarded, on the `performance` clock. */
   upgradedAt = -Infinity;
-  /** Whether no more WebSockets are passed on. */
+  /** Whether upgrades are no longer forwarded. */
   isClosing = false;
 
   constructor(
@@ -51,7 +51,7 @@ export class EngineIoInterceptor {
       handleUpgrade: engine.handleUpgrade.bind(engine),
     };
     engine.on("flush", (socket, [packet]) => {
-      // Clients of version 2 of Socket.IO use the id for their socket, too.
+      // Socket.IO 2 clients also use the session id as their socket id.
       if (packet.type === "open" && socket.protocol === 4) {
         this.nameSession(socket, packet);
       }
@@ -65,7 +65,7 @@ export class EngineIoInterceptor {
       return close();
     };
     if (httpServer) {
-      // The HTTP server also waits for clients of other servers, and some programs close it before the Socket.IO server.
+      // The HTTP server also waits for forwarded clients, and some applications close it before the Socket.IO server.
       const close = httpServer.close.bind(httpServer);
       httpServer.close = (listener) => {
         // If the HTTP server listens again by then, `isClosing` is false, and these clients stay.
@@ -76,8 +76,8 @@ export class EngineIoInterceptor {
   }
 
   /**
-   * Sends a client an id that also names the server of its session. On this server the session keeps its own id, because programs and
-   * packages such as `@socket.io/sticky` use it.
+   * Sends the client a session id that also names the owning server. Locally the session keeps its original id, because applications and packages
+   * such as `@socket.io/sticky` use it.
    */
   private nameSession(socket: EngineSocket, packet: Packet): void {
     const { anyServer, engine } = this;
@@ -98,7 +98,7 @@ export class EngineIoInterceptor {
 
   private handleRequest(req: IncomingMessage, res: ServerResponse): void {
     const id = sessionId(req);
-    // The HTTP server closes when all connections have ended. Over a new connection, the client reaches another server.
+    // The HTTP server closes once all connections have ended. Over a new connection, the client reaches another server.
     const endConnection = () => (res.shouldKeepAlive &&= !this.isClosing);
     const handleLocally = () => {
       endConnection();
@@ -117,9 +117,9 @@ export class EngineIoInterceptor {
       res.off("close", onAbort);
       this.forwards.delete(reading);
     };
-    // The session ends, as on its own server.
+    // An aborted POST ends the session, as it would on the owning server.
     const onAbort = () => (req.method === "POST" ? forwardBody(Buffer.from(CLOSE)) : stop());
-    // With the limits of engine.io.
+    // The body has the same limits as in engine.io.
     const onTimeout = () => {
       if (!res.headersSent) {
         res.writeHead(408).end();
@@ -131,7 +131,7 @@ export class EngineIoInterceptor {
       chunks.push(chunk);
       bytes += chunk.length;
       if (bytes > maxHttpBufferSize || chunks.length > maxBufferedChunks) {
-        // The other server refuses what is too large, and ends the session. If its own limit is higher, it finds no packet in this text.
+        // The owner rejects an oversized body, and ends the session. If its own limit is higher, it finds no packet in this filler.
         forwardBody(Buffer.alloc(Math.min(bytes, maxHttpBufferSize + 1), "x"));
         req.pause();
         res.once("finish", () => req.destroy());
@@ -145,7 +145,7 @@ export class EngineIoInterceptor {
         res.once("close", () => this.forwards.delete(forward));
       }
     };
-    // A server that closes does not wait for the rest of a request.
+    // A closing server does not wait for the rest of a request body.
     const reading: Forward = {
       destroy: () => {
         // `closeInSlices` may come later.
@@ -156,7 +156,7 @@ export class EngineIoInterceptor {
       },
     };
     if (req.readableEnded) {
-      // The program has read it before.
+      // The application has already read the body.
       return forwardBody();
     }
     this.forwards.add(reading);
@@ -164,7 +164,7 @@ export class EngineIoInterceptor {
     if (httpRequestBodyTimeout) {
       bodyTimer = setTimeout(onTimeout, httpRequestBodyTimeout);
     }
-    // The program may have paused it.
+    // The application may have paused the stream.
     req.on("data", onData).on("end", forwardBody).resume();
   }
 
@@ -175,7 +175,7 @@ export class EngineIoInterceptor {
       return handleLocally();
     }
     if (this.isClosing) {
-      // The client goes on with long-polling.
+      // The client continues with long-polling.
       socket.destroy();
       return;
     }
@@ -197,8 +197,8 @@ export class EngineIoInterceptor {
 }
 
 /**
- * Passes on no more WebSockets, and waits until clients use the last ones. If a WebSocket ended before that, the official client would neither
- * use it nor go on with long-polling, and would notice only when a ping is missing.
+ * Stops forwarding upgrades, and waits until clients have switched to the last forwarded WebSockets. If a WebSocket ended before that, the official
+ * client would neither use it nor continue with long-polling, and would notice only at the ping timeout.
  */
 export async function endUpgrades({ engine, httpServer }: any): Promise<void> {
   const interceptor = interceptors.get(engine);
@@ -212,7 +212,7 @@ export async function endUpgrades({ engine, httpServer }: any): Promise<void> {
   }
 }
 
-/** The requests and WebSockets that a server of engine.io passes on now, the oldest first. */
+/** The requests and WebSockets that an engine.io server is forwarding, oldest first. */
 export function forwardsOf(engine: object): Iterable<{ destroy(): unknown }> {
   return interceptors.get(engine)?.forwards ?? [];
 }

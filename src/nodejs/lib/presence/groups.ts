@@ -1,30 +1,29 @@
-// The clients in a room, grouped by the keys of the user.
+// Groups the clients of a room by the application's key. A group exists exactly as long as it has a client.
 
 /** A client in a room, on any server. */
 export interface PresentClient {
   /** The id of the socket. */
   id: string;
-  /** The name of its server: `Node.id`. */
+  /** The id of its server: `Node.id`. */
   node: string;
   /**
-   * Its `socket.data`, or what `presenceData` on its server selects; an empty object if this is longer than `maxDataBytes`, or if JSON cannot
-   * hold it. For a client of a Rust server, the value of `set_data`: what JSON says if it is an object, a list or a string in JSON, otherwise
-   * the text itself.
+   * Its `socket.data`, or the value that `presenceData` selects on its server; an empty object if that exceeds `maxDataBytes` or cannot be serialized
+   * as JSON. For a client of a Rust server, the value of `set_data`: parsed if it is a JSON object, array or string, and otherwise the text itself.
    */
   data: any;
 }
 
-/** Someone who is in a room, with one client or with several. */
+/** An entry of a presence list: one key, such as a user, with one or more clients. */
 export interface Present {
   key: string;
-  /** The clients with this key, the first one first. */
+  /** The clients with this key, oldest first. */
   clients: PresentClient[];
 }
 
 export interface PresenceChange extends Present {
   /**
-   * `came`: the first client with this key has come. `changed`: another one has come or left, or a client has other data. `left`: the last
-   * one has left, and `clients` is empty.
+   * `came`: the first client with this key has joined. `changed`: another one has joined or left, or the data of a client has changed. `left`: the
+   * last one has left, and `clients` is empty.
    */
   type: "came" | "changed" | "left";
 }
@@ -35,19 +34,19 @@ export type PresenceKey = (client: PresentClient) => string | number | null | un
 /** How the clients in a room are listed. */
 export interface PresenceOptions {
   /**
-   * Returns the key of a client. Clients with the same key are one entry, for example the tabs of one person. A client whose key is `undefined`
-   * or `null` is not in the list. Without this function, each client is an entry of its own.
+   * Returns the key of a client. Clients with the same key form one entry, for example the tabs of one user. A client whose key is `undefined` or
+   * `null` is not in the list. Without this function, each client is its own entry.
    */
   key?: PresenceKey | undefined;
 }
 
 /**
- * A change as the engine tells of it: the number of the server, the id of the client, and whether the client has left. If it is in the room,
- * the name of the server, the id of the Socket.IO server and the data follow.
+ * A delta from the engine: the server number, the client id, and whether the client has left. If the client is in the room, the node id, the
+ * Socket.IO server id and the data follow.
  */
 type Change = [server: number, id: string, hasLeft: boolean, now: [node: string, server: string | null, data: string] | null];
 
-/** A client that has come. */
+/** A client that has joined. */
 interface Newcomer {
   id: string;
   /** The id of its Socket.IO server, if it has one. */
@@ -66,7 +65,7 @@ export class Groups {
 
   constructor(
     private readonly key: PresenceKey | undefined,
-    /** Is told of errors in `key`. The client has no key then. */
+    /** Called when `key` throws. The client then has no key. */
     private readonly onKeyError: (error: unknown) => void,
   ) {}
 
@@ -78,9 +77,9 @@ export class Groups {
     return [...this.groups].map(([key, clients]) => ({ key, clients: [...clients.values()] }));
   }
 
-  /** Applies changes of clients. Returns the changes of groups, and the clients that have come, even if they had left just before. */
+  /** Applies client deltas. Returns the group changes, and the clients that have joined, even if they had left just before. */
   apply(changes: Change[]): { changes: PresenceChange[]; newcomers: Newcomer[] } {
-    /** Keys whose clients have changed, each with whether it was there before. */
+    /** The keys whose clients have changed, each with whether its group existed before. */
     const touched = new Map<string, boolean>();
     const newcomers: Newcomer[] = [];
     for (const [number, id, hasLeft, now] of changes) {
@@ -130,7 +129,7 @@ export class Groups {
 
   private keyOf(client: PresentClient, server: string | null): string | undefined {
     if (!this.key) {
-      // The ids of clients of the native API are unique on their server only.
+      // The ids of native API clients are unique only on their server.
       return server === null ? `${client.node} ${client.id}` : client.id;
     }
     try {
@@ -150,7 +149,7 @@ export class Groups {
   }
 }
 
-/** The data of a client. Rust servers tell of any text. */
+/** Parses the data of a client. Rust servers may send any text. */
 function readData(text: string): unknown {
   if (text === "") {
     return {};

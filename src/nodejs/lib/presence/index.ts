@@ -1,4 +1,5 @@
-// Watches who is in a room, on all servers.
+// The public API of presence: the clients in a room, across all servers. The engine owns the lists: `reporter.ts` feeds it the local members, and
+// `watch.ts` subscribes to the merged result. This is the only file of the folder that imports the adapter.
 
 import { LONGEST_MS, RoomcastAdapter } from "../adapter";
 import { RESERVED_EVENTS } from "../emitter";
@@ -18,7 +19,7 @@ export interface NamespaceOrServer {
 }
 
 /**
- * Who is in a room: see `watchPresence`.
+ * The presence list of a room: see `watchPresence`.
  *
  * Events: `change` (a list of `PresenceChange`), `close` (the watch has ended).
  */
@@ -36,7 +37,7 @@ export class PresenceList extends Watch {
     return this.groups.size;
   }
 
-  /** Who is in the room now, in no particular order. */
+  /** The current entries, in no particular order. */
   list(): Present[] {
     return this.groups.list();
   }
@@ -57,12 +58,12 @@ export class PresenceList extends Watch {
 }
 
 /**
- * How many clients are in a room: see `watchPresenceCount`.
+ * The number of clients in a room: see `watchPresenceCount`.
  *
  * Events: `change` (the new number), `close` (the watch has ended).
  */
 export class PresenceCount extends Watch {
-  /** The number of clients now. */
+  /** The current number of clients. */
   count = 0;
 
   override on(event: "change", listener: (count: number) => void): this;
@@ -82,10 +83,10 @@ export class PresenceCount extends Watch {
 }
 
 /**
- * Watches who is in a room, on all servers, those in Rust included. Resolves when every server that can be reached has told of its
- * clients, or after `requestsTimeout`. Rejects when the namespace is closed, or when 65,536 rooms are watched already.
+ * Watches the clients in a room across all servers, including Rust servers. Resolves when every reachable server has reported its clients, or after
+ * `requestsTimeout`. Rejects if the namespace is closed, or if 65,536 rooms are already watched.
  *
- * Changes of `socket.data` are seen within a second, or later on a server with more than 2,000 clients in watched rooms.
+ * Changes of `socket.data` are detected within a second, or later on a server with more than 2,000 clients in watched rooms.
  *
  * @example
  * const people = await watchPresence(io.of("/"), "lobby", { key: (client) => client.data.user });
@@ -108,7 +109,7 @@ export async function watchPresence(
 }
 
 /**
- * Watches how many clients are in a room, on all servers. Each server sends one number for each change, however many clients there are.
+ * Watches the number of clients in a room across all servers. Each server sends one number per change, however many clients it has.
  *
  * @example
  * const players = await watchPresenceCount(io.of("/game"), "room-1");
@@ -121,12 +122,11 @@ export async function watchPresenceCount(namespace: NamespaceOrServer, room: str
 }
 
 /**
- * Keeps the clients of this server informed of who is in their rooms, on all servers. Each server informs its own clients, so call this on
- * every server.
+ * Pushes the cluster-wide presence lists of rooms to their members. Each server pushes to its own clients, so call this on every server.
  *
- * The event has three arguments: a list of `[key, value]`, whether this list is complete, and the room. A client that joins a room first gets
- * the complete list, and then the changes. The value of a key that has left is `null`. A client that emits the name of the event with a
- * question mark, such as `people?`, gets the complete lists of its rooms again. Rust servers do the same.
+ * The event has three arguments: a list of `[key, value]`, whether this list is complete, and the room. A client that joins a room first gets the
+ * complete list, and then the changes. The value of a key that has left is `null`. To resync, a client emits the event name with a question mark,
+ * such as `people?`, and gets the complete lists of its rooms again. Rust servers do the same.
  *
  * @example
  * informPresence(io.of("/"), "people", {

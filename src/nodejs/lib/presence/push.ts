@@ -1,4 +1,4 @@
-// Keeps the clients of this server informed of who is in their rooms.
+// Pushes presence lists to the local members of a room (`informPresence`). A client gets a snapshot first, and deltas only after it.
 
 import { Adapter } from "socket.io-adapter";
 import type { NativeWatch } from "../native";
@@ -8,25 +8,25 @@ import type { PresenceReporter } from "./reporter";
 import { Watch, type WatchHost, warnOf } from "./watch";
 
 /**
- * The time between two events of a room is at least the first of these, and at least the second for each client in the room, in milliseconds.
- * So the clients of a room together get at most 10,000 changes a second, and a client that keeps asking for the complete list gets at most
- * 10,000 entries. New clients do not wait for their list.
+ * The minimum interval between two events of a room is the larger of a fixed time and a time per client in the room, in milliseconds. So the clients
+ * of a room together get at most 10,000 deltas a second, and a client that keeps requesting a resync gets at most 10,000 entries a second. New
+ * clients get their snapshot without delay.
  */
 const MIN_INTERVAL_MS = 50;
 const INTERVAL_PER_CLIENT_MS = 0.1;
-/** How long the first list of a room waits for other servers, in milliseconds. The clients of slower ones are changes. */
+/** How long the first snapshot of a room waits for other servers, in milliseconds. The clients of slower servers follow as deltas. */
 const FIRST_SNAPSHOT_MS = 500;
 
-/** What clients are told, and in which rooms. */
+/** The values that are pushed to clients, and the rooms in which they are. */
 export interface InformOptions extends PresenceOptions {
   /**
-   * What clients see of an entry: anything that `emit` can send. Clients do not hear of an entry whose value is `undefined` or `null`, and
-   * hear of the others when the value has changed. There is no default, because `socket.data` may have what is not for other clients.
+   * Returns the value that clients see for an entry: anything that `emit` can send. An entry whose value is `undefined` or `null` is hidden, and any
+   * other entry is pushed when its value changes. There is no default, because `socket.data` may hold private data.
    */
   value: (present: Present) => unknown;
   /**
-   * The rooms whose clients are informed: one name, several, or a function that returns `true` for them. There is no default, because clients
-   * learn the name of each room and who is in it, and some rooms are internal.
+   * The rooms whose members get the list: one name, several, or a function that returns `true` for them. There is no default, because clients learn
+   * the name and the members of each room, and some rooms are internal.
    */
   rooms: string | readonly string[] | ((room: string) => boolean);
 }
@@ -34,21 +34,21 @@ export interface InformOptions extends PresenceOptions {
 /** The parts of the adapter that pushing uses. Events go out through `broadcast` of the base class. */
 type PushHost = Adapter & WatchHost & { readonly node: { serverId(server: object): string }; readonly recovery: object | undefined };
 
-/** What clients were told of an entry, also as JSON, because the value may be changed later. */
+/** The last published value of an entry. It is also kept as JSON, because the application may mutate the value later. */
 interface SentValue {
   value: unknown;
   text: string;
 }
 
-/** A room with clients here that are informed. */
+/** A room whose list is pushed to its local members. */
 class PushedRoom extends Watch {
-  /** The clients here that have a complete list. */
+  /** The local clients that have a snapshot. */
   private readonly synced = new Set<string>();
-  /** The clients that have asked for it again. */
+  /** The clients that have requested a resync. */
   private readonly resyncing = new Set<string>();
   private readonly groups: Groups;
   private readonly sent = new Map<string, SentValue>();
-  /** Changes that clients have not heard of, by key, and when they will, on the clock of `performance`. */
+  /** The unsent deltas by key, and the earliest time of the next flush, on the `performance` clock. */
   private readonly pending = new Map<string, unknown>();
   private nextFlushAt = 0;
   private timer: NodeJS.Timeout | undefined;
@@ -69,7 +69,7 @@ class PushedRoom extends Watch {
     super.close();
   }
 
-  /** A client asks for the complete list. Until it gets it, it gets no changes. Those without a list get one anyway. */
+  /** A client requests a snapshot, and gets no deltas until it is sent. A client that has no snapshot yet gets one anyway. */
   requestResync(id: string): void {
     if (this.synced.delete(id)) {
       this.resyncing.add(id);
@@ -103,7 +103,7 @@ class PushedRoom extends Watch {
     this.sendSnapshot(ids);
   }
 
-  /** Sends the changes, and the complete list to clients that ask, as soon as the pause is over. */
+  /** Sends the pending deltas and the requested snapshots as soon as the minimum interval has passed. */
   private flushWhenDue(): void {
     const waitMs = this.nextFlushAt - performance.now();
     if (waitMs > 0) {
@@ -141,7 +141,7 @@ class PushedRoom extends Watch {
     }
   }
 
-  /** Sends the event to some clients here, and to nobody else in their own rooms. It is encoded once. */
+  /** Sends the event to these local clients only, not to other members of their private rooms. It is encoded once. */
   private sendTo(ids: Iterable<string>, entries: unknown[], isComplete: boolean): void {
     const { sockets } = this.adapter.nsp;
     const apply = (_: unknown, send: (socket: unknown) => void) => {
@@ -152,10 +152,10 @@ class PushedRoom extends Watch {
         }
       }
     };
-    // Past connection state recovery: a client that comes back gets a complete list.
+    // This bypasses connection state recovery: a reconnecting client gets a snapshot.
     const data: unknown[] = [this.event, entries, isComplete, this.room];
     if (this.adapter.recovery) {
-      // The client would take a text at the end for the name of the last message that it got.
+      // The client would take a trailing string for its recovery offset.
       data.push(null);
     }
     const to = Object.create(this.adapter, { apply: { value: apply } });
@@ -168,7 +168,7 @@ export function pushPresence(adapter: PushHost, reporter: PresenceReporter, even
   const isWanted = readRooms(options.rooms);
   const rooms = new Map<string, PushedRoom>();
   const begin = (room: unknown) => {
-    // A room with the id of a socket is its own.
+    // A room named after a socket id is that socket's private room.
     if (!isShared(room) || adapter.sids.has(room as string) || adapter.isClosed) {
       return;
     }
@@ -179,7 +179,7 @@ export function pushPresence(adapter: PushHost, reporter: PresenceReporter, even
       }
       const pushed = new PushedRoom(adapter, reporter, name, event, options);
       rooms.set(name, pushed);
-      // It ends with the room.
+      // The promise rejects if the room is deleted first.
       pushed.ready.catch(() => {});
     } catch (error) {
       adapter.node.warnings.warn("inform", `clients do not hear who is in their room: ${(error as Error).message}`);

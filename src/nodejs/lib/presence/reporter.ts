@@ -1,4 +1,5 @@
-// Reports to the engine which sockets join and leave the rooms that some server watches, and their data. The engine keeps the lists.
+// Reports the local members of watched rooms to the engine: joins, leaves and data. The engine keeps the lists. A room is reported only while some
+// server watches it, starting with a snapshot.
 
 import type { Adapter } from "socket.io-adapter";
 import type { NativeNamespace } from "../native";
@@ -6,9 +7,9 @@ import type { OwnOptions } from "../options";
 import { nameOf } from "../rooms";
 import type { Warnings } from "../warnings";
 
-/** How often the data of watched sockets is compared with what was told last, in milliseconds: nothing says when `socket.data` changes. */
+/** How often the data of watched sockets is compared with the last report, in milliseconds. No event signals a change of `socket.data`. */
 const SCAN_INTERVAL_MS = 1000;
-/** The most sockets of this process that are compared at a time, and how long this may take, in milliseconds. The others follow next time. */
+/** The limits of one scan in this process: sockets, and milliseconds. The remaining sockets follow in the next scan. */
 const SCAN_BATCH_SOCKETS = 2000;
 const SCAN_BUDGET_MS = 20;
 
@@ -24,30 +25,30 @@ export interface ReporterHost extends Pick<Adapter, "nsp" | "rooms" | "sids"> {
 
 /** A room that some server watches. */
 interface WatchedRoom {
-  /** Whether its clients are wanted, and not only their number. */
+  /** Whether the watchers need its clients, and not only their number. */
   wantsClients: boolean;
-  /** The ids of sockets that have joined or left since the last report, each with whether it has left. It may have come back. */
+  /** The ids of the sockets that have joined or left since the last report, each with whether it has left. It may have rejoined since. */
   changed: Map<string, boolean>;
 }
 
-/** Tells of the sockets of one namespace. */
+/** Reports the sockets of one namespace. */
 export class PresenceReporter {
-  /** By the names that the rooms have in the cluster. */
+  /** By cluster room name. */
   private readonly rooms = new Map<string, WatchedRoom>();
   /** The rooms with changes. */
   private readonly changed = new Set<string>();
-  /** The data that was told of each socket, as JSON. */
+  /** The last reported data of each socket, as JSON. */
   readonly data = new Map<string, string>();
-  /** The functions that answer an event of clients, by the name of the event. */
+  /** The handlers of intercepted client events, by event name. */
   private readonly handlers = new Map<string, Set<(id: string) => void>>();
   /** The sockets whose `onevent` is replaced. */
   private readonly hooked = new WeakSet<object>();
-  /** Sockets whose data cannot be told, which is reported once for each. */
+  /** The sockets whose data could not be reported. Each causes one warning. */
   private readonly warned = new WeakSet<object>();
 
   constructor(private readonly adapter: ReporterHost) {}
 
-  /** Takes which rooms are watched, where this has changed. */
+  /** Fetches the changes to the set of watched rooms from the engine. */
   update(): void {
     const wanted: [string, boolean | null][] = JSON.parse(this.adapter.native?.takeWatched() ?? "[]");
     for (const [name, wantsClients] of wanted) {
@@ -87,7 +88,7 @@ export class PresenceReporter {
     this.hook(this.adapter.nsp.sockets.get(id));
   }
 
-  /** Calls `answer` with the id of each client that emits an event. Returns a function that ends this. */
+  /** Calls `handler` with the id of each client that emits the event. Returns a function that removes the handler. */
   intercept(event: string, handler: (id: string) => void): () => void {
     const handlers = this.handlers.get(event) ?? new Set();
     this.handlers.set(event, handlers.add(handler));
@@ -100,7 +101,7 @@ export class PresenceReporter {
     };
   }
 
-  /** Takes the events that are answered here before the application sees them, because its middlewares may refuse unknown names. */
+  /** Intercepts events before the application sees them, because its middlewares may reject unknown event names. */
   private hook(socket: any): void {
     if (!socket || this.handlers.size === 0 || this.hooked.has(socket)) {
       return;
@@ -114,13 +115,13 @@ export class PresenceReporter {
       }
       handlers.forEach((handler) => handler(socket.id));
       if (packet.id !== undefined) {
-        // A client with the option `retries` sends nothing else before this.
+        // A client with the option `retries` sends nothing else until it has this acknowledgement.
         socket.ack(packet.id)();
       }
     };
   }
 
-  /** Whether a connected socket is in a room. The room with the id of the socket is its own, and has nobody. */
+  /** Whether a connected socket is in a room. Its private room, which is named after its id, does not count. */
   has(name: string, id: string, names = [...this.adapter.known([name])]): boolean {
     const rooms = this.adapter.nsp.sockets.has(id) ? this.adapter.sids.get(id) : undefined;
     return !!rooms && names.some((room) => room !== id && rooms.has(room));
@@ -168,7 +169,7 @@ export class PresenceReporter {
     return this.data.get(id) ?? this.serialize(id);
   }
 
-  /** The data of a socket for other servers, which is remembered. */
+  /** Serializes the data of a socket for other servers, and caches the result. */
   private serialize(id: string): string {
     const socket = this.adapter.nsp.sockets.get(id)!;
     const { options, warnings } = this.adapter.node;
@@ -195,7 +196,7 @@ export class PresenceReporter {
     return text;
   }
 
-  /** What the user lets lists have of a socket. */
+  /** The part of a socket that the option `presenceData` exposes. */
   private selectData(socket: unknown): unknown {
     const { options, warnings } = this.adapter.node;
     const { presenceData } = options;
@@ -208,7 +209,7 @@ export class PresenceReporter {
     }
   }
 
-  /** Tells of the data of a socket if it has changed. */
+  /** Reports the data of a socket if it has changed. */
   reportIfChanged(id: string): void {
     const rooms = [...(this.adapter.sids.get(id) ?? [])].filter((room) => room !== id && this.rooms.get(nameOf(room))?.wantsClients);
     if (rooms.length === 0 || !this.adapter.nsp.sockets.has(id)) {
@@ -233,7 +234,7 @@ function* scanSteps(): Generator<() => void> {
   }
 }
 
-/** Goes on where it ended the last time. */
+/** Resumes where the previous scan stopped. */
 function scanBatch(): void {
   const end = performance.now() + SCAN_BUDGET_MS;
   for (let count = 0; count < SCAN_BATCH_SOCKETS && performance.now() < end; count++) {

@@ -18,11 +18,11 @@ export interface WatchHost {
   lastWatch: number;
 }
 
-/** A room that is watched. */
+/** A watch on one room. */
 export abstract class Watch extends EventEmitter {
-  /** The servers that had not told of their clients when the watch began. Their clients come later, as changes. */
+  /** The servers that had not reported their clients when the watch began. Their clients arrive later, as changes. */
   missing: string[] = [];
-  /** @internal Ends when the first list is complete. */
+  /** @internal Resolves when the first snapshot is complete. */
   readonly ready: Promise<void>;
   private readonly native: NativeWatch;
   private readonly number: number;
@@ -47,7 +47,7 @@ export abstract class Watch extends EventEmitter {
     this.native = native.watch(name, onlySize, this.number, waitMs);
     watches.set(this.number, this);
     this.ready = new Promise((resolve, reject) => {
-      // Who waits for the first list wants this process to run until then.
+      // Keeps the process alive while the caller awaits the first snapshot.
       const keepAlive = setTimeout(() => {}, waitMs + GRACE_MS);
       this.settle = (error) => {
         clearTimeout(keepAlive);
@@ -70,7 +70,7 @@ export abstract class Watch extends EventEmitter {
     callUser(() => this.emit("close"));
   }
 
-  /** @internal Takes what the engine says. */
+  /** @internal Handles a signal from the engine. */
   handle({ missing, isOver }: { missing?: string[]; isOver?: boolean }): void {
     if (isOver) {
       this.close();
@@ -85,11 +85,11 @@ export abstract class Watch extends EventEmitter {
     }
   }
 
-  /** @internal Takes what has changed. */
+  /** @internal Fetches and applies the pending changes. */
   protected abstract changed(native: NativeWatch, isFirst: boolean): void;
 }
 
-/** @internal An error in a function of the user, which is called for any client. */
+/** @internal Warns of an exception in an application callback. It runs for every client, so the warning is rate-limited. */
 export function warnOf(adapter: WatchHost, name: string, error: unknown): void {
   const text = error instanceof Error ? (error.stack ?? error.message) : String(error);
   adapter.node.warnings.warn(`presence ${name}`, `a client is left out of a list, because \`${name}\` has thrown: ${text}`);

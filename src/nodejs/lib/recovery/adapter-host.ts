@@ -7,7 +7,7 @@ import type { Packets, Payload } from "../packets";
 import { RECOVERY } from "../serving";
 import type { AskOptions, Host } from "./host";
 
-/** The default of `waitMs`. The timeout in the options is only for the questions of the user. */
+/** The default of `waitMs`. The option `requestsTimeout` applies only to the application's requests. */
 const DEFAULT_WAIT_MS = 5000;
 
 /** The parts of the adapter that recovery uses. */
@@ -27,7 +27,7 @@ export function hostOf(adapter: AdapterParts): Host {
   const { pingInterval = 25_000, pingTimeout = 20_000 } = nsp.server.opts;
   return {
     serverId: node.serverId(nsp.server),
-    // engine.io waits a second time when something else than the answer comes.
+    // engine.io restarts its ping timeout when a packet other than the pong arrives.
     silenceMs: pingInterval + 2 * pingTimeout,
     hold: (room) => adapter.hold(room),
     whenHeld: () => adapter.whenHeld(),
@@ -52,7 +52,7 @@ export function hostOf(adapter: AdapterParts): Host {
     disconnect: ({ sid, pid }) => {
       const socket = nsp.sockets.get(sid);
       if (socket?.pid === pid) {
-        // Otherwise engine.io waits up to 30 s for the next request of long-polling, and keeps the process running.
+        // Otherwise engine.io waits up to 30 s for the next poll, and keeps the process alive.
         socket.conn.transport.discard?.();
         callUser(() => socket.conn.onClose("transport close"));
       }
@@ -60,7 +60,7 @@ export function hostOf(adapter: AdapterParts): Host {
   };
 }
 
-/** A question is an event for servers with a reserved name. */
+/** A recovery request is a server event with a reserved name. */
 function ask(adapter: AdapterParts, name: string, data: object, { server, waitMs = DEFAULT_WAIT_MS, isEnough, miss }: AskOptions): Promise<any[]> {
   return new Promise((resolve) => {
     const responses: any[] = [];

@@ -1,36 +1,37 @@
-// A server that closes hands its sessions over to another server, its heir, with the messages that their clients may have missed.
+// A closing server hands its sessions over to a successor, with the messages that their clients may have missed. A session is dropped here only after
+// the successor has confirmed it.
 
 import { type Host, catchUp } from "./host";
 import { type Message, size } from "./log";
 import { type TransferBatch, offsetOnly, jsonBytes } from "./transfer";
 import { type Origin, type Sessions, type StoredSession, isNew } from "./sessions";
 
-/** The longest time of a handover, in milliseconds. If it is too short for all messages, the oldest ones are lost. */
+/** The time limit of a handover, in milliseconds. If it is too short for all messages, the oldest ones are lost. */
 const HAND_OVER_MS = 10_000;
-/** A parcel with messages is complete when they have more bytes than this. */
+/** A batch of messages is sent once it exceeds this many bytes. */
 const BATCH_BYTES = 256 * 1024;
-/** The most sessions in a parcel. */
+/** The maximum number of sessions in a batch. */
 const BATCH_SESSIONS = 20_000;
-/** The most bytes of sessions in a parcel, as JSON. */
+/** The maximum size of the sessions in a batch, in bytes of JSON. */
 const BATCH_SESSION_BYTES = 12 << 20;
-/** The most parcels that the heir has not confirmed. */
+/** The maximum number of batches that the successor has not confirmed. */
 const MAX_IN_FLIGHT = 8;
 
 export class Handover {
-  /** Set when this server begins to close. No server chooses it as its heir any more, but it takes sessions that are on their way. */
+  /** Set when this server begins to close. It is no longer chosen as a successor, but still accepts sessions that are in flight. */
   isLeaving = false;
-  /** Set when this server refuses sessions. The sender then chooses another heir. */
+  /** Set when this server refuses sessions. The sender then chooses another successor. */
   private isClosed = false;
   private lastNumber = 0;
 
   constructor(
     private readonly host: Host,
     private readonly sessions: Sessions,
-    /** The sessions that are being given to servers where their clients have come back. */
+    /** The running transfers of single sessions to the servers to which their clients have reconnected. */
     private readonly transfers: Set<Promise<unknown>>,
   ) {}
 
-  /** Answers `hold`: this server is the heir of another one. */
+  /** Serves `hold`: this server is the successor of another one. */
   hold({ from, rooms }: { from: string; rooms: string[] }): Promise<true> | true | undefined {
     if (!this.isClosed) {
       this.sessions.expect(from, rooms);
@@ -38,7 +39,7 @@ export class Handover {
     }
   }
 
-  /** Answers `inherit`. */
+  /** Serves `inherit`. */
   inherit(batch: TransferBatch): true | undefined {
     if (!this.isClosed) {
       this.sessions.unpack(batch);
@@ -51,7 +52,7 @@ export class Handover {
   async leave(): Promise<void> {
     this.isClosed = true;
     await this.handOverAll();
-    // Otherwise a session that is asked for meanwhile would be on no server.
+    // Otherwise a session that is requested in the meantime would be on no server.
     await Promise.allSettled(this.transfers);
   }
 
@@ -60,7 +61,7 @@ export class Handover {
     const deadline = performance.now() + HAND_OVER_MS;
     const refused = new Set<string>();
     let successor: string | undefined;
-    // Sessions that came from another server go with the log of that server.
+    // Sessions that came from another server are sent with the log of that server.
     for (const origin of new Set(all.map(({ origin }) => origin))) {
       const group = all.filter((stored) => stored.origin === origin);
       do {
@@ -69,10 +70,10 @@ export class Handover {
           return;
         }
         if (await this.handOver(successor, group, deadline, origin)) {
-          // Two servers with the same session would both give it away.
+          // Two servers with the same session would both transfer it.
           this.stillHere(group).forEach(({ session }) => this.sessions.drop(session.pid));
         } else {
-          // The heir closes, too.
+          // The successor is closing, too.
           refused.add(successor);
           successor = undefined;
         }
@@ -80,10 +81,10 @@ export class Handover {
     }
   }
 
-  /** Returns whether the heir has taken everything. `end` is a time of `performance.now()`. */
+  /** Returns whether the successor has accepted everything. `deadline` is on the `performance` clock. */
   private async handOver(server: string, group: StoredSession[], deadline: number, origin?: Origin): Promise<boolean> {
     const { host, sessions } = this;
-    // The heir joins the parcels by this name. Parcels for a single client have its `pid` there.
+    // The successor merges batches by this name. Batches for a single client have its `pid` there.
     const from = `${host.serverId} ${++this.lastNumber}`;
     const rooms = new Set(group.flatMap(({ names }) => names));
     const [isHeld] = await host.ask("hold", { rooms: [...rooms], from }, { server });
@@ -98,7 +99,7 @@ export class Handover {
     const messages = known.map((message) => (message.rooms.length === 0 || message.rooms.some((room) => rooms.has(room)) ? message : offsetOnly(message)));
     const lose = (message: Message) => message.payload && (origin?.log.has(message.offset) ? origin.log : sessions.log).lose(message);
     return sendInBatches(messages, group, deadline, lose, async (messages, stored) => {
-      // Clients may have come back to other servers meanwhile. An old copy of their sessions would give them messages twice later.
+      // Clients may have reconnected to other servers in the meantime. A stale copy of their sessions would later give them duplicates.
       await Promise.allSettled(stored.length > 0 ? this.transfers : []);
       const [isTaken] = await host.ask("inherit", sessions.toBatch(from, messages, this.stillHere(stored)), { server });
       return !!isTaken;
@@ -110,7 +111,7 @@ export class Handover {
   }
 }
 
-/** Sends the messages, and then the sessions. Calls `lose` for each message that there is no time for. Returns whether every parcel was taken. */
+/** Sends the messages, and then the sessions. Calls `lose` for each message that the deadline excludes. Returns whether all were accepted. */
 async function sendInBatches(
   messages: Message[],
   stored: StoredSession[],
@@ -127,7 +128,7 @@ async function sendInBatches(
   const startedAt = performance.now();
   let remainingBytes = messages.reduce((sum, message) => sum + weigh(message), 0);
   let sentBytes = 0;
-  /** How many bytes can still be sent in time, at the speed of the parcels before. */
+  /** The bytes that can still be sent before the deadline, at the throughput so far. */
   let budgetBytes = Infinity;
   let next: Message[] = [];
   let bytes = 0;
@@ -156,7 +157,7 @@ async function sendInBatches(
   return (await Promise.all(sent)).every((isTaken) => isTaken);
 }
 
-/** Divides sessions into parcels. A session that is too long for a parcel is left out, and its client starts anew. */
+/** Splits sessions into batches. A session that is too large for a batch is left out, and its client starts a new session. */
 function splitIntoBatches(all: StoredSession[]): StoredSession[][] {
   const batches: StoredSession[][] = [[]];
   let length = 0;

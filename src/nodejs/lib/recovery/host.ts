@@ -1,16 +1,17 @@
-// What recovery needs from the adapter, from Socket.IO and from other servers.
+// The interface through which recovery reaches the adapter, Socket.IO and other servers, and the barrier `catchUp`. Recovery uses nothing else of
+// them, so tests run it without a network.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Payload } from "../packets";
 
-/** A server that does not answer within this time is silent, in milliseconds. */
+/** A server that does not respond within this time counts as unresponsive, in milliseconds. */
 export const RESPONSE_MS = 1000;
-/** How long a client waits for servers that cannot reach each other, in milliseconds. A server that has crashed counts as dead before. */
+/** How long a client waits for servers that cannot reach each other, in milliseconds. A crashed server is declared dead sooner. */
 export const PARTITION_TIMEOUT_MS = 6000;
-/** The pause before a silent server is asked again, in milliseconds. */
+/** The delay before a request to an unresponsive server is retried, in milliseconds. */
 export const RETRY_MS = 250;
 
-/** What Socket.IO keeps of a client. */
+/** The state that Socket.IO persists for a client. */
 export interface Session {
   sid: string;
   /** The private id, which only the client knows. */
@@ -19,23 +20,23 @@ export interface Session {
   data: unknown;
 }
 
-/** A client that is connected. */
+/** A connected client. */
 export interface Client {
   sid: string;
   pid: string;
   /** The client needs nothing older than this. */
   start: number;
-  /** How many times the client came back. */
+  /** How many times the client has reconnected. */
   returns: number;
 }
 
 export interface AskOptions {
-  /** The only server that is asked. */
+  /** Sends the request to this server only. */
   server?: string;
   waitMs?: number;
-  /** Whether no more answers are needed. */
+  /** Whether no more responses are needed. */
   isEnough?: (responses: any[]) => boolean;
-  /** Gets the names of the servers that have not answered. */
+  /** Called with the ids of the servers that have not responded. */
   miss?: (servers: string[]) => void;
 }
 
@@ -44,36 +45,36 @@ export interface Host {
   serverId: string;
   /** The connection of a client ends after this time without a sign of life, in milliseconds. */
   silenceMs: number;
-  /** Keeps a room open for messages. Messages of the last 200 ms come, too. */
+  /** Subscribes to a room without a member. The messages of the last 200 ms are delivered, too. */
   hold(room: string): void;
-  /** Resolves when messages of an old cluster to these rooms come, too, or after `ANSWER_MS`. Never rejects. */
+  /** Resolves when legacy-cluster messages to the held rooms arrive, too, or after `RESPONSE_MS`. Never rejects. */
   whenHeld(): Promise<void> | undefined;
   release(room: string): void;
-  /** Whether links between servers may not be back yet, because this server or another one stood still. */
+  /** Whether links between servers may still be down, because this server or another one has stalled. */
   areLinksMissing(): boolean;
-  /** Whether one of these servers runs, as far as this server knows. Takes the names that `miss` gets. */
+  /** Whether one of these servers is running, as far as this server knows. Takes the ids that `miss` gets. */
   isAnyAlive(servers: string[]): boolean;
   /** The number of servers that have the namespace. */
   servers(): number;
-  /** Asks other servers, and returns their answers. Never rejects. */
+  /** Sends a request to other servers, and returns their responses. Never rejects. */
   ask(name: string, data: object, options?: AskOptions): Promise<any[]>;
   /** The arguments of a message as the client gets them. */
   decode(payload: Payload, offset: string): unknown[];
-  /** The session of a client that is connected, or connects now. */
+  /** The session of a client that is connected or connecting. */
   session(client: Client): Session | undefined;
   /** Ends the connection of a client as if it had closed. */
   disconnect(client: Client): void;
 }
 
 /**
- * Waits for the messages that other servers have sent so far, which come before their answers. After a server stood still, or two could not
- * reach each other, the links have to come back first. Returns whether nothing is missing.
+ * A barrier: waits for the messages that other servers have sent so far, which precede their responses. After a stall or a partition, the links have
+ * to be restored first. Returns whether nothing is missing.
  */
 export async function catchUp(host: Host): Promise<boolean> {
   const end = performance.now() + PARTITION_TIMEOUT_MS;
   for (;;) {
     let unresponsive: string[] = [];
-    // No server has a handler for this question. The empty answer is enough.
+    // No server has a handler for this request. The empty response is enough.
     await host.ask("catch up", {}, { waitMs: RESPONSE_MS, miss: (servers) => (unresponsive = servers) });
     const isAnyAlive = host.isAnyAlive(unresponsive);
     if (unresponsive.length === 0 || !(isAnyAlive || host.areLinksMissing())) {

@@ -1,12 +1,13 @@
-// Connection state recovery on several servers: a client that comes back, to any server, gets its rooms, its data and what it missed. It names
-// its session (`pid`) and its last message (`offset`). On one server, `SessionAwareAdapter` of `socket.io-adapter` does this. Here, each server
-// keeps the messages that it has delivered (`log.ts`) and the sessions of its clients (`sessions.ts`), and the servers ask each other:
+// Connection state recovery across servers: a client that reconnects, to any server, gets its rooms, its data and its missed messages. If a message
+// may be missing, it gets a new session instead. The client presents its session (`pid`) and its last message (`offset`). On a single server,
+// `SessionAwareAdapter` of `socket.io-adapter` does this. Here, each server keeps the messages that it has delivered (`log.ts`) and the sessions of
+// its clients (`sessions.ts`), and the servers exchange these requests:
 //
-//   find                 Which server has this session? The new server then opens its rooms, so that the client misses nothing from now on.
-//   take                 Gives the session away, with the messages after the offset. After a crash, each server gives its part (`moves.ts`).
-//   catch up             Has everything arrived? The answer of a server comes after all that it has sent before (`host.ts`).
-//   heir, hold, inherit  A server that closes gives its sessions to another one (`handover.ts`).
-//   holder, copy         Another server keeps copies of the sessions, in case their server crashes (`copies.ts`).
+//   find                 Locates a session. The new server then holds its rooms, so that the client misses nothing from then on.
+//   take                 Transfers the session and the messages after the offset. After a crash, each server sends its part (`migration.ts`).
+//   catch up             A barrier: the response of a server follows everything that it has sent before (`host.ts`).
+//   heir, hold, inherit  A closing server hands its sessions over to a successor (`handover.ts`).
+//   holder, copy         Another server keeps replicas of the sessions, in case their server crashes (`replication.ts`).
 
 import type { Payload } from "../packets";
 import { Replicator, ReplicaStore, type Replica } from "./replication";
@@ -17,30 +18,30 @@ import { SessionMigration } from "./migration";
 import { Sessions } from "./sessions";
 import { SocketEmits } from "./socket-emits";
 
-/** The longest time for which clients may stay away, in milliseconds: a timer takes no longer one. */
+/** The upper limit of the disconnection duration, in milliseconds: the longest delay that a timer accepts. */
 const LONGEST_MS = 2 ** 31 - 1;
-/** Old messages are forgotten in this many steps during the time for which each is kept. */
+/** The number of expiry steps per retention period. */
 const EXPIRY_STEPS = 10;
 /** The type of the Socket.IO packet for an event. */
 const EVENT = 2;
 
-/** The recovery of one namespace, as its adapter calls it. */
+/** Connection state recovery for one namespace, as its adapter calls it. */
 export class Recovery {
   readonly log: Log;
   readonly sessions: Sessions;
   readonly socketEmits = new SocketEmits();
-  /** Clients that have come back and are not connected yet, by their ids, and what they missed. */
+  /** The missed messages of clients that have been restored but are not connected yet, by socket id. */
   readonly returning = new Map<string, () => unknown[][]>();
-  /** Copies of the sessions of other servers. */
+  /** Replicas of the sessions of other servers. */
   private readonly replicas: ReplicaStore;
   private readonly replicator: Replicator;
   private readonly migration: SessionMigration;
   private readonly handover: Handover;
-  /** The time of the newest message in the log at each of the last steps. */
+  /** The time of the newest logged message at each of the last expiry steps. */
   private readonly steps: number[] = [];
   private readonly timer: NodeJS.Timeout;
 
-  /** Clients may stay away for `maxMs`. As in Socket.IO, `undefined` is for ever. */
+  /** Clients may stay disconnected for `maxMs`. As in Socket.IO, `undefined` means forever. */
   constructor(
     private readonly host: Host,
     maxMs: number,
@@ -58,17 +59,17 @@ export class Recovery {
     this.timer = setInterval(() => this.expire(), Math.max(1000, retentionMs / EXPIRY_STEPS)).unref();
   }
 
-  /** Keeps a message, and returns its offset. A message from another server has its offset already. */
+  /** Logs a message, and returns its offset. A message from another server already has its offset. */
   keep(message: Omit<Message, "offset" | "at"> & { payload: Payload }, offset?: string): string {
     const { rooms, isLocal, isOwn, payload } = message;
-    // A payload may also have a text, which is not kept.
+    // A payload may also have a `text`, which is not logged.
     const { body, attachments } = payload;
     const served = this.sessions.clientsWith(offset);
     const except = served.length > 0 ? message.except.concat(served) : message.except;
     return this.log.keep({ rooms, except, payload: { body, attachments }, isLocal, isOwn }, Date.now(), offset).offset;
   }
 
-  /** Restores the session of a client that comes back. The client gets what it missed when it is `connected`. */
+  /** Restores the session of a reconnecting client. `connected` then sends it the missed messages. */
   async restore(pid: string, offset: string): Promise<(Session & { missed(): unknown[][] }) | null> {
     if (pid.length > 64 || !isOffset(offset)) {
       return null;
@@ -76,7 +77,7 @@ export class Recovery {
     this.sessions.disconnect(pid);
     await this.migration.fetch(pid, offset);
     if (this.host.areLinksMissing()) {
-      // Whether this server missed something shows when it is linked to the others again.
+      // Whether this server has missed messages only shows once it is linked to the others again.
       await catchUp(this.host);
     }
     const resumed = this.sessions.resume(pid, offset);
@@ -92,7 +93,7 @@ export class Recovery {
     return { ...session, missed };
   }
 
-  /** Sends a client what it missed. `convert` turns the logged events into the form for this client. */
+  /** Sends a client its missed messages. `convert` turns the logged events into the form for this client. */
   connected(socket: any, convert: (events: unknown[][]) => unknown[][]): void {
     const missed = this.returning.get(socket.id);
     if (missed) {
@@ -101,11 +102,11 @@ export class Recovery {
     }
   }
 
-  /** Answers a question of another server, perhaps with a promise. `undefined` is no answer. */
+  /** Serves a request from another server, possibly with a promise. `undefined` means no response. */
   serve(name: string, data: any): unknown {
     switch (name) {
       case "find":
-        // Servers of 0.1.0 ask for the rooms alone.
+        // 0.1.0 servers request only the rooms.
         return data.isNew ? this.migration.find(data) : this.sessions.roomsOf(data.pid);
       case "take":
         return this.migration.take(data);
@@ -121,7 +122,7 @@ export class Recovery {
     }
   }
 
-  /** Gives the sessions to another server, because this one closes. */
+  /** Hands the sessions over to another server, because this one closes. */
   async close(): Promise<void> {
     this.handover.isLeaving = true;
     clearInterval(this.timer);
@@ -129,7 +130,7 @@ export class Recovery {
     await this.handover.leave();
   }
 
-  /** All sessions of this server. A client that has come back may not have got what it missed, so only its offset says what it has. */
+  /** All sessions of this server. A client that has reconnected may not have received its missed messages, so only its offset is reliable. */
   private *toReplicate(): Iterable<Replica> {
     for (const client of this.sessions.clients.values()) {
       const session = this.host.session(client);
@@ -138,13 +139,13 @@ export class Recovery {
       }
     }
     for (const { session, start = 0, returns, origin } of this.sessions.all()) {
-      // A time on the clock of another server says nothing here.
+      // A time on another server's clock is meaningless here.
       yield { session, start: origin || returns > 0 ? 0 : start, returns };
     }
   }
 
   private expire(): void {
-    // By steps, not by the clock: while this process stands still, no connection ends, either.
+    // By steps, not by the clock: while this process is stalled, no connection times out either.
     this.steps.push(this.log.lastAt);
     if (this.steps.length > EXPIRY_STEPS) {
       this.log.forget(this.steps.shift()!);
@@ -155,11 +156,11 @@ export class Recovery {
 }
 
 /**
- * Sends a client what it missed, together with the next packet, which tells it that it is connected. Socket.IO would send it before. The
- * official client keeps such early messages even if the connection breaks, and then gets them a second time over the next connection.
+ * Sends a client its missed messages together with the next packet, which is CONNECT. Socket.IO would send them before it. The official client
+ * buffers such early messages even if the connection breaks, and then gets them a second time over the next connection.
  */
 function sendMissed(socket: any, missed: () => unknown[][]): void {
-  // Replaces the method of the class for one call.
+  // Shadows the prototype method for one call.
   socket.packet = (connected: object, options?: object) => {
     delete socket.packet;
     const events = missed();
@@ -167,17 +168,17 @@ function sendMissed(socket: any, missed: () => unknown[][]): void {
     const { conn } = socket;
     const { transport } = conn;
     if (transport.name !== "polling") {
-      // Each message arrives by itself. A client that is connected remembers the last one.
+      // Each message arrives separately. A connected client remembers the offset of the last one.
       socket.packet(connected, options);
       return send();
     }
-    // One answer has all of them, and arrives as a whole or not at all. So the order can be that of Socket.IO.
+    // One poll response carries all of them, and arrives atomically. So Socket.IO's order is safe.
     const { writable } = transport;
     transport.writable = false;
     send();
     socket.packet(connected, options);
     transport.writable = writable;
-    // It is not `true` if no request of the client waits, or if messages of other servers are being gathered for it.
+    // It is not `true` if no poll is pending, or if the transport is corked for messages from other servers.
     if (writable === true) {
       conn.flush();
     }

@@ -1,20 +1,20 @@
-// The messages that a server delivered lately, for clients that come back. (pure)
+// The recovery log: the messages that a server has recently delivered, in delivery order, for reconnecting clients. (pure)
 //
-// The log of the engine, for `keepMissed`, cannot do this. A client of Socket.IO names only one offset, so what it has depends on the order in
-// which its server delivered all messages, also those for this server alone. The engine keeps an order for each sender, only broadcasts, and for five
-// minutes at most. And it knows rooms by their hashes, where servers of 0.1.1 ask for names.
+// The engine's replay log, for `keepMissed`, cannot serve this purpose. A Socket.IO client presents only one offset, so its progress depends on the
+// order in which its server delivered all messages, including local ones. The engine keeps one order per sender, only broadcasts, and for at most
+// five minutes. It also knows rooms by their hashes, whereas 0.1.1 servers request them by name.
 
 import type { Payload } from "../packets";
 
 export interface Message {
-  /** The name of the message, the same on every server. */
+  /** Identifies the message, and is the same on every server. */
   offset: string;
-  /** None when the message is for everybody. */
+  /** Empty for a broadcast to the whole namespace. */
   rooms: string[];
   except: string[];
-  /** None when only the offset matters, or when the message was dropped to save memory. */
+  /** Absent when only the offset matters, or when the message was evicted. */
   payload?: Payload;
-  /** When the message came, in milliseconds. No two messages of a log have the same time. */
+  /** The arrival time, in milliseconds. It is unique within a log. */
   at: number;
   /** Whether the message is only for clients of the server that delivered it. */
   isLocal?: boolean;
@@ -25,34 +25,34 @@ export interface Message {
 interface RoomLog {
   messages: Message[];
   bytes: number;
-  /** When the last message came that was dropped to save memory. */
+  /** The arrival time of the last evicted message. */
   lostAt: number;
 }
 
-/** Times differ by whole steps. A number cannot hold smaller ones. */
+/** Times differ by whole steps. A double cannot represent smaller ones. */
 const STEPS_PER_MS = 1024;
-/** An offset has the time in digits of base 36: the milliseconds, and two digits for the steps. */
+/** An offset encodes the time in base 36: the milliseconds, and two digits for the steps. */
 const STEP_DIGITS = 36 ** 2;
-/** Milliseconds since 1970 are more than this, and a number that only counts messages is less. */
+/** Unix times in milliseconds are above this value, and plain message counters are below it. */
 const FIRST_MS = 1e12;
-/** In the offset of a message of an old cluster, this and a hash of the message stand for the server. */
+/** In the offset of a legacy-cluster message, this prefix and a hash of the message replace the server id. */
 export const LEGACY_PREFIX = "old-";
-/** An offset: a number, which is the time on newer servers, and the id of a server. */
+/** An offset: a number, which is the time on newer servers, and a server id. */
 const OFFSET = /^[0-9a-z]{1,16}@[\w-]{1,32}$/;
 
 export class Log {
-  /** The messages by room. Those to everybody are under `undefined`. A message to several rooms takes the memory of the first. */
+  /** The messages by room; namespace-wide ones are under `undefined`. A message to several rooms is charged to the first. */
   private readonly rooms = new Map<string | undefined, RoomLog>();
   private readonly messages = new Map<string, Message>();
-  /** The offset of the last message of each server, by the id of the server. */
+  /** The offset of the last message of each server, by server id. */
   readonly newest = new Map<string, string>();
-  /** The memory that the messages take. */
+  /** The memory use of the messages. */
   bytes = 0;
-  /** When the last message came. */
+  /** The arrival time of the last message. */
   lastAt = 0;
-  /** Messages up to this time were dropped because of their age. */
+  /** Messages up to this time have expired. */
   forgottenAt = 0;
-  /** When the last message came that was dropped to save memory. */
+  /** The arrival time of the last evicted message. */
   private lostAt = 0;
   /** The last millisecond that was part of an offset, and its digits. */
   private ms = 0;
@@ -63,7 +63,7 @@ export class Log {
     private readonly server: string,
   ) {}
 
-  /** From now on the messages take no more memory than this. */
+  /** Sets the memory limit, and evicts messages to meet it. */
   limit(maxBytes: number): void {
     this.maxBytes = maxBytes;
     if (this.bytes > maxBytes) {
@@ -71,7 +71,7 @@ export class Log {
     }
   }
 
-  /** Adds a message. Without an offset it gets one, in the name of this server. */
+  /** Appends a message. If it has no offset, it gets one with the id of this server. */
   keep({ rooms, except, payload, isLocal, isOwn }: Omit<Message, "offset" | "at">, now: number, offset = ""): Message {
     const at = Math.max(this.lastAt + 1 / STEPS_PER_MS, now);
     this.lastAt = at;
@@ -106,7 +106,7 @@ export class Log {
     return this.messages.values();
   }
 
-  /** The messages for a client in these rooms that came after a time, the oldest first. */
+  /** The messages for a client in these rooms that arrived after a time, oldest first. */
   after(names: string[], at: number): Message[] {
     const found = new Set<Message>();
     for (const room of [undefined, ...names]) {
@@ -120,8 +120,8 @@ export class Log {
   }
 
   /**
-   * The time until which a client has everything, by its last offset. If that message is not here any more, the client got no newer one, so it
-   * needs nothing that was forgotten, or that came before `start`. Returns `undefined` if a message for the client may be lost.
+   * The time up to which a client has every message, given its last offset. If that message is no longer here, the client received no newer one, so
+   * it needs nothing that has expired or that arrived before `start`. Returns `undefined` if a message for the client may be lost.
    */
   position(names: string[], offset: string, start: number): number | undefined {
     const known = this.timeOf(offset);
@@ -130,12 +130,12 @@ export class Log {
     return isLost || this.lostFor(names) > at ? undefined : at;
   }
 
-  /** When the last message to these rooms came that was dropped to save memory. */
+  /** The arrival time of the last evicted message to these rooms. */
   lostFor(names: string[]): number {
     return Math.max(...[undefined, ...names].map((room) => this.rooms.get(room)?.lostAt ?? 0));
   }
 
-  /** Clients miss a message for good, because it never came, or there is no time to give it to another server. */
+  /** Records a permanent loss: the message never arrived, or there is no time to hand it over. */
   lose({ rooms, at }: Pick<Message, "rooms" | "at">): void {
     for (const room of rooms.length > 0 ? rooms : [undefined]) {
       const roomLog = this.roomLog(room);
@@ -143,13 +143,13 @@ export class Log {
     }
   }
 
-  /** Messages of another server were lost on their way here. Only clients that connect from now on miss nothing. */
+  /** Messages from another server were lost in transit. Only clients that connect from now on miss nothing. */
   loseAll(now: number): void {
     this.lastAt = Math.max(now, this.lastAt);
     this.lose({ rooms: [], at: this.lastAt });
   }
 
-  /** Forgets the messages up to a time. */
+  /** Expires the messages up to a time. */
   forget(at: number): void {
     this.forgottenAt = at;
     this.newest.forEach((offset, server) => this.has(offset) || this.newest.delete(server));
@@ -165,7 +165,7 @@ export class Log {
   private offsetAt(at: number): string {
     const ms = Math.floor(at);
     if (ms !== this.ms) {
-      // To write a number in base 36 takes longer than all the rest.
+      // Cached, because formatting a number in base 36 takes longer than all the rest.
       [this.ms, this.digits] = [ms, ms.toString(36)];
     }
     return `${this.digits}${(STEP_DIGITS + (at - ms) * STEPS_PER_MS).toString(36).slice(1)}@${this.server}`;
@@ -180,10 +180,10 @@ export class Log {
     return roomLog;
   }
 
-  /** Drops the oldest messages of the rooms that take the most memory, down to the same size for each of them. */
+  /** Evicts the oldest messages of the rooms that use the most memory, down to the same size for each of them. */
   private evict(): void {
     const sizes = Float64Array.from(this.rooms.values(), ({ bytes }) => bytes).sort();
-    // Down to nine tenths, so that a full log is not cut for each message.
+    // Down to 90 % of the limit, so that a full log does not evict on every message.
     let left = this.maxBytes * 0.9;
     let index = 0;
     while (sizes[index] * (sizes.length - index) < left) {
@@ -201,7 +201,7 @@ export class Log {
         this.drop(room, roomLog, count);
       }
     }
-    // Messages to several rooms were dropped from the first one only.
+    // Messages to several rooms were removed from the first room only.
     for (const roomLog of this.rooms.values()) {
       const lost = roomLog.messages.filter(({ payload }) => !payload);
       if (lost.length > 0) {
@@ -224,14 +224,14 @@ export class Log {
   }
 }
 
-/** Whether a text of a client has the form of an offset. */
+/** Whether a string from a client has the form of an offset. */
 export function isOffset(text: string): boolean {
   return OFFSET.test(text);
 }
 
 /**
- * The server that sent a message, and when, on the clock of that server. Emitters and servers of 0.1.0 have a small number
- * there, which grows with each message, too.
+ * The server that sent a message, and the send time on that server's clock. Emitters and 0.1.0 servers put a small counter there instead, which also
+ * grows with each message.
  */
 export function readOffset(offset: string): { at: number; server: string } {
   const [digits, server] = offset.split("@");
@@ -240,7 +240,7 @@ export function readOffset(offset: string): { at: number; server: string } {
   return { at: ms < FIRST_MS ? number : ms + (number % STEP_DIGITS) / STEPS_PER_MS, server };
 }
 
-/** Whether the memory of a message counts for a room. */
+/** Whether the memory of a message is charged to a room. */
 function isChargedTo(room: string | undefined, { rooms }: Message): boolean {
   return rooms[0] === room;
 }

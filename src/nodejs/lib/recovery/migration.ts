@@ -1,5 +1,5 @@
-// Moves a session to the server where its client has come back. If its own server has crashed, the session is made of a copy, and of the
-// messages that all other servers have.
+// Migrates a session to the server to which its client has reconnected. If its owner has crashed, the session is rebuilt from a replica and from the
+// logs of all other servers. A replica is used only if no server reaches the owner.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { nameOf } from "../rooms";
@@ -9,48 +9,48 @@ import { readOffset } from "./log";
 import { type TransferBatch, offsetOnly, mergeParts, pack } from "./transfer";
 import { LATE_MS, type Sessions } from "./sessions";
 
-/** A client that has come back, as it names itself. */
+/** The session and the offset that a reconnecting client presents. */
 interface SessionQuery {
   pid: string;
   offset: string;
 }
 
-/** The answer to `find`. */
+/** The response to `find`. */
 interface FindResponse {
-  /** The server that answers. Servers of 0.1.0 do not say it. */
+  /** The responding server. 0.1.0 servers omit it. */
   server?: string;
-  /** The rooms of the session, if the server has the session or a copy. */
+  /** The rooms of the session, if the server has the session or a replica. */
   names?: string[];
   returns?: number;
-  /** For a copy: the server that had the session. */
+  /** For a replica: the server that owned the session. */
   copyOf?: string;
-  /** For a copy: how long ago the client connected, in milliseconds. */
+  /** For a replica: how long ago the client connected, in milliseconds. */
   startAge?: number;
-  /** For a copy: when it was updated, on the clock of `copyOf`. */
+  /** For a replica: when it was updated, on the clock of `copyOf`. */
   toldAt?: number;
-  /** The server of a copy, if it has just answered `server`. */
+  /** The owner of a replicated session, if it has just responded to `server`. */
   reaches?: string;
   /** How long ago the last message of the client was sent, in milliseconds. */
   age?: number;
 }
 
-/** `take` for the server that has the session. */
+/** `take`, sent to the owner of the session. */
 interface TakeRequest extends SessionQuery {
-  /** Whether messages may come late to the server that asks. */
+  /** Whether messages may reach the requesting server late. */
   isLate?: boolean;
 }
 
-/** `take` for all servers, after a crash. */
+/** `take`, sent to all servers after a crash. */
 interface RebuildRequest extends SessionQuery {
   names: string[];
-  /** How old the messages may be, in milliseconds. */
+  /** The maximum age of the messages, in milliseconds. */
   age: number;
-  /** The servers that are asked. */
+  /** The servers from which a part is expected. */
   servers: string[];
 }
 
 export class SessionMigration {
-  /** The sessions that are being given to other servers. */
+  /** The running transfers of sessions to other servers. */
   readonly transfers = new Set<Promise<unknown>>();
 
   constructor(
@@ -59,7 +59,7 @@ export class SessionMigration {
     private readonly replicas: ReplicaStore,
   ) {}
 
-  /** Stores the session of a client on this server, if the cluster has it. The servers in `asked` have failed to give it. */
+  /** Fetches the session of a client to this server, if the cluster has it. The servers in `asked` have already failed to transfer it. */
   async fetch(pid: string, offset: string, asked: unknown[] = [], end = performance.now() + PARTITION_TIMEOUT_MS): Promise<void> {
     const { host, sessions } = this;
     const askedAt = Date.now();
@@ -70,17 +70,17 @@ export class SessionMigration {
     const responses = await host.ask("find", { pid, offset, isNew: true, copyOf: own.copyOf }, { waitMs: RESPONSE_MS, miss: onMissing });
     const now = sessions.find(pid);
     if (now && now !== before) {
-      // Its server has closed meanwhile, and given it to this one.
+      // Its owner has closed in the meantime, and handed it over to this server.
       return;
     }
-    // Servers of 0.1.0 answer with the rooms alone, and only if they have the session.
+    // 0.1.0 servers respond with the rooms alone, and only if they have the session.
     const found = [own, ...responses.map((response): FindResponse => (Array.isArray(response) ? { names: response, returns: Infinity } : response))];
     const best = newest(found);
     if (best && ((best === own && !own.copyOf) || asked.includes(best.server))) {
       return;
     }
     const isReached = best?.copyOf && found.some(({ reaches }) => reaches === best.copyOf);
-    // A silent server may have the session, and only that server knows which messages the client got last.
+    // An unresponsive server may own the session, and only the owner knows which messages the client received last.
     const isWorthWaiting = best ? best.copyOf && (isReached || host.areLinksMissing()) : host.isAnyAlive(unresponsive);
     if (isWorthWaiting && performance.now() <= end) {
       await sleep(RETRY_MS);
@@ -99,12 +99,12 @@ export class SessionMigration {
     }
     sessions.release(best.names!);
     if (!batch && !best.copyOf) {
-      // The server may have closed meanwhile, and given the session to another one.
+      // The owner may have closed in the meantime, and handed the session over to another server.
       await this.fetch(pid, offset, [...asked, best.server], end);
     }
   }
 
-  /** Answers `find`. To the server that asks, a broken link looks like a crash, so this server tries the server of a copy, too. */
+  /** Serves `find`. To the requesting server, a broken link looks like a crash, so this server also probes the owner of a replicated session. */
   async find(request: SessionQuery & { copyOf?: string }): Promise<FindResponse> {
     const found = this.lookUp(request);
     const server = found.copyOf ?? request.copyOf;
@@ -115,7 +115,7 @@ export class SessionMigration {
     return responses.length > 0 ? { ...found, reaches: server } : found;
   }
 
-  /** Answers `take`. */
+  /** Serves `take`. */
   take(request: TakeRequest | RebuildRequest): Promise<TransferBatch | undefined> | TransferBatch | undefined {
     if (!this.sessions.roomsOf(request.pid)) {
       return "servers" in request ? this.localPart(request) : undefined;
@@ -125,7 +125,7 @@ export class SessionMigration {
     return transfer.finally(() => this.transfers.delete(transfer));
   }
 
-  /** What this server knows of a client. */
+  /** Looks up a client in the local sessions, replicas and log. */
   private lookUp({ pid, offset }: SessionQuery): FindResponse {
     const { host, sessions, replicas } = this;
     const now = Date.now();
@@ -148,11 +148,11 @@ export class SessionMigration {
     return batch;
   }
 
-  /** Gives a session away, with the messages that the client missed, and the offsets of those that it got last. */
+  /** Transfers a session, with the messages that the client missed and the offsets of the messages that it received last. */
   private async transfer({ pid, offset, isLate }: TakeRequest): Promise<TransferBatch | undefined> {
     const { host, sessions } = this;
     sessions.disconnect(pid);
-    // If this server closes and hands the session over meanwhile, the other server asks again, and finds it there.
+    // If this server closes and hands the session over in the meantime, the requester retries and finds it on the successor.
     const taken = (await catchUp(host)) && sessions.remove(pid, offset);
     if (!taken) {
       return undefined;
@@ -162,24 +162,24 @@ export class SessionMigration {
     return isLate ? { ...batch, seen: [...sessions.log.newest.values()] } : batch;
   }
 
-  /** Puts together what all servers have for a client whose own server has crashed. */
+  /** Rebuilds the session of a client whose server has crashed, from the parts of all other servers. */
   private async rebuild(query: SessionQuery, replica: FindResponse, found: FindResponse[], foundAt: number): Promise<TransferBatch | undefined> {
     const { serverId } = this.host;
     const ages = found.flatMap(({ age }) => age ?? []);
     if (ages.length === 0) {
-      // No server knows the last message of the client, which would get old ones again.
+      // No server knows the client's last message, so the client would get old messages again.
       return undefined;
     }
-    // The server that sent the message knows the greatest age.
+    // The server that sent the message reports the greatest age.
     const age = Math.min(replica.startAge!, Math.max(...ages)) + Date.now() - foundAt;
     const servers = found.flatMap(({ server }) => server ?? []);
     const request = { ...query, names: replica.names!, age, servers };
     const own = this.localPart(request);
-    // A server that was too late for the list may answer now. It does not replace one of the list.
+    // A server that was too late for the list may respond now. It does not replace a listed server.
     const haveAllResponded = (parts: TransferBatch[]) => servers.every((server) => server === serverId || parts.some(({ from }) => from === server));
     const askedAt = performance.now();
     const isEnough = (parts: TransferBatch[]) => {
-      // A server may hear the question late, so it is asked for older messages than needed. They are cut when its answer is here.
+      // The request may reach a server late, so it covers older messages than needed. The surplus is trimmed when the response arrives.
       const last = parts.at(-1);
       if (last?.isPart) {
         const oldest = age + LATE_MS + performance.now() - askedAt;
@@ -191,13 +191,13 @@ export class SessionMigration {
     parts.push(own);
     const complete = parts.find(({ isPart }) => !isPart);
     if (complete || !haveAllResponded(parts) || parts.some(({ isIncomplete }) => isIncomplete)) {
-      // The server was only slow, and has given the session itself. Or a message may be missing.
+      // Either the owner was only slow, and has transferred the session itself, or a message may be missing.
       return complete;
     }
     return mergeParts(`${serverId} ${query.pid}`, parts, { offset: query.offset, rooms: [], except: [], age });
   }
 
-  /** The messages of this server for a client whose own server has crashed, and the session, if its copy is here. */
+  /** This server's messages for a client whose server has crashed, and the session if its replica is here. */
   private localPart({ pid, offset, names, age, servers }: RebuildRequest): TransferBatch {
     const { log, maxMs } = this.sessions;
     const now = Date.now();
@@ -205,7 +205,7 @@ export class SessionMigration {
     const since = Math.max(now - age - LATE_MS, log.forgottenAt);
     const messages = log.after(names, since).filter(({ offset, isOwn, isLocal }) => {
       const { at, server } = readOffset(offset);
-      // The messages of one server come in their order. The client may have some of those of the other servers already.
+      // The messages of one server arrive in order. The client may already have some messages of the other servers.
       const isLater = server !== last.server || at > last.at;
       return isLater && !isLocal && (isOwn || !servers.includes(server));
     });
@@ -220,7 +220,7 @@ export class SessionMigration {
   }
 }
 
-/** The answer with the newest session: a server that stood still may have an old one. A copy counts only if its server has not answered. */
+/** The response with the newest session: a server that has stalled may have a stale one. A replica counts only if its owner has not responded. */
 function newest(found: FindResponse[]): FindResponse | undefined {
   const servers = found.flatMap(({ server }) => server ?? []);
   return found

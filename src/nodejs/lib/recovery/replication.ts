@@ -1,51 +1,51 @@
-// Copies of sessions on another server, in case their own server crashes.
+// Replicates sessions to another server, in case their owner crashes.
 //
-// Each server that has clients chooses another one and tells it their sessions: all of them once, then what changes. It looks for
-// changes once a second, because nothing says when `socket.data` changes.
+// Each server with clients chooses one replica server, and sends it a snapshot of its sessions and then deltas. After a failed update, it starts
+// again with a snapshot. It scans for changes once a second, because no event signals a change of `socket.data`.
 
 import { setImmediate as turn, setTimeout as sleep } from "node:timers/promises";
 import type { Host, Session } from "./host";
 import { readOffset } from "./log";
 
-/** How long a change of a session may wait before another server knows it, in milliseconds. */
+/** The longest time that a session change waits for replication, in milliseconds. */
 const SYNC_INTERVAL_MS = 1000;
-/** After this many pauses without a change, the other server gets a sign of life. */
+/** After this many rounds without a change, the replica server gets a heartbeat. */
 const HEARTBEAT_ROUNDS = 30;
-/** How many sessions are looked at before other work has its turn. */
+/** The number of sessions that are scanned before yielding to the event loop. */
 const SESSIONS_PER_TURN = 500;
-/** The length of the sessions in one message, in characters. */
+/** The size of the sessions in one update, in characters. */
 const BATCH_LENGTH = 256 * 1024;
-/** Longer sessions have no copy. */
+/** Larger sessions are not replicated. */
 const MAX_LENGTH = 1 << 20;
 
 export interface Replica {
   session: Session;
-  /** The client needs nothing older than this. On the clock of its server. */
+  /** The client needs nothing older than this. On the owner's clock. */
   start: number;
-  /** How many times the client came back. */
+  /** How many times the client has reconnected. */
   returns: number;
 }
 
 interface Update {
   from: string;
-  /** The time on the clock of the server. */
+  /** The send time, on the owner's clock. */
   now: number;
-  /** Whether nothing was told before. */
+  /** Whether this update starts a new snapshot. */
   isFirst: boolean;
   /** Sessions as JSON, by the private id of the client. */
   changed: [string, string][];
   gone: string[];
 }
 
-/** Tells another server which sessions are here. */
+/** Sends the sessions of this server to its replica server. */
 export class Replicator {
-  /** The other server, once it is chosen. */
+  /** The replica server, once it is chosen. */
   private server: string | undefined;
-  /** The copy that the other server has of each session, and the last round in which the session was here. */
+  /** The last sent form of each session, and the last round in which the session existed. */
   private readonly sent = new Map<string, { text: string; round: number }>();
-  /** Begins anywhere, so that many namespaces give their signs of life one after the other. */
+  /** Starts at random, so that the heartbeats of many namespaces are spread out. */
   private round = Math.floor(Math.random() * HEARTBEAT_ROUNDS);
-  /** How many servers there were when this one looked last. */
+  /** The number of servers in the last round. */
   private serverCount = 0;
   private isFirst = true;
   private isRunning = false;
@@ -54,13 +54,13 @@ export class Replicator {
   constructor(
     private readonly host: Pick<Host, "serverId" | "ask" | "servers">,
     private readonly sessions: () => Iterable<Replica>,
-    /** After how long without a sign of life the other server drops the copies, in milliseconds. */
+    /** The time without a heartbeat after which the replica server drops the replicas, in milliseconds. */
     private readonly silenceMs: number,
-    /** Whether there are clients, also some that are just coming back. */
+    /** Whether there are clients, including reconnecting ones. */
     private readonly isNeeded: () => boolean,
   ) {}
 
-  /** Looks for changes from now on, until no session is left. */
+  /** Starts scanning for changes, until no session is left. */
   start(): void {
     if (!this.isRunning) {
       this.isRunning = true;
@@ -68,7 +68,7 @@ export class Replicator {
     }
   }
 
-  /** This server closes: its copies must not be used any more. */
+  /** Invalidates the replicas, because this server closes. */
   async close(): Promise<void> {
     this.isClosing = true;
     if (this.server !== undefined) {
@@ -94,7 +94,7 @@ export class Replicator {
     let length = 0;
     let count = 0;
     for (const replica of this.sessions()) {
-      // Chosen only now: a server without clients tells nothing.
+      // Chosen lazily: a server without clients sends nothing.
       this.server ??= await this.chooseServer();
       if (this.server === undefined || this.isClosing) {
         return;
@@ -127,7 +127,7 @@ export class Replicator {
     const before = this.serverCount;
     this.serverCount = this.host.servers();
     const heartbeatRounds = Math.max(1, Math.min(HEARTBEAT_ROUNDS, Math.floor(this.silenceMs / 4 / SYNC_INTERVAL_MS)));
-    // The other server may have gone.
+    // If the number of servers has changed, the replica server may be gone.
     if (changed.length > 0 || gone.length > 0 || this.serverCount !== before || this.round % heartbeatRounds === 0) {
       await this.send(changed, gone);
     }
@@ -138,15 +138,15 @@ export class Replicator {
     return servers[Math.floor(Math.random() * servers.length)];
   }
 
-  /** Returns whether the other server has everything. If not, all of it is told again, perhaps to another one. */
+  /** Returns whether the replica server is up to date. If not, a new snapshot follows, possibly to another server. */
   private async send(changed: Update["changed"], gone: string[]): Promise<boolean> {
     const { host: { serverId: from }, isFirst, server } = this;
     this.isFirst = false;
     const update: Update = { from, now: Date.now(), isFirst, changed, gone };
-    // The end of this server does not wait for one that stands still.
+    // A closing server does not wait for a stalled one.
     const [isAccepted] = await this.host.ask("copy", update, { server, waitMs: this.isClosing ? SYNC_INTERVAL_MS : undefined });
     if (!isAccepted) {
-      // If that server only stood still, it has to drop its copies, because nobody tells it what changes.
+      // If that server has only stalled, it must drop its replicas, because it gets no more updates.
       void this.host.ask("copy", { from, now: Date.now(), isFirst: true, changed: [], gone: [] }, { server });
       [this.server, this.isFirst] = [undefined, true];
       this.sent.clear();
@@ -157,17 +157,17 @@ export class Replicator {
 
 interface Source {
   replicas: Map<string, string>;
-  /** Added to a time of that server, gives the time on this one. */
+  /** Converts a time on the owner's clock to the local clock, by addition. */
   clockOffset: number;
-  /** The last values of `clock`. */
+  /** The last samples of `clockOffset`. */
   clockSamples: number[];
-  /** When the last news came. */
+  /** When the last update arrived. */
   at: number;
-  /** When the last news was sent, on the clock of that server. */
+  /** When the last update was sent, on the owner's clock. */
   toldAt: number;
 }
 
-/** A copy, and what is known of the server that it comes from. */
+/** A replica, with the id and the clock of its owner. */
 interface FoundReplica {
   replica: Replica;
   copyOf: string;
@@ -175,7 +175,7 @@ interface FoundReplica {
   toldAt: number;
 }
 
-/** The copies that this server keeps for other servers. */
+/** The replicas that this server keeps for other servers. */
 export class ReplicaStore {
   private readonly sources = new Map<string, Source>();
   private length = 0;
@@ -185,7 +185,7 @@ export class ReplicaStore {
     private readonly maxMs: number,
   ) {}
 
-  /** Takes news; returns whether everything that was told before is here. */
+  /** Applies an update. Returns whether all earlier updates are here. */
   apply({ from, now, isFirst, changed, gone }: Update): boolean {
     if (isFirst) {
       this.drop(from);
@@ -196,14 +196,14 @@ export class ReplicaStore {
       return false;
     }
     source.at = Date.now();
-    // News can come late. The clocks have changed only if several pieces say so.
+    // An update can be delayed. The clocks have drifted only if several samples agree.
     source.clockSamples = [...source.clockSamples.slice(-2), source.at - now];
     source.clockOffset = Math.min(...source.clockSamples);
     source.toldAt = now;
     gone.forEach((pid) => this.remove(source, pid));
     for (const [pid, text] of changed) {
       this.remove(source, pid);
-      // Clients that have no room here start anew after a crash.
+      // Clients whose replica does not fit start a new session after a crash.
       if (this.length + text.length <= this.maxLength) {
         source.replicas.set(pid, text);
         this.length += text.length;
@@ -212,7 +212,7 @@ export class ReplicaStore {
     return true;
   }
 
-  /** The newest copy, and the server that it comes from. A client may have been on several servers. */
+  /** The newest replica, and its owner. A client may have been on several servers. */
   find(pid: string): FoundReplica | undefined {
     const found: FoundReplica[] = [];
     for (const [copyOf, { replicas, clockOffset, toldAt }] of this.sources) {
@@ -224,21 +224,21 @@ export class ReplicaStore {
     return found.sort((a, b) => b.replica.returns - a.replica.returns || b.toldAt - a.toldAt)[0];
   }
 
-  /** Finds a copy, and removes all copies of the session. */
+  /** Finds a replica, and removes all replicas of the session. */
   take(pid: string): FoundReplica | undefined {
     const found = this.find(pid);
     this.sources.forEach((source) => this.remove(source, pid));
     return found;
   }
 
-  /** When a message was sent by a server whose copies are here. */
+  /** The send time of a message on the local clock, if its sender has replicas here. */
   timeOf(offset: string): number | undefined {
     const { at, server } = readOffset(offset);
     const source = this.sources.get(server);
     return source && at + source.clockOffset;
   }
 
-  /** Drops the copies of servers that have been silent for longer than clients may stay away. */
+  /** Drops the replicas of servers that have been silent for longer than clients may stay disconnected. */
   expire(): void {
     const now = Date.now();
     this.sources.forEach(({ at }, from) => at + this.maxMs < now && this.drop(from));
@@ -255,7 +255,7 @@ export class ReplicaStore {
   }
 }
 
-/** A copy as JSON. None if the data is too large, or JSON cannot hold it: then the client starts anew after a crash. */
+/** A replica as JSON; `undefined` if the data is too large or not serializable. The client then starts a new session after a crash. */
 function serialize(replica: Replica): string | undefined {
   try {
     const text = JSON.stringify(replica);

@@ -1,39 +1,40 @@
-// The sessions of this server, and which messages each of their clients has missed. The rooms of a client that has gone stay open meanwhile.
+// The sessions of this server, and the messages that each of their clients has missed. The rooms of a disconnected client stay held as long as its
+// session is stored, so that their messages keep reaching the log.
 
 import { nameOf } from "../rooms";
 import type { Client, Host, Session } from "./host";
 import { Log, type Message, readOffset } from "./log";
 import { type TransferBatch, jsonBytes, pack, unpack } from "./transfer";
 
-/** Messages of this age have reached every server that they are for, in milliseconds. */
+/** Messages of this age have reached all their destination servers, in milliseconds. */
 const SETTLED_MS = 2000;
-/** The longest delay of a message to a server that could not be reached, in milliseconds. */
+/** The longest delay of a message to a server that was unreachable, in milliseconds. */
 const MAX_DELAY_MS = 20_000;
 /** How much later a message may reach one server than another, in milliseconds. */
 export const LATE_MS = 200;
 
-/** The session of a client that has gone. */
+/** The session of a disconnected client. */
 export interface StoredSession {
   session: Session;
-  /** The rooms, as other servers know them. */
+  /** The cluster names of its rooms. */
   names: string[];
-  /** The client may come back until this time. */
+  /** The client may reconnect until this time. */
   until: number;
-  /** The client needs nothing older than this. Servers of 0.1.0 do not say it. */
+  /** The client needs nothing older than this. 0.1.0 servers omit it. */
   start?: number;
-  /** The time of the last message for the client that another server has dropped to save memory. */
+  /** The time of the last message for the client that another server has evicted. */
   lostAt?: number;
   returns: number;
   /** Set if the session comes from another server. */
   origin?: Origin;
 }
 
-/** What came with sessions from another server. */
+/** The log that was transferred with sessions from another server. */
 export interface Origin {
   log: Log;
   /** From this time on, the log of this server is complete for these sessions. */
   since: number;
-  /** The time of the last message of each server in `log`, on the clock of its sender. Only set where messages may come late. */
+  /** The time of the last message of each server in `log`, on the sender's clock. Only set if messages may arrive late. */
   seen?: Map<string, number>;
 }
 
@@ -42,19 +43,19 @@ export class Sessions {
   readonly clients = new Map<string, Client>();
   /** By `pid`. */
   private readonly stored = new Map<string, StoredSession>();
-  /** The open rooms, and how often each is held. */
+  /** The held rooms, each with its reference count. */
   private readonly held = new Map<string, number>();
-  /** The origins of the sessions that closing servers have announced, by the name of their parcels. */
+  /** The origins of the sessions that closing servers have announced, by batch name. */
   private readonly expected = new Map<string, Origin>();
   /** The logs of all origins. */
   private logs = new Set<Log>();
-  /** Clients that have just come from another server. They have messages that may still be on their way to this one. */
+  /** Clients that have just migrated from another server. They have messages that may still be in flight to this one. */
   private readonly arrived: { sid: string; origin: Origin }[] = [];
 
   constructor(
     private readonly host: Host,
     readonly log: Log,
-    /** How long clients may stay away, in milliseconds. */
+    /** How long clients may stay disconnected, in milliseconds. */
     readonly maxMs: number,
     private readonly maxBytes: number,
     private readonly onAdded: () => void,
@@ -67,14 +68,14 @@ export class Sessions {
     }
   }
 
-  /** Stores the session of a client that has gone. */
+  /** Stores the session of a disconnected client. */
   persist(session: Session): void {
     const { start, returns } = this.clients.get(session.pid) ?? { start: this.log.lastAt, returns: 0 };
     this.clients.delete(session.pid);
     this.store({ session, names: session.rooms.map(nameOf), until: Date.now() + this.maxMs, start, returns });
   }
 
-  /** Ends the last connection of a client that is back, if it still seems alive. That stores the session. */
+  /** Ends the previous connection of a reconnecting client, if it still seems alive. That stores the session. */
   disconnect(pid: string): void {
     const client = this.clients.get(pid);
     if (client) {
@@ -82,7 +83,7 @@ export class Sessions {
     }
   }
 
-  /** Makes a stored session that of a connected client. Fails if a message for it may be missing. */
+  /** Resumes a stored session for its reconnected client. Fails if a message for it may be missing. */
   resume(pid: string, offset: string): { stored: StoredSession; missed: Message[] } | undefined {
     const taken = this.remove(pid, offset);
     if (!taken) {
@@ -94,7 +95,7 @@ export class Sessions {
       const arrived = { sid, origin };
       this.arrived.push(arrived);
       setTimeout(() => this.arrived.splice(this.arrived.indexOf(arrived), 1), origin.seen ? MAX_DELAY_MS : SETTLED_MS).unref();
-      // With these messages, the log of this server is enough for the client from now on.
+      // With these messages appended, the local log is sufficient for the client from now on.
       start = this.log.lastAt;
       missed = missed.map(({ payload }) => this.log.keep({ rooms: [sid], except: [], isLocal: true, payload }, Date.now()));
     }
@@ -103,8 +104,8 @@ export class Sessions {
   }
 
   /**
-   * Removes a stored session. Returns what its client missed after an offset, and what it got shortly before. Does nothing if a message may be
-   * missing.
+   * Removes a stored session. Returns the messages that its client missed after an offset, and the ones that it received shortly before. Does nothing
+   * if a message may be missing.
    */
   remove(pid: string, offset: string): { stored: StoredSession; start: number; received: Message[]; missed: Message[] } | undefined {
     const stored = this.find(pid);
@@ -127,7 +128,7 @@ export class Sessions {
     return { stored, start, received: recent.filter(({ at }) => at <= start), missed };
   }
 
-  /** The messages that came with a client from another server just now. */
+  /** The messages that were transferred with a client that has just migrated here. */
   broughtBy(id: string): Message[] {
     return this.arrived.flatMap(({ sid, origin }) => (sid === id ? [...origin.log.all()] : []));
   }
@@ -141,7 +142,7 @@ export class Sessions {
     return stored;
   }
 
-  /** All stored sessions. Drops those that are too old. */
+  /** All stored sessions. Drops the expired ones. */
   all(): StoredSession[] {
     return [...this.stored.keys()].flatMap((pid) => this.find(pid) ?? []);
   }
@@ -150,13 +151,13 @@ export class Sessions {
     return this.clients.size === 0 && this.all().length === 0;
   }
 
-  /** The rooms of a client that has gone, or that is still connected as far as this server knows. */
+  /** The rooms of a disconnected client, or of one that is still connected as far as this server knows. */
   roomsOf(pid: string): string[] | undefined {
     const client = this.clients.get(pid);
     return this.find(pid)?.names ?? (client && this.host.session(client)?.rooms.map(nameOf));
   }
 
-  /** The ids of the clients that got a message on their last server, although it reaches this one only now. */
+  /** The ids of the clients that received a message on their previous server, although it reaches this one only now. */
   clientsWith(offset: string | undefined): string[] {
     return offset === undefined ? [] : this.arrived.filter(({ origin }) => isKnown(offset, origin)).map(({ sid }) => sid);
   }
@@ -165,12 +166,12 @@ export class Sessions {
     const stored = this.stored.get(pid);
     if (stored) {
       this.stored.delete(pid);
-      // A socket that comes back joins its rooms in this turn of the event loop.
+      // A reconnecting socket joins its rooms in this turn of the event loop.
       setImmediate(() => this.release(stored.names));
     }
   }
 
-  /** Packs sessions and messages for another server. Leaves out sessions that JSON cannot hold. */
+  /** Packs sessions and messages for another server. Omits sessions that cannot be serialized as JSON. */
   toBatch(from: string, messages: Message[], stored: StoredSession[]): TransferBatch {
     const now = Date.now();
     const sessions = stored.map((stored) => {
@@ -181,7 +182,7 @@ export class Sessions {
     return { from, entries: pack(messages, now), sessions: sessions.filter(({ session }) => jsonBytes(session) > 0) };
   }
 
-  /** Opens the rooms of sessions that a closing server sends next, in parcels with this name. They may never come. */
+  /** Holds the rooms of the sessions that a closing server sends next, in batches with this name. The batches may never arrive. */
   expect(from: string, rooms: string[]): void {
     const origin = this.newOrigin(Date.now() - LATE_MS);
     this.expected.set(from, origin);
@@ -193,7 +194,7 @@ export class Sessions {
     }, this.maxMs).unref();
   }
 
-  /** Stores the sessions of a parcel. Unless it was expected, their rooms have been open here `since` this time. */
+  /** Stores the sessions of a batch. Unless the batch was expected, `since` is the time from which their rooms have been held here. */
   unpack({ from, entries, sessions, seen }: TransferBatch, since = 0): void {
     const now = Date.now();
     const origin = this.expected.get(from) ?? this.newOrigin(since);
@@ -204,12 +205,12 @@ export class Sessions {
     }
   }
 
-  /** Whether a room is open for clients that may come back. */
+  /** Whether a room is held for clients that may reconnect. */
   holds(room: string): boolean {
     return this.held.has(room);
   }
 
-  /** Keeps rooms open, until they are released as many times. */
+  /** Holds rooms until they are released as many times. */
   hold(rooms: string[]): void {
     for (const room of rooms) {
       const count = this.held.get(room) ?? 0;
@@ -231,7 +232,7 @@ export class Sessions {
     }
   }
 
-  /** Forgets old sessions with their logs, and clients that have left for good. */
+  /** Drops expired sessions with their logs, and clients that have left for good. */
   expire(): void {
     const origins = this.all().flatMap(({ origin }) => origin ?? []);
     this.logs = new Set([...this.expected.values(), ...origins].map(({ log }) => log));
@@ -239,7 +240,7 @@ export class Sessions {
     this.clients.forEach((client, pid) => this.host.session(client) ?? this.clients.delete(pid));
   }
 
-  /** Gives the logs of other servers half of the memory at most, and the log of this server the rest. The largest logs are cut first. */
+  /** Gives transferred logs at most half of the memory, and the local log the rest. The largest logs are trimmed first. */
   limit(): void {
     let left = this.maxBytes / 2;
     [...this.logs].sort((a, b) => a.bytes - b.bytes).forEach((log, index) => {
@@ -256,7 +257,7 @@ export class Sessions {
     this.onAdded();
   }
 
-  /** The time of the last message for a client that is lost, on the clock of the log that its offset belongs to. */
+  /** The time of the last lost message for a client, on the clock of the log that its offset belongs to. */
   private lostAt({ names, origin, lostAt = 0 }: StoredSession): number {
     if (origin && this.log.lostFor(names) > origin.since) {
       return Number.MAX_VALUE;
@@ -269,7 +270,7 @@ export class Sessions {
   }
 }
 
-/** Whether clients from another server still need a message of this one, because their old server never had it. */
+/** Whether clients from another server still need a message of the local log, because their previous server never had it. */
 export function isNew({ at, isLocal, offset }: Message, origin: Origin): boolean {
   return at > origin.since && !isLocal && !isKnown(offset, origin);
 }

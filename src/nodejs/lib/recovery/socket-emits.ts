@@ -1,5 +1,5 @@
-// Tells `socket.emit` from `io.to(socket.id).emit`. With connection state recovery, Socket.IO calls the adapter with the same arguments for
-// both, but only the second is for the members that the room has on other servers.
+// Distinguishes `socket.emit` from `io.to(socket.id).emit`. With connection state recovery, Socket.IO calls the adapter with the same arguments for
+// both, but only the second is also for the members of that room on other servers.
 
 interface Emitting {
   id: string;
@@ -21,7 +21,7 @@ export class SocketEmits {
     const emit = (...args: unknown[]): boolean => {
       this.emitting = socket.id;
       try {
-        // Looked up for each call, because instrumentation may replace the method of the class.
+        // Looked up on each call, because instrumentation may replace the prototype method.
         return (own ?? (Object.getPrototypeOf(socket) as Emitting).emit).apply(socket, args);
       } finally {
         this.emitting = undefined;
@@ -35,7 +35,7 @@ export class SocketEmits {
     return this.emitting === id;
   }
 
-  /** Ends the current `emit`. What listeners broadcast during its delivery is no part of it. */
+  /** Ends the current `emit`. Broadcasts that listeners make during its delivery are not part of it. */
   end(): void {
     this.emitting = undefined;
   }

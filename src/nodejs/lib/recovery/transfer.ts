@@ -1,6 +1,6 @@
-// Messages and sessions as servers give them to each other, in JSON. (pure)
+// The JSON format in which servers transfer messages and sessions. (pure)
 //
-// The names of the fields are released. Servers of 0.1.0 ignore most optional fields, and do not send them.
+// The field names are part of the wire protocol, and must not change. 0.1.0 servers ignore most optional fields, and do not send them.
 
 import type { Session } from "./host";
 import type { Log, Message } from "./log";
@@ -9,11 +9,11 @@ export interface TransferBatch {
   from: string;
   entries: WireMessage[];
   sessions: WireSession[];
-  /** Whether this is only what one of several servers knows of the client. */
+  /** Whether this is only one server's part of a session that is being rebuilt. */
   isPart?: boolean;
   /** Whether a message may be missing in this part. */
   isIncomplete?: boolean;
-  /** The last offset of each server in the log of the sender. Only set if messages may come late to the receiver. */
+  /** The last offset of each server in the sender's log. Only set if messages may reach the receiver late. */
   seen?: string[];
 }
 
@@ -22,12 +22,12 @@ export interface WireMessage {
   offset: string;
   rooms: string[];
   except: string[];
-  /** In base64. None when only the offset matters. */
+  /** In base64. Absent when only the offset matters. */
   body?: string;
   attachments?: number[];
-  /** How long ago the message came, in milliseconds. */
+  /** How long ago the message arrived, in milliseconds. */
   age: number;
-  /** When it came, on the clock of the server that the parcel comes from. */
+  /** The arrival time, on the clock of the server that sends the batch. */
   at?: number;
 }
 
@@ -35,15 +35,15 @@ export interface WireMessage {
 export interface WireSession {
   session: Session;
   names: string[];
-  /** For how long the client may still come back, in milliseconds. */
+  /** The remaining time in which the client may reconnect, in milliseconds. */
   left: number;
   /** The client needs nothing older than this. On the same clock as `at`. */
   start?: number;
-  /** When the last message for the client came that was dropped to save memory. */
+  /** The arrival time of the last evicted message for the client. */
   lostAt?: number;
-  /** How many times the client came back. */
+  /** How many times the client has reconnected. */
   returns?: number;
-  /** For a copy: when it was updated, on the clock of its server. */
+  /** For a replica: when it was updated, on the owner's clock. */
   toldAt?: number;
 }
 
@@ -67,7 +67,7 @@ export function unpack(entries: WireMessage[], log: Log, now: number): void {
   }
 }
 
-/** Puts together what several servers know of a client, which got `last` as its last message. */
+/** Merges the parts of several servers for a client whose last received message is `last`. */
 export function mergeParts(from: string, parts: TransferBatch[], last: WireMessage): TransferBatch {
   // The times of different servers cannot be compared, but the ages can.
   const entries = parts.flatMap(({ entries }) => entries).map((entry) => ({ ...entry, at: undefined }));
@@ -75,19 +75,19 @@ export function mergeParts(from: string, parts: TransferBatch[], last: WireMessa
   return {
     from,
     entries: [last, ...missed],
-    // The last one counts. Servers that stood still may have old copies, also of a server where the client was before.
+    // The last one wins. Servers that have stalled may hold stale replicas, even from an earlier server of the client.
     sessions: parts
       .flatMap(({ sessions }) => sessions)
       .sort((a, b) => (a.returns ?? 0) - (b.returns ?? 0) || (a.toldAt ?? 0) - (b.toldAt ?? 0)),
   };
 }
 
-/** A message of which only the offset matters. */
+/** A placeholder for a message of which only the offset matters. */
 export function offsetOnly({ offset, at }: Pick<Message, "offset" | "at">): Message {
   return { offset, rooms: [], except: [], at };
 }
 
-/** The bytes of something as JSON; 0 if JSON cannot hold it. */
+/** The size of a value as JSON, in bytes; 0 if it cannot be serialized. */
 export function jsonBytes(data: unknown): number {
   try {
     return Buffer.byteLength(JSON.stringify(data) ?? "");

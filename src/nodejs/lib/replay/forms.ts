@@ -1,4 +1,4 @@
-// The forms in which clients receive an event, depending on their version of the replay protocol. (pure)
+// The forms in which clients receive an event, by replay protocol version. Outgoing listeners always see the plain event. (pure)
 
 import { isMark } from "../client";
 import { type Packets, type Payload, Received } from "../packets";
@@ -77,7 +77,7 @@ export function endsInMark(packets: Packets, { payload, data }: LocalEvent): boo
   return body.subarray(Math.max(0, end - MARK_BYTES), end).includes(0x7e) && isMark(packets.decode(payload).at(-1));
 }
 
-/** A packet that is written in another form than listeners see. */
+/** A packet whose wire form differs from the form that listeners see. */
 class Rewritten extends Received {
   constructor(
     packets: Packets,

@@ -1,4 +1,4 @@
-// What replay needs from the adapter, from Socket.IO and from the engine.
+// The interface through which replay reaches the adapter, Socket.IO and the engine. Only `adapter-host.ts` knows the adapter itself.
 
 import type { BroadcastOptions } from "socket.io-adapter";
 import type { NativeSession } from "../native";
@@ -34,7 +34,7 @@ export interface Host {
   isEnabled: boolean;
   /** Whether connection state recovery is on. Its clients take a string at the end of an event for their offset. */
   hasRecovery(): boolean;
-  /** A socket of the namespace, also one in a middleware. */
+  /** A socket of the namespace, including one that is still in a middleware. */
   socket(id: string): Socket | undefined;
   /** The field `roomcast` of the socket's `auth`, as the client has sent it. */
   handshake(socket: Socket): unknown;
@@ -42,7 +42,7 @@ export interface Host {
   openSession(id: string, handshake: string): NativeSession | undefined;
   /** Registers a request that the engine ends, and returns its id. */
   request(end: (missing: string[]) => void): number;
-  /** Hands the messages that were emitted here to the engine. */
+  /** Flushes the locally emitted messages to the engine. */
   flush(): void;
   /** Writes one packet to all selected sockets, as Socket.IO does. */
   broadcast(packet: Received, opts: BroadcastOptions): void;

@@ -1,6 +1,6 @@
-// Replay (`keepMissed`, `rejoin`): a client that reconnects gets the messages that it missed, from any server. The engine keeps the log and decides
-// on tickets, replayed messages and verdicts. This side reports joins and leaves, gates rooms while their replay runs (`session.ts`), and picks
-// each client's form of a message (`forms.ts`). Socket.IO's own connection state recovery is in `recovery.ts`.
+// Replay (`keepMissed`, `rejoin`): a client that reconnects gets the messages that it missed, from any server, before newer ones. The engine keeps
+// the log and decides on tickets, replayed messages and verdicts. This side reports joins and leaves, gates rooms while their replay runs
+// (`session.ts`), and picks each client's form of a message (`forms.ts`). Socket.IO's own connection state recovery is in `../recovery`.
 
 import type { BroadcastOptions } from "socket.io-adapter";
 import { isMark } from "../client";
@@ -27,7 +27,7 @@ export class Replay {
 
   constructor(private readonly host: Host) {}
 
-  /** Reports a join, which `add` carries out. `sinceUs` is the time at which another server has ordered it. */
+  /** Reports a join, which `add` carries out. `sinceUs` is the time at which another server issued the join command. */
   join(id: string, rooms: Set<unknown>, sinceUs: number | undefined, add: () => void): void {
     const session = this.sessionOf(id);
     const own = session?.socket.rooms;
@@ -51,7 +51,7 @@ export class Replay {
     const session = this.open(socket);
     if (!session) {
       if (this.ended.has(socket)) {
-        // Older versions of Socket.IO would keep the rooms of a client that has gone for ever.
+        // Older versions of Socket.IO would keep the rooms of a disconnected client forever.
         return "pending";
       }
       await socket.join(rooms);
@@ -91,7 +91,7 @@ export class Replay {
     }
   }
 
-  /** Starts the session of a socket right behind its next packet, which is CONNECT. */
+  /** Starts the session of a socket right after its next packet, which is CONNECT. */
   connect(socket: Socket): void {
     const session = this.sessions.get(socket.id);
     if (session?.stage !== "connecting") {

@@ -1,4 +1,5 @@
-// The replay session of one socket: its handle in the engine, and its gate.
+// The replay session of one socket: its handle in the engine, and its gate. While a room is gated, its kept messages reach the client only through
+// the replay, so live messages never overtake replayed ones.
 
 import { isMark } from "../client";
 import type { NativeSession } from "../native";
@@ -170,7 +171,7 @@ export class Session {
     }
   }
 
-  /** Backpressure: the engine sends more of a replay when the transport has taken what waits. */
+  /** Backpressure: the engine sends more of a replay once the transport has drained the write buffer. */
   private credit(): void {
     const { conn } = this.socket;
     if (this.uncredited < CREDIT_BYTES || this.awaitsFlush) {

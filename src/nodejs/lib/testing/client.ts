@@ -1,4 +1,4 @@
-// A client of a test: the official one, with its events kept until the test asks for them.
+// A test client: the official client, with its events buffered until the test takes them. No event is dropped silently.
 
 /** The parts of a socket of `socket.io-client` that the cluster uses. */
 export interface ClientSocket {
@@ -14,7 +14,7 @@ export interface ClientSocket {
 /** Waits until a condition holds, or fails with the description and the trace of the cluster. */
 export type Wait = (condition: () => boolean, describe: () => string) => Promise<void>;
 
-/** The most events that a client keeps. Beyond it, `next` fails, because a test would otherwise miss that some are gone. */
+/** The maximum number of buffered events. Beyond it, `next` fails, because a test would otherwise not notice the dropped events. */
 const MAX_EVENTS = 100_000;
 
 export class TestClient {
@@ -60,7 +60,7 @@ export class TestClient {
     return data.length > 1 ? data : data[0];
   }
 
-  /** How many events of this name have come that `next` has not taken. */
+  /** The number of received events of this name that `next` has not taken. */
   count(event: string): number {
     return this.events.filter(([name]) => name === event).length;
   }

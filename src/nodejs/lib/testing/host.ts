@@ -1,4 +1,4 @@
-// One run of a user's server in a test: what it reports, and how it ends.
+// One incarnation of an application server in a test: traces its cluster events, and ends it. A restart creates a new `Host`.
 
 import type { Server as HttpServer } from "node:http";
 import type { Socket } from "node:net";
@@ -11,7 +11,7 @@ export interface SocketIoServer {
   close(): unknown;
 }
 
-/** What the function of a test returns: its Socket.IO server, or an object that has it as `io`. */
+/** The result of the function that starts a server: its Socket.IO server, or an object that has it as `io`. */
 export type Served = SocketIoServer | { io: SocketIoServer };
 
 export class Host<T extends Served> {

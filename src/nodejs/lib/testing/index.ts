@@ -1,4 +1,5 @@
-// `roomcast/testing`: runs several servers of a user in the process of a test, and breaks the network between them.
+// `roomcast/testing`: runs several application servers in the test process, and injects network faults between them. All packets between the servers
+// pass through the relay.
 
 import { randomBytes } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -84,7 +85,7 @@ export class Cluster<T extends Served = Served> {
     }
   }
 
-  /** What the function has returned for a running server. */
+  /** The value that the start function returned for a running server. */
   server(server: number): T {
     return this.host(server).served;
   }
@@ -94,7 +95,7 @@ export class Cluster<T extends Served = Served> {
     return this.host(server).url!;
   }
 
-  /** Connects an official client to a server. If that server has ended, the client reconnects to the next one that runs. */
+  /** Connects an official client to a server. If that server has ended, the client reconnects to the next running one. */
   async client(server: number, { namespace = "/", prepare, ...options }: ClientOptions = {}): Promise<TestClient> {
     const name = `client ${this.clients.length}`;
     const defaults = { transports: ["websocket"], reconnectionDelay: 50, reconnectionDelayMax: 200 };
@@ -130,7 +131,7 @@ export class Cluster<T extends Served = Served> {
     return this.between(one, other, { delayMs }, `packets take ${delayMs} ms longer`);
   }
 
-  /** Sets what happens to the packets in one direction, until `heal()`. It replaces the earlier rule. */
+  /** Sets the fault rule for the packets in one direction, until `heal()`. It replaces the earlier rule. */
   async disturb(from: number, to: number, rule: Rule): Promise<void> {
     this.check(from, to);
     checkRule(rule);
@@ -138,7 +139,7 @@ export class Cluster<T extends Served = Served> {
     await this.relay.execute({ type: "rule", paths: [[from, to]], rule, adds: false });
   }
 
-  /** Removes all disturbances of the network. */
+  /** Removes all network faults. */
   async heal(): Promise<void> {
     this.events.add("*", "the network is healed");
     await this.relay.execute({ type: "heal" });
@@ -151,7 +152,7 @@ export class Cluster<T extends Served = Served> {
     await host.kill();
   }
 
-  /** Ends a server in order, as in a rolling update. */
+  /** Shuts a server down gracefully, as in a rolling update. */
   async shutDown(server: number): Promise<void> {
     const host = this.take(server, "shuts down");
     await closeInSlices(host.io as unknown as Parameters<typeof closeInSlices>[0]);
@@ -200,7 +201,7 @@ export class Cluster<T extends Served = Served> {
     return sleep(ms);
   }
 
-  /** What has happened to the network, the servers and the clients so far. */
+  /** The events of the network, the servers and the clients so far. */
   trace(): string {
     return String(this.events);
   }
@@ -281,12 +282,12 @@ export class Cluster<T extends Served = Served> {
   }
 
   private withTrace(error: any): unknown {
-    // Jest makes the errors of Node.js in another realm, where `instanceof` fails.
+    // Jest creates Node.js errors in another realm, where `instanceof` fails.
     if (typeof error?.message !== "string" || error.message.includes(TRACE_TITLE)) {
       return error;
     }
     const trace = `\n\n${TRACE_TITLE}\n${this.events}\n`;
-    // Test runners print the one or the other.
+    // Test runners print either the message or the stack.
     const { message, stack } = error;
     Reflect.set(error, "message", message + trace);
     Reflect.set(error, "stack", stack?.includes(message) ? stack.replace(message, () => message + trace) : stack + trace);

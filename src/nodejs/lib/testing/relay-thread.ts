@@ -1,6 +1,6 @@
-// Carries the packets between the servers of a test, which know each other by the ports here.
+// Relays the packets between the servers of a test, and applies the fault rules. The servers know each other only by the relay's ports.
 //
-// It has a thread of its own, because `createAdapter` blocks the event loop while its server meets the others.
+// It runs in its own thread, because `createAdapter` blocks the event loop while its server bootstraps.
 
 import { type Socket, createSocket } from "node:dgram";
 import { once } from "node:events";
@@ -17,7 +17,7 @@ const rules = new Map<string, Rule>();
 async function bind(): Promise<Socket> {
   const socket = createSocket({ type: "udp4", recvBufferSize: 1 << 20 }).bind(0, HOST);
   await once(socket, "listening");
-  // What cannot be sent is lost, as in any network.
+  // A packet that cannot be sent is lost, as in any network.
   return socket.on("error", () => {});
 }
 

@@ -1,15 +1,15 @@
-// The handle of the thread that carries the packets between the servers of a test.
+// The handle of the thread that relays the packets between the servers of a test. Commands take effect in order.
 
 import { join } from "node:path";
 import { Worker } from "node:worker_threads";
 
-/** What happens to the packets from one server to another. */
+/** The faults that are applied to the packets from one server to another. */
 export interface Rule {
-  /** None arrives. */
+  /** Drops all packets. */
   cut?: boolean | undefined;
-  /** The part that is lost, from 0 to 1. */
+  /** The fraction of packets that is dropped, from 0 to 1. */
   loss?: number | undefined;
-  /** How much longer each takes, in milliseconds. */
+  /** The added latency, in milliseconds. */
   delayMs?: number | undefined;
 }
 
@@ -27,7 +27,7 @@ export type Command =
 export class Relay {
   // The options of the test runner are not for this thread.
   private readonly thread = new Worker(join(__dirname, "relay-thread.js"), { execArgv: [] });
-  /** The thread answers in the order of the commands. */
+  /** The thread responds in the order of the commands. */
   private readonly waiting: { resolve(ports: Ports): void; reject(error: Error): void }[] = [];
   private failure: Error | undefined;
 

@@ -1,6 +1,6 @@
-// What has happened to each server of a test, for the message of a failure.
+// A bounded log of the events of each server in a test, for failure messages.
 
-/** The most entries. Beyond it, the oldest are dropped. */
+/** The maximum number of entries. Beyond it, the oldest are dropped. */
 const MAX_ENTRIES = 500;
 
 export class Trace {
@@ -8,7 +8,7 @@ export class Trace {
   private readonly entries: string[] = [];
   private dropped = 0;
 
-  /** `who` is the id of a server, or `*` for the test. */
+  /** `source` is the id of a server, or `*` for the test. */
   add(source: string, text: string): void {
     const seconds = ((performance.now() - this.began) / 1000).toFixed(3);
     if (this.entries.push(`${seconds.padStart(9)}  ${source.padEnd(3)} ${text}`) > MAX_ENTRIES) {
