@@ -35,7 +35,7 @@ export class Outgoing {
     const { node } = this;
     const [head, payload] = record;
     if (node.hasLeft && ("emit" in head || "publish" in head || "ask" in head)) {
-      node.warnings.warn("closed", `${node.isEmitter ? "the emitter is closed" : "this server has left the cluster"}, so what it emits may be lost`);
+      node.warnings.warn("closed", `${node.isEmitter ? "the emitter is closed" : "this server has left the cluster"}, so its messages may be lost`);
     }
     if (!node.isLinked) {
       if (this.bytes + payload.length + RECORD_BYTES > node.options.queueBytes) {

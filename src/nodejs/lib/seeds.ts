@@ -23,5 +23,5 @@ export async function lookUpSeeds(seeds: SeedFunction, set: (seeds: string[], er
 /** An `AggregateError` of a failed connection has no message, and `fetch` has the reason as the cause. */
 function describe(error: any): string {
   const text = (of: any): string | undefined => [of?.message, of?.code, of].find((it) => typeof it === "string" && it !== "");
-  return [text(error) ?? "it has failed", text(error?.cause)].filter(Boolean).join(": ");
+  return [text(error) ?? "unknown error", text(error?.cause)].filter(Boolean).join(": ");
 }

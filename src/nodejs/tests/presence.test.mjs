@@ -161,7 +161,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     assert.deepEqual(list.list()[0].clients[0].data, { user: "ann" });
     socket.data.user = "eve";
     await becomes(() => people(list), { nobody: 1 });
-    await warned(/`presenceData` has thrown: Error: not for eve/);
+    await warned(/`presenceData` threw: Error: not for eve/);
     client.disconnect();
     assert.throws(() => createAdapter({ presenceData: "user" }), /invalid option presenceData: expected a function, not "user"/);
   });
@@ -354,7 +354,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     for (const watch of [watchPresence, watchPresenceCount]) {
       await assert.rejects(watch(servers[0].io), /expected the name of a room/);
     }
-    assert.throws(() => informPresence(servers[0].io, "disconnect", { value: () => 1 }), /no name for an event/);
+    assert.throws(() => informPresence(servers[0].io, "disconnect", { value: () => 1 }), /invalid event name/);
     assert.throws(() => informPresence(servers[0].io, "people", {}), /the option value is missing/);
     for (const rooms of [undefined, null, {}, ["r", undefined]]) {
       assert.throws(() => informPresence(servers[0].io, "people", { rooms, value: () => 1 }), /invalid option rooms: expected a room like/);
@@ -526,7 +526,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     }
     const rooms = () => Object.entries(told).map(([event, events]) => [event, events.map(([, , room]) => room).sort().join()]);
     await becomes(() => Object.fromEntries(rooms()), { one: "open", several: "7,open", some: "7,open", promised: "" });
-    await warned(/`rooms` has to return true or false, not a value of type object/);
+    await warned(/`rooms` must return true or false, not a value of type object/);
     client.disconnect();
   });
 

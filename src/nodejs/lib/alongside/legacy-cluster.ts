@@ -41,7 +41,7 @@ export class LegacyCluster {
     } else if (responder.publish) {
       hookClusterAdapter(this.roles, () => !!this.closing);
     } else {
-      throw new TypeError("it is no official adapter for several servers, or older than @socket.io/redis-adapter 8.1");
+      throw new TypeError("it is not an official multi-server adapter, or is older than @socket.io/redis-adapter 8.1");
     }
   }
 

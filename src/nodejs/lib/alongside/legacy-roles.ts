@@ -109,7 +109,7 @@ export class LegacyRoles {
     backlogBytes += bytes;
     try {
       if (backlogBytes > MAX_BACKLOG_BYTES) {
-        throw new Error(`more than ${MAX_BACKLOG_BYTES >> 20} MiB wait for the broker`);
+        throw new Error(`the backlog for the broker exceeds ${MAX_BACKLOG_BYTES >> 20} MiB`);
       }
       return await send();
     } catch (error) {

@@ -25,7 +25,7 @@ export class DuplicatePollDetector {
     // Some clients send the same `t` with every request, and Dart clients send the time in milliseconds.
     const isNew = last?.text !== text || at - last.at < MIN_RETRY_MS || (client.request && query(client.request).t === t);
     if (!isNew) {
-      client.transport.onError("an answer was lost");
+      client.transport.onError("a poll response was lost");
     }
   }
 }

@@ -100,9 +100,9 @@ export class AnyServer implements InterceptorHost {
     if (!engine.onWebSocket || isBun) {
       // `@socket.io/bun-engine` has no such option, and always accepts both transports.
       if (engine.opts.transports?.includes("polling") ?? true) {
-        const reason = isBun ? "in Bun" : "because this Socket.IO server does not use the HTTP server of Node.js";
+        const reason = isBun ? "in Bun" : "because this Socket.IO server does not use the Node.js HTTP server";
         process.emitWarning(
-          `roomcast has no detours for requests of clients ${reason}: long-polling ` +
+          `roomcast cannot forward client requests ${reason}: long-polling ` +
             "needs sticky sessions in the load balancer. The option anyServer: false of createAdapter hides this warning",
         );
       }

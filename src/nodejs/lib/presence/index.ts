@@ -146,7 +146,7 @@ export async function watchPresenceCount(namespace: NamespaceOrServer, room: str
 export function informPresence(namespace: NamespaceOrServer, event: string, options: InformOptions): { close(): void } {
   const adapter = adapterOf(namespace);
   if (typeof event !== "string" || RESERVED_EVENTS.has(event)) {
-    throw new Error(`"${event}" is no name for an event: expected a string that is not reserved`);
+    throw new Error(`invalid event name "${event}": expected a string that is not reserved`);
   }
   checkFunction("key", options?.key);
   if (!checkFunction("value", options?.value)) {

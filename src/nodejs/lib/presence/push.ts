@@ -182,7 +182,7 @@ export function pushPresence(adapter: PushHost, reporter: PresenceReporter, even
       // The promise rejects if the room is deleted first.
       pushed.ready.catch(() => {});
     } catch (error) {
-      adapter.node.warnings.warn("inform", `clients do not hear who is in their room: ${(error as Error).message}`);
+      adapter.node.warnings.warn("inform", `cannot push the presence list of a room to its clients: ${(error as Error).message}`);
     }
   };
   const end = (room: unknown) => {
@@ -212,7 +212,7 @@ function readRooms(rooms: InformOptions["rooms"]): (room: string) => boolean {
       const isWanted: unknown = rooms(room);
       // A promise would select all rooms.
       if (typeof isWanted !== "boolean") {
-        throw new TypeError(`the function \`rooms\` has to return true or false, not a value of type ${typeof isWanted}`);
+        throw new TypeError(`the function \`rooms\` must return true or false, not a value of type ${typeof isWanted}`);
       }
       return isWanted;
     };

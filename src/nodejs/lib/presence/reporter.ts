@@ -182,13 +182,13 @@ export class PresenceReporter {
         fault = `which has ${bytes} bytes as JSON: the limit is ${options.maxDataBytes}, the option maxDataBytes`;
       }
     } catch (error) {
-      fault = `which JSON cannot hold: ${error}`;
+      fault = `which cannot be serialized as JSON: ${error}`;
     }
     if (fault) {
       text = "{}";
       if (!this.warned.has(socket)) {
         this.warned.add(socket);
-        const advice = "the option presenceData selects what lists of clients need";
+        const advice = "the option presenceData selects the data for presence lists";
         warnings.warn("data", `a client is listed without its data, ${fault}; ${advice}`);
       }
     }
@@ -204,7 +204,7 @@ export class PresenceReporter {
       return presenceData(socket);
     } catch (error) {
       const text = error instanceof Error ? (error.stack ?? error.message) : String(error);
-      warnings.warn("presenceData", `a client is listed without its data, because \`presenceData\` has thrown: ${text}`);
+      warnings.warn("presenceData", `a client is listed without its data, because \`presenceData\` threw: ${text}`);
       return {};
     }
   }

@@ -40,7 +40,7 @@ export abstract class Watch extends EventEmitter {
     const { requestsTimeout, watches } = adapter;
     const native = adapter.native;
     if (!native || adapter.isClosed) {
-      throw new Error(`nobody can watch who is in a room of the namespace ${adapter.nsp.name}: it is not in the cluster, or it is closed`);
+      throw new Error(`cannot watch presence in the namespace ${adapter.nsp.name}: it is closed, or not in the cluster`);
     }
     this.number = ++adapter.lastWatch;
     const waitMs = Math.min(Math.ceil(Math.max(requestsTimeout, 0) || 0), maxWaitMs);
@@ -66,7 +66,7 @@ export abstract class Watch extends EventEmitter {
       return;
     }
     this.native.close();
-    this.settle(new Error("the server was closed before it knew who is in the room"));
+    this.settle(new Error("the server was closed before the first presence list was complete"));
     callUser(() => this.emit("close"));
   }
 
@@ -92,5 +92,5 @@ export abstract class Watch extends EventEmitter {
 /** @internal Warns of an exception in an application callback. It runs for every client, so the warning is rate-limited. */
 export function warnOf(adapter: WatchHost, name: string, error: unknown): void {
   const text = error instanceof Error ? (error.stack ?? error.message) : String(error);
-  adapter.node.warnings.warn(`presence ${name}`, `a client is left out of a list, because \`${name}\` has thrown: ${text}`);
+  adapter.node.warnings.warn(`presence ${name}`, `a client is omitted from a presence list, because \`${name}\` threw: ${text}`);
 }

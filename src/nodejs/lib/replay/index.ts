@@ -46,7 +46,7 @@ export class Replay {
   /** Joins rooms and replays them. Resolves with the reason if the replay is incomplete. */
   async rejoin(socket: Socket, rooms: unknown[], sinceMs?: number): Promise<string | undefined> {
     if (!this.host.isEnabled) {
-      this.host.warn("rejoin", "`rejoin` only joins: clients get what they missed with `createAdapter({ keepMissed: true })`");
+      this.host.warn("rejoin", "`rejoin` only joins: replay of missed messages needs `createAdapter({ keepMissed: true })`");
     }
     const session = this.open(socket);
     if (!session) {

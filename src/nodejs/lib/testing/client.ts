@@ -54,7 +54,7 @@ export class TestClient {
     const others = (): string => [...new Set(this.events.map(([name]) => JSON.stringify(name)))].join(", ") || "none";
     await this.wait(() => this.isFull || find() >= 0, () => `no event ${JSON.stringify(event)} came to ${this.name}; other events: ${others()}`);
     if (this.isFull) {
-      throw new Error(`${this.name} has got more than ${MAX_EVENTS} events that the test has not taken`);
+      throw new Error(`${this.name} has received more than ${MAX_EVENTS} events that the test has not taken`);
     }
     const [[, ...data]] = this.events.splice(find(), 1);
     return data.length > 1 ? data : data[0];
