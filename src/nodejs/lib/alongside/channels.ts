@@ -1,8 +1,8 @@
 // The room subscriptions of a server with `alongside`. With sharded Redis, each room has a channel, to which the official adapter subscribes while
 // the room has members. Here the subscription also lasts while a client may reconnect to the room.
 
-import type { Coverage } from "./coverage";
 import { nameOf } from "../rooms";
+import type { Coverage } from "./coverage";
 
 /** The length of a socket id. In the mode `dynamic`, nothing is published on the channel of a room whose name has this length. */
 const ID_LENGTH = 20;

@@ -10,7 +10,7 @@ import { hasTwin, nameOf } from "../rooms";
 import { GRACE_MS, type IncomingRequest, RECOVERY } from "../serving";
 import { Channels } from "./channels";
 import { Coverage } from "./coverage";
-import { type Lane, Cutovers, findStamp } from "./cutover";
+import { Cutovers, type Lane, findStamp } from "./cutover";
 import { LegacyCluster, type LegacyResult } from "./legacy-cluster";
 import { LegacyOffsets } from "./legacy-offsets";
 import { ClusterMonitor } from "./monitor";
@@ -64,14 +64,19 @@ export class AlongsideAdapter extends RoomcastAdapter {
         withTimeout: (response, opts) => this.withTimeout(response, opts),
         address: () => node.address,
         sizeOf: (value) => this.packets.encode([value]).body.length,
-        fail: (error) => node.warnings.warn("old", `messages from and to the old cluster may be missing: ${error instanceof Error ? error.message : String(error)}`),
+        fail: (error) => {
+          const reason = error instanceof Error ? error.message : String(error);
+          node.warnings.warn("old", `messages from and to the old cluster may be missing: ${reason}`);
+        },
       },
       createAdapter,
     );
     const isDynamic = nsp.name !== "/" && nsp.server.parentNsps.size > 0;
     const isSharded = this.legacy.responder.listenerCount("create-room") > 0;
     const needsCoverage = node.options.keepMissed && (isDynamic || isSharded);
-    this.channels = new Channels(this.legacy.responder, (unsubscribe) => (needsCoverage ? new Coverage((room) => this.markUnkept([room]), unsubscribe) : undefined));
+    this.channels = new Channels(this.legacy.responder, (unsubscribe) =>
+      needsCoverage ? new Coverage((room) => this.markUnkept([room]), unsubscribe) : undefined,
+    );
     last?.channels.yieldTo(this.channels);
     this.adapters.set(nsp.name, this);
     if (isDynamic) {
@@ -382,7 +387,10 @@ export class AlongsideAdapter extends RoomcastAdapter {
     if (this.counted !== undefined) {
       return super.serverCount();
     }
-    const [census, size] = await Promise.all([this.withTimeout(this.legacy.count()).catch(() => undefined), this.withTimeout(this.legacy.size()).catch(() => 0)]);
+    const [census, size] = await Promise.all([
+      this.withTimeout(this.legacy.count()).catch(() => undefined),
+      this.withTimeout(this.legacy.size()).catch(() => 0),
+    ]);
     const linked = this.others() + 1;
     if (census) {
       return census.legacy + Math.max(linked, census.dual.filter(({ hasCutover }) => hasCutover).length);
@@ -401,11 +409,11 @@ export class AlongsideAdapter extends RoomcastAdapter {
     }
     const args = packet.slice(0, -1);
     const others = this.others();
-    type Outcome = [error: RoomcastResult["error"], answers: unknown[]];
+    type Outcome = [error: RoomcastResult["error"], responses: unknown[]];
     let settle!: (...response: Outcome) => void;
     const roomcast = new Promise<Outcome>((resolve) => (settle = (...response) => resolve(response)));
     super.serverSideEmit([...args, settle], except);
-    void Promise.all([roomcast, this.legacy.ask(args, stamp)]).then(([[error, responses], legacy]) => {
+    void Promise.all([roomcast, this.legacy.emitWithAck(args, stamp)]).then(([[error, responses], legacy]) => {
       callUser(() => ack(this.errorOf({ error, others, responses: responses.length }, legacy) ?? null, [...responses, ...legacy.responses]));
     });
   }

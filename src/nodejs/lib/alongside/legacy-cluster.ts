@@ -3,7 +3,7 @@
 
 import { type Lane, findStamp } from "./cutover";
 import { hookClusterAdapter, hookRedisAdapter } from "./legacy-hooks";
-import { PUBLISHERS_ROOM, PUBLISHER_PREFIX, type Host, type DualServer, LegacyRoles, MARK, type Options, derive, publishMethod } from "./legacy-roles";
+import { type DualServer, type Host, LegacyRoles, MARK, type Options, PUBLISHERS_ROOM, PUBLISHER_PREFIX, derive, publishMethod } from "./legacy-roles";
 import { ShardedConnection } from "./sharded-connection";
 
 /** The outcome of a request to the legacy cluster. */
@@ -119,13 +119,13 @@ export class LegacyCluster {
   }
 
   /** Sends a server event, and collects the responses of its handlers. */
-  ask(args: unknown[], stamp: string): Promise<LegacyResult> {
-    const ask = (publisher: any) =>
+  emitWithAck(args: unknown[], stamp: string): Promise<LegacyResult> {
+    const emit = (publisher: any) =>
       new Promise<unknown[]>((resolve, reject) => {
         const ack = (error: Error | null, responses: unknown[]) => (error ? reject(error) : resolve(responses));
         Promise.resolve(publisher.serverSideEmit([...args, ack])).catch(reject);
       });
-    return this.request(stamp, ask, (response) => response);
+    return this.request(stamp, emit, (response) => response);
   }
 
   /** Fetches sockets. The excepted rooms must end with the stamp. */
@@ -135,7 +135,12 @@ export class LegacyCluster {
   }
 
   /** Runs a request. After a timeout, responses and counts come from the official adapter's request record, because its errors lack them. */
-  private async request(stamp: string, send: (publisher: any) => Promise<any[]>, textOf: (response: any) => unknown, opts?: Options): Promise<LegacyResult> {
+  private async request(
+    stamp: string,
+    send: (publisher: any) => Promise<any[]>,
+    textOf: (response: any) => unknown,
+    opts?: Options,
+  ): Promise<LegacyResult> {
     const { responder } = this;
     const result: LegacyResult = { responses: [], deferred: [], asked: 0, missing: 0 };
     let record: any;

@@ -6,7 +6,7 @@ import { RESERVED_EVENTS } from "../emitter";
 import type { NativeWatch } from "../native";
 import { callUser } from "../node";
 import { isShared, nameOf } from "../rooms";
-import { Groups, type Present, type PresenceChange, type PresenceKey, type PresenceOptions } from "./groups";
+import { Groups, type PresenceChange, type PresenceKey, type PresenceOptions, type Present } from "./groups";
 import { type InformOptions, pushPresence } from "./push";
 import { Watch, type WatchHost, warnOf } from "./watch";
 

@@ -5,7 +5,7 @@ import type { NativeNamespace } from "../native";
 import { type Node, type Question, callUser } from "../node";
 import type { Packets, Payload } from "../packets";
 import { RECOVERY } from "../serving";
-import type { AskOptions, Host } from "./host";
+import type { Host, RequestOptions } from "./host";
 
 /** The default of `waitMs`. The option `requestsTimeout` applies only to the application's requests. */
 const DEFAULT_WAIT_MS = 5000;
@@ -61,7 +61,7 @@ export function hostOf(adapter: AdapterParts): Host {
 }
 
 /** A recovery request is a server event with a reserved name. */
-function ask(adapter: AdapterParts, name: string, data: object, { server, waitMs = DEFAULT_WAIT_MS, isEnough, miss }: AskOptions): Promise<any[]> {
+function ask(adapter: AdapterParts, name: string, data: object, { server, waitMs = DEFAULT_WAIT_MS, isEnough, miss }: RequestOptions): Promise<any[]> {
   return new Promise((resolve) => {
     const responses: any[] = [];
     const resolveIfEnough = () => isEnough?.(responses) && resolve(responses);

@@ -30,7 +30,7 @@ export interface Client {
   returns: number;
 }
 
-export interface AskOptions {
+export interface RequestOptions {
   /** Sends the request to this server only. */
   server?: string;
   waitMs?: number;
@@ -57,7 +57,7 @@ export interface Host {
   /** The number of servers that have the namespace. */
   servers(): number;
   /** Sends a request to other servers, and returns their responses. Never rejects. */
-  ask(name: string, data: object, options?: AskOptions): Promise<any[]>;
+  ask(name: string, data: object, options?: RequestOptions): Promise<any[]>;
   /** The arguments of a message as the client gets them. */
   decode(payload: Payload, offset: string): unknown[];
   /** The session of a client that is connected or connecting. */

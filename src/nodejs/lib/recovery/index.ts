@@ -10,11 +10,11 @@
 //   holder, copy         Another server keeps replicas of the sessions, in case their server crashes (`replication.ts`).
 
 import type { Payload } from "../packets";
-import { Replicator, ReplicaStore, type Replica } from "./replication";
 import { Handover } from "./handover";
 import { type Host, type Session, catchUp } from "./host";
 import { Log, type Message, isOffset } from "./log";
 import { SessionMigration } from "./migration";
+import { type Replica, ReplicaStore, Replicator } from "./replication";
 import { Sessions } from "./sessions";
 import { SocketEmits } from "./socket-emits";
 

@@ -3,11 +3,11 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { nameOf } from "../rooms";
-import type { ReplicaStore } from "./replication";
-import { RESPONSE_MS, type Host, PARTITION_TIMEOUT_MS, RETRY_MS, catchUp } from "./host";
+import { type Host, PARTITION_TIMEOUT_MS, RESPONSE_MS, RETRY_MS, catchUp } from "./host";
 import { readOffset } from "./log";
-import { type TransferBatch, offsetOnly, mergeParts, pack } from "./transfer";
+import type { ReplicaStore } from "./replication";
 import { LATE_MS, type Sessions } from "./sessions";
+import { type TransferBatch, mergeParts, offsetOnly, pack } from "./transfer";
 
 /** The session and the offset that a reconnecting client presents. */
 interface SessionQuery {

@@ -42,10 +42,10 @@ export class TestClient {
 
   /** Emits an event, and resolves with its acknowledgement. */
   async emitWithAck(event: string, ...data: unknown[]): Promise<any> {
-    let answer: unknown[] | undefined;
-    this.socket.emit(event, ...data, (...given: unknown[]) => (answer = given));
-    await this.wait(() => answer !== undefined, () => `${this.name} got no acknowledgement of ${JSON.stringify(event)}`);
-    return answer?.[0];
+    let response: unknown[] | undefined;
+    this.socket.emit(event, ...data, (...args: unknown[]) => (response = args));
+    await this.wait(() => response !== undefined, () => `${this.name} got no acknowledgement of ${JSON.stringify(event)}`);
+    return response?.[0];
   }
 
   /** Takes the oldest event of this name, or waits for one. Resolves with its argument, or with an array if it has several. */
