@@ -5,14 +5,13 @@
 //! Each server is a process, and all clients are one (`cluster-tests/peers`).
 
 mod common;
+mod servers;
 
-use std::io::{BufRead, BufReader};
-use std::net::TcpStream;
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use common::{Comparison, Outcome, Running, broker, free, output};
+use common::{Comparison, Outcome, free, output};
 use serde_json::json;
+use servers::{listening_broker, start};
 
 /// A number of servers, and how many members each of 100 rooms has on how many of them.
 struct Case {
@@ -55,15 +54,7 @@ fn main() -> Outcome<()> {
     };
     comparison.run(|worker, system, case, seconds| {
         let (case, address) = (&CASES[case], free()?);
-        let mut broker = broker(system, address, |program| Command::new(program))?;
-        while let Some(Running(broker)) = &mut broker
-            && TcpStream::connect(address).is_err()
-        {
-            if let Some(status) = broker.try_wait()? {
-                return Err(format!("the broker ended: {status}").into());
-            }
-            std::thread::yield_now();
-        }
+        let broker = listening_broker(system, address)?;
         let adapter = if [DETOUR, RELAYED].contains(&system) { "roomcast" } else { system };
         let (mut servers, mut http) = (Vec::new(), Vec::new());
         for name in 0..case.servers {
@@ -90,13 +81,4 @@ fn main() -> Outcome<()> {
         });
         output(Command::new(worker).args(["clients", &plan.to_string()]))
     })
-}
-
-/// Starts a process that prints where it listens first.
-fn start(worker: &Path, args: &[&str]) -> Outcome<(Running, String)> {
-    let mut process =
-        Running(Command::new(worker).args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
-    let mut line = String::new();
-    BufReader::new(process.0.stdout.take().ok_or("a process has no output")?).read_line(&mut line)?;
-    Ok((process, line.trim().to_owned()))
 }
