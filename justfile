@@ -51,6 +51,11 @@ bench-peers *OPTIONS:
 bench-clients *OPTIONS:
     cargo bench -p roomcast-testing --bench clients -- {{OPTIONS}}
 
+# Three servers with 5,000 clients each, in Rust and Node.js, beside the Redis adapters; `--clients 500,5000`, `--case Rust`. Needs the recipe `client`.
+bench-many-clients *OPTIONS:
+    cd src/nodejs && npm run build && npm run addon published
+    cargo bench -p roomcast-testing --bench many_clients -- {{OPTIONS}}
+
 # What a cluster costs as it grows, in the simulation; `just bench-scale 3 10` for other sizes.
 bench-scale *OPTIONS:
     cargo bench -p roomcast-testing --bench scale -- {{OPTIONS}}

@@ -1,4 +1,4 @@
-//! What the benches `peers` and `clients` share: rounds that take turns, a table of medians, and the programs that they start.
+//! What the benches `peers`, `clients` and `many_clients` share: rounds that take turns, a table of medians, and the programs that they start.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
@@ -7,11 +7,12 @@ use std::process::{Child, Command, Stdio};
 pub(crate) type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 const HELP: &str = "\
-cargo bench -p roomcast-testing --bench peers|clients -- [options]
+cargo bench -p roomcast-testing --bench peers|clients|many_clients -- [options]
 
   --systems a,b  only these, as in the table
   --case TEXT    only cases with this in their name, as in the table
   --baseline F   also roomcast in the worker F: a copy of target/peers/release/peers-worker of another commit
+  --clients a,b  clients per server in many_clients; default is 5000
   --rounds N     how often each is measured; default is 3
   --quick        one short round: to see that it works, not to compare";
 
@@ -46,6 +47,8 @@ impl Comparison {
                     systems.retain(|system| wanted.split(',').any(|name| name == *system));
                 }
                 "--baseline" => baseline = Some(std::fs::canonicalize(value()?)?),
+                // `many_clients` has made its cases of it.
+                "--clients" => _ = value()?,
                 "--case" => case = value()?,
                 "--rounds" => rounds = value()?.parse()?,
                 _ => {
@@ -59,6 +62,7 @@ impl Comparison {
             systems.insert(systems.len().min(1), BASELINE);
         }
         let mut table = Table { systems, rows: Vec::new() };
+        let mut failures = Vec::new();
         for round in 1..=rounds {
             for (number, name) in self.cases.iter().enumerate().filter(|(_, name)| name.contains(&case)) {
                 for at in 0..table.systems.len() {
@@ -70,12 +74,16 @@ impl Comparison {
                     };
                     match measure(worker, measured, number, self.seconds) {
                         Ok(results) => table.add(name, at, &results)?,
-                        Err(error) => eprintln!("{system} was not measured: {error}"),
+                        Err(error) => failures
+                            .push(format!("round {round}: {name}: {system} was not measured: {error}")),
                     }
                 }
             }
         }
         table.print();
+        for failure in failures {
+            println!("\n{failure}");
+        }
         Ok(())
     }
 }
@@ -125,6 +133,7 @@ impl Table {
             for (at, median) in medians.iter().enumerate() {
                 let digits = if *median < 100.0 { 1 } else { 0 };
                 match medians[0] / median {
+                    _ if median.is_nan() => print!(" |"),
                     ratio if at > 0 && self.systems[0] == "roomcast" => {
                         print!(" {median:.digits$} ({ratio:.2}) |")
                     }

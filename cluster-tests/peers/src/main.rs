@@ -1,12 +1,14 @@
-//! The processes of the benches `peers` and `clients`, which build and start this.
+//! The processes of the benches `peers`, `clients` and `many_clients`, which build and start this.
 //!
 //! `peers-worker emit SYSTEM ADDRESS BYTES SECONDS` sends messages to `peers-worker receive SYSTEM ADDRESS`. `ADDRESS` is the
 //! broker, or where the emitter listens. `peers-worker serve SYSTEM NAME ADDRESS` is a Socket.IO server, and
-//! `peers-worker clients PLAN` all clients of some. `peers-worker relay SERVER` stands between clients and a server. Results are
-//! printed as lines: name, tab, value.
+//! `peers-worker clients PLAN` or `many-clients PLAN` all clients of some. `peers-worker relay SERVER` stands between clients and a
+//! server. Results are printed as lines: name, tab, value.
 
 #[cfg(feature = "clients")]
 mod clients;
+#[cfg(feature = "clients")]
+mod many_clients;
 mod measure;
 mod message;
 mod peers;
@@ -42,6 +44,13 @@ fn run(words: &[&str]) -> Outcome<()> {
     // Else timers are up to 50 microseconds late.
     #[cfg(target_os = "linux")]
     rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1))?;
+    // On one thread, the clients take the least CPU time from the servers.
+    #[cfg(feature = "clients")]
+    if let ["many-clients", plan] = words {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        return tokio::task::LocalSet::new()
+            .block_on(&runtime, many_clients::run(&serde_json::from_str(plan)?));
+    }
     // What sends and measures is on the thread of `main`, all else on two others. A relay costs least with one.
     let workers = if words.first() == Some(&"relay") { 1 } else { 2 };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()?;

@@ -1,5 +1,5 @@
-//! A Socket.IO server of the bench `clients`: a client joins the room that it names, and what it says in a room goes to the
-//! others there. With both adapters the server is the same but for the types.
+//! A Socket.IO server of the benches `clients` and `many_clients`: a client joins the room that it names, what it says in a room goes
+//! to the others there, and what it announces goes to all. With every adapter the server is the same but for the types.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,7 @@ use roomcast::connections::Connections;
 use roomcast::socketioxide::{RoomcastAdapter, RoomcastAdapterCtr};
 use roomcast::{ClusterSecret, Node, any_server};
 use socketioxide::SocketIo;
-use socketioxide::adapter::Emitter;
+use socketioxide::adapter::{Emitter, LocalAdapter};
 use socketioxide::extract::{AckSender, Data, SocketRef};
 use socketioxide_redis::drivers::redis::redis_client as redis;
 use socketioxide_redis::{RedisAdapter, RedisAdapterConfig, RedisAdapterCtr};
@@ -27,7 +27,7 @@ macro_rules! layer {
     ($adapter:expr, $Adapter:ty, $SocketRef:ty) => {{
         let (layer, io) =
             SocketIo::builder().max_buffer_size(BUFFER).with_adapter::<$Adapter>($adapter).build_layer();
-        io.ns("/", async |socket: $SocketRef| {
+        let opened = io.ns("/", async |socket: $SocketRef| {
             socket.on(
                 "join",
                 async |socket: $SocketRef, Data(room): Data<String>, done: AckSender<$Adapter>| {
@@ -39,11 +39,13 @@ macro_rules! layer {
                 // What is lost is missed by the clients.
                 let _ = socket.to(room).emit("said", &text).await;
             });
+            socket.on("announce", async |io: SocketIo<$Adapter>, Data(text): Data<String>| {
+                let _ = io.emit("said", &text).await;
+            });
             // What comes before the handlers are there is dropped.
             let _ = socket.emit("ready", &());
-        })
-        .await?;
-        Router::new().layer(layer)
+        });
+        (Router::new().layer(layer), opened)
     }};
 }
 
@@ -61,8 +63,9 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
             let node = builder.start().await?;
             let adapter = RoomcastAdapterCtr::new(&node);
             let adapter = if system == "roomcast" { adapter } else { adapter.keep_missed() };
-            let app = layer!(adapter, RoomcastAdapter<Emitter>, roomcast::socketioxide::SocketRef);
-            let served = (app.layer(any_server(&node)), Connections::of(&node));
+            let (app, opened) = layer!(adapter, RoomcastAdapter<Emitter>, roomcast::socketioxide::SocketRef);
+            opened.await?;
+            let served = (app.layer(any_server(&node)), Some(Connections::of(&node)));
             // It runs as long as this process.
             std::mem::forget(node);
             served
@@ -71,8 +74,11 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
             let client = redis::Client::open(format!("redis://{address}?protocol=resp3"))?;
             let config = RedisAdapterConfig::new().with_stream_buffer(STREAM);
             let adapter = RedisAdapterCtr::new_with_redis_config(&client, config).await?;
-            (layer!(adapter, RedisAdapter<Emitter>, SocketRef<RedisAdapter<Emitter>>), Connections::new())
+            let (app, opened) = layer!(adapter, RedisAdapter<Emitter>, SocketRef<RedisAdapter<Emitter>>);
+            opened.await?;
+            (app, Some(Connections::new()))
         }
+        "no-adapter" => (layer!((), LocalAdapter, SocketRef).0, None),
         _ => return Err("no adapter has this name".into()),
     };
     let http = TcpListener::bind("127.0.0.1:0").await?;
@@ -82,5 +88,8 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
         std::process::exit(0);
     });
-    Ok(axum::serve(connections.listener(http), app).await?)
+    match connections {
+        Some(connections) => Ok(axum::serve(connections.listener(http), app).await?),
+        None => Ok(axum::serve(http, app).await?),
+    }
 }

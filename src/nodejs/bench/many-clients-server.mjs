@@ -1,0 +1,53 @@
+// A server of `just bench-many-clients`, with the arguments and events of its Rust twin, `cluster-tests/peers/src/serve.rs`. `address` is that
+// of Redis, or where the first server of roomcast listens.
+
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Server } from "socket.io";
+
+const [system, number, address] = process.argv.slice(2);
+
+async function connectToRedis() {
+  const { createClient } = await import("redis");
+  return createClient({ url: `redis://${address}` }).connect();
+}
+
+const ADAPTERS = {
+  async roomcast() {
+    const { Node, createAdapter } = await import("../dist/index.js");
+    const place = number === "0" ? { listen: address, seeds: [] } : { listen: "127.0.0.1:0", seeds: [address] };
+    return createAdapter(new Node({ ...place, secret: "5f".repeat(32) }));
+  },
+  async redis() {
+    const { createAdapter } = await import("@socket.io/redis-adapter");
+    return createAdapter(await connectToRedis(), await connectToRedis());
+  },
+  async "redis-streams"() {
+    const { createAdapter } = await import("@socket.io/redis-streams-adapter");
+    return createAdapter(await connectToRedis());
+  },
+  "no-adapter": () => undefined,
+};
+
+const http = createServer();
+// The clients connect at once, so all their heartbeats would fall into one measurement.
+const io = new Server(http, { adapter: await ADAPTERS[system](), pingInterval: 600_000 });
+io.on("connection", (socket) => {
+  socket.on("join", (room, done) => {
+    socket.join(room);
+    done();
+  });
+  socket.on("say", (room, text) => socket.to(room).emit("said", text));
+  socket.on("announce", (text) => io.emit("said", text));
+  socket.emit("ready");
+});
+http.listen(0, "127.0.0.1");
+await once(http, "listening");
+// The servers start one after the other, and each waits for those before it.
+while ((await io.of("/").adapter.serverCount()) <= Number(number)) {
+  await sleep(10);
+}
+console.log(`127.0.0.1:${http.address().port}`);
+// The bench holds the other end of the standard input.
+process.stdin.on("end", () => process.exit()).resume();
