@@ -1,7 +1,7 @@
 // Bounds the memory of messages that wait for slow clients: at the limit, the client with the longest backlog is disconnected.
 //
 // engine.io applies no backpressure: it queues packets for a busy transport in `writeBuffer`, without a limit. A transport can only fall behind after
-// a flush, so only recently flushed connections are measured, and a message costs just one map entry.
+// a flush, so only recently flushed connections are measured, except for WebSockets whose single packet the kernel has taken at once.
 
 import type { NativeNode } from "./native";
 
@@ -22,7 +22,7 @@ interface Packet {
 interface Connection {
   readyState: string;
   writeBuffer: Packet[];
-  transport: { name: string; writable: boolean; socket?: { terminate?(): void }; res?: Response };
+  transport: { name: string; writable: boolean; socket?: { bufferedAmount?: number; terminate?(): void }; res?: Response };
   close(discard: boolean): unknown;
 }
 
@@ -43,6 +43,8 @@ interface Flush {
 
 interface Engine {
   on(event: "flush", listener: (connection: Connection, packets: Packet[]) => void): unknown;
+  /** Follows each `flush` synchronously, when the transport has been given the packets. */
+  on(event: "drain", listener: () => void): unknown;
 }
 
 /** The messages that wait for one client. */
@@ -69,6 +71,9 @@ export class Backlogs {
   private readonly engines = new WeakSet<Engine>();
   /** The connections that may be behind, each with its last flush. */
   private readonly flushed = new Map<Connection, Flush>();
+  /** The WebSocket that is between `flush` and `drain` with a single packet, and that packet. */
+  private writing: Connection | undefined;
+  private writingPackets: Packet[] = [];
   /** The bytes copied into poll responses since the last measurement. */
   private copiedBytes = 0;
   private readonly limit: number;
@@ -89,9 +94,16 @@ export class Backlogs {
     }
     this.engines.add(engine);
     engine.on("flush", (connection, packets) => {
+      // A listener of the application may have flushed this connection before the previous one has drained.
+      this.trackWriting();
+      // Older versions of engine.io write several packets one at a time, so only a single one is complete at `drain`.
+      if (packets.length === 1 && connection.transport.name === "websocket") {
+        this.writing = connection;
+        this.writingPackets = packets;
+        return;
+      }
       const response = connection.transport.name === "polling" ? connection.transport.res : undefined;
-      this.flushed.set(connection, { packets, response, isSeen: false });
-      this.schedule(MIN_INTERVAL_MS);
+      this.track(connection, packets, response);
       // Many polls in one turn of the event loop would copy far more than the limit before the timer runs.
       this.copiedBytes += response ? unread(packets).reduce((bytes, { data }) => bytes + sizeOf(data), 0) : 0;
       if (this.copiedBytes > this.limit / 8) {
@@ -99,6 +111,25 @@ export class Backlogs {
         process.nextTick(() => this.enforce());
       }
     });
+    engine.on("drain", () => {
+      if (this.writing?.transport.socket?.bufferedAmount === 0) {
+        this.flushed.delete(this.writing);
+        this.writing = undefined;
+      }
+      this.trackWriting();
+    });
+  }
+
+  private trackWriting(): void {
+    if (this.writing) {
+      this.track(this.writing, this.writingPackets, undefined);
+      this.writing = undefined;
+    }
+  }
+
+  private track(connection: Connection, packets: Packet[], response: Response | undefined): void {
+    this.flushed.set(connection, { packets, response, isSeen: false });
+    this.schedule(MIN_INTERVAL_MS);
   }
 
   private schedule(delayMs: number): void {
