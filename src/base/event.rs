@@ -1,4 +1,4 @@
-//! Events of the cluster and of rooms, as this server sees them.
+//! Cluster and room events, as observed by this server. A slow subscriber never blocks the server: it loses the oldest events instead.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -8,20 +8,20 @@ use tokio::sync::broadcast::{self, error::RecvError};
 
 use crate::base::ids::{Incarnation, NodeId};
 
-/// The state of a member of the cluster.
+/// The state of a cluster member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum MemberState {
     /// The server is reachable: a link to it is up.
     Live,
-    /// The link to the server has ended, or nothing comes over it any more. It is not certain yet that the server is gone.
+    /// The link to the server has closed or gone silent. The server is not yet known to be gone.
     Suspect,
-    /// Gossip says that the server is alive, but no link to it comes up. Messages for it are kept for a while, then lost.
+    /// Gossip reports the server as alive, but no link to it can be established. Messages for it are queued for a while, then dropped.
     Unreachable,
     /// The server has announced that it is leaving.
     Leaving,
-    /// Both the link and gossip say that the server is gone. A server that ends in order is [`Leaving`](Self::Leaving) before, and is removed
-    /// at once: [`Event::MemberLeft`] follows.
+    /// Both the link and the gossip failure detector report the server as gone. A server that shuts down gracefully is
+    /// [`Leaving`](Self::Leaving) first and is then removed immediately: [`Event::MemberLeft`] follows.
     Dead,
 }
 
@@ -46,14 +46,14 @@ impl MemberState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum DropReason {
-    /// The message is larger than a frame may be.
+    /// The message exceeds the frame size limit.
     #[error("the message is too large")]
     TooLarge,
-    /// A volatile message could not be sent at once.
-    #[error("the message is volatile, and the link cannot take it now")]
+    /// A volatile message could not be sent immediately.
+    #[error("the message is volatile, and the link is not writable now")]
     NotWritable,
-    /// The server has left or died, and nothing is kept for it any more.
-    #[error("the server has gone")]
+    /// The server has left or died, and messages are no longer queued for it.
+    #[error("the server has left or died")]
     PeerGone,
 }
 
@@ -71,8 +71,7 @@ impl DropReason {
     }
 }
 
-/// Something that happened in the cluster. The first event of a member is `MemberJoined`, the last one `MemberLeft`. A link is up
-/// only while its member is listed.
+/// A cluster event. A member's first event is `MemberJoined` and its last is `MemberLeft`. A link is up only while its member is listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
@@ -94,7 +93,7 @@ pub enum Event {
         /// The new state.
         state: MemberState,
     },
-    /// A server restarted: a newer incarnation takes the place of the member.
+    /// A server restarted: a newer incarnation replaces the member.
     MemberRestarted {
         /// The server.
         id: NodeId,
@@ -110,44 +109,46 @@ pub enum Event {
         /// Its incarnation.
         incarnation: Incarnation,
     },
-    /// A link to another server came up. Its rooms are not known yet, so it gets every broadcast.
+    /// A link to another server came up. Its rooms are not known yet, so it receives every broadcast.
     LinkUp {
         /// The other server.
         peer: NodeId,
         /// Its incarnation.
         incarnation: Incarnation,
     },
-    /// The rooms of the other server are known. From now on it gets only broadcasts to these rooms.
+    /// The other server's rooms are known. From now on it receives only broadcasts to those rooms.
     LinkSynced {
         /// The other server.
         peer: NodeId,
     },
-    /// A link ended.
+    /// A link closed.
     LinkDown {
         /// The other server.
         peer: NodeId,
-        /// Why the link ended.
+        /// Why the link closed.
         reason: String,
     },
-    /// Messages between this server and another one were lost for good. Both servers get this event. The server whose clients missed
-    /// something gets it when the two have a link again.
+    /// Messages between this server and another one were permanently lost. Both servers report this event. The server whose clients missed
+    /// messages reports it once the two are linked again.
     Gap {
         /// The other server.
         peer: NodeId,
-        /// How many messages. If the process of the other server has ended, these are the messages until its clients were on other servers.
-        /// After a server was given up and has come back, it is an upper limit, because nobody knows which messages were for its clients.
+        /// The number of lost messages. If the other server's process has exited, this counts the messages until its clients were on other
+        /// servers. If a server was evicted and has come back, it is an upper bound, because it is unknown which messages were for its
+        /// clients.
         frames: u64,
-        /// The range that contains the numbers of the lost messages. Both servers see the same numbers.
+        /// A range that contains the sequence numbers of the lost messages. Both servers see the same numbers.
         numbers: Range<u64>,
         /// Whether the messages were sent by this server. If not, clients of this server missed them.
         outgoing: bool,
     },
-    /// This listener was too slow and missed this many events.
+    /// This subscriber lagged behind and missed this many events.
+    #[doc(alias = "lagged")]
     Missed(u64),
 }
 
-/// The events of a server from the moment of the call. A slow listener does not delay the server: it misses the oldest events, and
-/// gets their number.
+/// A subscription to a server's cluster events, starting when it is created. A slow subscriber does not block the server: it misses the
+/// oldest events and receives their count in [`Event::Missed`].
 #[derive(Debug)]
 pub struct Events {
     pub(crate) receiver: broadcast::Receiver<Event>,
@@ -162,40 +163,40 @@ impl Events {
     }
 }
 
-/// Something that happened to a room.
+/// A room event.
 ///
-/// The events of a room on this server are `RoomCreated`, then `RoomJoined` and `RoomLeft` of its clients, then `RoomDeleted`. Each
-/// change has exactly one event, and the events have the order in which the changes took effect, even if several threads made them.
-/// Joining a room twice, or leaving a room without being in it, is no change.
+/// On this server, a room's events are `RoomCreated`, then `RoomJoined` and `RoomLeft` for its clients, then `RoomDeleted`. Each change
+/// produces exactly one event, and events arrive in the order in which the changes took effect, even across threads. Joining a room twice,
+/// or leaving a room without being in it, is not a change.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum RoomEvent {
     /// A room got its first client on this server.
     RoomCreated {
-        /// The path of the namespace.
+        /// The namespace path.
         ns: Arc<str>,
         /// The room.
         room: Arc<str>,
     },
     /// A room lost its last client on this server.
     RoomDeleted {
-        /// The path of the namespace.
+        /// The namespace path.
         ns: Arc<str>,
         /// The room.
         room: Arc<str>,
     },
     /// A client of this server joined a room.
     RoomJoined {
-        /// The path of the namespace.
+        /// The namespace path.
         ns: Arc<str>,
         /// The room.
         room: Arc<str>,
         /// The Socket.IO id, or the [`ClientId`](crate::ClientId) of the native API as a decimal number.
         socket: Arc<str>,
     },
-    /// A client of this server left a room, or has gone.
+    /// A client of this server left a room or disconnected.
     RoomLeft {
-        /// The path of the namespace.
+        /// The namespace path.
         ns: Arc<str>,
         /// The room.
         room: Arc<str>,
@@ -204,19 +205,20 @@ pub enum RoomEvent {
     },
     /// A room got its first client in the cluster. Only from [`Node::watch_rooms`](crate::Node::watch_rooms).
     RoomOpened {
-        /// The path of the namespace.
+        /// The namespace path.
         ns: Arc<str>,
         /// The room.
         room: Arc<str>,
     },
     /// A room lost its last client in the cluster. Only from [`Node::watch_rooms`](crate::Node::watch_rooms).
     RoomClosed {
-        /// The path of the namespace.
+        /// The namespace path.
         ns: Arc<str>,
         /// The room.
         room: Arc<str>,
     },
-    /// This listener was too slow and missed this many events, including events of other namespaces.
+    /// This subscriber lagged behind and missed this many events, including events of other namespaces.
+    #[doc(alias = "lagged")]
     Missed(u64),
 }
 
@@ -234,7 +236,8 @@ impl RoomEvent {
         }
     }
 
-    /// The path of the namespace and the room. `None` for [`Missed`](Self::Missed).
+    /// The namespace path and the room. `None` for [`Missed`](Self::Missed).
+    #[doc(alias = "location")]
     pub fn place(&self) -> Option<(&Arc<str>, &Arc<str>)> {
         match self {
             Self::RoomCreated { ns, room }
@@ -248,13 +251,13 @@ impl RoomEvent {
     }
 }
 
-/// The room events of a server from the moment of the call. A slow listener does not delay the server: it misses the oldest events
-/// ([`Config::event_buffer`](crate::Config::event_buffer)), and gets their number.
+/// A subscription to a server's room events, starting when it is created. A slow subscriber does not block the server: it misses the oldest
+/// events ([`Config::event_buffer`](crate::Config::event_buffer)) and receives their count in [`RoomEvent::Missed`].
 #[derive(Debug)]
 pub struct RoomEvents {
     pub(crate) receiver: broadcast::Receiver<RoomEvent>,
     pub(crate) only: Option<Arc<str>>,
-    /// Events are only made while a clone of this exists.
+    /// Events are produced only while a clone of this exists.
     pub(crate) _listening: Arc<()>,
 }
 
@@ -279,7 +282,7 @@ impl RoomEvents {
     }
 }
 
-/// Receives an event, or `missed` with the number of events that were lost because the listener was too slow.
+/// Receives an event, or `missed` with the number of events lost because the subscriber lagged behind.
 async fn next<T: Clone>(receiver: &mut broadcast::Receiver<T>, missed: fn(u64) -> T) -> Option<T> {
     match receiver.recv().await {
         Ok(event) => Some(event),

@@ -14,7 +14,7 @@ use foldhash::fast::{FoldHasher, SeedableRandomState};
 pub(crate) type HashMap<K, V, S = RandomState> = hashbrown::HashMap<K, V, S>;
 pub(crate) type HashSet<T> = hashbrown::HashSet<T, RandomState>;
 
-/// Builds the hashers of one map. Each map has a seed of its own.
+/// Builds the hashers for one map. Each map has its own seed.
 #[derive(Debug, Clone)]
 pub(crate) struct RandomState(SeedableRandomState);
 

@@ -1,4 +1,4 @@
-//! Names, ids and numbers that every part uses, with their limits.
+//! Identifiers and sequence numbers shared by all modules. Names are validated against their limits on construction.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 pub struct NodeId(Arc<str>);
 
 impl NodeId {
-    /// The longest name, in bytes. The name of a Kubernetes pod is no longer.
+    /// The maximum name length in bytes. Kubernetes pod names fit within it.
     pub const MAX_LEN: usize = 63;
 
-    /// Checks a name.
+    /// Validates a name.
     ///
     /// # Errors
-    /// [`IdError::Node`] when the name is empty, too long or contains another character.
+    /// [`IdError::Node`] if the name is empty, too long or contains an invalid character.
     pub fn new(name: impl AsRef<str>) -> Result<Self, IdError> {
         let name = name.as_ref();
         let known = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
@@ -29,7 +29,7 @@ impl NodeId {
         Ok(Self(name.into()))
     }
 
-    /// The name as text.
+    /// The name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -53,10 +53,10 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// One run of a server. A restart under the same name has a higher incarnation, which replaces the lower one.
+/// Identifies one lifetime of a server process. A restart under the same name has a higher incarnation, which supersedes the lower one.
 ///
-/// The number is the start time in microseconds since the Unix epoch, so nothing has to be kept on disk. Apart from this and the
-/// certificates, servers do not depend on wall clocks.
+/// The number is the start time in microseconds since the Unix epoch, so nothing has to be persisted. Apart from this and the certificates,
+/// servers do not depend on wall clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 
@@ -66,7 +66,7 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// One run of a server, as a hash of its name and incarnation.
+/// Identifies one incarnation of a server, as a hash of its name and incarnation number.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct InstanceId(pub [u8; Self::BYTES]);
 
@@ -79,7 +79,7 @@ impl InstanceId {
         Self(hash)
     }
 
-    /// The run under which events are numbered that no adapter of this run sends. Called twice, it returns the first run.
+    /// The replay origin for events that none of this instance's adapters emitted. Applying it twice returns the original id.
     pub(crate) fn of_events(self) -> Self {
         let Self([first, rest @ ..]) = self;
         let [a, b, c, d, e] = rest;
@@ -95,10 +95,10 @@ pub(crate) struct NamespaceId {
 }
 
 impl NamespaceId {
-    /// The longest path, in bytes.
+    /// The maximum path length in bytes.
     pub(crate) const MAX_LEN: usize = 255;
 
-    /// Checks a path: 1 to [`NamespaceId::MAX_LEN`] bytes.
+    /// Validates a path: 1 to [`NamespaceId::MAX_LEN`] bytes.
     pub(crate) fn new(path: impl AsRef<str>) -> Result<Self, IdError> {
         let path = path.as_ref();
         if path.is_empty() || path.len() > Self::MAX_LEN {
@@ -107,7 +107,7 @@ impl NamespaceId {
         Ok(Self { path: path.into(), key: xxh3_64(path.as_bytes()) })
     }
 
-    /// Checks a path that a user gave. Paths that begin with `!` are reserved for messages between servers.
+    /// Validates a user-supplied path. Paths that begin with `!` are reserved for messages between servers.
     pub(crate) fn of_user(path: &str) -> Result<Self, IdError> {
         if path.starts_with('!') {
             return Err(IdError::Reserved(path.chars().take(80).collect()));
@@ -139,14 +139,14 @@ impl fmt::Display for NamespaceId {
     }
 }
 
-/// The key of a room in frames and in the route table: XXH3-64 of its name, seeded with XXH3-64 of the path of its namespace.
+/// A room's key in frames and in the route table: XXH3-64 of its name, seeded with XXH3-64 of its namespace path.
 ///
-/// The key is the same on all machines and versions. If two rooms share a key, some frames go to servers that do not need them. Clients get
-/// no wrong messages, because they are found by the full name.
+/// The key is stable across machines and versions. A key collision only sends some frames to servers that do not need them. Clients never
+/// receive wrong messages, because local delivery uses the full name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct RoomKey(pub u64);
 
-/// The number of a frame from one server to another. Numbers begin at 1, and 0 means "none yet".
+/// The sequence number of a frame from one server to another. Numbers start at 1, and 0 means "none yet".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Seq(pub u64);
 
@@ -156,50 +156,50 @@ impl Seq {
     }
 }
 
-/// Why a name cannot be used.
+/// Why a name was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
-    /// Not the name of a server. Nothing was started or changed.
+    /// The server name is invalid. Nothing was started or changed.
     #[error("invalid node id {0:?}: expected 1 to 63 letters, digits, '-', '_' or '.'")]
     Node(String),
-    /// Not a namespace path. Nothing was started or changed.
+    /// The namespace path is invalid. Nothing was started or changed.
     #[error("invalid namespace {0:?}: expected a path of 1 to 255 bytes, for example \"/chat\"")]
     Namespace(String),
-    /// A namespace that roomcast uses itself. Nothing was started or changed.
+    /// The namespace is reserved for roomcast. Nothing was started or changed.
     #[error("invalid namespace {0:?}: names that begin with '!' are reserved for messages between servers")]
     Reserved(String),
-    /// The name of a room is longer than the limit. The join or emit had no effect.
-    #[error("the name of the room has {len} bytes: the limit is {limit}")]
+    /// The room name exceeds the length limit. The join or emit had no effect.
+    #[error("the room name is {len} bytes long: the limit is {limit}")]
     Room {
         /// The length given, in bytes.
         len: usize,
         /// [`crate::node::config::LinkConfig::max_room_bytes`].
         limit: usize,
     },
-    /// The name of a server event is longer than the limit. Nothing was registered or emitted.
-    #[error("the name of the event has {len} bytes: the limit is {limit}")]
+    /// The server event name exceeds the length limit. Nothing was registered or emitted.
+    #[error("the event name is {len} bytes long: the limit is {limit}")]
     Event {
         /// The length given, in bytes.
         len: usize,
         /// [`crate::node::config::LinkConfig::max_room_bytes`].
         limit: usize,
     },
-    /// The server has reached its limit of namespaces. This one was not opened, and the others are not affected.
-    #[error("{limit} namespaces are open, which is the limit")]
+    /// The server has reached its namespace limit. This namespace was not opened, and the others are not affected.
+    #[error("too many open namespaces: the limit is {limit}")]
     TooManyNamespaces {
         /// [`crate::Config::max_namespaces`].
         limit: usize,
     },
 }
 
-/// The place of a peer in the tables of this server. It is used again when the peer has gone.
+/// A peer's index in this server's tables. It is reused after the peer is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct PeerSlot(pub u16);
 
 impl PeerSlot {
     /// Stands for this server itself. No peer has this slot.
     pub(crate) const SELF: Self = Self(u16::MAX);
-    /// Stands for every emitter, because emitters get no broadcasts. No peer has this slot.
+    /// Stands for every emitter, because emitters receive no broadcasts. No peer has this slot.
     pub(crate) const EMITTER: Self = Self(u16::MAX - 1);
 }
 

@@ -1,4 +1,4 @@
-//! What every other module uses: ids, events, clocks, value parsers, tasks and traces. It knows nothing about the cluster.
+//! Foundations for all other modules: ids, events, clocks, value parsers, tasks and traces. Nothing here depends on the rest of the crate.
 
 pub(crate) mod clock;
 pub(crate) mod event;

@@ -1,12 +1,12 @@
-//! Settings as people type them (pure). There is one function for each kind of value, for the environment, the builder, Node.js and the
-//! command line alike. Cluster names and secrets are read in `quic/tls/secret.rs`.
+//! Lenient parsers for configuration values (pure). Each kind of value has one parser, shared by environment variables, the builder,
+//! Node.js and the command line. Cluster names and secrets are parsed in `quic/tls/secret.rs`.
 
 use std::net::SocketAddr;
 
-/// The most ports in a range. While a server is alone, it dials all of its seeds again and again.
+/// The maximum number of ports in a range. While a server has no peers, it redials all of its seeds continually.
 pub(crate) const MAX_PORTS: usize = 64;
 
-/// Removes white space, a byte-order mark and quotes around a value. `docker --env-file` keeps quotes.
+/// Strips whitespace, a byte-order mark and quotes around a value. `docker --env-file` keeps quotes.
 pub(crate) fn plain(text: &str) -> &str {
     let trim = |text| str::trim_matches(text, |c: char| c.is_whitespace() || c == '\u{feff}');
     let text = trim(text);
@@ -14,16 +14,15 @@ pub(crate) fn plain(text: &str) -> &str {
     unquoted.map_or(text, trim)
 }
 
-/// The parts of a list. Commas, semicolons, white space and quotes are between them, as well as the dashes of YAML and the brackets of
-/// JSON.
+/// Splits a list into items. Separators are commas, semicolons, whitespace, quotes, YAML dashes and JSON brackets.
 pub(crate) fn list(text: &str) -> Vec<String> {
     let is_between = |c: char| c.is_whitespace() || matches!(c, ',' | ';' | '"' | '\'' | '\u{feff}');
     let parts = text.split(is_between).filter(|part| !matches!(*part, "" | "-" | "[" | "]"));
     parts.map(str::to_owned).collect()
 }
 
-/// The addresses of `host:first-last`, or the one address of a text without a range. `udp://host:port` and `host:port/udp` are the same
-/// as `host:port`.
+/// Expands `host:first-last` into one address per port. Text without a range yields one address. `udp://host:port` and `host:port/udp` are
+/// equivalent to `host:port`.
 pub(crate) fn each_port(text: &str) -> Vec<String> {
     let text = plain(text);
     let address = text.strip_prefix("udp://").unwrap_or(text).trim_end_matches('/');
@@ -38,7 +37,7 @@ pub(crate) fn each_port(text: &str) -> Vec<String> {
     range().unwrap_or_else(|| vec![address.to_owned()])
 }
 
-/// The addresses of this machine that a text like `0.0.0.0:7946`, `:7946` or `localhost:7946-7953` names. Empty if it names none.
+/// Parses local listen addresses such as `0.0.0.0:7946`, `:7946` or `localhost:7946-7953`. Empty if the text is invalid.
 pub fn own_addresses(text: &str) -> Vec<SocketAddr> {
     let parse = |address: String| {
         let (host, port) = address.rsplit_once(':')?;
@@ -52,11 +51,11 @@ pub fn own_addresses(text: &str) -> Vec<SocketAddr> {
     each_port(text).into_iter().map(parse).collect::<Option<_>>().unwrap_or_default()
 }
 
-/// Listens on an address of this machine; of several ports, on the first free one.
+/// Binds a TCP listener to a local address. Given a port range, it uses the first free port.
 pub(crate) fn bind(addr: &str) -> std::io::Result<std::net::TcpListener> {
     let addr = addr.trim_end_matches('/');
     let listener = match &own_addresses(addr)[..] {
-        // A name, which can have several addresses, as `localhost` has.
+        // A host name, which can resolve to several addresses, as `localhost` does.
         [] => std::net::TcpListener::bind(addr)?,
         [_] if addr.starts_with("localhost") => std::net::TcpListener::bind(addr)?,
         addresses => std::net::TcpListener::bind(addresses)?,
@@ -65,8 +64,8 @@ pub(crate) fn bind(addr: &str) -> std::io::Result<std::net::TcpListener> {
     Ok(listener)
 }
 
-/// Reads a number of bytes, as `67108864`, `64MiB` or `1.5 gb`. As in Kubernetes and Redis, `M` alone is a million, and with `i` or `B` it is
-/// 1024 * 1024. Upper and lower case are the same.
+/// Parses a byte size such as `67108864`, `64MiB` or `1.5 gb`, ignoring case. As in Kubernetes and Redis, `M` alone is a million, and with
+/// `i` or `B` it is 1024 * 1024.
 pub fn bytes(text: &str) -> Option<usize> {
     let text = plain(text);
     let (number, unit) =
@@ -81,19 +80,19 @@ pub fn bytes(text: &str) -> Option<usize> {
         "i" | "b" | "ib" => 1024.0,
         _ => return None,
     };
-    // Too large a number becomes the largest one.
+    // The cast saturates on overflow.
     Some((number.parse::<f64>().ok()? * step.powi(power as i32)) as usize)
 }
 
-/// The known name that was probably meant by an unknown one.
+/// The known name closest to a misspelled one, for "did you mean" suggestions.
 pub fn closest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    // How many letters have to be removed from both, until the same text is left.
+    // Edit distance with insertions and deletions only.
     let distance = |other: &str| name.len() + other.len() - 2 * common(name, other);
     let near = known.into_iter().filter(|other| distance(other) <= name.len().max(other.len()) / 2);
     near.min_by_key(|other| distance(other))
 }
 
-/// The length of the longest text that is left of both when letters are removed. Upper and lower case are the same.
+/// The length of the longest common subsequence, ignoring case.
 fn common(a: &str, b: &str) -> usize {
     let mut lengths = vec![0; b.len() + 1];
     for a in a.bytes() {
@@ -154,7 +153,7 @@ mod tests {
             assert_eq!(named(text), [address], "{text}");
         }
         assert_eq!(named(":7946-7947"), ["0.0.0.0:7946", "0.0.0.0:7947"]);
-        // A port alone could be meant for all addresses or for this machine only.
+        // A bare port is ambiguous: it could mean all interfaces or only loopback.
         for text in [
             "",
             "7946",

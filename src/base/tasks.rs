@@ -1,14 +1,14 @@
-//! Starts tasks that have no result.
+//! Spawns tasks that return no result.
 //!
-//! For each type of task, the compiler generates another copy of tokio's code for tasks. Boxed tasks all have one type, so this crate
-//! compiles in 42 s instead of 47 s (`cargo build --profile addon --timings`, two cores).
+//! The compiler monomorphizes tokio's task code for each future type. Boxed futures share one type, so this crate compiles in 42 s instead
+//! of 47 s (`cargo build --profile addon --timings`, two cores).
 
 use std::pin::Pin;
 
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// Runs `task` in the runtime of the caller.
+/// Spawns `task` on the caller's runtime.
 pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     spawn_on(&Handle::current(), task)
 }

@@ -1,6 +1,6 @@
-//! The connections of a TCP port that anybody can reach.
+//! Tracks the connections on a TCP port that unauthenticated clients can reach.
 //!
-//! Invariant: idle connections cannot keep others out. A connection can be closed to make room until it has given its [`Proof`].
+//! Invariant: idle connections cannot lock others out. A connection can be evicted until it has given its [`Proof`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,14 +9,14 @@ use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
-/// How long a new connection is safe without its proof.
+/// How long a new connection is exempt from eviction without its proof.
 pub(crate) const GRACE: Duration = Duration::from_millis(100);
 
-/// The tasks that serve the connections. They end when this is dropped.
+/// The tasks that serve the connections. They are aborted when this is dropped.
 #[derive(Default)]
 pub(crate) struct Connections {
     tasks: JoinSet<()>,
-    /// Connections that may not have given their proof yet, the oldest first.
+    /// Connections that may not have given their proof yet, oldest first.
     unproven: Vec<Unproven>,
 }
 
@@ -50,7 +50,7 @@ impl Connections {
         self.unproven.iter().any(|connection| !connection.proof.is_given())
     }
 
-    /// The number of connections of which a handle is kept.
+    /// The number of retained abort handles.
     #[cfg(test)]
     pub(crate) fn handles(&self) -> usize {
         self.unproven.len()
@@ -65,12 +65,12 @@ impl Connections {
     /// Waits until a connection has ended. Returns `None` if there is no connection.
     pub(crate) async fn end_of_one(&mut self) -> Option<()> {
         let _ = self.tasks.join_next().await?;
-        // An `AbortHandle` keeps the memory of its task, so handles of ended tasks are dropped.
+        // An `AbortHandle` keeps its task's allocation alive, so handles of finished tasks are dropped.
         self.unproven.retain(|connection| !connection.proof.is_given() && !connection.task.is_finished());
         Some(())
     }
 
-    /// Closes the oldest connection without a proof, and waits a moment until any connection has ended.
+    /// Evicts the oldest unproven connection if its grace period is over, then waits up to [`GRACE`] for any connection to end.
     pub(crate) async fn make_room(&mut self) {
         let oldest = self.unproven.iter().find(|connection| !connection.proof.is_given());
         if let Some(oldest) = oldest.filter(|connection| connection.since.elapsed() >= GRACE) {

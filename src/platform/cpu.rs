@@ -2,14 +2,14 @@
 
 use std::fs;
 
-/// CPU times, summed over all processors of the machine, in any one unit.
+/// CPU times, summed over all processors, in an arbitrary common unit.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CpuTimes {
-    /// The time that was left for this process.
+    /// Unused time that was available to this process.
     pub idle: u64,
-    /// The time that has passed.
+    /// Total elapsed time.
     pub all: u64,
-    /// The time that this process has used.
+    /// Time used by this process.
     pub own: u64,
 }
 
@@ -23,12 +23,12 @@ fn parse(machine: &str, process: &str) -> Option<CpuTimes> {
     let numbers = |words: &str, skipped| -> Vec<u64> {
         words.split_ascii_whitespace().skip(skipped).map_while(|word| word.parse().ok()).collect()
     };
-    // user, nice, system, idle, iowait, irq, softirq, steal; guests are part of the first two.
+    // user, nice, system, idle, iowait, irq, softirq, steal; guest time is included in the first two.
     let machine = numbers(machine.lines().next()?.strip_prefix("cpu ")?, 0);
-    // The name of the program is in brackets, and may hold spaces.
+    // The command name is in parentheses and may contain spaces.
     let process = numbers(process.rsplit_once(')')?.1, 11);
     Some(CpuTimes {
-        // Processes with a low priority give way to this one.
+        // `nice` time counts as idle, because low-priority processes yield to this one.
         idle: machine.get(1)? + machine.get(3)? + machine.get(4)?,
         all: machine.iter().take(8).sum(),
         own: process.first()? + process.get(1)?,

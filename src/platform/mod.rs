@@ -1,5 +1,5 @@
-//! The services of the operating system that a server needs beside its QUIC socket. A simulation replaces them, so it runs the same code
-//! above them as production does.
+//! The operating system services that a server needs besides its QUIC socket. Simulations replace them, so all code above this layer is the
+//! same as in production.
 
 mod cpu;
 pub(crate) mod port_probe;
@@ -16,7 +16,7 @@ pub trait Platform: Send + Sync {
     fn probe_socket(&self, addr: SocketAddr) -> Option<Box<dyn ProbeSocket>>;
     /// The CPU time that has been used so far. `None` if the system does not report it.
     fn cpu_times(&self) -> Option<CpuTimes>;
-    /// The smallest MTU of the networks of the machine. `None` if the system does not report it.
+    /// The smallest MTU among the network interfaces. `None` if the system does not report it.
     fn mtu(&self) -> Option<u16>;
     /// The wall clock, which aligns write batches across servers.
     fn wall_clock(&self) -> SystemTime;

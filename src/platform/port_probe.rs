@@ -1,5 +1,5 @@
-//! Finds out whether a process listens at a UDP port of another machine. A killed server closes no connection, but its kernel answers
-//! packets to the port with ICMP "port unreachable".
+//! Probes whether a process listens on a remote UDP port. A killed server does not close its connections, but its kernel responds to
+//! packets for the port with ICMP "port unreachable".
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::Platform;
 use crate::quic::own_address::connect;
 
-/// The pause between two probes, and their number. One is enough on the same machine. To another one, Linux refuses only about one packet
-/// a second, which a retransmission of QUIC can use up. More probes would fill the buffer of a server that is only stalled.
+/// The probe interval and count. One probe is enough on the same machine. To a remote machine, Linux rate-limits the ICMP error to about
+/// one per second, which a QUIC retransmission can use up. More probes would fill the receive buffer of a server that is only stalled.
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
 const PROBES: usize = 30;
 
@@ -22,14 +22,14 @@ pub trait ProbeSocket: Send {
 /// The sender of an ICMP "port unreachable".
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// The probed machine: no process listens at the port.
+    /// The probed machine: no process listens on the port.
     Host,
-    /// A firewall on the way. A server may run behind it.
+    /// A firewall on the path. A server may still be running behind it.
     Firewall,
 }
 
-/// Whether the machine refuses packets to the port, because nobody listens there. Gives up after 3 s, or when `is_over` says so. A machine
-/// that has gone refuses nothing, and neither does a firewall that drops packets.
+/// Whether the machine refuses packets to the port because no process listens on it. Returns false after 3 s, or once `is_cancelled`
+/// returns true. Neither a machine that is down nor a firewall that drops packets produces a refusal.
 pub(crate) async fn is_refused(
     platform: &dyn Platform,
     addr: SocketAddr,
@@ -73,7 +73,8 @@ impl ProbeSocket for UdpProbe {
     }
 }
 
-/// Tells the refusal of a machine from that of a firewall on the way, such as a network policy of k3s. A server may run behind it.
+/// Distinguishes a refusal by the machine from one by a firewall on the path, such as a k3s network policy. A server may still be running
+/// behind the firewall.
 #[cfg(target_os = "linux")]
 mod firewall {
     use std::net::{SocketAddr, UdpSocket};
@@ -82,7 +83,7 @@ mod firewall {
     use nix::sys::socket::sockopt::{Ipv4RecvErr, Ipv6RecvErr};
     use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, SockaddrIn6, recvmsg, setsockopt};
 
-    /// Asks the system to keep the sender of each refusal.
+    /// Makes the kernel record the sender of each ICMP error in the socket's error queue.
     pub(super) fn ask(socket: &UdpSocket) {
         let _ = (setsockopt(socket, Ipv4RecvErr, &true), setsockopt(socket, Ipv6RecvErr, &true));
     }
@@ -101,7 +102,7 @@ mod firewall {
     }
 }
 
-/// Other systems do not name the sender.
+/// Other systems do not report the sender.
 #[cfg(not(target_os = "linux"))]
 mod firewall {
     use std::net::{SocketAddr, UdpSocket};

@@ -1,6 +1,7 @@
-//! Joins consecutive writes of a busy connection into one system call. quinn passes at most 10 packets at a time, and the system takes 64 KiB.
+//! Coalesces consecutive writes of a busy connection into one system call. quinn passes at most 10 packets at a time, while the kernel
+//! accepts 64 KiB.
 //!
-//! Invariant: packets keep their order, and none waits beyond the turn of the connection's task, unless the socket is full.
+//! Invariant: packets keep their order, and none is held past the end of the connection task's turn, unless the socket is full.
 
 use std::cell::RefCell;
 use std::io;
@@ -12,17 +13,17 @@ use std::task::{Context, Poll};
 use quinn::udp::{EcnCodepoint, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
-/// The most bytes of packets that one call may pass to the system. It drops all of them if they have more.
+/// The maximum total packet bytes in one system call. The kernel drops the whole batch if it is larger.
 pub(super) const CALL_BYTES: usize = 65_487;
-/// How often the task is polled in one turn while its batch grows. quinn ends a poll after 20 packets.
+/// The maximum number of polls in one turn while the batch keeps growing. quinn ends a poll after 20 packets.
 const MAX_POLLS: usize = 4;
 
 thread_local! {
-    /// The batch of the connection whose task runs on this thread. Between turns it is empty, so all connections share its memory.
+    /// The batch of the connection whose task is running on this thread. It is empty between turns, so all connections share its memory.
     static BATCH: RefCell<Batch> = RefCell::default();
 }
 
-/// Packets of one size for one system call. Only the last one may be shorter.
+/// Equal-sized packets for one system call. Only the last one may be shorter.
 #[derive(Default)]
 struct Batch {
     /// `None` if there are no packets.
@@ -38,7 +39,7 @@ struct Route {
     packet_bytes: usize,
 }
 
-/// Sends packets of quinn, or adds them to the batch. After an error, it has done neither.
+/// Sends quinn's packets, or adds them to the batch. On error, it has done neither.
 pub(super) fn send(socket: &Arc<dyn AsyncUdpSocket>, transmit: &Transmit<'_>) -> io::Result<()> {
     BATCH.with_borrow_mut(|batch| {
         if !batch.accepts(socket, transmit) {
@@ -48,7 +49,7 @@ pub(super) fn send(socket: &Arc<dyn AsyncUdpSocket>, transmit: &Transmit<'_>) ->
         }
         batch.bytes.extend_from_slice(transmit.contents);
         if !batch.has_room(transmit.contents.len()) {
-            // If the socket is full, the packets stay for the end of the turn.
+            // If the socket is full, the packets stay in the batch until the end of the turn.
             let _ = batch.flush();
         }
         Ok(())
@@ -56,8 +57,8 @@ pub(super) fn send(socket: &Arc<dyn AsyncUdpSocket>, transmit: &Transmit<'_>) ->
 }
 
 impl Route {
-    /// `None` unless these are several full packets, and as many again would fit. So a single message is never copied, and nothing is joined
-    /// without segmentation offload.
+    /// `None` unless the write consists of several full packets and a second such write would fit. A single message is therefore never
+    /// copied, and nothing is coalesced without segmentation offload.
     fn of_batch(socket: &Arc<dyn AsyncUdpSocket>, transmit: &Transmit<'_>) -> Option<Self> {
         let Transmit { destination, ecn, contents, segment_size, src_ip } = *transmit;
         let packet_bytes = segment_size.filter(|size| contents.len().is_multiple_of(*size))?;
@@ -94,7 +95,7 @@ impl Batch {
         self.route.as_ref().is_some_and(is_same) && self.has_room(contents.len())
     }
 
-    /// The packets stay only if the socket is full.
+    /// Sends the batch. The packets are retained only if the socket is full.
     fn flush(&mut self) -> io::Result<()> {
         let Some(Route { ref socket, destination, ecn, src_ip, packet_bytes }) = self.route else {
             return Ok(());
@@ -115,15 +116,15 @@ impl Batch {
     }
 }
 
-/// Runs the turns of one connection's task.
+/// Runs the turns of one connection's task. A turn is one poll by tokio, which polls quinn up to [`MAX_POLLS`] times.
 #[derive(Default)]
 pub(super) struct Coalescer {
-    /// A batch for which the socket had no room, and what wakes the task when it has.
+    /// A batch that did not fit into the socket, and the poller that wakes the task when the socket is writable.
     blocked: Option<(Batch, Pin<Box<dyn UdpPoller>>)>,
 }
 
 impl Coalescer {
-    /// Polls the task, and sends its batch. A task that ends loses the packets for which the socket has no room.
+    /// Polls the task and sends its batch. If the task finishes, packets that do not fit into the socket are lost.
     pub(super) fn turn(
         &mut self,
         cx: &mut Context<'_>,
@@ -144,7 +145,7 @@ impl Coalescer {
             }
         }
         BATCH.with_borrow_mut(|batch| {
-            // Any other error loses the packets, and QUIC sends them again.
+            // Any other error drops the packets, and QUIC retransmits them.
             let _ = batch.flush();
             let Some(route) = &batch.route else { return };
             let mut poller = Arc::clone(&route.socket).create_io_poller();
@@ -168,7 +169,7 @@ mod tests {
 
     use super::*;
 
-    /// With its port.
+    /// The destination port and the contents.
     type Packet = (u16, Vec<u8>);
 
     /// Records the packets of each call.

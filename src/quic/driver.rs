@@ -1,4 +1,4 @@
-//! The task of each connection, which handles its packets and sends them.
+//! Schedules quinn's connection drivers: one task per connection, which processes its incoming packets and sends its outgoing ones.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -16,22 +16,22 @@ use super::coalesce::Coalescer;
 use super::mtu::with_largest;
 
 thread_local! {
-    /// The turn of the last connection that was dialled or accepted on this thread.
+    /// The priority of the connection most recently dialled or accepted on this thread.
     static NEWEST: RefCell<DriverPriority> = RefCell::default();
 }
 
-/// When the task of a connection runs: at once, or after all other tasks that are ready.
+/// When a connection's driver task runs: immediately, or after all other ready tasks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DriverPriority(Arc<AtomicBool>);
 
 impl DriverPriority {
-    /// The turn of the connection that was just dialled or accepted on this thread.
+    /// The priority of the connection that was just dialled or accepted on this thread.
     pub(crate) fn of_newest() -> Self {
         NEWEST.with_borrow(Clone::clone)
     }
 
-    /// Lets the task run last, so that what the others write goes out in fewer packets. That pays off where many tasks write to one
-    /// connection. On a link, one task writes nearly everything, and waiting would only delay answers.
+    /// Makes the driver run last, so that the other tasks' writes are batched into fewer packets. This pays off when many tasks write to
+    /// one connection. On a link, one task writes nearly everything, and waiting would only delay responses.
     pub(crate) fn gather(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -53,7 +53,7 @@ impl Runtime for Drivers {
         tokio::spawn(poll_fn(move |cx| {
             waits = !waits && turn.0.load(Ordering::Relaxed);
             if waits {
-                // tokio puts a task that wakes itself at the end of the queue.
+                // tokio moves a task that wakes itself to the back of the run queue.
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }

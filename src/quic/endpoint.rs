@@ -1,4 +1,4 @@
-//! The UDP socket and the QUIC endpoint of a server. One port serves dialled and accepted connections.
+//! A server's UDP socket and QUIC endpoint. One port serves both dialled and accepted connections.
 
 use std::io::{self, IoSliceMut};
 use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
@@ -21,56 +21,56 @@ use super::driver::{DriverPriority, Drivers};
 use super::mtu::MtuDiscovery;
 use super::tls::{Identity, Tls};
 
-/// How many packets the other server may leave without an acknowledgement. It waits up to 25 ms for data that it can send in the same packet,
-/// because an acknowledgement alone costs both servers as much as a small message.
+/// How many packets the peer may leave unacknowledged. It waits up to 25 ms for data to piggyback the ACK on, because a standalone ACK
+/// costs both servers as much as a small message.
 const UNANSWERED_PACKETS: u16 = 4;
-/// How many packets of the largest size may be on their way when a connection is new. If they were no more than [`UNANSWERED_PACKETS`], a
-/// large message would wait 25 ms for an acknowledgement. This is twice as much as needed, because QUIC lowers the limit after a loss.
+/// The initial congestion window, in packets of the largest size. If it did not exceed [`UNACKED_PACKETS`], a large message would wait 25
+/// ms for an ACK. This is twice the required size, because QUIC shrinks the window after a loss.
 const FIRST_PACKETS: u16 = 2 * (UNANSWERED_PACKETS + 1);
-/// How many bytes may be on their way at least when a connection is new, so that most messages need only one round trip.
+/// The minimum initial congestion window in bytes, so that most messages need only one round trip.
 const FIRST_BYTES: u64 = 64 << 10;
-/// How many later packets may arrive before a packet. The default of QUIC is three: some routes reorder more, and each packet that counts
-/// as lost slows the link down. Lost packets are still noticed by time, after an eighth more than a round trip.
+/// The packet reordering threshold for loss detection. QUIC's default is three, but some routes reorder more, and each packet declared lost
+/// slows the link down. Losses are still detected by the time threshold of 9/8 of a round trip.
 const MAX_OVERTAKING: u32 = 1_000;
-/// The most volatile messages of a link that wait to be sent, and that wait to be read, in bytes. The oldest are dropped first.
+/// The size in bytes of each link's send buffer and receive buffer for volatile messages. The oldest are dropped first.
 const DATAGRAM_BYTES: usize = 1 << 20;
-/// The most bytes of volatile messages and gossip that may be on their way over a link. They do not use the stream of the frames.
+/// The maximum bytes of volatile messages and gossip in flight on a link. They bypass the frame stream.
 pub(crate) const SIDE_BYTES: u32 = 1 << 20;
-/// The most bytes that another server may send on the stream of one client before the client has read them.
+/// The receive window of one forwarded stream: the bytes that a peer may send before the client has read them.
 const FORWARDED_STREAM_BYTES: u32 = 64 << 10;
-/// The most bytes that clients may send to this server by way of another one before it has read them.
+/// The connection receive window for forwarding: the maximum unread bytes that clients may send to this server through one peer.
 pub(crate) const FORWARDING_WINDOW_BYTES: u32 = 256 << 20;
-/// The most detours to another server at a time. A WebSocket uses one for its whole life.
+/// The maximum number of concurrent forwarded streams to one peer. A WebSocket occupies one for its whole lifetime.
 pub(crate) const MAX_FORWARDED: u32 = 16_384;
-/// The most incoming connections that wait to be accepted.
+/// The maximum number of incoming connections waiting to be accepted.
 const MAX_INCOMING: usize = 256;
-/// The most memory for the first packets of one of these connections, in bytes.
+/// The buffer limit in bytes for the initial packets of one such connection.
 const INCOMING_BYTES: u64 = 16 << 10;
-/// The most memory for the first packets of all these connections together, in bytes.
+/// The buffer limit in bytes for the initial packets of all such connections together.
 const INCOMING_TOTAL_BYTES: u64 = 2 << 20;
 
-/// How long [`Endpoint::closed`] waits until the other servers know of the end.
+/// How long [`Endpoint::closed`] waits for peers to be notified of the close.
 const GOODBYE_TIME: Duration = Duration::from_secs(1);
-/// How often it then checks the socket.
+/// The interval at which it then checks whether the socket has been released.
 const CLOSED_PAUSE: Duration = Duration::from_millis(1);
 
-/// The limits and times of QUIC. Both sides of a link use the same.
+/// QUIC limits and timeouts. Both sides of a link use the same values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuicConfig {
-    /// How long nothing may arrive over a link until it counts as lost. Also the limit of a handshake. Default is 5 s. An idle link
-    /// sends a small packet twice in this period. A shorter time breaks links when a busy machine pauses; with a longer time,
-    /// a dead server is noticed later.
+    /// How long a link may receive nothing before it counts as lost. Also the handshake timeout. Default is 5 s. An idle link sends a
+    /// keep-alive packet twice in this period. A shorter timeout breaks links when a busy machine stalls; a longer one delays the detection
+    /// of a dead server.
     pub idle_timeout: Duration,
-    /// The size of the receive buffer and of the send buffer of the UDP socket, in bytes. Default is 4 MiB. Linux grants at most
-    /// `net.core.rmem_max` and `net.core.wmem_max`. Cost: this much kernel memory for each when full. With less, bursts from many
-    /// servers are dropped and sent again.
+    /// The size in bytes of the UDP socket's receive buffer and of its send buffer. Default is 4 MiB. Linux caps them at
+    /// `net.core.rmem_max` and `net.core.wmem_max`. Cost: this much kernel memory for each when full. With smaller buffers, bursts from
+    /// many servers are dropped and retransmitted.
     pub udp_buffer_bytes: usize,
-    /// The most bytes that are on their way over a link, in each direction. Default is 4 MiB, which fills 10 Gbit/s at a round trip
-    /// of 3 ms: a link carries at most this much in one round trip. Cost: up to five times this much memory for each server that
-    /// reads nothing while this one reads nothing.
+    /// The flow control window: the maximum bytes in flight on a link, in each direction. A link carries at most this much per round trip.
+    /// Default is 4 MiB, which fills 10 Gbit/s at a round-trip time of 3 ms. Cost: up to five times this much memory per peer, if neither
+    /// that peer nor this server is reading.
     pub window_bytes: u32,
-    /// Whether the system cuts large writes into packets (GSO). Default is true. Without it, each packet costs a system call.
-    /// Switch it off if a network driver or a virtual network has errors with it.
+    /// Whether the kernel splits large writes into packets (generic segmentation offload, GSO). Default is true. Without it, each packet
+    /// costs a system call. Disable it if a network driver or a virtual network mishandles it.
     pub segmentation_offload: bool,
 }
 
@@ -86,12 +86,12 @@ impl Default for QuicConfig {
 }
 
 impl QuicConfig {
-    /// The QUIC settings of links, dialled and accepted.
+    /// The transport settings for links, both dialled and accepted.
     fn transport(&self, search: MtuDiscovery) -> TransportConfig {
         let mut transport = TransportConfig::default();
         search.set(&mut transport);
         let mut acks = AckFrequencyConfig::default();
-        // A packet that arrives out of order is acknowledged immediately, as without this extension of QUIC.
+        // An out-of-order packet is acknowledged immediately, as it is without the ACK frequency extension.
         acks.ack_eliciting_threshold(UNANSWERED_PACKETS.into()).reordering_threshold(1u8.into());
         let mut congestion = CubicConfig::default();
         congestion.initial_window(FIRST_BYTES.max(search.bytes_of(FIRST_PACKETS)));
@@ -99,29 +99,28 @@ impl QuicConfig {
         transport
             .keep_alive_interval(Some(self.idle_timeout / 2))
             .max_idle_timeout(IdleTimeout::try_from(self.idle_timeout).ok())
-            // The stream window of the other side limits the frames. quinn counts acknowledged data until it frees the buffer, so
-            // frames may take two windows here. The rest stays free for volatile messages and gossip.
+            // The peer's stream window limits frames. quinn counts acknowledged data until it frees the buffer, so frames may occupy two
+            // windows here. The rest stays free for volatile messages and gossip.
             .send_window(u64::from(self.window_bytes) + beside)
             .stream_receive_window(self.window_bytes.into())
-            // Room for a full stream, and for volatile messages and gossip. quinn grants new room in steps of an eighth.
+            // Enough for a full stream window plus volatile messages and gossip. quinn grants flow control credit in steps of an eighth.
             .receive_window(VarInt::from_u64(beside * 8 / 7).unwrap_or(VarInt::MAX))
             .datagram_receive_buffer_size(Some(DATAGRAM_BYTES))
             .datagram_send_buffer_size(DATAGRAM_BYTES)
-            // One stream carries the frames. Each gossip message has a stream of its own.
+            // One stream carries the frames. Each gossip message has its own stream.
             .max_concurrent_bidi_streams(1u8.into())
             .max_concurrent_uni_streams(64u8.into())
             .ack_frequency_config(Some(acks))
             .congestion_controller_factory(Arc::new(congestion))
             .enable_segmentation_offload(self.segmentation_offload)
             .packet_threshold(MAX_OVERTAKING)
-            // A lost first packet is sent again after 30 ms. With the default of QUIC, servers would wait a second before they
-            // meet.
+            // A lost first packet is retransmitted after 30 ms. With QUIC's default, it would delay the connection by a second.
             .initial_rtt(Duration::from_millis(10));
         transport
     }
 
-    /// The QUIC settings of dialled connections for detours. Each stream can fill only its own window, so a client that
-    /// reads slowly delays neither other clients nor links.
+    /// The transport settings for dialled forwarding connections. Each stream can fill only its own window, so backpressure from a slow
+    /// client delays neither other clients nor links.
     fn forwarding_transport(&self, search: MtuDiscovery) -> TransportConfig {
         let mut transport = self.transport(search);
         transport
@@ -134,29 +133,29 @@ impl QuicConfig {
     }
 }
 
-/// Opens the UDP port of a server. An IPv6 wildcard address accepts IPv4 as well.
+/// Binds a server's UDP port. An IPv6 wildcard address accepts IPv4 as well.
 pub(crate) fn bind(listen: SocketAddr, config: &QuicConfig) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
     if listen.ip() == Ipv6Addr::UNSPECIFIED {
         // The default differs between systems.
         socket.set_only_v6(false)?;
     }
-    // Linux reduces a size over its limit, and other systems refuse it. The server runs with what it gets.
+    // Linux clamps a size above its limit, and other systems reject it. The server runs with whatever size it gets.
     let _ = socket.set_recv_buffer_size(config.udp_buffer_bytes);
     let _ = socket.set_send_buffer_size(config.udp_buffer_bytes);
     socket.bind(&listen.into())?;
     Ok(socket.into())
 }
 
-/// Wraps a bound socket for [`Endpoint`]. Simulations use a socket of their own.
+/// Wraps a bound socket for [`Endpoint`]. Simulations supply their own socket.
 pub(crate) fn async_socket(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     TokioRuntime.wrap_udp_socket(socket)
 }
 
-/// The QUIC endpoint of a server. Its certificate is renewed while it runs.
+/// A server's QUIC endpoint. Its certificate is renewed while it runs.
 ///
-/// A dialler does not have to prove its address first: certificates authenticate it, and until its address has answered QUIC sends
-/// at most three times as much as it received (RFC 9000, section 8.1). Under load, `accept_all` asks for the proof (Retry).
+/// Dialling does not require address validation first: certificates authenticate the dialler, and until its address is validated QUIC sends
+/// at most three times as much as it received (RFC 9000, section 8.1). Under load, `accept_all` requires validation (Retry).
 pub(crate) struct Endpoint {
     config: QuicConfig,
     pub(crate) identity: Identity,
@@ -166,7 +165,7 @@ pub(crate) struct Endpoint {
     socket: Weak<dyn AsyncUdpSocket>,
     /// The endpoint, and when its current certificate expires.
     current: Mutex<(quinn::Endpoint, SystemTime)>,
-    /// How to dial connections for detours with the current certificate.
+    /// The client configuration for forwarding connections, with the current certificate.
     for_forwarding: Mutex<Option<quinn::ClientConfig>>,
 }
 
@@ -199,10 +198,11 @@ impl Endpoint {
         Ok(endpoint)
     }
 
-    /// Takes a new certificate into use if one is due, and returns whether it did. New handshakes use it; open connections stay as
-    /// they are. After an error the old certificate stays in use.
+    /// Installs a new certificate if one is due, and returns whether it did. New handshakes use it; open connections are not affected. On
+    /// error, the old certificate stays in use.
     ///
-    /// If the identity [reads files](Identity::reads_files), this must not run on a thread that serves tasks. Every 10 s is often enough.
+    /// If the identity [reads files](Identity::reads_files), this blocks and must not run on an async worker thread. Calling it every 10 s
+    /// is enough.
     pub(crate) fn renew(&self, now: SystemTime) -> anyhow::Result<bool> {
         let Some(Tls { mut server, mut client, not_after }) = self.identity.renew(self.not_after(), now)?
         else {
@@ -234,7 +234,7 @@ impl Endpoint {
         self.current.lock().0.clone()
     }
 
-    /// Dials a connection for detours.
+    /// Dials a connection for session forwarding.
     pub(crate) fn dial_for_forwarding(
         &self,
         addr: SocketAddr,
@@ -251,23 +251,22 @@ impl Endpoint {
         self.current.lock().1
     }
 
-    /// Waits until the connections of a closed endpoint have told the other servers that they end. Then it closes the socket, and waits until
-    /// the port is free.
+    /// Waits until the connections of a closed endpoint have notified their peers. Then closes the socket and waits until the port is free.
     pub(crate) async fn closed(&self) {
         let quinn = self.quinn();
         let _ = timeout(GOODBYE_TIME, quinn.wait_idle()).await;
-        // quinn keeps the socket before the current one.
+        // Rebind twice, because quinn also retains the previous socket.
         for _ in 0..2 {
             let _ = quinn.rebind_abstract(Arc::new(NoSocket));
         }
-        // A connection that has ended keeps the socket until its last handle is dropped.
+        // A closed connection holds the socket until its last handle is dropped.
         while self.socket.strong_count() > 0 {
             sleep(CLOSED_PAUSE).await;
         }
     }
 }
 
-/// Takes the place of a socket that is closed.
+/// A placeholder for a closed socket.
 #[derive(Debug)]
 struct NoSocket;
 
@@ -312,7 +311,7 @@ mod tests {
         for segmentation_offload in [true, false] {
             let config = QuicConfig { segmentation_offload, ..Default::default() };
             let (_nodes, [dialed, accepted]) = linked(&config).await;
-            // More than a window, so that the receiver has to grant new room.
+            // More than one window, so that the receiver has to grant flow control credit.
             let sent: Vec<u8> = (0..config.window_bytes + 2_000_000).map(|i| i as u8).collect();
             let mut stream = dialed.open_uni().await.unwrap();
             let data = sent.clone();

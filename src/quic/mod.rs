@@ -1,4 +1,4 @@
-//! The UDP socket, the QUIC endpoint, and mutual TLS: every byte between servers goes through here.
+//! The transport: UDP socket, QUIC endpoint, mutual TLS and wire format. Every byte between servers passes through here.
 
 mod coalesce;
 pub(crate) mod driver;

@@ -1,4 +1,4 @@
-//! The sizes of the packets between servers. Larger packets cost less CPU time, so QUIC looks for the largest size that the network takes.
+//! Path MTU discovery settings. Larger packets cost less CPU time, so QUIC probes for the largest size that the network supports.
 
 use std::cell::Cell;
 use std::io::{self, IoSliceMut};
@@ -13,32 +13,32 @@ use quinn::{AsyncUdpSocket, MtuDiscoveryConfig, TransportConfig, UdpPoller};
 
 use super::coalesce::{self, CALL_BYTES};
 
-/// The largest size to try. Some clouds take 9,001 bytes, [`HEADERS`] included, instead of the 1,500 bytes of most networks.
+/// The largest size to probe. Some clouds support 9,001 bytes, including [`HEADERS`], instead of the usual 1,500.
 const NETWORK_BYTES: u16 = 8953;
-/// The largest size to try on loopback. Linux takes nearly 64 KiB there. A message of 64 KiB fills two of these packets, so that the other
-/// server can decrypt the first one while this one encrypts the second.
+/// The largest size to probe on loopback, where Linux supports nearly 64 KiB. A 64 KiB message fills two of these packets, so the peer can
+/// decrypt the first while this server encrypts the second.
 const LOOPBACK_BYTES: u16 = if cfg!(target_os = "linux") { 33_000 } else { NETWORK_BYTES };
-/// Room for all packets that the system puts into one buffer.
+/// Enough for all packets that the kernel coalesces into one receive buffer.
 const BUFFER_BYTES: usize = 1 << 16;
-/// The size that most networks take: the 1,500 bytes of Ethernet without [`HEADERS`].
+/// The size that most networks support: Ethernet's 1,500 bytes minus [`HEADERS`].
 const USUAL_BYTES: u16 = 1452;
-/// The bytes of the headers of IPv6 and UDP. Those of IPv4 are smaller.
+/// The size of the IPv6 and UDP headers. With IPv4 they are smaller.
 const HEADERS: u16 = 48;
 
-/// The directory in which Linux describes the networks of this machine.
+/// The directory in which Linux lists the network interfaces.
 const NETWORKS: &str = "/sys/class/net";
 
 thread_local! {
-    /// The size of the largest packet of the connection whose task runs on this thread.
+    /// The largest packet size of the connection whose task is running on this thread.
     static LARGEST: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The smallest MTU of the networks of this machine. `None` if the system does not report it.
+/// The smallest MTU among the network interfaces. `None` if the system does not report it.
 pub(crate) fn smallest_mtu() -> Option<u16> {
     smallest_unit(Path::new(NETWORKS))
 }
 
-/// Runs the task of a connection for a moment. `largest` is the size of the largest packet that it has sent.
+/// Runs one turn of a connection's task. `largest` tracks the largest packet size that the connection has sent.
 pub(super) fn with_largest<T>(largest: &mut usize, run: impl FnOnce() -> T) -> T {
     LARGEST.set(*largest);
     let done = run();
@@ -46,46 +46,46 @@ pub(super) fn with_largest<T>(largest: &mut usize, run: impl FnOnce() -> T) -> T
     done
 }
 
-/// The search for the largest size. quinn tries the middle between the largest size that has arrived and the upper limit. If this is less
-/// than `step` away, quinn tries the limit itself if that is at least a `step` away, and ends.
+/// Parameters for quinn's binary search. quinn probes the midpoint between the largest confirmed size and the upper bound. Once the
+/// midpoint is less than `step` away, quinn probes the bound itself if that is at least `step` away, and stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MtuDiscovery {
-    /// The size of packets until larger ones have arrived.
+    /// The initial packet size, used until a larger one is confirmed.
     first: u16,
     largest: u16,
     step: u16,
-    /// The largest size that this server accepts. Other servers may have larger networks.
+    /// The largest size that this server accepts. Peers may have a larger MTU.
     pub(super) accepted: u16,
 }
 
 impl MtuDiscovery {
-    /// The search for a server that listens on `own`. If this is a loopback address, no packet leaves the machine. Servers on one machine
-    /// that listen on all addresses use the sizes of the network.
+    /// The parameters for a server that listens on `own`. If that is a loopback address, no packet leaves the machine. Servers on one
+    /// machine that listen on all addresses use the network's sizes.
     pub(super) fn new(own: IpAddr, mtu: Option<u16>) -> Self {
         if own.is_loopback() {
-            // The first answer may have three times the size of the first packet, which has 1,200 bytes. From there, one step leads to
-            // the 6,500 bytes that servers of older versions accept, and to `NETWORK_BYTES`.
+            // The first response may be three times the size of the 1,200-byte initial packet. From there, one step reaches the 6,500 bytes
+            // that older versions accept, and `NETWORK_BYTES`.
             return Self { first: 3_600, largest: LOOPBACK_BYTES, step: 2_800, accepted: LOOPBACK_BYTES };
         }
         Self::up_to(mtu)
     }
 
-    /// The search where the networks of this machine take packets of up to `unit` bytes, headers included. `None` if that is unknown.
+    /// The parameters for an interface MTU of `mtu` bytes, including headers. `mtu` is `None` if it is unknown.
     fn up_to(unit: Option<u16>) -> Self {
         let largest =
             unit.map_or(USUAL_BYTES, |unit| unit.saturating_sub(HEADERS)).clamp(1200, NETWORK_BYTES);
-        // Each size that is too large costs three packets and several timeouts. Up to the usual size, the largest one is tried first,
-        // because it nearly always arrives. Beyond that the steps are small, because the way to another server may take less.
+        // Each oversized probe costs three packets and several timeouts. Up to the usual size, the largest size is probed first, because it
+        // nearly always succeeds. Beyond that the steps are small, because the path MTU to a peer may be lower.
         let step = if largest > USUAL_BYTES { 20 } else { (largest - 1200) / 2 + 1 };
         Self { first: 1200, largest, step, accepted: NETWORK_BYTES }
     }
 
-    /// How many bytes `packets` of the largest size have.
+    /// The total size of `packets` packets of the largest size.
     pub(super) fn bytes_of(self, packets: u16) -> u64 {
         u64::from(self.largest) * u64::from(packets)
     }
 
-    /// Limits how many packets quinn passes to the system at once, and how much memory it has for those that arrive.
+    /// Limits how many packets quinn passes to the kernel at once, and how much memory it allocates for receiving.
     pub(super) fn limit(self, socket: Arc<dyn AsyncUdpSocket>) -> Arc<dyn AsyncUdpSocket> {
         Arc::new(Limited { socket, received: BUFFER_BYTES.div_ceil(self.accepted.into()) })
     }
@@ -101,7 +101,7 @@ impl MtuDiscovery {
 #[derive(Debug)]
 struct Limited {
     socket: Arc<dyn AsyncUdpSocket>,
-    /// How many packets of the largest size a buffer has room for. More of them fit if they are smaller.
+    /// How many packets of the largest size fit into a receive buffer. More fit if they are smaller.
     received: usize,
 }
 
@@ -129,7 +129,7 @@ impl AsyncUdpSocket for Limited {
         self.socket.local_addr()
     }
 
-    /// quinn sends a larger packet alone before it sends several of that size.
+    /// quinn sends one packet of a larger size on its own before it sends a batch of that size.
     fn max_transmit_segments(&self) -> usize {
         self.socket.max_transmit_segments().min(CALL_BYTES / LARGEST.get().max(1)).max(1)
     }
@@ -143,7 +143,7 @@ impl AsyncUdpSocket for Limited {
     }
 }
 
-/// The largest packet that every active network of this machine takes, headers included. `None` if there is none in `networks`.
+/// The smallest MTU among the active network interfaces, including headers. `None` if `networks` lists none.
 fn smallest_unit(networks: &Path) -> Option<u16> {
     let networks = std::fs::read_dir(networks).ok()?.filter_map(Result::ok);
     let units = networks.filter(|network| network.file_name() != "lo").filter_map(|network| {
@@ -190,7 +190,7 @@ mod tests {
                 src_ip: None,
             };
             let mut largest = 0;
-            // The system may not be ready, which does not matter here.
+            // The socket may not be writable yet, which does not matter here.
             let _ = with_largest(&mut largest, || socket.try_send(&alone));
             assert_eq!(largest, size);
             let together = with_largest(&mut largest, || socket.max_transmit_segments());

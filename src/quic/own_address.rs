@@ -1,10 +1,10 @@
-//! Finds the address of this machine that other servers can dial, with the help of the routing table. Nothing is sent.
+//! Uses the routing table to find a local address that other servers can dial. No packets are sent.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-/// An address behind the default route, for IPv6 and for IPv4. Both are reserved for documentation, so no machine has them (RFC 3849,
-/// RFC 5737).
+/// An IPv6 and an IPv4 address that are reached through the default route. Both are reserved for documentation, so no machine has them (RFC
+/// 3849, RFC 5737).
 const FAR: [IpAddr; 2] =
     [IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)), IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1))];
 
@@ -14,14 +14,14 @@ pub(crate) struct OwnIp {
     /// `0.0.0.0` or `::`.
     listen: IpAddr,
     pub(crate) ip: IpAddr,
-    /// Whether neither a seed nor the default route leads to it. Then it may be that of a bridge for containers, and is replaced when there
-    /// is a better one.
+    /// Whether the address routes neither to a seed nor to the default route. It may then belong to a container bridge, and is replaced
+    /// when a better one appears.
     is_guess: bool,
 }
 
 impl OwnIp {
-    /// The address that leads to a seed, else to the default route, else to any network. Without a network it is the loopback address,
-    /// which works for servers on the same machine.
+    /// The source address for the route to a seed, else for the default route, else for any network. Without a network it is the loopback
+    /// address, which works for servers on the same machine.
     pub(crate) fn find(listen: IpAddr, seeds: Vec<SocketAddr>) -> Self {
         let routed = routed(listen, seeds);
         let loopback =
@@ -30,7 +30,7 @@ impl OwnIp {
         Self { listen, ip, is_guess: routed.is_none() }
     }
 
-    /// Takes another address if this machine has lost this one, or had no network. Returns whether it has changed.
+    /// Picks another address if the machine has lost this one, or had no network. Returns whether the address changed.
     pub(crate) fn follow(&mut self, seeds: Vec<SocketAddr>) -> bool {
         if !self.is_guess && UdpSocket::bind((self.ip, 0)).is_ok() {
             return false;
@@ -45,7 +45,7 @@ impl OwnIp {
     }
 }
 
-/// The address that leads to a seed, else to the default route.
+/// The source address for the route to a seed, else for the default route.
 fn routed(listen: IpAddr, seeds: Vec<SocketAddr>) -> Option<IpAddr> {
     towards(listen, seeds.into_iter().map(|seed| seed.ip()).chain(FAR))
 }
@@ -62,18 +62,18 @@ pub(crate) fn connect(addr: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// The address of this machine that `other` sees. `None` if there is no route, or if it is the loopback address.
+/// The local source address for packets to `other`. `None` if there is no route, or if it is the loopback address.
 pub(crate) fn ip_towards(other: IpAddr) -> Option<IpAddr> {
     let own = connect((other, 9).into()).ok()?.local_addr().ok()?.ip();
-    // Others could only dial a link-local address together with an interface.
+    // Peers could dial a link-local address only with an interface scope.
     let is_link_local = matches!(own, IpAddr::V6(ip) if ip.is_unicast_link_local());
     (!own.is_loopback() && !is_link_local).then_some(own)
 }
 
-/// An address in each network of this machine. Needed where there is no default route, as in some containers. Linux only.
+/// One address in each attached network. Needed where there is no default route, as in some containers. Linux only.
 fn neighbours() -> Vec<IpAddr> {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-    // The second column is the network, with its bytes in network order.
+    // The second column is the destination network, in network byte order.
     let networks = read("/proc/net/route");
     let v4 = networks.lines().filter_map(|line| {
         let network = u32::from_str_radix(line.split_whitespace().nth(1)?, 16).ok()?;
@@ -109,7 +109,7 @@ mod tests {
         let mut own = found;
         assert!(!own.follow(Vec::new()) && own.ip == found.ip);
         own = OwnIp { ip: Ipv4Addr::new(192, 0, 2, 77).into(), is_guess: false, ..found };
-        // Without a route, it may come back.
+        // Without a route, the lost address is kept, because it may come back.
         assert_eq!(own.follow(Vec::new()), !found.is_guess);
         assert_eq!(own.ip == found.ip, !found.is_guess);
     }

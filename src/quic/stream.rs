@@ -1,11 +1,11 @@
-//! A QUIC stream that the receiver only takes for complete if it was finished.
+//! A QUIC send stream that the receiver sees as complete only if it was explicitly finished.
 
 use std::ops::{Deref, DerefMut};
 
 use quinn::{SendStream, VarInt};
 
-/// A stream that is reset when it is dropped before [`finish`](Self::finish). quinn alone would finish a dropped stream, and the
-/// receiver would take a part of the message for the whole.
+/// A stream that is reset if it is dropped before [`finish`](Self::finish). quinn would finish a dropped stream, and the receiver would
+/// mistake a truncated message for a complete one.
 #[derive(Debug)]
 pub(crate) struct OutStream {
     stream: SendStream,
@@ -43,7 +43,7 @@ impl DerefMut for OutStream {
 impl Drop for OutStream {
     fn drop(&mut self) {
         if !self.is_finished {
-            // Fails if the stream is closed already.
+            // Fails if the stream is already closed.
             let _ = self.stream.reset(VarInt::from_u32(0));
         }
     }

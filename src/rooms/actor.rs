@@ -1,4 +1,4 @@
-//! `RoomRegistry`: the actor with the periodic work for rooms. It sends updates to the peers, and looks for peers that are silent.
+//! `RoomRegistry`: the actor that runs the periodic work for rooms. It flushes interest updates to the peers and detects silent peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use crate::base::clock::Clock;
 use crate::base::clock::active::LONG_PAUSE;
 use crate::base::ids::NodeId;
 
-/// The pause between two updates to the peers. The first change after a pause is sent at once.
+/// The minimum interval between two interest updates. The first change after an idle period is sent immediately.
 const FLUSH_PAUSE: Duration = Duration::from_millis(5);
-/// The pause between two searches for silent peers.
+/// The interval between two sweeps for silent peers.
 const SWEEP_PAUSE: Duration = Duration::from_millis(200);
 
-/// What the actor needs from the router, which owns the peers.
+/// The actor's interface to the router, which owns the peers.
 pub(crate) trait RegistryHost: Send + Sync {
     fn node_id(&self) -> &NodeId;
 
@@ -24,7 +24,7 @@ pub(crate) trait RegistryHost: Send + Sync {
 
     fn rooms(&self) -> &Rooms;
 
-    /// Sends the late-join buffer to the peers that have fallen silent, and reports what they have lost.
+    /// Sends the late-join buffer to peers that have gone silent, and reports their lost messages.
     fn sweep_silent_peers(&self);
 
     /// Wakes all links, because they have interest updates to send.
@@ -33,7 +33,7 @@ pub(crate) trait RegistryHost: Send + Sync {
 
 pub(crate) struct RoomRegistry {
     host: Arc<dyn RegistryHost>,
-    /// How long this process had stood still in total, at the last sweep.
+    /// The total stall time of this process at the last sweep.
     stalled_for: Duration,
 }
 
@@ -46,7 +46,7 @@ impl RoomRegistry {
         let (host, clock) = (&self.host, self.host.clock());
         let stalled_for = clock.active.stalled_for();
         let pause = stalled_for - std::mem::replace(&mut self.stalled_for, stalled_for);
-        // After a pause, the heartbeats that came meanwhile are not read yet, so the peers only seem to be silent.
+        // After a stall, the heartbeats that arrived meanwhile are still unread, so the peers only appear silent.
         if pause.is_zero() {
             host.sweep_silent_peers();
         } else if pause >= LONG_PAUSE {
@@ -85,7 +85,7 @@ impl Drop for RoomRegistry {
     }
 }
 
-/// Checks that an actor runs.
+/// A liveness check for an actor.
 pub(crate) struct Ping;
 
 impl Message for Ping {

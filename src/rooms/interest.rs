@@ -1,4 +1,6 @@
-//! The frames that tell the peers about the rooms of this server. They are encoded once for all links (pure).
+//! Interest updates: the snapshots and deltas that advertise this server's rooms to its peers (pure).
+//!
+//! Each delta is encoded once and shared by all links. A link that is new or too far behind sends a snapshot instead.
 
 use std::collections::VecDeque;
 
@@ -8,43 +10,43 @@ use crate::base::ids::RoomKey;
 use crate::quic::wire::{FrameError, LEAST_FRAME_BYTES, RoomsPart, encode_rooms};
 use crate::rooms::local::LocalRooms;
 
-/// The most bytes of updates that are kept. A link that needs older ones sends a snapshot instead.
+/// The maximum bytes of retained updates. A link that needs older ones sends a snapshot instead.
 const UPDATES_BYTES: usize = 1 << 20;
-/// The most rooms in an update. If more rooms change at once, all links send a snapshot.
+/// The maximum number of rooms in an update. If more rooms change at once, all links send a snapshot.
 const UPDATE_ROOMS: usize = 32 * 1024;
 const _: () = assert!(UPDATE_ROOMS * size_of::<RoomKey>() <= LEAST_FRAME_BYTES / 2);
-/// The most rooms in one frame of a snapshot. Links send messages between these frames.
+/// The maximum number of rooms in one snapshot frame. Links interleave messages with these frames.
 const SNAPSHOT_ROOMS: usize = 8 * 1024;
 
-/// The rooms of this server, and the updates that links have yet to send.
+/// This server's rooms, and the updates that links have yet to send.
 ///
-/// Inputs: `rooms` for joins and leaves, and [`want_namespace`](Self::want_namespace). [`flush`](Self::flush) makes the next update.
+/// Inputs: `rooms` for joins and leaves, and [`want_namespace`](Self::want_namespace). [`flush`](Self::flush) creates the next update.
 /// [`next`](Self::next) returns the frames for a link.
 #[derive(Debug, Default)]
 pub(crate) struct InterestLog {
     pub(crate) rooms: LocalRooms,
-    /// The namespaces of which this server wants every broadcast, each with the time when this began.
+    /// The namespaces in which this server subscribes to every broadcast, each with the time of subscription.
     namespaces: Vec<(RoomKey, u64)>,
     /// The number of updates so far.
     pub(crate) version: u64,
-    /// The last updates.
+    /// The most recent updates.
     updates: VecDeque<Bytes>,
-    /// The bytes of `updates`.
+    /// The total size of `updates`.
     bytes: usize,
 }
 
-/// The frames about rooms that a link has to send next.
+/// The interest frames that a link has to send next.
 #[derive(Debug)]
 pub(crate) struct InterestUpdates {
     pub(crate) frames: Vec<Bytes>,
-    /// Whether the frames replace everything that the peer was told before.
+    /// Whether the frames replace all rooms previously advertised to the peer.
     pub(crate) is_snapshot: bool,
     /// After these frames the peer knows of every join before this time.
     pub(crate) complete_until_us: u64,
 }
 
 impl InterestLog {
-    /// Asks the peers for every broadcast of a namespace. Returns whether this is new.
+    /// Subscribes to every broadcast in a namespace. Returns whether the subscription is new.
     pub(crate) fn want_namespace(&mut self, key: RoomKey, now_us: u64) -> bool {
         if self.namespaces.iter().any(|(wanted, _)| *wanted == key) {
             return false;
@@ -54,11 +56,11 @@ impl InterestLog {
         true
     }
 
-    /// Makes an update of the changes since the last one. Returns whether there were any.
+    /// Creates an update from the changes since the last one. Returns whether there were any.
     pub(crate) fn flush(&mut self) -> bool {
         let Some(update) = self.rooms.update() else { return false };
         if update.opened.len() + update.closed.len() > UPDATE_ROOMS {
-            // Without the updates, every link has to send a snapshot.
+            // Clearing the log forces every link to send a snapshot.
             self.updates.clear();
             self.bytes = 0;
             self.version += 1;
@@ -69,7 +71,7 @@ impl InterestLog {
     }
 
     fn add(&mut self, update: Result<Bytes, FrameError>) {
-        // Cannot fail: an update is far below the limits of a frame.
+        // Cannot fail: an update is far below the frame limits.
         let Ok(update) = update else { return };
         self.version += 1;
         self.bytes += update.len();
@@ -81,8 +83,8 @@ impl InterestLog {
         }
     }
 
-    /// The frames that a link has to send next. `sent` is the number of updates that the link has sent, or none for a new link. It is set
-    /// to the current number.
+    /// The frames that a link has to send next. `sent` is the link's cursor: the number of updates that it has sent, or `None` for a new
+    /// link. It is advanced to the current version.
     pub(crate) fn next(&self, sent: &mut Option<u64>, now_us: u64) -> InterestUpdates {
         let complete_until_us = self.rooms.complete_until_us(now_us);
         let behind = sent.map(|sent| self.version - sent).and_then(|behind| usize::try_from(behind).ok());

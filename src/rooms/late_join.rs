@@ -1,7 +1,7 @@
-//! The last broadcasts of this server, which are kept for late joins (pure).
+//! The late-join buffer: this server's most recent broadcasts (pure).
 //!
-//! A join is late if this server hears of it after it has sent a broadcast to the room. Then the peer of the new member has missed the
-//! broadcast, and gets it from here. `docs/design/rooms.md` in the repository explains this.
+//! A join is late if this server learns of it only after sending a broadcast to the room. The new member's server has then missed the
+//! broadcast, and receives it from this buffer, at most once. See `docs/design/rooms.md` in the repository.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,24 +13,24 @@ use crate::quic::wire::Frame;
 use crate::rooms::peer_set::PeerSet;
 use crate::rooms::{RoomMap, Scope};
 
-/// How much older than a join a late broadcast may seem and still reach the client, in microseconds. While a clock is corrected, the times of
-/// another server are not exact, and a client must not miss what was emitted after its join.
+/// How much older than a join a late broadcast may appear and still reach the client, in microseconds. While a clock is being slewed, a
+/// peer's timestamps are inexact, and a client must not miss a message emitted after its join.
 pub(crate) const JOIN_GRACE_US: u64 = 50_000;
 
-/// The memory for a broadcast and one of its rooms, without the frame, in bytes.
+/// The memory in bytes for one room of a buffered broadcast, excluding the frame.
 pub(crate) const RECORD_BYTES: usize = 200;
 
-/// A broadcast that did not go to every peer.
+/// A broadcast that was not sent to every peer.
 #[derive(Debug)]
 pub(crate) struct Record {
-    /// The place of the broadcast among all messages of this server.
+    /// The broadcast's position in the emit order of all messages from this server.
     pub(crate) number: u64,
     pub(crate) at_us: u64,
     pub(crate) namespace: RoomKey,
     pub(crate) frame: Frame,
     /// Whether the broadcast has only one room, or is for a whole namespace.
     is_for_one: bool,
-    /// The peers that do not need the broadcast any more.
+    /// The peers that no longer need the broadcast.
     went_to: Mutex<PeerSet>,
 }
 
@@ -40,56 +40,56 @@ impl Record {
         Self { number, at_us, namespace, frame, is_for_one: rooms.len() < 2, went_to: Mutex::new(went_to) }
     }
 
-    /// Marks the broadcast as sent to a peer. Returns whether this is new.
+    /// Marks the broadcast as sent to a peer. Returns false if it was already marked.
     fn goes_to(&self, slot: PeerSlot) -> bool {
         self.went_to.lock().insert(slot)
     }
 }
 
-/// The last broadcasts to some rooms, from the oldest to the newest.
+/// Recent broadcasts to the rooms of one shard, oldest first.
 ///
-/// Inputs: [`add`](Self::add) in the order of time, [`forget_before`](Self::forget_before) for broadcasts that no peer can need, and
+/// Inputs: [`add`](Self::add) in chronological order, [`forget_before`](Self::forget_before) for broadcasts that no peer can need, and
 /// [`drop_oldest`](Self::drop_oldest) at the memory limit. Outputs: [`find`](Self::find) and [`find_all`](Self::find_all) for broadcasts
 /// that a peer has missed.
 #[derive(Debug, Default)]
 pub(crate) struct LateJoinBuffer {
-    /// One entry for each room of a broadcast. Entries are numbered, and the numbers are not used again.
+    /// One entry for each room of a broadcast. Entries are numbered, and numbers are never reused.
     entries: VecDeque<Entry>,
-    /// The memory that the entries take.
+    /// The memory used by the entries.
     pub(crate) bytes: usize,
     /// The number of the first entry.
     first: u64,
-    /// The last entry of each room, even if it was dropped.
+    /// The newest entry of each room, even if it was evicted.
     newest: RoomMap<Position>,
-    /// Broadcasts before this time are forgotten, because no peer can need them.
+    /// Broadcasts before this time have been discarded, because no peer can need them.
     forgotten_us: u64,
-    /// The time of the newest broadcast that was dropped because of the memory limit.
+    /// The time of the newest broadcast that was evicted at the memory limit.
     dropped_us: Option<u64>,
 }
 
 #[derive(Debug)]
 struct Entry {
     room: RoomKey,
-    /// The entry before this one for the same room.
+    /// The previous entry for the same room.
     previous: Option<Position>,
     record: Arc<Record>,
     bytes: usize,
 }
 
-/// The number of an entry and the time of its broadcast. The entry may be gone.
+/// An entry's number and the time of its broadcast. The entry may no longer exist.
 #[derive(Debug, Clone, Copy)]
 struct Position {
     entry: u64,
     at_us: u64,
 }
 
-/// Whether all missed broadcasts were found. If not, some were dropped because of the memory limit.
+/// Whether all missed broadcasts were found. If not, some were evicted at the memory limit.
 #[must_use]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Complete(pub(crate) bool);
 
 impl LateJoinBuffer {
-    /// Adds a broadcast to a room. `bytes` is the memory that it takes.
+    /// Adds a broadcast to a room. `bytes` is its memory cost.
     pub(crate) fn add(&mut self, room: RoomKey, record: &Arc<Record>, bytes: usize) {
         let position = Position { entry: self.first + self.entries.len() as u64, at_us: record.at_us };
         let previous = self.newest.insert(room, position);
@@ -97,8 +97,8 @@ impl LateJoinBuffer {
         self.bytes += bytes;
     }
 
-    /// Adds to `found` the broadcasts to a room since a time that a peer did not get, and marks them as sent to the peer. Older broadcasts
-    /// to this room alone are marked, too. Otherwise a further update could send them out of order.
+    /// Appends to `found` the broadcasts to a room since `since_us` that a peer has not received, and marks them as sent to the peer. Older
+    /// broadcasts addressed only to this room are marked too, because a later update could otherwise send them out of order.
     pub(crate) fn find(
         &self,
         room: RoomKey,
@@ -124,7 +124,7 @@ impl LateJoinBuffer {
         Complete(true)
     }
 
-    /// As [`find`](Self::find), for all rooms of a namespace, or for all rooms if `namespace` is none.
+    /// As [`find`](Self::find), for all rooms of a namespace, or for all rooms if `namespace` is `None`.
     pub(crate) fn find_all(
         &self,
         namespace: Option<RoomKey>,
@@ -141,7 +141,7 @@ impl LateJoinBuffer {
         Complete(self.dropped_us.is_none_or(|dropped| dropped < since_us))
     }
 
-    /// Forgets the broadcasts before a time. Returns their memory in bytes.
+    /// Discards the broadcasts before `time_us`. Returns the bytes freed.
     pub(crate) fn forget_before(&mut self, time_us: u64) -> usize {
         self.forgotten_us = self.forgotten_us.max(time_us);
         let mut bytes = 0;
@@ -163,7 +163,7 @@ impl LateJoinBuffer {
         bytes
     }
 
-    /// Drops the oldest entry, although a peer may still need it. Returns its memory in bytes.
+    /// Evicts the oldest entry, although a peer may still need it. Returns the bytes freed.
     pub(crate) fn drop_oldest(&mut self) -> Option<usize> {
         let entry = self.entries.pop_front()?;
         self.first += 1;
@@ -172,7 +172,7 @@ impl LateJoinBuffer {
         Some(entry.bytes)
     }
 
-    /// Prepares a slot for another peer, which did not get the broadcasts.
+    /// Resets a slot for reuse by another peer, which has received none of the broadcasts.
     pub(crate) fn free(&self, slot: PeerSlot) {
         self.entries.iter().for_each(|entry| _ = entry.record.went_to.lock().remove(slot));
     }

@@ -1,46 +1,48 @@
-//! The rooms with members on this server, and the changes that the peers have to be told (pure).
+//! The rooms with local members, and the changes not yet advertised to the peers (pure).
+//!
+//! Invariant: [`LocalRooms::complete_until_us`] never passes a join that the peers have yet to learn of.
 
 use crate::base::ids::RoomKey;
 use crate::rooms::RoomMap;
 
 /// The rooms that have members on this server.
 ///
-/// Inputs: [`adjust`](Self::adjust) for each join and leave. Outputs: [`update`](Self::update) for the changes since the last update, and
-/// [`rooms`](Self::rooms) for all rooms that the peers were told.
+/// Inputs: [`adjust`](Self::adjust) for each join and leave. Outputs: [`update`](Self::update) for the delta since the last update, and
+/// [`rooms`](Self::rooms) for a snapshot of the advertised rooms.
 #[derive(Debug, Default)]
 pub(crate) struct LocalRooms {
     rooms: RoomMap<Room>,
     /// The rooms that were adjusted since the last update, without duplicates.
     changed: Vec<RoomKey>,
-    /// The time of the first join to a room that the peers do not know yet.
+    /// The time of the earliest join to a room that is not advertised yet.
     since_us: Option<u64>,
-    /// The times of announced joins: see [`begin_joins`](Self::begin_joins).
+    /// The start times of joins in progress: see [`begin_joins`](Self::begin_joins).
     joining: Vec<u64>,
 }
 
 #[derive(Debug, Default)]
 struct Room {
     members: u32,
-    /// Whether the peers were told that the room has members.
+    /// Whether the room has been advertised to the peers as having members.
     told: bool,
     /// Whether the room is in [`LocalRooms::changed`].
     changed: bool,
 }
 
-/// Changes that the peers have to be told.
+/// A delta to advertise to the peers.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Update {
-    /// No member joined one of the opened rooms before this time.
+    /// No member joined any of the opened rooms before this time.
     pub(crate) since_us: u64,
-    /// The rooms that have got members.
+    /// The rooms that gained their first member.
     pub(crate) opened: Vec<RoomKey>,
-    /// The rooms that have no members any more.
+    /// The rooms that lost their last member.
     pub(crate) closed: Vec<RoomKey>,
 }
 
 impl LocalRooms {
-    /// Changes the number of members of a room at the time `now_us`. Returns the new number. The caller must read the clock while this
-    /// value is locked. Otherwise [`complete_until_us`](Self::complete_until_us) could miss the join.
+    /// Changes a room's member count at the time `now_us`, and returns the new count. The caller must read the clock while holding the lock
+    /// on `self`. Otherwise [`complete_until_us`](Self::complete_until_us) could miss the join.
     pub(crate) fn adjust(&mut self, room: RoomKey, by: i32, now_us: u64) -> u32 {
         let entry = self.rooms.entry(room).or_default();
         debug_assert!(
@@ -62,13 +64,13 @@ impl LocalRooms {
         self.rooms.get(&room).is_some_and(|room| room.members > 0)
     }
 
-    /// Announces joins that will count from `since_us` on. Until [`end_joins`](Self::end_joins),
+    /// Registers joins in progress that will take effect from `since_us`. Until [`end_joins`](Self::end_joins),
     /// [`complete_until_us`](Self::complete_until_us) does not pass this time.
     pub(crate) fn begin_joins(&mut self, since_us: u64) {
         self.joining.push(since_us);
     }
 
-    /// Ends the announcement of joins with this time, because the clients have joined.
+    /// Unregisters the joins with this start time, once the clients have joined.
     pub(crate) fn end_joins(&mut self, since_us: u64) {
         if let Some(place) = self.joining.iter().position(|joining| *joining == since_us) {
             self.joining.swap_remove(place);
@@ -80,12 +82,12 @@ impl LocalRooms {
         !self.changed.is_empty()
     }
 
-    /// Whether a client has joined a room that the peers do not know yet.
+    /// Whether a client has joined a room that is not advertised yet.
     pub(crate) fn has_joins(&self) -> bool {
         self.since_us.is_some()
     }
 
-    /// Takes the changes since the last update. Rooms that were joined and left in between are left out. Returns none if nothing is left.
+    /// Takes the changes since the last update, omitting rooms that were joined and left in between. `None` if no change remains.
     pub(crate) fn update(&mut self) -> Option<Update> {
         let mut update = Update { since_us: self.since_us.take().unwrap_or(0), ..Update::default() };
         for key in std::mem::take(&mut self.changed) {
@@ -111,12 +113,12 @@ impl LocalRooms {
         (!update.opened.is_empty() || !update.closed.is_empty()).then_some(update)
     }
 
-    /// The updates so far contain every join before this time.
+    /// A watermark: the updates so far contain every join before this time.
     pub(crate) fn complete_until_us(&self, now_us: u64) -> u64 {
         self.joining.iter().copied().chain(self.since_us).fold(now_us, u64::min)
     }
 
-    /// The rooms that the peers were told.
+    /// The rooms that have been advertised to the peers.
     pub(crate) fn rooms(&self) -> impl Iterator<Item = RoomKey> + '_ {
         self.rooms.iter().filter(|(_, room)| room.told).map(|(key, _)| *key)
     }

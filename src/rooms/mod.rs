@@ -1,4 +1,7 @@
-//! The rooms of this server and of the other servers, and the last broadcasts, which are kept for late joins: see [`recent`].
+//! Interest-based routing: tracks which servers have members in which rooms, so that a broadcast goes only to the servers that need it.
+//!
+//! Invariant: a join takes effect cluster-wide from the moment it happens. Broadcasts emitted before a sender learns of the join are
+//! delivered from its [`late_join`] buffer.
 
 pub(crate) mod actor;
 pub(crate) mod interest;
@@ -18,20 +21,20 @@ use crate::base::ids::RoomKey;
 /// The receivers of a broadcast.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Scope<'a> {
-    /// The key of the namespace. It is also the key of a room with all clients of the namespace.
+    /// The namespace key. It doubles as the key of a room that contains all clients of the namespace.
     pub(crate) namespace: RoomKey,
     /// The rooms. If empty, the broadcast is for all clients of the namespace.
     pub(crate) rooms: &'a [RoomKey],
 }
 
 impl Scope<'_> {
-    /// The keys of the rooms, or the key of the namespace if the broadcast is for all its clients.
+    /// The room keys, or the namespace key if the broadcast is for the whole namespace.
     pub(crate) fn keys(&self) -> &[RoomKey] {
         if self.rooms.is_empty() { std::slice::from_ref(&self.namespace) } else { self.rooms }
     }
 }
 
-/// A map by room. Room keys are hashes already, so they are not hashed again.
+/// A map keyed by room. Room keys are already hashes, so they are not hashed again.
 pub(crate) type RoomMap<T> = HashMap<RoomKey, T, BuildHasherDefault<KeyIsHash>>;
 
 #[derive(Default)]

@@ -6,12 +6,12 @@ use smallvec::SmallVec;
 
 use crate::base::ids::PeerSlot;
 
-/// A set of peers, as bits. For slots below 128 it needs no allocation.
+/// A bit set of peers. It does not allocate for slots below 128.
 #[derive(Default)]
 pub(crate) struct PeerSet(SmallVec<[u64; 2]>);
 
 impl Clone for PeerSet {
-    /// Several times as fast as the derived function. Every broadcast clones a set, unless it goes to all peers.
+    /// Several times as fast as the derived implementation. Every broadcast clones a set, unless it goes to all peers.
     fn clone(&self) -> Self {
         Self(SmallVec::from_slice(&self.0))
     }
@@ -29,7 +29,7 @@ impl PeerSet {
         is_new
     }
 
-    /// Removes a peer. Returns whether it was there.
+    /// Removes a peer. Returns whether it was present.
     pub(crate) fn remove(&mut self, slot: PeerSlot) -> bool {
         let (bank, bit) = place(slot);
         let Some(word) = self.0.get_mut(bank) else { return false };
@@ -50,7 +50,7 @@ impl PeerSet {
         }
     }
 
-    /// Adds the peers of one word, as bits.
+    /// Adds the peers in one 64-bit word of the bit set.
     #[inline]
     pub(crate) fn add_bank(&mut self, bank: usize, peers: u64) {
         if peers != 0 {
@@ -90,7 +90,7 @@ impl fmt::Debug for PeerSet {
     }
 }
 
-/// The index of the 64-bit word for a peer, and the bit in this word.
+/// The index of a peer's 64-bit word, and its bit mask in that word.
 pub(crate) fn place(slot: PeerSlot) -> (usize, u64) {
     (usize::from(slot.0 / 64), 1 << (slot.0 % 64))
 }

@@ -1,4 +1,4 @@
-//! The rooms of this server and of all others, for joins, broadcasts and links.
+//! The shared room state that joins, broadcasts and links use: the local interest log and the route table.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +20,7 @@ pub(crate) struct Rooms {
     /// See [`opened_us`](Self::opened_us).
     opened_us: AtomicU64,
     pub(crate) routes: Routes,
-    /// Wakes the actor `RoomRegistry` after a change.
+    /// Wakes the `RoomRegistry` actor after a change.
     pub(crate) changed: Notify,
 }
 
@@ -36,8 +36,8 @@ impl Rooms {
         }
     }
 
-    /// Changes the number of members of a room on this server, and returns the new number. The new members count from `since_us` on, or
-    /// from now on if it is none.
+    /// Changes a room's local member count, and returns the new count. The join takes effect from `since_us`, or from now if that is
+    /// `None`.
     pub(crate) fn adjust(&self, room: RoomKey, by: i32, since_us: Option<u64>) -> u32 {
         let (was_idle, members) = {
             let mut feed = self.feed.lock();
@@ -56,13 +56,13 @@ impl Rooms {
         members
     }
 
-    /// Whether a room has members here, or on another server that has told of them.
+    /// Whether a room has local members, or members that a peer has reported.
     pub(crate) fn is_open(&self, room: RoomKey) -> bool {
         self.feed.lock().rooms.has(room) || self.routes.is_open(room)
     }
 
-    /// Announces joins, as [`LocalRooms::begin_joins`](crate::rooms::local::LocalRooms::begin_joins). They count from `since_us` on, or
-    /// from now on if it is none. Returns this time, which [`end_joins`](Self::end_joins) needs.
+    /// Registers joins in progress, as [`LocalRooms::begin_joins`](crate::rooms::local::LocalRooms::begin_joins). They take effect from
+    /// `since_us`, or from now if that is `None`. Returns that time, which [`end_joins`](Self::end_joins) needs.
     pub(crate) fn begin_joins(&self, since_us: Option<u64>) -> u64 {
         let mut feed = self.feed.lock();
         let since_us = since_us.unwrap_or_else(|| self.clock.now_us());
@@ -74,7 +74,7 @@ impl Rooms {
         self.feed.lock().rooms.end_joins(since_us);
     }
 
-    /// Asks the other servers for every broadcast of a namespace. Returns whether this is new.
+    /// Subscribes to every broadcast in a namespace. Returns whether the subscription is new.
     pub(crate) fn want_namespace(&self, key: RoomKey) -> bool {
         let is_new = {
             let mut feed = self.feed.lock();
@@ -92,8 +92,8 @@ impl Rooms {
         is_new
     }
 
-    /// When a room on this server last got its first member, or this server last asked for every broadcast of a namespace. Other servers
-    /// may not know this yet. 0 if neither has happened.
+    /// When a local room last gained its first member, or this server last subscribed to a whole namespace. Peers may not know of it yet. 0
+    /// if neither has happened.
     pub(crate) fn opened_us(&self) -> u64 {
         self.opened_us.load(Ordering::Acquire)
     }
@@ -109,12 +109,12 @@ impl Rooms {
         feed.next(sent, self.clock.now_us())
     }
 
-    /// Makes an update of the changes since the last one.
+    /// Creates an update from the changes since the last one.
     pub(crate) fn flush(&self) {
         self.flush_feed(&mut self.feed.lock());
     }
 
-    /// Makes an update if the peers do not know of all joins. The caller sends it on its own link, and the actor wakes the other links.
+    /// Creates an update if any join is not advertised yet. The caller sends it on its own link, and the actor wakes the other links.
     pub(crate) fn flush_joins(&self) {
         let mut feed = self.feed.lock();
         if feed.rooms.has_joins() {
@@ -124,8 +124,8 @@ impl Rooms {
 
     fn flush_feed(&self, feed: &mut InterestLog) {
         feed.flush();
-        // Stored while the feed is locked. So a link that finds nothing to flush, because another link has just flushed it, sees the new
-        // update.
+        // Stored under the log's lock, so that a link that finds nothing to flush, because another link has just flushed, still sees the
+        // new update.
         self.updates.store(feed.version, Ordering::Release);
     }
 }

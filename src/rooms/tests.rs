@@ -1,5 +1,5 @@
-//! A simulation of late joins, with several servers on a bad network, whose clocks differ. A client gets every broadcast to a room that any
-//! server emits after the client has joined, once and in order. Still, most broadcasts only go to servers with members.
+//! Simulates late joins with several servers, skewed clocks and a bad network. A client must receive every broadcast that any server emits
+//! to a room after the client has joined it, exactly once and in order. Even so, most broadcasts go only to servers with members.
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -35,12 +35,12 @@ enum Message {
     Heartbeat(Heartbeat),
     Rooms(RoomsPart, Update),
     Broadcast(usize),
-    /// Orders clients to leave the room. `after` is the number of earlier broadcasts.
+    /// A command that makes clients leave the room. `after` is the number of earlier broadcasts.
     Command {
         room: RoomKey,
         after: usize,
     },
-    /// Orders a client to join the room. Sent at this time on the clock of the sender, as the frame with this number.
+    /// A command that makes a client join the room, with its send time on the sender's clock and its sequence number.
     Order {
         room: RoomKey,
         at_us: u64,
@@ -109,13 +109,13 @@ struct Play {
     servers: Vec<Server>,
     budget: Arc<Budget>,
     emitted: Vec<Emitted>,
-    /// The servers that had members of a room, with the beginning and the end.
+    /// Each period in which a server had members in a room, with its start and end.
     stays: Vec<(usize, RoomKey, u64, u64)>,
     /// How often each broadcast arrived at a server while it had members.
     got: HashMap<(usize, usize), u32>,
-    /// The last broadcast that a server got from another for a room.
+    /// The last broadcast that a server received from another for a room.
     last: HashMap<(usize, usize, RoomKey), usize>,
-    /// The last join that a server ordered on another one.
+    /// The target and room of the last join command.
     ordered: Option<(usize, RoomKey)>,
     frames: usize,
 }
@@ -352,11 +352,11 @@ impl Play {
                 let pause = self.between(1, 20_000);
                 self.after(pause, Event::Emit(server));
             }
-            // Orders a join on another server, and emits a broadcast at once. It has to reach the new member.
+            // Sends a join command to another server, immediately followed by a broadcast, which must reach the new member.
             Event::Order(server) => {
                 let to = others(server).nth(self.rng.random_range(0..SERVERS - 1)).unwrap();
                 let new = (to, RoomKey(self.rng.random()));
-                // Two servers may order the same join. The broadcasts of each server have to reach the member from its own order on.
+                // Two servers may send the same join command. Each server's broadcasts must reach the member from its own command on.
                 let same = self.ordered.filter(|(to, _)| *to != server && self.rng.random_ratio(1, 2));
                 let ((to, room), at_us) = (same.unwrap_or(new), self.clock(server));
                 self.ordered = Some((to, room));
@@ -385,7 +385,7 @@ impl Play {
         RoomKey(self.rng.random_range(0..ROOMS) << 40)
     }
 
-    /// Returns the number of deliveries that were due, of frames that were sent, and of broadcasts.
+    /// Returns the number of expected deliveries, of frames sent, and of broadcasts.
     fn run(mut self) -> (usize, usize, usize) {
         while let Some(Reverse((at_us, event))) =
             self.events.pop().filter(|Reverse((at_us, _))| *at_us < END_US)
@@ -450,7 +450,7 @@ fn a_room_counts_from_the_order_to_join_it() {
     assert!(!goes_there());
     routes.ordered(peer, &[room], Seq(1), 20);
     assert!(goes_there() && routes.rooms(peer) == 1);
-    // The peer has applied the order, and does not tell of a member until the next heartbeat.
+    // The peer has applied the command, and reports no member by the next heartbeat.
     [30, 40].into_iter().for_each(|at_us| heard(at_us, 1));
     assert!(!goes_there() && routes.rooms(peer) == 0);
     routes.ordered(peer, &[room], Seq(2), 50);
@@ -478,7 +478,7 @@ fn a_peer_counts_from_when_it_has_told_its_rooms() {
     told(vec![RoomKey(1 << 40)]);
     assert_eq!(count(), (1, 0));
     told((0..=limit as u64).map(RoomKey).collect());
-    assert_eq!(count(), (1, 1), "it has more rooms than it can tell");
+    assert_eq!(count(), (1, 1), "it exceeds the room limit");
 }
 
 /// A client joins a quiet room while a busy one has used up the memory for late joins.

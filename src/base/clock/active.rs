@@ -1,8 +1,8 @@
-//! A clock for timeouts that stops while this process stands still.
+//! A clock for timeouts that does not advance while this process is stalled.
 //!
-//! A process stands still when its container is paused, its machine is migrated, or a laptop sleeps. The system still receives the packets
-//! of other servers, and this process reads them later. With a plain clock, these servers would seem to have been silent. Heartbeats carry
-//! the plain clock.
+//! A process stalls when its container is paused, its machine is migrated, or a laptop sleeps. The kernel keeps receiving packets from
+//! peers, and the process reads them later. Measured on the monotonic clock, those peers would appear silent. Heartbeats still carry
+//! monotonic time.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,36 +11,34 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-/// If the clock was not read for longer than this, the process stood still for the rest of the time. The actor `RoomRegistry` reads it
-/// every 200 ms.
+/// Any time beyond this between two clock reads counts as a stall. The `RoomRegistry` actor reads the clock every 200 ms.
 const LOOK_US: u64 = 400_000;
-/// Pauses are looked for at most this often. In between, a thread reads the clock without a lock.
+/// The minimum interval between stall checks. In between, the clock is read without a lock.
 const LOOK_AGAIN_US: u64 = 50_000;
-/// The number of pauses that [`ActiveClock::to_plain`] and [`ActiveClock::of_plain`] know.
+/// The number of past stalls that [`ActiveClock::to_monotonic`] and [`ActiveClock::to_active`] take into account.
 const KNOWN_PAUSES: usize = 64;
-/// A pause of this length is logged.
+/// A stall of at least this length is logged.
 pub(crate) const LONG_PAUSE: Duration = Duration::from_secs(1);
 
-/// The time for which this process has run since the start of the server.
+/// Active time: the time since the server started, excluding stalls.
 #[derive(Debug)]
 pub(crate) struct ActiveClock {
     started: Instant,
     pauses: Mutex<Pauses>,
-    /// Copies of two fields of `pauses`, to read them without the lock. `looked_us` is written last and read first. It is 0 while the clock
-    /// is not read regularly.
+    /// Lock-free copies of two fields of `stalls`. `checked_us` is written last and read first. It is 0 while stall detection is off.
     looked_us: AtomicU64,
     total_us: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Pauses {
-    /// When the plain clock was last read. None while it is not read regularly, so that pauses cannot be found.
+    /// When the monotonic clock was last read. `None` while stall detection is off.
     looked_us: Option<u64>,
-    /// The sum of all pauses.
+    /// The total duration of all stalls.
     total_us: u64,
-    /// The last pauses: when each ended, on the clock of [`ActiveClock::now_us`], and the sum of all pauses before it.
+    /// The most recent stalls: the active time at which each ended, and the total duration of the stalls before it.
     last: VecDeque<(u64, u64)>,
-    /// When the last long pause ended, on the clock of [`ActiveClock::now_us`].
+    /// The active time at which the last long stall ended.
     ended_us: Option<u64>,
 }
 
@@ -49,14 +47,14 @@ impl ActiveClock {
         Self { started, pauses: Mutex::default(), looked_us: AtomicU64::new(0), total_us: AtomicU64::new(0) }
     }
 
-    /// Sets whether the clock is read regularly from now on.
+    /// Turns stall detection on or off. While it is on, the clock must be read regularly.
     pub(crate) fn watch(&self, is_watched: bool) {
         let mut pauses = self.pauses.lock();
         pauses.looked_us = is_watched.then(|| micros(self.started.elapsed()));
         self.looked_us.store(pauses.looked_us.unwrap_or(0), Ordering::Release);
     }
 
-    /// The time for which this process has run, in microseconds.
+    /// The current active time, in microseconds.
     pub(crate) fn now_us(&self) -> u64 {
         let looked_us = self.looked_us.load(Ordering::Acquire);
         let total_us = self.total_us.load(Ordering::Acquire);
@@ -67,14 +65,14 @@ impl ActiveClock {
         self.look(|_, now_us| now_us)
     }
 
-    /// Converts a time of [`now_us`](Self::now_us) to the plain clock.
+    /// Converts active time to monotonic time.
     pub(crate) fn to_plain(&self, run_us: u64) -> u64 {
         let pauses = self.pauses.lock();
         let next = pauses.last.iter().find(|(ended_us, _)| run_us < *ended_us);
         run_us + next.map_or(pauses.total_us, |(_, before_us)| *before_us)
     }
 
-    /// Converts a time of the plain clock to one of [`now_us`](Self::now_us).
+    /// Converts monotonic time to active time.
     pub(crate) fn of_plain(&self, plain_us: u64) -> u64 {
         self.look(|pauses, _| {
             let mut paused_us = pauses.total_us;
@@ -88,17 +86,17 @@ impl ActiveClock {
         })
     }
 
-    /// How long this process has stood still in total.
+    /// The total time for which this process has been stalled.
     pub(crate) fn stalled_for(&self) -> Duration {
         Duration::from_micros(self.look(|pauses, _| pauses.total_us))
     }
 
-    /// How long ago the last long pause ended.
+    /// The time since the last long stall ended.
     pub(crate) fn since_pause(&self) -> Option<Duration> {
         self.look(|pauses, now_us| Some(Duration::from_micros(now_us - pauses.ended_us?)))
     }
 
-    /// Waits until this process has run for this time.
+    /// Sleeps for this much active time.
     pub(crate) fn sleep(self: std::sync::Arc<Self>, time: Duration) -> impl Future<Output = ()> {
         let end_us = self.now_us().saturating_add(micros(time));
         async move {
@@ -108,7 +106,7 @@ impl ActiveClock {
         }
     }
 
-    /// Reads the plain clock and updates the pauses. Calls `read` with the pauses and the time for which this process has run.
+    /// Reads the monotonic clock and records a stall if there was one. Calls `read` with the stalls and the current active time.
     fn look<T>(&self, read: impl FnOnce(&Pauses, u64) -> T) -> T {
         let mut pauses = self.pauses.lock();
         let now_us = micros(self.started.elapsed());
@@ -168,7 +166,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn pauses_do_not_count() {
         let time = Arc::new(ActiveClock::new(Instant::now()));
-        // The clock is not read regularly yet.
+        // Stall detection is still off.
         advance(5_000 * MS).await;
         assert_eq!(time.now_us(), 5_000_000);
         time.watch(true);

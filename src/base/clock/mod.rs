@@ -1,4 +1,4 @@
-//! The clock of a server, which is created once and passed down.
+//! The server's clock, which is created once and passed down.
 //!
 //! It has two readings. Monotonic time, in microseconds, goes to peers in heartbeats. Active time, in milliseconds, excludes stalls of this
 //! process and is for timeouts. [`offset`] converts the monotonic time of a peer.
@@ -33,37 +33,37 @@ impl Clock {
         Arc::new(Self { started, cycle_start, active: Arc::new(ActiveClock::new(started)) })
     }
 
-    /// The first multiple of `pause` after `after`, counted from the beginning of a minute on the wall clock. Periodic work is done at these
-    /// times. They are the same on all servers, as far as their wall clocks agree. So a server does its work for all links at once, instead
-    /// of waking up for each.
+    /// The first multiple of `interval` after `after`, counted from the start of a wall-clock minute. Periodic work runs on these ticks,
+    /// which coincide on all servers as far as their wall clocks agree. A server therefore serves all links in one wakeup instead of one
+    /// per link.
     pub(crate) fn next_tick(&self, pause: Duration, after: Instant) -> Instant {
         let past_beat = (after - self.cycle_start).as_nanos() % pause.as_nanos().max(1);
         after + pause - Duration::from_nanos(u64::try_from(past_beat).unwrap_or(0))
     }
 
-    /// The time until periodic work is due again. At least half of `pause`.
+    /// The time until the next tick that is at least half an `interval` away.
     pub(crate) fn until_tick(&self, pause: Duration) -> Duration {
         let now = Instant::now();
         self.next_tick(pause, now + pause / 2) - now
     }
 
-    /// The clock of this server, in microseconds. Heartbeats carry this time.
+    /// Monotonic time, in microseconds. Heartbeats carry this time.
     pub(crate) fn now_us(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// The time for which this process has run, in milliseconds. Timeouts use this clock: see [`ActiveClock`].
+    /// Active time, in milliseconds. Timeouts use this time: see [`ActiveClock`].
     pub(crate) fn now_ms(&self) -> u64 {
         self.active.now_us() / 1000
     }
 
-    /// Converts a time of [`now_us`](Self::now_us) to one of [`now_ms`](Self::now_ms).
+    /// Converts monotonic time ([`now_us`](Self::now_us)) to active time ([`now_ms`](Self::now_ms)).
     pub(crate) fn to_ms(&self, at_us: u64) -> u64 {
         self.active.of_plain(at_us) / 1000
     }
 
-    /// Converts a time of [`now_ms`](Self::now_ms) to one of [`now_us`](Self::now_us), which is at most a millisecond later than the true
-    /// time.
+    /// Converts active time ([`now_ms`](Self::now_ms)) to monotonic time ([`now_us`](Self::now_us)). The result is at most a millisecond
+    /// later than the true time.
     pub(crate) fn to_us(&self, at_ms: u64) -> u64 {
         self.active.to_plain(at_ms * 1000 + 999)
     }
@@ -75,7 +75,7 @@ mod tests {
 
     use super::*;
 
-    /// Other servers give a message only to clients that had connected before it was emitted.
+    /// Peers deliver a message only to clients that connected before it was emitted.
     #[tokio::test(start_paused = true)]
     async fn the_time_of_a_message_is_right_after_a_pause() {
         let clock = Clock::new(0);

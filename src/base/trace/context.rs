@@ -5,10 +5,10 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The flag of sampled traces.
+/// The `sampled` trace flag.
 const SAMPLED: u8 = 0x01;
 
-/// Identifies a trace and a span in it. Can be parsed from and printed as a `traceparent`:
+/// Identifies a trace and a span in it. Can be parsed from and formatted as a `traceparent`:
 ///
 /// ```
 /// use roomcast::trace::TraceContext;
@@ -33,13 +33,13 @@ pub enum TraceError {
         "invalid traceparent: expected 00-, 32 digits, -, 16 digits, -, 2 digits, in lower-case hexadecimal"
     )]
     Form,
-    /// The id of the trace or of the span is zero. Nothing is traced.
-    #[error("invalid traceparent: the id of the trace or of the span is all zero")]
+    /// The trace id or the span id is zero. Nothing is traced.
+    #[error("invalid traceparent: the trace id or the span id is all zeros")]
     Zero,
 }
 
 impl TraceContext {
-    /// Makes a context from the id of the trace, the id of a span in it, and the flags (`0x01`: sampled).
+    /// Creates a context from a trace id, a span id and the trace flags (`0x01`: sampled).
     ///
     /// # Errors
     /// [`TraceError::Zero`] if one of the ids is zero.
@@ -48,34 +48,34 @@ impl TraceContext {
         if context.is_valid() { Ok(context) } else { Err(TraceError::Zero) }
     }
 
-    /// The id of the trace.
+    /// The trace id.
     pub fn trace_id(&self) -> [u8; 16] {
         self.trace_id
     }
 
-    /// The id of the span.
+    /// The span id.
     pub fn span_id(&self) -> [u8; 8] {
         self.span_id
     }
 
-    /// The flags.
+    /// The trace flags.
     pub fn flags(&self) -> u8 {
         self.flags
     }
 
-    /// Whether the trace is recorded. Other servers only get sampled contexts.
+    /// Whether the trace is recorded. Only sampled contexts are propagated to other servers.
     pub fn is_sampled(&self) -> bool {
         self.flags & SAMPLED != 0
     }
 
-    /// Whether neither id is zero, which has to be checked for a context from another server.
+    /// Whether both ids are nonzero. A context received from a peer must be checked with this.
     pub(crate) fn is_valid(&self) -> bool {
         self.trace_id != [0; 16] && self.span_id != [0; 8]
     }
 }
 
 impl fmt::Display for TraceContext {
-    /// Prints a `traceparent` of version 00, with the only flag that this version has.
+    /// Formats a version 00 `traceparent`, with the only flag that this version defines.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (trace, span) = (u128::from_be_bytes(self.trace_id), u64::from_be_bytes(self.span_id));
         write!(f, "00-{trace:032x}-{span:016x}-{:02x}", self.flags & SAMPLED)
@@ -85,7 +85,7 @@ impl fmt::Display for TraceContext {
 impl FromStr for TraceContext {
     type Err = TraceError;
 
-    /// Reads a `traceparent` of version 00, and the known part of later versions.
+    /// Parses a version 00 `traceparent`, or the known prefix of a later version.
     fn from_str(text: &str) -> Result<Self, TraceError> {
         let mut parts = text.split('-');
         let mut number = |digits: usize| {
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!((context.trace_id()[0], context.span_id()[7]), (0x0a, 0x31));
         let not = TEXT.replace("-01", "-00").parse::<TraceContext>().unwrap();
         assert!(!not.is_sampled());
-        // Flags and parts of a later version are not passed on as text.
+        // Flags and fields of later versions are not propagated in the text form.
         for later in
             ["cc-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-03", &format!("cc{}-more", &TEXT[2..])]
         {

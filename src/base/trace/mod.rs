@@ -1,10 +1,9 @@
-//! Traces that span several servers. When a server emits within a sampled trace, it sends the [`TraceContext`] along, so that the
-//! work of other servers is part of the same trace. Tracing is off until [`NodeBuilder::tracer`](crate::NodeBuilder::tracer) gets a
-//! [`Tracer`].
+//! Distributed tracing. When a server emits within a sampled trace, it propagates the [`TraceContext`], so that the work on other servers
+//! is part of the same trace. Tracing is off unless a [`Tracer`] is passed to [`NodeBuilder::tracer`](crate::NodeBuilder::tracer).
 //!
-//! The feature `opentelemetry` has a tracer for spans of the crate `tracing`: [`OpenTelemetry`]. A context goes with broadcasts
-//! (also volatile ones), requests, commands and server events, also those of emitters. It does not go with answers and
-//! acknowledgements, because the server that asked measures these itself.
+//! The `opentelemetry` feature provides a tracer for spans of the `tracing` crate: [`OpenTelemetry`]. The context is propagated with
+//! broadcasts (including volatile ones), requests, commands and server events, including those from emitters. It is not propagated with
+//! responses and acknowledgements, because the requester measures those itself.
 
 mod context;
 #[cfg(feature = "opentelemetry")]
@@ -17,23 +16,23 @@ pub use self::context::{TraceContext, TraceError};
 pub use self::opentelemetry::OpenTelemetry;
 use crate::base::ids::NodeId;
 
-/// Connects a server to a system that records traces. It is called on the threads that emit and on the threads that read links, and
-/// never while roomcast holds a lock. It must not block, and it may emit.
+/// Connects a server to a tracing backend. It is called on the threads that emit and on the threads that read links, and never while
+/// roomcast holds a lock. It must not block, and it may emit.
 pub trait Tracer: Send + Sync + 'static {
     /// The trace context of the current thread. `None` if there is none, or if its trace is not sampled. Called for every emit to
     /// other servers, so it should be fast.
     fn current(&self) -> Option<TraceContext>;
 
-    /// Called before something is sent to other servers as a part of a sampled trace. `parent` is the result of
-    /// [`current`](Self::current). An implementation may begin a span, which other servers then see as the parent of their spans.
-    /// By default there is no such span, and other servers see `parent`.
+    /// Called before a message is sent to other servers as part of a sampled trace. `parent` is the result of [`current`](Self::current).
+    /// An implementation may start a span, which other servers then see as the parent of their spans. By default there is no such span, and
+    /// other servers see `parent`.
     fn emit(&self, parent: TraceContext, what: &Traced<'_>) -> EmitSpan {
         let _ = what;
         EmitSpan::new(parent)
     }
 
-    /// Called when something has come from another server as a part of a trace. Calls `deliver`, which passes it to the clients
-    /// here, in a span under `parent`. If an implementation does not call `deliver`, or panics before, roomcast does.
+    /// Called when a message arrives from another server as part of a trace. Calls `deliver`, which delivers the message to local clients,
+    /// in a child span of `parent`. If an implementation does not call `deliver`, or panics first, roomcast calls it.
     fn deliver(&self, parent: TraceContext, what: &Traced<'_>, deliver: &mut dyn FnMut());
 }
 
@@ -41,7 +40,7 @@ pub trait Tracer: Send + Sync + 'static {
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Traced<'a> {
-    /// The server or emitter on which it happens.
+    /// The server or emitter on which the operation runs.
     pub node: &'a NodeId,
     /// The server or emitter that sent it. `None` on the sending side.
     pub peer: Option<&'a NodeId>,
@@ -52,7 +51,7 @@ pub struct Traced<'a> {
     pub operation: &'static str,
 }
 
-/// The span of an emit. It is dropped when the emit is in the queues of all servers that get it.
+/// The span of an emit. It is dropped once the message is queued for all destination servers.
 #[derive(Debug)]
 pub struct EmitSpan {
     context: TraceContext,
@@ -61,7 +60,7 @@ pub struct EmitSpan {
 }
 
 impl EmitSpan {
-    /// A span that other servers see as the parent of theirs. If `context` is not sampled, nothing is sent to them.
+    /// A span that other servers see as the parent of theirs. If `context` is not sampled, no context is propagated.
     pub fn new(context: TraceContext) -> Self {
         Self { context, _guard: None }
     }

@@ -1,4 +1,4 @@
-//! Spans of the crate `tracing` that a layer of `tracing-opentelemetry` records.
+//! A tracer that creates `tracing` spans for a `tracing-opentelemetry` layer to record.
 
 use opentelemetry::Context;
 use opentelemetry::trace::{SpanContext, SpanId, TraceContextExt, TraceFlags, TraceId, TraceState};
@@ -7,10 +7,10 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 
 use super::{EmitSpan, TraceContext, Traced, Tracer};
 
-/// A [`Tracer`] for the OpenTelemetry layer of the crate `tracing`. An emit takes the context of the current span, or else the
-/// current context of OpenTelemetry itself.
+/// A [`Tracer`] for the OpenTelemetry layer of the `tracing` crate. An emit uses the current span's context, and falls back to
+/// OpenTelemetry's own current context.
 ///
-/// An emit is a span `roomcast.emit`, and its delivery on another server is a span `roomcast.deliver` below it. Both have the level
+/// An emit creates a `roomcast.emit` span, and its delivery on another server creates a `roomcast.deliver` child span. Both have the level
 /// `INFO`, the target `roomcast::trace`, and the fields `node`, `peer`, `ns` and `operation`.
 ///
 /// ```no_run
@@ -22,13 +22,13 @@ use super::{EmitSpan, TraceContext, Traced, Tracer};
 /// # }
 /// ```
 ///
-/// The program sets up the exporter, the sampler and the layer (`tracing_opentelemetry::layer()` of version 0.34, which roomcast
-/// uses). The server that begins a trace decides whether it is sampled.
+/// The application sets up the exporter, the sampler and the layer (`tracing_opentelemetry::layer()` of version 0.34, which roomcast uses).
+/// The server that starts a trace decides whether it is sampled.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OpenTelemetry(());
 
 impl OpenTelemetry {
-    /// Makes the tracer. It has no settings.
+    /// Creates the tracer. It has no settings.
     pub fn new() -> Self {
         Self::default()
     }

@@ -1,9 +1,9 @@
-//! Mutual TLS between the servers of a cluster, with certificates that are made from the cluster secret.
+//! Mutual TLS between the servers of a cluster, with certificates derived from the cluster secret.
 //!
-//! From the [`ClusterSecret`] every server derives the same certificate authority. With it, each server signs a short-lived
-//! certificate for itself, for the name `node.<cluster>.roomcast`. Both sides of a connection show a certificate, and check
-//! authority, time and name of the other. There is only TLS 1.3, without resumption and early data, so that every connection is
-//! checked in full. PEM files can take the place of the secret.
+//! Every server derives the same certificate authority from the [`ClusterSecret`], and uses it to issue itself a short-lived certificate
+//! for the name `node.<cluster>.roomcast`. Both sides of a connection present a certificate and verify the other's issuer, validity period
+//! and name. Only TLS 1.3 is supported, without resumption or early data, so that every connection is fully verified. PEM files can replace
+//! the secret.
 
 mod refused;
 mod secret;
@@ -34,28 +34,28 @@ pub(crate) use refused::{OTHER_PROTOCOL, explain, verify_peer_name};
 pub(crate) use secret::ClusterName;
 pub use secret::{ClusterSecret, SecretError};
 
-/// The application protocol of connections between servers. Its number changes with the format of the first bytes.
+/// The ALPN identifier for connections between servers. Its number changes with the format of the first bytes.
 const ALPN: &[u8] = b"roomcast/1";
-/// How long the certificates that a server signs for itself are valid. They are renewed after half of this time.
+/// The validity period of the certificates that a server issues to itself. They are renewed halfway through it.
 const LIFETIME: Duration = Duration::from_secs(24 * 3600);
-/// How far the start of a certificate lies in the past, so that servers with a slow clock accept it.
+/// How far a certificate is backdated, so that servers whose clock is behind accept it.
 const BACKDATE: Duration = Duration::from_secs(3600);
-/// The last second of the year 9999, which is the last date in a certificate (RFC 5280, section 4.1.2.5).
+/// The last second of the year 9999, the latest date that a certificate can hold (RFC 5280, section 4.1.2.5).
 const END_OF_TIME: Duration = Duration::from_secs(253_402_300_799);
 
-/// The PEM files of a server whose certificate is not made from a secret.
+/// The PEM files for a server whose certificate is not derived from a secret.
 #[derive(Clone, Debug)]
 pub struct PemFiles {
-    /// The certificates of the accepted authorities. There are several while a new authority takes the place of an old one.
+    /// The certificates of the trusted authorities. There are several while one authority is being rotated to another.
     pub ca: PathBuf,
-    /// The certificate of this server for `node.<cluster>.roomcast`, valid for client and server authentication, followed by the
-    /// certificates between it and the authority.
+    /// This server's certificate for `node.<cluster>.roomcast`, valid for client and server authentication, followed by any intermediate
+    /// certificates.
     pub cert: PathBuf,
-    /// The private key of the certificate, not encrypted.
+    /// The certificate's private key, unencrypted.
     pub key: PathBuf,
 }
 
-/// The certificate of this server, and the authorities that it accepts.
+/// This server's certificate source and the authorities that it trusts.
 pub(crate) struct Identity {
     cluster: ClusterName,
     source: Source,
@@ -80,8 +80,8 @@ pub(crate) struct Tls {
 }
 
 impl Identity {
-    /// Signs certificates with the authority of `secret`. The authorities of `also_accepted` are trusted, too, so that the secret can
-    /// be changed without a stop.
+    /// Signs certificates with the authority derived from `secret`. The authorities of `also_accepted` are trusted too, so that the secret
+    /// can be rotated without downtime.
     pub(crate) fn from_secret(
         cluster: ClusterName,
         secret: &ClusterSecret,
@@ -105,12 +105,12 @@ impl Identity {
         matches!(self.source, Source::Files(..))
     }
 
-    /// Returns a new certificate if one is due. `not_after` says when the current one expires.
+    /// Returns a new certificate if one is due. `not_after` is the expiry time of the current one.
     pub(crate) fn renew(&self, not_after: SystemTime, now: SystemTime) -> anyhow::Result<Option<Tls>> {
         match &self.source {
             Source::Secret { issuer, authorities } => {
                 let left = not_after.duration_since(now).unwrap_or_default();
-                // A certificate that was made while the clock was ahead is not valid yet, so it is replaced.
+                // A certificate issued while the clock was ahead is not valid yet, so it is replaced.
                 if left > LIFETIME / 2 && left <= LIFETIME + BACKDATE {
                     return Ok(None);
                 }
@@ -118,11 +118,11 @@ impl Identity {
                 Tls::new(chain, key, Arc::clone(authorities), now + LIFETIME).map(Some)
             }
             Source::Files(files, seen) => {
-                // Contents are compared instead of times, because a mounted Kubernetes Secret changes by a symbolic link.
+                // Compare contents instead of modification times, because Kubernetes updates a mounted Secret by swapping a symbolic link.
                 let [ca, cert, key] = [&files.ca, &files.cert, &files.key]
                     .map(|path| std::fs::read(path).with_context(|| unusable(path)));
                 let mut contents = [ca?, cert?, key?];
-                // PEM is ASCII. Windows PowerShell writes UTF-16, which has a zero beside each letter, and a byte-order mark.
+                // PEM is ASCII. Windows PowerShell writes UTF-16, which adds a zero byte to each character, and a byte-order mark.
                 contents.iter_mut().for_each(|pem| pem.retain(|byte| matches!(byte, 1..=127)));
                 let mut seen = seen.lock();
                 if seen.as_ref() == Some(&contents) {
@@ -136,8 +136,7 @@ impl Identity {
         }
     }
 
-    /// Reads new contents of the files. While only some of the files have been replaced, they do not fit together, which is an
-    /// error.
+    /// Parses new file contents. While only some of the files have been replaced, they do not match, which is an error.
     fn read(&self, files: &PemFiles, [ca, cert, key]: &[Vec<u8>; 3], now: SystemTime) -> anyhow::Result<Tls> {
         let mut authorities = RootCertStore::empty();
         for authority in certificates(ca).with_context(|| unusable(&files.ca))? {
@@ -162,7 +161,7 @@ fn certificates(contents: &[u8]) -> anyhow::Result<Vec<CertificateDer<'static>>>
     Ok(found)
 }
 
-/// Checks the certificate of this server as other servers will, as client and as server. Returns when it expires.
+/// Verifies this server's certificate as its peers will, for both client and server use. Returns its expiry time.
 fn check_own(
     chain: &[CertificateDer<'_>],
     authorities: &Arc<RootCertStore>,
@@ -177,8 +176,7 @@ fn check_own(
     let client = WebPkiClientVerifier::builder_with_provider(Arc::clone(authorities), provider).build()?;
     server.verify_server_cert(cert, between, &name, &[], now)?;
     client.verify_client_cert(cert, between, now)?;
-    // The verifier does not give the dates of certificates, but its error about an expired one does. Those between this one and the authority
-    // may end earlier.
+    // The verifier does not expose validity dates, but its expiry error does. Intermediate certificates may expire before the leaf.
     let mut end = UnixTime::since_unix_epoch(END_OF_TIME);
     while let Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) =
         server.verify_server_cert(cert, between, &name, &[], end)
@@ -196,7 +194,7 @@ impl Tls {
         not_after: SystemTime,
     ) -> anyhow::Result<Self> {
         let provider = crypto_provider();
-        // The verifier checks authority and time. [`verify_peer_name`] checks the name.
+        // The verifier checks the issuer and the validity period. [`verify_peer_name`] checks the name.
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&authorities), Arc::clone(&provider));
         let mut server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -204,7 +202,7 @@ impl Tls {
             .with_client_cert_verifier(verifier.build()?)
             .with_single_cert(chain.clone(), key.clone_key())?;
         server.alpn_protocols = vec![ALPN.to_vec()];
-        // A resumed session would skip the check of certificates.
+        // A resumed session would skip certificate verification.
         server.send_tls13_tickets = 0;
         let mut client = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
@@ -220,21 +218,21 @@ impl Tls {
     }
 }
 
-/// The ciphers and the key exchange. They do not depend on the default of the process, which the program may have changed.
+/// The cipher suites and key exchange. They are independent of the process-wide default, which the application may have changed.
 fn crypto_provider() -> Arc<CryptoProvider> {
     use provider::cipher_suite::*;
-    // AES-128 comes first, because it is faster: 10 rounds for a block instead of 14. The order of the acceptor decides.
+    // AES-128 comes first because it is faster: 10 rounds per block instead of 14. The acceptor's preference order decides.
     let cipher_suites =
         vec![TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256];
     #[expect(deprecated, reason = "ring has no key exchange that is safe from quantum computers")]
     let ring = provider::default_provider();
-    // With several groups, rustls takes P-384, which doubles the CPU time when many servers start.
+    // With several groups, rustls picks P-384, which doubles the CPU time when many servers start.
     let kx_groups = vec![provider::kx_group::X25519];
     Arc::new(CryptoProvider { cipher_suites, kx_groups, ..ring })
 }
 
-/// The certificate of the authority. All servers make the same one, because nothing in it depends on the server or the time. It is
-/// never sent: only its subject and key matter.
+/// The CA certificate. All servers generate the same one, because nothing in it depends on the server or the time. It is never sent: only
+/// its subject and key matter.
 fn ca_certificate(secret: &ClusterSecret) -> anyhow::Result<CertificateDer<'static>> {
     Ok(ca_params().self_signed(&secret.ca_key()?)?.into())
 }
@@ -251,7 +249,7 @@ fn ca_params() -> CertificateParams {
     params
 }
 
-/// Signs a certificate for a new key.
+/// Generates a key and issues a certificate for it.
 fn sign(
     issuer: &Issuer<'static, KeyPair>,
     cluster: &ClusterName,

@@ -1,4 +1,4 @@
-//! Explains why the TLS handshake of a link failed, in words that help on both sides.
+//! Translates TLS handshake failures into actionable messages that are the same on both sides of the connection.
 
 use anyhow::Context;
 use quinn::{Connection, ConnectionError};
@@ -8,23 +8,22 @@ use rustls::server::ParsedCertificate;
 
 use super::ClusterName;
 
-/// The certificate of one side is not from an authority of the other.
+/// One side's certificate was not issued by an authority that the other side trusts.
 pub(super) const OTHER_SECRET: &str = "the other server has another cluster secret (or certificate authority): set the same ROOMCAST_SECRET \
-     on both. While you change the secret, put the other one into ROOMCAST_ALSO_ACCEPT. If they belong to two clusters, the seeds of one \
-     of them lead to the other: correct ROOMCAST_SEEDS";
-/// The authority is right, but the certificate names another cluster.
-pub(super) const OTHER_CLUSTER: &str = "the other server has the same secret but another cluster name: give both the same name, or other secrets";
+     on both. While rotating the secret, put the other one in ROOMCAST_ALSO_ACCEPT. If the servers belong to different clusters, the seeds of one \
+     point to the other: correct ROOMCAST_SEEDS";
+/// The authority is trusted, but the certificate names another cluster.
+pub(super) const OTHER_CLUSTER: &str = "the other server has the same secret but a different cluster name: give both the same name, or different secrets";
 /// A certificate has expired or is not valid yet.
-pub(super) const EXPIRED: &str = "the certificate of one server is not valid at this time: compare the clocks of both machines, then see \
+pub(super) const EXPIRED: &str = "one server's certificate has expired or is not valid yet: compare the clocks of both machines, then check \
      whether its server still renews it";
-pub(super) const NO_CERTIFICATE: &str = "the other side sent no certificate, so it is no roomcast server";
-pub(crate) const OTHER_PROTOCOL: &str =
-    "the other side speaks another protocol: it is no roomcast server, or one of another version";
+pub(super) const NO_CERTIFICATE: &str = "the other side sent no certificate, so it is not a roomcast server";
+pub(crate) const OTHER_PROTOCOL: &str = "the other side speaks a different protocol: it is not a roomcast server, or runs an incompatible version";
 
-/// The longest text of another server that is shown, in characters.
+/// The maximum number of characters shown from a peer-supplied text.
 const MAX_TEXT: usize = 200;
 
-/// Checks that the certificate of a dialler is for this cluster. The handshake checks the certificate of the acceptor.
+/// Verifies that a dialler's certificate is for this cluster. The handshake itself verifies the acceptor's certificate.
 pub(crate) fn verify_peer_name(connection: &Connection, cluster: &ClusterName) -> anyhow::Result<()> {
     let shown =
         connection.peer_identity().and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
@@ -33,11 +32,11 @@ pub(crate) fn verify_peer_name(connection: &Connection, cluster: &ClusterName) -
     verify_server_name(&cert, &ServerName::try_from(cluster.server_name())?).context(OTHER_CLUSTER)
 }
 
-/// The reason why TLS refused a connection, in the same words on both sides. `None` if the connection ended for another reason.
+/// Why TLS rejected a connection, worded the same on both sides. `None` if the connection closed for another reason.
 ///
-/// An acceptor learns the reason when it accepts. A dialler may learn it only after its dial has succeeded, because in TLS 1.3 the
-/// acceptor checks the certificate of the dialler last (RFC 8446, section 4.4). So for the dialler, a link is up when the first
-/// bytes of the acceptor arrive.
+/// An acceptor learns the reason when it accepts. A dialler may learn it only after its dial has succeeded, because in TLS 1.3 the acceptor
+/// verifies the dialler's certificate last (RFC 8446, section 4.4). The dialler therefore considers a link up only when the acceptor's
+/// first bytes arrive.
 pub(crate) fn explain(error: &ConnectionError) -> Option<String> {
     let (code, text) = match error {
         ConnectionError::TransportError(error) => (error.code, error.reason.clone()),
@@ -46,11 +45,11 @@ pub(crate) fn explain(error: &ConnectionError) -> Option<String> {
         }
         _ => return None,
     };
-    // The TLS alert in an error code of QUIC (RFC 9001, section 4.8).
+    // Extract the TLS alert from the QUIC error code (RFC 9001, section 4.8).
     let alert = u64::from(code).checked_sub(0x100).filter(|alert| *alert < 0x100)?;
     // The alerts of RFC 8446, section 6, as rustls uses them.
     let reason = match alert {
-        // All our authorities have the same subject, so another secret shows in the signature: `decrypt_error`.
+        // All derived authorities have the same subject, so a different secret shows up as a bad signature: `decrypt_error`.
         48 | 51 => OTHER_SECRET,
         42 => OTHER_CLUSTER,
         45 => EXPIRED,
@@ -61,7 +60,7 @@ pub(crate) fn explain(error: &ConnectionError) -> Option<String> {
     Some(reason.to_owned())
 }
 
-/// Cuts a text and replaces its control characters, because it may come from the network before anybody is authenticated.
+/// Truncates a text and replaces its control characters, because it may come from an unauthenticated peer.
 fn printable(text: &str) -> String {
     text.chars().take(MAX_TEXT).map(|c| if c.is_control() { '?' } else { c }).collect()
 }

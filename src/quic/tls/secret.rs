@@ -1,4 +1,4 @@
-//! The secret that a cluster shares, and the name of the cluster.
+//! The shared cluster secret, the keys derived from it, and the cluster name. Errors and `Debug` output never reveal the secret.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
@@ -12,22 +12,22 @@ use crate::base::parse::plain;
 
 /// The secret that all servers of a cluster share. Anyone who has it can join the cluster, so treat it like a private key.
 ///
-/// It has [`MIN_LEN`](Self::MIN_LEN) to [`MAX_LEN`](Self::MAX_LEN) bytes. Its text form has two hexadecimal digits for each byte,
-/// which need no quotes in shells, YAML and environment variables. `openssl rand -hex 32` prints a new one. White space, quotes, a
-/// byte-order mark and `0x` are ignored, and so is the UTF-16 of Windows PowerShell. `Debug` does not show the secret.
+/// It is [`MIN_LEN`](Self::MIN_LEN) to [`MAX_LEN`](Self::MAX_LEN) bytes long. Its text form is hexadecimal, two digits per byte, which
+/// needs no quoting in shells, YAML or environment variables. `openssl rand -hex 32` prints a new one. Whitespace, quotes, a byte-order
+/// mark and `0x` are ignored, and Windows PowerShell's UTF-16 is accepted. `Debug` does not show the secret.
 #[derive(Clone)]
 pub struct ClusterSecret(Vec<u8>);
 
 impl ClusterSecret {
-    /// The shortest secret, in bytes. The keys that are derived from it are as strong.
+    /// The minimum length in bytes. It matches the strength of the derived keys.
     pub const MIN_LEN: usize = 32;
-    /// The longest secret, in bytes. More adds no strength.
+    /// The maximum length in bytes. A longer secret adds no strength.
     pub const MAX_LEN: usize = 1024;
 
-    /// Makes a new secret of [`ClusterSecret::MIN_LEN`] bytes with random numbers of the operating system.
+    /// Generates a secret of [`ClusterSecret::MIN_LEN`] bytes from the operating system's random number generator.
     ///
     /// # Errors
-    /// [`SecretError::Random`] if the system gives no random numbers.
+    /// [`SecretError::Random`] if the random number generator fails.
     pub fn generate() -> Result<Self, SecretError> {
         let mut secret = Self(vec![0; Self::MIN_LEN]);
         SystemRandom::new().fill(&mut secret.0).map_err(|_| SecretError::Random)?;
@@ -53,9 +53,9 @@ impl ClusterSecret {
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self, SecretError> {
         let path = path.as_ref();
         let shown = || match path.to_str() {
-            // The text may be the secret itself, given in the wrong variable. It must not get into the log.
+            // The path may be the secret itself, set in the wrong variable. It must not reach the log.
             Some(text) if Self::parse(text).is_ok() => {
-                "the secret itself, which belongs into ROOMCAST_SECRET".into()
+                "the secret itself, which belongs in ROOMCAST_SECRET".into()
             }
             _ => path.into(),
         };
@@ -64,7 +64,7 @@ impl ClusterSecret {
         Self::parse_from(&String::from_utf8_lossy(&text), format!("file {}", path.display()))
     }
 
-    /// Reads the text form.
+    /// Parses the text form.
     ///
     /// # Errors
     /// [`SecretError::Unusable`] if the text is not hexadecimal, too short or too long.
@@ -72,7 +72,7 @@ impl ClusterSecret {
         Self::parse_from(text, "the given text".into())
     }
 
-    /// Makes a secret from its bytes.
+    /// Creates a secret from raw bytes.
     ///
     /// # Errors
     /// [`SecretError::Unusable`] if there are too few or too many bytes.
@@ -89,7 +89,7 @@ impl ClusterSecret {
         self.0.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// As [`ClusterSecret::parse`]. `origin` says in errors where the text comes from.
+    /// As [`ClusterSecret::parse`]. `origin` names the source of the text in errors.
     pub(crate) fn parse_from(text: &str, origin: String) -> Result<Self, SecretError> {
         let problem = match <[Self; 1]>::try_from(Self::parse_all(text, &origin)?) {
             Ok([secret]) => return Ok(secret),
@@ -99,11 +99,11 @@ impl ClusterSecret {
         Err(SecretError::Unusable { origin: format!("{origin} has {problem}") })
     }
 
-    /// Reads all secrets of a text, with commas, semicolons or white space between them. One secret may be broken into lines: words that are
-    /// all too short for a secret belong together.
+    /// Parses a list of secrets separated by commas, semicolons or whitespace. A single secret may be wrapped across lines: words are
+    /// concatenated if all of them are too short to be a secret.
     #[doc(hidden)]
     pub fn parse_all(text: &str, origin: &str) -> Result<Vec<Self>, SecretError> {
-        // UTF-16 that is read as UTF-8 has a zero beside each digit, and two replacement characters for its byte-order mark.
+        // UTF-16 read as UTF-8 has a zero byte beside each digit, and two replacement characters for its byte-order mark.
         let text = text.replace('\0', "");
         let is_between = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '\u{feff}' | '\u{fffd}');
         let mut secrets = Vec::new();
@@ -130,19 +130,21 @@ impl ClusterSecret {
             return Ok(secret);
         }
         let problem = match digits.iter().position(Option::is_none) {
-            Some(before) => format!("something else as character {} of {}", before + 1, digits.len()),
+            Some(before) => {
+                format!("a non-hexadecimal character at position {} of {}", before + 1, digits.len())
+            }
             None => format!("{} digits", digits.len()),
         };
         Err(SecretError::Unusable { origin: format!("{origin} has {problem}") })
     }
 
-    /// The key for the checksums of session ids.
+    /// The HMAC key for session id checksums.
     pub(crate) fn session_key(&self) -> anyhow::Result<hmac::Key> {
         hkdf::Salt::new(hkdf::HKDF_SHA256, CA_SALT)
             .extract(&self.0)
             .expand(&[SESSION_INFO], hmac::HMAC_SHA256)
             .map(hmac::Key::from)
-            .map_err(|_| anyhow::anyhow!("the key of session ids cannot be derived from the secret"))
+            .map_err(|_| anyhow::anyhow!("the session id key cannot be derived from the secret"))
     }
 
     /// The key of the certificate authority: an Ed25519 key (RFC 8032) whose seed is the HKDF-SHA256 of the secret (RFC 5869).
@@ -155,7 +157,9 @@ impl ClusterSecret {
             .extract(&self.0)
             .expand(&[CA_INFO], hkdf::HKDF_SHA256)
             .and_then(|key| key.fill(seed))
-            .map_err(|_| anyhow::anyhow!("the key of the cluster cannot be derived from its secret"))?;
+            .map_err(|_| {
+                anyhow::anyhow!("the certificate authority key cannot be derived from the secret")
+            })?;
         Ok(KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(&pkcs8[..]), &PKCS_ED25519)?)
     }
 }
@@ -166,7 +170,7 @@ impl fmt::Debug for ClusterSecret {
     }
 }
 
-/// Why there is no usable secret. The message never shows a part of the secret.
+/// Why no usable secret is available. The message never shows any part of the secret.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SecretError {
@@ -183,7 +187,7 @@ pub enum SecretError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The secret is not hexadecimal, too short to be safe, or too long. The server does not start.
@@ -197,16 +201,15 @@ pub enum SecretError {
         /// Where the secret came from, and what is wrong with it.
         origin: String,
     },
-    /// The operating system gave no random numbers. No secret is made.
-    #[error("the operating system gives no random numbers for a secret")]
+    /// The operating system's random number generator failed. No secret was generated.
+    #[error("cannot generate a secret: the operating system's random number generator failed")]
     Random,
 }
 
-/// The name of a cluster, which is the same on every server. A server with another name is refused, even if it has the right
-/// secret.
+/// The cluster name, which is the same on every server. A server with a different name is rejected, even if it has the right secret.
 ///
-/// It has 1 to 63 of `a-z`, `0-9` and `-`, without `-` at the ends, because it is a label of the DNS name in the certificates. Upper case
-/// becomes lower case, as in the DNS.
+/// It consists of 1 to 63 of `a-z`, `0-9` and `-`, without a leading or trailing `-`, because it is a label of the DNS name in the
+/// certificates. It is case-insensitive, as in DNS, and stored in lower case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterName(String);
 
@@ -291,10 +294,10 @@ mod tests {
             ("abcd", "4 digits"),
             (&"a".repeat(65), "65 digits"),
             (&"ab".repeat(1025), "2050 digits"),
-            (&format!("\"{}", "Zm9v".repeat(16)), "something else as character 1 of 64"),
-            (&"5f:5f".repeat(16), "something else as character 3 of 80"),
+            (&format!("\"{}", "Zm9v".repeat(16)), "a non-hexadecimal character at position 1 of 64"),
+            (&"5f:5f".repeat(16), "a non-hexadecimal character at position 3 of 80"),
             ("\"\"", "0 digits"),
-            // Of one secret, none of the lines would be long enough to be a secret.
+            // These are not lines of one wrapped secret, because a line is long enough to be a secret by itself.
             (&format!("{0} {0}", "5f".repeat(32)), "2 secrets"),
             (&format!("{} 5f", "5f".repeat(32)), "2 digits"),
         ] {
@@ -327,12 +330,12 @@ mod tests {
     #[test]
     fn from_files() {
         let error = ClusterSecret::from_file("0f".repeat(32)).unwrap_err().to_string();
-        assert!(!error.contains("0f0f") && error.contains("belongs into ROOMCAST_SECRET"), "{error}");
+        assert!(!error.contains("0f0f") && error.contains("belongs in ROOMCAST_SECRET"), "{error}");
         let dir = super::super::tests::TempDir::new("secret");
         let path = dir.path("secret");
         std::fs::write(&path, format!("  {}\r\n", "0f".repeat(32))).unwrap();
         assert_eq!(ClusterSecret::from_file(&path).unwrap().0, [15; 32]);
-        // The formats of shells, editors and Windows.
+        // Formats written by shells, editors and Windows.
         let digits = "0f".repeat(32);
         let utf_16 =
             |text: &str, to_bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to_bytes).collect();
@@ -344,7 +347,7 @@ mod tests {
             utf_16(&format!("\u{feff}\"{digits}\"\r\n"), u16::to_be_bytes),
             utf_16(&format!("{digits}\r\n"), u16::to_le_bytes),
             utf_16(&format!("{digits}\r\n"), u16::to_be_bytes),
-            // `$(cat secret)` leaves out the zeros.
+            // `$(cat secret)` drops the zero bytes.
             [b"\xff\xfe", digits.as_bytes(), b"\r"].concat(),
         ] {
             std::fs::write(&path, &text).unwrap();

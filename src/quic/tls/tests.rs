@@ -33,7 +33,7 @@ fn identity(text: &str, cluster: &str) -> Identity {
     Identity::from_secret(name(cluster), &secret(text), &[]).unwrap()
 }
 
-/// A server on loopback, with a certificate made at this time.
+/// A server on loopback, with a certificate issued at `now`.
 fn node(identity: Identity, now: SystemTime) -> anyhow::Result<Endpoint> {
     start(Ipv4Addr::LOCALHOST, identity, QuicConfig::default(), now)
 }
@@ -55,13 +55,13 @@ fn of(text: &str, cluster: &str) -> Endpoint {
 
 type Outcome = Result<Connection, ConnectionError>;
 
-/// Dials from `a` to `b`. Returns the results of both.
+/// Dials from `a` to `b`. Returns the result on each side.
 async fn connect(a: &quinn::Endpoint, b: &Endpoint, cluster: &str) -> (Outcome, Outcome) {
     let b = b.quinn();
     let to = (Ipv4Addr::LOCALHOST, b.local_addr().unwrap().port()).into();
     let dial = a.connect(to, &name(cluster).server_name()).unwrap();
     let accept = async { b.accept().await.unwrap().await };
-    timeout(LONG, async { tokio::join!(dial, accept) }).await.expect("both sides come to an end")
+    timeout(LONG, async { tokio::join!(dial, accept) }).await.expect("both handshakes finish")
 }
 
 /// Two connected servers of one cluster with these settings.
@@ -83,7 +83,7 @@ async fn refused(a: &quinn::Endpoint, b: &Endpoint, cluster: &str, reason: &str)
     let dialed = match dialed {
         Err(error) => error,
         // The acceptor refused the connection: see `explain`.
-        Ok(connection) => timeout(LONG, connection.closed()).await.expect("the dialler is told"),
+        Ok(connection) => timeout(LONG, connection.closed()).await.expect("the dialler is notified"),
     };
     assert_eq!(
         [explain(&dialed), explain(&accepted.unwrap_err())],
@@ -105,7 +105,7 @@ async fn connects(a: &Endpoint, b: &Endpoint, cluster: &str) {
     recv.read_exact(&mut [0; 4]).await.unwrap();
 }
 
-/// The certificate that the other side of a connection showed.
+/// The certificate that the peer presented.
 fn shown(connection: &Connection) -> CertificateDer<'static> {
     let chain = connection.peer_identity().unwrap().downcast::<Vec<CertificateDer<'static>>>().unwrap();
     chain[0].clone()
@@ -172,7 +172,7 @@ async fn certificates_out_of_their_time_are_refused() {
         refused(&good.quinn(), &wrong, "chat", EXPIRED).await;
         refused(&wrong.quinn(), &good, "chat", EXPIRED).await;
     }
-    // A difference of clocks below `BACKDATE` is accepted.
+    // Clock skew below `BACKDATE` is accepted.
     let ahead = node(identity("one", "chat"), now() + Duration::from_secs(3000)).unwrap();
     connects(&good, &ahead, "chat").await;
 }
@@ -181,7 +181,7 @@ async fn certificates_out_of_their_time_are_refused() {
 async fn a_certificate_of_a_clock_that_was_ahead_is_made_anew() {
     let (good, ahead) = (of("one", "chat"), node(identity("one", "chat"), now() + DAY / 4).unwrap());
     refused(&good.quinn(), &ahead, "chat", EXPIRED).await;
-    assert!(ahead.renew(now()).unwrap(), "nobody lets it in for five hours");
+    assert!(ahead.renew(now()).unwrap(), "peers would reject it for five hours");
     connects(&good, &ahead, "chat").await;
     assert!(!ahead.renew(now()).unwrap());
 }
@@ -221,7 +221,7 @@ async fn a_secret_is_changed_step_by_step() {
         connects(a, b, "chat").await;
         connects(b, a, "chat").await;
     }
-    // Two steps at once: only one of the two servers trusts the authority of the other.
+    // Skipping a rotation step: only one of the two servers trusts the other's authority.
     refused(&before.quinn(), &changed, "chat", OTHER_SECRET).await;
     refused(&changed.quinn(), &before, "chat", OTHER_SECRET).await;
 }
@@ -263,7 +263,7 @@ impl Drop for TempDir {
     }
 }
 
-/// An authority outside of roomcast, as cert-manager has it.
+/// An external certificate authority, such as one from cert-manager.
 fn authority(subject: &str) -> CertifiedIssuer<'static, KeyPair> {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, subject);
@@ -337,7 +337,7 @@ async fn pem_files_are_used_and_reloaded() {
     connects(&a, &b, "chat").await;
     assert!(!a.renew(now()).unwrap());
 
-    // A new authority takes over: `a` has its certificate from the new one, `b` still from the old one.
+    // CA rotation: `a` has a certificate from the new authority, `b` still from the old one.
     let both = ca_pem(&old) + &ca_pem(&new);
     write(&files_a, &both, &issue(&new, dns, in_days(60)));
     assert!(a.renew(now()).unwrap());
@@ -350,7 +350,7 @@ async fn pem_files_are_used_and_reloaded() {
     connects(&a, &b, "chat").await;
     connects(&b, &a, "chat").await;
 
-    // The formats of Windows. A file that was joined from two has a byte-order mark in the middle.
+    // Windows encodings. A concatenation of two files has a byte-order mark in the middle.
     let utf_16 = |text: String| {
         format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()
     };

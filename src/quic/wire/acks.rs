@@ -1,5 +1,5 @@
-//! Acknowledgements of sockets: the answers to [`Op::Deliver`](super::Op::Deliver). Socketioxide's own types are never encoded here, so that
-//! an update of it cannot change the bytes.
+//! Socket acknowledgements: the responses to [`Op::Deliver`](super::Op::Deliver). Socketioxide's own types are never serialized here, so
+//! that upgrading it cannot change the wire format.
 
 use std::collections::VecDeque;
 
@@ -12,8 +12,8 @@ use super::{FrameError, decode_body, encode_body};
 /// The acknowledgement of one socket, or the reason why there is none.
 pub(crate) type SocketAck = (Sid, Result<Value, NoAck>);
 
-/// Why a socket has not acknowledged a message. The names are those of `socketioxide::AckError`. The index of the variant is on the wire,
-/// also in [`NotSent`].
+/// Why a socket has not acknowledged a message. The names are those of `socketioxide::AckError`. The variant index is on the wire, also in
+/// [`NotSent`].
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum NoAck {
     Decode(String),
@@ -28,7 +28,7 @@ pub(crate) enum NotSent {
     Closed,
 }
 
-/// A value with its kind in front: [`TEXT`] with its attachments, or [`BINARY`].
+/// A value preceded by its kind: [`TEXT`] with its attachments, or [`BINARY`].
 type Body = (u8, Bytes, Option<VecDeque<Bytes>>);
 const TEXT: u8 = 0;
 const BINARY: u8 = 1;
@@ -45,15 +45,15 @@ pub(crate) fn encode_ack((socket, ack): SocketAck) -> Result<Bytes, FrameError> 
 /// Decodes an acknowledgement.
 pub(crate) fn decode_ack(bytes: &[u8]) -> Result<SocketAck, FrameError> {
     let (socket, body) = decode_body::<(&str, Result<Body, NoAck>)>(bytes)?;
-    let socket = socket.parse().map_err(|_| FrameError::Payload("an invalid id of a socket"))?;
+    let socket = socket.parse().map_err(|_| FrameError::Payload("invalid socket id"))?;
     let ack = match body {
         Ok((TEXT, text, attachments)) => {
-            let text = String::from_utf8(text.into())
-                .map_err(|_| FrameError::Payload("a text that is not UTF-8"))?;
+            let text =
+                String::from_utf8(text.into()).map_err(|_| FrameError::Payload("text is not valid UTF-8"))?;
             Ok(Value::Str(text.into(), attachments))
         }
         Ok((BINARY, bytes, None)) => Ok(Value::Bytes(bytes)),
-        Ok(_) => return Err(FrameError::Payload("an unknown kind of acknowledgement")),
+        Ok(_) => return Err(FrameError::Payload("unknown acknowledgement kind")),
         Err(reason) => Err(reason),
     };
     Ok((socket, ack))

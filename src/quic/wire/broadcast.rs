@@ -1,13 +1,13 @@
-//! Encodes and decodes the heads of broadcasts without bincode. The bytes are the same. With this, a server passes on about 1.15 times as
-//! many small messages (`cargo bench -p roomcast-testing --bench peers -- --systems roomcast --case 256`, with and without).
+//! A hand-written codec for broadcast headers, which produces the same bytes as bincode. It raises the throughput of small messages by a
+//! factor of about 1.15 (`cargo bench -p roomcast-testing --bench peers -- --systems roomcast --case 256`, with and without).
 
 use super::{BroadcastHeader, MAX_ROOMS, PayloadKind};
 use crate::base::trace::TraceContext;
 
-/// The index of [`Header::Broadcast`], which is the first byte of the head.
+/// The variant index of [`Header::Broadcast`](super::Header::Broadcast), which is the first byte of the header.
 pub(super) const INDEX: u8 = 6;
 
-/// Appends a head.
+/// Appends a header.
 pub(super) fn write(header: &BroadcastHeader<'_>, out: &mut Vec<u8>) {
     out.push(INDEX);
     text(header.ns, out);
@@ -42,7 +42,7 @@ fn number(number: usize, out: &mut Vec<u8>) {
     if number < 251 { out.push(number as u8) } else { large_number(number, out) }
 }
 
-/// A length over 4 GiB is cut off, but then the frame is over the limits and not sent.
+/// A length over 4 GiB is truncated, but such a frame exceeds the limits and is never sent.
 #[cold]
 fn large_number(number: usize, out: &mut Vec<u8>) {
     if let Ok(number) = u16::try_from(number) {
@@ -54,7 +54,7 @@ fn large_number(number: usize, out: &mut Vec<u8>) {
     }
 }
 
-/// Decodes a head that begins with [`INDEX`] into an empty one. Returns its length. None if the head is invalid.
+/// Decodes a header that begins with [`INDEX`] into an empty `header`. Returns its encoded length, or `None` if it is invalid.
 #[inline]
 pub(super) fn read<'a>(frame: &'a [u8], header: &mut BroadcastHeader<'a>) -> Option<usize> {
     let mut rest = Rest(frame.get(1..)?);
@@ -85,7 +85,7 @@ pub(super) fn read<'a>(frame: &'a [u8], header: &mut BroadcastHeader<'a>) -> Opt
     Some(frame.len() - rest.0.len())
 }
 
-/// The bytes that are not read yet.
+/// The unread bytes.
 struct Rest<'a>(&'a [u8]);
 
 impl<'a> Rest<'a> {
@@ -99,7 +99,7 @@ impl<'a> Rest<'a> {
         Some(chunk)
     }
 
-    /// Reads a number below 2^32. No field of a head has a larger one.
+    /// Reads a varint below 2^32. No field of a broadcast header is larger.
     fn number(&mut self) -> Option<u32> {
         match self.byte()? {
             251 => self.chunk().map(|bytes| u16::from_le_bytes(*bytes).into()),

@@ -1,4 +1,4 @@
-//! Encodes Socket.IO events for clients of socketioxide.
+//! Converts between Socket.IO events, as socketioxide's parsers encode them, and frame payloads.
 
 use std::collections::VecDeque;
 
@@ -17,7 +17,7 @@ use super::{FrameError, PayloadKind};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum SocketIoParser {
-    /// `socketioxide::ParserConfig::common()`, the default: JSON, with binary data beside it.
+    /// `socketioxide::ParserConfig::common()`, the default: JSON with binary attachments.
     #[default]
     Common,
     /// `socketioxide::ParserConfig::msgpack()`: MessagePack.
@@ -27,8 +27,8 @@ pub enum SocketIoParser {
 /// The payload of a frame and the lengths of its attachments.
 pub(crate) type Payload = (Bytes, SmallVec<[u32; 4]>);
 
-/// Event names that are reserved in the official libraries (`RESERVED_EVENTS` in socket.io-client and socket.io-parser). A client that gets
-/// such an event disconnects.
+/// Event names reserved by the official libraries (`RESERVED_EVENTS` in socket.io-client and socket.io-parser). A client that receives such
+/// an event disconnects.
 const RESERVED: [&str; 6] =
     ["connect", "connect_error", "disconnect", "disconnecting", "newListener", "removeListener"];
 
@@ -36,7 +36,7 @@ const RESERVED: [&str; 6] =
 pub(crate) fn check_name(event: &[u8]) -> Result<(), String> {
     let reserved = RESERVED.iter().find(|name| name.as_bytes() == event);
     reserved.map_or(Ok(()), |name| {
-        Err(format!("{name:?} is a reserved name, and clients that get it disconnect: use another one"))
+        Err(format!("{name:?} is a reserved name, and clients that receive it disconnect: use another one"))
     })
 }
 
@@ -44,7 +44,7 @@ pub(crate) fn check_name(event: &[u8]) -> Result<(), String> {
 pub(crate) fn check_encoded(kind: PayloadKind, payload: &[u8]) -> Result<(), String> {
     let name = match (kind, payload) {
         (PayloadKind::SocketIoText, [b'[', b'"', rest @ ..]) => rest.split(|byte| *byte == b'"').next(),
-        // In MessagePack: an array of up to 15 elements, or of more, that begins with a text of up to 31 bytes.
+        // MessagePack: a fixarray or array 16 whose first element is a fixstr (up to 31 bytes).
         (
             PayloadKind::SocketIoBytes,
             [0x90..=0x9f, text @ 0xa0..=0xbf, rest @ ..] | [0xdc, _, _, text @ 0xa0..=0xbf, rest @ ..],
@@ -70,7 +70,7 @@ pub(crate) fn encode_event<T: Serialize + ?Sized>(
     value.map(|value| (kind, encode_value(value))).map_err(|error| error.to_string())
 }
 
-/// Makes a payload from the value of a packet. A text is followed by its attachments.
+/// Converts a packet value to a payload. Text is followed by its attachments.
 pub(crate) fn encode_value(value: Value) -> Payload {
     let (text, attachments) = match value {
         Value::Bytes(bytes) => return (bytes, smallvec![]),
@@ -83,12 +83,12 @@ pub(crate) fn encode_value(value: Value) -> Payload {
     let mut payload = BytesMut::with_capacity(text.len() + total);
     payload.extend_from_slice(text.as_bytes());
     attachments.iter().for_each(|attachment| payload.extend_from_slice(attachment));
-    // A frame with a longer attachment is over the limit, and is not sent.
+    // A frame with a longer attachment exceeds the limit and is never sent.
     let lengths = attachments.iter().map(|a| u32::try_from(a.len()).unwrap_or(u32::MAX)).collect();
     (payload.freeze(), lengths)
 }
 
-/// Restores the value that the parser of the other server has made. Attachments and bytes share the memory of `payload`.
+/// Reconstructs the value that the sender's parser produced. Attachments and binary values share the memory of `payload`.
 pub(crate) fn decode_value(
     kind: PayloadKind,
     attachments: &[u32],
@@ -102,7 +102,7 @@ pub(crate) fn decode_value(
     let mut rest = payload.clone();
     let text = rest.split_to(text_len.ok_or(FrameError::Payload("attachments are longer than the payload"))?);
     let text = std::str::from_utf8(&text)
-        .map_err(|_| FrameError::Payload("a text that is not UTF-8"))
+        .map_err(|_| FrameError::Payload("text is not valid UTF-8"))
         .map(Str::copy_from_slice)?;
     let attachments: VecDeque<Bytes> =
         attachments.iter().map(|length| rest.split_to(*length as usize)).collect();

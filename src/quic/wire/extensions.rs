@@ -1,59 +1,58 @@
-//! Protocol extensions. A server lists the extensions that it knows after the head of its Hello.
+//! Protocol extensions, for feature negotiation. A server lists the extensions that it supports after its Hello header.
 //!
-//! Each extension has a number, a length and bytes, so a server can skip extensions that it does not know. A link uses a feature if both
-//! servers have named its extension. The first servers with protocol 3 know no extensions, and ignore the bytes after the head of a Hello.
+//! Each extension is encoded as type, length and value, so a server can skip unknown ones. A link uses a feature only if both servers have
+//! advertised its extension. The earliest protocol 3 servers support no extensions and ignore the bytes after the Hello header.
 
 use super::{BINCODE, FrameError};
 
-/// An extension that this server knows. The numbers are on the wire. A new extension gets the next number, and numbers are never used
-/// again.
+/// An extension that this server supports. The numbers are on the wire. A new extension gets the next number, and numbers are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Extension {
-    /// The bytes are the version of roomcast, as text.
+    /// The value is the roomcast version, as text.
     Version = 1,
-    /// The server can read [long heads](super::header_size).
+    /// The server can read [long headers](super::header_size).
     LongHeaders = 2,
     /// The server can read [`Header::QueuedBefore`](super::Header::QueuedBefore).
     QueuedBefore = 3,
-    /// The server accepts detours: streams with requests of clients whose sessions it has. On a link, this extension has no bytes. With the bytes
-    /// [`FOR_FORWARDING`], the connection is for detours, and is not a link.
+    /// The server accepts session forwarding: streams that carry requests of clients whose sessions it owns. On a link, the value is empty.
+    /// The value [`FOR_FORWARDING`] marks a forwarding connection, which is not a link.
     Forwarding = 4,
     /// Messages keep their order for a client that has just joined a room: [`Header::Barrier`](super::Header::Barrier).
     JoinBarrier = 5,
-    /// The server answers [`Op::WatchClients`](super::Op::WatchClients).
+    /// The server responds to [`Op::WatchClients`](super::Op::WatchClients).
     Presence = 6,
-    /// A datagram ends with the number of the last frame that was emitted before it, in 8 bytes, the lowest first.
+    /// A datagram ends with the sequence number of the last frame emitted before it, as a little-endian `u64`.
     DatagramSeq = 7,
     /// The server can read [`Header::LostCount`](super::Header::LostCount).
     LostCount = 8,
-    /// The server answers the backfills of replay with a logical clock and a ledger, and flags the broadcasts that end with an offset.
+    /// The server responds to replay backfill requests with a logical clock and a ledger, and flags broadcasts that end with an offset.
     Replay = 9,
-    /// The server answers and relays surveys of the cluster's status, which have streams of their own.
+    /// The server responds to and relays cluster status surveys, which use their own streams.
     Survey = 10,
-    /// The server answers requests for copies of the events of a room.
+    /// The server responds to requests for copies of a room's events.
     Tap = 11,
 }
 
-/// The bytes of [`Extension::Forwarding`] on a connection for detours.
+/// The value of [`Extension::Forwarding`] on a forwarding connection.
 const FOR_FORWARDING: &[u8] = &[1];
 
-/// The extensions in the Hello of a peer.
+/// The extensions in a peer's Hello.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Extensions {
-    /// The numbers of the extensions, as bits. Numbers above 63 are skipped.
+    /// A bit set of extension numbers. Numbers above 63 are skipped.
     bits: u64,
-    /// The version of roomcast. None if the peer has not named it.
+    /// The peer's roomcast version. `None` if it has not advertised one.
     pub(crate) version: Option<String>,
-    /// Whether the connection is for streams, and is not a link.
+    /// Whether this is a forwarding connection rather than a link.
     pub(crate) is_for_forwarding: bool,
 }
 
-/// The most extensions in a Hello.
+/// The maximum number of extensions in a Hello.
 const MAX_EXTENSIONS: usize = 256;
-/// The most bytes of an extension.
+/// The maximum length of an extension's value, in bytes.
 const MAX_EXTENSION_BYTES: usize = 1024;
-/// The longest version of roomcast, in bytes.
+/// The maximum length of the version string, in bytes.
 const MAX_VERSION_BYTES: usize = 64;
 
 impl Extensions {
@@ -86,13 +85,13 @@ pub(crate) fn encode(is_for_forwarding: bool) -> Vec<u8> {
     out
 }
 
-/// Decodes the extensions of a peer. Fails if one is incomplete or over a limit.
+/// Decodes a peer's extensions. Fails if one is truncated or exceeds a limit.
 pub(crate) fn decode(mut bytes: &[u8]) -> Result<Extensions, FrameError> {
     let (mut extensions, mut count) = (Extensions::default(), 0);
     while !bytes.is_empty() {
         let ((number, value), used): ((u64, &[u8]), _) =
             bincode::borrow_decode_from_slice(bytes, BINCODE.with_limit::<{ 2 * MAX_EXTENSION_BYTES }>())
-                .map_err(|_| FrameError::Payload("an extension that is cut off or too long"))?;
+                .map_err(|_| FrameError::Payload("an extension is truncated or too long"))?;
         bytes = &bytes[used..];
         count += 1;
         super::limit("extensions", count, MAX_EXTENSIONS)?;

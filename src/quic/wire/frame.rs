@@ -1,4 +1,4 @@
-//! Encoded frames in memory. The queues of all peers share them.
+//! Encoded frames in memory. A frame is encoded once, shared by all peer queues, and charged to the [`Budget`] once.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -11,39 +11,39 @@ use super::{FrameError, FrameLimits, Header, Kind, LENGTH_BYTES, encode_header, 
 
 /// Payloads up to this size are copied into the block of their frame.
 const INLINE_BYTES: usize = 2048;
-/// Payloads up to this size are copied for each link, and larger ones are not. For each packet, quinn searches all chunks that are not
-/// acknowledged yet, so few large chunks are faster.
+/// Payloads up to this size are copied for each link; larger ones are shared. quinn scans all unacknowledged chunks for each packet, so a
+/// few large chunks are faster.
 const COPIED_BYTES: usize = 8 * 1024;
-/// At least this many bytes of small frames that follow each other in a full block are not copied for each link either. A sender
-/// then needs a tenth less CPU time for a small message, although quinn then has more chunks to search.
+/// Consecutive small frames in a full block are also shared instead of copied if they add up to this size. That saves a tenth of the
+/// sender's CPU time per small message, although quinn then has more chunks to scan.
 const SHARED_BYTES: usize = BLOCK_BYTES / 2;
-/// Small frames share blocks of this size, so that few allocations are needed. A block is freed when all its frames are gone. So a single
-/// frame in a queue can keep a whole block in memory.
+/// Small frames share blocks of this size, to save allocations. A block is freed when all its frames are dropped, so a single queued frame
+/// can pin a whole block.
 const BLOCK_BYTES: usize = 8192;
-/// The capacity of a block. The head of the last frame may end after [`BLOCK_BYTES`].
+/// The capacity of a block. The header of the last frame may end after [`BLOCK_BYTES`].
 const BLOCK_CAPACITY: usize = BLOCK_BYTES + 256;
-/// The memory for an entry in the queue of a peer, beside the block. The times of entries are not counted: a queue stores at most one for
-/// each millisecond, in 16 bytes.
+/// The memory for one entry in a peer queue, excluding the block. Entry timestamps are not counted: a queue stores at most one per
+/// millisecond, in 16 bytes.
 const PLACE_BYTES: usize = 24;
-/// Each new block counts the memory for this many queue entries in advance. Counting an entry for each frame would take longer than
-/// queueing the frame.
+/// Each new block is charged in advance for this many queue entries. Charging for each frame separately would take longer than queueing the
+/// frame.
 const BLOCK_FRAMES: usize = 30;
-/// The memory for a block without its bytes and places.
+/// The memory for a block, excluding its bytes and queue entries.
 const BLOCK_OVERHEAD: usize = 96;
-/// The most free blocks that are kept for new frames. This is faster than new memory from the system, which is filled with zeros first.
+/// The maximum number of free blocks pooled for reuse. Reuse is faster than fresh memory from the system, which is zeroed first.
 const SPARE_BLOCKS: usize = 64;
 
-/// The memory that all frames of this server take. A frame counts once, however many peers it is for.
+/// The memory budget for all frames of this server. A frame counts once, regardless of how many peers it is queued for.
 #[derive(Debug)]
 pub(crate) struct Budget {
-    /// The most memory that frames may take, in bytes.
+    /// The memory limit for frames, in bytes.
     pub(crate) limit: usize,
     memory: Arc<Usage>,
-    /// The block for new small frames.
+    /// The block to which new small frames are appended.
     open: Mutex<Arc<Block>>,
 }
 
-/// The memory of all blocks.
+/// The memory usage of all blocks.
 #[derive(Debug, Default)]
 struct Usage {
     /// The bytes in use.
@@ -61,27 +61,27 @@ impl Budget {
         Arc::new(Self { limit, memory, open })
     }
 
-    /// The bytes that frames take now, including the block for new frames.
+    /// The bytes currently used by frames, including the open block.
     pub(crate) fn used(&self) -> usize {
         self.memory.used.load(Ordering::Relaxed)
     }
 
-    /// The most bytes that frames took since the last call.
+    /// The peak usage in bytes since the last call.
     pub(crate) fn take_most(&self) -> usize {
         self.memory.most.swap(0, Ordering::Relaxed).max(self.used())
     }
 }
 
-/// The bytes of one or more frames. They count for the [`Budget`] until all these frames are gone.
+/// The bytes of one or more frames. They are charged to the [`Budget`] until all of these frames are dropped.
 #[derive(Debug)]
 struct Block {
-    /// The length fields, heads and small payloads. Existing bytes never change.
+    /// The length fields, headers and small payloads. Existing bytes never change.
     bytes: Mutex<Content>,
-    /// A large payload. Then the block has only one frame. Otherwise empty.
+    /// A large payload, in which case the block holds only one frame. Otherwise empty.
     payload: Bytes,
-    /// Set if another block has the same payload, and counts it for the budget.
+    /// Set if another block shares the payload and is charged for it.
     _owner: Option<Arc<Self>>,
-    /// The bytes that the block counts for.
+    /// The bytes charged to the budget for this block.
     size: AtomicUsize,
     memory: Arc<Usage>,
 }
@@ -105,7 +105,7 @@ impl Deref for Content {
     }
 }
 
-/// The buffer of a full block. When nobody needs it any longer, new frames can use it.
+/// The buffer of a full block. It returns to the pool when dropped.
 struct Buffer {
     bytes: Vec<u8>,
     memory: Arc<Usage>,
@@ -128,7 +128,7 @@ impl Drop for Buffer {
 }
 
 impl Block {
-    /// A block with places for `frames` frames. With an `owner`, the payload is that of another block.
+    /// A block that is charged for `frames` queue entries. With an `owner`, the payload belongs to that block.
     fn new(
         owner: Option<Arc<Self>>,
         payload: Bytes,
@@ -152,7 +152,7 @@ impl Block {
         Self::new(None, Bytes::new(), bytes, BLOCK_FRAMES, memory)
     }
 
-    /// Ends a block for small frames.
+    /// Seals a block of small frames.
     fn close(&self) {
         let mut content = self.bytes.lock();
         if let Content::Open(bytes) = &mut *content {
@@ -183,12 +183,12 @@ pub(crate) struct Frame {
     /// Where the frame begins in the block. At most [`BLOCK_BYTES`].
     start: u16,
     kind: Kind,
-    /// Whether the frame has a [long head](long). Then the whole frame is the payload of its block.
+    /// Whether the frame has a [long header](header_size). If so, the whole frame is stored as the payload of its block.
     pub(crate) is_long: bool,
 }
 
 impl Frame {
-    /// Encodes a frame. Fails if the frame is over `limits`, or names more rooms than any server can read.
+    /// Encodes a frame. Fails if the frame exceeds `limits`, or names more rooms than any server can decode.
     pub(crate) fn new(
         header: &Header<'_>,
         payload: &Bytes,
@@ -216,7 +216,7 @@ impl Frame {
                 if bytes.capacity() > capacity {
                     open.count(bytes.capacity() - capacity);
                 }
-                // Both fit: the frame begins at `BLOCK_BYTES` or before, and a short head has at most 64 KiB.
+                // Both casts are lossless: the frame starts at or before `BLOCK_BYTES`, and a short header is at most 64 KiB.
                 let (start, end) = (start as u16, bytes.len() as u32);
                 return Ok(Self {
                     block: Arc::clone(&open),
@@ -250,7 +250,7 @@ impl Frame {
         Ok(Self { block, start: 0, end: 0, kind: header.kind(), is_long: true })
     }
 
-    /// Makes a copy of this frame with another frame before it, which has no payload. In a queue, they count as one frame.
+    /// Returns a copy of this frame, prefixed with a frame that consists only of `header`. A queue treats the two as one frame.
     pub(crate) fn behind(&self, header: &Header<'_>, budget: &Budget) -> Result<Self, FrameError> {
         let mut bytes = Vec::with_capacity(LENGTH_BYTES + 16 + self.in_block());
         encode_header(header, 0, &mut bytes)?;
@@ -267,9 +267,9 @@ impl Frame {
         self.in_block() + self.block.payload.len()
     }
 
-    /// Counts the memory for entries in this many queues. With many peers, the entries take more memory than a small frame.
+    /// Charges the budget for entries in this many queues. With many peers, the entries take more memory than a small frame.
     pub(crate) fn queued(&self, places: usize) {
-        // A block has at most `BLOCK_FRAMES` frames of this size or larger, and has counted an entry for each.
+        // A block holds at most `BLOCK_FRAMES` frames of this size or larger, and has been charged one entry for each.
         let counted = usize::from(self.len() >= BLOCK_BYTES / BLOCK_FRAMES);
         if places > counted {
             self.block.count((places - counted) * PLACE_BYTES);
@@ -280,7 +280,7 @@ impl Frame {
         self.kind
     }
 
-    /// Adds the next frame to this one, if it follows in the same block. Then both are written together. Returns whether this was possible.
+    /// Merges `next` into this frame if it directly follows in the same block, so that both are written together. Returns whether it did.
     pub(crate) fn append(&mut self, next: &Self) -> bool {
         let is_next =
             self.end == u32::from(next.start) && Arc::ptr_eq(&self.block, &next.block) && !self.is_long;
@@ -290,12 +290,12 @@ impl Frame {
         is_next
     }
 
-    /// The number of bytes in the block, which is all but a large payload.
+    /// The number of bytes stored in the block: everything except a large payload.
     fn in_block(&self) -> usize {
         self.end as usize - usize::from(self.start)
     }
 
-    /// The most bytes that [`write_to`](Self::write_to) copies.
+    /// An upper bound for the bytes that [`write_to`](Self::write_to) copies.
     pub(crate) fn copied(&self) -> usize {
         let payload = self.block.payload.len();
         let is_shared =
@@ -303,7 +303,7 @@ impl Frame {
         (if is_shared { 0 } else { self.in_block() }) + if payload <= COPIED_BYTES { payload } else { 0 }
     }
 
-    /// The bytes on the wire, in one piece.
+    /// The wire bytes as one contiguous buffer.
     pub(crate) fn to_bytes(&self) -> Bytes {
         let (mut small, mut out) = (Vec::new(), Vec::new());
         self.write_to(&mut small, &mut out);
@@ -314,8 +314,8 @@ impl Frame {
         }
     }
 
-    /// Appends the frame to the next write. At most [`copied`](Self::copied) bytes go into `small`. A large payload and many small frames
-    /// are not copied. Before they are added to `out`, the bytes in `small` are moved there.
+    /// Appends the frame to a write batch. At most [`copied`](Self::copied) bytes are copied into `small`. A large payload or a long series
+    /// of small frames is added to `out` without copying, after the contents of `small` have been moved there.
     pub(crate) fn write_to(&self, small: &mut Vec<u8>, out: &mut Vec<Bytes>) {
         let mut add = |small: &mut Vec<u8>, chunk: Bytes| {
             if !small.is_empty() {
@@ -338,8 +338,8 @@ impl Frame {
     }
 }
 
-/// Appends a frame whose payload has `payload_len` bytes. Of these, only `small` is added. Fails if the frame is over `max_bytes`. Then
-/// `bytes` is unchanged.
+/// Appends a frame with a payload of `payload_len` bytes, of which only `small` is written. Fails if the frame exceeds `max_bytes`, leaving
+/// `bytes` unchanged.
 #[inline]
 fn encode(
     header: &Header<'_>,

@@ -1,4 +1,4 @@
-//! The heads of frames.
+//! Frame headers. The order of variants and fields is the wire format, so it must not change.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use smallvec::SmallVec;
 use super::list;
 use crate::base::trace::TraceContext;
 
-/// The names of rooms. Most messages have one room. More places here would make every head larger, by 16 bytes each.
+/// Room names. Most messages have one room. Each additional inline slot would add 16 bytes to every header.
 pub(crate) type Names<'a> = SmallVec<[&'a str; 1]>;
 
-/// The head of a frame. The index of the variant is on the wire, so new variants go to the end: `Hello` is 0, and `LostCount` is 17. Existing
-/// variants get no new fields, because the payload begins right behind the last field.
+/// A frame header. The variant index is on the wire, so new variants go at the end: `Hello` is 0, and `LostCount` is 17. Existing variants
+/// cannot gain fields, because the payload starts right after the last field.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Header<'a> {
     /// The first frame in each direction.
@@ -20,41 +20,41 @@ pub(crate) enum Header<'a> {
     Hello(Hello<'a>),
     /// The sender refuses the link. The last frame of the connection.
     Refused(Refusal<'a>),
-    /// The last frame of the receiver that the sender has applied. The second frame in each direction.
+    /// The last frame from the receiver that the sender has applied. The second frame in each direction.
     Resume(Resume),
-    /// The next numbered frame has this number. At most [`super::MAX_FIRST`].
+    /// The sequence number of the next numbered frame. At most [`super::MAX_FIRST`].
     Start { first: u64 },
-    /// Sent regularly, as a sign of life. Acknowledges numbered frames.
+    /// Sent periodically as a liveness signal. Acknowledges numbered frames.
     Heartbeat(Heartbeat),
-    /// Rooms of the sender. The payload has their keys, with 8 bytes each.
+    /// The sender's rooms. The payload holds their keys, 8 bytes each.
     Rooms(RoomsHeader),
     /// A message for clients. Numbered.
     Broadcast(BroadcastHeader<'a>),
-    /// A request, or a command, which has no answers. Numbered.
+    /// A request, or a command, which has no responses. Numbered.
     Request(RequestHeader<'a>),
-    /// An answer to a request. The payload depends on the [`Op`] of the request. Numbered.
+    /// A response to a request. The payload depends on the request's [`Op`]. Numbered.
     Response { id: u64 },
-    /// The sender has finished its answers to a request. Numbered.
+    /// The sender has sent its last response to a request. Numbered.
     End { id: u64, status: EndStatus },
-    /// The sender accepts this many more answers to its request. Numbered.
+    /// Flow control credit: the sender accepts this many more responses to its request. Numbered.
     Credit { id: u64, answers: u32 },
-    /// The sender accepts no more answers to its request. Numbered.
+    /// The sender accepts no more responses to its request. Numbered.
     Cancel { id: u64 },
-    /// The servers of the cluster, for emitters and new servers. The payload is a list of [`super::MemberRecord`].
+    /// The cluster's member list, for emitters and new servers. The payload is a list of [`super::MemberRecord`].
     Members,
-    /// The next numbered frames were queued before this time on the clock of the sender. Only for servers that know
+    /// The next numbered frames were queued before this time on the sender's clock. Only for servers that support
     /// [`Extension::QueuedBefore`](super::extensions::Extension::QueuedBefore).
     QueuedBefore { before_us: u64 },
-    /// The sender holds messages of the receiver back, because the receiver may not know all rooms of the sender. The receiver answers with
-    /// [`BarrierAck`](Self::BarrierAck) and the same time. This variant and the next ones are only for servers that know
-    /// [`Extension::JoinBarrier`](super::extensions::Extension::JoinBarrier).
+    /// The sender is holding back the receiver's messages, because the receiver may not know all of the sender's rooms yet. The receiver
+    /// responds with [`BarrierAck`](Self::BarrierAck) and the same time. This variant and the following ones are only for servers that
+    /// support [`Extension::JoinBarrier`](super::extensions::Extension::JoinBarrier).
     Barrier { until_us: u64 },
-    /// The sender knows every room that the receiver had opened before this time on the clock of the receiver. All earlier messages of the
-    /// sender to these rooms came before this frame. Numbered.
+    /// The sender knows every room that the receiver opened before this time on the receiver's clock. All of the sender's earlier messages
+    /// to those rooms precede this frame. Numbered.
     BarrierAck { until_us: u64 },
-    /// The next frame was emitted before the frame with the number `than`. Several such frames were emitted in the order of `place`.
+    /// The next frame was emitted before the frame with sequence number `than`. `place` gives the emit order among several such frames.
     Backdated { than: u64, place: u64 },
-    /// How many messages were lost before the next [`Start`](Self::Start). Only for servers that know
+    /// How many messages were lost before the next [`Start`](Self::Start). Only for servers that support
     /// [`Extension::LostCount`](super::extensions::Extension::LostCount).
     LostCount { messages: u64 },
 }
@@ -102,7 +102,7 @@ impl Header<'_> {
         }
     }
 
-    /// Whether the frame has a number. Such frames are acknowledged, and sent again on the next link if they did not arrive.
+    /// Whether the frame has a sequence number. Such frames are acknowledged, and retransmitted on the next link if they did not arrive.
     pub(crate) fn is_numbered(&self) -> bool {
         !matches!(self.kind(), Kind::Control | Kind::Heartbeat | Kind::Rooms)
     }
@@ -111,13 +111,13 @@ impl Header<'_> {
 /// The first frame in each direction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello<'a> {
-    /// [`super::PROTOCOL`] of the sender.
+    /// The sender's [`super::PROTOCOL`].
     pub(crate) protocol: u16,
     pub(crate) cluster: &'a str,
-    /// The id of the sender.
+    /// The sender's node id.
     pub(crate) node: &'a str,
     pub(crate) incarnation: u64,
-    /// The number of the dial, if the sender has dialled. It distinguishes connections between the same runs.
+    /// The dial number, if the sender is the dialler. It distinguishes connections between the same two instances.
     pub(crate) nonce: u64,
     /// The address at which the sender can be dialled, as `ip:port`.
     pub(crate) advertise: &'a str,
@@ -129,18 +129,18 @@ pub(crate) struct Hello<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Refusal<'a> {
     pub(crate) kind: RefusalKind,
-    /// The reason, for the log of the receiver. At most 256 characters are used.
+    /// The reason, for the receiver's log. At most 256 characters are used.
     pub(crate) text: &'a str,
 }
 
-/// The kind of a refusal. The index of the variant is on the wire, so new variants go to the end.
+/// The kind of a refusal. The variant index is on the wire, so new variants go at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RefusalKind {
     /// The server has dialled itself.
     Own,
-    /// A newer run of the receiver is known, with this incarnation.
+    /// The sender knows a newer incarnation of the receiver.
     Stale { newer: u64 },
-    /// Another link between the same two runs is kept.
+    /// Another link between the same two instances is kept instead.
     Duplicate,
     /// The sender is stopping.
     Stopping,
@@ -148,51 +148,51 @@ pub(crate) enum RefusalKind {
     Other,
 }
 
-/// The state from which a new link continues.
+/// The state from which a new link resumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Resume {
-    /// The epoch of the sender's outbox. Frames of another epoch are numbered anew.
+    /// The epoch of the sender's outbox. Sequence numbers restart in each epoch.
     pub(crate) epoch: u64,
-    /// The last frame of the receiver that the sender has applied: its epoch and its number. None if the sender has applied no frame, or
-    /// has forgotten the receiver.
+    /// The epoch and sequence number of the last frame from the receiver that the sender has applied. `None` if the sender has applied no
+    /// frame, or has forgotten the receiver.
     pub(crate) received: Option<(u64, u64)>,
 }
 
-/// The content of a heartbeat. Times are in microseconds on the clock of the sender.
+/// The content of a heartbeat. Times are in microseconds on the sender's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Heartbeat {
     /// The last numbered frame that the sender has applied.
     pub(crate) applied: u64,
     /// When the heartbeat was sent.
     pub(crate) clock_us: u64,
-    /// The sender has reported every join before this time.
+    /// A watermark: the sender has reported every join before this time.
     pub(crate) complete_until_us: u64,
-    /// The smallest `sender's clock - receiver's clock` that the sender has measured. None if it has measured none.
+    /// The minimum of `sender's clock - receiver's clock` that the sender has measured. `None` before the first measurement.
     pub(crate) difference_us: Option<i64>,
 }
 
-/// Some rooms of the sender.
+/// An interest update: part of a snapshot of the sender's rooms, or a delta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RoomsHeader {
     pub(crate) part: RoomsPart,
-    /// No member joined one of the opened rooms before this time on the clock of the sender.
+    /// No member joined any of the opened rooms before this time on the sender's clock.
     pub(crate) since_us: u64,
     /// The number of opened rooms. Their keys come first in the payload, and the keys of closed rooms follow.
     pub(crate) opened: u32,
 }
 
-/// The meaning of [`Header::Rooms`]. The index of the variant is on the wire, so new variants go to the end.
+/// The meaning of [`Header::Rooms`]. The variant index is on the wire, so new variants go at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RoomsPart {
-    /// A part of all rooms of the sender. The first part replaces all earlier rooms.
+    /// One part of a snapshot of the sender's rooms. The first part replaces all earlier rooms.
     Snapshot { first: bool, last: bool },
-    /// The changes since the last frame.
+    /// A delta: the changes since the last frame.
     Update,
-    /// The sender wants every broadcast of these namespaces.
+    /// The sender subscribes to every broadcast in these namespaces.
     Namespaces,
 }
 
-/// The format of the payload of a broadcast. The index of the variant is on the wire, so new variants go to the end.
+/// The format of the payload of a broadcast. The variant index is on the wire, so new variants go at the end.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum PayloadKind {
     /// Bytes of the native API.
@@ -204,24 +204,24 @@ pub(crate) enum PayloadKind {
     SocketIoBytes,
 }
 
-/// A message and the clients that it is for.
+/// A message and its target clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BroadcastHeader<'a> {
     pub(crate) ns: &'a str,
     pub(crate) kind: PayloadKind,
-    /// The flags of the Socket.IO broadcast options, as bits: `0x02` broadcast, `0x04` volatile, `0x08` not compressed for clients. Servers
-    /// in Node.js also say with `0x10` and `0x20` which rooms are numbers and which are texts: see `src/nodejs/lib/rooms.ts`.
+    /// The Socket.IO broadcast flags, as bits: `0x02` broadcast, `0x04` volatile, `0x08` not compressed for clients. Node.js servers also
+    /// use `0x10` and `0x20` to mark which rooms are numbers and which are strings: see `src/nodejs/lib/rooms.ts`.
     pub(crate) flags: u8,
     /// The rooms. If empty, the message is for all clients of the namespace.
     #[serde(borrow, deserialize_with = "list::read")]
     pub(crate) rooms: Names<'a>,
-    /// The rooms whose members do not get the message.
+    /// The rooms whose members are excluded.
     #[serde(borrow, deserialize_with = "list::read")]
     pub(crate) except: Names<'a>,
     /// If set, the message is only for clients of the Socket.IO server with this id.
     pub(crate) server: Option<&'a str>,
-    /// If set, the message is only for this socket. With the flag `0x02`, it is for all others instead. This is as in the Socket.IO
-    /// broadcast options. A client of the native API has a number, which is unique on its server.
+    /// If set, the message is only for this socket. With the flag `0x02`, it is for all others instead, as in the Socket.IO broadcast
+    /// options. A client of the native API is identified by a number that is unique on its server.
     pub(crate) socket: Option<&'a str>,
     /// The lengths of the binary attachments at the end of the payload.
     #[serde(deserialize_with = "list::read")]
@@ -230,14 +230,14 @@ pub(crate) struct BroadcastHeader<'a> {
     pub(crate) trace: Option<TraceContext>,
 }
 
-/// The operation of a request or command. The index of the variant is on the wire, so new variants go to the end.
+/// The operation of a request or command. The variant index is on the wire, so new variants go at the end.
 ///
-/// The operation applies to the clients that [`RequestHeader::to`] selects. If its kind is [`PayloadKind::Native`], these are clients of the
-/// native API and sockets of Socket.IO servers. [`Deliver`](Self::Deliver) then only reaches clients of the native API. With another kind,
-/// only sockets of Socket.IO servers are selected. A list is divided into several answers: see [`super::parts`].
+/// The operation applies to the clients that [`RequestHeader::to`] selects. If its kind is [`PayloadKind::Native`], these are clients of
+/// the native API and sockets of Socket.IO servers, but [`Deliver`](Self::Deliver) reaches only the former. With another kind, only sockets
+/// of Socket.IO servers are selected. Lists are split across several responses: see [`super::parts`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Op {
-    /// Delivers the payload to the clients, and answers with their acknowledgements.
+    /// Delivers the payload to the clients, and responds with their acknowledgements.
     Deliver,
     /// Makes the clients join the rooms in `names`.
     Join,
@@ -245,27 +245,27 @@ pub(crate) enum Op {
     Leave,
     /// Disconnects the clients.
     Disconnect,
-    /// Answers with the rooms of the clients, as lists of names.
+    /// Responds with the rooms of the clients, as lists of names.
     Rooms,
-    /// Answers with the clients, as lists of [`super::SocketRecord`].
+    /// Responds with the clients, as lists of [`super::SocketRecord`].
     Sockets,
-    /// Answers with the number of clients, as a `u64` from each adapter.
+    /// Responds with the number of clients, as a `u64` from each adapter.
     Count,
-    /// Answers with all rooms of the namespace, as lists of [`super::RoomRecord`].
+    /// Responds with all rooms of the namespace, as lists of [`super::RoomRecord`].
     RoomSizes,
-    /// Calls the handlers for a server event. Its name is in `names`. The payload and the answers are JSON.
+    /// Calls the handlers for a server event, whose name is in `names`. The payload and the responses are JSON.
     ServerEvent,
-    /// Answers with the names of all rooms of the server, then with each room that is created or deleted: see `RoomUpdate` in
+    /// Responds with a snapshot of the server's room names, then with a delta for each room created or deleted: see `RoomUpdate` in
     /// `src/engine/presence/room_watch.rs`.
     WatchRooms,
-    /// Answers with the clients in some rooms, then with the changes: see [`WatchChange`](super::WatchChange). The request has no payload.
-    /// Commands with the same operation follow. Their payload is the number of the request, with 8 bytes (little endian), and a list of
-    /// changes. Only for servers that know [`Extension::Presence`](super::extensions::Extension::Presence).
+    /// Responds with a snapshot of the clients in some rooms, then with deltas: see [`WatchChange`](super::WatchChange). The request has no
+    /// payload. Commands with the same operation follow, whose payload is the request id (a little-endian `u64`) and a list of subscription
+    /// changes. Only for servers that support [`Extension::Presence`](super::extensions::Extension::Presence).
     WatchClients,
 }
 
 impl Op {
-    /// Whether clients get or notice something. Other operations only read the current state, or are for servers.
+    /// Whether the operation is visible to clients. Other operations only read the current state, or are addressed to servers.
     pub(crate) fn is_for_clients(self) -> bool {
         matches!(self, Self::Deliver | Self::Join | Self::Leave | Self::Disconnect)
     }
@@ -291,14 +291,14 @@ impl Op {
 /// A request or a command. Servers apply requests and broadcasts in the order in which they were sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RequestHeader<'a> {
-    /// The number of the request, which is unique in the run of the sender. 0 for a command, which has no answers.
+    /// The request id, unique within the sender's incarnation. 0 for a command, which has no responses.
     pub(crate) id: u64,
     pub(crate) op: Op,
-    /// How long the sender waits for answers, in milliseconds. 0 for no limit.
+    /// How long the sender waits for responses, in milliseconds. 0 for no limit.
     pub(crate) timeout_ms: u32,
-    /// How many answers may be sent before the sender allows more with [`Header::Credit`].
+    /// The initial flow control credit: how many responses may be sent before the requester grants more with [`Header::Credit`].
     pub(crate) credit: u32,
-    /// When the request was sent, on the clock of the sender. Joins by this request count from this time on.
+    /// When the request was sent, on the sender's clock. Joins caused by this request take effect from this time.
     pub(crate) at_us: u64,
     /// The rooms to join or to leave, or the name of a server event.
     #[serde(borrow, deserialize_with = "list::read")]
@@ -309,19 +309,19 @@ pub(crate) struct RequestHeader<'a> {
 }
 
 impl RequestHeader<'_> {
-    /// How long clients or handlers may take to answer. None for no limit.
+    /// How long clients or handlers may take to respond. `None` for no limit.
     pub(crate) fn timeout(&self) -> Option<Duration> {
         (self.timeout_ms > 0).then(|| Duration::from_millis(self.timeout_ms.into()))
     }
 }
 
-/// The result of a request at one server. The index of the variant is on the wire, so new variants go to the end.
+/// The result of a request at one server. The variant index is on the wire, so new variants go at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum EndStatus {
-    /// The server has sent all answers.
+    /// The server has sent all responses.
     Done,
-    /// The server has reached its limit of requests, and has done nothing.
+    /// The server has reached its request limit and has done nothing.
     Busy,
-    /// The server could not do it. Its log has the reason.
+    /// The request failed on the server. Its log has the reason.
     Failed,
 }

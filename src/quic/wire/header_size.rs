@@ -1,16 +1,16 @@
-//! The size of heads (pure).
+//! Computes header sizes without encoding (pure).
 //!
-//! Servers that do not know [`Extension::LongHeaders`](super::extensions::Extension::LongHeaders) have lower limits for the number of rooms, the
-//! length of names and the size of a head. A head over these limits is long, and such servers do not get it.
+//! Servers without [`Extension::LongHeaders`](super::extensions::Extension::LongHeaders) have lower limits on the room count, the name
+//! length and the header size. A header that exceeds these limits is *long*, and is never sent to such servers.
 
 use super::{BroadcastHeader, FrameError, FrameLimits, Header, MAX_HEAD_BYTES, MAX_ROOMS, limit};
 
-/// The most rooms, and the most excepted rooms, in a short head.
+/// The maximum number of rooms, and of excluded rooms, in a short header.
 const SHORT_ROOMS: usize = 1024;
-/// The most bytes that a head takes without its texts and the lengths of attachments.
+/// An upper bound for the size of a header, excluding its strings and attachment lengths.
 const FIXED_BYTES: usize = 96;
 
-/// The size of a head.
+/// The size of a header.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Length {
     /// An upper bound, at most [`FIXED_BYTES`] over the true size.
@@ -18,8 +18,8 @@ pub(crate) struct Length {
     pub(crate) is_long: bool,
 }
 
-/// Returns an upper bound for the size of a head that names one room and nothing else, if it is short. Most messages have such a head.
-/// Without this way around [`measure`], an emit takes 6 % more instructions (callgrind with `peers-worker`, 256 bytes).
+/// An upper bound for the size of a short header that names one room and nothing else, as most messages have. Without this fast path around
+/// [`measure`], an emit takes 6 % more instructions (callgrind with `peers-worker`, 256 bytes).
 #[inline]
 pub(crate) fn short_bytes(to: &BroadcastHeader<'_>, limits: &FrameLimits) -> Option<usize> {
     let ([room], [], []) = (&to.rooms[..], &to.except[..], &to.attachments[..]) else { return None };
@@ -28,8 +28,8 @@ pub(crate) fn short_bytes(to: &BroadcastHeader<'_>, limits: &FrameLimits) -> Opt
     (is_short && to.server.is_none() && to.socket.is_none()).then_some(bytes)
 }
 
-/// Measures the head of a broadcast, or of a request with `names`. Fails if a list has more than [`MAX_ROOMS`] entries, which no server can
-/// read.
+/// Measures the header of a broadcast, or of a request with `names`. Fails if a list has more than [`MAX_ROOMS`] entries, which no server
+/// can read.
 pub(crate) fn measure(
     to: &BroadcastHeader<'_>,
     names: &[&str],
@@ -52,7 +52,7 @@ pub(crate) fn measure(
     Ok(Length { bytes, is_long: is_long || bytes > MAX_HEAD_BYTES })
 }
 
-/// The size of an encoded length.
+/// The size of a varint-encoded length.
 fn number_bytes(number: usize) -> usize {
     match number {
         0..251 => 1,
@@ -61,7 +61,7 @@ fn number_bytes(number: usize) -> usize {
     }
 }
 
-/// Whether a head is long. Fails as [`measure`].
+/// Whether a header is long. Fails as [`measure`].
 #[inline]
 pub(crate) fn is_long(header: &Header<'_>, limits: &FrameLimits) -> Result<bool, FrameError> {
     let (to, names) = match header {

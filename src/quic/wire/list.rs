@@ -9,8 +9,8 @@ use smallvec::{Array, SmallVec};
 
 use super::MAX_ROOMS;
 
-/// Decodes a list of at most [`MAX_ROOMS`] items one by one, so that the memory depends on the bytes that have really arrived. The
-/// implementation in `SmallVec` reserves memory for the length in the frame. With it, a frame of 5 bytes could take 64 GiB.
+/// Decodes a list of at most [`MAX_ROOMS`] items one by one, so that memory use is bounded by the bytes actually received. `SmallVec`'s own
+/// implementation preallocates the declared length, which would let a 5-byte frame allocate 64 GiB.
 pub(crate) fn read<'de, D, A>(deserializer: D) -> Result<SmallVec<A>, D::Error>
 where
     D: Deserializer<'de>,

@@ -1,9 +1,9 @@
-//! Encodes and decodes frames. Only this module uses bincode.
+//! The wire format: encodes and decodes frames. Only this module uses bincode.
 //!
-//! The bytes of a frame are `length (u32, little endian) | header (bincode) | payload`. The length counts head and payload. [`Header`] and the
-//! types in it have every field. `docs/protocol.md` in the repository describes the life of a link.
+//! A frame is `length (u32, little endian) | header (bincode) | payload`. The length covers the header and the payload. [`Header`] and its
+//! nested types define every field. `docs/protocol.md` in the repository describes the lifecycle of a link.
 //!
-//! bincode writes the fields of a type in their order:
+//! bincode writes fields in declaration order:
 //!
 //! ```text
 //! unsigned number   below 251 one byte; else 251 and 2 bytes, 252 and 4, 253 and 8, little endian
@@ -14,7 +14,7 @@
 //! enum              the index of the variant as a number, then its fields
 //! ```
 //!
-//! So this is "hi" for the room `lobby` of `/chat`, from the native API:
+//! For example, this is "hi" for the room `lobby` in `/chat`, from the native API:
 //!
 //! ```text
 //! 17 00 00 00                      23 bytes follow
@@ -54,27 +54,26 @@ pub(crate) use self::response::{
 };
 use crate::base::ids::{NamespaceId, NodeId, RoomKey};
 
-/// The version of the protocol. Servers with different versions do not link.
+/// The protocol version. Servers with different versions do not link.
 pub(crate) const PROTOCOL: u16 = 3;
-/// The largest head that every server can read, in bytes. Only [`long`] heads are larger.
+/// The largest header that every server can decode, in bytes. Only [long](header_size) headers are larger.
 pub(crate) const MAX_HEAD_BYTES: usize = 64 * 1024;
-/// The smallest limit for frames that a server uses, in bytes. Servers tell each other their rooms and clients in frames of up to about half
-/// this size, however small the largest message may be.
+/// The lower bound for a server's frame size limit, in bytes. Servers exchange their rooms and clients in frames of up to about half this
+/// size, however low the message size limit is.
 pub(crate) const LEAST_FRAME_BYTES: usize = 512 * 1024;
-/// The most rooms, the most excepted rooms and the most attachments in one frame. For servers of older versions, the limits in [`long`]
-/// apply.
+/// The maximum number of rooms, of excluded rooms and of attachments in one frame. For older versions, the limits in [`header_size`] apply.
 pub(crate) const MAX_ROOMS: usize = 65_536;
-/// The highest number of the first frame on a link. With this limit, the numbers of frames cannot overflow.
+/// The maximum sequence number of the first frame on a link. This limit keeps sequence numbers from overflowing.
 pub(crate) const MAX_FIRST: u64 = 1 << 62;
 /// The size of the length field before each frame.
 pub(crate) const LENGTH_BYTES: usize = 4;
-/// The largest payload of an answer, in bytes.
+/// The maximum response payload, in bytes.
 const MAX_BODY_BYTES: usize = 16 << 20;
 
-/// Why a frame cannot be read or sent. If a peer sends an invalid frame, only the link to this peer ends.
+/// Why a frame cannot be decoded or sent. If a peer sends an invalid frame, only the link to that peer is closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The frame is over the limit.
+    /// The frame exceeds the size limit.
     #[error("the frame has {got} bytes: the limit is {limit}")]
     TooLarge {
         /// The length of the frame.
@@ -82,7 +81,7 @@ pub enum FrameError {
         /// The limit.
         limit: usize,
     },
-    /// A field is over its limit.
+    /// A field exceeds its limit.
     #[error("{field}: {got}, and the limit is {limit}")]
     Limit {
         /// The field.
@@ -92,10 +91,10 @@ pub enum FrameError {
         /// The limit.
         limit: usize,
     },
-    /// The head cannot be read.
-    #[error("unreadable frame head: {0}")]
+    /// The header cannot be decoded.
+    #[error("unreadable frame header: {0}")]
     Head(String),
-    /// The payload does not fit the head.
+    /// The payload does not match the header.
     #[error("unreadable payload: {0}")]
     Payload(&'static str),
 }
@@ -103,18 +102,18 @@ pub enum FrameError {
 /// The limits for frames from and to peers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FrameLimits {
-    /// The largest frame (head and payload), in bytes.
+    /// The largest frame (header and payload), in bytes.
     pub(crate) max_frame_bytes: usize,
-    /// The longest name of a room in a short head, in bytes.
+    /// The longest name of a room in a short header, in bytes.
     pub(crate) max_room_bytes: usize,
 }
 
-/// The configuration without a limit, because the size of a frame is checked before it is decoded. A limit of bincode would count more
-/// bytes than there are (n + 8 for a text of n bytes), and so reject valid frames.
+/// The bincode configuration. It has no limit, because the frame size is checked before decoding. bincode's limit overcounts (n + 8 bytes
+/// for a string of n bytes) and would reject valid frames.
 const BINCODE: Configuration = bincode::config::standard();
 
-/// Appends the length field and the head of a frame whose payload has `payload_len` bytes. Fails if the frame is over 4 GiB. Then `out` is
-/// unchanged.
+/// Appends the length field and the header of a frame with a payload of `payload_len` bytes. Fails if the frame exceeds 4 GiB, leaving
+/// `out` unchanged.
 pub(crate) fn encode_header(
     header: &Header<'_>,
     payload_len: usize,
@@ -143,8 +142,8 @@ pub(crate) fn encode_header(
     Err(error)
 }
 
-/// The length of the frame at the start of `buf`. None if the length field is not complete. Fails if the frame is over the limit, before
-/// the rest of it has to be read.
+/// The length of the frame at the start of `buf`. `None` if the length field is incomplete. Rejects an oversized frame before the rest of
+/// it is read.
 #[inline]
 pub(crate) fn frame_len(buf: &[u8], limits: &FrameLimits) -> Result<Option<usize>, FrameError> {
     let Some(length) = buf.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
@@ -155,22 +154,22 @@ pub(crate) fn frame_len(buf: &[u8], limits: &FrameLimits) -> Result<Option<usize
     Ok(Some(length))
 }
 
-/// Decodes the head of a frame, given without its length field. Also returns where the payload begins.
+/// Decodes the header of a frame, given without its length field. Also returns the payload offset.
 pub(crate) fn decode_header(frame: &[u8]) -> Result<(Header<'_>, usize), FrameError> {
     let mut header = Header::Broadcast(BroadcastHeader::default());
     let used = read_header(frame, &mut header)?;
     Ok((header, used))
 }
 
-/// As [`decode_header`], but writes the fields of a broadcast to where they stay, if `header` is an empty one. To copy them takes a twentieth of
-/// the time of a server that receives small messages (a profile of `cargo bench -p roomcast-testing --bench peers -- --systems roomcast --case
-/// 256`).
+/// As [`decode_header`], but decodes a broadcast in place if `header` is an empty broadcast header. Copying the fields costs a twentieth of
+/// the CPU time of a server that receives small messages (a profile of `cargo bench -p roomcast-testing --bench peers -- --systems roomcast
+/// --case 256`).
 #[inline]
 pub(crate) fn read_header<'a>(frame: &'a [u8], header: &mut Header<'a>) -> Result<usize, FrameError> {
     let used = if let Header::Broadcast(header) = header
         && frame.first() == Some(&broadcast::INDEX)
     {
-        let invalid = "a field of a broadcast is cut off, invalid or over its limit";
+        let invalid = "a broadcast field is truncated, invalid or over its limit";
         broadcast::read(frame, header).ok_or_else(|| FrameError::Head(invalid.into()))?
     } else {
         let used;
@@ -220,24 +219,24 @@ pub(crate) fn encode_frame<T: Serialize>(header: &Header<'_>, value: &T) -> Resu
     Ok(frame.into())
 }
 
-/// Encodes a value as the payload of an answer. Fails if it is over 16 MiB.
+/// Encodes a value as a response payload. Fails if it exceeds 16 MiB.
 pub(crate) fn encode_body<T: Serialize>(value: &T) -> Result<Bytes, FrameError> {
     let body = bincode::serde::encode_to_vec(value, BINCODE).map_err(|_| FrameError::Payload("a value"))?;
     if body.len() > MAX_BODY_BYTES { Err(FrameError::Payload("a value")) } else { Ok(body.into()) }
 }
 
-/// The number of bytes that a value takes in a payload.
+/// The encoded size of a value in a payload.
 fn encoded_len<T: Serialize>(value: &T) -> usize {
     bincode::serde::encode_into_std_write(value, &mut std::io::sink(), BINCODE).unwrap_or_default()
 }
 
-/// Decodes the payload of an answer, which must be exactly one value.
+/// Decodes a response payload, which must be exactly one value.
 pub(crate) fn decode_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, FrameError> {
     // bincode counts up to 8 bytes for each byte of the body.
     let config = BINCODE.with_limit::<{ 8 * MAX_BODY_BYTES }>();
     let decoded = bincode::serde::borrow_decode_from_slice::<T, _>(body, config);
     let (value, used) = decoded.map_err(|_| FrameError::Payload("not a value"))?;
-    if used == body.len() { Ok(value) } else { Err(FrameError::Payload("more than a value")) }
+    if used == body.len() { Ok(value) } else { Err(FrameError::Payload("trailing bytes after the value")) }
 }
 
 fn check(header: &Header<'_>, payload_len: usize) -> Result<(), FrameError> {
@@ -245,7 +244,7 @@ fn check(header: &Header<'_>, payload_len: usize) -> Result<(), FrameError> {
         Header::Broadcast(broadcast) => check_broadcast(broadcast, payload_len),
         Header::Request(request) => check_broadcast(&request.to, payload_len),
         Header::Start { first } if *first > MAX_FIRST => {
-            Err(FrameError::Head("a first number over the limit".into()))
+            Err(FrameError::Head("the first sequence number exceeds the limit".into()))
         }
         Header::Hello(hello) => {
             limit("cluster name", hello.cluster.len(), 255)?;
@@ -256,7 +255,7 @@ fn check(header: &Header<'_>, payload_len: usize) -> Result<(), FrameError> {
     }
 }
 
-/// Checks the fields of a broadcast, except for the lengths of lists, which are checked while they are decoded.
+/// Validates the fields of a broadcast, except for list lengths, which are checked during decoding.
 #[inline]
 fn check_broadcast(broadcast: &BroadcastHeader<'_>, payload_len: usize) -> Result<(), FrameError> {
     limit("namespace", broadcast.ns.len(), NamespaceId::MAX_LEN)?;
@@ -265,7 +264,7 @@ fn check_broadcast(broadcast: &BroadcastHeader<'_>, payload_len: usize) -> Resul
         return Err(FrameError::Payload("attachments are longer than the payload"));
     }
     match &broadcast.trace {
-        Some(trace) if !trace.is_valid() => Err(FrameError::Head("an empty trace context".into())),
+        Some(trace) if !trace.is_valid() => Err(FrameError::Head("the trace context has a zero id".into())),
         _ => Ok(()),
     }
 }

@@ -1,50 +1,50 @@
-//! The payloads with which servers tell each other which clients are in a room: see [`Op::WatchClients`](super::Op::WatchClients).
+//! The payloads of presence subscriptions between servers: see [`Op::WatchClients`](super::Op::WatchClients).
 //!
-//! The first answer for each room is a list of all clients, and changes follow. If messages are lost, the request ends, and the asker sends a
-//! new one.
+//! The first response for each room is a snapshot of its clients, and deltas follow. If messages are lost, the request ends and the
+//! requester sends a new one.
 
 use serde::{Deserialize, Serialize};
 
 use super::encoded_len;
 use super::response::{RESPONSE_BYTES, SocketRecord, parts};
 
-/// A change of the rooms that a server watches. Lists of these changes are in the payloads of commands: see
+/// A change to the set of rooms that a server subscribes to. Command payloads carry lists of these: see
 /// [`Op::WatchClients`](super::Op::WatchClients).
 ///
-/// The index of the variant is on the wire, so new variants go to the end.
+/// The variant index is on the wire, so new variants go at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum WatchChange<'a> {
-    /// The sender watches another room, which has this number in the answers.
+    /// The sender subscribes to a room. `watch` identifies the room in the responses.
     Begin {
         watch: u32,
         ns: &'a str,
         room: &'a str,
-        /// Whether only the number of clients is wanted.
+        /// Whether only the client count is requested.
         only_size: bool,
     },
-    /// The sender does not watch the room any more.
+    /// The sender unsubscribes from the room.
     End { watch: u32 },
 }
 
-/// Changes of the clients in a room. Answers to [`Op::WatchClients`](super::Op::WatchClients) are lists of these.
+/// Part of a snapshot of a room's clients, or a delta. Responses to [`Op::WatchClients`](super::Op::WatchClients) are lists of these.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RoomChange {
-    /// The number of the room.
+    /// The room's id from [`WatchChange::Begin`].
     pub(crate) watch: u32,
-    /// Whether this begins a list of all clients.
+    /// Whether this begins a snapshot.
     pub(crate) is_first: bool,
-    /// Whether this ends the list. Clients that are not in the list have left.
+    /// Whether this ends a snapshot. Clients that are not in the snapshot have left.
     pub(crate) is_last: bool,
-    /// The number of clients on this server. 0 if a list is wanted.
+    /// The number of clients on this server. 0 if the client list was requested.
     pub(crate) size: u64,
-    /// Clients that have left, even if they have come back.
+    /// Clients that have left, even if they have since rejoined.
     pub(crate) left: Vec<String>,
-    /// Clients that have come or have new data. Their rooms are empty.
+    /// Clients that have joined or have new data. Their `rooms` are empty.
     pub(crate) here: Vec<SocketRecord>,
 }
 
 impl RoomChange {
-    /// Divides a change into several of about [`RESPONSE_BYTES`].
+    /// Splits a change into parts of about [`RESPONSE_BYTES`].
     pub(crate) fn divide(self) -> Vec<Self> {
         if encoded_len(&self) <= RESPONSE_BYTES {
             return vec![self];

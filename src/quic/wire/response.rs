@@ -1,38 +1,38 @@
-//! The payloads of answers to requests.
+//! Response payloads.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::{FrameError, encoded_len};
 
-/// Lists are divided into answers of about this size.
+/// Lists are split into responses of about this size.
 pub(crate) const RESPONSE_BYTES: usize = 32 * 1024;
 
-/// A client. Answers to [`Op::Sockets`](super::Op::Sockets) are lists of these.
+/// A client. Responses to [`Op::Sockets`](super::Op::Sockets) are lists of these.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SocketRecord {
     /// The Socket.IO id, or the number of a client of the native API.
     pub(crate) id: String,
     /// The id of the Socket.IO server. None for a client of the native API.
     pub(crate) server: Option<String>,
-    /// The rooms of the client. Empty if a Socket.IO server has asked.
+    /// The client's rooms. Empty if the requester is a Socket.IO server.
     pub(crate) rooms: Vec<String>,
-    /// The data that the user has set for the client. Empty if a Socket.IO server has asked.
+    /// The application data attached to the client. Empty if the requester is a Socket.IO server.
     pub(crate) data: Vec<u8>,
 }
 
-/// A room. Answers to [`Op::RoomSizes`](super::Op::RoomSizes) are lists of these.
+/// A room. Responses to [`Op::RoomSizes`](super::Op::RoomSizes) are lists of these.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RoomRecord {
     pub(crate) room: String,
-    /// The number of members on the server that answers.
+    /// The number of members on the responding server.
     pub(crate) members: u64,
 }
 
-/// Acknowledgements of clients of the native API, in answers to [`Op::Deliver`](super::Op::Deliver).
+/// Acknowledgements from clients of the native API, in responses to [`Op::Deliver`](super::Op::Deliver).
 ///
-/// The first byte is 0 for [`Given`](Self::Given), and otherwise the [`AckError`]. Then come the numbers of the clients, with 8 bytes
-/// each (little endian). With [`Given`](Self::Given), the data of the acknowledgement follows.
+/// The first byte is 0 for [`Given`](Self::Given), and otherwise the [`AckError`]. The client ids follow, each a little-endian `u64`. For
+/// [`Given`](Self::Given), the acknowledgement data comes last.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Acknowledged {
     /// A client has acknowledged the message with this data.
@@ -41,19 +41,19 @@ pub(crate) enum Acknowledged {
     Failed(AckError, Vec<u64>),
 }
 
-/// Why a client gave no acknowledgement. Other clients are not affected.
+/// Why a client did not acknowledge a message. Other clients are not affected.
 // The values are on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum AckError {
-    /// The client did not acknowledge in time. It has the message. A later acknowledgement is ignored.
+    /// The client did not acknowledge in time. It has received the message. A later acknowledgement is ignored.
     #[error("it did not acknowledge in time")]
     TimedOut = 1,
-    /// The sink of the client dropped the [`AckSender`](crate::AckSender), or panicked. The client may have the message.
+    /// The client's sink dropped the [`AckSender`](crate::AckSender), or panicked. The client may have received the message.
     #[error("it gave no acknowledgement")]
     Dropped = 2,
-    /// The acknowledgement is larger than [`crate::node::config::LinkConfig::max_frame_bytes`] of that server, and is lost. The client
-    /// has the message.
+    /// The acknowledgement exceeds [`crate::node::config::LinkConfig::max_frame_bytes`] on the client's server, and is lost. The client has
+    /// received the message.
     #[error("its acknowledgement is too large")]
     TooLarge = 3,
 }
@@ -106,7 +106,7 @@ pub(crate) struct MemberRecord {
     pub(crate) addr: std::net::SocketAddr,
 }
 
-/// Divides a list into parts of about [`RESPONSE_BYTES`], each for one answer. An empty list has no parts.
+/// Splits a list into parts of about [`RESPONSE_BYTES`], one per response. An empty list has no parts.
 pub(crate) fn parts<T: Serialize>(items: Vec<T>) -> Vec<Vec<T>> {
     let mut parts: Vec<Vec<T>> = Vec::new();
     let mut room = 0;

@@ -44,10 +44,10 @@ fn round_trip(header: &Header<'_>, payload: &[u8]) {
     let length = frame_len(&wire, &LIMITS).unwrap().unwrap();
     assert_eq!(length + LENGTH_BYTES, wire.len());
     let (read, used) = decode_header(&wire[LENGTH_BYTES..]).unwrap();
-    // Compared as text, because `SmallVec` makes the lifetime of a head invariant.
+    // Compared as text, because `SmallVec` makes the lifetime of a header invariant.
     assert_eq!(format!("{read:?}"), format!("{header:?}"));
     assert_eq!(&wire[LENGTH_BYTES + used..], payload);
-    // The bytes must be those of bincode, even if the head is encoded without it.
+    // The bytes must be those of bincode, even if the header is encoded without it.
     assert_eq!(wire[LENGTH_BYTES..][..used], bincode::serde::encode_to_vec(header, BINCODE).unwrap());
 }
 
@@ -159,7 +159,7 @@ fn a_frame_counts_once_for_the_budget() {
     assert_eq!(out.len(), 3);
     assert!(
         Vec::from(out.swap_remove(0)).capacity() < 1_000,
-        "what waits for a slow peer holds no more than its bytes"
+        "a chunk queued for a slow peer has no spare capacity"
     );
     assert!(Frame::new(&header, &vec![2; 10_000].into(), &limits, &budget).is_err());
     drop((small, large));
@@ -215,7 +215,7 @@ fn any_bytes_are_decoded_or_rejected() {
     });
 }
 
-/// With heads up to every limit, because a frame that a peer cannot decode would block all frames after it.
+/// Covers headers up to every limit, because a frame that a peer cannot decode would block all later frames.
 #[test]
 fn what_is_encoded_can_be_decoded() {
     let text = "x".repeat(3 * LIMITS.max_room_bytes);

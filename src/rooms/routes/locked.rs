@@ -1,4 +1,4 @@
-//! Shards of the route table while they are locked.
+//! A guard over a set of route table shards. Shards are always locked in ascending order, which prevents deadlocks.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::rooms::Scope;
 use crate::rooms::late_join::{Complete, Record};
 use crate::rooms::peer_set::PeerSet;
 
-/// Locked shards with their numbers, in ascending order.
+/// Locked shards with their indices, in ascending order.
 pub(super) struct Locked<'t>(SmallVec<[(usize, MutexGuard<'t, Shard>); 1]>);
 
 impl<'t> Locked<'t> {
@@ -61,7 +61,7 @@ impl<'t> Locked<'t> {
         scope.keys().iter().for_each(|room| self.shard(*room).add_peers(*room, targets));
     }
 
-    /// Adds to `missed` the broadcasts to some rooms since a time that a peer did not get.
+    /// Appends to `missed` the broadcasts to `rooms` since `since_us` that a peer has not received.
     pub(super) fn find(
         &self,
         rooms: &[RoomKey],
@@ -73,7 +73,7 @@ impl<'t> Locked<'t> {
         Complete(rooms.iter().map(find).fold(true, |all, found| all & found))
     }
 
-    /// Queues all broadcasts of a namespace, or of all namespaces, since a time that a peer did not get. All shards must be locked.
+    /// Queues the broadcasts since `since_us` that a peer has not received, for one namespace or for all. All shards must be locked.
     pub(super) fn deliver_all(
         &self,
         slot: PeerSlot,
@@ -90,7 +90,7 @@ impl<'t> Locked<'t> {
     }
 }
 
-/// Queues broadcasts for a peer that missed them, in the order in which they were emitted.
+/// Queues broadcasts for a peer that missed them, in emit order.
 pub(super) fn deliver(slot: PeerSlot, mut missed: Vec<Arc<Record>>, queues: &impl Queues) {
     missed.sort_unstable_by_key(|record| record.number);
     let mut peer = PeerSet::default();

@@ -1,10 +1,10 @@
-//! The rooms of the other servers: which peers need a broadcast (pure).
+//! The route table: the peers' rooms, which determine which peers need a broadcast (pure).
 //!
-//! The table is divided into shards by room. Each shard has its own lock. A broadcast is looked up, queued for the peers and recorded while
-//! the shards of its rooms are locked. When a peer reports its rooms, the same shards are locked while its rooms change and the broadcasts
-//! that it missed are queued. So no broadcast falls between the two, and the broadcasts to a room keep their order.
+//! The table is sharded by room, with one lock per shard. A broadcast is routed, queued and added to the late-join buffer while the shards
+//! of its rooms are locked. A peer's interest update holds the same locks while it changes the peer's rooms and queues the broadcasts that
+//! the peer missed. So no broadcast falls between the two, and the broadcasts to a room keep their order.
 //!
-//! As long as the rooms of a peer are not known, the peer gets every broadcast.
+//! While a peer's rooms are unknown, it receives every broadcast.
 
 mod locked;
 mod peer;
@@ -27,46 +27,46 @@ use crate::rooms::late_join::{Complete, RECORD_BYTES, Record};
 use crate::rooms::local::Update;
 use crate::rooms::peer_set::PeerSet;
 
-/// The most rooms of a peer that are known only because of join commands of this server. Broadcasts to further rooms reach the peer when it
-/// reports these rooms.
+/// The maximum number of rooms per peer that are known only from this server's join commands. Broadcasts to further rooms reach the peer
+/// once it reports those rooms.
 const MAX_EXPECTED: usize = 4096;
-/// When the broadcasts that are kept for late joins reach their limit, each shard still keeps this part of it. So a busy room does not cost
-/// the others their broadcasts. All shards together can exceed the limit by an eighth.
+/// When the late-join buffer reaches its limit, each shard may still hold the limit divided by this number, so a busy room does not evict
+/// the broadcasts of other shards. All shards together can exceed the limit by an eighth.
 const SHARD_PART: usize = 8 * SHARDS;
 
 /// Limits of [`Routes`].
 #[derive(Debug, Clone)]
 pub(crate) struct RoutesConfig {
-    /// The most rooms of one peer. A peer with more rooms gets every broadcast.
+    /// The maximum number of rooms per peer. A peer with more rooms receives every broadcast.
     pub(crate) max_rooms_per_peer: usize,
-    /// The most bytes of broadcasts that are kept for late joins, except for the [`SHARD_PART`] of each shard.
+    /// The size limit of the late-join buffer in bytes, not counting each shard's reserve ([`SHARD_PART`]).
     pub(crate) recent_bytes: usize,
-    /// A peer that has not reported its joins for this time, in microseconds, gets every broadcast until it does.
+    /// A peer that has not reported its joins for this long, in microseconds, receives every broadcast until it does.
     pub(crate) silent_us: u64,
 }
 
-/// The queues for the peers. The functions are called while shards are locked. So they must not wait, and must not call [`Routes`].
+/// The peers' outgoing queues. The methods are called while shards are locked, so they must not block or call [`Routes`].
 pub(crate) trait Queues {
-    /// Queues a frame for peers. `number` is its place among all messages of this server. `at_us` is the time of a broadcast that is sent
-    /// late, on the clock of this server.
+    /// Queues a frame for peers. `number` is its position in this server's emit order. `at_us` is set for a broadcast that is sent late,
+    /// and is its emit time on the local clock.
     fn push(&self, peers: &PeerSet, frame: Frame, number: u64, at_us: Option<u64>);
 
-    /// Whether a peer knows that a broadcast is late. Otherwise clients get it, too, that have connected since, for example because they
-    /// have moved there from another server, where they got it before.
+    /// Whether a peer can recognize a broadcast as late. If not, it also delivers the broadcast to clients that have connected since, such
+    /// as clients that moved from another server and already received it there.
     fn notices_late(&self, _peer: PeerSlot) -> bool {
         true
     }
 
-    /// Adds the peers that get a broadcast to `room` only to keep a copy of it.
+    /// Adds the peers that receive a broadcast to `room` only to store a replica.
     fn add_replicas(&self, _room: RoomKey, _targets: &mut PeerSet) {}
 }
 
-/// The route table. All functions can be called from any thread.
+/// The route table. All methods can be called from any thread.
 ///
 /// Broadcasts: [`send`](Self::send) and [`lookup`](Self::lookup). Peers: [`add`](Self::add) first and [`remove`](Self::remove) last. In
 /// between, [`interest`](Self::interest) and [`heard`](Self::heard) for their messages, and [`sweep`](Self::sweep) several times a second.
 ///
-/// Locks are taken in this order: `peers`, then the shards by their numbers, then the locks of [`Queues`].
+/// Lock order: `peers`, then the shards by index, then the locks of [`Queues`].
 #[derive(Debug)]
 pub(crate) struct Routes {
     config: RoutesConfig,
@@ -74,7 +74,7 @@ pub(crate) struct Routes {
     peers: Mutex<BTreeMap<PeerSlot, PeerRooms>>,
     /// The number of messages so far.
     sent: AtomicU64,
-    /// The bytes of the broadcasts that are kept for late joins.
+    /// The size of the late-join buffer, in bytes.
     recent_bytes: AtomicUsize,
 }
 
@@ -89,8 +89,8 @@ impl Routes {
         }
     }
 
-    /// Queues a broadcast for every peer that may have members of its rooms, and keeps it for late joins at other peers. `now_us`
-    /// reads the clock while the rooms are locked. Returns the peers.
+    /// Queues a broadcast for every peer that may have members in its rooms, and buffers it for late joins on the other peers. `now_us`
+    /// reads the clock while the rooms are locked. Returns the target peers.
     pub(crate) fn send(
         &self,
         scope: Scope<'_>,
@@ -127,12 +127,12 @@ impl Routes {
         }
     }
 
-    /// The place of the next message among all messages of this server.
+    /// Allocates the next position in this server's emit order.
     pub(crate) fn next_number(&self) -> u64 {
         self.sent.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The peers that may have members of some rooms, or clients of the whole namespace if there are no `rooms`.
+    /// The peers that may have members in `rooms`, or clients anywhere in the namespace if `rooms` is empty.
     pub(crate) fn lookup(&self, namespace: RoomKey, rooms: &[RoomKey]) -> PeerSet {
         let scope = Scope { namespace, rooms };
         let mut targets = PeerSet::default();
@@ -140,7 +140,7 @@ impl Routes {
         targets
     }
 
-    /// The number of peers that have told that they have members of a room. Those with too many rooms to tell count for every room.
+    /// The number of peers that have reported members in a room. Peers over the room limit count for every room.
     pub(crate) fn peers_with(&self, room: RoomKey) -> usize {
         let (peers, shards) = (self.peers.lock(), self.lock(&[room]));
         let has_room = |(slot, peer): &(&PeerSlot, &PeerRooms)| {
@@ -149,18 +149,18 @@ impl Routes {
         peers.iter().filter(has_room).count()
     }
 
-    /// Whether a peer has told that it has members of a room.
+    /// Whether any peer has reported members in a room.
     pub(crate) fn is_open(&self, room: RoomKey) -> bool {
         self.lock(&[room]).shard(room).is_open(room)
     }
 
-    /// Whether a peer has told that it has clients in a namespace, and does not want every broadcast.
+    /// Whether a peer has reported clients in a namespace, and does not receive every broadcast in it anyway.
     pub(crate) fn has_clients(&self, slot: PeerSlot, namespace: RoomKey) -> bool {
         let shards = self.lock(&[namespace]);
         shards.any().knows_rooms(namespace, slot) && shards.shard(namespace).has(namespace, slot)
     }
 
-    /// Adds a peer. It gets every broadcast until its rooms are known.
+    /// Adds a peer. It receives every broadcast until its rooms are known.
     pub(crate) fn add(&self, slot: PeerSlot) {
         self.peers.lock().insert(slot, PeerRooms::default());
         for shard in self.lock_all().iter_mut() {
@@ -169,7 +169,7 @@ impl Routes {
         }
     }
 
-    /// Removes a peer. After this, another peer can get its slot.
+    /// Removes a peer. Its slot can then be reused.
     pub(crate) fn remove(&self, slot: PeerSlot) {
         let mut peers = self.peers.lock();
         let Some(peer) = peers.remove(&slot) else { return };
@@ -182,8 +182,8 @@ impl Routes {
         }
     }
 
-    /// Applies a message of a peer about its rooms, with times on its own clock: see [`RoomsPart`]. Queues the broadcasts that the peer has
-    /// missed. Also returns whether the peer has too many rooms now. Such a peer gets every broadcast until its next snapshot.
+    /// Applies a peer's interest update, whose times are on the peer's clock: see [`RoomsPart`]. Queues the broadcasts that the peer has
+    /// missed. Also returns whether the peer now exceeds the room limit. Such a peer receives every broadcast until its next snapshot.
     pub(crate) fn interest(
         &self,
         slot: PeerSlot,
@@ -243,7 +243,7 @@ impl Routes {
         (complete, has_too_many)
     }
 
-    /// Applies a heartbeat of a peer. Returns whether its rooms are known.
+    /// Applies a peer's heartbeat. Returns whether its rooms are known.
     pub(crate) fn heard(&self, slot: PeerSlot, heartbeat: &Heartbeat, now_us: u64) -> bool {
         let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&slot) else { return false };
@@ -261,8 +261,8 @@ impl Routes {
         is_known
     }
 
-    /// Queues earlier broadcasts that a command must not overtake. These are the broadcasts to the rooms of `scope` that were not sent to
-    /// the peers, because the peers had not reported members.
+    /// Queues the earlier broadcasts that a command must not overtake: those to the rooms of `scope` that were not sent to these peers,
+    /// because the peers had not reported members.
     pub(crate) fn catch_up(
         &self,
         slots: impl Iterator<Item = PeerSlot>,
@@ -272,9 +272,9 @@ impl Routes {
         let peers = self.peers.lock();
         let shards = if scope.rooms.is_empty() { self.lock_all() } else { self.lock(scope.rooms) };
         for slot in slots.filter(|slot| queues.notices_late(*slot)) {
-            // A peer whose rooms are not known got every broadcast.
+            // A peer whose rooms are unknown has received every broadcast.
             let Some(peer) = peers.get(&slot).filter(|peer| peer.is_known) else { continue };
-            // Broadcasts that are not kept any more count as lost later, when the peer reports its members.
+            // Evicted broadcasts are counted as lost later, when the peer reports its members.
             if scope.rooms.is_empty() {
                 let _ = shards.deliver_all(slot, Some(scope.namespace), peer.complete_us, queues);
             } else {
@@ -285,8 +285,8 @@ impl Routes {
         }
     }
 
-    /// Notes a command of this server that makes clients of a peer join rooms. `order` is the number of its frame. From now on broadcasts
-    /// to these rooms go to the peer.
+    /// Records a command from this server that makes a peer's clients join rooms. `seq` is the sequence number of its frame. From now on,
+    /// broadcasts to these rooms go to the peer.
     pub(crate) fn ordered(&self, slot: PeerSlot, rooms: &[RoomKey], order: Seq, now_us: u64) {
         let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&slot) else { return };
@@ -303,29 +303,28 @@ impl Routes {
         }
     }
 
-    /// This server leaves, so it cannot send anything late. Queues the kept broadcasts for every peer that [notices](Queues::notices_late)
-    /// that they are late. From now on these peers get every broadcast.
+    /// Prepares this server to leave, after which it cannot send anything late. Queues the buffered broadcasts for every peer that
+    /// [recognizes](Queues::notices_late) them as late. From now on, these peers receive every broadcast.
     pub(crate) fn leave(&self, queues: &impl Queues) {
         for (slot, peer) in self.peers.lock().iter_mut().filter(|(slot, _)| queues.notices_late(**slot)) {
-            // Broadcasts that were dropped because of the limit are not reported again.
+            // Broadcasts that were evicted at the memory limit are not reported again.
             let _ = self.make_unknown(*slot, peer, queues);
             peer.has_snapshot = false;
         }
     }
 
-    /// Converts a time on the clock of a peer to the clock of this server. The result is never later than the true time. Returns none if
-    /// the difference between the clocks is not known.
+    /// Converts a peer's timestamp to the local clock. The result is never later than the true time. `None` if the clock offset is unknown.
     pub(crate) fn to_own_clock(&self, slot: PeerSlot, peer_us: u64) -> Option<u64> {
         Some(to_own_clock(peer_us, self.peers.lock().get(&slot)?.difference_us?))
     }
 
-    /// How much later than the clock of this server that of a peer is, or a little less. None if this is not known.
+    /// The peer's measured difference, `peer's clock - local clock`, which includes a one-way latency. `None` if it is unknown.
     pub(crate) fn difference_us(&self, slot: PeerSlot) -> Option<i64> {
         self.peers.lock().get(&slot)?.difference_us
     }
 
-    /// Finds peers that have become silent, and queues the broadcasts that they may have missed. Returns these peers. [`Complete`] says
-    /// whether all of the broadcasts were still there.
+    /// Finds peers that have gone silent, and queues the broadcasts that they may have missed. Returns these peers. [`Complete`] indicates
+    /// whether all of those broadcasts were still buffered.
     pub(crate) fn sweep(&self, now_us: u64, queues: &impl Queues) -> Vec<(PeerSlot, Complete)> {
         let mut silent = Vec::new();
         let mut peers = self.peers.lock();
@@ -338,7 +337,7 @@ impl Routes {
         silent
     }
 
-    /// Forgets broadcasts that no late join can need.
+    /// Discards broadcasts that no late join can need.
     fn forget(&self, peers: &BTreeMap<PeerSlot, PeerRooms>, now_us: u64) {
         if self.recent_bytes() == 0 {
             return;
@@ -356,17 +355,17 @@ impl Routes {
         self.peers.lock().get(&slot).map_or(0, |peer| peer.rooms)
     }
 
-    /// The bytes of the broadcasts that are kept for late joins.
+    /// The size of the late-join buffer, in bytes.
     pub(crate) fn recent_bytes(&self) -> usize {
         self.recent_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether so many broadcasts are kept for late joins that the peers should say soon which of their joins they have told.
+    /// Whether the late-join buffer is so full that the peers should soon confirm up to when they have reported their joins.
     pub(crate) fn keeps_many(&self) -> bool {
         self.recent_bytes() > self.config.recent_bytes / 8
     }
 
-    /// From now on the peer gets every broadcast. Queues the broadcasts that it may have missed, too.
+    /// Switches the peer to receiving every broadcast, and queues the broadcasts that it may have missed.
     fn make_unknown(&self, slot: PeerSlot, peer: &mut PeerRooms, queues: &impl Queues) -> Complete {
         if !std::mem::take(&mut peer.is_known) {
             return Complete(true);
@@ -376,7 +375,7 @@ impl Routes {
         shards.deliver_all(slot, None, peer.complete_us, queues)
     }
 
-    /// Adds rooms from a snapshot. Until the snapshot is complete, the peer gets every broadcast, so it misses none.
+    /// Adds rooms from a snapshot. Until the snapshot is complete, the peer receives every broadcast, so it misses none.
     fn open(&self, slot: PeerSlot, peer: &mut PeerRooms, mut rooms: Vec<RoomKey>) {
         rooms.sort_unstable_by_key(|room| shard_of(*room));
         for rooms in rooms.chunk_by(|a, b| shard_of(*a) == shard_of(*b)) {

@@ -6,28 +6,28 @@ use crate::base::clock::offset::to_own_clock;
 use crate::base::ids::{RoomKey, Seq};
 use crate::quic::wire::Heartbeat;
 
-/// The most join commands that are remembered separately.
+/// The maximum number of join commands tracked individually.
 const MAX_ORDERS: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct PeerRooms {
-    /// Whether the rooms of the peer are known. Otherwise the peer gets every broadcast.
+    /// Whether the peer's rooms are known. Otherwise the peer receives every broadcast.
     pub(super) is_known: bool,
-    /// Whether the peer has sent a whole snapshot over this link.
+    /// Whether the peer has sent a complete snapshot over this link.
     pub(super) has_snapshot: bool,
     pub(super) is_over_limit: bool,
     /// The number of rooms in the table.
     pub(super) rooms: usize,
-    /// The smallest difference between its clock and the clock of this server that the peer has measured.
+    /// The minimum of `peer's clock - local clock`, as measured by the peer.
     pub(super) difference_us: Option<i64>,
-    /// The peer has reported every join before this time on the clock of this server.
+    /// A watermark on the local clock: the peer has reported every join before this time.
     pub(super) complete_us: u64,
-    /// Join commands of this server that the peer may not have applied yet: the frame number and the time of each.
+    /// Join commands from this server that the peer may not have applied yet: the sequence number and time of each.
     orders: VecDeque<(Seq, u64)>,
-    /// Rooms that the peer has not reported, but that are in the table because of a join command of this server. Each has the frame number
-    /// of the last such command.
+    /// Rooms that the peer has not reported, but that are in the table because of a join command from this server. Each maps to the
+    /// sequence number of the last such command.
     pub(super) expected: HashMap<RoomKey, Seq>,
-    /// The last frame of this server that the peer had applied at its last heartbeat.
+    /// The last frame from this server that the peer had applied at its last heartbeat.
     applied: Seq,
 }
 
@@ -42,8 +42,8 @@ impl PeerRooms {
         }
     }
 
-    /// Remembers a join command. At the limit, it is merged with the last one: the result has the time of the older command and the frame
-    /// number of the newer one.
+    /// Records a join command. At the limit, it is merged with the previous one: the result has the older time and the newer sequence
+    /// number.
     pub(super) fn ordered(&mut self, order: Seq, now_us: u64) {
         let last = if self.orders.len() < MAX_ORDERS { None } else { self.orders.pop_back() };
         self.orders.push_back((order, last.map_or(now_us, |(_, at_us)| at_us)));
@@ -52,7 +52,7 @@ impl PeerRooms {
     /// Applies a heartbeat. Returns expected rooms that the peer has not joined.
     pub(super) fn heard(&mut self, heartbeat: &Heartbeat) -> Vec<RoomKey> {
         self.difference_us = heartbeat.difference_us;
-        // The value of the previous heartbeat, because the peer may report a join only after the heartbeat that acknowledges the command.
+        // Use the previous heartbeat's value, because the peer may report a join only after the heartbeat that acknowledges the command.
         let applied = std::mem::replace(&mut self.applied, Seq(heartbeat.applied));
         while self.orders.pop_front_if(|(order, _)| *order <= applied).is_some() {}
         if let Some(difference_us) = self.difference_us {
@@ -62,15 +62,15 @@ impl PeerRooms {
         self.expected.extract_if(|_, order| *order <= applied).map(|(room, _)| room).collect()
     }
 
-    /// For rooms that the peer reports to have had members since `peer_us`, on its own clock. Returns since when the peer may have missed
-    /// broadcasts to them, on the clock of this server. Returns none while the peer gets every broadcast.
+    /// Given rooms that the peer reports as having members since `peer_us` on its clock, returns the local time from which it may have
+    /// missed broadcasts to them. `None` while the peer receives every broadcast.
     pub(super) fn since(&self, peer_us: u64) -> Option<u64> {
         let difference_us = self.difference_us.filter(|_| self.is_known)?;
         Some(to_own_clock(peer_us, difference_us).min(self.ordered_us()).max(self.complete_us))
     }
 
-    /// The time of the first join command that the peer may not have applied. A join counts since this time, even if the peer names a later
-    /// one. Another server may have sent the same command later, but its frame arrived first.
+    /// The time of the oldest join command that the peer may not have applied. A join takes effect from this time, even if the peer reports
+    /// a later one: another server may have sent the same command later, and its frame may have arrived first.
     fn ordered_us(&self) -> u64 {
         self.orders.front().map_or(u64::MAX, |(_, at_us)| *at_us)
     }

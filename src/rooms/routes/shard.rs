@@ -8,21 +8,21 @@ use crate::rooms::peer_set::{PeerSet, place};
 /// The number of shards, a power of two.
 pub(super) const SHARDS: usize = 64;
 
-/// The number of the shard for a room. Hash maps find their places by other bits of the key.
+/// The shard index for a room. The hash maps select buckets by other bits of the key.
 pub(super) fn shard_of(room: RoomKey) -> usize {
     (room.0 >> 40) as usize % SHARDS
 }
 
-/// Some rooms, with the peers that have members of them.
+/// A subset of the rooms, with the peers that have members in them.
 #[derive(Debug, Default)]
 pub(super) struct Shard {
-    /// The peers of each room, as bits. Each map is for 64 peers.
+    /// The peers of each room, as a bit mask. Each map covers 64 peers.
     rooms: Vec<RoomMap<u64>>,
     /// All peers. This field and the next two are the same in all shards.
     pub(super) present: PeerSet,
-    /// The peers whose rooms are not known. They get every broadcast.
+    /// The peers whose rooms are unknown. They receive every broadcast.
     pub(super) unknown: PeerSet,
-    /// The peers that want every broadcast of a namespace. Mostly empty.
+    /// The peers that subscribe to every broadcast in a namespace. Usually empty.
     namespaces: Vec<(RoomKey, PeerSet)>,
     pub(super) recent: LateJoinBuffer,
 }
@@ -35,31 +35,31 @@ impl Shard {
         }
     }
 
-    /// Whether it is known which rooms of a namespace a peer has.
+    /// Whether the peer's rooms in a namespace are known, so that it does not receive every broadcast there.
     pub(super) fn knows_rooms(&self, namespace: RoomKey, slot: PeerSlot) -> bool {
         let mut unknown = self.unknown.clone();
         self.add_peers_of_namespace(namespace, &mut unknown);
         !unknown.contains(slot)
     }
 
-    /// Whether any peer has members of a room.
+    /// Whether any peer has members in a room.
     pub(super) fn is_open(&self, room: RoomKey) -> bool {
         self.rooms.iter().any(|rooms| rooms.contains_key(&room))
     }
 
-    /// Whether a peer has members of a room.
+    /// Whether a peer has members in a room.
     pub(super) fn has(&self, room: RoomKey, slot: PeerSlot) -> bool {
         let (bank, bit) = place(slot);
         self.rooms.get(bank).and_then(|rooms| rooms.get(&room)).is_some_and(|peers| peers & bit != 0)
     }
 
-    /// Adds the peers that want every broadcast of a namespace to `peers`.
+    /// Adds the peers that subscribe to every broadcast in a namespace to `peers`.
     pub(super) fn add_peers_of_namespace(&self, namespace: RoomKey, peers: &mut PeerSet) {
         let wanted = self.namespaces.iter().filter(|(key, _)| *key == namespace);
         wanted.for_each(|(_, wanted)| peers.extend(wanted));
     }
 
-    /// Adds a peer to a room. Returns whether this is new.
+    /// Adds a peer to a room. Returns false if it was already present.
     pub(super) fn open(&mut self, room: RoomKey, slot: PeerSlot) -> bool {
         let (bank, bit) = place(slot);
         if bank >= self.rooms.len() {
@@ -71,7 +71,7 @@ impl Shard {
         is_new
     }
 
-    /// Removes a peer from a room. Returns whether the peer was there.
+    /// Removes a peer from a room. Returns whether it was present.
     pub(super) fn close(&mut self, room: RoomKey, slot: PeerSlot) -> bool {
         let (bank, bit) = place(slot);
         let Some(rooms) = self.rooms.get_mut(bank) else { return false };
@@ -87,7 +87,7 @@ impl Shard {
         was_open
     }
 
-    /// A peer wants every broadcast of a namespace.
+    /// Subscribes a peer to every broadcast in a namespace.
     pub(super) fn want_all(&mut self, namespace: RoomKey, slot: PeerSlot) {
         let place = self.namespaces.iter().position(|(key, _)| *key == namespace);
         let place = place.unwrap_or_else(|| {

@@ -5,15 +5,15 @@ use super::*;
 
 const SECOND_US: u64 = 1_000_000;
 const HEARTBEAT_US: u64 = SECOND_US / 2;
-/// When the clocks begin to be slewed, and the end.
+/// When slewing begins, and when the simulation ends.
 const ONSET_US: u64 = 20 * SECOND_US;
 const END_US: u64 = 90 * SECOND_US;
-/// The longest trip.
+/// The maximum one-way latency.
 const TRIP_US: u64 = 800;
 
 /// Two servers on one link, whose clocks are slewed.
 struct Pair {
-    /// By how many parts per million each clock is fast.
+    /// The rate error of each clock, in parts per million.
     ppm: [u64; 2],
     sides: [Side; 2],
     rng: StdRng,
@@ -22,8 +22,8 @@ struct Pair {
 #[derive(Default)]
 struct Side {
     difference: ClockOffset,
-    /// Set for a server of the first release. It keeps the smallest difference of the last 15 to 30 s, and ends the link when the sum of
-    /// both differences is less than -4 ms.
+    /// Set for a server of the first release. It keeps the minimum difference of the last 15 to 30 s, and closes the link when the sum of
+    /// both differences is below -4 ms.
     released: Option<[i64; 2]>,
     period_began_us: u64,
 }
@@ -43,7 +43,7 @@ impl Pair {
         released.map_or_else(|| difference.told_us(), |[a, b]| Some(a.min(b)).filter(|us| *us != i64::MAX))
     }
 
-    /// A heartbeat to `side`. Returns when it arrived, and whether the link stands.
+    /// Delivers a heartbeat to `side`. Returns its arrival time, and whether the link stays up.
     fn heartbeat(&mut self, side: usize, sent_us: u64) -> (u64, bool) {
         let theirs_us = self.told(1 - side);
         let arrived_us = sent_us + self.rng.random_range(200..TRIP_US);
@@ -61,7 +61,7 @@ impl Pair {
         (arrived_us, stands)
     }
 
-    /// Each heartbeat of one side is answered by the other. `between` is called at any moment between two of them.
+    /// Side 1 replies to each heartbeat from side 0. `between` is called at a random moment between two exchanges.
     fn play(mut self, mut between: impl FnMut(&mut Self, u64)) -> Result<(), u64> {
         for at_us in (0..END_US).step_by(HEARTBEAT_US as usize) {
             let (arrived_us, stands) = self.heartbeat(1, at_us);
@@ -76,7 +76,7 @@ impl Pair {
     }
 }
 
-/// How much too early a join at `joined_us` counts on the other server.
+/// How much earlier than `joined_us` a join takes effect on the other server.
 fn early_us(pair: &mut Pair, side: usize, joined_us: u64) -> i64 {
     let arrived_us = joined_us + pair.rng.random_range(0..5_000) + pair.rng.random_range(200..TRIP_US);
     let (since_us, now_us) = (pair.clock(1 - side, joined_us), pair.clock(side, arrived_us));
@@ -87,7 +87,7 @@ fn early_us(pair: &mut Pair, side: usize, joined_us: u64) -> i64 {
 
 #[test]
 fn a_join_counts_at_any_rate_and_older_messages_hardly_do() {
-    // No correction, a usual one by NTP, the most by ntpd on both servers, and the most by chrony.
+    // No slewing, a typical NTP rate, the ntpd maximum on both servers, and the chrony maximum.
     for (ppm, most_us) in [(0, 8_000), (200, 8_000), (1_000, 10_000), (100_000, 170_000)] {
         for (slewed, seed) in [([ppm, 0], 1), ([0, ppm], 2)] {
             let checked = Pair::new(slewed, seed).play(|pair, at_us| {
@@ -106,7 +106,7 @@ fn only_what_waited_is_late() {
     for (ppm, seed) in [(0, 1), (200, 2), (1_000, 3), (100_000, 4)] {
         for slewed in [[ppm, 0], [0, ppm]] {
             let checked = Pair::new(slewed, seed).play(|pair, at_us| {
-                // Until both servers have measured the new difference, a message can seem to have waited.
+                // Until both servers have measured the new difference, a message can appear delayed.
                 if at_us < SECOND_US || (ONSET_US..ONSET_US + SECOND_US).contains(&at_us) {
                     return;
                 }
@@ -117,7 +117,7 @@ fn only_what_waited_is_late() {
                     let difference = &pair.sides[side].difference;
                     assert_eq!(difference.late_since(now_us, before_us), None, "{slewed:?} ppm, {at_us}");
                     if ppm <= 1_000 {
-                        // The message is read 3 s later, because this server has stood still.
+                        // The message is read 3 s later, because this server stalled.
                         let late_us = difference.late_since(now_us + 3 * SECOND_US, before_us).unwrap();
                         let emitted_us = pair.clock(side, at_us);
                         assert!(
@@ -142,7 +142,7 @@ fn servers_of_the_first_release_keep_their_links() {
             assert_eq!(pair.play(|_, _| {}), Ok(()), "{slewed:?} ppm");
         }
     }
-    // A link between two servers of the first release ends.
+    // A link between two servers of the first release closes.
     let mut pair = Pair::new([500, 0], 1);
     pair.sides.iter_mut().for_each(|side| side.released = Some([i64::MAX; 2]));
     assert!(pair.play(|_, _| {}).is_err());
@@ -162,18 +162,18 @@ fn heartbeats_behind_a_large_message_do_not_make_joins_count_earlier() {
 fn a_jump_is_reported_once_and_measured_at_once() {
     let mut difference = ClockOffset::default();
     assert_eq!((difference.told_us(), difference.theirs_us()), (None, None));
-    // The clock of the peer is 5 s behind, and each trip takes 300 us.
+    // The peer's clock is 5 s behind, and the one-way latency is 300 us.
     assert_eq!(difference.note(10_000_300, 5_000_000, None), None);
     assert_eq!(difference.note(10_500_300, 5_500_000, Some(300 - 5_000_000)), None);
     assert_eq!((difference.told_us(), difference.theirs_us()), (Some(5_000_300), Some(300 - 5_000_000)));
-    // The clock of the peer jumps ahead by 20 s. The peer first tells the old difference, then the new one.
+    // The peer's clock jumps ahead by 20 s. The peer first reports the old difference, then the new one.
     assert_eq!(difference.note(11_000_300, 26_000_000, Some(300 - 5_000_000)), Some(19_999_400));
     assert_eq!(difference.note(11_500_300, 26_500_000, Some(300 - 5_000_000)), None);
     assert_eq!(difference.note(12_000_300, 27_000_000, Some(300 + 15_000_000)), None);
     assert_eq!((difference.told_us(), difference.theirs_us()), (Some(300 - 15_000_000), Some(15_000_300)));
 }
 
-/// For the link after one on which the clock of the peer was 5 s behind.
+/// The initial state after a link on which the peer's clock was 5 s behind.
 fn next_link() -> ClockOffset {
     let mut difference = ClockOffset::default();
     difference.note(9_000_300, 4_000_000, Some(300 - 5_000_000));
@@ -188,7 +188,7 @@ fn a_jump_that_ended_the_link_is_reported_on_the_next() {
     let mut difference = next_link();
     assert_eq!(difference.note(10_000_300, 35_000_000, None), Some(30_000_000));
     assert_eq!(difference.note(10_500_300, 35_500_000, Some(25_000_300)), None);
-    // The own clock has jumped.
+    // The local clock has jumped.
     let mut difference = next_link();
     assert_eq!(difference.note(40_000_300, 5_000_000, None), None);
     assert_eq!(difference.note(40_500_300, 5_500_000, Some(300 - 35_000_000)), Some(30_000_000));
