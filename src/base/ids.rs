@@ -22,8 +22,8 @@ impl NodeId {
     /// [`IdError::Node`] if the name is empty, too long or contains an invalid character.
     pub fn new(name: impl AsRef<str>) -> Result<Self, IdError> {
         let name = name.as_ref();
-        let known = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
-        if name.is_empty() || name.len() > Self::MAX_LEN || !name.bytes().all(known) {
+        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
+        if name.is_empty() || name.len() > Self::MAX_LEN || !name.bytes().all(is_allowed) {
             return Err(IdError::Node(name.chars().take(80).collect()));
         }
         Ok(Self(name.into()))
@@ -74,8 +74,8 @@ impl InstanceId {
     pub(crate) const BYTES: usize = 6;
 
     pub(crate) fn new(id: &NodeId, incarnation: Incarnation) -> Self {
-        let run = [id.as_str().as_bytes(), &[0], &incarnation.0.to_le_bytes()].concat();
-        let [hash @ .., _, _] = xxh3_64(&run).to_be_bytes();
+        let instance = [id.as_str().as_bytes(), &[0], &incarnation.0.to_le_bytes()].concat();
+        let [hash @ .., _, _] = xxh3_64(&instance).to_be_bytes();
         Self(hash)
     }
 
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn names_have_limits() {
+    fn invalid_names_are_rejected() {
         assert!(NodeId::new("chat-0.b_c").is_ok());
         assert!(NodeId::new("").is_err());
         assert!(NodeId::new("a b").is_err());

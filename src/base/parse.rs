@@ -16,8 +16,8 @@ pub(crate) fn plain(text: &str) -> &str {
 
 /// Splits a list into items. Separators are commas, semicolons, whitespace, quotes, YAML dashes and JSON brackets.
 pub(crate) fn list(text: &str) -> Vec<String> {
-    let is_between = |c: char| c.is_whitespace() || matches!(c, ',' | ';' | '"' | '\'' | '\u{feff}');
-    let parts = text.split(is_between).filter(|part| !matches!(*part, "" | "-" | "[" | "]"));
+    let is_separator = |c: char| c.is_whitespace() || matches!(c, ',' | ';' | '"' | '\'' | '\u{feff}');
+    let parts = text.split(is_separator).filter(|part| !matches!(*part, "" | "-" | "[" | "]"));
     parts.map(str::to_owned).collect()
 }
 
@@ -87,13 +87,13 @@ pub fn bytes(text: &str) -> Option<usize> {
 /// The known name closest to a misspelled one, for "did you mean" suggestions.
 pub fn closest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     // Edit distance with insertions and deletions only.
-    let distance = |other: &str| name.len() + other.len() - 2 * common(name, other);
+    let distance = |other: &str| name.len() + other.len() - 2 * common_subsequence_len(name, other);
     let near = known.into_iter().filter(|other| distance(other) <= name.len().max(other.len()) / 2);
     near.min_by_key(|other| distance(other))
 }
 
 /// The length of the longest common subsequence, ignoring case.
-fn common(a: &str, b: &str) -> usize {
+fn common_subsequence_len(a: &str, b: &str) -> usize {
     let mut lengths = vec![0; b.len() + 1];
     for a in a.bytes() {
         let mut before = 0;
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_lose_what_surrounds_them() {
+    fn surrounding_whitespace_and_quotes_are_stripped() {
         for text in ["a b", " a b\r\n", "\"a b\"", "\u{feff}'a b'\n", "\" a b \""] {
             assert_eq!(plain(text), "a b", "{text:?}");
         }
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_have_many_forms() {
+    fn lists_accept_common_separators() {
         for text in [
             "a:1,b:2",
             "a:1, b:2,",
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_have_many_forms() {
+    fn addresses_accept_shorthands_and_port_ranges() {
         let named = |text| own_addresses(text).iter().map(ToString::to_string).collect::<Vec<_>>();
         for (text, address) in [
             ("10.0.0.7:7946", "10.0.0.7:7946"),
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_have_units() {
+    fn sizes_accept_decimal_and_binary_units() {
         for (text, size) in [
             ("67108864", 64 << 20),
             ("64MiB", 64 << 20),
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_meant_is_found() {
+    fn the_closest_name_is_suggested_for_a_typo() {
         let known = ["SECRET", "SECRET_FILE", "SEEDS", "CERT", "CLUSTER", "MEMORY_BYTES", "ID", "LISTEN"];
         for (name, meant) in [
             ("SEED", Some("SEEDS")),

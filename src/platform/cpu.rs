@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_times_of_linux_are_read() {
+    fn cpu_times_are_parsed_from_procfs() {
         let machine = "cpu  10 20 30 400 5 6 7 8 9 10\ncpu0 1 1 1 1 1 1 1 1 1 1\n";
         let process = "7 (a (b) c) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0";
         let times = parse(machine, process).unwrap();

@@ -10,7 +10,7 @@ use crate::quic::own_address::connect;
 
 /// The probe interval and count. One probe is enough on the same machine. To a remote machine, Linux rate-limits the ICMP error to about
 /// one per second, which a QUIC retransmission can use up. More probes would fill the receive buffer of a server that is only stalled.
-const PROBE_PAUSE: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const PROBES: usize = 30;
 
 /// A socket that is connected to the probed port. Only a connected socket receives ICMP errors, and the QUIC socket is not connected.
@@ -33,17 +33,17 @@ pub enum Refusal {
 pub(crate) async fn is_refused(
     platform: &dyn Platform,
     addr: SocketAddr,
-    is_over: impl Fn() -> bool,
+    is_cancelled: impl Fn() -> bool,
 ) -> bool {
     let Some(mut socket) = platform.probe_socket(addr) else { return false };
     for _ in 0..PROBES {
-        if is_over() {
+        if is_cancelled() {
             return false;
         }
         if let Some(refusal) = socket.probe() {
             return refusal == Refusal::Host;
         }
-        tokio::time::sleep(PROBE_PAUSE).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
     }
     false
 }
@@ -57,7 +57,7 @@ impl UdpProbe {
     pub(super) fn open(addr: SocketAddr) -> io::Result<Self> {
         let socket = connect(addr)?;
         socket.set_nonblocking(true)?;
-        firewall::ask(&socket);
+        firewall::enable_error_queue(&socket);
         Ok(Self { socket, addr })
     }
 }
@@ -84,15 +84,15 @@ mod firewall {
     use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, SockaddrIn6, recvmsg, setsockopt};
 
     /// Makes the kernel record the sender of each ICMP error in the socket's error queue.
-    pub(super) fn ask(socket: &UdpSocket) {
+    pub(super) fn enable_error_queue(socket: &UdpSocket) {
         let _ = (setsockopt(socket, Ipv4RecvErr, &true), setsockopt(socket, Ipv6RecvErr, &true));
     }
 
     pub(super) fn has_refused(socket: &UdpSocket, addr: SocketAddr) -> bool {
         let (mut space, mut packet) = (nix::cmsg_space!([u64; 8]), []);
-        let (socket, kept) = (socket.as_raw_fd(), MsgFlags::MSG_ERRQUEUE);
-        let error = recvmsg::<()>(socket, &mut packet, Some(&mut space), kept).ok();
-        let sender = |said| match said {
+        let (socket, flags) = (socket.as_raw_fd(), MsgFlags::MSG_ERRQUEUE);
+        let error = recvmsg::<()>(socket, &mut packet, Some(&mut space), flags).ok();
+        let sender = |message| match message {
             ControlMessageOwned::Ipv4RecvErr(_, from) => Some(SocketAddr::from(SockaddrIn::from(from?))),
             ControlMessageOwned::Ipv6RecvErr(_, from) => Some(SocketAddr::from(SockaddrIn6::from(from?))),
             _ => None,
@@ -107,7 +107,7 @@ mod firewall {
 mod firewall {
     use std::net::{SocketAddr, UdpSocket};
 
-    pub(super) fn ask(_: &UdpSocket) {}
+    pub(super) fn enable_error_queue(_: &UdpSocket) {}
 
     pub(super) fn has_refused(_: &UdpSocket, _: SocketAddr) -> bool {
         false

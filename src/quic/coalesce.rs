@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn full_writes_are_joined_and_nothing_waits_for_another_turn() {
+    fn full_writes_are_coalesced_and_flushed_in_the_same_turn() {
         assert_eq!(calls(&[14_520; 4]), [40]);
         assert_eq!(calls(&[14_520; 3]), [30]);
         assert_eq!(calls(&[14_520, 14_520, 100]), [21]);

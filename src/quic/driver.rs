@@ -47,12 +47,12 @@ impl Runtime for Drivers {
     }
 
     fn spawn(&self, mut driver: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        let turn = DriverPriority::default();
-        NEWEST.set(turn.clone());
-        let (mut waits, mut largest, mut coalescer) = (false, 0, Coalescer::default());
+        let priority = DriverPriority::default();
+        NEWEST.set(priority.clone());
+        let (mut should_yield, mut largest, mut coalescer) = (false, 0, Coalescer::default());
         tokio::spawn(poll_fn(move |cx| {
-            waits = !waits && turn.0.load(Ordering::Relaxed);
-            if waits {
+            should_yield = !should_yield && priority.0.load(Ordering::Relaxed);
+            if should_yield {
                 // tokio moves a task that wakes itself to the back of the run queue.
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
@@ -77,11 +77,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_that_gathers_runs_after_the_tasks_that_write() {
+    async fn a_batching_driver_runs_after_the_tasks_that_write() {
         let order = Arc::new(Mutex::new(Vec::new()));
-        let note = |what| {
+        let note = |label| {
             let order = Arc::clone(&order);
-            async move { order.lock().push(what) }
+            async move { order.lock().push(label) }
         };
         Drivers.spawn(Box::pin(note("gathers")));
         DriverPriority::of_newest().gather();

@@ -23,15 +23,15 @@ use super::tls::{Identity, Tls};
 
 /// How many packets the peer may leave unacknowledged. It waits up to 25 ms for data to piggyback the ACK on, because a standalone ACK
 /// costs both servers as much as a small message.
-const UNANSWERED_PACKETS: u16 = 4;
+const UNACKED_PACKETS: u16 = 4;
 /// The initial congestion window, in packets of the largest size. If it did not exceed [`UNACKED_PACKETS`], a large message would wait 25
 /// ms for an ACK. This is twice the required size, because QUIC shrinks the window after a loss.
-const FIRST_PACKETS: u16 = 2 * (UNANSWERED_PACKETS + 1);
+const INITIAL_WINDOW_PACKETS: u16 = 2 * (UNACKED_PACKETS + 1);
 /// The minimum initial congestion window in bytes, so that most messages need only one round trip.
-const FIRST_BYTES: u64 = 64 << 10;
+const INITIAL_WINDOW_BYTES: u64 = 64 << 10;
 /// The packet reordering threshold for loss detection. QUIC's default is three, but some routes reorder more, and each packet declared lost
 /// slows the link down. Losses are still detected by the time threshold of 9/8 of a round trip.
-const MAX_OVERTAKING: u32 = 1_000;
+const REORDERING_THRESHOLD: u32 = 1_000;
 /// The size in bytes of each link's send buffer and receive buffer for volatile messages. The oldest are dropped first.
 const DATAGRAM_BYTES: usize = 1 << 20;
 /// The maximum bytes of volatile messages and gossip in flight on a link. They bypass the frame stream.
@@ -50,9 +50,9 @@ const INCOMING_BYTES: u64 = 16 << 10;
 const INCOMING_TOTAL_BYTES: u64 = 2 << 20;
 
 /// How long [`Endpoint::closed`] waits for peers to be notified of the close.
-const GOODBYE_TIME: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval at which it then checks whether the socket has been released.
-const CLOSED_PAUSE: Duration = Duration::from_millis(1);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// QUIC limits and timeouts. Both sides of a link use the same values.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,24 +87,24 @@ impl Default for QuicConfig {
 
 impl QuicConfig {
     /// The transport settings for links, both dialled and accepted.
-    fn transport(&self, search: MtuDiscovery) -> TransportConfig {
+    fn transport(&self, discovery: MtuDiscovery) -> TransportConfig {
         let mut transport = TransportConfig::default();
-        search.set(&mut transport);
+        discovery.set(&mut transport);
         let mut acks = AckFrequencyConfig::default();
         // An out-of-order packet is acknowledged immediately, as it is without the ACK frequency extension.
-        acks.ack_eliciting_threshold(UNANSWERED_PACKETS.into()).reordering_threshold(1u8.into());
+        acks.ack_eliciting_threshold(UNACKED_PACKETS.into()).reordering_threshold(1u8.into());
         let mut congestion = CubicConfig::default();
-        congestion.initial_window(FIRST_BYTES.max(search.bytes_of(FIRST_PACKETS)));
-        let beside = u64::from(self.window_bytes) + u64::from(SIDE_BYTES);
+        congestion.initial_window(INITIAL_WINDOW_BYTES.max(discovery.bytes_of(INITIAL_WINDOW_PACKETS)));
+        let total_window = u64::from(self.window_bytes) + u64::from(SIDE_BYTES);
         transport
             .keep_alive_interval(Some(self.idle_timeout / 2))
             .max_idle_timeout(IdleTimeout::try_from(self.idle_timeout).ok())
             // The peer's stream window limits frames. quinn counts acknowledged data until it frees the buffer, so frames may occupy two
             // windows here. The rest stays free for volatile messages and gossip.
-            .send_window(u64::from(self.window_bytes) + beside)
+            .send_window(u64::from(self.window_bytes) + total_window)
             .stream_receive_window(self.window_bytes.into())
             // Enough for a full stream window plus volatile messages and gossip. quinn grants flow control credit in steps of an eighth.
-            .receive_window(VarInt::from_u64(beside * 8 / 7).unwrap_or(VarInt::MAX))
+            .receive_window(VarInt::from_u64(total_window * 8 / 7).unwrap_or(VarInt::MAX))
             .datagram_receive_buffer_size(Some(DATAGRAM_BYTES))
             .datagram_send_buffer_size(DATAGRAM_BYTES)
             // One stream carries the frames. Each gossip message has its own stream.
@@ -113,7 +113,7 @@ impl QuicConfig {
             .ack_frequency_config(Some(acks))
             .congestion_controller_factory(Arc::new(congestion))
             .enable_segmentation_offload(self.segmentation_offload)
-            .packet_threshold(MAX_OVERTAKING)
+            .packet_threshold(REORDERING_THRESHOLD)
             // A lost first packet is retransmitted after 30 ms. With QUIC's default, it would delay the connection by a second.
             .initial_rtt(Duration::from_millis(10));
         transport
@@ -121,8 +121,8 @@ impl QuicConfig {
 
     /// The transport settings for dialled forwarding connections. Each stream can fill only its own window, so backpressure from a slow
     /// client delays neither other clients nor links.
-    fn forwarding_transport(&self, search: MtuDiscovery) -> TransportConfig {
-        let mut transport = self.transport(search);
+    fn forwarding_transport(&self, discovery: MtuDiscovery) -> TransportConfig {
+        let mut transport = self.transport(discovery);
         transport
             .stream_receive_window(FORWARDED_STREAM_BYTES.into())
             .receive_window((MAX_FORWARDED * FORWARDED_STREAM_BYTES).into())
@@ -161,7 +161,7 @@ pub(crate) struct Endpoint {
     pub(crate) identity: Identity,
     /// Whether it accepts connections. An emitter does not.
     accepts: bool,
-    search: MtuDiscovery,
+    discovery: MtuDiscovery,
     socket: Weak<dyn AsyncUdpSocket>,
     /// The endpoint, and when its current certificate expires.
     current: Mutex<(quinn::Endpoint, SystemTime)>,
@@ -179,17 +179,18 @@ impl Endpoint {
         accepts: bool,
         now: SystemTime,
     ) -> anyhow::Result<Self> {
-        let mut own = EndpointConfig::default();
-        let search = MtuDiscovery::new(socket.local_addr()?.ip(), mtu);
-        own.max_udp_payload_size(search.accepted)?;
-        let socket = search.limit(socket);
+        let mut endpoint_config = EndpointConfig::default();
+        let discovery = MtuDiscovery::new(socket.local_addr()?.ip(), mtu);
+        endpoint_config.max_udp_payload_size(discovery.accepted)?;
+        let socket = discovery.limit(socket);
         let limited = Arc::downgrade(&socket);
-        let quinn = quinn::Endpoint::new_with_abstract_socket(own, None, socket, Arc::new(Drivers))?;
+        let quinn =
+            quinn::Endpoint::new_with_abstract_socket(endpoint_config, None, socket, Arc::new(Drivers))?;
         let endpoint = Self {
             config,
             identity,
             accepts,
-            search,
+            discovery,
             socket: limited,
             current: Mutex::new((quinn, UNIX_EPOCH)),
             for_forwarding: Mutex::default(),
@@ -211,16 +212,16 @@ impl Endpoint {
         let mut no_tokens = ValidationTokenConfig::default();
         no_tokens.sent(0);
         server
-            .transport_config(Arc::new(self.config.transport(self.search)))
+            .transport_config(Arc::new(self.config.transport(self.discovery)))
             .validation_token_config(no_tokens)
             .max_incoming(MAX_INCOMING)
             .incoming_buffer_size(INCOMING_BYTES)
             .incoming_buffer_size_total(INCOMING_TOTAL_BYTES);
         client
-            .transport_config(Arc::new(self.config.transport(self.search)))
+            .transport_config(Arc::new(self.config.transport(self.discovery)))
             .token_store(Arc::new(NoneTokenStore));
         let mut for_forwarding = client.clone();
-        for_forwarding.transport_config(Arc::new(self.config.forwarding_transport(self.search)));
+        for_forwarding.transport_config(Arc::new(self.config.forwarding_transport(self.discovery)));
         *self.for_forwarding.lock() = Some(for_forwarding);
         let mut current = self.current.lock();
         current.0.set_server_config(self.accepts.then_some(server));
@@ -254,14 +255,14 @@ impl Endpoint {
     /// Waits until the connections of a closed endpoint have notified their peers. Then closes the socket and waits until the port is free.
     pub(crate) async fn closed(&self) {
         let quinn = self.quinn();
-        let _ = timeout(GOODBYE_TIME, quinn.wait_idle()).await;
+        let _ = timeout(CLOSE_TIMEOUT, quinn.wait_idle()).await;
         // Rebind twice, because quinn also retains the previous socket.
         for _ in 0..2 {
             let _ = quinn.rebind_abstract(Arc::new(NoSocket));
         }
         // A closed connection holds the socket until its last handle is dropped.
         while self.socket.strong_count() > 0 {
-            sleep(CLOSED_PAUSE).await;
+            sleep(CLOSE_POLL_INTERVAL).await;
         }
     }
 }

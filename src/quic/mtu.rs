@@ -35,7 +35,7 @@ thread_local! {
 
 /// The smallest MTU among the network interfaces. `None` if the system does not report it.
 pub(crate) fn smallest_mtu() -> Option<u16> {
-    smallest_unit(Path::new(NETWORKS))
+    smallest_mtu_in(Path::new(NETWORKS))
 }
 
 /// Runs one turn of a connection's task. `largest` tracks the largest packet size that the connection has sent.
@@ -71,9 +71,8 @@ impl MtuDiscovery {
     }
 
     /// The parameters for an interface MTU of `mtu` bytes, including headers. `mtu` is `None` if it is unknown.
-    fn up_to(unit: Option<u16>) -> Self {
-        let largest =
-            unit.map_or(USUAL_BYTES, |unit| unit.saturating_sub(HEADERS)).clamp(1200, NETWORK_BYTES);
+    fn up_to(mtu: Option<u16>) -> Self {
+        let largest = mtu.map_or(USUAL_BYTES, |mtu| mtu.saturating_sub(HEADERS)).clamp(1200, NETWORK_BYTES);
         // Each oversized probe costs three packets and several timeouts. Up to the usual size, the largest size is probed first, because it
         // nearly always succeeds. Beyond that the steps are small, because the path MTU to a peer may be lower.
         let step = if largest > USUAL_BYTES { 20 } else { (largest - 1200) / 2 + 1 };
@@ -144,15 +143,15 @@ impl AsyncUdpSocket for Limited {
 }
 
 /// The smallest MTU among the active network interfaces, including headers. `None` if `networks` lists none.
-fn smallest_unit(networks: &Path) -> Option<u16> {
+fn smallest_mtu_in(networks: &Path) -> Option<u16> {
     let networks = std::fs::read_dir(networks).ok()?.filter_map(Result::ok);
-    let units = networks.filter(|network| network.file_name() != "lo").filter_map(|network| {
+    let mtus = networks.filter(|network| network.file_name() != "lo").filter_map(|network| {
         let read = |name| std::fs::read_to_string(network.path().join(name)).ok();
         let is_down = read("operstate").is_some_and(|state| state.trim() == "down");
-        let unit: u32 = read("mtu").filter(|_| !is_down)?.trim().parse().ok()?;
-        Some(unit.min(u16::MAX.into()) as u16)
+        let mtu: u32 = read("mtu").filter(|_| !is_down)?.trim().parse().ok()?;
+        Some(mtu.min(u16::MAX.into()) as u16)
     });
-    units.min()
+    mtus.min()
 }
 
 #[cfg(test)]
@@ -162,20 +161,23 @@ mod tests {
     use crate::quic::tls::tests::TempDir;
 
     #[test]
-    fn no_size_is_tried_that_no_network_takes() {
-        let units = [None, Some(1500), Some(1400), Some(1300), Some(9001), Some(576)];
-        let searches = units.map(MtuDiscovery::up_to).map(|search| (search.largest, search.step));
-        assert_eq!(searches, [(1452, 127), (1452, 127), (1352, 77), (1252, 27), (8953, 20), (1200, 1)]);
+    fn probes_do_not_exceed_the_interface_mtu() {
+        let mtus = [None, Some(1500), Some(1400), Some(1300), Some(9001), Some(576)];
+        let limits = mtus.map(MtuDiscovery::up_to).map(|discovery| (discovery.largest, discovery.step));
+        assert_eq!(limits, [(1452, 127), (1452, 127), (1352, 77), (1252, 27), (8953, 20), (1200, 1)]);
     }
 
     #[test]
     fn older_servers_get_the_largest_packets_that_they_accept() {
-        let search = MtuDiscovery::new([127, 0, 0, 1].into(), None);
-        assert!(6500 - search.first >= search.step, "quinn tries no limit that is less than a step away");
+        let discovery = MtuDiscovery::new([127, 0, 0, 1].into(), None);
+        assert!(
+            6500 - discovery.first >= discovery.step,
+            "quinn tries no limit that is less than a step away"
+        );
     }
 
     #[tokio::test]
-    async fn one_call_never_has_too_many_bytes() {
+    async fn a_batch_never_exceeds_the_system_call_limit() {
         let config = QuicConfig::default();
         let socket = async_socket(bind(([127, 0, 0, 1], 0).into(), &config).unwrap()).unwrap();
         let socket = MtuDiscovery::new([127, 0, 0, 1].into(), None).limit(socket);
@@ -199,9 +201,9 @@ mod tests {
     }
 
     #[test]
-    fn the_system_says_what_its_networks_take() {
+    fn the_smallest_active_interface_mtu_is_read_from_sysfs() {
         let networks = TempDir::new("networks");
-        let found = || smallest_unit(&networks.path(""));
+        let found = || smallest_mtu_in(&networks.path(""));
         assert_eq!(found(), None);
         let all = [
             ("lo", "512", "unknown"),
@@ -209,9 +211,9 @@ mod tests {
             ("vpn", "1400", "unknown"),
             ("old", "900", "down"),
         ];
-        for (name, unit, state) in all {
+        for (name, mtu, state) in all {
             std::fs::create_dir(networks.path(name)).unwrap();
-            std::fs::write(networks.path(name).join("mtu"), format!("{unit}\n")).unwrap();
+            std::fs::write(networks.path(name).join("mtu"), format!("{mtu}\n")).unwrap();
             std::fs::write(networks.path(name).join("operstate"), format!("{state}\n")).unwrap();
         }
         std::fs::write(networks.path("bonding_masters"), "").unwrap();

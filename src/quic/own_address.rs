@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 /// An IPv6 and an IPv4 address that are reached through the default route. Both are reserved for documentation, so no machine has them (RFC
 /// 3849, RFC 5737).
-const FAR: [IpAddr; 2] =
+const DEFAULT_ROUTE_TARGETS: [IpAddr; 2] =
     [IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)), IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1))];
 
 /// The address that a server advertises when it listens on all addresses.
@@ -47,7 +47,7 @@ impl OwnIp {
 
 /// The source address for the route to a seed, else for the default route.
 fn routed(listen: IpAddr, seeds: Vec<SocketAddr>) -> Option<IpAddr> {
-    towards(listen, seeds.into_iter().map(|seed| seed.ip()).chain(FAR))
+    towards(listen, seeds.into_iter().map(|seed| seed.ip()).chain(DEFAULT_ROUTE_TARGETS))
 }
 
 fn towards(listen: IpAddr, others: impl IntoIterator<Item = IpAddr>) -> Option<IpAddr> {

@@ -56,7 +56,7 @@ mod tests {
     use crate::quic::tls::tests::linked;
 
     #[tokio::test]
-    async fn a_stream_that_is_dropped_is_no_whole_message() {
+    async fn an_unfinished_stream_is_reset_on_drop() {
         let (_nodes, [dialed, accepted]) = linked(&QuicConfig::default()).await;
         for is_whole in [false, true] {
             let mut stream = OutStream::from(dialed.open_uni().await.unwrap());

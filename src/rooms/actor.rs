@@ -8,13 +8,13 @@ use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message};
 
 use super::state::Rooms;
 use crate::base::clock::Clock;
-use crate::base::clock::active::LONG_PAUSE;
+use crate::base::clock::active::LONG_STALL;
 use crate::base::ids::NodeId;
 
 /// The minimum interval between two interest updates. The first change after an idle period is sent immediately.
-const FLUSH_PAUSE: Duration = Duration::from_millis(5);
+const FLUSH_INTERVAL: Duration = Duration::from_millis(5);
 /// The interval between two sweeps for silent peers.
-const SWEEP_PAUSE: Duration = Duration::from_millis(200);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The actor's interface to the router, which owns the peers.
 pub(crate) trait RegistryHost: Send + Sync {
@@ -45,18 +45,18 @@ impl RoomRegistry {
     fn sweep(&mut self, ctx: &mut Context<Self>) {
         let (host, clock) = (&self.host, self.host.clock());
         let stalled_for = clock.active.stalled_for();
-        let pause = stalled_for - std::mem::replace(&mut self.stalled_for, stalled_for);
+        let stall = stalled_for - std::mem::replace(&mut self.stalled_for, stalled_for);
         // After a stall, the heartbeats that arrived meanwhile are still unread, so the peers only appear silent.
-        if pause.is_zero() {
+        if stall.is_zero() {
             host.sweep_silent_peers();
-        } else if pause >= LONG_PAUSE {
-            tracing::warn!(node = %host.node_id(), ms = pause.as_millis(),
+        } else if stall >= LONG_STALL {
+            tracing::warn!(node = %host.node_id(), ms = stall.as_millis(),
                 "this process stood still: its machine or container was paused or overloaded");
         }
         if host.rooms().routes.keeps_many() {
             host.wake_links();
         }
-        ctx.run_later(clock.until_tick(SWEEP_PAUSE), Self::sweep);
+        ctx.run_later(clock.until_tick(SWEEP_INTERVAL), Self::sweep);
     }
 }
 
@@ -73,7 +73,7 @@ impl Actor for RoomRegistry {
                 host.rooms().changed.notified().await;
                 host.rooms().flush();
                 host.wake_links();
-                tokio::time::sleep(FLUSH_PAUSE).await;
+                tokio::time::sleep(FLUSH_INTERVAL).await;
             }
         }));
     }

@@ -132,45 +132,45 @@ mod tests {
     }
 
     #[test]
-    fn a_link_begins_with_a_snapshot_and_goes_on_with_updates() {
-        let (mut feed, mut sent) = (InterestLog::default(), None);
+    fn a_link_sends_a_snapshot_and_then_deltas() {
+        let (mut log, mut sent) = (InterestLog::default(), None);
         let snapshot = RoomsPart::Snapshot { first: true, last: true };
-        assert_eq!(read(&feed.next(&mut sent, 5).frames), [(snapshot, vec![], vec![])]);
-        feed.rooms.adjust(RoomKey(1), 1, 10);
-        assert_eq!(feed.next(&mut sent, 20).complete_until_us, 10, "the join is not flushed yet");
-        assert!(feed.flush() && !feed.flush());
-        let news = feed.next(&mut sent, 20);
-        assert_eq!(news.complete_until_us, 20);
-        assert_eq!(read(&news.frames), [(RoomsPart::Update, vec![RoomKey(1)], vec![])]);
-        assert!(feed.next(&mut sent, 20).frames.is_empty());
-        assert!(feed.want_namespace(RoomKey(9), 30) && !feed.want_namespace(RoomKey(9), 40));
+        assert_eq!(read(&log.next(&mut sent, 5).frames), [(snapshot, vec![], vec![])]);
+        log.rooms.adjust(RoomKey(1), 1, 10);
+        assert_eq!(log.next(&mut sent, 20).complete_until_us, 10, "the join is not flushed yet");
+        assert!(log.flush() && !log.flush());
+        let updates = log.next(&mut sent, 20);
+        assert_eq!(updates.complete_until_us, 20);
+        assert_eq!(read(&updates.frames), [(RoomsPart::Update, vec![RoomKey(1)], vec![])]);
+        assert!(log.next(&mut sent, 20).frames.is_empty());
+        assert!(log.want_namespace(RoomKey(9), 30) && !log.want_namespace(RoomKey(9), 40));
         let namespace = (RoomsPart::Namespaces, vec![RoomKey(9)], vec![]);
-        assert_eq!(read(&feed.next(&mut sent, 50).frames), std::slice::from_ref(&namespace));
-        assert_eq!(read(&feed.next(&mut None, 50).frames), [(snapshot, vec![RoomKey(1)], vec![]), namespace]);
+        assert_eq!(read(&log.next(&mut sent, 50).frames), std::slice::from_ref(&namespace));
+        assert_eq!(read(&log.next(&mut None, 50).frames), [(snapshot, vec![RoomKey(1)], vec![]), namespace]);
     }
 
     #[test]
     fn a_link_that_is_far_behind_sends_a_snapshot() {
-        let (mut feed, mut sent) = (InterestLog::default(), None);
-        feed.next(&mut sent, 0);
+        let (mut log, mut sent) = (InterestLog::default(), None);
+        log.next(&mut sent, 0);
         let mut behind = sent;
         // Keys are hashes, so they are spread over all 64 bits.
         let key = |room: u64| RoomKey(room.wrapping_mul(0x9E37_79B9_7F4A_7C15));
         for room in 0..UPDATE_ROOMS as u64 + 1 {
-            feed.rooms.adjust(key(room), 1, 1);
+            log.rooms.adjust(key(room), 1, 1);
         }
-        feed.flush();
-        let frames = read(&feed.next(&mut sent, 2).frames);
+        log.flush();
+        let frames = read(&log.next(&mut sent, 2).frames);
         assert_eq!(frames.len(), 5);
         assert_eq!(frames.iter().map(|(_, opened, _)| opened.len()).sum::<usize>(), UPDATE_ROOMS + 1);
         assert_eq!(frames[0].0, RoomsPart::Snapshot { first: true, last: false });
         assert_eq!(frames[4].0, RoomsPart::Snapshot { first: false, last: true });
 
         for room in 0..60_000 {
-            feed.rooms.adjust(key(1 << 40 | room), 1, 1);
-            feed.flush();
+            log.rooms.adjust(key(1 << 40 | room), 1, 1);
+            log.flush();
         }
-        assert!(feed.bytes <= UPDATES_BYTES);
-        assert!(matches!(read(&feed.next(&mut behind, 2).frames)[0].0, RoomsPart::Snapshot { .. }));
+        assert!(log.bytes <= UPDATES_BYTES);
+        assert!(matches!(read(&log.next(&mut behind, 2).frames)[0].0, RoomsPart::Snapshot { .. }));
     }
 }

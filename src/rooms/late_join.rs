@@ -29,27 +29,34 @@ pub(crate) struct Record {
     pub(crate) namespace: RoomKey,
     pub(crate) frame: Frame,
     /// Whether the broadcast has only one room, or is for a whole namespace.
-    is_for_one: bool,
+    is_single_room: bool,
     /// The peers that no longer need the broadcast.
-    went_to: Mutex<PeerSet>,
+    sent_to: Mutex<PeerSet>,
 }
 
 impl Record {
-    pub(crate) fn new(number: u64, at_us: u64, scope: Scope<'_>, frame: Frame, went_to: PeerSet) -> Self {
+    pub(crate) fn new(number: u64, at_us: u64, scope: Scope<'_>, frame: Frame, sent_to: PeerSet) -> Self {
         let Scope { namespace, rooms } = scope;
-        Self { number, at_us, namespace, frame, is_for_one: rooms.len() < 2, went_to: Mutex::new(went_to) }
+        Self {
+            number,
+            at_us,
+            namespace,
+            frame,
+            is_single_room: rooms.len() < 2,
+            sent_to: Mutex::new(sent_to),
+        }
     }
 
     /// Marks the broadcast as sent to a peer. Returns false if it was already marked.
-    fn goes_to(&self, slot: PeerSlot) -> bool {
-        self.went_to.lock().insert(slot)
+    fn mark_sent(&self, slot: PeerSlot) -> bool {
+        self.sent_to.lock().insert(slot)
     }
 }
 
 /// Recent broadcasts to the rooms of one shard, oldest first.
 ///
 /// Inputs: [`add`](Self::add) in chronological order, [`forget_before`](Self::forget_before) for broadcasts that no peer can need, and
-/// [`drop_oldest`](Self::drop_oldest) at the memory limit. Outputs: [`find`](Self::find) and [`find_all`](Self::find_all) for broadcasts
+/// [`evict_oldest`](Self::evict_oldest) at the memory limit. Outputs: [`find`](Self::find) and [`find_all`](Self::find_all) for broadcasts
 /// that a peer has missed.
 #[derive(Debug, Default)]
 pub(crate) struct LateJoinBuffer {
@@ -64,7 +71,7 @@ pub(crate) struct LateJoinBuffer {
     /// Broadcasts before this time have been discarded, because no peer can need them.
     forgotten_us: u64,
     /// The time of the newest broadcast that was evicted at the memory limit.
-    dropped_us: Option<u64>,
+    evicted_us: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -114,10 +121,10 @@ impl LateJoinBuffer {
             let Some(entry) = index.and_then(|index| self.entries.get(index)) else {
                 return Complete(!is_wanted);
             };
-            if is_wanted && entry.record.goes_to(slot) {
+            if is_wanted && entry.record.mark_sent(slot) {
                 found.push(Arc::clone(&entry.record));
-            } else if !is_wanted && entry.record.is_for_one {
-                entry.record.goes_to(slot);
+            } else if !is_wanted && entry.record.is_single_room {
+                entry.record.mark_sent(slot);
             }
             next = entry.previous;
         }
@@ -134,11 +141,11 @@ impl LateJoinBuffer {
     ) -> Complete {
         let newer = self.entries.iter().rev().take_while(|entry| entry.record.at_us >= since_us);
         for Entry { record, .. } in newer {
-            if namespace.is_none_or(|namespace| namespace == record.namespace) && record.goes_to(slot) {
+            if namespace.is_none_or(|namespace| namespace == record.namespace) && record.mark_sent(slot) {
                 found.push(Arc::clone(record));
             }
         }
-        Complete(self.dropped_us.is_none_or(|dropped| dropped < since_us))
+        Complete(self.evicted_us.is_none_or(|evicted| evicted < since_us))
     }
 
     /// Discards the broadcasts before `time_us`. Returns the bytes freed.
@@ -152,7 +159,7 @@ impl LateJoinBuffer {
             self.first += 1;
             bytes += entry.bytes;
         }
-        if self.dropped_us.take_if(|dropped| *dropped < time_us).is_some() {
+        if self.evicted_us.take_if(|evicted| *evicted < time_us).is_some() {
             self.newest.retain(|_, position| position.at_us >= time_us);
         }
         if self.entries.capacity() > 1024 && self.entries.len() < self.entries.capacity() / 8 {
@@ -164,17 +171,17 @@ impl LateJoinBuffer {
     }
 
     /// Evicts the oldest entry, although a peer may still need it. Returns the bytes freed.
-    pub(crate) fn drop_oldest(&mut self) -> Option<usize> {
+    pub(crate) fn evict_oldest(&mut self) -> Option<usize> {
         let entry = self.entries.pop_front()?;
         self.first += 1;
-        self.dropped_us = Some(entry.record.at_us);
+        self.evicted_us = Some(entry.record.at_us);
         self.bytes -= entry.bytes;
         Some(entry.bytes)
     }
 
     /// Resets a slot for reuse by another peer, which has received none of the broadcasts.
     pub(crate) fn free(&self, slot: PeerSlot) {
-        self.entries.iter().for_each(|entry| _ = entry.record.went_to.lock().remove(slot));
+        self.entries.iter().for_each(|entry| _ = entry.record.sent_to.lock().remove(slot));
     }
 }
 
@@ -188,15 +195,15 @@ mod tests {
     const OTHER: RoomKey = RoomKey(2);
     const PEER: PeerSlot = PeerSlot(3);
 
-    fn recent(times: impl IntoIterator<Item = u64>) -> LateJoinBuffer {
-        let (mut recent, frame) = (LateJoinBuffer::default(), frame(0, 0, &Budget::new(usize::MAX)));
+    fn buffer(times: impl IntoIterator<Item = u64>) -> LateJoinBuffer {
+        let (mut buffer, frame) = (LateJoinBuffer::default(), frame(0, 0, &Budget::new(usize::MAX)));
         for at_us in times {
             let room = if at_us % 2 == 0 { ROOM } else { OTHER };
             let scope = Scope { namespace: room, rooms: &[room] };
             let record = Record::new(at_us, at_us, scope, frame.clone(), PeerSet::default());
-            recent.add(room, &Arc::new(record), 10);
+            buffer.add(room, &Arc::new(record), 10);
         }
-        recent
+        buffer
     }
 
     fn numbers(found: &[Arc<Record>]) -> Vec<u64> {
@@ -204,38 +211,38 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_given_what_it_missed_once() {
-        let mut recent = recent(0..10);
+    fn a_peer_receives_each_missed_broadcast_once() {
+        let mut buffer = buffer(0..10);
         let mut found = Vec::new();
-        assert_eq!(recent.find(ROOM, 4, PEER, &mut found), Complete(true));
+        assert_eq!(buffer.find(ROOM, 4, PEER, &mut found), Complete(true));
         assert_eq!(numbers(&found), [8, 6, 4]);
-        assert_eq!(recent.find(ROOM, 1, PEER, &mut found), Complete(true));
+        assert_eq!(buffer.find(ROOM, 1, PEER, &mut found), Complete(true));
         assert_eq!(found.len(), 3, "2 would come after 8");
-        assert_eq!(recent.find_all(None, 5, PEER, &mut found), Complete(true));
+        assert_eq!(buffer.find_all(None, 5, PEER, &mut found), Complete(true));
         assert_eq!(numbers(&found), [8, 6, 4, 9, 7, 5]);
-        recent.free(PEER);
+        buffer.free(PEER);
         found.clear();
-        assert_eq!(recent.find_all(Some(OTHER), 0, PEER, &mut found), Complete(true));
+        assert_eq!(buffer.find_all(Some(OTHER), 0, PEER, &mut found), Complete(true));
         assert_eq!(numbers(&found), [9, 7, 5, 3, 1]);
-        recent.free(PEER);
-        assert_eq!(recent.forget_before(7), 70);
+        buffer.free(PEER);
+        assert_eq!(buffer.forget_before(7), 70);
         found.clear();
-        assert_eq!(recent.find(ROOM, 0, PEER, &mut found), Complete(true));
+        assert_eq!(buffer.find(ROOM, 0, PEER, &mut found), Complete(true));
         assert_eq!(numbers(&found), [8]);
     }
 
     #[test]
-    fn only_rooms_whose_broadcasts_were_dropped_are_incomplete() {
-        let mut recent = recent(0..10);
-        assert_eq!(recent.drop_oldest(), Some(10));
-        assert_eq!((recent.drop_oldest(), recent.drop_oldest()), (Some(10), Some(10)));
+    fn only_rooms_with_evicted_broadcasts_are_incomplete() {
+        let mut buffer = buffer(0..10);
+        assert_eq!(buffer.evict_oldest(), Some(10));
+        assert_eq!((buffer.evict_oldest(), buffer.evict_oldest()), (Some(10), Some(10)));
         let mut found = Vec::new();
-        assert_eq!(recent.find(OTHER, 2, PEER, &mut found), Complete(true));
-        assert_eq!(recent.find(ROOM, 2, PEER, &mut found), Complete(false));
-        assert_eq!(recent.find(ROOM, 3, PEER, &mut found), Complete(true));
-        assert_eq!(recent.find_all(None, 2, PEER, &mut found), Complete(false));
-        assert_eq!(recent.find_all(None, 3, PEER, &mut found), Complete(true));
-        assert_eq!(recent.forget_before(100), 70);
-        assert!(recent.newest.is_empty() && recent.dropped_us.is_none());
+        assert_eq!(buffer.find(OTHER, 2, PEER, &mut found), Complete(true));
+        assert_eq!(buffer.find(ROOM, 2, PEER, &mut found), Complete(false));
+        assert_eq!(buffer.find(ROOM, 3, PEER, &mut found), Complete(true));
+        assert_eq!(buffer.find_all(None, 2, PEER, &mut found), Complete(false));
+        assert_eq!(buffer.find_all(None, 3, PEER, &mut found), Complete(true));
+        assert_eq!(buffer.forget_before(100), 70);
+        assert!(buffer.newest.is_empty() && buffer.evicted_us.is_none());
     }
 }

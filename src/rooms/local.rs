@@ -24,7 +24,7 @@ pub(crate) struct LocalRooms {
 struct Room {
     members: u32,
     /// Whether the room has been advertised to the peers as having members.
-    told: bool,
+    is_advertised: bool,
     /// Whether the room is in [`LocalRooms::changed`].
     changed: bool,
 }
@@ -50,7 +50,7 @@ impl LocalRooms {
             "{room:?} lost a member that it never had"
         );
         entry.members = entry.members.saturating_add_signed(by);
-        if entry.members > 0 && !entry.told {
+        if entry.members > 0 && !entry.is_advertised {
             self.since_us = Some(self.since_us.map_or(now_us, |since| since.min(now_us)));
         }
         if !std::mem::replace(&mut entry.changed, true) {
@@ -72,8 +72,8 @@ impl LocalRooms {
 
     /// Unregisters the joins with this start time, once the clients have joined.
     pub(crate) fn end_joins(&mut self, since_us: u64) {
-        if let Some(place) = self.joining.iter().position(|joining| *joining == since_us) {
-            self.joining.swap_remove(place);
+        if let Some(index) = self.joining.iter().position(|joining| *joining == since_us) {
+            self.joining.swap_remove(index);
         }
     }
 
@@ -93,14 +93,14 @@ impl LocalRooms {
         for key in std::mem::take(&mut self.changed) {
             let Some(room) = self.rooms.get_mut(&key) else { continue };
             room.changed = false;
-            match (room.told, room.members > 0) {
+            match (room.is_advertised, room.members > 0) {
                 (false, true) => {
-                    room.told = true;
+                    room.is_advertised = true;
                     update.opened.push(key);
                 }
-                (told, false) => {
+                (is_advertised, false) => {
                     self.rooms.remove(&key);
-                    if told {
+                    if is_advertised {
                         update.closed.push(key);
                     }
                 }
@@ -120,7 +120,7 @@ impl LocalRooms {
 
     /// The rooms that have been advertised to the peers.
     pub(crate) fn rooms(&self) -> impl Iterator<Item = RoomKey> + '_ {
-        self.rooms.iter().filter(|(_, room)| room.told).map(|(key, _)| *key)
+        self.rooms.iter().filter(|(_, room)| room.is_advertised).map(|(key, _)| *key)
     }
 }
 
@@ -132,7 +132,7 @@ mod tests {
     const B: RoomKey = RoomKey(2);
 
     #[test]
-    fn peers_are_told_of_first_and_last_members() {
+    fn updates_report_first_joins_and_last_leaves() {
         let mut local = LocalRooms::default();
         assert_eq!(local.update(), None);
         assert!(!local.has_changed());
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cancels_out_is_not_mentioned() {
+    fn changes_that_cancel_out_produce_no_update() {
         let mut local = LocalRooms::default();
         local.adjust(A, 1, 1);
         local.adjust(A, -1, 2);

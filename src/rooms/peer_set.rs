@@ -20,7 +20,7 @@ impl Clone for PeerSet {
 impl PeerSet {
     /// Adds a peer. Returns whether it is new.
     pub(crate) fn insert(&mut self, slot: PeerSlot) -> bool {
-        let (bank, bit) = place(slot);
+        let (bank, bit) = bit_position(slot);
         if bank >= self.0.len() {
             self.0.resize(bank + 1, 0);
         }
@@ -31,7 +31,7 @@ impl PeerSet {
 
     /// Removes a peer. Returns whether it was present.
     pub(crate) fn remove(&mut self, slot: PeerSlot) -> bool {
-        let (bank, bit) = place(slot);
+        let (bank, bit) = bit_position(slot);
         let Some(word) = self.0.get_mut(bank) else { return false };
         let was_there = *word & bit != 0;
         *word &= !bit;
@@ -39,7 +39,7 @@ impl PeerSet {
     }
 
     pub(crate) fn contains(&self, slot: PeerSlot) -> bool {
-        let (bank, bit) = place(slot);
+        let (bank, bit) = bit_position(slot);
         self.0.get(bank).is_some_and(|word| word & bit != 0)
     }
 
@@ -91,7 +91,7 @@ impl fmt::Debug for PeerSet {
 }
 
 /// The index of a peer's 64-bit word, and its bit mask in that word.
-pub(crate) fn place(slot: PeerSlot) -> (usize, u64) {
+pub(crate) fn bit_position(slot: PeerSlot) -> (usize, u64) {
     (usize::from(slot.0 / 64), 1 << (slot.0 % 64))
 }
 
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contains_what_was_inserted() {
+    fn set_operations_work_across_word_boundaries() {
         let slots = [0, 1, 63, 64, 127, 128, 1000, u16::MAX].map(PeerSlot);
         let mut set = PeerSet::default();
         assert!(slots.iter().all(|slot| set.insert(*slot)) && !set.insert(PeerSlot(64)));

@@ -14,7 +14,7 @@ use crate::rooms::routes::{Routes, RoutesConfig};
 /// The rooms of all servers, as far as this server knows them.
 pub(crate) struct Rooms {
     clock: Arc<Clock>,
-    feed: Mutex<InterestLog>,
+    log: Mutex<InterestLog>,
     /// A copy of [`InterestLog::version`], which links read without a lock.
     updates: AtomicU64,
     /// See [`opened_us`](Self::opened_us).
@@ -28,7 +28,7 @@ impl Rooms {
     pub(crate) fn new(config: RoutesConfig, clock: Arc<Clock>) -> Self {
         Self {
             clock,
-            feed: Mutex::default(),
+            log: Mutex::default(),
             updates: AtomicU64::new(0),
             opened_us: AtomicU64::new(0),
             routes: Routes::new(config),
@@ -40,11 +40,11 @@ impl Rooms {
     /// `None`.
     pub(crate) fn adjust(&self, room: RoomKey, by: i32, since_us: Option<u64>) -> u32 {
         let (was_idle, members) = {
-            let mut feed = self.feed.lock();
+            let mut log = self.log.lock();
             let now_us = self.clock.now_us();
             let since_us = since_us.map_or(now_us, |since_us| since_us.min(now_us));
-            let was_idle = !feed.rooms.has_changed();
-            let members = feed.rooms.adjust(room, by, since_us);
+            let was_idle = !log.rooms.has_changed();
+            let members = log.rooms.adjust(room, by, since_us);
             if by > 0 && members == by.unsigned_abs() {
                 self.opened_us.store(now_us, Ordering::Release);
             }
@@ -58,31 +58,31 @@ impl Rooms {
 
     /// Whether a room has local members, or members that a peer has reported.
     pub(crate) fn is_open(&self, room: RoomKey) -> bool {
-        self.feed.lock().rooms.has(room) || self.routes.is_open(room)
+        self.log.lock().rooms.has(room) || self.routes.is_open(room)
     }
 
     /// Registers joins in progress, as [`LocalRooms::begin_joins`](crate::rooms::local::LocalRooms::begin_joins). They take effect from
     /// `since_us`, or from now if that is `None`. Returns that time, which [`end_joins`](Self::end_joins) needs.
     pub(crate) fn begin_joins(&self, since_us: Option<u64>) -> u64 {
-        let mut feed = self.feed.lock();
+        let mut log = self.log.lock();
         let since_us = since_us.unwrap_or_else(|| self.clock.now_us());
-        feed.rooms.begin_joins(since_us);
+        log.rooms.begin_joins(since_us);
         since_us
     }
 
     pub(crate) fn end_joins(&self, since_us: u64) {
-        self.feed.lock().rooms.end_joins(since_us);
+        self.log.lock().rooms.end_joins(since_us);
     }
 
     /// Subscribes to every broadcast in a namespace. Returns whether the subscription is new.
     pub(crate) fn want_namespace(&self, key: RoomKey) -> bool {
         let is_new = {
-            let mut feed = self.feed.lock();
+            let mut log = self.log.lock();
             let now_us = self.clock.now_us();
-            let is_new = feed.want_namespace(key, now_us);
+            let is_new = log.want_namespace(key, now_us);
             if is_new {
                 self.opened_us.store(now_us, Ordering::Release);
-                self.updates.store(feed.version, Ordering::Release);
+                self.updates.store(log.version, Ordering::Release);
             }
             is_new
         };
@@ -105,27 +105,27 @@ impl Rooms {
 
     /// The updates that a link has to send: see [`InterestLog::next`].
     pub(crate) fn news(&self, sent: &mut Option<u64>) -> InterestUpdates {
-        let feed = self.feed.lock();
-        feed.next(sent, self.clock.now_us())
+        let log = self.log.lock();
+        log.next(sent, self.clock.now_us())
     }
 
     /// Creates an update from the changes since the last one.
     pub(crate) fn flush(&self) {
-        self.flush_feed(&mut self.feed.lock());
+        self.flush_log(&mut self.log.lock());
     }
 
     /// Creates an update if any join is not advertised yet. The caller sends it on its own link, and the actor wakes the other links.
     pub(crate) fn flush_joins(&self) {
-        let mut feed = self.feed.lock();
-        if feed.rooms.has_joins() {
-            self.flush_feed(&mut feed);
+        let mut log = self.log.lock();
+        if log.rooms.has_joins() {
+            self.flush_log(&mut log);
         }
     }
 
-    fn flush_feed(&self, feed: &mut InterestLog) {
-        feed.flush();
+    fn flush_log(&self, log: &mut InterestLog) {
+        log.flush();
         // Stored under the log's lock, so that a link that finds nothing to flush, because another link has just flushed, still sees the
         // new update.
-        self.updates.store(feed.version, Ordering::Release);
+        self.updates.store(log.version, Ordering::Release);
     }
 }

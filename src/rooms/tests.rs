@@ -41,7 +41,7 @@ enum Message {
         after: usize,
     },
     /// A command that makes a client join the room, with its send time on the sender's clock and its sequence number.
-    Order {
+    JoinCommand {
         room: RoomKey,
         at_us: u64,
         seq: Seq,
@@ -55,7 +55,7 @@ enum Event {
     Heartbeat(usize),
     Sweep(usize),
     Emit(usize),
-    Order(usize),
+    JoinCommand(usize),
     Arrive { from: usize, to: usize, message: Message },
     LinkBreaks(usize, usize),
 }
@@ -70,7 +70,7 @@ struct Server {
     /// When the rooms were joined, in true time.
     joined: HashMap<RoomKey, u64>,
     applied: [Seq; SERVERS],
-    orders: [u64; SERVERS],
+    join_commands: [u64; SERVERS],
 }
 
 #[derive(Default)]
@@ -98,7 +98,7 @@ struct Emitted {
     rooms: Vec<RoomKey>,
 }
 
-struct Play {
+struct Simulation {
     rng: StdRng,
     now_us: u64,
     count: u64,
@@ -110,17 +110,17 @@ struct Play {
     budget: Arc<Budget>,
     emitted: Vec<Emitted>,
     /// Each period in which a server had members in a room, with its start and end.
-    stays: Vec<(usize, RoomKey, u64, u64)>,
+    memberships: Vec<(usize, RoomKey, u64, u64)>,
     /// How often each broadcast arrived at a server while it had members.
-    got: HashMap<(usize, usize), u32>,
+    received: HashMap<(usize, usize), u32>,
     /// The last broadcast that a server received from another for a room.
     last: HashMap<(usize, usize, RoomKey), usize>,
     /// The target and room of the last join command.
-    ordered: Option<(usize, RoomKey)>,
+    last_join_command: Option<(usize, RoomKey)>,
     frames: usize,
 }
 
-impl Play {
+impl Simulation {
     fn new(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let config = RoutesConfig { max_rooms_per_peer: 1000, recent_bytes: 1 << 30, silent_us: 1_000_000 };
@@ -132,10 +132,10 @@ impl Play {
             differences: Default::default(),
             joined: HashMap::new(),
             applied: [Seq(0); SERVERS],
-            orders: [0; SERVERS],
+            join_commands: [0; SERVERS],
         };
         let servers = (0..SERVERS).map(|_| server(&mut rng)).collect();
-        let mut play = Self {
+        let mut simulation = Self {
             rng,
             now_us: 0,
             count: 0,
@@ -145,16 +145,16 @@ impl Play {
             servers,
             budget: Budget::new(usize::MAX),
             emitted: Vec::new(),
-            stays: Vec::new(),
-            got: HashMap::new(),
+            memberships: Vec::new(),
+            received: HashMap::new(),
             last: HashMap::new(),
-            ordered: None,
+            last_join_command: None,
             frames: 0,
         };
         for a in 0..SERVERS {
             for b in others(a) {
-                play.servers[a].routes.add(PeerSlot(b as u16));
-                play.snapshot(a, b);
+                simulation.servers[a].routes.add(PeerSlot(b as u16));
+                simulation.snapshot(a, b);
             }
             for event in [
                 Event::Heartbeat(a),
@@ -162,13 +162,13 @@ impl Play {
                 Event::JoinOrLeave(a),
                 Event::Flush(a),
                 Event::Emit(a),
-                Event::Order(a),
+                Event::JoinCommand(a),
             ] {
-                play.after(1000, event);
+                simulation.after(1000, event);
             }
         }
-        play.after(3_000_000, Event::LinkBreaks(0, 1));
-        play
+        simulation.after(3_000_000, Event::LinkBreaks(0, 1));
+        simulation
     }
 
     fn clock(&self, server: usize) -> u64 {
@@ -237,7 +237,7 @@ impl Play {
         match joined.remove(&room) {
             Some(since) => {
                 local.adjust(room, -1, since_us);
-                self.stays.push((server, room, since, now_us));
+                self.memberships.push((server, room, since, now_us));
             }
             None => {
                 local.adjust(room, 1, since_us);
@@ -282,11 +282,14 @@ impl Play {
                 let last = self.emitted.iter().enumerate().take(after).skip(after.saturating_sub(300));
                 for (broadcast, Emitted { at_us, by, rooms }) in last {
                     if *by == from && rooms.contains(&room) && at_us >= joined {
-                        assert!(self.got.contains_key(&(broadcast, to)), "a command overtakes {broadcast}");
+                        assert!(
+                            self.received.contains_key(&(broadcast, to)),
+                            "a command overtakes {broadcast}"
+                        );
                     }
                 }
             }
-            Message::Order { room, at_us, seq } => {
+            Message::JoinCommand { room, at_us, seq } => {
                 let since_us = server.routes.to_own_clock(slot, at_us).unwrap_or(0);
                 if server.joined.contains_key(&room) {
                     server.local.adjust(room, 0, since_us);
@@ -297,14 +300,14 @@ impl Play {
             }
             Message::Broadcast(broadcast) => {
                 let rooms = &self.emitted[broadcast].rooms;
-                let here: Vec<RoomKey> =
+                let joined_rooms: Vec<RoomKey> =
                     rooms.iter().copied().filter(|room| server.joined.contains_key(room)).collect();
-                if !here.is_empty() {
-                    *self.got.entry((broadcast, to)).or_default() += 1;
+                if !joined_rooms.is_empty() {
+                    *self.received.entry((broadcast, to)).or_default() += 1;
                 }
                 // Only for broadcasts to one room. If a room was joined a moment ago, a broadcast with a second room may arrive before
                 // older ones.
-                for room in here.into_iter().filter(|_| rooms.len() == 1) {
+                for room in joined_rooms.into_iter().filter(|_| rooms.len() == 1) {
                     let before = self.last.insert((from, to, room), broadcast);
                     assert!(before.is_none_or(|before| before < broadcast), "{room:?} out of order");
                 }
@@ -313,7 +316,7 @@ impl Play {
         self.send_queued(to, queued);
     }
 
-    fn play(&mut self, event: Event) {
+    fn handle(&mut self, event: Event) {
         match event {
             Event::JoinOrLeave(server) => {
                 let (room, clock_us) = (self.room(), self.clock(server));
@@ -353,26 +356,27 @@ impl Play {
                 self.after(pause, Event::Emit(server));
             }
             // Sends a join command to another server, immediately followed by a broadcast, which must reach the new member.
-            Event::Order(server) => {
+            Event::JoinCommand(server) => {
                 let to = others(server).nth(self.rng.random_range(0..SERVERS - 1)).unwrap();
                 let new = (to, RoomKey(self.rng.random()));
                 // Two servers may send the same join command. Each server's broadcasts must reach the member from its own command on.
-                let same = self.ordered.filter(|(to, _)| *to != server && self.rng.random_ratio(1, 2));
+                let same =
+                    self.last_join_command.filter(|(to, _)| *to != server && self.rng.random_ratio(1, 2));
                 let ((to, room), at_us) = (same.unwrap_or(new), self.clock(server));
-                self.ordered = Some((to, room));
-                self.servers[server].orders[to] += 1;
-                let seq = Seq(self.servers[server].orders[to]);
-                self.send(server, to, Message::Order { room, at_us, seq });
+                self.last_join_command = Some((to, room));
+                self.servers[server].join_commands[to] += 1;
+                let seq = Seq(self.servers[server].join_commands[to]);
+                self.send(server, to, Message::JoinCommand { room, at_us, seq });
                 self.servers[server].routes.ordered(PeerSlot(to as u16), &[room], seq, at_us);
-                self.stays.push((to, room, self.now_us, END_US));
+                self.memberships.push((to, room, self.now_us, END_US));
                 self.emit(server, vec![room]);
                 let pause = self.between(300_000, 900_000);
-                self.after(pause, Event::Order(server));
+                self.after(pause, Event::JoinCommand(server));
             }
             Event::Arrive { from, to, message } => self.arrive(from, to, message),
             Event::LinkBreaks(a, b) => {
-                for (here, there) in [(a, b), (b, a)] {
-                    self.servers[here].differences[there] = ClockOffset::default();
+                for (server, peer) in [(a, b), (b, a)] {
+                    self.servers[server].differences[peer] = ClockOffset::default();
                 }
                 self.snapshot(a, b);
                 self.snapshot(b, a);
@@ -392,23 +396,26 @@ impl Play {
         {
             self.now_us = at_us;
             let event = self.due.remove(&event).unwrap();
-            self.play(event);
+            self.handle(event);
         }
         for (server, Server { joined, .. }) in self.servers.iter().enumerate() {
-            self.stays.extend(joined.iter().map(|(room, since)| (server, *room, *since, END_US)));
+            self.memberships.extend(joined.iter().map(|(room, since)| (server, *room, *since, END_US)));
         }
         let mut due = 0;
         for (broadcast, Emitted { at_us, by, rooms }) in self.emitted.iter().enumerate() {
-            for (server, room, joined, left) in &self.stays {
+            for (server, room, joined, left) in &self.memberships {
                 let was_there = joined <= at_us && at_us + LONGEST_US < *left && at_us + LONGEST_US < END_US;
                 if server != by && rooms.contains(room) && was_there {
                     due += 1;
-                    let got = self.got.get(&(broadcast, *server)).copied().unwrap_or(0);
-                    assert!(got == 1, "broadcast {broadcast} to {room:?} reached {server} {got} times");
+                    let received = self.received.get(&(broadcast, *server)).copied().unwrap_or(0);
+                    assert!(
+                        received == 1,
+                        "broadcast {broadcast} to {room:?} reached {server} {received} times"
+                    );
                 }
             }
         }
-        assert!(self.got.values().all(|times| *times == 1), "delivered twice");
+        assert!(self.received.values().all(|times| *times == 1), "delivered twice");
         (due, self.frames, self.emitted.len())
     }
 }
@@ -420,7 +427,7 @@ fn others(server: usize) -> impl Iterator<Item = usize> {
 #[test]
 fn a_join_counts_everywhere() {
     cases(10, |random| {
-        let (due, frames, broadcasts) = Play::new(random.arbitrary()?).run();
+        let (due, frames, broadcasts) = Simulation::new(random.arbitrary()?).run();
         assert!(due > 100, "{due}");
         assert!(frames < broadcasts * (SERVERS - 1) * 9 / 10, "{frames} frames for {broadcasts} broadcasts");
         Ok(())
@@ -428,56 +435,56 @@ fn a_join_counts_everywhere() {
 }
 
 #[test]
-fn a_room_counts_from_the_order_to_join_it() {
+fn a_room_is_routed_as_soon_as_its_join_command_is_sent() {
     let (peer, room) = (PeerSlot(0), RoomKey(1 << 40));
     let routes =
         Routes::new(RoutesConfig { max_rooms_per_peer: 9, recent_bytes: 1 << 20, silent_us: 1_000_000 });
     routes.add(peer);
-    let told = routes.interest(peer, SNAPSHOT, Update::default(), &Queued::default());
-    assert_eq!(told, (Complete(true), false));
-    let heard = |at_us, applied| {
+    let result = routes.interest(peer, SNAPSHOT, Update::default(), &Queued::default());
+    assert_eq!(result, (Complete(true), false));
+    let send_heartbeat = |at_us, applied| {
         let heartbeat =
             Heartbeat { applied, clock_us: at_us, complete_until_us: at_us, difference_us: Some(0) };
         assert!(routes.heard(peer, &heartbeat, at_us));
     };
-    let goes_there = || {
+    let is_routed = || {
         let queued = Queued::default();
         let frame = frame(1, 0, &Budget::new(usize::MAX));
         routes.send(Scope { namespace: NAMESPACE, rooms: &[room] }, frame, || 50, &queued);
         !queued.0.into_inner().is_empty()
     };
-    heard(10, 0);
-    assert!(!goes_there());
+    send_heartbeat(10, 0);
+    assert!(!is_routed());
     routes.ordered(peer, &[room], Seq(1), 20);
-    assert!(goes_there() && routes.rooms(peer) == 1);
+    assert!(is_routed() && routes.rooms(peer) == 1);
     // The peer has applied the command, and reports no member by the next heartbeat.
-    [30, 40].into_iter().for_each(|at_us| heard(at_us, 1));
-    assert!(!goes_there() && routes.rooms(peer) == 0);
+    [30, 40].into_iter().for_each(|at_us| send_heartbeat(at_us, 1));
+    assert!(!is_routed() && routes.rooms(peer) == 0);
     routes.ordered(peer, &[room], Seq(2), 50);
     let update = Update { since_us: 55, opened: vec![room], closed: Vec::new() };
-    let told = routes.interest(peer, RoomsPart::Update, update, &Queued::default());
-    assert_eq!(told, (Complete(true), false));
-    [60, 70].into_iter().for_each(|at_us| heard(at_us, 2));
-    assert!(goes_there() && routes.rooms(peer) == 1);
+    let result = routes.interest(peer, RoomsPart::Update, update, &Queued::default());
+    assert_eq!(result, (Complete(true), false));
+    [60, 70].into_iter().for_each(|at_us| send_heartbeat(at_us, 2));
+    assert!(is_routed() && routes.rooms(peer) == 1);
 }
 
 #[test]
-fn a_peer_counts_from_when_it_has_told_its_rooms() {
+fn a_peer_is_counted_once_it_has_reported_its_rooms() {
     let (peer, limit) = (PeerSlot(0), 9);
     let routes =
         Routes::new(RoutesConfig { max_rooms_per_peer: limit, recent_bytes: 1 << 20, silent_us: 1_000_000 });
     routes.add(peer);
     let count = || (routes.lookup(NAMESPACE, &[]).len(), routes.peers_with(NAMESPACE));
     assert_eq!(count(), (1, 0), "it gets everything, and perhaps it has nothing");
-    let told = |opened| {
+    let send_snapshot = |opened| {
         let update = Update { opened, ..Update::default() };
         let _ = routes.interest(peer, SNAPSHOT, update, &Queued::default());
     };
-    told(vec![NAMESPACE]);
+    send_snapshot(vec![NAMESPACE]);
     assert_eq!(count(), (1, 1));
-    told(vec![RoomKey(1 << 40)]);
+    send_snapshot(vec![RoomKey(1 << 40)]);
     assert_eq!(count(), (1, 0));
-    told((0..=limit as u64).map(RoomKey).collect());
+    send_snapshot((0..=limit as u64).map(RoomKey).collect());
     assert_eq!(count(), (1, 1), "it exceeds the room limit");
 }
 
@@ -488,8 +495,8 @@ fn a_busy_room_leaves_memory_for_the_others() {
     let routes =
         Routes::new(RoutesConfig { max_rooms_per_peer: 9, recent_bytes: 1 << 20, silent_us: 1_000_000 });
     routes.add(peer);
-    let told = routes.interest(peer, SNAPSHOT, Update::default(), &Queued::default());
-    assert_eq!(told, (Complete(true), false));
+    let result = routes.interest(peer, SNAPSHOT, Update::default(), &Queued::default());
+    assert_eq!(result, (Complete(true), false));
     let heartbeat = Heartbeat { applied: 0, clock_us: 10, complete_until_us: 10, difference_us: Some(0) };
     assert!(routes.heard(peer, &heartbeat, 10));
     let budget = Budget::new(usize::MAX);

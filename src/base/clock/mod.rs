@@ -36,15 +36,15 @@ impl Clock {
     /// The first multiple of `interval` after `after`, counted from the start of a wall-clock minute. Periodic work runs on these ticks,
     /// which coincide on all servers as far as their wall clocks agree. A server therefore serves all links in one wakeup instead of one
     /// per link.
-    pub(crate) fn next_tick(&self, pause: Duration, after: Instant) -> Instant {
-        let past_beat = (after - self.cycle_start).as_nanos() % pause.as_nanos().max(1);
-        after + pause - Duration::from_nanos(u64::try_from(past_beat).unwrap_or(0))
+    pub(crate) fn next_tick(&self, interval: Duration, after: Instant) -> Instant {
+        let past_tick = (after - self.cycle_start).as_nanos() % interval.as_nanos().max(1);
+        after + interval - Duration::from_nanos(u64::try_from(past_tick).unwrap_or(0))
     }
 
     /// The time until the next tick that is at least half an `interval` away.
-    pub(crate) fn until_tick(&self, pause: Duration) -> Duration {
+    pub(crate) fn until_tick(&self, interval: Duration) -> Duration {
         let now = Instant::now();
-        self.next_tick(pause, now + pause / 2) - now
+        self.next_tick(interval, now + interval / 2) - now
     }
 
     /// Monotonic time, in microseconds. Heartbeats carry this time.
@@ -59,13 +59,13 @@ impl Clock {
 
     /// Converts monotonic time ([`now_us`](Self::now_us)) to active time ([`now_ms`](Self::now_ms)).
     pub(crate) fn to_ms(&self, at_us: u64) -> u64 {
-        self.active.of_plain(at_us) / 1000
+        self.active.to_active(at_us) / 1000
     }
 
     /// Converts active time ([`now_ms`](Self::now_ms)) to monotonic time ([`now_us`](Self::now_us)). The result is at most a millisecond
     /// later than the true time.
     pub(crate) fn to_us(&self, at_ms: u64) -> u64 {
-        self.active.to_plain(at_ms * 1000 + 999)
+        self.active.to_monotonic(at_ms * 1000 + 999)
     }
 }
 
@@ -77,7 +77,7 @@ mod tests {
 
     /// Peers deliver a message only to clients that connected before it was emitted.
     #[tokio::test(start_paused = true)]
-    async fn the_time_of_a_message_is_right_after_a_pause() {
+    async fn timestamps_convert_correctly_after_a_stall() {
         let clock = Clock::new(0);
         clock.active.watch(true);
         let (at_ms, at_us) = (clock.now_ms(), clock.now_us());

@@ -114,8 +114,8 @@ mod tests {
         let context: TraceContext = TEXT.parse().unwrap();
         assert_eq!((context.to_string(), context.is_sampled(), context.flags()), (TEXT.into(), true, 1));
         assert_eq!((context.trace_id()[0], context.span_id()[7]), (0x0a, 0x31));
-        let not = TEXT.replace("-01", "-00").parse::<TraceContext>().unwrap();
-        assert!(!not.is_sampled());
+        let unsampled = TEXT.replace("-01", "-00").parse::<TraceContext>().unwrap();
+        assert!(!unsampled.is_sampled());
         // Flags and fields of later versions are not propagated in the text form.
         for later in
             ["cc-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-03", &format!("cc{}-more", &TEXT[2..])]
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_traceparent_is_an_error() {
+    fn an_invalid_traceparent_is_rejected() {
         let (short, long, joined) = (&TEXT[..54], format!("{TEXT}-x"), format!("cc{}x", &TEXT[2..]));
         let upper = TEXT.to_uppercase();
         for text in
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn any_text_is_read_or_refused() {
+    fn arbitrary_text_is_parsed_or_rejected() {
         cases(256, |random| {
             let (version, trace, span, flags): (u8, u128, u64, u8) = random.arbitrary()?;
             let good = format!("{version:02x}-{trace:032x}-{span:016x}-{flags:02x}");

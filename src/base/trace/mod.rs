@@ -26,14 +26,14 @@ pub trait Tracer: Send + Sync + 'static {
     /// Called before a message is sent to other servers as part of a sampled trace. `parent` is the result of [`current`](Self::current).
     /// An implementation may start a span, which other servers then see as the parent of their spans. By default there is no such span, and
     /// other servers see `parent`.
-    fn emit(&self, parent: TraceContext, what: &Traced<'_>) -> EmitSpan {
-        let _ = what;
+    fn emit(&self, parent: TraceContext, traced: &Traced<'_>) -> EmitSpan {
+        let _ = traced;
         EmitSpan::new(parent)
     }
 
     /// Called when a message arrives from another server as part of a trace. Calls `deliver`, which delivers the message to local clients,
     /// in a child span of `parent`. If an implementation does not call `deliver`, or panics first, roomcast calls it.
-    fn deliver(&self, parent: TraceContext, what: &Traced<'_>, deliver: &mut dyn FnMut());
+    fn deliver(&self, parent: TraceContext, traced: &Traced<'_>, deliver: &mut dyn FnMut());
 }
 
 /// The operation that is traced.

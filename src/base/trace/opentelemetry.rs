@@ -41,8 +41,8 @@ impl Tracer for OpenTelemetry {
         context.or_else(|| Context::map_current(sampled))
     }
 
-    fn emit(&self, parent: TraceContext, what: &Traced<'_>) -> EmitSpan {
-        let Traced { node, ns, operation, .. } = *what;
+    fn emit(&self, parent: TraceContext, traced: &Traced<'_>) -> EmitSpan {
+        let Traced { node, ns, operation, .. } = *traced;
         let span = tracing::info_span!(
             target: "roomcast::trace", "roomcast.emit", %node, ns, operation, otel.kind = "producer"
         );
@@ -51,8 +51,8 @@ impl Tracer for OpenTelemetry {
         EmitSpan::new(context).keeping(span)
     }
 
-    fn deliver(&self, parent: TraceContext, what: &Traced<'_>, deliver: &mut dyn FnMut()) {
-        let Traced { node, peer, ns, operation } = *what;
+    fn deliver(&self, parent: TraceContext, traced: &Traced<'_>, deliver: &mut dyn FnMut()) {
+        let Traced { node, peer, ns, operation } = *traced;
         let span = tracing::info_span!(
             target: "roomcast::trace", parent: None, "roomcast.deliver", %node, peer = peer.map(tracing::field::display),
             ns, operation, otel.kind = "consumer"

@@ -168,18 +168,18 @@ fn check_own(
     name: &str,
     now: SystemTime,
 ) -> anyhow::Result<SystemTime> {
-    let (cert, between) = chain.split_first().context("there is no certificate")?;
+    let (cert, intermediates) = chain.split_first().context("there is no certificate")?;
     let (name, provider) = (ServerName::try_from(name)?, crypto_provider());
     let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH)?);
     let server = WebPkiServerVerifier::builder_with_provider(Arc::clone(authorities), Arc::clone(&provider))
         .build()?;
     let client = WebPkiClientVerifier::builder_with_provider(Arc::clone(authorities), provider).build()?;
-    server.verify_server_cert(cert, between, &name, &[], now)?;
-    client.verify_client_cert(cert, between, now)?;
+    server.verify_server_cert(cert, intermediates, &name, &[], now)?;
+    client.verify_client_cert(cert, intermediates, now)?;
     // The verifier does not expose validity dates, but its expiry error does. Intermediate certificates may expire before the leaf.
     let mut end = UnixTime::since_unix_epoch(END_OF_TIME);
     while let Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) =
-        server.verify_server_cert(cert, between, &name, &[], end)
+        server.verify_server_cert(cert, intermediates, &name, &[], end)
     {
         end = not_after;
     }

@@ -25,10 +25,10 @@ const MAX_TEXT: usize = 200;
 
 /// Verifies that a dialler's certificate is for this cluster. The handshake itself verifies the acceptor's certificate.
 pub(crate) fn verify_peer_name(connection: &Connection, cluster: &ClusterName) -> anyhow::Result<()> {
-    let shown =
+    let chain =
         connection.peer_identity().and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
-    let shown = shown.unwrap_or_default();
-    let cert = ParsedCertificate::try_from(shown.first().context(NO_CERTIFICATE)?)?;
+    let chain = chain.unwrap_or_default();
+    let cert = ParsedCertificate::try_from(chain.first().context(NO_CERTIFICATE)?)?;
     verify_server_name(&cert, &ServerName::try_from(cluster.server_name())?).context(OTHER_CLUSTER)
 }
 
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_of_strangers_is_cut_and_cleaned() {
+    fn untrusted_text_is_truncated_and_sanitized() {
         let closed = |code: TransportErrorCode, reason: String| {
             let (error_code, reason) = (code, reason.into_bytes().into());
             explain(&ConnectionError::ConnectionClosed(quinn::ConnectionClose {

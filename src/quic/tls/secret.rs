@@ -105,11 +105,11 @@ impl ClusterSecret {
     pub fn parse_all(text: &str, origin: &str) -> Result<Vec<Self>, SecretError> {
         // UTF-16 read as UTF-8 has a zero byte beside each digit, and two replacement characters for its byte-order mark.
         let text = text.replace('\0', "");
-        let is_between = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '\u{feff}' | '\u{fffd}');
+        let is_separator = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '\u{feff}' | '\u{fffd}');
         let mut secrets = Vec::new();
         for part in text.split([',', ';']) {
             let words =
-                part.split(is_between).map(|word| word.trim_start_matches("0x").trim_start_matches("0X"));
+                part.split(is_separator).map(|word| word.trim_start_matches("0x").trim_start_matches("0X"));
             let mut words: Vec<String> = words.map(str::to_owned).collect();
             if words.iter().all(|word| word.len() < 2 * Self::MIN_LEN) {
                 words = vec![words.concat()];
@@ -216,10 +216,10 @@ pub(crate) struct ClusterName(String);
 impl ClusterName {
     pub(crate) fn new(given: &str) -> anyhow::Result<Self> {
         let name = plain(given).to_ascii_lowercase();
-        let known = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+        let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
         let edge = name.starts_with('-') || name.ends_with('-');
         anyhow::ensure!(
-            (1..=63).contains(&name.len()) && !edge && name.bytes().all(known),
+            (1..=63).contains(&name.len()) && !edge && name.bytes().all(is_allowed),
             "invalid cluster name {:?}: expected 1 to 63 of a-z, 0-9 and '-', not '-' at the ends, like \"chat-prod\"",
             given.chars().take(80).collect::<String>()
         );
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_have_many_forms() {
+    fn secrets_accept_prefixes_quotes_and_line_breaks() {
         let digits = "5f".repeat(32);
         let (first, second) = digits.split_at(30);
         for text in [
@@ -277,8 +277,8 @@ mod tests {
         ] {
             assert_eq!(ClusterSecret::parse(&text).unwrap().0, [0x5f; 32], "{text:?}");
         }
-        for between in [",", "; ", "\n", "\", \""] {
-            let text = format!("\"{digits}{between}{digits}\"\n");
+        for separator in [",", "; ", "\n", "\", \""] {
+            let text = format!("\"{digits}{separator}{digits}\"\n");
             assert_eq!(ClusterSecret::parse_all(&text, "it").unwrap().len(), 2, "{text:?}");
         }
     }
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn from_environment() {
+    fn environment_errors_name_the_variable() {
         let error = ClusterSecret::from_env("ROOMCAST_TEST_NOT_SET").unwrap_err().to_string();
         assert_eq!(
             error,
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn from_files() {
+    fn secret_files_are_read_in_common_encodings() {
         let error = ClusterSecret::from_file("0f".repeat(32)).unwrap_err().to_string();
         assert!(!error.contains("0f0f") && error.contains("belongs in ROOMCAST_SECRET"), "{error}");
         let dir = super::super::tests::TempDir::new("secret");

@@ -99,14 +99,14 @@ async fn connects(a: &Endpoint, b: &Endpoint, cluster: &str) {
     // After a whole round trip, neither side has refused the other.
     let (mut send, mut recv) = dialed.open_bi().await.unwrap();
     send.write_all(b"ping").await.unwrap();
-    let (mut back, mut heard) = accepted.accept_bi().await.unwrap();
-    heard.read_exact(&mut [0; 4]).await.unwrap();
+    let (mut back, mut incoming) = accepted.accept_bi().await.unwrap();
+    incoming.read_exact(&mut [0; 4]).await.unwrap();
     back.write_all(b"pong").await.unwrap();
     recv.read_exact(&mut [0; 4]).await.unwrap();
 }
 
 /// The certificate that the peer presented.
-fn shown(connection: &Connection) -> CertificateDer<'static> {
+fn peer_certificate(connection: &Connection) -> CertificateDer<'static> {
     let chain = connection.peer_identity().unwrap().downcast::<Vec<CertificateDer<'static>>>().unwrap();
     chain[0].clone()
 }
@@ -131,7 +131,7 @@ async fn another_cluster_is_refused() {
 }
 
 /// A dialler that trusts the cluster `chat` of the secret `one`, with another protocol or certificate.
-fn careless(protocol: &[u8], shows: Option<(Identity, SystemTime)>) -> quinn::Endpoint {
+fn custom_dialler(protocol: &[u8], shows: Option<(Identity, SystemTime)>) -> quinn::Endpoint {
     let Source::Secret { authorities, .. } = identity("one", "chat").source else { unreachable!() };
     let builder = rustls::ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&TLS13])
@@ -153,19 +153,21 @@ fn careless(protocol: &[u8], shows: Option<(Identity, SystemTime)>) -> quinn::En
 }
 
 #[tokio::test]
-async fn the_acceptor_refuses_for_itself() {
+async fn the_acceptor_verifies_the_dialler() {
     let node = of("one", "chat");
-    refused(&careless(ALPN, None), &node, "chat", NO_CERTIFICATE).await;
-    refused(&careless(ALPN, Some((identity("two", "chat"), now()))), &node, "chat", OTHER_SECRET).await;
-    refused(&careless(ALPN, Some((identity("one", "chat"), now() - 10 * DAY))), &node, "chat", EXPIRED).await;
-    refused(&careless(b"h3", Some((identity("one", "chat"), now()))), &node, "chat", OTHER_PROTOCOL).await;
-    let other = careless(ALPN, Some((identity("one", "game"), now())));
+    refused(&custom_dialler(ALPN, None), &node, "chat", NO_CERTIFICATE).await;
+    refused(&custom_dialler(ALPN, Some((identity("two", "chat"), now()))), &node, "chat", OTHER_SECRET).await;
+    refused(&custom_dialler(ALPN, Some((identity("one", "chat"), now() - 10 * DAY))), &node, "chat", EXPIRED)
+        .await;
+    refused(&custom_dialler(b"h3", Some((identity("one", "chat"), now()))), &node, "chat", OTHER_PROTOCOL)
+        .await;
+    let other = custom_dialler(ALPN, Some((identity("one", "game"), now())));
     let accepted = connect(&other, &node, "chat").await.1.unwrap();
     assert_eq!(verify_peer_name(&accepted, &name("chat")).unwrap_err().to_string(), OTHER_CLUSTER);
 }
 
 #[tokio::test]
-async fn certificates_out_of_their_time_are_refused() {
+async fn certificates_outside_their_validity_period_are_refused() {
     let good = of("one", "chat");
     for wrong in [now() - 10 * DAY, now() + 10 * DAY] {
         let wrong = node(identity("one", "chat"), wrong).unwrap();
@@ -178,7 +180,7 @@ async fn certificates_out_of_their_time_are_refused() {
 }
 
 #[tokio::test]
-async fn a_certificate_of_a_clock_that_was_ahead_is_made_anew() {
+async fn a_certificate_issued_while_the_clock_was_ahead_is_reissued() {
     let (good, ahead) = (of("one", "chat"), node(identity("one", "chat"), now() + DAY / 4).unwrap());
     refused(&good.quinn(), &ahead, "chat", EXPIRED).await;
     assert!(ahead.renew(now()).unwrap(), "peers would reject it for five hours");
@@ -199,18 +201,18 @@ async fn a_renewed_certificate_counts_from_the_next_handshake() {
     }
     let (new, new_accepted) = connect(&a.quinn(), &b, "chat").await;
     let (new, new_accepted) = (new.unwrap(), new_accepted.unwrap());
-    assert_ne!(shown(&old), shown(&new));
-    assert_ne!(shown(&old_accepted), shown(&new_accepted));
+    assert_ne!(peer_certificate(&old), peer_certificate(&new));
+    assert_ne!(peer_certificate(&old_accepted), peer_certificate(&new_accepted));
 
     let mut stream = old.open_uni().await.unwrap();
     stream.write_all(b"alive").await.unwrap();
     stream.finish().unwrap();
-    let mut heard = old_accepted.accept_uni().await.unwrap();
-    assert_eq!(heard.read_to_end(10).await.unwrap(), b"alive");
+    let mut incoming = old_accepted.accept_uni().await.unwrap();
+    assert_eq!(incoming.read_to_end(10).await.unwrap(), b"alive");
 }
 
 #[tokio::test]
-async fn a_secret_is_changed_step_by_step() {
+async fn a_secret_can_be_rotated_step_by_step() {
     let (old, new) = (secret("one"), secret("two"));
     let start = |signs: &ClusterSecret, accepts: &[ClusterSecret]| {
         node(Identity::from_secret(name("chat"), signs, accepts).unwrap(), now()).unwrap()
@@ -244,10 +246,10 @@ fn every_node_derives_the_same_authority() {
 pub(crate) struct TempDir(PathBuf);
 
 impl TempDir {
-    pub(crate) fn new(what: &str) -> Self {
+    pub(crate) fn new(purpose: &str) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let path = std::env::temp_dir().join(format!("roomcast-{what}-{}-{count}", std::process::id()));
+        let path = std::env::temp_dir().join(format!("roomcast-{purpose}-{}-{count}", std::process::id()));
         std::fs::create_dir_all(&path).unwrap();
         Self(path)
     }
@@ -364,22 +366,22 @@ async fn pem_files_are_used_and_reloaded() {
 }
 
 #[tokio::test]
-async fn a_certificate_ends_with_the_one_that_signed_it() {
+async fn a_certificate_expires_with_its_intermediate() {
     let (root, dir) = (authority("root"), TempDir::new("between"));
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "between");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.not_after = in_days(10).into();
-    let between = CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &root).unwrap();
-    let (cert, key) = issue(&between, "node.chat.roomcast", in_days(30));
+    let intermediate = CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &root).unwrap();
+    let (cert, key) = issue(&intermediate, "node.chat.roomcast", in_days(30));
     let files = pem_files(&dir);
-    write(&files, &ca_pem(&root), &(cert + &ca_pem(&between), key));
+    write(&files, &ca_pem(&root), &(cert + &ca_pem(&intermediate), key));
     let node = node(Identity::from_pem_files(name("chat"), files), now()).unwrap();
     assert_eq!(node.not_after(), in_days(10));
 }
 
 #[tokio::test]
-async fn bad_pem_files_leave_the_last_good_ones() {
+async fn invalid_pem_files_leave_the_last_valid_certificate_in_use() {
     let (good, other) = (authority("good"), authority("other"));
     let dir = TempDir::new("bad");
     let files = pem_files(&dir);
@@ -389,7 +391,7 @@ async fn bad_pem_files_leave_the_last_good_ones() {
     let load = || node(Identity::from_pem_files(name("chat"), files.clone()), now());
     let (node, peer) = (load().unwrap(), load().unwrap());
     let second = issue(&good, dns, in_days(60));
-    for (ca, pair, complaint) in [
+    for (ca, pair, expected) in [
         (ca_pem(&good), (second.0.clone(), first.1.clone()), "tls.key"),
         (ca_pem(&other), second.clone(), "UnknownIssuer"),
         (ca_pem(&good), issue(&good, "node.game.roomcast", in_days(60)), "as node.chat.roomcast"),
@@ -400,7 +402,7 @@ async fn bad_pem_files_leave_the_last_good_ones() {
     ] {
         write(&files, &ca, &pair);
         let error = format!("{:#}", node.renew(now()).unwrap_err());
-        assert!(error.contains(complaint), "{error} does not say {complaint}");
+        assert!(error.contains(expected), "{error} does not say {expected}");
         assert!(load().is_err());
     }
     write(&files, &ca_pem(&good), &second);

@@ -57,7 +57,7 @@ fn large_number(number: usize, out: &mut Vec<u8>) {
 /// Decodes a header that begins with [`INDEX`] into an empty `header`. Returns its encoded length, or `None` if it is invalid.
 #[inline]
 pub(super) fn read<'a>(frame: &'a [u8], header: &mut BroadcastHeader<'a>) -> Option<usize> {
-    let mut rest = Rest(frame.get(1..)?);
+    let mut rest = Reader(frame.get(1..)?);
     header.ns = rest.text()?;
     header.kind = match rest.byte()? {
         0 => PayloadKind::Native,
@@ -86,9 +86,9 @@ pub(super) fn read<'a>(frame: &'a [u8], header: &mut BroadcastHeader<'a>) -> Opt
 }
 
 /// The unread bytes.
-struct Rest<'a>(&'a [u8]);
+struct Reader<'a>(&'a [u8]);
 
-impl<'a> Rest<'a> {
+impl<'a> Reader<'a> {
     fn byte(&mut self) -> Option<u8> {
         self.chunk::<1>().map(|[byte]| *byte)
     }

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reserved_names_are_found_in_what_both_parsers_write() {
+    fn reserved_names_are_detected_with_both_parsers() {
         let encoded = |parser, event| match parser {
             SocketIoParser::Common => CommonParser.encode_value(&"data", Some(event)),
             SocketIoParser::MsgPack => MsgPackParser.encode_value(&"data", Some(event)),

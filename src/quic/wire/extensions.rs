@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_extensions_are_read_again() {
+    fn extensions_round_trip() {
         for is_for_forwarding in [false, true] {
             let extensions = decode(&encode(is_for_forwarding)).unwrap();
             assert!(extensions.has(Extension::Forwarding));

@@ -24,7 +24,7 @@ const BLOCK_BYTES: usize = 8192;
 const BLOCK_CAPACITY: usize = BLOCK_BYTES + 256;
 /// The memory for one entry in a peer queue, excluding the block. Entry timestamps are not counted: a queue stores at most one per
 /// millisecond, in 16 bytes.
-const PLACE_BYTES: usize = 24;
+const QUEUE_ENTRY_BYTES: usize = 24;
 /// Each new block is charged in advance for this many queue entries. Charging for each frame separately would take longer than queueing the
 /// frame.
 const BLOCK_FRAMES: usize = 30;
@@ -49,7 +49,7 @@ struct Usage {
     /// The bytes in use.
     used: AtomicUsize,
     /// The highest value of `used` when a block was freed.
-    most: AtomicUsize,
+    peak: AtomicUsize,
     /// The buffers of free blocks.
     spare: Mutex<Vec<Vec<u8>>>,
 }
@@ -68,7 +68,7 @@ impl Budget {
 
     /// The peak usage in bytes since the last call.
     pub(crate) fn take_most(&self) -> usize {
-        self.memory.most.swap(0, Ordering::Relaxed).max(self.used())
+        self.memory.peak.swap(0, Ordering::Relaxed).max(self.used())
     }
 }
 
@@ -137,7 +137,7 @@ impl Block {
         memory: &Arc<Usage>,
     ) -> Arc<Self> {
         let own_payload = if owner.is_some() { 0 } else { payload.len() };
-        let size = BLOCK_OVERHEAD + frames * PLACE_BYTES + bytes.capacity() + own_payload;
+        let size = BLOCK_OVERHEAD + frames * QUEUE_ENTRY_BYTES + bytes.capacity() + own_payload;
         let (counted, memory) = (AtomicUsize::new(0), Arc::clone(memory));
         let bytes = Mutex::new(Content::Open(bytes));
         let block = Self { bytes, payload, _owner: owner, size: counted, memory };
@@ -170,7 +170,7 @@ impl Block {
 impl Drop for Block {
     fn drop(&mut self) {
         let used = self.memory.used.fetch_sub(*self.size.get_mut(), Ordering::Relaxed);
-        self.memory.most.fetch_max(used, Ordering::Relaxed);
+        self.memory.peak.fetch_max(used, Ordering::Relaxed);
     }
 }
 
@@ -268,11 +268,11 @@ impl Frame {
     }
 
     /// Charges the budget for entries in this many queues. With many peers, the entries take more memory than a small frame.
-    pub(crate) fn queued(&self, places: usize) {
+    pub(crate) fn queued(&self, entries: usize) {
         // A block holds at most `BLOCK_FRAMES` frames of this size or larger, and has been charged one entry for each.
         let counted = usize::from(self.len() >= BLOCK_BYTES / BLOCK_FRAMES);
-        if places > counted {
-            self.block.count((places - counted) * PLACE_BYTES);
+        if entries > counted {
+            self.block.count((entries - counted) * QUEUE_ENTRY_BYTES);
         }
     }
 
@@ -325,10 +325,10 @@ impl Frame {
             }
             out.push(chunk);
         };
-        let place = usize::from(self.start)..self.end as usize;
+        let range = usize::from(self.start)..self.end as usize;
         match &*self.block.bytes.lock() {
-            Content::Full(bytes) if place.len() >= SHARED_BYTES => add(small, bytes.slice(place)),
-            bytes => small.extend_from_slice(&bytes[place]),
+            Content::Full(bytes) if range.len() >= SHARED_BYTES => add(small, bytes.slice(range)),
+            bytes => small.extend_from_slice(&bytes[range]),
         }
         if self.block.payload.len() <= COPIED_BYTES {
             small.extend_from_slice(&self.block.payload);

@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_length_reserves_nothing() {
+    fn a_declared_length_is_not_preallocated() {
         let list: SmallVec<[u32; 1]> = read(SeqDeserializer::<_, Error>::new(Claim(0))).unwrap();
         assert_eq!(list.to_vec(), [1, 2]);
         assert!(list.capacity() < 100);

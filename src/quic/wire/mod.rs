@@ -93,7 +93,7 @@ pub enum FrameError {
     },
     /// The header cannot be decoded.
     #[error("unreadable frame header: {0}")]
-    Head(String),
+    InvalidHeader(String),
     /// The payload does not match the header.
     #[error("unreadable payload: {0}")]
     Payload(&'static str),
@@ -128,15 +128,15 @@ pub(crate) fn encode_header(
         }
         header => bincode::serde::encode_into_std_write(header, out, BINCODE).map(drop),
     };
-    let head_len = out.len() - start - LENGTH_BYTES;
-    let length = u32::try_from(head_len + payload_len);
+    let header_len = out.len() - start - LENGTH_BYTES;
+    let length = u32::try_from(header_len + payload_len);
     let error = match (encoded, length) {
         (Ok(()), Ok(length)) => {
             out[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
             return Ok(());
         }
-        (Err(error), _) => FrameError::Head(error.to_string()),
-        (Ok(()), Err(_)) => FrameError::TooLarge { got: head_len + payload_len, limit: u32::MAX as usize },
+        (Err(error), _) => FrameError::InvalidHeader(error.to_string()),
+        (Ok(()), Err(_)) => FrameError::TooLarge { got: header_len + payload_len, limit: u32::MAX as usize },
     };
     out.truncate(start);
     Err(error)
@@ -170,11 +170,11 @@ pub(crate) fn read_header<'a>(frame: &'a [u8], header: &mut Header<'a>) -> Resul
         && frame.first() == Some(&broadcast::INDEX)
     {
         let invalid = "a broadcast field is truncated, invalid or over its limit";
-        broadcast::read(frame, header).ok_or_else(|| FrameError::Head(invalid.into()))?
+        broadcast::read(frame, header).ok_or_else(|| FrameError::InvalidHeader(invalid.into()))?
     } else {
         let used;
         (*header, used) = bincode::serde::borrow_decode_from_slice(frame, BINCODE)
-            .map_err(|error| FrameError::Head(error.to_string()))?;
+            .map_err(|error| FrameError::InvalidHeader(error.to_string()))?;
         used
     };
     check(header, frame.len() - used)?;
@@ -244,7 +244,7 @@ fn check(header: &Header<'_>, payload_len: usize) -> Result<(), FrameError> {
         Header::Broadcast(broadcast) => check_broadcast(broadcast, payload_len),
         Header::Request(request) => check_broadcast(&request.to, payload_len),
         Header::Start { first } if *first > MAX_FIRST => {
-            Err(FrameError::Head("the first sequence number exceeds the limit".into()))
+            Err(FrameError::InvalidHeader("the first sequence number exceeds the limit".into()))
         }
         Header::Hello(hello) => {
             limit("cluster name", hello.cluster.len(), 255)?;
@@ -264,7 +264,9 @@ fn check_broadcast(broadcast: &BroadcastHeader<'_>, payload_len: usize) -> Resul
         return Err(FrameError::Payload("attachments are longer than the payload"));
     }
     match &broadcast.trace {
-        Some(trace) if !trace.is_valid() => Err(FrameError::Head("the trace context has a zero id".into())),
+        Some(trace) if !trace.is_valid() => {
+            Err(FrameError::InvalidHeader("the trace context has a zero id".into()))
+        }
         _ => Ok(()),
     }
 }

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_change_is_divided_and_nothing_is_lost() {
+    fn a_large_change_is_split_without_loss() {
         let record = |id: usize| SocketRecord {
             id: id.to_string(),
             server: None,

@@ -68,9 +68,9 @@ impl Acknowledged {
                 body.put_u64_le(*member);
                 body.put_slice(given);
             }
-            Self::Failed(why, members) => {
+            Self::Failed(reason, members) => {
                 body.reserve(1 + 8 * members.len());
-                body.put_u8(*why as u8);
+                body.put_u8(*reason as u8);
                 members.iter().for_each(|member| body.put_u64_le(*member));
             }
         }
@@ -79,8 +79,8 @@ impl Acknowledged {
 
     pub(crate) fn decode(body: &Bytes) -> Result<Self, FrameError> {
         let unreadable = FrameError::Payload("not an acknowledgement");
-        let Some((which, rest)) = body.split_first() else { return Err(unreadable) };
-        let why = match which {
+        let Some((tag, rest)) = body.split_first() else { return Err(unreadable) };
+        let reason = match tag {
             0 => {
                 let member = rest.first_chunk().ok_or(unreadable)?;
                 return Ok(Self::Given(u64::from_le_bytes(*member), body.slice(9..)));
@@ -90,11 +90,11 @@ impl Acknowledged {
             3 => AckError::TooLarge,
             _ => return Err(unreadable),
         };
-        let (members, odd) = rest.as_chunks();
-        if !odd.is_empty() {
+        let (members, remainder) = rest.as_chunks();
+        if !remainder.is_empty() {
             return Err(unreadable);
         }
-        Ok(Self::Failed(why, members.iter().map(|member| u64::from_le_bytes(*member)).collect()))
+        Ok(Self::Failed(reason, members.iter().map(|member| u64::from_le_bytes(*member)).collect()))
     }
 }
 
@@ -109,17 +109,17 @@ pub(crate) struct MemberRecord {
 /// Splits a list into parts of about [`RESPONSE_BYTES`], one per response. An empty list has no parts.
 pub(crate) fn parts<T: Serialize>(items: Vec<T>) -> Vec<Vec<T>> {
     let mut parts: Vec<Vec<T>> = Vec::new();
-    let mut room = 0;
+    let mut remaining = 0;
     for item in items {
         let bytes = encoded_len(&item);
-        match parts.last_mut().filter(|_| bytes <= room) {
+        match parts.last_mut().filter(|_| bytes <= remaining) {
             Some(part) => part.push(item),
             None => {
                 parts.push(vec![item]);
-                room = RESPONSE_BYTES;
+                remaining = RESPONSE_BYTES;
             }
         }
-        room = room.saturating_sub(bytes);
+        remaining = remaining.saturating_sub(bytes);
     }
     parts
 }
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn acknowledgements_are_read_as_they_were_written() {
+    fn acknowledgements_round_trip() {
         let all = [
             Acknowledged::Given(7, Bytes::from_static(b"yes")),
             Acknowledged::Given(u64::MAX, Bytes::new()),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_acknowledgement_is_an_error() {
+    fn a_malformed_acknowledgement_is_rejected() {
         for bad in [&b""[..], b"\0", b"\x001234567", b"\x01123456789", b"\x0412345678", b"\xff"] {
             let unreadable = Err(FrameError::Payload("not an acknowledgement"));
             assert_eq!(Acknowledged::decode(&Bytes::copy_from_slice(bad)), unreadable, "{bad:?}");
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_cut_by_size_and_keep_their_order() {
+    fn lists_are_split_by_size_and_keep_their_order() {
         assert!(parts(Vec::<u8>::new()).is_empty());
         // Each takes 32 bytes, with its length.
         let items: Vec<String> = (0..10_000).map(|item| format!("{item:031}")).collect();

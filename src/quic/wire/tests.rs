@@ -52,7 +52,7 @@ fn round_trip(header: &Header<'_>, payload: &[u8]) {
 }
 
 #[test]
-fn frames_survive_the_wire() {
+fn frames_round_trip() {
     round_trip(&Header::Broadcast(broadcast(smallvec!["lobby", "other"])), b"hello");
     let trace = TraceContext::new([1; 16], [2; 8], 1).ok();
     round_trip(
@@ -87,7 +87,7 @@ fn frames_survive_the_wire() {
 }
 
 #[test]
-fn the_head_of_a_broadcast_is_small() {
+fn a_broadcast_header_is_small() {
     let header = BroadcastHeader { except: smallvec![], socket: None, ..broadcast(smallvec!["lobby"]) };
     assert!(encode(&Header::Broadcast(header), &[0; 128]).unwrap().len() <= 128 + 27);
 }
@@ -99,12 +99,12 @@ fn a_join_costs_the_peers_few_bytes() {
 }
 
 #[test]
-fn limits_are_errors() {
+fn exceeding_a_limit_is_an_error() {
     let many: Names<'_> = std::iter::repeat_n("r", MAX_ROOMS + 1).collect();
     for header in [request(many.clone(), broadcast(smallvec![])), Header::Broadcast(broadcast(many.clone()))]
     {
         let wire = encode(&header, b"").unwrap();
-        assert!(matches!(decode_header(&wire[LENGTH_BYTES..]), Err(FrameError::Head(_))));
+        assert!(matches!(decode_header(&wire[LENGTH_BYTES..]), Err(FrameError::InvalidHeader(_))));
     }
     let error = header_size::measure(&broadcast(many), &[], &LIMITS).unwrap_err();
     assert_eq!(error, FrameError::Limit { field: "rooms", got: MAX_ROOMS + 1, limit: MAX_ROOMS });
@@ -124,7 +124,7 @@ fn limits_are_errors() {
 }
 
 #[test]
-fn room_keys_survive_the_wire() {
+fn room_keys_round_trip() {
     let keys = [RoomKey(1), RoomKey(u64::MAX), RoomKey(3)];
     let wire = encode_rooms(RoomsPart::Update, 5, &keys[..2], &keys[2..]).unwrap();
     let (header, used) = decode_header(&wire[LENGTH_BYTES..]).unwrap();
@@ -150,11 +150,11 @@ fn a_frame_counts_once_for_the_budget() {
     assert_eq!([copy.len(), medium.copied()], [medium.len(); 2]);
     drop(medium);
 
-    let (mut gathered, mut out) = (Vec::with_capacity(32_768), Vec::new());
+    let (mut batch, mut out) = (Vec::with_capacity(32_768), Vec::new());
     for frame in [&small, &large, &shared] {
-        frame.write_to(&mut gathered, &mut out);
+        frame.write_to(&mut batch, &mut out);
     }
-    out.push(gathered.into());
+    out.push(batch.into());
     assert_eq!(out.iter().map(Bytes::len).sum::<usize>(), 2 * small.len() + large.len());
     assert_eq!(out.len(), 3);
     assert!(
@@ -217,7 +217,7 @@ fn any_bytes_are_decoded_or_rejected() {
 
 /// Covers headers up to every limit, because a frame that a peer cannot decode would block all later frames.
 #[test]
-fn what_is_encoded_can_be_decoded() {
+fn every_encoded_header_can_be_decoded() {
     let text = "x".repeat(3 * LIMITS.max_room_bytes);
     cases(96, |random| {
         let is_full = random.ratio(1, 32)?;
@@ -227,7 +227,7 @@ fn what_is_encoded_can_be_decoded() {
             let count = if is_full { MAX_ROOMS } else { random.int_in_range(0..=1_100)? };
             Ok((0..count).map(|at| &text[..at % (longest + 1)]).collect::<Names<'_>>())
         };
-        let (rooms, except, asked) = (names()?, names()?, names()?);
+        let (rooms, except, request_names) = (names()?, names()?, names()?);
         let attachments = random.int_in_range(0..=19_999)?;
         let len = random.int_in_range(0..=299)?;
         let payload = random.bytes(len)?;
@@ -237,9 +237,10 @@ fn what_is_encoded_can_be_decoded() {
             ..broadcast(rooms)
         };
         let none = Names::new();
-        for (header, names) in
-            [(Header::Broadcast(to.clone()), &none), (request(asked.clone(), to.clone()), &asked)]
-        {
+        for (header, names) in [
+            (Header::Broadcast(to.clone()), &none),
+            (request(request_names.clone(), to.clone()), &request_names),
+        ] {
             round_trip(&header, payload);
             let length = header_size::measure(&to, names, &LIMITS).unwrap();
             let spare = length.bytes.checked_sub(encode(&header, b"").unwrap().len() - LENGTH_BYTES);

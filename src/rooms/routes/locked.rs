@@ -42,15 +42,15 @@ impl<'t> Locked<'t> {
 
     /// The shard of a room, which must be locked.
     pub(super) fn shard(&self, room: RoomKey) -> &Shard {
-        &self.0[self.place(room)].1
+        &self.0[self.index_of(room)].1
     }
 
     pub(super) fn shard_mut(&mut self, room: RoomKey) -> &mut Shard {
-        let place = self.place(room);
-        &mut self.0[place].1
+        let index = self.index_of(room);
+        &mut self.0[index].1
     }
 
-    fn place(&self, room: RoomKey) -> usize {
+    fn index_of(&self, room: RoomKey) -> usize {
         self.0.binary_search_by_key(&shard_of(room), |(number, _)| *number).unwrap_or_default()
     }
 
@@ -69,7 +69,7 @@ impl<'t> Locked<'t> {
         slot: PeerSlot,
         missed: &mut Vec<Arc<Record>>,
     ) -> Complete {
-        let find = |room: &RoomKey| self.shard(*room).recent.find(*room, since_us, slot, missed).0;
+        let find = |room: &RoomKey| self.shard(*room).late_join.find(*room, since_us, slot, missed).0;
         Complete(rooms.iter().map(find).fold(true, |all, found| all & found))
     }
 
@@ -83,7 +83,7 @@ impl<'t> Locked<'t> {
     ) -> Complete {
         let (mut missed, mut complete) = (Vec::new(), true);
         for (_, shard) in &self.0 {
-            complete &= shard.recent.find_all(namespace, since_us, slot, &mut missed).0;
+            complete &= shard.late_join.find_all(namespace, since_us, slot, &mut missed).0;
         }
         deliver(slot, missed, queues);
         Complete(complete)

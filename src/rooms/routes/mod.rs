@@ -113,14 +113,14 @@ impl Routes {
     fn record(&self, shards: &mut Locked<'_>, rooms: &[RoomKey], record: &Arc<Record>) {
         let mut bytes = record.frame.len() + RECORD_BYTES;
         for room in rooms {
-            let recent = &mut shards.shard_mut(*room).recent;
-            recent.add(*room, record, bytes);
+            let late_join = &mut shards.shard_mut(*room).late_join;
+            late_join.add(*room, record, bytes);
             let mut held = self.recent_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
             while held > self.config.recent_bytes
-                && recent.bytes > self.config.recent_bytes / SHARD_PART
-                && let Some(dropped) = recent.drop_oldest()
+                && late_join.bytes > self.config.recent_bytes / SHARD_PART
+                && let Some(evicted) = late_join.evict_oldest()
             {
-                held = self.recent_bytes.fetch_sub(dropped, Ordering::Relaxed) - dropped;
+                held = self.recent_bytes.fetch_sub(evicted, Ordering::Relaxed) - evicted;
             }
             // The frame counts only once.
             bytes = RECORD_BYTES;
@@ -177,7 +177,7 @@ impl Routes {
             let mut shard = shard.lock();
             shard.present.remove(slot);
             shard.unknown.remove(slot);
-            shard.recent.free(slot);
+            shard.late_join.free(slot);
             shard.forget_rooms(slot, peer.rooms > 0);
         }
     }
@@ -247,7 +247,7 @@ impl Routes {
     pub(crate) fn heard(&self, slot: PeerSlot, heartbeat: &Heartbeat, now_us: u64) -> bool {
         let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&slot) else { return false };
-        for room in peer.heard(heartbeat) {
+        for room in peer.apply_heartbeat(heartbeat) {
             let was_open = self.shards[shard_of(room)].lock().close(room, slot);
             peer.rooms -= usize::from(was_open);
         }
@@ -287,17 +287,17 @@ impl Routes {
 
     /// Records a command from this server that makes a peer's clients join rooms. `seq` is the sequence number of its frame. From now on,
     /// broadcasts to these rooms go to the peer.
-    pub(crate) fn ordered(&self, slot: PeerSlot, rooms: &[RoomKey], order: Seq, now_us: u64) {
+    pub(crate) fn ordered(&self, slot: PeerSlot, rooms: &[RoomKey], seq: Seq, now_us: u64) {
         let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&slot) else { return };
-        peer.ordered(order, now_us);
+        peer.record_join_command(seq, now_us);
         if !peer.is_known {
             return;
         }
         for room in rooms.iter().take(MAX_EXPECTED.saturating_sub(peer.expected.len())) {
             let is_new = self.shards[shard_of(*room)].lock().open(*room, slot);
             if is_new || peer.expected.contains_key(room) {
-                peer.expected.insert(*room, order);
+                peer.expected.insert(*room, seq);
             }
             peer.rooms += usize::from(is_new);
         }
@@ -345,7 +345,7 @@ impl Routes {
         let known = peers.values().filter(|peer| peer.is_known);
         let needed_us = known.map(|peer| peer.complete_us).min().unwrap_or(now_us);
         for shard in &self.shards {
-            let bytes = shard.lock().recent.forget_before(needed_us);
+            let bytes = shard.lock().late_join.forget_before(needed_us);
             self.recent_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
     }

@@ -7,7 +7,7 @@ use crate::base::ids::{RoomKey, Seq};
 use crate::quic::wire::Heartbeat;
 
 /// The maximum number of join commands tracked individually.
-const MAX_ORDERS: usize = 4096;
+const MAX_JOIN_COMMANDS: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct PeerRooms {
@@ -23,7 +23,7 @@ pub(super) struct PeerRooms {
     /// A watermark on the local clock: the peer has reported every join before this time.
     pub(super) complete_us: u64,
     /// Join commands from this server that the peer may not have applied yet: the sequence number and time of each.
-    orders: VecDeque<(Seq, u64)>,
+    join_commands: VecDeque<(Seq, u64)>,
     /// Rooms that the peer has not reported, but that are in the table because of a join command from this server. Each maps to the
     /// sequence number of the last such command.
     pub(super) expected: HashMap<RoomKey, Seq>,
@@ -37,41 +37,42 @@ impl PeerRooms {
         Self {
             difference_us: self.difference_us,
             complete_us: self.complete_us,
-            orders: std::mem::take(&mut self.orders),
+            join_commands: std::mem::take(&mut self.join_commands),
             ..Self::default()
         }
     }
 
     /// Records a join command. At the limit, it is merged with the previous one: the result has the older time and the newer sequence
     /// number.
-    pub(super) fn ordered(&mut self, order: Seq, now_us: u64) {
-        let last = if self.orders.len() < MAX_ORDERS { None } else { self.orders.pop_back() };
-        self.orders.push_back((order, last.map_or(now_us, |(_, at_us)| at_us)));
+    pub(super) fn record_join_command(&mut self, seq: Seq, now_us: u64) {
+        let last =
+            if self.join_commands.len() < MAX_JOIN_COMMANDS { None } else { self.join_commands.pop_back() };
+        self.join_commands.push_back((seq, last.map_or(now_us, |(_, at_us)| at_us)));
     }
 
     /// Applies a heartbeat. Returns expected rooms that the peer has not joined.
-    pub(super) fn heard(&mut self, heartbeat: &Heartbeat) -> Vec<RoomKey> {
+    pub(super) fn apply_heartbeat(&mut self, heartbeat: &Heartbeat) -> Vec<RoomKey> {
         self.difference_us = heartbeat.difference_us;
         // Use the previous heartbeat's value, because the peer may report a join only after the heartbeat that acknowledges the command.
         let applied = std::mem::replace(&mut self.applied, Seq(heartbeat.applied));
-        while self.orders.pop_front_if(|(order, _)| *order <= applied).is_some() {}
+        while self.join_commands.pop_front_if(|(seq, _)| *seq <= applied).is_some() {}
         if let Some(difference_us) = self.difference_us {
             let complete_us = to_own_clock(heartbeat.complete_until_us, difference_us);
-            self.complete_us = self.complete_us.max(complete_us.min(self.ordered_us()));
+            self.complete_us = self.complete_us.max(complete_us.min(self.oldest_join_command_us()));
         }
-        self.expected.extract_if(|_, order| *order <= applied).map(|(room, _)| room).collect()
+        self.expected.extract_if(|_, seq| *seq <= applied).map(|(room, _)| room).collect()
     }
 
     /// Given rooms that the peer reports as having members since `peer_us` on its clock, returns the local time from which it may have
     /// missed broadcasts to them. `None` while the peer receives every broadcast.
     pub(super) fn since(&self, peer_us: u64) -> Option<u64> {
         let difference_us = self.difference_us.filter(|_| self.is_known)?;
-        Some(to_own_clock(peer_us, difference_us).min(self.ordered_us()).max(self.complete_us))
+        Some(to_own_clock(peer_us, difference_us).min(self.oldest_join_command_us()).max(self.complete_us))
     }
 
     /// The time of the oldest join command that the peer may not have applied. A join takes effect from this time, even if the peer reports
     /// a later one: another server may have sent the same command later, and its frame may have arrived first.
-    fn ordered_us(&self) -> u64 {
-        self.orders.front().map_or(u64::MAX, |(_, at_us)| *at_us)
+    fn oldest_join_command_us(&self) -> u64 {
+        self.join_commands.front().map_or(u64::MAX, |(_, at_us)| *at_us)
     }
 }

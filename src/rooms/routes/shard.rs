@@ -3,7 +3,7 @@
 use crate::base::ids::{PeerSlot, RoomKey};
 use crate::rooms::RoomMap;
 use crate::rooms::late_join::LateJoinBuffer;
-use crate::rooms::peer_set::{PeerSet, place};
+use crate::rooms::peer_set::{PeerSet, bit_position};
 
 /// The number of shards, a power of two.
 pub(super) const SHARDS: usize = 64;
@@ -24,7 +24,7 @@ pub(super) struct Shard {
     pub(super) unknown: PeerSet,
     /// The peers that subscribe to every broadcast in a namespace. Usually empty.
     namespaces: Vec<(RoomKey, PeerSet)>,
-    pub(super) recent: LateJoinBuffer,
+    pub(super) late_join: LateJoinBuffer,
 }
 
 impl Shard {
@@ -49,7 +49,7 @@ impl Shard {
 
     /// Whether a peer has members in a room.
     pub(super) fn has(&self, room: RoomKey, slot: PeerSlot) -> bool {
-        let (bank, bit) = place(slot);
+        let (bank, bit) = bit_position(slot);
         self.rooms.get(bank).and_then(|rooms| rooms.get(&room)).is_some_and(|peers| peers & bit != 0)
     }
 
@@ -61,7 +61,7 @@ impl Shard {
 
     /// Adds a peer to a room. Returns false if it was already present.
     pub(super) fn open(&mut self, room: RoomKey, slot: PeerSlot) -> bool {
-        let (bank, bit) = place(slot);
+        let (bank, bit) = bit_position(slot);
         if bank >= self.rooms.len() {
             self.rooms.resize_with(bank + 1, RoomMap::default);
         }
@@ -73,7 +73,7 @@ impl Shard {
 
     /// Removes a peer from a room. Returns whether it was present.
     pub(super) fn close(&mut self, room: RoomKey, slot: PeerSlot) -> bool {
-        let (bank, bit) = place(slot);
+        let (bank, bit) = bit_position(slot);
         let Some(rooms) = self.rooms.get_mut(bank) else { return false };
         let Some(peers) = rooms.get_mut(&room) else { return false };
         let was_open = *peers & bit != 0;
@@ -89,12 +89,12 @@ impl Shard {
 
     /// Subscribes a peer to every broadcast in a namespace.
     pub(super) fn want_all(&mut self, namespace: RoomKey, slot: PeerSlot) {
-        let place = self.namespaces.iter().position(|(key, _)| *key == namespace);
-        let place = place.unwrap_or_else(|| {
+        let index = self.namespaces.iter().position(|(key, _)| *key == namespace);
+        let index = index.unwrap_or_else(|| {
             self.namespaces.push((namespace, PeerSet::default()));
             self.namespaces.len() - 1
         });
-        self.namespaces[place].1.insert(slot);
+        self.namespaces[index].1.insert(slot);
     }
 
     /// Removes a peer from all rooms and namespaces. Without `has_rooms`, the rooms are skipped, because the peer is in none.
@@ -103,7 +103,7 @@ impl Shard {
             peers.remove(slot);
             !peers.is_empty()
         });
-        let (bank, bit) = place(slot);
+        let (bank, bit) = bit_position(slot);
         if let Some(rooms) = self.rooms.get_mut(bank).filter(|_| has_rooms) {
             rooms.retain(|_, peers| {
                 *peers &= !bit;

@@ -18,11 +18,11 @@ const AGE_US: u64 = 1_000;
 const DRIFT_US: i64 = 2_000;
 /// How far the reported difference may fall below the bound that the peer's measurement implies. If it falls below by more than
 /// [`DRIFT_US`], the peer restarts its measurement. Older versions close the link at twice [`DRIFT_US`].
-const TOLD_DRIFT_US: i64 = 3_000;
+const REPORTED_DRIFT_US: i64 = 3_000;
 /// A difference that changes by this much between two heartbeats indicates a clock jump. NTP slewing is slower.
 const JUMP_US: i64 = 500_000;
 /// The maximum heartbeat latency. A longer delay would close the link.
-const LONGEST_TRIP_US: i64 = 5_000_000;
+const MAX_LATENCY_US: i64 = 5_000_000;
 /// Further jumps are not reported for this long after one, because several heartbeats reveal the same jump.
 const SAME_JUMP_US: u64 = 5_000_000;
 /// No message counts as late for this long after a difference was found stale. If the clocks are still drifting, a difference goes stale
@@ -31,7 +31,7 @@ const DRIFTED_US: u64 = 5_000_000;
 /// A message is late if it arrives more than this long after it was emitted.
 const LATE_US: u64 = 20_000;
 /// The maximum delay between a join and the frame that reports it. Interest updates are sent at intervals of 5 ms.
-const TOLD_AFTER_US: u64 = 6_000;
+const REPORT_DELAY_US: u64 = 6_000;
 
 /// The measured difference between the local clock and a peer's clock.
 #[derive(Debug, Default, Clone)]
@@ -39,7 +39,7 @@ pub(crate) struct ClockOffset {
     /// The minimum of `local clock - peer's clock`.
     smallest: Option<i64>,
     /// When `smallest` was updated.
-    noted_us: u64,
+    updated_us: u64,
     /// The minimum of `peer's clock - local clock`, as measured and reported by the peer.
     theirs: Option<i64>,
     /// Bounds on the local difference from an earlier link. `None` once they have revealed a jump.
@@ -64,7 +64,7 @@ impl Bounds {
     /// from `before` the link narrow them.
     fn next(before: Option<Self>, most: Option<i64>, other: Option<i64>) -> Option<Self> {
         let Some(most) = most else { return before };
-        let least = other.map_or(most.saturating_sub(LONGEST_TRIP_US), i64::saturating_neg);
+        let least = other.map_or(most.saturating_sub(MAX_LATENCY_US), i64::saturating_neg);
         let narrows =
             |before: &Self| most.saturating_sub(least) > JUMP_US && (least..=most).contains(&before.least);
         Some(before.filter(narrows).unwrap_or(Self { least, most }))
@@ -105,7 +105,7 @@ impl ClockOffset {
         if sum_us < -DRIFT_US || fell_us <= -JUMP_US {
             self.drifted_us = Some(now_us);
         }
-        (self.noted_us, self.theirs) = (now_us, theirs_us);
+        (self.updated_us, self.theirs) = (now_us, theirs_us);
         let is_same = |jumped_us| now_us.saturating_sub(jumped_us) < SAME_JUMP_US;
         // A forward jump of the local clock raises the local difference, just as a delayed heartbeat does. Only the peer's difference
         // falls.
@@ -122,7 +122,7 @@ impl ClockOffset {
 
     /// Whether the last heartbeat revealed a stale difference.
     pub(crate) fn was_outdated(&self) -> bool {
-        self.drifted_us == Some(self.noted_us)
+        self.drifted_us == Some(self.updated_us)
     }
 
     /// Checks whether messages that arrive now and were emitted before `before_us` on the peer's clock are late. If so, returns an upper
@@ -146,7 +146,7 @@ impl ClockOffset {
 
     /// The difference to report to the peer, in microseconds. `None` before the first heartbeat.
     pub(crate) fn told_us(&self) -> Option<i64> {
-        let least = self.theirs.map(|theirs| theirs.saturating_neg().saturating_sub(TOLD_DRIFT_US));
+        let least = self.theirs.map(|theirs| theirs.saturating_neg().saturating_sub(REPORTED_DRIFT_US));
         self.smallest.map(|smallest| smallest.max(least.unwrap_or(i64::MIN)))
     }
 
@@ -159,7 +159,7 @@ impl ClockOffset {
 
     /// The minimum difference, including its growth since the last heartbeat.
     fn smallest_us(&self, now_us: u64) -> Option<i64> {
-        let grown_us = now_us.saturating_sub(self.noted_us).div_ceil(AGE_US).cast_signed();
+        let grown_us = now_us.saturating_sub(self.updated_us).div_ceil(AGE_US).cast_signed();
         self.smallest.map(|smallest| smallest.saturating_add(grown_us))
     }
 }
@@ -174,7 +174,7 @@ pub(crate) fn to_own_clock(peer_us: u64, difference_us: i64) -> u64 {
 /// Clamps a peer's timestamp that has just arrived, `trip_us` after it was sent. Converted to the local clock, the result is no later than
 /// the true time, even if a clock was slewed or has jumped since the last heartbeat.
 pub(crate) fn at_most_now(peer_us: u64, difference_us: i64, now_us: u64, trip_us: u64) -> u64 {
-    let latest = now_us.saturating_sub(trip_us).saturating_sub(TOLD_AFTER_US).cast_signed();
+    let latest = now_us.saturating_sub(trip_us).saturating_sub(REPORT_DELAY_US).cast_signed();
     let latest = latest.saturating_add(difference_us).saturating_add(DRIFT_US);
     peer_us.min(latest.max(0).cast_unsigned())
 }

@@ -38,14 +38,14 @@ impl Pair {
         [10, 500][side] * SECOND_US + at_us + fast_us
     }
 
-    fn told(&self, side: usize) -> Option<i64> {
+    fn reported(&self, side: usize) -> Option<i64> {
         let Side { difference, released, .. } = &self.sides[side];
         released.map_or_else(|| difference.told_us(), |[a, b]| Some(a.min(b)).filter(|us| *us != i64::MAX))
     }
 
     /// Delivers a heartbeat to `side`. Returns its arrival time, and whether the link stays up.
     fn heartbeat(&mut self, side: usize, sent_us: u64) -> (u64, bool) {
-        let theirs_us = self.told(1 - side);
+        let theirs_us = self.reported(1 - side);
         let arrived_us = sent_us + self.rng.random_range(200..TRIP_US);
         let (now_us, sent_us) = (self.clock(side, arrived_us), self.clock(1 - side, sent_us));
         let Side { difference, released, period_began_us } = &mut self.sides[side];
@@ -57,19 +57,19 @@ impl Pair {
             (*previous, *current, *period_began_us) = (*current, i64::MAX, now_us);
         }
         *current = (*current).min(now_us.cast_signed() - sent_us.cast_signed());
-        let stands = theirs_us.is_none_or(|theirs| (*current).min(*previous) + theirs >= -4_000);
-        (arrived_us, stands)
+        let is_up = theirs_us.is_none_or(|theirs| (*current).min(*previous) + theirs >= -4_000);
+        (arrived_us, is_up)
     }
 
     /// Side 1 replies to each heartbeat from side 0. `between` is called at a random moment between two exchanges.
-    fn play(mut self, mut between: impl FnMut(&mut Self, u64)) -> Result<(), u64> {
+    fn simulate(mut self, mut between: impl FnMut(&mut Self, u64)) -> Result<(), u64> {
         for at_us in (0..END_US).step_by(HEARTBEAT_US as usize) {
-            let (arrived_us, stands) = self.heartbeat(1, at_us);
-            let (answered_us, still_stands) = self.heartbeat(0, arrived_us);
-            if !(stands && still_stands) {
+            let (arrived_us, is_up) = self.heartbeat(1, at_us);
+            let (replied_us, is_still_up) = self.heartbeat(0, arrived_us);
+            if !(is_up && is_still_up) {
                 return Err(at_us);
             }
-            let moment_us = self.rng.random_range(answered_us..at_us + HEARTBEAT_US);
+            let moment_us = self.rng.random_range(replied_us..at_us + HEARTBEAT_US);
             between(&mut self, moment_us);
         }
         Ok(())
@@ -86,11 +86,11 @@ fn early_us(pair: &mut Pair, side: usize, joined_us: u64) -> i64 {
 }
 
 #[test]
-fn a_join_counts_at_any_rate_and_older_messages_hardly_do() {
+fn a_join_takes_effect_slightly_early_and_never_late_at_any_slew_rate() {
     // No slewing, a typical NTP rate, the ntpd maximum on both servers, and the chrony maximum.
     for (ppm, most_us) in [(0, 8_000), (200, 8_000), (1_000, 10_000), (100_000, 170_000)] {
         for (slewed, seed) in [([ppm, 0], 1), ([0, ppm], 2)] {
-            let checked = Pair::new(slewed, seed).play(|pair, at_us| {
+            let checked = Pair::new(slewed, seed).simulate(|pair, at_us| {
                 for side in [0, 1].into_iter().filter(|_| at_us > SECOND_US) {
                     let early_us = early_us(pair, side, at_us);
                     assert!((0..most_us).contains(&early_us), "{slewed:?} ppm, {at_us}: {early_us} us early");
@@ -102,10 +102,10 @@ fn a_join_counts_at_any_rate_and_older_messages_hardly_do() {
 }
 
 #[test]
-fn only_what_waited_is_late() {
+fn only_delayed_messages_count_as_late() {
     for (ppm, seed) in [(0, 1), (200, 2), (1_000, 3), (100_000, 4)] {
         for slewed in [[ppm, 0], [0, ppm]] {
-            let checked = Pair::new(slewed, seed).play(|pair, at_us| {
+            let checked = Pair::new(slewed, seed).simulate(|pair, at_us| {
                 // Until both servers have measured the new difference, a message can appear delayed.
                 if at_us < SECOND_US || (ONSET_US..ONSET_US + SECOND_US).contains(&at_us) {
                     return;
@@ -139,13 +139,13 @@ fn servers_of_the_first_release_keep_their_links() {
         for (slewed, released) in [([ppm, 0], 0), ([0, ppm], 0), ([ppm, 0], 1), ([0, ppm], 1)] {
             let mut pair = Pair::new(slewed, ppm);
             pair.sides[released].released = Some([i64::MAX; 2]);
-            assert_eq!(pair.play(|_, _| {}), Ok(()), "{slewed:?} ppm");
+            assert_eq!(pair.simulate(|_, _| {}), Ok(()), "{slewed:?} ppm");
         }
     }
     // A link between two servers of the first release closes.
     let mut pair = Pair::new([500, 0], 1);
     pair.sides.iter_mut().for_each(|side| side.released = Some([i64::MAX; 2]));
-    assert!(pair.play(|_, _| {}).is_err());
+    assert!(pair.simulate(|_, _| {}).is_err());
 }
 
 #[test]
@@ -243,9 +243,9 @@ fn converted_times_are_never_negative() {
 #[test]
 fn a_server_notices_a_jump_of_its_own_clock_on_a_link_that_survives() {
     let (mut own, mut other, mut jumps) = (ClockOffset::default(), ClockOffset::default(), Vec::new());
-    for beat in 1..10 {
-        let now_us = beat * 500_000;
-        let own_us = now_us + if beat > 3 { 20_000_000 } else { 0 };
+    for tick in 1..10 {
+        let now_us = tick * 500_000;
+        let own_us = now_us + if tick > 3 { 20_000_000 } else { 0 };
         other.note(now_us + 100, own_us, own.told_us());
         jumps.extend(own.note(own_us + 300, now_us + 200, other.told_us()));
     }
