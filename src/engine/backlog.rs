@@ -1,8 +1,9 @@
-//! Bounds the memory of messages that wait for slow clients.
+//! Bounds the memory of messages that are queued for slow clients. Replay gets backpressure from [`Backlog::has_room`]; live messages get
+//! none, so above the limit [`Backlogs::enforce`] evicts the slowest clients.
 //!
-//! socketioxide limits the number of messages in a client's queue, and does not show the queue. So each session has a [`Backlog`] that
+//! socketioxide limits the number of messages in a client's queue, and does not expose the queue. So each session has a [`Backlog`] that
 //! mirrors it: the adapter charges a message before it queues it, and the transport credits the bytes that it has written. A message to
-//! several clients has one [`Lease`], so it counts once, until the last of them has got it.
+//! several clients has one [`Lease`], so it counts once, until the last of them has received it.
 //!
 //! Invariant: a message is never charged with more bytes than its transport credits. Uncounted packets and framing therefore only make a
 //! backlog look shorter, and a client that reads everything always returns to zero.
@@ -23,7 +24,7 @@ use crate::engine::router::Router;
 use crate::engine::router::counters::Warning;
 use crate::peers::peer::count;
 
-/// The memory of a queued message beside its payload, in bytes.
+/// The memory of a queued message apart from its payload, in bytes.
 const OVERHEAD_BYTES: usize = 128;
 /// While no client is behind, smaller messages are not charged. That keeps the accounting out of most broadcasts.
 const SMALL_BYTES: usize = 1024;
@@ -37,7 +38,7 @@ pub(crate) struct Backlogs {
     pub(crate) limit: AtomicUsize,
     /// The bytes of all leases.
     pub(crate) bytes: AtomicUsize,
-    /// The number of transports that cannot take a message now.
+    /// The number of transports that cannot accept a message now.
     behind: AtomicUsize,
     all: Mutex<WeakMap<usize>>,
     /// The sessions whose WebSocket a task is about to accept.
@@ -51,7 +52,7 @@ pub(crate) struct Lease {
     bytes: usize,
 }
 
-/// The messages that wait for the client of one Engine.IO session.
+/// The messages that are queued for the client of one Engine.IO session.
 pub(crate) struct Backlog {
     all: Arc<Backlogs>,
     queue: Mutex<Queue>,
@@ -73,7 +74,7 @@ struct Queue {
     close: Option<Box<dyn FnOnce() + Send>>,
 }
 
-/// Backlogs by a key. Those of ended sessions are removed whenever the map has doubled.
+/// Backlogs by key. Entries of ended sessions are pruned whenever the map has doubled.
 pub(crate) struct WeakMap<K> {
     entries: HashMap<K, Weak<Backlog>>,
     pruned_len: usize,
@@ -94,8 +95,8 @@ impl Backlogs {
         backlog
     }
 
-    /// The current task has accepted a WebSocket for a session. hyper writes the response in the same task, which is how the writer of
-    /// the connection [finds](Self::take_upgrade) the session.
+    /// Records that the current task has accepted a WebSocket for a session. hyper writes the response in the same task, which is how the
+    /// connection's writer [finds](Self::take_upgrade) the session.
     pub(crate) fn offer_upgrade(&self, backlog: &Arc<Backlog>) {
         backlog.set_observed(false);
         if let Some(task) = task::try_id() {
@@ -118,7 +119,7 @@ impl Backlogs {
         Some(Arc::new(Lease { all: Arc::clone(self), bytes }))
     }
 
-    /// Above the limit, disconnects the clients that are behind, the longest backlog first, until the rest fits.
+    /// Above the limit, evicts the clients that are behind, the longest backlog first, until the rest fits.
     pub(crate) fn enforce(&self) {
         let is_over = || self.bytes.load(Ordering::Relaxed) > self.limit.load(Ordering::Relaxed);
         if !is_over() {
@@ -140,7 +141,7 @@ impl Backlogs {
         count(&router.counters.slow_clients, 1);
         if self.warning.is_due() {
             tracing::warn!(node = %router.id, bytes, limit = self.limit.load(Ordering::Relaxed),
-                "disconnected the client with the longest backlog: the messages that wait for clients exceed ROOMCAST_CLIENT_MEMORY_BYTES");
+                "disconnected the client with the longest backlog: the messages queued for clients exceed ROOMCAST_CLIENT_MEMORY_BYTES");
         }
     }
 }
@@ -161,7 +162,7 @@ impl Backlog {
         queue.messages.push_back((lease.bytes, (!is_next).then(|| Arc::clone(lease))));
     }
 
-    /// Takes back a charge, because the queue of the client was full.
+    /// Reverts a charge, because the client's queue was full.
     pub(crate) fn refund(&self, lease: &Arc<Lease>) {
         let mut queue = self.queue.lock();
         let is_it = |(_, other): &(_, Option<_>)| other.as_ref().is_some_and(|it| Arc::ptr_eq(it, lease));
@@ -187,8 +188,8 @@ impl Backlog {
         queue.messages.shrink_to(4);
     }
 
-    /// Whether a message that can also wait in the replay log may be queued now. Replay never takes the server beyond half of the limit, so
-    /// it slows its clients down instead of having them disconnected.
+    /// Backpressure for replay: whether a message that can also wait in the replay log may be queued now. Replay never takes the server
+    /// beyond half of the limit, so it slows its clients down instead of getting them evicted.
     pub(crate) fn has_room(&self) -> bool {
         let (mut queue, limit) = (self.queue.lock(), self.all.limit.load(Ordering::Relaxed));
         queue.clear_if_idle();
@@ -210,14 +211,14 @@ impl Backlog {
         queue.clear();
     }
 
-    /// The transport can take a message: its last write has succeeded, or a poll waits.
+    /// The transport can accept a message: its last write has succeeded, or a long-poll is waiting.
     pub(crate) fn set_ready(&self) {
         if self.queue.lock().ready_since.replace(Instant::now()).is_none() {
             self.all.behind.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
-    /// The transport cannot take a message. An eviction wakes the `writer`.
+    /// The transport is under backpressure and cannot accept a message. An eviction wakes the `writer`.
     pub(crate) fn set_behind(&self, writer: Option<&Waker>) {
         let mut queue = self.queue.lock();
         if let Some(writer) = writer {

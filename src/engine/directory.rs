@@ -1,4 +1,4 @@
-//! The member list that this server sends to emitters and new servers when they link, before gossip could tell them.
+//! The member list that this server sends to emitters and new servers when they link, before gossip could reach them.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -22,10 +22,10 @@ pub(crate) struct Directory {
 
 #[derive(Default)]
 struct Frames {
-    /// Counts the changes.
+    /// Incremented on each change.
     version: u64,
     for_emitters: Bytes,
-    /// With the servers that may come back, for which a new server has to keep messages.
+    /// Includes the servers that may return, for which a new server has to queue messages.
     for_servers: Bytes,
 }
 
@@ -40,7 +40,7 @@ impl Directory {
         self.emitters.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Sets the list of members that emitters get. New servers also get those that are `away`.
+    /// Sets the member list for emitters. The list for new servers also includes the members that are `away`.
     pub(crate) fn set(&self, mut members: Vec<MemberRecord>, away: Vec<MemberRecord>) {
         let encode = |members: &mut Vec<MemberRecord>| {
             members.sort_unstable();
@@ -62,7 +62,7 @@ impl Directory {
         is_new.then(|| if for_emitter { &frames.for_emitters } else { &frames.for_servers }.clone())
     }
 
-    /// Passes the member list of a peer on to membership.
+    /// Forwards a peer's member list to membership.
     pub(super) fn receive(&self, from: &Peer, payload: &Bytes) {
         if let (Some(received), Ok(members)) = (self.received.get(), decode_body(payload)) {
             // If the channel is full, the list is dropped, because gossip brings the same information later.

@@ -1,4 +1,4 @@
-//! The functions that links call, for example with received frames.
+//! The engine's [`LinkHost`] implementation: dispatches received frames and link events. It runs on link tasks, so it never blocks.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,11 +24,11 @@ use crate::rooms::state::Rooms;
 #[derive(Default)]
 pub(crate) struct Links {
     config: LinkConfig,
-    /// Receives gossip messages, with the address of the sender. Set before the first link.
+    /// Receives gossip messages, with the sender's address. Set before the first link.
     pub(crate) gossip: OnceLock<mpsc::Sender<(SocketAddr, Bytes)>>,
-    /// Receives the messages of surveys, with the peer whose link has brought them.
+    /// Receives survey messages, with the peer whose link they arrived on.
     pub(crate) surveys: OnceLock<mpsc::Sender<(Arc<Peer>, Bytes)>>,
-    /// How busy this server is. Set before the first link.
+    /// The CPU load of this server. Set before the first link.
     pub(crate) load: OnceLock<CpuLoad>,
     pub(super) is_leaving: AtomicBool,
 }
@@ -89,7 +89,7 @@ impl LinkHost for Engine {
     }
 
     fn gossip(&self, from: &Peer, message: Bytes) {
-        // Answers go to the address of the link: several servers may advertise the same one, for example before they have a network.
+        // Responses go to the link's remote address: several servers may advertise the same one, for example before they have a network.
         let addr = from.link().map_or(from.advertise, |link| link.remote());
         let taken = self.links.gossip.get().is_some_and(|gossip| gossip.try_send((addr, message)).is_ok());
         if !taken {
@@ -125,8 +125,7 @@ impl LinkHost for Engine {
 
     fn lost(&self, peer: &Arc<Peer>, gap: &Gap, outgoing: bool) {
         self.router.lost(peer, gap, (!outgoing).then(|| self.clients()));
-        // There may have been requests among lost frames to the peer. Among frames from it, there may have been answers to any request that
-        // was sent.
+        // Lost frames to the peer may have included requests. Lost frames from it may have included responses to any request sent so far.
         let until = if outgoing { Seq(gap.numbers.end.saturating_sub(1)) } else { peer.reached() };
         self.rpc.lose_responses(peer, until);
         #[cfg(feature = "events")]

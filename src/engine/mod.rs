@@ -47,10 +47,10 @@ use crate::peers::config::LinkConfig;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::BroadcastHeader;
 
-/// The data for a client is too long. The earlier data is unchanged.
+/// The data for a client is too large. The previous data is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-#[error("the data of a client has {got} bytes: the limit is {limit}")]
+#[error("the client data is {got} bytes: the limit is {limit}")]
 pub struct DataError {
     /// The length of the data, in bytes.
     pub got: usize,
@@ -69,7 +69,7 @@ pub(crate) struct Engine {
     pub(crate) backlogs: Arc<Backlogs>,
     pub(crate) directory: Directory,
     pub(crate) links: Links,
-    /// Whether the cluster has replaced this process with a newer one of the same id. Then it serves no clients.
+    /// Whether the cluster has replaced this process with a newer one that has the same id. Then it serves no clients.
     pub(crate) is_displaced: watch::Sender<bool>,
 }
 
@@ -100,7 +100,7 @@ impl Engine {
         })
     }
 
-    /// Ends all links when everything is sent, because this server leaves.
+    /// Ends each link once its queue is drained, because this server is leaving.
     pub(crate) fn leave(&self) {
         self.links.is_leaving.store(true, Ordering::Release);
         self.router.wake_links();
@@ -146,16 +146,16 @@ impl Engine {
         self.adapters.all().iter().any(|(_, adapter)| adapter.recovers())
     }
 
-    /// The process of a peer has ended.
+    /// Records that a peer's process has ended.
     #[cfg_attr(not(feature = "events"), expect(unused_variables, reason = "only replay needs to know"))]
     pub(crate) fn peer_ended(&self, peer: &Peer) {
         #[cfg(feature = "events")]
         self.replay.peer_ended(peer);
     }
 
-    /// Closes the queue of a peer that has gone for good, and ends the wait for its answers. The frames in the queue count as lost, unless
-    /// the peer `has_left` by itself, because then it has no clients any more. Returns whether the peer still waited for answers of this
-    /// server.
+    /// Closes the queue of a peer that is permanently gone, and stops waiting for its responses. The queued frames count as lost, unless
+    /// the peer `has_left` voluntarily, because then it has no clients any more. Returns whether the peer was still waiting for responses
+    /// from this server.
     pub(crate) fn gone(&self, peer: &Arc<Peer>, has_left: bool) -> bool {
         #[cfg(feature = "events")]
         if !peer.is_dead() {

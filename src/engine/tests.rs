@@ -1,4 +1,4 @@
-//! Tests with several engines and no network. The test passes the frames from one to the other. Tests of the adapters use this, too.
+//! Tests with several engines and no network: the test moves frames between them. The adapter tests use these helpers, too.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -32,7 +32,7 @@ pub(crate) fn server(name: &str, max_requests: usize, max_namespaces: usize) -> 
     server_for(1 << 20, name, max_requests, max_namespaces)
 }
 
-/// As [`server`], with another limit for messages.
+/// As [`server`], with a different message size limit.
 pub(crate) fn server_for(
     max_frame_bytes: usize,
     name: &str,
@@ -51,16 +51,16 @@ pub(crate) fn server_for(
 pub(crate) fn now<T>(future: impl Future<Output = T>) -> T {
     match pin!(future).poll(&mut Context::from_waker(std::task::Waker::noop())) {
         Poll::Ready(value) => value,
-        Poll::Pending => panic!("it waits"),
+        Poll::Pending => panic!("the future is pending"),
     }
 }
 
 /// A link between two servers without a network.
 pub(crate) struct Wire {
     ends: [Arc<Engine>; 2],
-    /// The queue of each server for the other one.
+    /// Each server's peer for the other one.
     pub(crate) peers: [Arc<Peer>; 2],
-    /// The number of updates about its rooms that each server has sent.
+    /// The number of room updates that each server has sent.
     told: [Mutex<Option<u64>>; 2],
 }
 
@@ -84,7 +84,7 @@ impl Wire {
     pub(crate) fn carry(&self, from: usize) -> usize {
         let (mut frames, to) = (Vec::new(), &self.ends[1 - from]);
         let taken = self.peers[from].take(usize::MAX, u64::MAX, || 0, &mut frames);
-        assert!(taken.start.is_none(), "nothing is given up");
+        assert!(taken.start.is_none(), "nothing is evicted");
         let (mut small, mut out) = (Vec::new(), Vec::new());
         frames.iter().for_each(|frame| frame.write_to(&mut small, &mut out));
         out.push(small.into());
@@ -98,7 +98,7 @@ impl Wire {
         count
     }
 
-    /// Tells the other server about the rooms of this one.
+    /// Sends the room interest of server `from` to the other server.
     pub(crate) fn tell(&self, from: usize) {
         let (here, there) = (&self.ends[from].router.clock, &self.ends[1 - from]);
         let peer = &self.peers[1 - from];
@@ -121,7 +121,7 @@ impl Wire {
             self.carry(1);
             tokio::task::yield_now().await;
         }
-        panic!("it does not end");
+        panic!("the future does not complete");
     }
 }
 
@@ -151,7 +151,7 @@ pub(crate) fn wanted(of: &Engine) -> (Vec<RoomKey>, Vec<RoomKey>) {
     (rooms, namespaces)
 }
 
-/// An adapter that answers requests at once, or keeps them.
+/// An adapter that responds to requests immediately, or keeps them open.
 struct Clients {
     attachment: AdapterHandle,
     /// The requests that it has kept.
@@ -231,7 +231,7 @@ fn missing(node: &str, reason: MissingReason) -> Missing {
 async fn who_has_answered_owes_nothing() {
     let (wire, a, b) = two(false);
     assert_eq!(wire.run(every(a.ask(None))).await, (1, vec![]));
-    // A server without the namespace has nothing to answer.
+    // A server without the namespace sends no response.
     drop(b);
     assert_eq!(wire.run(every(a.ask(None))).await, (0, vec![]));
     assert_eq!(a.attachment.engine.rpc.counts(), (0, 0));
@@ -287,7 +287,7 @@ async fn the_time_is_over_for_those_who_say_nothing() {
     assert!(!b.kept.as_ref().unwrap().lock()[0].is_wanted());
 }
 
-/// In one turn of a task, tokio hands out only so many messages.
+/// tokio's cooperative budget limits the messages per poll of a task.
 #[tokio::test(start_paused = true)]
 async fn answers_that_came_in_time_count_however_many_there_are() {
     let (a, b) = (server("a", 200, 8), server("b", 200, 8));
@@ -355,7 +355,7 @@ async fn answers_beyond_the_credit_wait_for_the_reader() {
     answering.await.unwrap();
 }
 
-/// With [`Router::has_room`], a fast sender keeps an eighth of the memory in use all the time.
+/// Under the backpressure of [`Router::has_room`], a fast sender keeps an eighth of the memory in use all the time.
 #[tokio::test]
 async fn answers_do_not_wait_for_a_fast_sender() {
     let (wire, a, b) = two(true);
@@ -369,7 +369,7 @@ async fn answers_do_not_wait_for_a_fast_sender() {
     }
     assert!(wire.peers[1].depth().1 > router.config.memory_bytes / 8);
     now(reply.answer(encode_body(&7u64).unwrap()));
-    // Other answers do delay it.
+    // Other responses do delay it.
     now(reply.answer(message.clone()));
     now(reply.answer(message.clone()));
     assert!(futures_util::FutureExt::now_or_never(reply.answer(message)).is_none());

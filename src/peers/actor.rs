@@ -1,4 +1,5 @@
-//! `PeerActor`: the actor for one run of another server. It decides which connection is the link.
+//! `PeerActor`: the actor for one incarnation of another server. It decides which connection is the link, and runs at most one link at a
+//! time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,33 +17,33 @@ use crate::peers::link::{self, Ended, LinkHost};
 use crate::peers::peer::Peer;
 use crate::peers::tiebreak::{Dialled, replaces};
 
-/// If a link has been quiet for this time, in milliseconds, a new connection always replaces it: see [`Peer::is_quiet`].
+/// A new connection always replaces a link that has been silent for this long, in milliseconds: see [`Peer::is_quiet`].
 const QUIET_MS: u64 = 1_000;
-/// How long the actor waits for another connection before it reports that the link has ended. When two servers dial each other at the same
-/// time, the first connection may be closed before the handshake of the second one is over.
+/// How long the actor waits for a replacement connection before it reports the link as down. When two servers dial each other
+/// simultaneously, the first connection may be closed before the second handshake completes.
 pub(super) const REPLACED: Duration = Duration::from_millis(300);
 
-/// The reason that a server gets when this one gives it up.
-const RETIRED: &str = "it took this server for dead, or knows a newer run of it";
+/// The close reason that a retired peer receives.
+const RETIRED: &str = "it declared this server dead, or knows a newer incarnation of it";
 
-/// One run of another server.
+/// Manages the link to one incarnation of another server.
 pub(crate) struct PeerActor {
     own: NodeId,
     peer: Arc<Peer>,
     host: Arc<dyn LinkHost>,
-    /// The runtime for links, because the thread of the actors is only for actors.
+    /// The runtime for link tasks, because the actor thread is reserved for actors.
     runtime: Handle,
     listener: Recipient<LinkChange>,
-    /// The connection of the current link.
+    /// The origin of the current link's connection.
     current: Option<Dialled>,
     /// The connection that becomes the link when the current link has ended.
     waiting: Option<Established>,
-    /// Reports after [`REPLACED`] that the link has ended, unless there is a new one.
+    /// The timer that reports the link as down after [`REPLACED`], unless a new link comes up first.
     late_report: Option<SpawnHandle>,
     is_retired: bool,
 }
 
-/// A message to the listener.
+/// Notifies the listener of a link state change.
 pub(crate) struct LinkChange {
     pub(crate) peer: Arc<Peer>,
     pub(crate) change: Change,
@@ -116,13 +117,13 @@ impl Handler<NewLink> for PeerActor {
 
     fn handle(&mut self, NewLink(greeted): NewLink, ctx: &mut Self::Context) {
         if self.is_retired {
-            CloseCode::Stale.close(&greeted.conn, "this run was replaced or has left");
+            CloseCode::Stale.close(&greeted.conn, "this incarnation was replaced or has left");
             return;
         }
         let rival = self.waiting.as_ref().map(|waiting| waiting.dialled).or(self.current);
         let Some(rival) = rival else { return self.start(greeted, ctx) };
-        // If the link is silent and the peer dials, the peer has given the link up. Its close frame may not arrive, because QUIC does not
-        // send it while earlier packets wait for acknowledgements.
+        // If the link is silent and the peer dials, the peer has abandoned the link. Its close frame may not arrive, because QUIC does not
+        // send it while earlier packets are unacknowledged.
         let is_quiet = self.peer.is_quiet(self.host.clock().now_ms(), QUIET_MS);
         let is_given_up = self.waiting.is_none() && is_quiet;
         if !is_given_up && !replaces(&self.own, &self.peer.id, rival, greeted.dialled) {
@@ -167,7 +168,7 @@ impl Handler<Ended> for PeerActor {
     }
 }
 
-/// Closes the link and ends the actor, because the peer has gone for good.
+/// Closes the link and stops the actor, because the peer is permanently gone.
 pub(crate) struct Retire(pub(crate) CloseCode);
 
 impl Message for Retire {

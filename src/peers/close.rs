@@ -1,4 +1,4 @@
-//! Why connections end: the codes that this server sends, and the errors for those that it gets.
+//! Close reasons of connections: the codes that this server sends, and the mapping from received codes to [`LinkError`].
 
 use quinn::{Connection, ConnectionError, VarInt};
 
@@ -8,18 +8,18 @@ use crate::quic::tls;
 /// Why a connection is closed, as a QUIC application error code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CloseCode {
-    // No code is 0, because quinn sends 0 when a connection is dropped without a reason. The text beside the code has at most 256 bytes.
+    // No code is 0, because quinn sends 0 when a connection is dropped without a reason. The reason text is at most 256 bytes.
     /// The server leaves the cluster.
     Left = 1,
-    /// Another connection between the same two runs is kept.
+    /// Another connection between the same two incarnations is kept.
     Duplicate = 2,
-    /// The peer broke the protocol or a limit.
+    /// The peer violated the protocol or a limit.
     Violation = 3,
     /// The peer was refused. The reason was sent before, in a [`Refusal`](crate::quic::wire::Refusal).
     Refused = 4,
     /// The peer was silent for too long.
     Silent = 5,
-    /// The peer was replaced by a newer run.
+    /// The peer was replaced by a newer incarnation.
     Stale = 6,
 }
 
@@ -29,7 +29,7 @@ impl CloseCode {
     }
 }
 
-/// The reason for the end of a connection.
+/// Converts the QUIC error that ended a connection.
 pub(crate) fn connection_error(error: &ConnectionError) -> LinkError {
     if let Some(refused) = tls::explain(error) {
         return LinkError::Tls(refused.to_string());

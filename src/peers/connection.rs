@@ -23,26 +23,26 @@ use crate::base::tasks;
 use crate::quic::endpoint::SIDE_BYTES;
 use crate::quic::stream::OutStream;
 
-/// The largest message of a survey, in bytes. It can list every server.
+/// The maximum size of a survey message, in bytes. It can list every server.
 pub(super) const MAX_SURVEY_BYTES: usize = 256 * 1024;
-/// The most streams of each kind at the same time. All together are below the limit of QUIC.
+/// The maximum number of concurrent streams per lane. The total stays below the QUIC stream limit.
 const MAX_STREAMS: usize = 16;
-/// The most bytes of messages that are being written on the streams of one kind. A single message may be larger.
+/// The maximum size of all messages being written on one lane, in bytes. A single message may be larger.
 const MAX_BYTES: usize = 32 << 20;
-/// The most bytes of volatile messages in flight. QUIC counts them for the receive window of the whole connection, which the peer extends
-/// in steps of an eighth. Both windows here and such a step fit into [`SIDE_BYTES`], so the stream of the link always has its share.
+/// The maximum volatile bytes in flight. They count against the QUIC receive window of the whole connection, which the peer extends in
+/// steps of an eighth. Both windows here plus one such step fit into [`SIDE_BYTES`], so the link's ordered stream always has its share.
 const VOLATILE_WINDOW: usize = SIDE_BYTES as usize / 4;
-/// The most bytes of gossip and surveys in flight.
+/// The maximum gossip and survey bytes in flight.
 const GOSSIP_WINDOW: usize = SIDE_BYTES as usize / 8;
-/// The most bytes in one write.
+/// The maximum size of one write, in bytes.
 const STEP_BYTES: usize = 32 * 1024;
-/// A stream that makes no progress for this time is reset.
+/// A stream that stalls for this long is reset.
 pub(super) const STILL_TIME: Duration = Duration::from_secs(5);
 /// The first byte of a stream with a gossip message.
 pub(super) const GOSSIP: u8 = 1;
 /// The first byte of a stream with a volatile message.
 pub(super) const VOLATILE: u8 = 2;
-/// The first byte of a stream with a message of a survey: see [`Extension::Survey`](crate::quic::wire::extensions::Extension::Survey).
+/// The first byte of a stream with a survey message: see [`Extension::Survey`](crate::quic::wire::extensions::Extension::Survey).
 pub(super) const SURVEY: u8 = 3;
 
 /// Counts the messages that are dropped after a send has accepted them.
@@ -54,10 +54,10 @@ pub(crate) trait DropCounter: Send + Sync {
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(super) conn: Connection,
-    /// When the link came up, in milliseconds on the clock of this server.
+    /// When the link came up, in milliseconds on the local clock.
     pub(crate) since_ms: u64,
     streams: Streams,
-    /// Whether messages wait: see [`pause`](Self::pause).
+    /// See [`pause`](Self::pause).
     is_paused: AtomicBool,
 }
 
@@ -71,8 +71,8 @@ impl Link {
         Self { conn, since_ms, streams: Streams::new(drops, runtime), is_paused: AtomicBool::new(false) }
     }
 
-    /// Lets messages wait, and drops volatile ones and gossip, so that nearly nothing but heartbeats is sent. Without `is_paused`, sends
-    /// everything again.
+    /// Pauses or resumes the link. While it is paused, ordered messages stay queued and volatile messages and gossip are dropped, so that
+    /// almost only heartbeats are sent.
     pub(crate) fn pause(&self, is_paused: bool) {
         self.is_paused.store(is_paused, Ordering::Release);
     }
@@ -111,23 +111,23 @@ struct Streams {
     volatile: Arc<Lane>,
     gossip: Arc<Lane>,
     survey: Arc<Lane>,
-    /// The runtime for the tasks that write. Users may emit from threads without a runtime.
+    /// The runtime for the write tasks. Users may emit from threads without a runtime.
     runtime: Handle,
     drops: Weak<dyn DropCounter>,
 }
 
-/// The streams of one kind. Each kind has its own limits, so that it cannot block the other kind or the frames.
+/// The streams of one kind. Each lane has its own limits, so that it cannot block other lanes or the ordered stream.
 #[derive(Debug)]
 struct Lane {
     /// The first byte of each stream.
     kind: &'static [u8; 1],
-    /// QUIC sends streams with a higher priority first. The stream of the link has priority 0.
+    /// QUIC sends streams with a higher priority first. The link's ordered stream has priority 0.
     priority: i32,
-    /// One permit for each byte that may be in flight.
+    /// The flow control window: one permit for each byte that may be in flight.
     window: Arc<Semaphore>,
     /// One permit for each stream.
     streams: Arc<Semaphore>,
-    /// One permit for each byte of their messages.
+    /// One permit for each byte of the messages being written.
     bytes: Arc<Semaphore>,
 }
 
@@ -137,7 +137,7 @@ impl Lane {
         Arc::new(Self { kind, priority, window, streams, bytes })
     }
 
-    /// Takes a place for a message, until the result is dropped. None if the lane is full.
+    /// Reserves capacity for a message until the result is dropped. `None` if the lane is full.
     fn place(&self, bytes: usize) -> Option<[OwnedSemaphorePermit; 2]> {
         let stream = Arc::clone(&self.streams).try_acquire_owned().ok()?;
         let bytes = Arc::clone(&self.bytes).try_acquire_many_owned(bytes.min(MAX_BYTES) as u32).ok()?;
@@ -167,8 +167,9 @@ impl Drop for Streams {
 }
 
 impl Link {
-    /// Sends a frame. Fails with [`DropReason::NotWritable`] if it would have to wait. If the peer knows [`Extension::DatagramSeq`](crate::quic::wire::extensions::Extension::DatagramSeq), `after` is the
-    /// number of the last frame that was emitted before.
+    /// Sends a volatile frame. Under backpressure it fails with [`DropReason::NotWritable`] instead of waiting. If the peer supports
+    /// [`Extension::DatagramSeq`](crate::quic::wire::extensions::Extension::DatagramSeq), `after` is the sequence number of the last frame
+    /// emitted before this one.
     pub(crate) fn send_volatile(&self, mut frame: Bytes, after: Option<Seq>) -> Result<(), DropReason> {
         if self.is_paused() {
             return Err(DropReason::NotWritable);
@@ -196,7 +197,7 @@ impl Link {
         self.send_alone(&self.streams.gossip, message, || {})
     }
 
-    /// Sends a message of a survey, and waits for a free stream. Returns none if the message was not written to the end.
+    /// Sends a survey message, waiting for a free stream. Returns `None` if the message was not written completely.
     pub(crate) async fn send_survey(&self, message: Bytes) -> Option<()> {
         if self.is_paused() || message.len() > MAX_SURVEY_BYTES {
             return None;
@@ -207,7 +208,7 @@ impl Link {
         write(stream.into(), lane, message).await
     }
 
-    /// Sends a message on a new stream, if a stream can be opened at once. Calls `given_up` if the message cannot be written to the end.
+    /// Sends a message on a new stream, if one can be opened immediately. Calls `given_up` if the message cannot be written completely.
     fn send_alone(
         &self,
         lane: &Arc<Lane>,
@@ -227,7 +228,7 @@ impl Link {
     }
 }
 
-/// Writes a message. Returns none if the stream is closed or makes no progress. Then the stream is dropped, which resets it.
+/// Writes a message. Returns `None` if the stream is closed or stalls. The stream is then dropped, which resets it.
 async fn write(mut stream: OutStream, lane: &Lane, mut message: Bytes) -> Option<()> {
     stream.set_priority(lane.priority).ok()?;
     let mut kind = Bytes::from_static(lane.kind);

@@ -1,4 +1,4 @@
-//! Reads the stream of a connection, and finds the ends of its frames.
+//! Splits a QUIC stream into length-prefixed frames, and checks each length against the frame limit.
 
 use bytes::{Bytes, BytesMut};
 use quinn::{ReadError, RecvStream};
@@ -7,7 +7,7 @@ use crate::peers::LinkError;
 use crate::peers::close::connection_error;
 use crate::quic::wire::{FrameLimits, LENGTH_BYTES, frame_len};
 
-/// Cuts the bytes of a stream into frames.
+/// Buffers the bytes of a stream and yields complete frames.
 pub(crate) struct FrameReader {
     recv: RecvStream,
     buf: BytesMut,
@@ -16,15 +16,14 @@ pub(crate) struct FrameReader {
     pub(crate) limits: FrameLimits,
 }
 
-/// The smallest buffer for received frames on a busy link, and about how much is read at a time. Payloads point into this buffer, so a
-/// payload that is stored keeps the whole buffer in memory. The cache of a processor core holds a buffer of this size until its frames are
-/// handled.
+/// The minimum receive buffer on a busy link, and the approximate read size. Payloads point into this buffer, so a stored payload keeps the
+/// whole buffer in memory. A buffer of this size stays in the CPU core's cache until its frames are handled.
 const READ_BYTES: usize = 64 * 1024;
 /// A link is busy when at least this much arrives at a time.
 const BUSY_BYTES: usize = READ_BYTES / 4;
-/// The smallest buffer on other links. In a large cluster most links are idle.
+/// The minimum receive buffer on other links. In a large cluster most links are idle.
 const SMALL_READ_BYTES: usize = 1024;
-/// The most memory that is asked for at once for a frame of which only the beginning has arrived.
+/// The largest single allocation for the remainder of a partially received frame.
 const LONGEST_REST: usize = 1 << 20;
 
 impl FrameReader {
@@ -45,7 +44,7 @@ impl FrameReader {
         }
     }
 
-    /// All complete frames that have arrived, with their length fields. None if there is no complete frame.
+    /// All complete frames that have arrived, with their length fields. `None` if there is no complete frame.
     pub(crate) fn block(&mut self) -> Result<Option<Bytes>, LinkError> {
         let mut whole = 0;
         while let Some(length) = frame_len(&self.buf[whole..], &self.limits)? {
@@ -76,7 +75,7 @@ impl FrameReader {
         if self.buf.capacity() - self.buf.len() < bytes {
             let is_busy = bytes >= BUSY_BYTES;
             let least = if is_busy { READ_BYTES } else { SMALL_READ_BYTES };
-            // A large frame gets all its memory at once, because its beginning would be copied each time the buffer grows.
+            // Allocates for a large frame up front, because its received part would be copied each time the buffer grows.
             let begin = if self.buf.is_empty() { &chunks[0] } else { &*self.buf };
             let frame = LENGTH_BYTES + frame_len(begin, &self.limits)?.unwrap_or(0);
             let rest = frame.saturating_sub(self.buf.len()).min(LONGEST_REST);
@@ -104,7 +103,7 @@ mod tests {
     use crate::quic::endpoint::QuicConfig;
     use crate::quic::tls::tests::linked;
 
-    /// On loopback, packets are large enough for 32 of them to have a megabyte.
+    /// On loopback, packets are so large that 32 of them hold a megabyte.
     #[tokio::test]
     async fn a_link_reads_little_at_a_time_also_after_a_pause() {
         let (_nodes, [dialed, accepted]) = linked(&QuicConfig::default()).await;

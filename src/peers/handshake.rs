@@ -1,4 +1,4 @@
-//! The handshake of a connection: TLS, then one [`Hello`] in each direction.
+//! The connection handshake: TLS, then one [`Hello`] in each direction. No other frame is handled until the peer's hello is validated.
 
 use std::net::SocketAddr;
 
@@ -36,13 +36,13 @@ pub(crate) struct Established {
     pub(crate) send: OutStream,
     pub(crate) reader: FrameReader,
     pub(crate) theirs: LocalIdentity,
-    /// The protocol extensions that the peer knows.
+    /// The protocol extensions that the peer supports.
     pub(crate) extensions: Extensions,
     pub(crate) dialled: Dialled,
 }
 
-/// Does the handshake on a connection that is being dialled. A connection that `is_for_forwarding` is not a link: see
-/// [`Extension::Detours`](crate::quic::wire::extensions::Extension::Forwarding).
+/// Performs the handshake on an outgoing connection. A connection that `is_for_forwarding` is not a link: see
+/// [`Extension::Forwarding`](crate::quic::wire::extensions::Extension::Forwarding).
 pub(crate) async fn greet(
     connecting: Result<Connecting, ConnectError>,
     own: &LocalIdentity,
@@ -57,7 +57,7 @@ pub(crate) async fn greet(
     let mut reader = FrameReader::new(recv, limits);
     let heard = match read_hello(&mut reader, own, conn.remote_address()).await {
         Ok((theirs, _)) if theirs.is_emitter => {
-            Err(LinkError::Violation("an emitter takes no connections".into()))
+            Err(LinkError::Violation("an emitter does not accept connections".into()))
         }
         heard => heard,
     };
@@ -73,8 +73,8 @@ pub(crate) async fn greet(
     })
 }
 
-/// Does the first half of the handshake on an incoming connection. The hello of the other side must arrive before `deadline`. The caller
-/// then answers with [`Established::welcome`] or [`Established::refuse`].
+/// Performs the first half of the handshake on an incoming connection. The peer's hello must arrive before `deadline`. The caller then
+/// responds with [`Established::welcome`] or [`Established::refuse`].
 pub(crate) async fn accept(
     incoming: Incoming,
     own: &LocalIdentity,
@@ -93,7 +93,7 @@ pub(crate) async fn accept(
         let theirs = read_hello(&mut reader, own, conn.remote_address()).await;
         Ok::<_, LinkError>((OutStream::from(send), reader, theirs))
     };
-    let too_long = |_| LinkError::Lost("the other server did not introduce itself in time".into());
+    let too_long = |_| LinkError::Lost("the other server did not send its hello in time".into());
     let heard = timeout_at(deadline, hello).await.map_err(too_long).inspect_err(close)?;
     let (mut send, reader, theirs) = heard?;
     match theirs {
@@ -137,7 +137,7 @@ async fn refuse(conn: &Connection, send: &mut OutStream, error: &LinkError) {
         && send.write_all(&frame).await.is_ok()
         && send.finish().is_ok()
     {
-        // The other side closes the connection when it has read the reason. To close it earlier could cut the reason off.
+        // The other side closes the connection when it has read the reason. Closing it earlier could truncate the reason.
         let _ = tokio::time::timeout(std::time::Duration::from_secs(1), conn.closed()).await;
     }
     CloseCode::Refused.close(conn, &text);
@@ -169,7 +169,7 @@ async fn read_hello(
     own: &LocalIdentity,
     remote: SocketAddr,
 ) -> Result<(LocalIdentity, Extensions), LinkError> {
-    // A hello is small. This lower limit keeps processes outside the cluster from filling the memory with a large frame.
+    // A hello is small. This lower limit keeps processes outside the cluster from exhausting memory with a large frame.
     let limits = reader.limits;
     reader.limits.max_frame_bytes = limits.max_frame_bytes.min(MAX_HEAD_BYTES);
     let frame = reader.frame().await;
@@ -216,7 +216,7 @@ fn check_hello(
     let mut advertise: SocketAddr = hello
         .advertise
         .parse()
-        .map_err(|_| LinkError::Violation(format!("unreadable address {:?}", hello.advertise)))?;
+        .map_err(|_| LinkError::Violation(format!("invalid address {:?}", hello.advertise)))?;
     if advertise.ip().is_unspecified() {
         advertise.set_ip(remote.ip());
     }

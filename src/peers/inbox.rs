@@ -1,20 +1,20 @@
-//! Finds out which frames of a peer are new, which are repeated, and which are lost (pure).
+//! Classifies a peer's frames as new, duplicate or lost, by sequence number (pure). No frame is accepted twice.
 
 use crate::base::ids::Seq;
 use crate::quic::wire::Resume;
 
-/// The state of the numbered frames from one run of a peer.
+/// The receive state for numbered frames from one incarnation of a peer.
 ///
-/// A link calls [`start`](Self::start) with the number of its first frame, and [`jump`](Self::jump) when the peer skips numbers.
-/// [`accept`](Self::accept) is called for every numbered frame. The numbers are at most [`MAX_FIRST`](crate::quic::wire::MAX_FIRST), which is
-/// checked where frames are read.
+/// A link calls [`start`](Self::start) with its first sequence number, and [`jump`](Self::jump) when the peer skips numbers.
+/// [`accept`](Self::accept) is called for every numbered frame. Sequence numbers are at most [`MAX_FIRST`](crate::quic::wire::MAX_FIRST),
+/// which is checked where frames are read.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     /// The epoch of the peer's outbox. None before the first link.
     epoch: Option<u64>,
-    /// The number of the last frame that was received.
+    /// The sequence number of the last received frame.
     pub(super) received: Seq,
-    /// How many of the next frames are repeated.
+    /// How many of the next frames are retransmitted duplicates.
     repeated: u64,
 }
 
@@ -29,7 +29,7 @@ impl Inbox {
         Resume { epoch: own_epoch, received: self.epoch.map(|epoch| (epoch, self.received.0)) }
     }
 
-    /// Begins a link with the number of its first frame, and the epoch of the peer's outbox. Returns how many frames before it are lost.
+    /// Begins a link, given the epoch of the peer's outbox and the first sequence number. Returns how many frames before it are lost.
     pub(crate) fn start(&mut self, epoch: u64, first: Seq) -> u64 {
         if self.epoch == Some(epoch) {
             return self.skip_to(first);
@@ -39,8 +39,8 @@ impl Inbox {
         0
     }
 
-    /// Skips to a higher number on the same link. Returns how many frames before it are lost. Returns none if the number is not higher,
-    /// which breaks the protocol.
+    /// Skips to a higher sequence number on the same link. Returns how many frames before it are lost, or `None` if the number is not
+    /// higher, which is a protocol violation.
     pub(crate) fn jump(&mut self, first: Seq) -> Option<u64> {
         let next = self.received.next().0 - self.repeated;
         (first.0 > next).then(|| self.skip_to(first))
@@ -54,7 +54,7 @@ impl Inbox {
         lost
     }
 
-    /// Counts a frame that has arrived. Returns whether it is new, not repeated.
+    /// Counts a received frame. Returns false if it is a duplicate.
     pub(crate) fn accept(&mut self) -> bool {
         let is_new = self.repeated == 0;
         if is_new {
@@ -92,7 +92,7 @@ mod tests {
         inbox.start(1, Seq(1));
         assert_eq!((inbox.jump(Seq(1)), inbox.jump(Seq(4))), (None, Some(3)));
         assert_eq!((inbox.accept(), inbox.received, inbox.jump(Seq(4))), (true, Seq(4), None));
-        // Among frames that are repeated, and beyond them.
+        // Jumps within the duplicates, and beyond them.
         assert_eq!(inbox.start(1, Seq(2)), 0);
         assert_eq!((inbox.jump(Seq(2)), inbox.jump(Seq(4))), (None, Some(0)));
         assert_eq!([inbox.accept(), inbox.accept()], [false, true]);

@@ -1,4 +1,7 @@
-//! The other servers. Each run of another server is a [`Peer`](peer::Peer), with a queue of frames and a link.
+//! Connections to other servers. Each incarnation of another server is a [`Peer`](peer::Peer), with a frame queue and at most one link.
+//!
+//! The queue belongs to the peer, not to the link: unacknowledged frames are retransmitted after a reconnect. A queued frame arrives once
+//! and in order, or is reported as part of a gap.
 
 pub(crate) mod actor;
 pub(crate) mod close;
@@ -18,14 +21,15 @@ use std::time::Duration;
 use crate::base::ids::{Incarnation, NodeId};
 use crate::quic::wire::FrameError;
 
-/// Why a link was not made, or has ended. If the other server is still a member, this server dials it again.
+/// Why a link could not be established, or has ended. If the other server is still a member, this server dials it again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LinkError {
-    /// No server answers at the address, or the connection broke.
+    /// No server responds at the address, or the connection broke.
     #[error("connection lost: {0}")]
     Lost(String),
-    /// The machine refuses packets to the port, because no process listens there.
+    /// The port is closed: the host rejects packets to it, because no process listens there.
+    #[doc(alias = "port closed")]
     #[error("nobody listens at the port")]
     Deserted,
     /// The name of a seed cannot be resolved.
@@ -34,7 +38,7 @@ pub enum LinkError {
     /// One of the two servers rejected the certificate of the other.
     #[error("{0}")]
     Tls(String),
-    /// The other server has another version of the protocol.
+    /// The other server uses a different protocol version.
     #[error(
         "the other server speaks protocol {theirs}, this one {ours}: run the same version of roomcast on both"
     )]
@@ -54,12 +58,13 @@ pub enum LinkError {
         /// The cluster name of the other server.
         theirs: String,
     },
-    /// The address led to this server itself.
+    /// This server dialled its own address.
+    #[doc(alias = "dialled itself")]
     #[error("that address is this server itself")]
     Own,
-    /// The other process is an older run of a server. This server knows a newer run.
+    /// The other process is an older incarnation of a server. This server knows a newer one.
     #[error(
-        "a newer process uses the server id {id} (incarnation {known}, this one is {got}): if both run, give each its own id"
+        "a newer process uses the server id {id} (incarnation {known}, this one is {got}): if both are running, give each its own id"
     )]
     Stale {
         /// The id of the server.
@@ -69,8 +74,8 @@ pub enum LinkError {
         /// The incarnation that is known.
         known: Incarnation,
     },
-    /// The other server knows a newer run of this server, because another process uses the same id.
-    #[error("the cluster knows a newer run of this server (incarnation {newer})")]
+    /// The other server knows a newer incarnation of this server, because another process uses the same id.
+    #[error("the cluster knows a newer incarnation of this server ({newer})")]
     Replaced {
         /// The incarnation of the other process.
         newer: Incarnation,
@@ -78,16 +83,17 @@ pub enum LinkError {
     /// The other server has the same id as this server, and is newer.
     #[error("the server id {0} is in use by this server, too: give each server its own id")]
     Taken(NodeId),
-    /// There is another link to the same run of the server, which is kept.
+    /// Another link to the same server incarnation is kept instead.
     #[error("another link to the same server is kept")]
     Duplicate,
-    /// The other server broke the protocol or a limit.
+    /// The other server violated the protocol or a limit.
     #[error("protocol violation: {0}")]
     Violation(String),
-    /// The other server could not read a frame of this server, or the frame was over a limit.
+    /// The other server could not decode a frame from this server, or the frame exceeded a limit.
     #[error("the other server rejected a frame: {0}")]
     Rejected(String),
-    /// Nothing arrived on the link for this time.
+    /// Nothing arrived on the link for this long.
+    #[doc(alias = "heartbeat timeout")]
     #[error("no heartbeat for {} ms", .0.as_millis())]
     Silent(Duration),
     /// This server has reached its limit of emitters.
@@ -108,7 +114,7 @@ pub enum LinkError {
 }
 
 impl LinkError {
-    /// Whether this happens without any mistake in the settings, as when servers start and stop.
+    /// Whether this error also occurs with a correct configuration, for example when servers start and stop.
     pub(crate) fn is_usual(&self) -> bool {
         matches!(
             self,
@@ -116,7 +122,7 @@ impl LinkError {
         )
     }
 
-    /// The error for a link that the other server closed. Its reason may already begin with the text of this error, which is removed.
+    /// The error for a link that the other server closed. If the reason already begins with this error's text, that prefix is removed.
     pub(crate) fn closed(reason: &str) -> Self {
         let reason = reason.trim_start_matches("closed by the other server: ");
         Self::Closed(if reason.is_empty() { "no reason given" } else { reason }.to_owned())

@@ -1,7 +1,8 @@
-//! Holds messages back, so that a client that has just joined a room gets all messages in order (pure).
+//! The reorder buffer: holds messages back, so that a client that has just joined a room receives all messages in order (pure).
 //!
 //! The peer may have emitted a message to the room before it knew of the join. It sends this message late, after newer messages that the
-//! client gets for another reason. So the newer messages wait until the peer says that it knows the room.
+//! client receives for another reason. So the newer messages are held until the peer acknowledges a barrier, which confirms that it knows
+//! the room.
 
 use std::collections::VecDeque;
 
@@ -9,29 +10,29 @@ use bytes::Bytes;
 
 use crate::base::ids::Seq;
 
-/// The most bytes of messages that may wait. When there are more, all of them are delivered.
+/// The buffer limit, in bytes. Above it, all held messages are delivered.
 const MAX_BYTES: usize = 4 << 20;
 
-/// If the peer does not answer, it is asked again after this time.
+/// An unacknowledged barrier may be sent again after this time.
 const ASK_AGAIN_US: u64 = 1_000_000;
 
-/// The messages of a peer that wait. If the link ends, they wait for the next one.
+/// The held messages from one peer. If the link ends, they are kept for the next one.
 ///
-/// When a message has to wait, the link asks the peer, and calls [`ask`](Self::ask). It calls [`add`](Self::add) for this message and all
-/// further ones, until the peer has answered ([`known`](Self::known)) or the time is over ([`end`](Self::end)). Then [`next`](Self::next)
-/// returns the messages in order.
+/// When a message has to be held, the link sends a barrier and calls [`ask`](Self::ask). It calls [`add`](Self::add) for this message and
+/// all further ones, until the peer acknowledges the barrier ([`known`](Self::known)) or the wait times out ([`end`](Self::end)). Then
+/// [`next`](Self::next) returns the messages in order.
 #[derive(Debug, Default)]
 pub(crate) struct ReorderBuffer {
     /// The peer knows every room that was opened on this server before this time.
     known_us: u64,
-    /// When the peer was asked. None if no answer is expected.
+    /// When the barrier was sent. `None` if no acknowledgement is expected.
     asked_us: Option<u64>,
     messages: VecDeque<Numbered>,
-    /// How many messages at the front do not have to wait any longer.
+    /// How many messages at the front are ready for delivery.
     free: usize,
     /// The bytes of all messages.
     bytes: usize,
-    /// The lowest number of a message that waits. None if no message waits.
+    /// The lowest sequence number of a held message. `None` if the buffer is empty.
     pub(super) first: Option<Seq>,
 }
 
@@ -39,39 +40,39 @@ pub(crate) struct ReorderBuffer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Numbered {
     pub(crate) seq: Seq,
-    /// Set for a message that was sent late: the number of the frame before which it was emitted, and its place among the late messages.
-    /// From [`Header::Backdated`](crate::quic::wire::Header::Backdated).
+    /// Set for a message that was sent late: the sequence number of the frame that it precedes, and its rank among the late messages. From
+    /// [`Header::Backdated`](crate::quic::wire::Header::Backdated).
     pub(crate) earlier: Option<(Seq, u64)>,
     /// The frame without its length field.
     pub(crate) frame: Bytes,
     /// When the message arrived.
     pub(crate) came_us: u64,
-    /// When the last room had been opened on this server before the message arrived.
+    /// The time of the most recent room opening on this server when the message arrived.
     pub(crate) opened_us: u64,
-    /// Set if the message was late when it arrived. It is not for clients that have connected since this time.
+    /// Set if the message was late when it arrived. Clients that have connected since this time do not receive it.
     pub(crate) late_us: Option<u64>,
 }
 
 impl Numbered {
-    /// The sort key. A message that was sent late comes before the frame that it names.
+    /// A message that was sent late sorts before the frame that it names.
     fn place(&self) -> (Seq, u64) {
         self.earlier.unwrap_or((self.seq, u64::MAX))
     }
 }
 
 impl ReorderBuffer {
-    /// Whether to ask the peer now, because it may not know a room that was opened here at `opened_us`.
+    /// Whether to send a barrier now, because the peer may not know a room that was opened locally at `opened_us`.
     pub(crate) fn must_ask(&self, opened_us: u64, now_us: impl FnOnce() -> u64) -> bool {
         let may_ask = || self.asked_us.is_none_or(|asked_us| now_us() > asked_us + ASK_AGAIN_US);
         opened_us >= self.known_us && opened_us > 0 && may_ask()
     }
 
-    /// Notes that the peer is asked now whether it knows all rooms of this server.
+    /// Records that a barrier is sent now, to find out when the peer knows all rooms of this server.
     pub(crate) fn ask(&mut self, now_us: u64) {
         self.asked_us = Some(now_us);
     }
 
-    /// Whether messages wait. Then all further messages have to wait, too.
+    /// Whether messages are held. Then all further messages have to be held, too.
     pub(crate) fn is_waiting(&self) -> bool {
         !self.messages.is_empty()
     }
@@ -82,12 +83,13 @@ impl ReorderBuffer {
         self.messages.push_back(message);
     }
 
-    /// Whether more than [`MAX_BYTES`] wait.
+    /// Whether more than [`MAX_BYTES`] are held.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes > MAX_BYTES
     }
 
-    /// Applies the answer of the peer that it knows all rooms until a time. Messages that arrived after a later room was opened still wait.
+    /// Applies a barrier acknowledgement: the peer knows all rooms opened before `until_us`. Messages that arrived after a later room was
+    /// opened stay held.
     pub(crate) fn known(&mut self, until_us: u64) {
         self.known_us = self.known_us.max(until_us);
         if self.asked_us.take_if(|asked_us| *asked_us <= until_us).is_some() {
@@ -98,18 +100,18 @@ impl ReorderBuffer {
         }
     }
 
-    /// Ends the wait for all messages.
+    /// Releases all held messages.
     pub(crate) fn end(&mut self) {
         self.messages.make_contiguous().sort_by_key(Numbered::place);
         self.free = self.messages.len();
     }
 
-    /// The link has ended, and the answer will not come. The next link asks again.
+    /// The link has ended, so the acknowledgement will not arrive. The next link sends a new barrier.
     pub(crate) fn link_ended(&mut self) {
         self.asked_us = None;
     }
 
-    /// Ends the wait after frames of the peer were lost, because the answer may have been among them.
+    /// Releases all messages after frames from the peer were lost, because the acknowledgement may have been among them.
     pub(crate) fn forget(&mut self) {
         self.asked_us = None;
         self.end();
@@ -120,7 +122,7 @@ impl ReorderBuffer {
         self.free > 0
     }
 
-    /// Takes the next message that does not have to wait any longer.
+    /// Takes the next message that is ready for delivery.
     pub(crate) fn next(&mut self) -> Option<Numbered> {
         self.free = self.free.checked_sub(1)?;
         let message = self.messages.pop_front()?;
@@ -156,7 +158,7 @@ mod tests {
             held.add(message(seq, earlier, 5));
         }
         held.known(6);
-        assert!(!held.is_over() && held.is_waiting() && held.first == Some(Seq(3)), "an older answer");
+        assert!(!held.is_over() && held.is_waiting() && held.first == Some(Seq(3)), "an older ack");
         held.known(7);
         assert!(held.is_over());
         assert_eq!(order(&mut held), [3, 8, 6, 4, 7, 5]);
@@ -191,7 +193,7 @@ mod tests {
         assert!(held.is_full() && !held.is_over());
         held.end();
         assert!(held.is_over() && order(&mut held) == [1, 2] && !held.is_over());
-        assert!(!held.must_ask(9, || 10), "it was asked already");
+        assert!(!held.must_ask(9, || 10), "a barrier is pending");
         assert!(held.must_ask(9, || 8 + ASK_AGAIN_US));
         held.forget();
         assert!(held.must_ask(9, || 10));

@@ -1,17 +1,17 @@
-//! Decides which connection to keep when two servers dial each other, and when to dial again (pure).
+//! The tiebreak for simultaneous dials, and the redial backoff (pure). Both servers always choose the same connection.
 
 use crate::base::ids::NodeId;
 
-/// The origin of a connection. All connections between the same runs of two servers have different origins.
+/// The origin of a connection. It is unique among the connections between the same two server incarnations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Dialled {
     /// Whether this server dialled.
     pub(crate) by_us: bool,
-    /// The number of the dial, counted by the server that dialled.
+    /// The dial counter of the server that dialled.
     pub(crate) nonce: u64,
 }
 
-/// Whether a new connection replaces the current one between the same runs of two servers. Both servers come to the same result, whichever
+/// Whether a new connection replaces the current one between the same two incarnations. Both servers reach the same result, whichever
 /// connection was first.
 ///
 /// The connection that the server with the smaller id has dialled is kept. If one server has dialled both, its later dial is kept. It only
@@ -21,22 +21,21 @@ pub(crate) fn replaces(own: &NodeId, peer: &NodeId, current: Dialled, new: Diall
     if current.by_us == new.by_us { new.nonce > current.nonce } else { new.by_us == (own < peer) }
 }
 
-/// The first pause between two dials of an address, in milliseconds.
+/// The initial delay between two dials of an address, in milliseconds.
 const MIN_PAUSE_MS: u64 = 100;
-/// The longest pause, in milliseconds. After a network failure it may take this long until servers link again.
+/// The maximum delay, in milliseconds. After a network failure it may take this long until servers link again.
 const MAX_PAUSE_MS: u64 = 2_000;
 
-/// The pauses between dials of one address. They double with each failure, with jitter.
+/// Exponential backoff with jitter for the dials of one address.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Backoff {
     failures: u32,
-    /// When to dial next, in milliseconds on the clock of this server.
+    /// When to dial next, in milliseconds on the local clock.
     pub(crate) next_ms: u64,
 }
 
 impl Backoff {
-    /// Sets the next pause after a dial has failed. `jitter` is a random number below 1. The lower it is, the shorter is the pause, down to
-    /// half.
+    /// Schedules the next dial after a failure. `jitter` is a random number below 1. Lower values shorten the delay, down to half.
     pub(crate) fn failed(&mut self, now_ms: u64, jitter: f64) {
         let longest = (MIN_PAUSE_MS << self.failures.min(16)).min(MAX_PAUSE_MS);
         self.failures = self.failures.saturating_add(1);

@@ -13,7 +13,7 @@ use crate::engine::presence::roster::Delta;
 use crate::engine::rpc::servers;
 use crate::quic::wire::SocketRecord;
 
-/// The place of an adapter in its namespace. Dropping it removes the adapter.
+/// The registration of an adapter in its namespace. Dropping it removes the adapter.
 pub(crate) struct AdapterHandle {
     pub(crate) engine: Arc<Engine>,
     pub(crate) ns: NamespaceId,
@@ -21,13 +21,13 @@ pub(crate) struct AdapterHandle {
 }
 
 impl AdapterHandle {
-    /// Reserves a place for an adapter in a namespace. Fails if there are too many namespaces.
+    /// Reserves an adapter id in a namespace. Fails if there are too many namespaces.
     pub(crate) fn new(engine: &Arc<Engine>, ns: &NamespaceId) -> Result<Self, IdError> {
         let id = engine.adapters.reserve(ns)?;
         Ok(Self { engine: Arc::clone(engine), ns: ns.clone(), id })
     }
 
-    /// Adds the adapter. From now on it gets the messages and requests of other servers for the namespace.
+    /// Registers the adapter. From now on it receives other servers' messages and requests for the namespace.
     pub(crate) fn begin(&self, adapter: Weak<dyn Adapter>) {
         self.engine.adapters.add(&self.ns, self.id, adapter.clone());
         if let Some(adapter) = adapter.upgrade() {
@@ -45,14 +45,14 @@ impl AdapterHandle {
         self.engine.adapters.but(self.ns.path(), self.id)
     }
 
-    /// Notes whether this adapter has clients. Must only be called for changes.
+    /// Records whether this adapter has clients. Must only be called when that changes.
     pub(crate) fn has_clients(&self, has_some: bool) {
         self.engine.router.rooms.adjust(self.ns.everyone(), if has_some { 1 } else { -1 }, None);
     }
 
-    /// Reports a join to routing, room events and presence. `is_first` says whether the room was empty in this adapter. `client` is `None` for
-    /// Node.js, which reports only the first member of a room. The caller must hold the lock for the rooms of the adapter, so that changes
-    /// are reported in order.
+    /// Reports a join to routing, room events and presence. `is_first` is whether the room was empty in this adapter. `client` is `None`
+    /// for Node.js, which reports only the first member of a room. The caller must hold the adapter's room lock, so that changes are
+    /// reported in order.
     #[inline]
     pub(crate) fn joined(
         &self,
@@ -80,7 +80,7 @@ impl AdapterHandle {
         }
     }
 
-    /// Reports a leave, as [`joined`](Self::joined) reports a join. `is_last` says whether the room is now empty in this adapter.
+    /// Reports a leave, as [`joined`](Self::joined) reports a join. `is_last` is whether the room is now empty in this adapter.
     #[inline]
     pub(crate) fn left(&self, room: &Arc<str>, is_last: bool, id: Option<&dyn Fn() -> Arc<str>>) {
         let router = &self.engine.router;
@@ -102,8 +102,7 @@ impl AdapterHandle {
         }
     }
 
-    /// Tells the servers that watch a room that a client is in it, or has new data. The caller must hold the lock for the rooms of the
-    /// adapter.
+    /// Notifies a room's presence subscribers that a client has joined it, or has new data. The caller must hold the adapter's room lock.
     #[inline]
     pub(crate) fn upsert_presence(&self, room: &str, client: impl FnOnce() -> SocketRecord) {
         self.engine.presence.subscriptions.publish(&self.ns, room, || {
@@ -112,22 +111,22 @@ impl AdapterHandle {
         });
     }
 
-    /// Tells the servers that watch a room that a client has left it. The caller must hold the lock for the rooms of the adapter.
+    /// Notifies a room's presence subscribers that a client has left it. The caller must hold the adapter's room lock.
     #[inline]
     pub(crate) fn remove_presence(&self, room: &str, id: impl FnOnce() -> Arc<str>) {
         self.engine.presence.subscriptions.publish(&self.ns, room, || (id(), Delta::Left));
     }
 
-    /// Notes whether a Socket.IO server with this id is on this server.
+    /// Records whether a Socket.IO server with this id runs on this node.
     pub(crate) fn has_server(&self, id: &str, is_here: bool) {
         self.engine.router.rooms.adjust(servers().room(id), if is_here { 1 } else { -1 }, None);
     }
 
-    /// The number of Socket.IO servers with the namespace on other nodes, as far as those have told. A node may have several in Node.js.
+    /// The number of Socket.IO servers with the namespace that other nodes have reported. A Node.js node may have several.
     pub(crate) fn servers_elsewhere(&self) -> usize {
         let routes = &self.engine.router.rooms.routes;
         let with = |count| routes.peers_with(self.node_with(count));
-        // Nodes that have too many rooms to name them are in the result of every lookup.
+        // Nodes that have too many rooms to list them match every lookup.
         let unknown = with(0);
         let more = (2..).map(|count| with(count).saturating_sub(unknown)).take_while(|nodes| *nodes > 0);
         routes.peers_with(self.ns.everyone()) + more.sum::<usize>()

@@ -1,4 +1,4 @@
-//! The interface between the engine and the adapters, which serve the clients.
+//! The interface between the engine and the adapters, which serve the clients. Links call adapters directly, so adapters must not block.
 
 mod handle;
 mod table;
@@ -21,9 +21,9 @@ pub(crate) type Gate<'a> = &'a ();
 
 /// Serves the clients of one namespace on this server.
 pub(crate) trait Adapter: PresenceSource + Any {
-    /// Delivers a message to the clients. Runs on the task that reads the link, so it must not wait. `late_us` is set if the message arrives
-    /// late: when it was sent. Clients that connected later are left out, and so are those that joined its rooms more than [a
-    /// moment](crate::rooms::late_join::JOIN_GRACE_US) later. A message that replay keeps comes with its `gate`.
+    /// Delivers a message to the clients. Runs on the link's reader task, so it must not block. `late_us` is the send time of a message
+    /// that arrives late. Clients that connected after it are excluded, and so are clients that joined its rooms more than a [grace
+    /// period](crate::rooms::late_join::JOIN_GRACE_US) after it. A message that is stored for replay comes with its `gate`.
     fn deliver(
         &self,
         header: &BroadcastHeader<'_>,
@@ -32,12 +32,12 @@ pub(crate) trait Adapter: PresenceSource + Any {
         gate: Option<&mut Gate<'_>>,
     );
 
-    /// The format of events for the clients, which their parser gives. None if they get no events.
+    /// The event format of the clients, as determined by their parser. `None` if they receive no events.
     fn kind(&self) -> Option<PayloadKind> {
         None
     }
 
-    /// Whether each client has a small buffer for messages, which another task empties.
+    /// Whether each client has a small message buffer, which another task drains.
     fn has_small_buffers(&self) -> bool {
         false
     }
@@ -45,12 +45,12 @@ pub(crate) trait Adapter: PresenceSource + Any {
     /// The number of clients.
     fn clients(&self) -> usize;
 
-    /// Whether connection state recovery is on: clients that connect to another server then get the messages there that they missed.
+    /// Whether connection state recovery is on: clients that reconnect to another server then receive their missed messages there.
     fn recovers(&self) -> bool {
         false
     }
 
-    /// Executes a request or a command for the clients. Runs on the task that reads the link, so it must not wait. Work that takes longer
-    /// keeps a clone of `reply`. When the last clone is dropped, this server has finished its answers.
+    /// Executes a request or a command for the clients. Runs on the link's reader task, so it must not block. Longer work keeps a clone of
+    /// `reply`. Dropping the last clone ends this server's responses.
     fn request(&self, request: &Request<'_, '_>, reply: &Reply);
 }

@@ -1,4 +1,4 @@
-//! The adapters of this server by namespace.
+//! The adapters of this server, by namespace. The table holds them weakly, and never calls one while it is locked.
 
 use std::sync::{Arc, Weak};
 
@@ -17,11 +17,11 @@ use crate::quic::wire::events::SocketIoParser;
 
 pub(crate) struct AdapterTable {
     namespaces: RwLock<Namespaces>,
-    /// The most namespaces.
+    /// The maximum number of namespaces.
     limit: usize,
     /// Held while the native API opens a namespace.
     pub(crate) opening: Mutex<()>,
-    /// When a Socket.IO server has closed last. Its disconnect handlers may still emit then.
+    /// When a Socket.IO server last closed. Its disconnect handlers may still emit after that.
     pub(crate) closed: Mutex<Option<Instant>>,
 }
 
@@ -30,13 +30,13 @@ type Registered = SmallVec<[(u64, Weak<dyn Adapter>); 1]>;
 
 #[derive(Default)]
 struct Namespaces {
-    /// By the paths of the namespaces.
+    /// Keyed by namespace path.
     adapters: HashMap<Arc<str>, Registered>,
     /// The id of the last adapter.
     last_id: u64,
 }
 
-/// These functions return adapters and do not call them, because a handler of the user may open a namespace, which needs the lock.
+/// These methods return adapters instead of calling them, because a user handler may open a namespace, which needs the lock.
 impl AdapterTable {
     pub(crate) fn new(limit: usize) -> Self {
         Self { namespaces: RwLock::default(), limit, opening: Mutex::default(), closed: Mutex::default() }
@@ -70,7 +70,7 @@ impl AdapterTable {
         all.collect()
     }
 
-    /// The parser of the Socket.IO servers. The default one if there is none here.
+    /// The parser of the local Socket.IO servers, or the default parser if there are none.
     #[cfg(feature = "events")]
     pub(crate) fn parser(&self) -> SocketIoParser {
         let is_binary =
@@ -161,7 +161,7 @@ mod tests {
         let ids: Vec<u64> = ids.collect();
         assert_eq!(adapters.all().len(), MANY);
 
-        // A second adapter for the same namespace does not count for the limit.
+        // A second adapter for the same namespace does not count against the limit.
         let second = adapters.reserve(&namespace(0)).unwrap();
         adapters.add(&namespace(0), second, Arc::downgrade(&adapter));
         assert_eq!(adapters.of("/0").len(), 2);

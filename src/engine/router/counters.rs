@@ -1,4 +1,4 @@
-//! The counters of this server since its start.
+//! Server-wide counters since startup, and the rate limits for log lines about losses, rejections and other warnings.
 
 use std::collections::{BTreeMap, HashMap};
 use std::mem::Discriminant;
@@ -17,9 +17,9 @@ use crate::peers::peer::count;
 
 /// The first lost message is logged after this time, together with the messages that were lost in the meantime.
 const LOST_LOG_MS: u64 = 1_000;
-/// The pause between two log lines while further messages are lost.
+/// The interval between two log lines while further messages are lost.
 const LOST_LOG_PAUSE_MS: u64 = 10_000;
-/// The least time between two warnings of a kind, because clients and servers can cause any number of them.
+/// The minimum interval between two warnings of a kind, because clients and servers can cause any number of them.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
 /// The verdicts of a replay: complete, and then the reasons of `Incomplete` in their order.
 pub(crate) const REPLAY_VERDICTS: [&str; 7] =
@@ -27,44 +27,44 @@ pub(crate) const REPLAY_VERDICTS: [&str; 7] =
 
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    /// Broadcasts of this server that are not volatile.
+    /// Non-volatile broadcasts from this server.
     pub(crate) ordinary: AtomicU64,
-    /// Volatile broadcasts of this server.
+    /// Volatile broadcasts from this server.
     pub(crate) volatile: AtomicU64,
     /// Messages that were too large for a peer.
     pub(crate) drops: AtomicU64,
-    /// Messages of other servers that were delivered to adapters.
+    /// Messages from other servers that were delivered to adapters.
     pub(crate) delivered: AtomicU64,
-    /// Messages of other servers for a namespace that this server does not have.
+    /// Messages from other servers for a namespace that this server does not have.
     pub(crate) no_namespace: AtomicU64,
-    /// Messages that clients of this server did not get, because their buffers were full or Node.js could not decode the message.
+    /// Messages that local clients did not receive, because their buffers were full or Node.js could not decode the message.
     pub(crate) client_drops: AtomicU64,
     /// Connections that were closed because their clients did not read.
     pub(crate) stuck_clients: AtomicU64,
-    /// Clients that were disconnected because the messages that wait for clients exceeded their limit.
+    /// Clients that were evicted because the total client backlog exceeded its limit.
     pub(crate) slow_clients: AtomicU64,
-    /// Requests of clients that were passed on to the server with their session.
+    /// Client requests that were forwarded to the server that owns their session.
     pub(crate) detours: AtomicU64,
-    /// Requests of clients that could not be passed on.
+    /// Client requests that could not be forwarded.
     pub(crate) detours_failed: AtomicU64,
-    /// Orders of emitters for Redis that were carried out, and those that could not be.
+    /// Commands from Redis emitters that were executed, and commands that were refused.
     pub(crate) orders: AtomicU64,
     pub(crate) orders_refused: AtomicU64,
-    /// Connections to the port for these emitters that came while it was full.
+    /// Connections to the Redis port that arrived while it was full.
     pub(crate) redis_overflows: AtomicU64,
-    /// Requests of other servers that were rejected because of a limit.
+    /// Requests from other servers that were rejected because of a limit.
     pub(crate) requests_rejected: AtomicU64,
-    /// Requests of this server that timed out before every server had answered.
+    /// Requests from this server that timed out before every server had responded.
     pub(crate) requests_timed_out: AtomicU64,
-    /// Watches of rooms that were refused, because users of this server watch too many.
+    /// Room watches that were refused, because this server's users watch too many rooms.
     pub(crate) watches_refused: AtomicU64,
-    /// How often a client was left out of the list of a watched room, because the list was full.
+    /// How often a client was omitted from a watched room's list, because the list was full.
     pub(crate) clients_left_out: AtomicU64,
     /// Replays of a room, by [`REPLAY_VERDICTS`].
     pub(crate) replays: [AtomicU64; REPLAY_VERDICTS.len()],
     /// Handshakes with a malformed `roomcast` field.
     pub(crate) replay_malformed: AtomicU64,
-    /// Links that ended because the other server broke the protocol.
+    /// Links that ended because the other server violated the protocol.
     pub(crate) violations: AtomicU64,
     /// Incoming connections that were rejected.
     pub(crate) rejected: AtomicU64,
@@ -73,10 +73,10 @@ pub(crate) struct Counters {
     pub(crate) links_down: AtomicU64,
     /// Lost frames of all peers, including peers that have gone: first sent frames, then received ones.
     pub(crate) lost: [AtomicU64; 2],
-    /// Changes of member states, by [`MemberState`]. The last three are for members that joined, restarted and left.
+    /// Member state changes, by [`MemberState`]. The last three are for members that joined, restarted and left.
     pub(crate) members: [AtomicU64; MemberState::ALL.len() + 3],
     pub(crate) gossip_drops: AtomicU64,
-    /// Messages of surveys that were dropped at a limit, or could not be read or sent.
+    /// Survey messages that were dropped at a limit, or could not be read or sent.
     pub(crate) survey_drops: AtomicU64,
     pub(crate) samples: Mutex<Samples>,
     /// The number of emitters with a link. It is updated a moment after a link has ended.
@@ -129,8 +129,8 @@ impl Warning {
     }
 }
 
-/// Lost messages that are not logged yet, separately for messages to and from (`incoming`) each server. They are added up, so that a slow
-/// server does not fill the log.
+/// Lost messages that are not logged yet, per server and direction (`incoming`). They are aggregated, so that a slow server does not flood
+/// the log.
 #[derive(Debug, Default)]
 pub(crate) struct LostLog(Mutex<BTreeMap<(NodeId, bool), Unlogged>>);
 
@@ -148,7 +148,7 @@ impl LostLog {
         unlogged.entry((peer.clone(), incoming)).or_insert_with(new).frames += frames;
     }
 
-    /// Takes the messages to log now. The caller repeats this regularly. When the server stops, it passes `u64::MAX` to get all messages.
+    /// Takes the counts that are due for logging. Called periodically, and with `u64::MAX` to get all of them when the server stops.
     pub(crate) fn take(&self, now_ms: u64) -> Vec<(NodeId, bool, u64)> {
         let mut due = Vec::new();
         self.0.lock().retain(|(peer, incoming), unlogged| {
@@ -167,8 +167,7 @@ impl LostLog {
     }
 }
 
-/// The last reason for which connections from an address were rejected. The same reason is not logged again, so that other processes cannot
-/// fill the log.
+/// The last rejection reason for each address. A repeated reason is not logged again, so that other processes cannot flood the log.
 #[derive(Debug, Default)]
 pub(crate) struct Rejections(Mutex<HashMap<IpAddr, Discriminant<LinkError>>>);
 

@@ -1,4 +1,7 @@
-//! Sends the broadcasts of this server to the peers that need them.
+//! Routes this server's broadcasts to the peers that need them.
+//!
+//! An emit never waits, and all peer queues share one memory budget. Senders can opt into backpressure with [`Router::has_room`]. Above the
+//! budget, [`Router::free_memory`] evicts the oldest frames from the longest backlogs and reports them as lost.
 
 pub(crate) mod counters;
 pub(crate) mod room_events;
@@ -37,12 +40,11 @@ use crate::rooms::peer_set::PeerSet;
 use crate::rooms::routes::{Queues, RoutesConfig};
 use crate::rooms::state::Rooms;
 
-/// The bit of a volatile message in the flags of a broadcast.
+/// The broadcast flag of a volatile message.
 pub(crate) const VOLATILE: u8 = 0x04;
-/// Broadcasts that are kept for late joins may take a quarter of the memory for frames.
+/// The late-join buffer may take a quarter of the frame memory budget.
 const RECENT_PART: usize = 4;
-/// When frames take more memory than they may, 1/256 of the limit is freed in addition. Otherwise every further emit would have to free
-/// memory.
+/// When frames exceed the memory budget, an extra 1/256 of it is freed. Otherwise every further emit would have to evict frames.
 const FREED_PART: usize = 256;
 
 /// The result of a broadcast, as far as this server knows it.
@@ -53,26 +55,26 @@ pub struct Receipt {
     pub targeted: usize,
     /// The number of these servers for which the message was queued, or sent if it is volatile.
     pub queued: usize,
-    /// The other targeted servers, which do not get the message, with the reasons.
+    /// The remaining targeted servers, which do not receive the message, each with the reason.
     pub dropped: Vec<(NodeId, DropReason)>,
 }
 
-/// How many replay logs have to get a broadcast, beside those of servers with members.
+/// How many replay logs must store a broadcast, apart from the logs on servers with room members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[cfg_attr(not(feature = "events"), expect(dead_code, reason = "only events are kept"))]
 pub(crate) enum Copies {
-    /// That of this server at most.
+    /// At most this server's log.
     One,
-    /// One more, in case this server crashes.
+    /// One replica as well, in case this server crashes.
     Two,
-    /// All, because this server has handed its own log over.
+    /// All logs, because this server has handed its own over.
     Everywhere,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct RouterConfig {
     pub(crate) limits: FrameLimits,
-    /// The most memory that the frames for all peers may take together, in bytes.
+    /// The memory budget for the frames of all peers together, in bytes.
     pub(crate) memory_bytes: usize,
     pub(crate) max_rooms_per_peer: usize,
     pub(crate) event_buffer: usize,
@@ -81,10 +83,10 @@ pub(crate) struct RouterConfig {
 pub(crate) struct Router {
     /// The id of this server.
     pub(crate) id: NodeId,
-    /// The incarnation at the start, which is the time on the wall clock. The first member has the current one.
+    /// The incarnation at startup, which is the wall-clock time. The first entry of the member list has the current one.
     pub(crate) incarnation: Incarnation,
     pub(crate) config: RouterConfig,
-    /// The largest message of a user with its head, in bytes. Other frames can be larger.
+    /// The maximum size of a user message with its header, in bytes. Other frames can be larger.
     pub(crate) max_message_bytes: usize,
     pub(crate) budget: Arc<Budget>,
     pub(crate) clock: Arc<Clock>,
@@ -95,13 +97,13 @@ pub(crate) struct Router {
     is_alone: AtomicBool,
     /// Held while `peers` is changed.
     changes: Mutex<()>,
-    /// Held while frames are dropped to free memory.
+    /// Held while frames are evicted to free memory.
     freeing: Mutex<()>,
     pub(crate) counters: Counters,
     pub(crate) events: broadcast::Sender<Event>,
     pub(crate) room_events: RoomEventBus,
     pub(crate) taps: taps::Taps,
-    /// Set at the start of the server, if the user has given one.
+    /// Set at startup, if the user has configured a tracer.
     pub(crate) tracer: OnceLock<Box<dyn Tracer>>,
 }
 
@@ -135,8 +137,8 @@ impl Router {
         })
     }
 
-    /// Checks that a message, or a request with `names`, fits into a frame. The caller does this before clients of this server get the
-    /// message, so that it reaches all servers or none.
+    /// Checks that a message, or a request with `names`, fits into a frame. The caller does this before local clients receive the message,
+    /// so that it reaches all servers or none.
     #[inline]
     pub(crate) fn check(
         &self,
@@ -168,7 +170,7 @@ impl Router {
         self.emit_copies(ns, rooms, header, payload, Copies::One).0
     }
 
-    /// As [`emit`](Self::emit), and also to servers that only keep a copy. Also returns whether a server with a replay log gets the message.
+    /// As [`emit`](Self::emit), but also sends to replicas. Also returns whether a server with a replay log receives the message.
     pub(crate) fn emit_copies(
         &self,
         ns: &NamespaceId,
@@ -208,8 +210,8 @@ impl Router {
         )
     }
 
-    /// The rooms that an event is sent to. Empty if the only room may be the id of a socket. No server says which sockets it has, so all
-    /// servers have to get the event.
+    /// The routing keys for an event. Empty if the only room may be a socket id: servers do not announce their sockets, so all of them have
+    /// to receive the event.
     #[cfg(feature = "events")]
     pub(crate) fn event_rooms<T: AsRef<str>>(&self, ns: &NamespaceId, rooms: &[T]) -> SmallVec<[RoomKey; 4]> {
         let key = |room: &T| ns.room(room.as_ref());
@@ -245,10 +247,10 @@ impl Router {
         targets.iter().filter_map(peer).for_each(&mut action);
     }
 
-    /// If frames take too much memory, drops the oldest frames of the peers with the longest queues.
+    /// If frames exceed the memory budget, evicts the oldest frames from the longest peer backlogs.
     ///
-    /// The queues share frames, and the memory of a frame is free only when all queues have dropped it. So all peers with more than half of
-    /// the longest queue lose the same fraction of their frames.
+    /// The queues share frames, and a frame's memory is freed only when all queues have dropped it. So all peers with more than half of the
+    /// longest backlog lose the same fraction of their frames.
     pub(crate) fn free_memory(&self) {
         if self.budget.used() <= self.budget.limit {
             return;
@@ -271,15 +273,15 @@ impl Router {
         }
     }
 
-    /// Counts a message that was not queued for a peer. Clients miss it only if it is too large: volatile messages may be dropped, and a peer
-    /// that has gone has no clients, or counts what it missed when it is back.
+    /// Counts a message that was not queued for a peer. Clients miss it only if it is too large: volatile messages may be dropped, and a
+    /// peer that has gone either has no clients, or counts its losses when it returns.
     pub(crate) fn count_drop(&self, peer: &Peer, reason: DropReason) {
         peer.count_drop(reason);
         count(&self.counters.drops, u64::from(reason == DropReason::TooLarge));
     }
 
-    /// Counts and reports messages that were lost on the way to a peer, or on the way from it to the `clients` here. If there are none, only
-    /// handlers of server events may have missed something, and listen for the event.
+    /// Counts and reports lost messages. `clients` is `None` for messages to the peer, and the number of local clients for messages from
+    /// it. Without local clients, only the event is sent, for server event handlers that may have missed something.
     pub(crate) fn lost(&self, peer: &Peer, gap: &Gap, clients: Option<usize>) {
         let (Gap { numbers, frames, .. }, outgoing) = (gap.clone(), clients.is_none());
         if frames == 0 {
@@ -293,7 +295,7 @@ impl Router {
         self.event(Event::Gap { peer: peer.id.clone(), frames, numbers, outgoing });
     }
 
-    /// Logs lost frames: at most one line for each server and direction. `no_link` says why a server has no link, if that is known.
+    /// Logs lost frames: at most one line per server and direction. `no_link` returns why a server has no link, if that is known.
     pub(crate) fn log_lost(&self, now_ms: u64, no_link: impl Fn(&NodeId) -> Option<String>) {
         let node = &self.id;
         for (peer, incoming, messages) in self.counters.lost_log.take(now_ms) {
@@ -348,7 +350,7 @@ impl Router {
         self.peers.store(Arc::new(peers));
     }
 
-    /// Waits until the queue of every linked peer takes less than an eighth of the memory for frames. Cancel safe.
+    /// Applies backpressure to senders: waits until each linked peer's backlog is below an eighth of the memory budget. Cancel safe.
     pub(crate) async fn has_room(&self) {
         let bytes = self.config.memory_bytes / 8;
         for peer in self.peers() {
@@ -419,7 +421,7 @@ impl RegistryHost for Router {
     }
 }
 
-/// Queues frames for peers, and remembers the peers that do not get them.
+/// Queues frames for peers, and records the peers for which they were dropped.
 pub(crate) struct Pushes<'r> {
     router: &'r Router,
     copies: Copies,
@@ -482,7 +484,7 @@ impl Queues for Pushes<'_> {
         if self.copies == Copies::Everywhere {
             replicas().for_each(|peer| _ = targets.insert(peer.slot));
         } else if !targets.iter().any(is_replica) {
-            // The same peer for a room each time, and another one for the next room.
+            // Picks the same replica for a room each time, and spreads rooms over the replicas.
             let place = room.0.checked_rem(replicas().count() as u64);
             if let Some(peer) = place.and_then(|place| replicas().nth(place as usize)) {
                 targets.insert(peer.slot);

@@ -1,4 +1,4 @@
-//! Events for changes of the rooms of this server.
+//! Publishes events for changes to this server's rooms, in the order of the changes.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use tokio::sync::broadcast;
 
 use crate::base::event::{RoomEvent, RoomEvents};
 
-/// The channel for room events. Without listeners, no events are made.
+/// The channel for room events. Without listeners, no events are created.
 pub(crate) struct RoomEventBus {
     /// Each listener has a clone.
     listeners: Arc<()>,

@@ -1,15 +1,15 @@
-//! The recent values of some counters, for message rates and for recent losses (pure).
+//! A sliding window of counter samples, for message rates and recent losses (pure).
 
 use std::collections::VecDeque;
 
-/// The time between two samples.
+/// The sampling interval.
 const SAMPLE_MS: u64 = 1_000;
 /// Rates are averages over this time.
 const RATE_MS: u64 = 5_000;
 /// A server counts as losing messages until it has lost none for this long.
 const LOSING_MS: u64 = 10_000;
 
-/// The counts since the start of the server, at one time.
+/// The counter values at one point in time, cumulative since startup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Sample {
     pub(crate) at_ms: u64,
@@ -38,7 +38,7 @@ pub(crate) struct Samples {
 }
 
 impl Samples {
-    /// Takes the current counts. Called regularly, and before the getters.
+    /// Records the current counts. Called periodically, and before the getters.
     pub(crate) fn add(&mut self, now: Sample) {
         for ((before, series), count) in self.losses.iter_mut().zip([now.lost, now.dropped]) {
             *series = series.filter(|losses| now.at_ms < losses.last_ms + LOSING_MS);
@@ -56,7 +56,7 @@ impl Samples {
         }
     }
 
-    /// The emits and the deliveries a second, up to `now`.
+    /// Emits per second and deliveries per second, up to `now`.
     pub(crate) fn rates(&self, now: Sample) -> [f64; 2] {
         let first = self.kept.front().copied().unwrap_or_default();
         let seconds = now.at_ms.saturating_sub(first.at_ms).max(SAMPLE_MS) as f64 / 1000.0;
@@ -64,7 +64,7 @@ impl Samples {
             .map(|count| (count as f64 / seconds * 10.0).round() / 10.0)
     }
 
-    /// The current series of lost messages, and that of dropped ones.
+    /// The current series of lost messages and of dropped messages.
     pub(crate) fn losses(&self) -> [Option<Losses>; 2] {
         self.losses.map(|(_, series)| series)
     }

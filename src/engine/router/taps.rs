@@ -1,4 +1,6 @@
 //! The open taps of this server, which get a copy of each event to their room. `engine::tap` sends the copies to `roomcast watch`.
+//!
+//! A tap never applies backpressure to broadcasts: when its queue is full, events are skipped and counted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,9 +14,9 @@ use crate::base::ids::NodeId;
 use crate::peers::peer::count;
 use crate::quic::wire::{BroadcastHeader, PayloadKind};
 
-/// The most taps on a server. Further requests are rejected and counted.
+/// The maximum number of taps on a server. Further requests are rejected and counted.
 const MAX_TAPS: usize = 16;
-/// The most events that wait in a tap. Further ones are left out, and the subscriber gets their number.
+/// The queue capacity of a tap. Further events are skipped, and the subscriber receives their count.
 const MAX_EVENTS: usize = 1024;
 /// How much of an event is copied, in bytes.
 const MAX_EVENT_BYTES: usize = 4096;
@@ -22,13 +24,13 @@ const MAX_EVENT_BYTES: usize = 4096;
 /// The copy of an event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TappedEvent {
-    /// The emitter that has sent it. `None` if the server itself has.
+    /// The emitter that sent it. `None` if the server itself did.
     pub(crate) emitter: Option<String>,
     pub(crate) kind: PayloadKind,
     pub(crate) is_volatile: bool,
     /// Its size, with attachments.
     pub(crate) bytes: u64,
-    /// Its beginning, without attachments.
+    /// Its first bytes, without attachments.
     pub(crate) start: Vec<u8>,
     pub(crate) is_cut: bool,
 }

@@ -1,4 +1,4 @@
-//! Spans for messages between servers. A message carries the context of its trace, so that its delivery on another server belongs to the
+//! Tracing spans for messages between servers. A message carries its trace context, so that its delivery on another server belongs to the
 //! same trace.
 
 use std::cell::Cell;
@@ -9,8 +9,7 @@ use crate::base::ids::NodeId;
 use crate::base::trace::{EmitSpan, TraceContext, Traced};
 
 impl Router {
-    /// Begins the span of a message that is sent. None if there is no sampled trace. Calls code of the user, so the caller must not hold
-    /// locks.
+    /// Begins the span of an outgoing message. `None` if there is no sampled trace. Calls user code, so the caller must not hold locks.
     #[inline]
     pub(crate) fn begin_span(&self, ns: &str, operation: &'static str) -> Option<EmitSpan> {
         let tracer = self.tracer.get()?;
@@ -19,7 +18,7 @@ impl Router {
         Some(span).filter(|span| span.context().is_sampled())
     }
 
-    /// Calls `deliver` for a message of another server, in a span that belongs to the trace of the message.
+    /// Calls `deliver` for a message from another server, in a span that belongs to the message's trace.
     #[inline]
     pub(crate) fn in_span(
         &self,
@@ -37,7 +36,7 @@ impl Router {
             }
         };
         let what = Traced { node: &self.id, peer: Some(from), ns, operation };
-        // A panic must not end the task, which is that of a link.
+        // A panic must not end the current task, which runs a link.
         if catch_unwind(AssertUnwindSafe(|| tracer.deliver(trace, &what, &mut once))).is_err() {
             ::tracing::error!(node = %self.id, "the tracer panicked: its trace may lack a span");
         }

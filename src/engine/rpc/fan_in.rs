@@ -1,4 +1,6 @@
-//! Follows all servers: keeps a request open to each run of one, from its start until it has gone. The watches of rooms and of clients do so.
+//! Fan-in for room watches, presence and taps: keeps one streaming request open to every live server incarnation.
+//!
+//! A request that ends is retried until its server is dead or gone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +13,13 @@ use crate::base::ids::NodeId;
 use crate::engine::rpc::Rpc;
 use crate::peers::peer::Peer;
 
-/// The pause before a server is asked again after a failure.
+/// The delay before a request is retried.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// The number that the caller gives to a server.
+/// Identifies a source within one subscription. Keys ascend.
 pub(crate) type ServerKey = u32;
 
-/// A run of a server that is followed. `T` is what the follower keeps for it.
+/// A server incarnation that is subscribed to. `T` is the subscription's state for it.
 pub(in crate::engine) struct Source<T> {
     pub(in crate::engine) key: ServerKey,
     pub(in crate::engine) id: NodeId,
@@ -26,7 +28,7 @@ pub(in crate::engine) struct Source<T> {
     pub(in crate::engine) own: T,
 }
 
-/// The runs that are followed.
+/// The sources of a subscription, and the last assigned key.
 #[derive(Default)]
 pub(in crate::engine) struct Sources<T>(Mutex<(Vec<Arc<Source<T>>>, ServerKey)>);
 
@@ -41,10 +43,10 @@ impl<T: Default> Sources<T> {
         Some(sources[sources.binary_search_by_key(&key, |source| source.key).ok()?].id.clone())
     }
 
-    /// Adds those that are not followed yet.
+    /// Adds the live servers that are not sources yet, including this one.
     pub(in crate::engine) fn add_new(&self, rpc: &Rpc) {
         let (sources, last) = &mut *self.0.lock();
-        // A dead server stays a peer for a while. If it comes back, an event reports it.
+        // A dead server stays a peer for a while. If it returns, an event reports it.
         let others = rpc.router.peers().into_iter().filter(|peer| !peer.is_dead()).map(Some);
         for peer in others.chain([None]) {
             let address = |peer: &Option<Arc<Peer>>| peer.as_ref().map(Arc::as_ptr);
@@ -61,19 +63,19 @@ impl<T: Default> Sources<T> {
     }
 }
 
-/// Has to know what is on every server.
+/// A subscription to state on every server.
 pub(in crate::engine) trait ClusterSubscription: Send + Sync + 'static {
     type State: Default + Send + Sync;
 
     fn rpc(&self) -> &Rpc;
     fn sources(&self) -> &Sources<Self::State>;
-    /// Asks a server, and takes its answers until the request ends, for example because messages were lost.
+    /// Sends the request to a server, and consumes its responses until the request ends, for example because messages were lost.
     fn ask(self: &Arc<Self>, source: &Source<Self::State>) -> impl Future<Output = ()> + Send;
     /// Forgets a server that has gone, and removes it from [`sources`](Self::sources).
     fn gone(&self, source: &Source<Self::State>) -> impl Future<Output = ()> + Send;
 }
 
-/// Follows every server until the future is dropped.
+/// Subscribes to every server until the future is dropped.
 pub(in crate::engine) async fn subscribe_to_all<F: ClusterSubscription>(follower: &Arc<F>) {
     let mut events = follower.rpc().router.events.subscribe();
     let (mut tasks, mut last) = (JoinSet::new(), 0);

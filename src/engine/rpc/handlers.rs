@@ -1,6 +1,6 @@
 //! The request handlers that features register when the server starts.
 //!
-//! Handlers run on the task that reads the link, so they must not wait. The table holds their owners weakly, because those hold the `Rpc`.
+//! Handlers run on the link's reader task, so they must not block. The table holds their owners weakly, because the owners hold the `Rpc`.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl Handlers {
         self.ops.write().push((op, handler));
     }
 
-    /// Registers the handler of an internal request of a peer. On the wire it is a server event with a reserved name, which older servers ignore.
+    /// Registers the handler of an internal request. On the wire it is a server event with a reserved name, which older servers ignore.
     pub(in crate::engine) fn on_internal<T: Send + Sync + 'static>(
         &self,
         name: &'static str,

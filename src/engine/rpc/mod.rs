@@ -1,8 +1,8 @@
-//! Requests to other servers, which have answers, and commands, which have none.
+//! Requests to other servers, which have responses, and commands, which have none.
 //!
-//! A request is one frame to each server. Each server sends any number of answers, then one [`Header::End`]. If a server leaves or dies
-//! before that, the request does not wait for it, and the result names it. The server that has sent the request is the asker. It limits how
-//! many answers a server may send before the asker takes them, so the number of answers in memory is limited, too.
+//! A request is one frame to each server. Each server sends any number of responses, then one [`Header::End`]. If a server leaves or dies
+//! before that, the request stops waiting for it, and the result lists it as missing. Responses use credit-based flow control: the
+//! requester grants credit as it consumes them, which applies backpressure to the responders and bounds the responses in memory.
 
 pub(crate) mod fan_in;
 mod handlers;
@@ -35,12 +35,11 @@ use crate::quic::wire::{
 };
 use crate::rooms::Scope;
 
-/// Added to the timeout for acknowledgements of clients. The servers of the clients apply the timeout, and their last answers need time to
-/// arrive.
+/// Added to the timeout for client acknowledgements. The clients' servers apply the timeout, and their last responses need time to arrive.
 pub(super) const RESPONSE_GRACE: Duration = Duration::from_millis(500);
-/// How many acknowledgements a server may send before the asker takes them.
+/// The credit for acknowledgements: how many a server may send before the requester consumes them.
 const ACK_CREDIT: u32 = 256;
-/// How many other answers, for example parts of a list, a server may send before the asker takes them.
+/// The credit for other responses, for example parts of a list.
 pub(super) const CREDIT: u32 = 16;
 /// The namespace in which each Socket.IO server has a room with its id. So a request to one server is routed like a message to a room.
 /// Socket.IO paths begin with `/`, so they cannot clash with it.
@@ -50,14 +49,14 @@ const SERVERS: &str = "!server";
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct RequestsConfig {
-    /// How long a request waits for answers if the call has no timeout of its own. Default is 5 s. After this time, servers that have not
-    /// answered count as missing.
+    /// How long a request waits for responses if the call has no timeout of its own. Default is 5 s. After this time, servers that have not
+    /// responded count as missing.
     pub timeout: Duration,
-    /// The most requests of this server that wait for answers at the same time. The same limit applies to requests of other servers that
-    /// this server is answering, and to server events that it is handling. Default is 16,384. Further requests fail, and events
-    /// without an answer are dropped. Cost: about 300 bytes for each request, and the memory of waiting answers and of handlers.
+    /// The maximum number of concurrent outgoing requests. The same limit applies to incoming requests that this server is serving, and to
+    /// server events that it is handling. Default is 16,384. Further requests fail, and events that expect no response are dropped. Cost:
+    /// about 300 bytes per request, plus the memory of queued responses and of handlers.
     pub max_requests: usize,
-    /// The longest data that can be set for a client, in bytes. Default is 1,024. Cost: the memory for this data.
+    /// The maximum size of the data that can be set for a client, in bytes. Default is 1,024. Cost: the memory for this data.
     pub max_data_bytes: usize,
 }
 
@@ -77,7 +76,7 @@ pub(crate) enum Targets<'a> {
     All,
     /// The servers with these ids. The id of this server is ignored.
     Servers(&'a [NodeId]),
-    /// This run of a server.
+    /// One server incarnation.
     Instance(&'a Arc<Peer>),
 }
 
@@ -94,41 +93,41 @@ pub(crate) struct OutgoingRequest<'a> {
 }
 
 impl<'a> OutgoingRequest<'a> {
-    /// A request or a command for all clients of a namespace on one run of a server. None stands for this server.
+    /// A request or a command for all clients of a namespace on one server incarnation. `None` stands for this server.
     pub(super) fn to_instance(op: Op, ns: &'a str, peer: Option<&'a Arc<Peer>>) -> Self {
         let (names, to) = (SmallVec::new(), everyone(ns, PayloadKind::Native));
         Self { op, names, to, targets: peer.map_or(Targets::Nobody, Targets::Instance), here: peer.is_none() }
     }
 }
 
-/// Receives the messages of servers about a request.
+/// Passes responses to the [`ResponseStream`] of their request.
 pub(super) type ResponseSender = mpsc::UnboundedSender<(PeerSlot, Response)>;
 
-/// A request or a command as its handler gets it.
+/// A request or a command as its handler receives it.
 pub(crate) struct Request<'a, 'h> {
-    /// The server that has sent the request.
+    /// The requester.
     pub(crate) from: &'a NodeId,
     pub(crate) header: &'a RequestHeader<'h>,
     pub(crate) payload: &'a Bytes,
-    /// Clients that join by this request count as members since this time, on the clock of this server. None stands for the current time.
+    /// Clients that join through this request count as members since this time, on the local clock. `None` stands for the current time.
     pub(crate) since_us: Option<u64>,
-    /// Set for a command, and for any other request that arrives late: when it was sent. Clients that connected or joined the selected rooms
-    /// later are left out.
+    /// The send time, set for a command and for any other request that arrives late. Clients that connected or joined the selected rooms
+    /// later are excluded.
     pub(crate) late_us: Option<u64>,
 }
 
-/// The requests of this server and of other servers that are not finished.
+/// The outgoing and incoming requests in flight.
 pub(crate) struct Rpc {
     pub(crate) router: Arc<Router>,
     pub(crate) config: RequestsConfig,
     pub(crate) handlers: Handlers,
     pub(crate) server_events: ServerEvents,
-    /// The number of the last request of this server.
+    /// The id of the last outgoing request.
     last_id: AtomicU64,
-    /// The requests of this server that wait for answers, by their numbers.
+    /// The outgoing requests that wait for responses, by id.
     pub(super) pending: Mutex<HashMap<u64, ResponseSender>>,
     pub(super) serving: Serving,
-    /// Limits the parts of lists that wait to be sent: see [`MAX_PARTS`].
+    /// Limits the list parts that wait to be sent: see [`MAX_PARTS`].
     pub(super) list_parts: Arc<Semaphore>,
 }
 
@@ -146,7 +145,7 @@ impl Rpc {
         })
     }
 
-    /// Checks that all target servers can take a request: see [`Router::check`].
+    /// Checks that a request fits into a frame, if it is for other servers: see [`Router::check`].
     pub(crate) fn check(&self, ask: &OutgoingRequest<'_>, payload_len: usize) -> Result<(), FrameError> {
         if matches!(ask.targets, Targets::Nobody) {
             return Ok(());
@@ -154,7 +153,7 @@ impl Rpc {
         self.router.check(&ask.to, &ask.names, payload_len)
     }
 
-    /// Sends a request. Without a `timeout`, it waits for answers without a limit. After an error, no server has got the request.
+    /// Sends a request. Without a `timeout`, it waits for responses indefinitely. On error, no server has received the request.
     pub(crate) fn request(
         self: &Arc<Self>,
         ask: OutgoingRequest<'_>,
@@ -164,7 +163,7 @@ impl Rpc {
         self.request_after(|| (), ask, timeout, payload)
     }
 
-    /// As [`ask`](Self::request), but calls `first` before other servers get the request. After an error, it was not called.
+    /// As [`request`](Self::request), but calls `first` before other servers receive the request. On error, `first` was not called.
     pub(crate) fn request_after(
         self: &Arc<Self>,
         first: impl FnOnce(),
@@ -179,8 +178,8 @@ impl Rpc {
         let servers = here.then_some(None).into_iter().chain(peers.iter().cloned().map(Some));
         let longest = timeout.map(|timeout| timeout.saturating_add(grace));
         let mut asked = ResponseStream::new(self, servers, missing, longest, credit)?;
-        // The states are checked after the request was registered, so that `fail_responses` reports all later changes. A server whose link has
-        // ended a moment ago gets the request over the next link.
+        // The states are checked after the request was registered, so that `fail_responses` reports all later changes. A server whose link
+        // has just ended receives the request over the next link.
         peers.retain(|peer| {
             let reason = match peer.state() {
                 LinkState::Unreachable => MissingReason::Unreachable,
@@ -208,12 +207,12 @@ impl Rpc {
         Ok(asked)
     }
 
-    /// Sends a command. It has no answers.
+    /// Sends a command. It has no responses.
     pub(crate) fn command(self: &Arc<Self>, ask: OutgoingRequest<'_>, payload: &Bytes) -> Receipt {
         self.command_at(self.router.clock.now_us(), ask, payload)
     }
 
-    /// Sends a command that the user gave at `at_us`. It is not for clients that have connected, or joined the selected rooms, since then.
+    /// Sends a command that the user issued at `at_us`. It excludes clients that have connected, or joined the selected rooms, since then.
     pub(crate) fn command_at(
         self: &Arc<Self>,
         at_us: u64,
@@ -234,7 +233,7 @@ impl Rpc {
         Receipt { targeted, queued: targeted - dropped.len(), dropped }
     }
 
-    /// Queues a request or command for some peers. Returns the peers that do not get it.
+    /// Queues a request or command for some peers. Returns the peers for which it was dropped.
     fn push<'p>(
         &self,
         peers: &'p [Arc<Peer>],
@@ -299,8 +298,8 @@ impl Rpc {
         self.router.rooms.routes.catch_up(slots, scope, &Pushes::new(&self.router));
     }
 
-    /// Sends a message about a request to a server. `None` stands for this server. Fails if the frame is too large, but not if the server
-    /// has gone.
+    /// Sends a response or a control message for a request. `None` stands for this server. Fails if the frame is too large, but not if the
+    /// server has gone.
     pub(super) fn send(
         &self,
         to: Option<&Arc<Peer>>,
@@ -312,7 +311,7 @@ impl Rpc {
             Some(peer) => {
                 let mut limits = self.router.config.limits;
                 if peer.lacks(Extension::LongHeaders) {
-                    // Servers of 0.1.0 take no larger frames.
+                    // Servers of 0.1.0 accept no larger frames.
                     limits.max_frame_bytes = self.router.max_message_bytes;
                 }
                 let frame = Frame::new(header, body, &limits, &self.router.budget)?;
@@ -327,12 +326,12 @@ impl Rpc {
         let _ = self.send(to, header, &Bytes::new());
     }
 
-    /// Handles a message of a server about a request. `None` stands for this server.
+    /// Handles a response or a control message for a request. `None` stands for this server.
     pub(super) fn on_message(&self, from: Option<&Arc<Peer>>, header: &Header<'_>, body: &Bytes) {
         let (id, said) = match *header {
             Header::Credit { id, answers } => return self.serving.grant(from, id, answers),
             Header::Cancel { id } => return self.serving.cancel(from, id),
-            // Copied, because the original keeps the whole buffer of the link in memory.
+            // Copied, because the original keeps the link's whole receive buffer in memory.
             Header::Response { id } => (id, Response::Body(Bytes::copy_from_slice(body))),
             Header::End { id, status } => {
                 let reason = match status {
@@ -373,7 +372,7 @@ impl Rpc {
         }
     }
 
-    /// Ends the wait of all requests for the answers of a peer.
+    /// Makes all requests stop waiting for a peer's responses.
     pub(crate) fn fail_responses(&self, peer: &Peer, reason: MissingReason) {
         for answers in self.pending.lock().values() {
             // Requests that do not wait for this peer ignore the message.
@@ -381,7 +380,7 @@ impl Rpc {
         }
     }
 
-    /// Ends the wait for the answers of a peer to the requests among the frames up to `until`.
+    /// Stops waiting for a peer's responses to the requests among the frames up to `until`.
     pub(super) fn lose_responses(&self, peer: &Peer, until: Seq) {
         for answers in self.pending.lock().values() {
             let _ = answers.send((peer.slot, Response::Lost(until)));
@@ -405,8 +404,8 @@ impl Rpc {
         }
     }
 
-    /// Handles a request or command of a server. `None` stands for this server. `late_us` is when a command was given, or set if a request
-    /// is late.
+    /// Handles an incoming request or command. `None` stands for this server. `late_us` is when a command was issued, and is also set for a
+    /// late request.
     pub(super) fn receive(
         self: &Arc<Self>,
         from: Option<&Arc<Peer>>,
@@ -415,7 +414,7 @@ impl Rpc {
         late_us: Option<u64>,
     ) {
         let id = header.id;
-        // Belongs to an earlier request, whose number comes first in the payload: see `Op::WatchClients`.
+        // A follow-up to an earlier request, whose id comes first in the payload: see `Op::WatchClients`.
         if header.op == Op::WatchClients && id == 0 {
             if let Some((number, changes)) = payload.split_first_chunk() {
                 let changes = Bytes::copy_from_slice(changes);
@@ -439,9 +438,9 @@ impl Rpc {
             self.router.taps.copy(Some(&peer.id), &header.to, payload);
         }
         let since_us = self.router.rooms.routes.to_own_clock(peer.slot, header.at_us);
-        // The clock of an emitter is not compared exactly: `late_us` may be some milliseconds too late.
+        // An emitter's clock offset is not exact: `late_us` may be some milliseconds too late.
         let since_us = since_us.or(late_us.map(|late_us| late_us.saturating_sub(EMITTER_US)));
-        // Messages behind the command reach the new members, even if the difference between the clocks is not exact.
+        // Messages behind the command reach the new members, even if the clock offset is not exact.
         let since_us = since_us.map(|since_us| since_us.min(self.router.clock.now_us()));
         // For other requests, it does not matter whether they are late.
         let late_us = late_us.filter(|_| header.op.is_for_clients());
@@ -450,7 +449,7 @@ impl Rpc {
         self.router.in_span(header.to.trace, &peer.id, header.to.ns, header.op.name(), serve);
     }
 
-    /// The number of requests that wait for answers, and of requests that this server is answering.
+    /// The numbers of outgoing and of incoming requests in flight.
     pub(crate) fn counts(&self) -> (usize, usize) {
         (self.pending.lock().len(), self.serving.len())
     }
@@ -461,7 +460,7 @@ pub(crate) fn everyone(ns: &str, kind: PayloadKind) -> BroadcastHeader<'_> {
     BroadcastHeader { ns, kind, flags: 0x02, ..BroadcastHeader::default() }
 }
 
-/// By how much the time of a command from an emitter may be too late, in microseconds.
+/// By how much the timestamp of an emitter's command may be too late, in microseconds.
 const EMITTER_US: u64 = 50_000;
 
 /// The name in a command that disconnects clients from all namespaces.

@@ -1,4 +1,5 @@
-//! Sends the answers to a request. The asker limits how many are sent in advance: see [`requests`](super).
+//! The responder's side of a request. Each response consumes one credit from the requester, and waits when there is none: see
+//! [`rpc`](super).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -13,25 +14,25 @@ use crate::engine::rpc::Rpc;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::{EndStatus, Header, encode_body};
 
-/// Answers wait while the queue for the asker has more than this many bytes of answers, so that they leave memory for broadcasts.
+/// The backpressure threshold: responses wait while this many response bytes are queued for the requester, to leave memory for broadcasts.
 const QUEUED_BYTES: usize = 1 << 20;
 
-/// The most answers that an asker can allow at a time.
+/// The maximum credit that a request can hold.
 const MAX_CREDIT: u32 = 1 << 20;
 
-/// The most parts of lists that wait to be sent, with about 32 KiB each. Further requests for lists fail with [`EndStatus::Busy`]. A single
+/// The maximum number of list parts that wait to be sent, about 32 KiB each. Further list requests fail with [`EndStatus::Busy`]. A single
 /// list may have more parts.
 pub(in crate::engine) const MAX_PARTS: u32 = 2048;
 
-/// The most messages to a running request that wait to be read, each of about 32 KiB. The names of all rooms that a server can watch fit.
+/// The maximum number of unread follow-up messages to a request, about 32 KiB each. The names of all rooms that a server can watch fit.
 const MAX_MORE: usize = 4096;
 
-/// The requests that this server is answering, by asker and number. The map is ordered because the key contains an address, whose
-/// hash would differ between two runs of a simulation.
+/// The requests that this server is serving, by requester and id. The map is ordered because the key contains an address, whose hash would
+/// differ between two runs of a simulation.
 #[derive(Default)]
 pub(in crate::engine) struct Serving(Mutex<BTreeMap<(usize, u64), Weak<Responder>>>);
 
-/// The key of a request. The asker `None` is this server.
+/// The key of a request. The requester `None` is this server.
 fn key(asker: Option<&Arc<Peer>>, id: u64) -> (usize, u64) {
     (asker.map_or(0, |peer| Arc::as_ptr(peer) as usize), id)
 }
@@ -41,7 +42,7 @@ impl Serving {
         self.0.lock().len()
     }
 
-    /// Allows more answers to a request.
+    /// Adds flow control credit to a request.
     pub(in crate::engine) fn grant(&self, asker: Option<&Arc<Peer>>, id: u64, answers: u32) {
         if let Some(answering) = self.get(asker, id) {
             let left = (MAX_CREDIT as usize).saturating_sub(answering.credit.available_permits());
@@ -49,7 +50,7 @@ impl Serving {
         }
     }
 
-    /// Passes another message of the asker to a request: see [`Reply::more`]. If too many wait, this and all further ones are dropped.
+    /// Passes a follow-up message to a request: see [`Reply::more`]. If the channel is full, this and all further ones are dropped.
     pub(in crate::engine) fn pass(&self, asker: Option<&Arc<Peer>>, id: u64, body: Bytes) {
         if let Some(answering) = self.get(asker, id) {
             let mut more = answering.more.lock();
@@ -66,7 +67,7 @@ impl Serving {
         }
     }
 
-    /// Cancels all requests of an asker. Returns whether there were any.
+    /// Cancels all requests from a requester. Returns whether there were any.
     pub(in crate::engine) fn cancel_all(&self, asker: &Arc<Peer>) -> bool {
         let (of, _) = key(Some(asker), 0);
         let keys = (of, 0)..=(of, u64::MAX);
@@ -80,32 +81,32 @@ impl Serving {
     }
 }
 
-/// Sends answers to a request. When the last clone is dropped, the asker gets the end of the answers.
+/// Sends responses to a request. Dropping the last clone sends [`Header::End`] to the requester.
 #[derive(Clone)]
 pub(crate) struct Reply(Option<Arc<Responder>>);
 
 struct Responder {
     rpc: Arc<Rpc>,
-    /// None if this server is the asker.
+    /// `None` if this server is the requester.
     asker: Option<Arc<Peer>>,
-    /// The number of the request.
+    /// The request id.
     id: u64,
-    /// One permit for each answer that may be sent. Closed when the request is cancelled.
+    /// One permit for each response that may be sent. Closed when the request is cancelled.
     credit: Semaphore,
     /// Has no permits. Closed with `credit`, so waiting on it means waiting for cancellation.
     wanted: Semaphore,
     status: Mutex<EndStatus>,
-    /// Takes further messages of the asker.
+    /// Passes the requester's follow-up messages to the handler.
     more: Mutex<Option<mpsc::Sender<Bytes>>>,
 }
 
 impl Reply {
-    /// The reply to a command. It drops all answers.
+    /// The reply to a command. It discards all responses.
     pub(crate) fn nobody() -> Self {
         Self(None)
     }
 
-    /// The reply to a new request of a peer, or of this server. None if there are too many requests, or if the number is in use.
+    /// The reply to a new request from a peer or from this server. `None` if there are too many requests, or if the id is in use.
     pub(in crate::engine) fn new(
         rpc: &Arc<Rpc>,
         asker: Option<&Arc<Peer>>,
@@ -130,7 +131,7 @@ impl Reply {
         Some(Self(Some(answering)))
     }
 
-    /// The further messages of the asker to this request. They end if the asker sends them too fast.
+    /// The requester's follow-up messages to this request. The channel closes if the requester sends them too fast.
     pub(in crate::engine) fn more(&self) -> mpsc::Receiver<Bytes> {
         let (sender, receiver) = mpsc::channel(MAX_MORE);
         if let Some(answering) = &self.0 {
@@ -139,12 +140,12 @@ impl Reply {
         receiver
     }
 
-    /// Whether the asker waits for answers.
+    /// Whether the requester still waits for responses.
     pub(crate) fn is_wanted(&self) -> bool {
         self.0.as_ref().is_some_and(|answering| !answering.credit.is_closed())
     }
 
-    /// Runs a task that answers the request. It is dropped if the request is cancelled.
+    /// Spawns a task that responds to the request. It is dropped if the request is cancelled.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let Some(answering) = self.0.clone() else { return };
         tasks::spawn(async move {
@@ -156,8 +157,8 @@ impl Reply {
         });
     }
 
-    /// Sends an answer as soon as the asker allows it and the queue has room. Cancel safe: if the future is dropped, the answer is not
-    /// sent.
+    /// Sends a response, with backpressure: waits for credit from the requester and for room in its queue. Cancel safe: if the future is
+    /// dropped, the response is not sent.
     pub(crate) async fn answer(&self, body: Bytes) {
         let Some(answering) = &self.0 else { return };
         let Ok(permit) = answering.credit.acquire().await else {
@@ -171,7 +172,7 @@ impl Reply {
         answering.send(&body);
     }
 
-    /// Sends the only answer to a request. Does not have to wait, because every request allows at least one answer.
+    /// Sends the only response to a request. Never waits, because every request starts with at least one credit.
     pub(crate) fn respond_with<T: Serialize>(&self, value: &T) {
         let Some(answering) = &self.0 else { return };
         match (answering.credit.try_acquire(), encode_body(value)) {
@@ -183,7 +184,7 @@ impl Reply {
         }
     }
 
-    /// Sends the parts of a list, as fast as the asker allows. Each part is encoded right before it is sent.
+    /// Sends the parts of a list, as fast as the requester grants credit. Each part is encoded right before it is sent.
     pub(crate) fn respond_with_list<T>(&self, parts: Vec<Vec<T>>)
     where
         T: Serialize + Send + Sync + 'static,
@@ -204,7 +205,7 @@ impl Reply {
         });
     }
 
-    /// Sets the final status for the asker, if the answers are not complete.
+    /// Sets the final status for the requester, if the responses are incomplete.
     pub(crate) fn end_as(&self, status: EndStatus) {
         if let Some(answering) = &self.0 {
             *answering.status.lock() = status;
@@ -220,7 +221,7 @@ impl Responder {
 
     fn send(&self, body: &Bytes) {
         if let Err(error) = self.rpc.send(self.asker.as_ref(), &Header::Response { id: self.id }, body) {
-            tracing::warn!(node = %self.rpc.router.id, %error, "an answer to another server cannot be sent");
+            tracing::warn!(node = %self.rpc.router.id, %error, "failed to send a response to another server");
             *self.status.lock() = EndStatus::Failed;
         }
     }

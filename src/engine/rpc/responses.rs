@@ -1,4 +1,4 @@
-//! The answers to a request of this server.
+//! The requester's side of a request: a stream of responses. When it ends, every target server has either finished or is listed as missing.
 
 use std::fmt::{self, Display};
 use std::future::poll_fn;
@@ -18,23 +18,23 @@ use crate::engine::rpc::Rpc;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::Header;
 
-/// Why the answers of a server to a request are missing or incomplete.
+/// Why a server's responses to a request are missing or incomplete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum MissingReason {
-    /// The server left, died or restarted before it had sent all answers.
+    /// The server left, died or restarted before it had sent all responses.
     #[error("it left or died")]
     Left,
-    /// There was no link to the server for some seconds, or at the end of the timeout. It may have executed the request.
+    /// There was no link to the server for some seconds, or when the timeout expired. It may have executed the request.
     #[error("it is unreachable")]
     Unreachable,
-    /// The server did not answer in time. It may have executed the request.
-    #[error("it did not answer in time")]
+    /// The server did not respond in time. It may have executed the request.
+    #[error("it did not respond in time")]
     TimedOut,
     /// Frames to or from the server were lost. It may have executed the request.
     #[error("messages were lost")]
     Lost,
-    /// The server has reached its limit of requests, and did not execute this one.
+    /// The server has reached its request limit, and did not execute this one.
     #[error("it is busy")]
     Busy,
     /// The server could not execute the request. Its log has the reason.
@@ -42,13 +42,13 @@ pub enum MissingReason {
     Failed,
 }
 
-/// A server whose answers to a request are missing or incomplete.
+/// A server whose responses to a request are missing or incomplete.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Missing {
     /// The id of the server.
     pub node: NodeId,
-    /// Why its answers are missing.
+    /// Why its responses are missing.
     pub reason: MissingReason,
 }
 
@@ -58,45 +58,45 @@ impl fmt::Display for Missing {
     }
 }
 
-/// Too many requests of this server wait for answers. The new request was not sent. The others are not affected.
+/// Too many requests from this server are waiting for responses. The new request was not sent. The others are not affected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-#[error("{limit} requests wait for answers of other servers, which is the limit")]
+#[error("{limit} requests are waiting for responses from other servers, which is the limit")]
 pub struct TooManyRequests {
     /// [`max_requests`](crate::node::config::RequestsConfig::max_requests).
     pub limit: usize,
 }
 
-/// A message of a server about a request.
+/// An update from one server for a pending request.
 pub(in crate::engine) enum Response {
     Body(Bytes),
-    /// The server has finished. The reason is set if its answers are incomplete.
+    /// The server has finished. The reason is set if its responses are incomplete.
     End(Option<MissingReason>),
-    /// Answers to requests among the frames up to this one may be lost, or the requests themselves.
+    /// Requests among the frames up to this one, or their responses, may be lost.
     Lost(Seq),
 }
 
-/// A request that waits for answers. Dropping it cancels the request on all servers.
+/// The responses to an outgoing request. Dropping it cancels the request on all servers.
 pub(crate) struct ResponseStream {
     rpc: Arc<Rpc>,
-    /// The number of the request.
+    /// The request id.
     pub(in crate::engine) id: u64,
     said: mpsc::UnboundedReceiver<(PeerSlot, Response)>,
-    /// The servers that have not finished their answers.
+    /// The servers that have not finished responding.
     pending: SmallVec<[Pending; 4]>,
-    /// The servers whose answers are missing. The list is complete when there are no more answers.
+    /// The servers whose responses are missing. The list is complete when the stream has ended.
     pub(crate) missing: Vec<Missing>,
-    /// Ends at the timeout. Time in which this process stands still does not count, because answers then wait in the socket.
+    /// Completes at the timeout. Stalls of this process do not count, because responses then wait in the socket.
     deadline: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
-    /// After this many answers of a server, it may send as many more.
+    /// After this many responses from a server, it is granted as much new credit.
     grant_at: u32,
 }
 
-/// A server that has not finished its answers.
+/// A server that has not finished responding.
 struct Pending {
     /// None for this server.
     peer: Option<Arc<Peer>>,
-    /// The number of answers since the server was last allowed to send more.
+    /// The number of responses consumed since the last credit grant.
     taken: u32,
     /// The frame with the request, or one shortly before it.
     sent: Seq,
@@ -145,7 +145,7 @@ impl ResponseStream {
         })
     }
 
-    /// The next answer, decoded by `read`, with the server that sent it. None if all servers have finished, or after the timeout.
+    /// The next response, decoded by `read`, with the server that sent it. `None` if all servers have finished, or after the timeout.
     pub(crate) fn poll_next<T, E: Display>(
         &mut self,
         cx: &mut Context<'_>,
@@ -153,7 +153,7 @@ impl ResponseStream {
     ) -> Poll<Option<(NodeId, T)>> {
         while !self.pending.is_empty() {
             let Poll::Ready(Some((slot, said))) = self.said.poll_recv(cx) else {
-                // In one turn of a task, tokio hands out only so many messages. The others have come in time, too.
+                // tokio's cooperative budget limits the messages per poll of a task. The remaining ones arrived in time, too.
                 if !self.said.is_empty() {
                     return Poll::Pending;
                 }
@@ -175,7 +175,7 @@ impl ResponseStream {
                     }
                 }
                 Response::End(reason) => self.end(slot, reason),
-                // A request that was not sent yet goes on. One without a timeout ends in any case, because its caller asks again.
+                // A request that was not sent yet continues. One without a timeout always ends, because its caller retries.
                 Response::Lost(until) => {
                     if self.deadline.is_none() || self.pending[place].sent <= until {
                         self.end(slot, Some(MissingReason::Lost));
@@ -194,7 +194,7 @@ impl ResponseStream {
         poll_fn(|cx| self.poll_next(cx, &mut read)).await
     }
 
-    /// Passes all answers to `take`. Returns the servers whose answers are missing.
+    /// Passes all responses to `take`. Returns the servers whose responses are missing.
     pub(crate) async fn all<T, E: Display>(
         mut self,
         mut read: impl FnMut(&Bytes) -> Result<T, E>,
@@ -206,19 +206,19 @@ impl ResponseStream {
         std::mem::take(&mut self.missing)
     }
 
-    /// Removes a server that does not get the request.
+    /// Removes a server that the request is not sent to.
     pub(in crate::engine) fn skip(&mut self, slot: PeerSlot, reason: MissingReason) {
         if let Some(server) = self.remove(slot) {
             self.miss(self.name(&server), reason);
         }
     }
 
-    /// Ends the wait for a server. If there is a reason, its answers are incomplete.
+    /// Stops waiting for a server. If there is a reason, its responses are incomplete.
     pub(in crate::engine) fn end(&mut self, slot: PeerSlot, reason: Option<MissingReason>) {
         let Some(server) = self.remove(slot) else { return };
         if let Some(reason) = reason {
             self.miss(self.name(&server), reason);
-            // The server may still be working on its answers.
+            // The server may still be working on its responses.
             self.rpc.send_header(server.peer.as_ref(), &Header::Cancel { id: self.id });
         }
     }
@@ -232,7 +232,7 @@ impl ResponseStream {
         server.peer.as_ref().map_or(&self.rpc.router.id, |peer| &peer.id).clone()
     }
 
-    /// Adds a server to the list of missing answers, unless it is there already. Returns whether it was added.
+    /// Lists a server as missing, unless it is listed already. Returns whether it was added.
     fn miss(&mut self, node: NodeId, reason: MissingReason) -> bool {
         let is_first = self.missing.iter().all(|missing| missing.node != node);
         if is_first {
@@ -244,11 +244,12 @@ impl ResponseStream {
     fn unreadable(&mut self, peer: NodeId, error: &dyn Display) {
         if self.miss(peer.clone(), MissingReason::Failed) {
             let node = &self.rpc.router.id;
-            tracing::warn!(%node, %peer, %error, "dropped an answer of another server that cannot be decoded");
+            tracing::warn!(%node, %peer, %error, "dropped an undecodable response from another server");
         }
     }
 
-    /// Counts an answer. After [`grant_at`](Self::grant_at) answers, allows the server to send more.
+    /// Counts a consumed response. After [`grant_at`](Self::grant_at) responses, grants the server more credit, which releases
+    /// backpressure.
     fn take(&mut self, place: usize) {
         let server = &mut self.pending[place];
         server.taken += 1;
@@ -258,7 +259,7 @@ impl ResponseStream {
         }
     }
 
-    /// Extends a timeout that is over, because an answer was there: a server waits with further ones until this one has read those before.
+    /// Extends an expired timeout while responses keep coming: flow control holds further ones back until the earlier ones are consumed.
     fn extend(&mut self, cx: &mut Context<'_>) {
         if let Some(deadline) = &mut self.deadline
             && deadline.as_mut().poll(cx).is_ready()
@@ -267,7 +268,7 @@ impl ResponseStream {
         }
     }
 
-    /// Ends the wait for all servers.
+    /// Stops waiting for all servers.
     fn give_up(&mut self) {
         while let Some(server) = self.pending.first() {
             let is_away = server.peer.as_ref().is_some_and(|peer| !peer.state().is_linked());

@@ -1,5 +1,5 @@
-//! Handlers for server events. These are events for the servers themselves, not for clients. The handlers work with bytes. The native API
-//! converts them to types.
+//! Handlers for server events, which are addressed to the servers themselves, not to clients. Handlers start in the order of the events.
+//! They work with bytes, which the native API converts to types.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,7 +19,7 @@ use crate::engine::rpc::{Reply, Request, Rpc};
 use crate::peers::peer::count;
 use crate::quic::wire::EndStatus;
 
-/// The future of a handler. It returns the answer, or an error text.
+/// The future of a handler. It returns the response, or an error text.
 pub(crate) type Handling = Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>>;
 
 /// Called with the server that has sent the event, and the data of the event.
@@ -27,10 +27,10 @@ type Handler = dyn Fn(&NodeId, &Bytes) -> Handling + Send + Sync;
 
 /// The handlers of this server.
 pub(crate) struct ServerEvents {
-    /// The handlers in the order of their registration.
+    /// In registration order.
     handlers: Mutex<Vec<Registered>>,
     last_id: AtomicU64,
-    /// Limits the number of events that are handled at the same time.
+    /// Limits the number of events that are handled concurrently.
     running: Arc<Semaphore>,
 }
 
@@ -42,7 +42,7 @@ struct Registered {
 }
 
 impl ServerEvents {
-    /// Without handlers. At most `limit` events are handled at the same time.
+    /// Creates an empty registry. At most `limit` events are handled concurrently.
     pub(in crate::engine) fn new(limit: usize) -> Self {
         Self {
             handlers: Mutex::default(),
@@ -54,13 +54,13 @@ impl ServerEvents {
     /// Drops the handlers, because the server stops.
     pub(crate) fn stop(&self) {
         let handlers = std::mem::take(&mut *self.handlers.lock());
-        // Not under the lock, because this drops closures of the user.
+        // Not under the lock, because this drops user closures.
         drop(handlers);
     }
 }
 
 /// A registered handler for server events. Dropping this value unregisters the handler. An event that arrives at the same time may still be
-/// handled, and handlers that have begun run to their end.
+/// handled, and handlers that have started run to completion.
 #[derive(Debug)]
 #[must_use = "a handler that is dropped is unregistered at once: keep it, or `detach` it"]
 pub struct ServerEventHandler {
@@ -85,7 +85,7 @@ impl Drop for ServerEventHandler {
         let place = handlers.iter().position(|registered| registered.id == self.id);
         let registered = place.map(|place| handlers.remove(place));
         drop(handlers);
-        // Not under the lock, because this drops a closure of the user.
+        // Not under the lock, because this drops a user closure.
         drop(registered);
     }
 }
@@ -111,7 +111,7 @@ impl Rpc {
         if len > limit { Err(IdError::Event { len, limit }) } else { Ok(()) }
     }
 
-    /// Runs the handlers for an event of another server. Only the first handler answers.
+    /// Runs the handlers for an event from another server. Only the first handler responds.
     pub(in crate::engine) fn handle(&self, request: &Request<'_, '_>, reply: &Reply) {
         let (ns, name) = (request.header.to.ns, request.header.names.first().copied().unwrap_or_default());
         let matches = |other: &&Registered| other.ns.path() == ns && *other.name == *name;
@@ -137,14 +137,14 @@ impl Rpc {
                 match caught(|| handler(&peer, &data)).await {
                     Ok(answer) => reply.answer(answer.into()).await,
                     Err(error) => {
-                        // Cut off, because the text may contain long data.
+                        // Truncated, because the text may contain long data.
                         let error = format!("{error:.512}");
-                        tracing::error!(%node, %peer, ns, event = name, error, "a handler of server events failed");
+                        tracing::error!(%node, %peer, ns, event = name, error, "a server event handler failed");
                         reply.end_as(EndStatus::Failed);
                     }
                 }
             };
-            // The whole task belongs to the trace of the event, even the part that runs later.
+            // The whole task belongs to the event's trace, even the part that runs later.
             start(task.in_current_span());
         }
     }
@@ -161,8 +161,7 @@ async fn caught(handler: impl Fn() -> Handling) -> <Handling as Future>::Output 
     .await
 }
 
-/// Runs a task up to its first wait before this function returns, so that handlers begin in the order of the events. The rest runs in the
-/// background.
+/// Polls a task once before returning, so that handlers start in the order of the events. The rest runs in the background.
 fn start(task: impl Future<Output = ()> + Send + 'static) {
     let mut task = Box::pin(task);
     if task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {

@@ -1,4 +1,4 @@
-//! Recognizes the copies of an emitter's events, which every server reports (pure).
+//! Deduplicates an emitter's events, which every server reports (pure).
 //!
 //! Events have no ids, but each server reports them in the order of the emitter. So the hashes of the shown events form one sequence, in which
 //! each server has a cursor. An event is new if it is not ahead of its server's cursor.
@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use crate::base::hash::HashMap;
 use crate::engine::rpc::fan_in::ServerKey;
 
-/// The most emitters. Above it, the one that has been quiet for the longest time is forgotten, and a late copy of its events shows again.
+/// The maximum number of emitters. Above it, the least recently active one is evicted, and a late copy of its events is shown again.
 const MAX_EMITTERS: usize = 1024;
-/// The most hashes for each emitter. A server that is further behind cannot fill gaps.
+/// The maximum number of hashes per emitter. A server that is further behind cannot fill gaps.
 const MAX_HASHES: usize = 4096;
 
 #[derive(Default)]
@@ -23,9 +23,9 @@ pub(super) struct Copies {
 #[derive(Default)]
 struct Shown {
     hashes: VecDeque<u64>,
-    /// For each server, the index of the next hash that it has to report. `None` if that one is forgotten.
+    /// For each server, the index of the next hash that it has to report. `None` if that hash was evicted.
     cursors: HashMap<ServerKey, Option<usize>>,
-    /// Whether any hash is forgotten.
+    /// Whether any hash was evicted.
     is_cut: bool,
     last_event: u64,
 }
@@ -42,7 +42,7 @@ impl Copies {
         self.emitters.values_mut().for_each(|shown| _ = shown.cursors.remove(&server));
     }
 
-    /// Takes the next event of an emitter that a server reports. Returns whether no other server has reported it before.
+    /// Records the next event of an emitter that a server reports. Returns whether no other server has reported it before.
     pub(super) fn is_new(&mut self, server: ServerKey, emitter: &str, hash: u64) -> bool {
         if self.emitters.len() >= MAX_EMITTERS && !self.emitters.contains_key(emitter) {
             let oldest = self.emitters.values().map(|shown| shown.last_event).min();

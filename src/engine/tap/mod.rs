@@ -1,7 +1,7 @@
 //! Taps: copies of the events of a room, for `roomcast watch`.
 //!
-//! A tap is a request that stays open. Each server copies the events that it emits, and those that emitters send to it. A tap does not join the
-//! room, so it changes no route, and it also shows events that no client gets.
+//! A tap is a streaming request. Each server copies the events that it emits, and the events that emitters send to it. A tap does not join
+//! the room, so it changes no route, and it also shows events that no client receives.
 
 #[cfg(any(feature = "cli", feature = "nodejs"))]
 mod copies;
@@ -21,13 +21,14 @@ use crate::base::ids::NodeId;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::{EndStatus, RESPONSE_BYTES, RequestHeader, encode_body};
 
-/// The name of the server event. With the zero byte, a lost request does not count as a lost message.
+/// The name of the server event. The zero byte marks it as internal, so a lost request does not count as a lost message.
 const REQUEST: &str = "\0tap";
-/// An answer. The first one is empty, and says that the tap is in place.
+
+/// A response. The first one is empty, and confirms that the tap is open.
 #[derive(Default, Serialize, Deserialize)]
 struct Batch {
     events: Vec<TappedEvent>,
-    /// The number of events that were left out since the last batch.
+    /// The number of events that were skipped since the last batch.
     left_out: u64,
 }
 
@@ -36,7 +37,7 @@ pub(super) fn register(rpc: &Rpc) {
     rpc.handlers.on_internal(REQUEST, &rpc.router, serve);
 }
 
-/// Answers with the events of the selected room, until the request is cancelled.
+/// Streams the events of the selected room, until the request is cancelled.
 fn serve(router: Arc<Router>, _: &Arc<Peer>, header: &RequestHeader<'_>, _: &Bytes, reply: &Reply) {
     let to = &header.to;
     let Some((mut events, left_out)) = to.rooms.first().and_then(|room| router.taps.add(to.ns, room)) else {

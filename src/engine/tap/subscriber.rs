@@ -19,15 +19,15 @@ use crate::engine::rpc::{OutgoingRequest, Rpc, Targets, everyone};
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{BroadcastHeader, Op, PayloadKind, decode_body};
 
-/// What the tap on a server has brought.
+/// An update from the tap on one server.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Tapped {
-    /// The tap is in place.
+    /// The tap is open.
     Opened,
     Event(TappedEvent),
-    /// This many events were left out, because the subscriber was too slow.
+    /// This many events were skipped, because the subscriber was too slow.
     LeftOut(u64),
-    /// The tap has ended, or cannot be placed. The subscriber tries again while the server runs.
+    /// The tap has ended, or cannot be opened. The subscriber retries while the server is alive.
     Closed(MissingReason),
     /// The server is too old for taps.
     TooOld,
@@ -45,14 +45,14 @@ struct Subscriber {
     ns: String,
     room: String,
     output: mpsc::Sender<(NodeId, Tapped)>,
-    /// For each server: whether the output has said that its events are missing.
+    /// For each server: whether its events have already been reported as missing.
     sources: Sources<AtomicBool>,
     copies: Mutex<Copies>,
 }
 
 impl Subscriber {
     async fn send(&self, source: &Source<AtomicBool>, tapped: Tapped) {
-        // Fails if nobody listens any more. Then the caller drops this future.
+        // Fails if the receiver is gone. Then the caller drops this future.
         let _ = self.output.send((source.id.clone(), tapped)).await;
     }
 
@@ -81,7 +81,7 @@ impl ClusterSubscription for Subscriber {
 
     async fn ask(self: &Arc<Self>, source: &Source<AtomicBool>) {
         let Some(peer) = &source.peer else { return };
-        // An older server would pass the request on to the application, and the extensions are known only with the first link.
+        // An older server would hand the request to the application, and the extensions are known only after the first link.
         tokio::select! {
             () = peer.linked() => {}
             () = tokio::time::sleep(self.rpc.config.timeout) => {}

@@ -1,8 +1,8 @@
-//! Has busy servers write broadcasts at a common beat.
+//! Adaptive write batching: busy servers write broadcasts on a common tick.
 //!
-//! Each write wakes a task on another server, whatever its size. Where a room has members on ten servers, that is most of what a message costs.
-//! If all servers write at the same moments, each wakes up once for the messages of all others, and writes to its clients together, too. That
-//! only pays off if there is no time to spare: otherwise messages would come later, and nothing would be won.
+//! Each write wakes a task on another server, whatever its size. For a room with members on ten servers, that is most of a message's cost.
+//! If all servers write at the same moments, each wakes up once for the messages of all others, and also batches its writes to clients.
+//! That only pays off when the CPUs are saturated: otherwise it would add latency for no gain.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,27 +16,28 @@ use crate::peers::peer::Peer;
 use crate::platform::{CpuTimes, Platform};
 use crate::rooms::peer_set::PeerSet;
 
-/// The time between two beats. Shorter ones save less.
+/// The tick interval. Shorter intervals save less.
 const BEAT: Duration = Duration::from_millis(20);
-/// The average time between two messages for a server that waits. With more time, too few come together; with less, they do so by themselves.
+/// Batching applies while the average interval between two messages to a server is in this range. Above it, batches are too small; below
+/// it, messages form batches by themselves.
 const GAPS: Range<Duration> = Duration::from_micros(300)..Duration::from_millis(20);
-/// An average is about this many writes long.
+/// The moving average spans about this many writes.
 const WRITES: u32 = 64;
-/// A longer pause counts as this one, so that it does not last in the average.
+/// Longer pauses are clamped to this, so that they do not linger in the average.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
-/// How often a server looks how busy the processors are.
+/// How often CPU usage is sampled.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Messages wait when less than this percentage of the processors' time is left, until there is as much as `ENDS`. Waiting saves up to
-/// half of the time, so with closer limits it would begin and end all the time: 3 and 20 cost a tenth of the messages in `bench clients`.
+/// Batching begins when idle CPU time falls below this percentage, and ends when it reaches `ENDS`. Batching saves up to half of the CPU
+/// time, so closer thresholds would oscillate: 3 and 20 cost a tenth of the throughput in `bench clients`.
 const BEGINS: u64 = 8;
 const ENDS: u64 = 45;
-/// The least percentage of the processors' time that this process takes. If others keep them busy, waiting does not help.
+/// The minimum percentage of CPU time that this process must use. If other processes saturate the CPUs, batching does not help.
 const LEAST_OWN: u64 = 1;
-/// The least number of servers that this one writes to. With two, waiting saves a tenth of the time, and can cost a fifth of the messages in
-/// `bench clients`.
+/// The minimum number of servers that this one must write to. With two, batching saves a tenth of the CPU time, and can cost a fifth of the
+/// throughput in `bench clients`.
 const LEAST_SERVERS: usize = 3;
 
-/// What a link has written.
+/// Delays a link's broadcasts until the next tick. Holds the time and the last sequence number of the previous batch.
 pub(super) struct BatchTimer {
     at: Instant,
     last: Seq,
@@ -47,8 +48,8 @@ impl BatchTimer {
         Self { at: Instant::now(), last: Seq(0) }
     }
 
-    /// Called when there are broadcasts to write after a pause. On a busy server, waits for the next beat, or until there is something else to
-    /// write.
+    /// Called when there are broadcasts to write after a pause. On a busy server, waits for the next tick, or until there is something else
+    /// to write.
     pub(super) async fn wait(&mut self, load: Option<&CpuLoad>, peer: &Peer) {
         let (now, last) = (Instant::now(), peer.last());
         let before = std::mem::replace(self, Self { at: now, last });
@@ -60,14 +61,14 @@ impl BatchTimer {
     }
 }
 
-/// Uses the wall clock: the beats of [`Clock`](crate::base::clock::Clock::next_tick) differ by the milliseconds that servers take to start.
+/// Uses the wall clock: the ticks of [`Clock`](crate::base::clock::Clock::next_tick) differ by the milliseconds that servers take to start.
 fn until_tick(now: SystemTime, beat: Duration) -> Duration {
     let since = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     let left = beat.as_nanos() - since % beat.as_nanos();
     Duration::from_nanos(u64::try_from(left).unwrap_or(u64::MAX))
 }
 
-/// How busy a server is, for all its links.
+/// The CPU load of this server, shared by all its links.
 pub(crate) struct CpuLoad {
     beat: Duration,
     platform: Arc<dyn Platform>,
@@ -75,9 +76,9 @@ pub(crate) struct CpuLoad {
 }
 
 struct State {
-    /// The average time between two messages for the same server.
+    /// The average interval between two messages to the same server.
     gap: Duration,
-    /// The last look at the processors.
+    /// The last CPU sample.
     looked: Option<(Instant, CpuTimes)>,
     /// The servers that were written to since then.
     servers: PeerSet,
@@ -92,13 +93,13 @@ impl CpuLoad {
 
     fn is_busy(&self, to: PeerSlot, now: Instant, pause: Duration, messages: u32) -> bool {
         let processors = || self.platform.cpu_times();
-        // Another link may be looking at the processors: nobody waits for that.
+        // Another link may be sampling the CPU times: do not block on that.
         self.state.try_lock().is_some_and(|mut state| state.is_busy(to, now, pause, messages, processors))
     }
 }
 
 impl State {
-    /// Notes that a link writes this many messages after a pause, and returns whether they should wait for a beat.
+    /// Records that a link writes this many messages after a pause, and returns whether they should wait for a tick.
     fn is_busy(
         &mut self,
         to: PeerSlot,
@@ -123,7 +124,7 @@ impl State {
     }
 }
 
-/// Whether less than `left` percent of the CPU time was left between two readings, and this process has a part in that.
+/// Whether less than `left` percent of the CPU time was idle between two samples, and this process contributed to the load.
 fn is_saturated(before: &CpuTimes, now: &CpuTimes, left: u64) -> bool {
     let all = now.all.saturating_sub(before.all);
     let percent = |now: u64, before: u64| now.saturating_sub(before) * 100 / all;
@@ -137,7 +138,7 @@ mod tests {
     use crate::platform::Os;
 
     impl CpuLoad {
-        /// Of a server that is busy for the next hour. The next beat is decades away.
+        /// The load of a server that is busy for the next hour. The next tick is decades away.
         pub(in crate::peers::link) fn full() -> Self {
             let looked = Some((Instant::now() + Duration::from_secs(3_600), CpuTimes::default()));
             let state = State { gap: GAPS.end / 2, looked, is_full: true, ..idle() };
@@ -157,8 +158,8 @@ mod tests {
         waits_with(3, pause_ms, messages, percents)
     }
 
-    /// Whether messages wait in the end, if some links have written so many after each pause, the processors had `idle` percent of the time
-    /// left, and this process took `own` percent of it.
+    /// Whether messages end up being batched, if `links` links write `messages` messages after each pause, with the given percentages of
+    /// CPU time idle and used by this process.
     fn waits_with(links: u16, pause_ms: u64, messages: u32, [idle_percent, own_percent]: [u64; 2]) -> bool {
         let (pause, mut now, mut state) = (Duration::from_millis(pause_ms), Instant::now(), idle());
         let (mut all, mut is_busy) = (0, false);
@@ -174,19 +175,19 @@ mod tests {
     #[test]
     fn messages_wait_only_if_there_are_many_and_no_time_is_left() {
         assert!(waits(4, 1, [2, 20]));
-        assert!(waits(40, 4, [2, 20]), "also when they come together already");
+        assert!(waits(40, 4, [2, 20]), "also when they are already batched");
         assert!(!waits(30, 1, [2, 20]), "few messages");
-        assert!(!waits(4, 100, [2, 20]), "so many that they always come together");
-        assert!(!waits(4, 1, [2, 0]), "others take the time");
-        assert!(!waits(4, 1, [15, 20]), "time to spare");
+        assert!(!waits(4, 100, [2, 20]), "so many that they batch by themselves");
+        assert!(!waits(4, 1, [2, 0]), "other processes use the CPUs");
+        assert!(!waits(4, 1, [15, 20]), "the CPUs are not saturated");
         assert!(!waits_with(2, 4, 1, [2, 20]), "few servers");
         let mut state = State { gap: GAPS.end / 2, ..idle() };
         state.is_busy(PeerSlot(0), Instant::now(), Duration::from_secs(3_600), 1, || None);
         assert!(GAPS.contains(&state.gap), "one pause does not end it");
-        assert!(!state.is_full, "systems that do not tell");
+        assert!(!state.is_full, "systems that report no CPU times");
         assert!(
             !is_saturated(&CpuTimes::default(), &CpuTimes { idle: 0, all: 0, own: 1 }, BEGINS),
-            "or tell only zeros"
+            "or report only zeros"
         );
     }
 

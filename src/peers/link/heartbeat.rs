@@ -1,4 +1,4 @@
-//! Decides when a link sends heartbeats.
+//! The heartbeat schedule of a link. Intervals are capped relative to the silence limit, so that the peer does not end a healthy link.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use crate::base::clock::Clock;
 use crate::peers::config::LinkConfig;
 use crate::peers::peer::IDLE_PAUSE_MS;
 
-/// The pause after the first heartbeat of a link. It grows with the age of the link until it is [`LinkConfig::heartbeat`], so that both
-/// servers soon know how their clocks differ.
+/// The interval after a link's first heartbeat. It grows with the link's age up to [`LinkConfig::heartbeat`], so that both servers learn
+/// their clock offset quickly.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
-/// The longest pause while messages arrive. If they were acknowledged later, the peer would take this server for suspect.
+/// The maximum interval while messages arrive. With later acknowledgements, the peer's failure detector would suspect this server.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// After this time a link is no longer new.
 const NEW: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ pub(super) struct HeartbeatSchedule {
 }
 
 impl HeartbeatSchedule {
-    /// The pace of a link that begins now.
+    /// The schedule of a link that begins now.
     pub(super) fn new(config: &LinkConfig, now: Instant) -> Self {
         let longest = config.silence_limit / 2;
         let pause = config.heartbeat.min(LONGEST_PAUSE).min(longest).max(Duration::from_millis(1));
@@ -32,7 +32,7 @@ impl HeartbeatSchedule {
         Self { pause, idle_pause, begun: now, last: now }
     }
 
-    /// Whether to answer a heartbeat of the peer. An answer goes into the same packet as the acknowledgement of QUIC.
+    /// Whether to respond to the peer's heartbeat now. The response shares a packet with the QUIC acknowledgement.
     pub(super) fn may_answer(&self, now: Instant) -> bool {
         now >= self.last + self.pause / 2
     }
@@ -79,7 +79,7 @@ mod tests {
         assert!(!pace.may_answer(start + ms(7_900)) && pace.may_answer(start + ms(8_000)));
     }
 
-    /// The peer would take this server for suspect, or end the link.
+    /// Otherwise the peer would suspect this server, or end the link.
     #[tokio::test(start_paused = true)]
     async fn no_setting_makes_a_server_silent_for_long() {
         let clock = Clock::new(1);

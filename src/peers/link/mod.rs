@@ -1,5 +1,5 @@
-//! A link: the QUIC connection to a peer. Frames use one stream in each direction. Volatile messages and gossip do not use this stream, and
-//! are dropped if they cannot be sent at once.
+//! A link: the QUIC connection to a peer. Frames use one ordered stream in each direction. Volatile messages and gossip bypass this stream,
+//! and are dropped if they cannot be sent immediately.
 
 mod batching;
 mod heartbeat;
@@ -36,7 +36,7 @@ use crate::rooms::state::Rooms;
 /// How long to wait for the peer to close the connection with a reason, after a stream has ended. Servers of older versions need a second.
 const GOODBYE_TIME: Duration = Duration::from_millis(1_500);
 
-/// The functions of the server that links call.
+/// The interface through which links call the server.
 pub(crate) trait LinkHost: Send + Sync + 'static {
     fn clock(&self) -> &Clock;
     fn rooms(&self) -> &Rooms;
@@ -44,29 +44,28 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     fn limits(&self) -> FrameLimits;
     /// Whether this server is leaving. Then links end when everything is sent.
     fn is_leaving(&self) -> bool;
-    /// Handles a new frame. Runs on the task of the link, so it must not wait. A [late](crate::base::clock::offset::ClockOffset::late_since) message
-    /// was emitted before `late_us` on the clock of this server. Returns whether the message goes to clients with small buffers.
+    /// Handles a new frame. Runs on the link's task, so it must not block. A [late](crate::base::clock::offset::ClockOffset::late_since)
+    /// message was emitted before `late_us` on the local clock. Returns whether the message goes to clients with small buffers.
     fn deliver(&self, from: &Arc<Peer>, header: &Header<'_>, payload: Bytes, late_us: Option<u64>) -> bool;
-    /// Handles a gossip message. Must not wait.
+    /// Handles a gossip message. Must not block.
     fn gossip(&self, from: &Peer, message: Bytes);
-    /// Handles a message of a survey. Must not wait.
+    /// Handles a survey message. Must not block.
     fn survey(&self, _from: &Arc<Peer>, _message: Bytes) {}
-    /// Handles a message of a peer about its rooms: see [`Routes::interest`](crate::rooms::routes::Routes::interest).
+    /// Handles a peer's room interest update: see [`Routes::interest`](crate::rooms::routes::Routes::interest).
     fn interest(&self, from: &Peer, part: RoomsPart, rooms: Update);
-    /// Called when the rooms of a peer are known.
+    /// Called when a peer's rooms are known.
     fn synced(&self, peer: &Peer);
     /// Called when frames to a peer (`outgoing`) or from it are lost.
     fn lost(&self, peer: &Arc<Peer>, gap: &Gap, outgoing: bool);
     /// Called when the clock of this server or of a peer has jumped.
     fn jumped(&self);
-    /// How busy this server is. None before the server has started.
+    /// The CPU load of this server. `None` before the server has started.
     fn load(&self) -> Option<&CpuLoad>;
-    /// The frame with the members of the cluster for an emitter or a server, if it has changed since `seen`. `seen` is the number of the last
-    /// one, and is updated.
+    /// The member list frame for an emitter or a server, if the list has changed since version `seen`, which is updated.
     fn members(&self, for_emitter: bool, seen: &mut u64) -> Option<Bytes>;
 }
 
-/// The shared state of the tasks of a link.
+/// The state that a link's tasks share.
 #[derive(Clone)]
 struct Ends {
     peer: Arc<Peer>,
@@ -79,10 +78,10 @@ struct Ends {
 struct Signals {
     /// Send a heartbeat now, because it acknowledges frames.
     ack: AtomicBool,
-    /// The peer has sent a heartbeat. If the next heartbeat of this server is due soon, it is sent now, in one packet with the
-    /// acknowledgement of QUIC.
+    /// The peer has sent a heartbeat. If this server's next heartbeat is due soon, it is sent now, in one packet with the QUIC
+    /// acknowledgement.
     heard: AtomicBool,
-    /// The next heartbeat acknowledges frames, so it must not wait for long.
+    /// There are frames to acknowledge, so the next heartbeat must not use the idle interval.
     owes: AtomicBool,
     /// The peer has acknowledged a frame over this link.
     progress: AtomicBool,
@@ -90,7 +89,7 @@ struct Signals {
     asks_us: AtomicU64,
 }
 
-/// The end of a link.
+/// How a link ended.
 pub(crate) struct Ended {
     pub(crate) error: LinkError,
     /// Whether the peer has acknowledged a frame over this link.
@@ -103,7 +102,7 @@ pub(crate) async fn run(greeted: Established, peer: Arc<Peer>, host: Arc<dyn Lin
     let own_resume = peer.own_resume();
     let Some(inbox) = peer.inbox.lock().take() else {
         peer.link_down(host.clock().now_ms());
-        let error = LinkError::Violation("another link to this peer still reads".into());
+        let error = LinkError::Violation("another link to this peer is still reading".into());
         return Ended { error, was_useful: false };
     };
     count(&peer.counters.links, 1);
@@ -116,7 +115,7 @@ pub(crate) async fn run(greeted: Established, peer: Arc<Peer>, host: Arc<dyn Lin
     let write = Writer::new(send, ends.clone());
     let mut tasks = JoinSet::new();
     let (read_conn, write_conn) = (conn.clone(), conn.clone());
-    // One task for both directions, so that an answer can be written without waking another task.
+    // One task for both directions, so that a response can be written without waking another task.
     tasks.spawn(async move {
         tokio::select! {
             end = async { with_reason(read.run().await, &read_conn).await } => end,
@@ -130,8 +129,8 @@ pub(crate) async fn run(greeted: Established, peer: Arc<Peer>, host: Arc<dyn Lin
 
     let mut error = match tasks.join_next().await {
         Some(Ok(Err(error))) => error,
-        Some(Err(panic)) => LinkError::Lost(format!("a task of the link failed: {panic}")),
-        Some(Ok(Ok(()))) | None => LinkError::Lost("a task of the link ended".into()),
+        Some(Err(panic)) => LinkError::Lost(format!("a link task failed: {panic}")),
+        Some(Ok(Ok(()))) | None => LinkError::Lost("a link task ended".into()),
     };
     // The connection has the best information about the reason.
     if let Some(closed) = conn.close_reason()
@@ -155,8 +154,8 @@ pub(crate) async fn run(greeted: Established, peer: Arc<Peer>, host: Arc<dyn Lin
     Ended { error, was_useful }
 }
 
-/// Does not return if the connection was closed: the reader ends the link then, after it has read what came before. A server that leaves reads
-/// nothing more.
+/// Never returns if the connection was closed: the reader then ends the link, after it has drained the data that arrived before. A server
+/// that is leaving reads nothing more.
 async fn unless_closed(end: Result<(), LinkError>, conn: &Connection) -> Result<(), LinkError> {
     let end = with_reason(end, conn).await;
     if conn.close_reason().is_some() && !matches!(end, Err(LinkError::Stopping)) {
@@ -165,8 +164,8 @@ async fn unless_closed(end: Result<(), LinkError>, conn: &Connection) -> Result<
     end
 }
 
-/// Waits for the reason of the peer after one stream has ended. The peer closes the connection with the reason a moment after it has ended
-/// the stream. In the meantime the stream in the other direction goes on.
+/// Waits for the peer's close reason after one stream has ended. The peer closes the connection with a reason shortly after it has ended
+/// the stream. Meanwhile the stream in the other direction continues.
 async fn with_reason(end: Result<(), LinkError>, conn: &Connection) -> Result<(), LinkError> {
     if matches!(end, Err(LinkError::Lost(_)))
         && let Ok(closed) = tokio::time::timeout(GOODBYE_TIME, conn.closed()).await

@@ -1,4 +1,6 @@
-//! The reader of a link: reads frames from the stream, and hands new ones to the server.
+//! The read half of a link: decodes frames from the stream, drops duplicates, and delivers new frames to the server.
+//!
+//! Heartbeats acknowledge a frame only after its delivery. The reader yields regularly, so that the tasks that write to clients can run.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -29,24 +31,24 @@ use crate::quic::wire::{
 };
 use crate::rooms::local::Update;
 
-/// After this many bytes of numbered frames, an acknowledgement is sent at once. Otherwise the next heartbeat acknowledges the frames.
+/// After this many bytes of numbered frames, an acknowledgement is sent immediately. Otherwise the next heartbeat acknowledges them.
 const ACK_BYTES: usize = 256 * 1024;
-/// After this many messages for clients with small buffers, the reader lets the tasks run that write to the clients. socketioxide keeps 128
-/// messages for a client by default, and rejects further ones.
+/// After this many messages for clients with small buffers, the reader yields to the tasks that write to the clients. By default,
+/// socketioxide buffers 128 messages per client, and rejects further ones.
 const STEP_FRAMES: u32 = 32;
-/// After this many volatile messages, frames have their turn.
+/// After this many volatile messages, the reader returns to the ordered stream.
 const MOST_VOLATILE: usize = 256;
-/// After this time the reader lets other tasks run.
+/// After this time the reader yields to other tasks.
 const STEP_TIME: Duration = Duration::from_millis(1);
-/// If the difference between the clocks becomes smaller by this much, in microseconds, a heartbeat tells the peer at once.
+/// If the clock offset drops by more than this, in microseconds, a heartbeat reports it to the peer immediately.
 const FELL_US: i64 = 5_000;
-/// The longest time that messages wait for older ones, in addition to two round trips. Older messages that arrive after this time are
+/// The longest time that messages are held for older ones, in addition to two round trips. Older messages that arrive after this time are
 /// delivered out of order.
 const LONGEST_HOLD: Duration = Duration::from_millis(200);
-/// Messages that have waited longer are late, so they are not for clients that have connected in the meantime.
+/// Messages that were held for longer count as late, so clients that have connected in the meantime do not receive them.
 const SHORT_HOLD_US: u64 = 20_000;
-/// The silence limit is divided into this many ticks, and a link ends after as many ticks without data. Ticks are counted, so that a link
-/// does not end because this process has stood still.
+/// The silence limit is divided into this many ticks, and a link ends after as many ticks without data. Counting ticks instead of elapsed
+/// time keeps a stall of this process from ending the link.
 const SILENCE_TICKS: u32 = 4;
 
 pub(super) struct Reader {
@@ -57,9 +59,9 @@ pub(super) struct Reader {
     peer: Arc<Peer>,
     host: Arc<dyn LinkHost>,
     signals: Arc<Signals>,
-    /// Passes the [`Resume`] of the peer to the writer. None after that.
+    /// Passes the peer's [`Resume`] to the writer. `None` after that.
     resume: Option<oneshot::Sender<Resume>>,
-    /// The epoch from the [`Resume`] of the peer. 0 before it has arrived.
+    /// The epoch from the peer's [`Resume`]. 0 before it has arrived.
     epoch: u64,
     /// Whether the first [`Header::Start`] has arrived.
     has_started: bool,
@@ -78,7 +80,7 @@ pub(super) struct Reader {
     missed: Option<u64>,
     /// The last [`Header::Backdated`], which belongs to the next numbered frame.
     earlier: Option<(Seq, u64)>,
-    /// The number of messages since other tasks could run.
+    /// The number of messages since the last yield.
     step: u32,
     /// Whether some of these messages were for clients with small buffers.
     is_limited: bool,
@@ -93,7 +95,7 @@ impl Reader {
         resume: oneshot::Sender<Resume>,
     ) -> Self {
         let Ends { peer, host, signals } = ends;
-        // Reset, so that the writer does not tell the peer the difference of the last link.
+        // Reset, so that the writer does not report the last link's clock offset to the peer.
         peer.difference_us.store(i64::MAX, Ordering::Release);
         let difference = peer.last_difference.lock().for_next_link();
         let held = std::mem::take(&mut *peer.held.lock());
@@ -132,7 +134,7 @@ impl Reader {
                     biased;
                     more = self.reader.fill() => {
                         more?;
-                        // Also for a part of a frame, because a large frame can take long.
+                        // Also for a partial frame, because a large frame can take long to arrive.
                         self.peer.heard(self.host.clock().now_ms());
                     }
                     () = sleep_until(self.held_until), if self.held.is_waiting() => {
@@ -148,7 +150,7 @@ impl Reader {
                             return Err(LinkError::Silent(limit));
                         }
                     }
-                    // Without a connection, the stream ends the link when all that came before is read.
+                    // Errors are ignored: if the connection is closed, the stream ends the link once it is drained.
                     message = self.datagrams.next() => if let Ok(message) = message {
                         self.volatile(Some(message)).await?;
                     },
@@ -166,7 +168,7 @@ impl Reader {
         }
     }
 
-    /// Handles complete frames. In between, other tasks can run.
+    /// Handles a block of complete frames, yielding to other tasks in between.
     async fn block(&mut self, block: &Bytes) -> Result<(), LinkError> {
         let (mut at, mut begun) = (0, Instant::now());
         while let Some(length) = frame_len(&block[at..], &self.reader.limits)? {
@@ -183,7 +185,7 @@ impl Reader {
         self.applied()
     }
 
-    /// Takes volatile messages: the first one, and those that have arrived. Called before frames are read that came with them.
+    /// Handles `first` and the other volatile messages that have arrived. Called before the frames that arrived with them are read.
     async fn volatile(&mut self, first: Option<Bytes>) -> Result<(), LinkError> {
         let Some(mut message) = first.or_else(|| self.datagrams.arrived()) else { return Ok(()) };
         let mut begun = Instant::now();
@@ -200,7 +202,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Lets other tasks run.
+    /// Yields to other tasks.
     async fn rest(&mut self, begun: &mut Instant) -> Result<(), LinkError> {
         self.applied()?;
         yield_now().await;
@@ -208,7 +210,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Counts a frame. Returns whether it is time to let other tasks run after it. To save time, the clock is read only for every fourth frame.
+    /// Counts a frame. Returns whether to yield after it. To save time, the clock is read only for every fourth frame.
     #[inline]
     fn ends_step(&mut self, begun: Instant) -> bool {
         self.step += 1;
@@ -221,7 +223,7 @@ impl Reader {
         self.held.first.map_or(self.inbox.received, |waits| Seq(waits.0 - 1))
     }
 
-    /// Allows the writer to acknowledge the frames so far, except for messages that wait.
+    /// Allows the writer to acknowledge the frames so far, except for held messages.
     fn applied(&mut self) -> Result<(), LinkError> {
         self.tally.flush(&self.peer.counters.received);
         if self.has_started {
@@ -289,8 +291,8 @@ impl Reader {
         Ok(())
     }
 
-    /// The time for [`LinkHost::deliver`]. A command has its own time, because it must not disconnect clients that have certainly come
-    /// later, however soon it arrives.
+    /// The `late_us` for [`LinkHost::deliver`]. A command carries its own timestamp, because it must not disconnect clients that certainly
+    /// connected later, however quickly it arrives.
     fn late_us(&self, header: &Header<'_>) -> Option<u64> {
         match header {
             Header::Request(RequestHeader { op: Op::Join | Op::Leave | Op::Disconnect, at_us, .. }) => {
@@ -300,9 +302,9 @@ impl Reader {
         }
     }
 
-    /// Whether a message has to wait, because a client on this server has just joined a room: see [`ReorderBuffer`].
+    /// Whether a message has to be held, because a local client has just joined a room: see [`ReorderBuffer`].
     fn must_wait(&mut self, header: &Header<'_>) -> bool {
-        // Commands do not have to wait, because a server sends earlier messages before a command.
+        // Commands need not be held, because a server sends earlier messages before a command.
         let is_for_clients = || match header {
             Header::Broadcast(_) => true,
             Header::Request(request) => request.op == Op::Deliver,
@@ -311,7 +313,7 @@ impl Reader {
         self.held.is_waiting() || (is_for_clients() && self.ask())
     }
 
-    /// If the peer may not know all rooms of this server, asks it to answer when it does. Returns whether it was asked.
+    /// Has the writer send a barrier if the peer may not know all rooms of this server. Returns whether it did.
     fn ask(&mut self) -> bool {
         let (rooms, clock) = (self.host.rooms(), self.host.clock());
         let is_due = self.held.must_ask(rooms.opened_us(), || clock.now_us())
@@ -338,13 +340,13 @@ impl Reader {
         }
     }
 
-    /// Ends the wait without an answer of the peer, after a timeout or because too many messages wait.
+    /// Stops waiting for the barrier acknowledgement, after a timeout or because the reorder buffer is full.
     fn give_up(&mut self) {
         count(&self.peer.counters.unordered, 1);
         self.held.end();
     }
 
-    /// Delivers the messages that do not have to wait any longer.
+    /// Delivers the held messages that are ready.
     async fn release(&mut self) -> Result<(), LinkError> {
         let mut begun = Instant::now();
         while let Some(message) = self.held.next() {
@@ -368,7 +370,7 @@ impl Reader {
         }
         let (before, is_known) = (self.inbox.received, self.inbox.is_of(self.epoch));
         let lost = if std::mem::replace(&mut self.has_started, true) {
-            // Not the first start of the link: the peer has given up frames.
+            // Not the link's first start: the peer has evicted frames.
             self.inbox.jump(first).ok_or_else(unexpected)?
         } else {
             self.inbox.start(self.epoch, first)
@@ -392,12 +394,12 @@ impl Reader {
         }
         let now_us = self.host.clock().now_us();
         let before = self.difference.told_us();
-        // The first difference is told at once, because the peer needs it before it can use the rooms of this server.
+        // The first clock offset is reported immediately, because the peer needs it before it can use this server's rooms.
         self.signal(if before.is_none() { &self.signals.ack } else { &self.signals.heard });
         if let Some(by_us) = self.difference.note(now_us, heartbeat.clock_us, heartbeat.difference_us) {
             tracing::warn!(peer = %self.peer.id, by_ms = by_us / 1000,
                 "the clock of this server or of the other one has jumped: one of the machines was paused or migrated");
-            // No ticket has a time of an emitter. A jump of this server also shows on its other links.
+            // No replay ticket holds a time from an emitter's clock. A jump of the local clock also shows on the other links.
             if self.peer.slot != PeerSlot::EMITTER {
                 self.host.jumped();
             }
@@ -406,7 +408,7 @@ impl Reader {
         self.peer.difference_us.store(told.unwrap_or(i64::MAX), Ordering::Release);
         let has_fallen = before.zip(told).is_some_and(|(before, told)| before.saturating_sub(told) > FELL_US);
         if has_fallen || self.difference.was_outdated() {
-            // A clock has jumped or stood still. Until both servers know by how much, they get the times of messages and joins wrong.
+            // A clock has jumped or stalled. Until both servers know by how much, they misjudge the times of messages and joins.
             self.signal(&self.signals.ack);
         }
         if self.peer.slot == PeerSlot::EMITTER {
@@ -424,7 +426,7 @@ impl Reader {
         }
     }
 
-    /// Limits a time on the clock of the peer that has just arrived: see [`at_most_now`].
+    /// Clamps a just-received timestamp on the peer's clock: see [`at_most_now`].
     fn at_most_now(&self, peer_us: u64) -> u64 {
         let now_us = self.host.clock().now_us();
         let difference_us = self.difference.theirs_us();
@@ -445,8 +447,7 @@ impl Reader {
 }
 
 impl Drop for Reader {
-    /// Keeps the messages that wait, because the peer does not send them again. The next link delivers them. If no link comes soon, a task
-    /// does.
+    /// Keeps the held messages, because the peer does not retransmit them. The next link delivers them, or a task if no link comes up soon.
     fn drop(&mut self) {
         *self.peer.last_difference.lock() = self.difference.clone();
         // Without a runtime, this server has stopped.
@@ -467,12 +468,12 @@ impl Drop for Reader {
                 }
             });
         }
-        // Last, because the next link begins with the inbox, and then takes the messages that wait.
+        // Last, because the next link takes the inbox first, and then the held messages.
         *self.peer.inbox.lock() = Some(std::mem::take(&mut self.inbox));
     }
 }
 
-/// Delivers a message that has waited. Returns the same as [`LinkHost::deliver`].
+/// Delivers a held message. Returns the same as [`LinkHost::deliver`].
 fn deliver_held(peer: &Arc<Peer>, host: &dyn LinkHost, message: &Numbered) -> Result<bool, LinkError> {
     let (header, used) = decode_header(&message.frame)?;
     let is_late = || host.clock().now_us() > message.came_us + SHORT_HOLD_US;

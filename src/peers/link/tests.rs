@@ -1,4 +1,4 @@
-//! Links over a real connection, between servers without members.
+//! Tests of links over a real QUIC connection, between servers without membership.
 
 use std::sync::atomic::Ordering;
 
@@ -50,7 +50,7 @@ impl Pair {
         Self { ends: [dialled, accepted], hosts, peers, conns, _endpoints: endpoints }
     }
 
-    /// Waits until `b` has got this many volatile messages.
+    /// Waits until `b` has received this many volatile messages.
     async fn got(&self, volatile: u64) {
         let all_here = async {
             while self.peers[1].counters.volatile_received.load(Ordering::Relaxed) < volatile {
@@ -65,7 +65,7 @@ impl Pair {
     }
 }
 
-/// How many messages a server has delivered. There is no adapter, which is counted then.
+/// How many messages a server has delivered. Without an adapter, each one counts as `no_namespace`.
 fn delivered(host: &Engine) -> u64 {
     host.router.counters.no_namespace.load(Ordering::Relaxed)
 }
@@ -130,7 +130,7 @@ fn greeted(
     }
 }
 
-/// A volatile message, as its bytes go over the wire.
+/// A volatile message in its wire format.
 fn message(bytes: usize) -> Bytes {
     let mut frame = Vec::new();
     encode_header(&Header::Broadcast(everyone("/chat", PayloadKind::Native)), bytes, &mut frame).unwrap();
@@ -175,7 +175,7 @@ async fn streams_and_datagrams_are_those_of_the_released_version() {
         stream.write_all(&bytes).await.unwrap();
         stream.finish().unwrap();
     }
-    // Nobody takes gossip here, which is counted.
+    // There is no gossip receiver here, so the message counts as dropped.
     let counts = [&peers[0].counters.volatile_received, &hosts[0].router.counters.gossip_drops];
     let all_here = async {
         while counts.map(|count| count.load(Ordering::Relaxed)) != [2, 1] {
@@ -185,7 +185,7 @@ async fn streams_and_datagrams_are_those_of_the_released_version() {
     timeout(LONG, all_here).await.expect("they arrive");
 }
 
-/// Servers of older versions finish the stream of a volatile message that they give up. This does not end the link.
+/// Servers of older versions finish the stream of a volatile message that they abandon. This does not end the link.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_part_of_a_volatile_message_is_ignored() {
     let pair = Pair::new().await;
@@ -235,7 +235,7 @@ async fn a_volatile_message_waits_for_those_before_it() {
     timeout(LONG, until(2)).await.expect("both messages before it are here");
 }
 
-/// Volatile messages and gossip have their own limits. Messages over a limit are dropped at once.
+/// Volatile messages and gossip have their own limits. Messages over a limit are dropped immediately.
 #[tokio::test(flavor = "multi_thread")]
 async fn volatile_messages_have_a_limit_in_bytes() {
     let pair = Pair::new().await;
@@ -247,7 +247,7 @@ async fn volatile_messages_have_a_limit_in_bytes() {
     pair.got(sent as u64 + 1).await;
 }
 
-/// A peer that gives the link up may end the stream before it sends the reason. The log must show this reason.
+/// A peer that abandons the link may end the stream before it sends the reason. The log must show this reason.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_reason_of_a_peer_that_stops_reading_is_heard() {
     let (_endpoints, conns) = linked(&QuicConfig::default()).await;
@@ -262,13 +262,13 @@ async fn the_reason_of_a_peer_that_stops_reading_is_heard() {
     assert_eq!(end.error, LinkError::closed("the clock has jumped"));
 }
 
-/// A link is paused while this server finds out whether the other process has ended. Its messages would disturb that.
+/// A link is paused while this server probes whether the other process has ended. Its messages would disturb the probe.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_paused_link_sends_only_heartbeats() {
     let Pair { hosts, peers, ends: [mut leaves, _stays], .. } = Pair::new().await;
     let link = peers[0].link().unwrap();
     link.pause(true);
-    // The writer may be at work.
+    // The writer may be in the middle of a write.
     sleep(Duration::from_millis(100)).await;
     let refused = [link.send_volatile(message(10), None), link.send_gossip(Bytes::from_static(b"gossip"))];
     assert_eq!(refused, [Err(DropReason::NotWritable); 2]);
@@ -283,7 +283,7 @@ async fn a_paused_link_sends_only_heartbeats() {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(LONG, more).await.expect("the other server hears this one");
+    timeout(LONG, more).await.expect("heartbeats keep arriving");
     assert_eq!((delivered(&hosts[1]), leaves.is_finished()), (0, false));
 
     link.pause(false);
@@ -292,7 +292,7 @@ async fn a_paused_link_sends_only_heartbeats() {
     delivers(&hosts[1]).await;
 }
 
-/// Requests do not wait on a busy server, and take the broadcasts before them along.
+/// Requests are not batched on a busy server, and flush the broadcasts queued before them.
 #[tokio::test(start_paused = true)]
 async fn only_broadcasts_wait_for_a_beat() {
     let hosts = [server("a", 8, 8), server("b", 8, 8)];
@@ -337,7 +337,7 @@ async fn the_heartbeats_of_an_emitter_are_answered() {
     assert!(sent() >= before + 3, "{} heartbeats", sent() - before);
 }
 
-/// Nobody would send it, nor count it as lost.
+/// Such a frame would be neither sent nor counted as lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_has_said_goodbye_takes_no_message_for_others() {
     let Pair { hosts, peers, ends: [leaves, _stays], .. } = &mut Pair::new().await;
@@ -366,7 +366,7 @@ async fn what_came_before_the_end_of_a_connection_is_delivered() {
     delivers(&hosts[1]).await;
 }
 
-/// A client has just joined a room, and the other server never says that it knows the room.
+/// A client has just joined a room, and the other server never acknowledges the barrier.
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_do_not_wait_for_ever_for_older_ones() {
     for link_ends in [false, true] {

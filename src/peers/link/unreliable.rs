@@ -1,5 +1,5 @@
-//! Volatile messages, gossip and surveys. They do not use the stream of the link: small volatile messages are datagrams, and all others have
-//! a stream for each message. Volatile messages and gossip that cannot be sent at once are dropped.
+//! Receives volatile messages, gossip and surveys. They bypass the link's ordered stream: small volatile messages are datagrams, and all
+//! others use one stream per message. The sender drops volatile messages and gossip that cannot be sent immediately.
 
 use std::collections::VecDeque;
 
@@ -19,15 +19,16 @@ use crate::quic::wire::{Header, LENGTH_BYTES, decode_header, frame_len};
 
 /// The largest gossip message, in bytes. chitchat keeps its messages below 64 KiB.
 const MAX_GOSSIP_BYTES: usize = 80 * 1024;
-/// The most volatile messages that wait for frames which were emitted before them, and how long they wait, in microseconds. A client that
-/// connects meanwhile gets them, too.
+/// How many volatile messages may wait for frames that were emitted before them, and for how long, in microseconds. A client that connects
+/// meanwhile receives them, too.
 const MAX_EARLY: usize = 256;
 const LONGEST_WAIT_US: u64 = 1_000_000;
-/// Small volatile messages of the peer. They keep their place among the frames.
+
+/// The peer's small volatile messages. They are delivered in order with the numbered frames.
 pub(super) struct Datagrams {
     conn: Connection,
     ends: Ends,
-    /// Messages that wait, each with the number of the last frame before it, and when it came.
+    /// Waiting messages, each with the sequence number of the preceding frame and its arrival time.
     early: VecDeque<(Seq, u64, Bytes)>,
 }
 
@@ -46,12 +47,12 @@ impl Datagrams {
         poll_once(self.conn.read_datagram())?.ok()
     }
 
-    /// Takes a message. `delivered` is the last frame that was delivered. Returns the same as [`LinkHost::deliver`](super::LinkHost::deliver).
+    /// Handles a datagram. `delivered` is the last delivered frame. Returns the same as [`LinkHost::deliver`](super::LinkHost::deliver).
     pub(super) fn take(&mut self, mut message: Bytes, delivered: Seq) -> Result<bool, LinkError> {
         let mut after = Seq(0);
         if self.ends.peer.knows(Extension::DatagramSeq) {
             let Some((_, place)) = message.split_last_chunk() else {
-                return Err(LinkError::Violation("a volatile message without its place".into()));
+                return Err(LinkError::Violation("a volatile message without a sequence number".into()));
             };
             after = Seq(u64::from_le_bytes(*place));
             message.truncate(message.len() - size_of::<Seq>());
@@ -60,7 +61,7 @@ impl Datagrams {
         self.release(delivered)
     }
 
-    /// Delivers the messages whose earlier frames were delivered, and those that cannot wait any longer.
+    /// Delivers the messages whose preceding frames were delivered, and any that exceed the wait limits.
     pub(super) fn release(&mut self, delivered: Seq) -> Result<bool, LinkError> {
         let mut is_limited = false;
         while let Some((after, came_us, _)) = self.early.front() {
@@ -87,7 +88,7 @@ pub(super) async fn read_streams(conn: Connection, ends: Ends) -> Result<(), Lin
                 streams.spawn(async move { read_stream(stream, &ends).await });
             }
             Some(done) = streams.join_next() => {
-                // Only a violation of the protocol ends the link. Other errors end only the stream.
+                // Only a protocol violation ends the link. Other errors end only the stream.
                 if let Ok(Err(error @ LinkError::Violation(_))) = done {
                     return Err(error);
                 }
@@ -97,7 +98,7 @@ pub(super) async fn read_streams(conn: Connection, ends: Ends) -> Result<(), Lin
 }
 
 async fn read_stream(mut stream: RecvStream, ends: &Ends) -> Result<(), LinkError> {
-    let still = |_| LinkError::Lost("a stream stood still".into());
+    let still = |_| LinkError::Lost("a stream stalled".into());
     let mut kind = [0u8];
     let first = timeout(STILL_TIME, stream.read_exact(&mut kind)).await.map_err(still)?;
     first.map_err(|error| LinkError::Lost(error.to_string()))?;
@@ -115,7 +116,7 @@ async fn read_stream(mut stream: RecvStream, ends: &Ends) -> Result<(), LinkErro
         let chunk = chunk.map_err(still)?.map_err(|error| LinkError::Lost(error.to_string()))?;
         let Some(chunk) = chunk else { break };
         if kind[0] == VOLATILE {
-            // A large message can delay the heartbeats of the peer, so its data counts as a sign of life.
+            // A large message can delay the peer's heartbeats, so its data counts as a sign of life.
             ends.peer.heard(ends.host.clock().now_ms());
         }
         message.extend_from_slice(&chunk.bytes);
@@ -134,8 +135,8 @@ async fn read_stream(mut stream: RecvStream, ends: &Ends) -> Result<(), LinkErro
         return Ok(());
     }
     if frame_len(&message, &ends.host.limits())?.is_none_or(|length| length + LENGTH_BYTES > message.len()) {
-        // Servers of older versions finish a stream that they give up, instead of resetting it.
-        tracing::debug!(peer = %ends.peer.id, bytes = message.len(), "ignored a part of a volatile message");
+        // Servers of older versions finish a stream that they abandon, instead of resetting it.
+        tracing::debug!(peer = %ends.peer.id, bytes = message.len(), "ignored a truncated volatile message");
         return Ok(());
     }
     volatile_frame(&message.freeze(), ends).map(drop)
@@ -150,7 +151,7 @@ fn volatile_frame(bytes: &Bytes, ends: &Ends) -> Result<bool, LinkError> {
     let frame = bytes.slice(LENGTH_BYTES..);
     let (header, used) = decode_header(&frame)?;
     if !matches!(header, Header::Broadcast(_)) {
-        return Err(LinkError::Violation("a volatile frame that is no broadcast".into()));
+        return Err(LinkError::Violation("a volatile frame that is not a broadcast".into()));
     }
     count(&ends.peer.counters.volatile_received, 1);
     // Never late, because it does not wait in a queue.

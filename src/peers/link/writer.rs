@@ -1,4 +1,7 @@
-//! The writer of a link: writes queued frames, news about rooms and heartbeats to the stream.
+//! The write half of a link: writes queued frames, room interest updates and heartbeats to the stream, in batches.
+//!
+//! Pending joins are flushed before each batch of frames. Under backpressure from QUIC flow control, only the writer waits, and frames
+//! accumulate in the outbox.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -33,14 +36,14 @@ const WRITE_MS: u64 = 20;
 /// system after each use.
 const CHUNK_BYTES: usize = 32 * 1024;
 
-/// The number of frames of a snapshot in one write.
+/// The number of snapshot frames in one write.
 const SNAPSHOT_PARTS: usize = 2;
 
-/// How often [`Writer::gather`] lets other tasks run.
+/// The maximum number of yields in [`Writer::gather`].
 const GATHER_TURNS: usize = 16;
 /// The number of new frames that end [`Writer::gather`].
 const GATHER_FRAMES: u64 = 256;
-/// The longest time of [`Writer::gather`]. Other tasks can take long on a busy server.
+/// The time limit of [`Writer::gather`]. Other tasks can take long on a busy server.
 const GATHER_TIME: Duration = Duration::from_millis(1);
 
 pub(super) struct Writer {
@@ -75,13 +78,13 @@ impl Writer {
         let mut pace = HeartbeatSchedule::new(self.host.config(), Instant::now());
         let mut is_first = true;
         let mut frames: Vec<Frame> = Vec::new();
-        // `sent`: how many updates of the rooms this link has sent. `complete_until_us`: the peer knows of every join before this time.
+        // `sent`: how many room updates this link has sent. `complete_until_us`: the peer knows of every join before this time.
         let (mut sent, mut complete_until_us) = (None, 0);
-        // The frames of a snapshot that are not sent yet.
+        // The unsent frames of a snapshot.
         let mut snapshot = Vec::new().into_iter();
         let (is_emitter, mut members_seen) = (self.peer.slot == PeerSlot::EMITTER, 0);
         let knows_emitted = self.peer.knows(Extension::QueuedBefore);
-        // A new server needs the members, because it links to all of them before it accepts clients.
+        // A new server needs the member list, because it links to all members before it accepts clients.
         self.out.extend(self.host.members(is_emitter, &mut members_seen));
         loop {
             let now = Instant::now();
@@ -97,7 +100,7 @@ impl Writer {
                 self.peer.take(most, WRITE_MS, || self.host.clock().now_ms(), &mut frames);
             let asks_us = self.signals.asks_us.swap(0, Ordering::AcqRel);
             if !frames.is_empty() || asks_us > 0 {
-                // The peer must know of joins before it gets these frames, because it may answer with a message to a new room.
+                // The peer must know of joins before it receives these frames, because it may respond with a message to a new room.
                 self.host.rooms().flush_joins();
             }
             // Messages are sent between the parts of a snapshot. Until the last part, the peer sends every broadcast to this server.
@@ -161,8 +164,8 @@ impl Writer {
         }
     }
 
-    /// Waits a moment if new frames are being queued, so that more of them go into one write. Each write costs a wake-up, a lock and a
-    /// system call, whatever its size. In each turn, every other task that is ready can run once.
+    /// Waits briefly while new frames are being queued, so that the next batch is larger. Each write costs a wake-up, a lock and a system
+    /// call, whatever its size. Each yield lets every other ready task run once.
     async fn gather(&self) {
         let (first, begun) = (self.peer.gathers(self.host.clock().now_ms()), Instant::now());
         let mut last = first;
@@ -176,7 +179,7 @@ impl Writer {
         }
     }
 
-    /// Tells the peer the number of the next frame, and reports the gap before it.
+    /// Sends the next sequence number to the peer, and reports the gap before it.
     fn start(&mut self, first: Seq, gap: &Gap) -> Result<(), LinkError> {
         // Reported even if all frames in the gap are counted already, because requests among them have to end.
         if !gap.numbers.is_empty() {
@@ -198,7 +201,7 @@ impl Writer {
         }))
     }
 
-    /// Ends the stream, because this server is leaving and everything is sent. The last heartbeat acknowledges frames of the peer.
+    /// Ends the stream, because this server is leaving and everything is sent. The last heartbeat acknowledges the peer's frames.
     async fn goodbye(&mut self) -> Result<(), LinkError> {
         self.heartbeat(0)?;
         self.write().await?;
@@ -222,7 +225,7 @@ impl Writer {
             let mut writing = pin!(self.send.write_all_chunks(&mut self.out));
             let poll = poll_fn(|cx| {
                 let written = writing.as_mut().poll(cx);
-                // The link can need long to send this, or to end.
+                // Backpressure or an error: the link may take long to send this, or to end.
                 if !matches!(written, Poll::Ready(Ok(_))) {
                     self.peer.gathered(|| self.host.clock().now_ms());
                 }

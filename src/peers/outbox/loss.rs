@@ -1,11 +1,11 @@
-//! Which lost frames count as lost messages (pure).
+//! Loss accounting: which lost frames count as lost messages (pure).
 //!
-//! Broadcasts, commands for clients and events of the application are messages. The other frames are answers, and requests between servers.
-//! When one of them is lost, the request names the server as missing, or is repeated.
+//! Broadcasts, commands for clients and application events are messages. The other frames are responses and internal requests. When one of
+//! those is lost, the request reports the server as missing, or is retried.
 
 use crate::quic::wire::{Frame, Header, Kind, LENGTH_BYTES, Op, decode_header};
 
-/// The beginning of names that only servers use.
+/// The prefix of internal names, which only servers use.
 const RESERVED: char = '\0';
 
 pub(super) fn is_message(frame: &Frame) -> bool {
@@ -28,7 +28,7 @@ pub(super) fn is_for_all(frame: &Frame) -> bool {
     has(frame, |header| matches!(header, Header::Broadcast(to) if to.rooms.is_empty()))
 }
 
-/// Whether clients that connect to another server get a message there. With connection state recovery, the message has an offset.
+/// Whether clients that reconnect to another server recover this message there. With connection state recovery, it has an offset.
 pub(super) fn is_recovered(frame: &Frame) -> bool {
     has(
         frame,

@@ -1,11 +1,10 @@
-//! The queue of numbered frames for a peer. A frame stays in the queue until the peer has acknowledged it (pure).
+//! The retransmit queue of numbered frames for a peer. A frame stays queued until the peer acknowledges it, or it is evicted (pure).
 //!
-//! The number of a frame is its place among all frames for the peer. Frames do not carry their numbers: each link begins with a
-//! [`Header::Start`], which has the number of the first frame.
+//! A frame's sequence number is its position among all frames for the peer. Frames do not carry their numbers: each link begins with a
+//! [`Header::Start`](crate::quic::wire::Header::Start), which has the first sequence number.
 //!
-//! Frames can be given up before the peer has them, for example to free memory. When the link comes to the place of such frames, it sends
-//! another [`Header::Start`] with the number of the next frame. The numbers in between are a gap: these frames are lost, and both servers
-//! count them.
+//! Frames can be evicted before the peer has them, for example to free memory. When the link reaches their position, it sends another
+//! `Header::Start` with the next sequence number. The numbers in between are a gap: these frames are lost, and both servers count them.
 
 mod loss;
 mod ranges;
@@ -20,55 +19,55 @@ use self::ranges::Ranges;
 use crate::base::ids::Seq;
 use crate::quic::wire::{Frame, Kind, Resume};
 
-/// When messages and other frames alternate this often among those that were given up, further ones count as messages.
+/// When messages and other frames alternate this often among the evicted frames, further ones all count as messages.
 const MAX_RANGES: usize = 1024;
 
-/// The frames for one run of a peer.
+/// The backlog of frames for one peer incarnation.
 ///
 /// A link calls [`resume`](Self::resume) when it comes up and [`link_ended`](Self::link_ended) when it has ended. In between it takes the
 /// frames that [`push`](Self::push) has added with [`take`](Self::take), and removes them with [`ack`](Self::ack).
 ///
-/// These functions give frames up: [`drop_oldest`](Self::drop_oldest) to free memory, [`expire`](Self::expire) after a long time without a
+/// These methods evict frames: [`drop_oldest`](Self::drop_oldest) to free memory, [`expire`](Self::expire) after a long time without a
 /// link, [`give_up`](Self::give_up) and [`reject`](Self::reject) if the peer cannot read them, and [`clear`](Self::clear) when the peer has
-/// gone. [`miss`](Self::miss) is for messages that were lost before they were queued. A frame counts as lost only if clients of the peer
-/// miss it, as far as this server knows: see [`missed`], [`is_idle`](Self::is_idle) and [`ended`](Self::ended).
+/// gone. [`miss`](Self::miss) is for messages that were lost before they were queued. A frame counts as lost only if the peer's clients
+/// miss it, as far as this server knows: see [`loss`], [`is_idle`](Self::is_idle) and [`ended`](Self::ended).
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub(super) epoch: u64,
     frames: VecDeque<Queued>,
-    /// The number of the last frame in the queue.
+    /// The sequence number of the last queued frame.
     pub(super) last: Seq,
-    /// The last frame that this link has sent. A new link goes on after `acked`.
+    /// The last frame that this link has sent. A new link retransmits everything after `acked`.
     pub(super) sent: Seq,
     /// The last frame that any link has sent.
     pub(super) reached: Seq,
     /// The last acknowledged frame. The peer has all frames up to it, or knows that they are lost.
     acked: Seq,
-    /// When the frames were queued: the first frame of each run of frames with the same time, and this time.
+    /// The enqueue times, run-length encoded: the first frame of each series with the same time, and that time.
     times: VecDeque<(Seq, u64)>,
-    /// Set between [`gathers`](Self::gathers) and [`gathered`](Self::gathered): the number of the last frame before, and the time.
+    /// Set between [`gathers`](Self::gathers) and [`gathered`](Self::gathered): the last sequence number before the batch, and its start
+    /// time.
     gathers: Option<(Seq, u64)>,
-    /// The place of the last queued frame among all messages of this server: see [`push`](Self::push). Each frame has only the lowest 32
-    /// bits.
+    /// The position of the last queued frame in this server's emit order: see [`push`](Self::push). Each frame stores only the low 32 bits.
     number: u64,
     /// The bytes of all frames in the queue, as on the wire.
     pub(crate) bytes: usize,
-    /// The part of `bytes` that belongs to answers.
+    /// The part of `bytes` that belongs to responses.
     pub(crate) response_bytes: usize,
-    /// The numbers above `acked` that are already counted as lost, or that nobody misses.
+    /// The sequence numbers above `acked` that are already counted as lost, or that no client misses.
     lost: Ranges,
-    /// The numbers above `acked` that were given up and are no [messages](missed).
+    /// The sequence numbers above `acked` that were evicted and are not [messages](loss).
     silent: Ranges,
-    /// Whether the peer has told that it has no clients.
+    /// Whether the peer has reported that it has no clients.
     pub(super) is_idle: bool,
-    /// Whether clients of the peer recover elsewhere what they miss.
+    /// Whether the peer's clients recover missed messages on another server.
     pub(super) recovers: bool,
-    /// Set after the process of the peer has [`ended`](Self::ended): the last frame that its clients miss.
+    /// Set after the peer's process has [`ended`](Self::ended): the last frame that its clients miss.
     last_missed: Option<Seq>,
     /// The epoch that the peer sent on the last link. A different epoch means that the peer has forgotten this server.
     peer_epoch: Option<u64>,
     is_linked: bool,
-    /// Set when this server leaves and has sent everything. The queue takes no more frames then.
+    /// Set when this server is leaving and has sent everything. The queue then accepts no more frames.
     pub(crate) is_over: bool,
     /// Whether the peer ended the last link because of a frame.
     is_rejected: bool,
@@ -82,24 +81,24 @@ pub(crate) struct Outbox {
 struct Queued {
     /// None if the frame is lost.
     frame: Option<Frame>,
-    /// The lowest bits of [`Outbox::number`] when the frame was queued.
+    /// The low bits of [`Outbox::number`] when the frame was queued.
     number: u32,
 }
 
-/// Frames that the peer never gets.
+/// Frames that the peer never receives.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Gap {
     pub(crate) numbers: Range<u64>,
     /// How many of these frames are messages that clients miss and that were not counted before, as far as this server knows.
     pub(crate) frames: u64,
-    /// How many of these frames are messages. The peer gets this number and counts them as lost if it had clients.
+    /// How many of these frames are messages. The peer receives this count, and counts them as lost if it had clients.
     pub(crate) messages: u64,
 }
 
 /// The next thing to send.
 #[derive(Debug)]
 pub(crate) enum Next<'o> {
-    /// The number of the next frame. The frames in the gap before it were given up.
+    /// The next sequence number. The frames in the gap before it were evicted.
     Start(Seq, Gap),
     Frame(&'o Frame),
 }
@@ -130,8 +129,8 @@ impl Outbox {
         self.sent < self.last
     }
 
-    /// Adds a frame. `number` is its place among all messages of this server, in the order in which they were emitted, or 0 if it has none.
-    /// `at_ms` is when a message that is sent late was emitted. Returns the number of the frame in this queue.
+    /// Adds a frame and returns its sequence number. `number` is its position in this server's emit order, or 0 if it has none. `at_ms` is
+    /// the emit time of a message that is sent late.
     pub(crate) fn push(
         &mut self,
         frame: Frame,
@@ -145,14 +144,14 @@ impl Outbox {
         self.put(Some(frame), number, at_ms.or(gathers_ms).unwrap_or_else(now_ms))
     }
 
-    /// Notes that the link takes the next frames in a moment. Until then, new frames get the time `now_ms`, which
-    /// [`gathered`](Self::gathered) corrects. Reading the clock for each frame would take a thirtieth of the time of a small message.
+    /// Begins a batch, which the link will take shortly. Until then, new frames get the timestamp `now_ms`, which
+    /// [`gathered`](Self::gathered) corrects. Reading the clock for each frame would cost a thirtieth of a small message's time.
     pub(crate) fn gathers(&mut self, now_ms: u64) {
         self.gathers.get_or_insert((self.last, now_ms));
     }
 
-    /// Sets the frames that were added since [`gathers`](Self::gathers) to the current time. Other tasks may have delayed the link, and the
-    /// time of a frame must not be too early.
+    /// Ends the batch, and stamps the frames added since [`gathers`](Self::gathers) with the current time. Other tasks may have delayed the
+    /// link, and a frame's timestamp must not be too early.
     pub(crate) fn gathered(&mut self, now_ms: impl FnOnce() -> u64) {
         let Some((last, since_ms)) = self.gathers.take() else { return };
         if last == self.last {
@@ -163,14 +162,14 @@ impl Outbox {
         new.filter(|(_, time_ms)| *time_ms == since_ms).for_each(|(_, time_ms)| *time_ms = now_ms);
     }
 
-    /// The first frame in the queue that was emitted after the message with this place.
+    /// The first queued frame that was emitted after the message with this position in the emit order.
     pub(crate) fn first_after(&self, number: u64) -> Option<Seq> {
         let place = |queued: &Queued| before(self.number, queued.number);
         let before = self.frames.partition_point(|queued| place(queued) <= number);
         (before < self.frames.len()).then(|| Seq(self.first().0 + before as u64))
     }
 
-    /// Gives numbers to messages that were lost before they were queued, so that the peer notices the gap.
+    /// Assigns sequence numbers to messages that were lost before they were queued, so that the peer detects the gap.
     pub(crate) fn miss(&mut self, frames: u64, now_ms: u64) -> Gap {
         let first = self.last.next().0;
         if self.frames.is_empty() {
@@ -185,7 +184,7 @@ impl Outbox {
         self.lose(missed)
     }
 
-    /// Gives up frames that the peer cannot read. They keep their numbers, so that the peer notices the gap.
+    /// Evicts frames that the peer cannot read. They keep their sequence numbers, so that the peer detects the gap.
     pub(crate) fn give_up(&mut self, is_unreadable: impl Fn(&Frame) -> bool) {
         for queued in &mut self.frames {
             if let Some(frame) = queued.frame.take_if(|frame| is_unreadable(frame)) {
@@ -195,13 +194,13 @@ impl Outbox {
         }
     }
 
-    /// Uses up a number without a frame, so that the peer notices a gap. To be called after [`clear`](Self::clear).
+    /// Consumes a sequence number without a frame, so that the peer detects a gap. Call it after [`clear`](Self::clear).
     pub(crate) fn skip(&mut self) {
         self.last = self.last.next();
         self.forgo(self.last.0, false);
     }
 
-    /// The process of the peer has ended. Since `since_ms`, its clients are on other servers and get the messages there.
+    /// Records that the peer's process has ended. Since `since_ms`, its clients are on other servers and receive the messages there.
     pub(crate) fn ended(&mut self, since_ms: u64) {
         if self.last_missed.is_some() {
             return;
@@ -219,12 +218,12 @@ impl Outbox {
     }
 
     fn put(&mut self, frame: Option<Frame>, number: u64, since_ms: u64) -> Seq {
-        // Places must ascend in the queue, so a late message gets the place of the frame before it. In an empty queue it keeps its own,
-        // lower place. Otherwise the next late message would seem to be older than this one.
+        // Positions must ascend in the queue, so a late message gets the position of the frame before it. In an empty queue it keeps its
+        // own, lower position. Otherwise the next late message would seem to be older than this one.
         self.number = if self.frames.is_empty() { number } else { self.number.max(number) };
         self.frames.push_back(Queued { frame, number: self.number as u32 });
         self.last = self.last.next();
-        // While the link gathers frames, the time of older ones must not change.
+        // A batch must not share a timestamp entry with older frames, whose time must not change.
         let is_older = |(first, _): &(Seq, u64)| self.gathers.is_some_and(|(before, _)| *first <= before);
         if self.times.back().is_none_or(|time| time.1 != since_ms || is_older(time)) {
             self.times.push_back((self.last, since_ms));
@@ -265,19 +264,19 @@ impl Outbox {
         self.frames[place(next)].frame.as_ref().map(Next::Frame)
     }
 
-    /// Removes the frames up to `seq`, because the peer has applied them. Returns whether this is new.
+    /// Removes the frames up to `seq`, because the peer has applied them. Returns whether the acknowledgement is new.
     pub(crate) fn ack(&mut self, seq: Seq) -> bool {
         let before = self.acked;
         self.advance(seq.min(self.sent));
         self.acked != before
     }
 
-    /// Begins a new link, on which the peer has said which frame it applied last. Sending goes on after this frame. Returns the number of
-    /// the first frame on the link, and a frame that was given up because the peer rejects it.
+    /// Begins a new link, on which the peer has reported its last applied frame. Everything after that frame is retransmitted. Returns the
+    /// link's first sequence number, and any frame that was evicted because the peer keeps rejecting it.
     ///
     /// The peer may know no frame of this epoch. If its own epoch is the same as on the last link, it has applied none. Otherwise it has
-    /// forgotten this server, and may have applied the frames that were sent but not acknowledged. These frames are given up and counted as
-    /// lost, because the peer must not get a frame twice.
+    /// forgotten this server, and may have applied the frames that were sent but not acknowledged. These frames are evicted and counted as
+    /// lost, because the peer must not receive a frame twice.
     pub(crate) fn resume(&mut self, theirs: &Resume) -> (Seq, Option<Frame>) {
         let has_same_memory = self.peer_epoch.replace(theirs.epoch) == Some(theirs.epoch);
         let remembered = theirs.received.filter(|(epoch, _)| *epoch == self.epoch).map(|(_, seq)| Seq(seq));
@@ -298,7 +297,7 @@ impl Outbox {
             && self.rejected.replace(oldest) == Some(oldest)
         {
             rejected = self.pop().and_then(|queued| queued.frame);
-            // If the next link ends in the same way, the next frame is given up.
+            // If the next link ends in the same way, the next frame is evicted.
             self.rejected = Some(self.first());
         }
         self.sent = self.acked;
@@ -306,7 +305,7 @@ impl Outbox {
         (self.sent.next(), rejected)
     }
 
-    /// Ends the link. Frames that it has sent stay in the queue until the next [`resume`](Self::resume) tells whether the peer has them.
+    /// Ends the link. Its sent frames stay queued until the next [`resume`](Self::resume) shows whether the peer has them.
     pub(crate) fn link_ended(&mut self, now_ms: u64) {
         // Frames that are queued from now on may wait for long.
         self.gathered(|| now_ms);
@@ -315,9 +314,9 @@ impl Outbox {
         }
     }
 
-    /// After `window_ms` without a link, gives up the frames that were queued more than `window_ms` ago. Shorter breaks cost no frames,
-    /// even if there are many. Returns only frames that were never sent, because the peer may have the others. The next
-    /// [`resume`](Self::resume) tells.
+    /// After `window_ms` without a link, evicts the frames that were queued more than `window_ms` ago. Shorter outages cost no frames, even
+    /// if there are many. Returns only frames that were never sent: the peer may have the others, as the next [`resume`](Self::resume) will
+    /// show.
     pub(crate) fn expire(&mut self, now_ms: u64, window_ms: u64) -> Gap {
         let before_ms = now_ms.saturating_sub(window_ms);
         let first = self.first();
@@ -327,21 +326,21 @@ impl Outbox {
         self.lose_unsent(first)
     }
 
-    /// Gives up the oldest frame to free memory. Returns an empty gap if the frame was sent, because the peer may have it. Returns none if
-    /// there is no frame.
+    /// Evicts the oldest frame to free memory. Returns an empty gap if the frame was sent, because the peer may have it. Returns `None` if
+    /// the queue is empty.
     pub(crate) fn drop_oldest(&mut self) -> Option<Gap> {
         let first = self.first();
         self.pop()?;
         Some(self.lose_unsent(first))
     }
 
-    /// Notes that the peer ends the link because of a frame. If it does so twice without applying a frame in between, the next
-    /// [`resume`](Self::resume) gives up the oldest frame. Otherwise this frame would block all frames behind it.
+    /// Records that the peer ended the link because of a frame. If it does so twice without applying a frame in between, the next
+    /// [`resume`](Self::resume) evicts the oldest frame. Otherwise this frame would block all frames behind it.
     pub(crate) fn reject(&mut self) {
         self.is_rejected = true;
     }
 
-    /// Gives up all frames, because the peer has gone. If it comes back, numbers and epoch go on, and it gets the size of the gap.
+    /// Evicts all frames, because the peer has gone. If it returns, sequence numbers and epoch continue, and it learns the size of the gap.
     pub(crate) fn clear(&mut self) -> Gap {
         self.give_up_oldest(self.frames.len());
         (self.frames, self.times) = Default::default();
@@ -349,12 +348,12 @@ impl Outbox {
         self.lose(self.acked.0 + 1..self.last.0 + 1)
     }
 
-    /// The number of the oldest frame in the queue, or of the next frame if the queue is empty.
+    /// The sequence number of the oldest queued frame, or of the next frame if the queue is empty.
     fn first(&self) -> Seq {
         Seq(self.last.0 + 1 - self.frames.len() as u64)
     }
 
-    /// Notes which of the oldest frames nobody misses. They are removed afterwards.
+    /// Marks which of the `count` oldest frames no client misses. The caller removes them afterwards.
     fn give_up_oldest(&mut self, count: usize) {
         let first = self.first().0;
         for place in 0..count.min(self.frames.len()) {
@@ -367,7 +366,7 @@ impl Outbox {
         }
     }
 
-    /// Notes a number that nobody misses.
+    /// Excludes a sequence number from the loss count.
     fn forgo(&mut self, number: u64, is_message: bool) {
         if self.lost.len() < MAX_RANGES {
             self.lost.add(number..number + 1);
@@ -377,7 +376,7 @@ impl Outbox {
         }
     }
 
-    /// Gives up the oldest frame.
+    /// Evicts the oldest frame.
     fn pop(&mut self) -> Option<Queued> {
         self.give_up_oldest(1);
         let queued = self.frames.pop_front()?;
@@ -397,7 +396,7 @@ impl Outbox {
         self.removed();
     }
 
-    /// Frees what belonged to frames that were removed.
+    /// Frees the timestamps and the capacity of removed frames.
     fn removed(&mut self) {
         let first = self.first();
         while self.times.get(1).is_some_and(|(next, _)| *next <= first) {
@@ -421,12 +420,12 @@ impl Outbox {
         self.remove(seq);
     }
 
-    /// Counts frames as lost that were just given up, from `first` on, if no link has sent them.
+    /// Counts the just-evicted frames from `first` on as lost, unless a link has sent them.
     fn lose_unsent(&mut self, first: Seq) -> Gap {
         self.lose(first.0.max(self.reached.0 + 1)..self.first().0)
     }
 
-    /// Counts the messages among these numbers as lost, unless nobody misses them or they were counted before.
+    /// Counts the messages among these numbers as lost, unless no client misses them or they were counted before.
     fn lose(&mut self, numbers: Range<u64>) -> Gap {
         if numbers.is_empty() {
             return Gap::default();
@@ -451,7 +450,7 @@ fn shrink<T>(queue: &mut VecDeque<T>) {
     }
 }
 
-/// The last number up to `newest` with these lowest bits.
+/// The highest number up to `newest` with these low 32 bits.
 fn before(newest: u64, lowest: u32) -> u64 {
     newest.saturating_sub((newest as u32).wrapping_sub(lowest).into())
 }

@@ -1,9 +1,9 @@
-//! A set of numbers, stored as ranges.
+//! A set of sequence numbers, stored as ranges.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// The numbers of some frames, as ranges in ascending order.
+/// The ranges are non-empty and ascending, and neither overlap nor touch.
 #[derive(Debug, Default)]
 pub(super) struct Ranges(VecDeque<Range<u64>>);
 

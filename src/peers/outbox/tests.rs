@@ -20,7 +20,7 @@ const LIMITS: FrameLimits = FrameLimits { max_frame_bytes: usize::MAX, max_room_
 
 #[derive(Debug, Clone)]
 enum Op {
-    /// A message, or an answer, which nobody misses.
+    /// A message, or a response, which does not count as a loss.
     Push {
         message: bool,
     },
@@ -41,7 +41,7 @@ enum Op {
     Reject,
     /// Messages are lost before they are queued.
     Miss(u64),
-    /// The peer is given up, and will come back.
+    /// The peer is retired, and will return.
     GiveUp,
 }
 
@@ -78,7 +78,7 @@ fn random_ops(random: &mut Unstructured<'_>, trouble: Trouble) -> Result<Vec<Op>
 
 #[derive(Debug)]
 enum Item {
-    /// The next frame has this number, and so many messages before it are missing.
+    /// The next frame has this sequence number, and this many messages before it are missing.
     Start(Seq, u64),
     Frame(u64),
 }
@@ -92,7 +92,7 @@ struct Model {
     wire: Option<VecDeque<Item>>,
     arrived: Vec<u64>,
     pushed: u64,
-    /// The numbers that are no messages.
+    /// The sequence numbers of frames that are not messages.
     silent: BTreeSet<u64>,
     /// Messages that were counted as lost by the sender and by the receiver.
     lost: u64,
@@ -244,7 +244,7 @@ fn run(ops: &[Op], trouble: Trouble) {
     };
     assert!(
         is_right,
-        "of {pushed}, {arrived} arrived, the sender lost {lost}, and the receiver was told of {gap}"
+        "of {pushed}, {arrived} arrived, the sender lost {lost}, and the receiver counted {gap}"
     );
 }
 
@@ -290,7 +290,7 @@ fn clients_of_a_dead_server_miss_what_comes_before_they_are_elsewhere() {
         outbox.ended(1_000);
         outbox.push(message(&[], except, 0, &budget), 0, None, || 10_000);
         let lost = outbox.expire(9_500, 1_000).frames + outbox.clear().frames;
-        // It was only cut off, and knows its clients.
+        // The server was only partitioned, and knows whether it had clients.
         let _ = outbox.resume(&Inbox::default().resume(1));
         outbox.push(message(&[], except, 0, &budget), 0, None, || 20_000);
         let Some(Next::Start(_, gap)) = outbox.take() else { panic!("the peer has to notice the gap") };
@@ -409,7 +409,7 @@ fn frames_that_the_link_gathers_get_the_time_when_it_takes_them() {
     push(&mut outbox, None, 60);
     outbox.gathered(|| 60);
     push(&mut outbox, None, 70);
-    // Without a link, nobody would correct the time.
+    // Without a link, nothing would correct the timestamp.
     outbox.gathers(70);
     push(&mut outbox, None, 80);
     outbox.link_ended(80);
@@ -420,7 +420,7 @@ fn frames_that_the_link_gathers_get_the_time_when_it_takes_them() {
         times.push(since_ms);
     }
     assert_eq!(times, [10, 60, 5, 60, 70, 80, 90]);
-    // The times go with their frames.
+    // Timestamps are removed with their frames.
     outbox.ack(Seq(3));
     assert_eq!((outbox.oldest_ms(), outbox.times.len()), (Some(60), 4));
     outbox.ack(Seq(7));

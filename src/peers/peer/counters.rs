@@ -1,11 +1,11 @@
-//! The counters of one peer.
+//! Per-peer traffic and loss counters.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::base::event::DropReason;
 use crate::quic::wire::Kind;
 
-/// The counters of one run of a peer.
+/// The counters of one peer incarnation.
 #[derive(Debug, Default)]
 pub(crate) struct PeerCounters {
     /// Frames that were sent, by [`Kind`].
@@ -15,7 +15,7 @@ pub(crate) struct PeerCounters {
     pub(crate) volatile_sent: AtomicU64,
     pub(crate) volatile_received: AtomicU64,
     pub(crate) duplicates: AtomicU64,
-    /// How often messages of the peer were delivered before older ones, because these did not arrive in time.
+    /// How often messages from the peer were delivered out of order, because older ones did not arrive in time.
     pub(crate) unordered: AtomicU64,
     /// Frames to the peer that were lost.
     pub(crate) lost_sent: AtomicU64,
@@ -40,7 +40,7 @@ impl Traffic {
     }
 }
 
-/// Adds up consecutive frames of the same kind, and counts them at once. Counting each frame would take longer than reading it.
+/// Batches counter updates for consecutive frames of the same kind. Counting each frame would take longer than reading it.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     kind: usize,

@@ -1,4 +1,6 @@
-//! The shared state of one run of another server: its queue of frames, its link and its counters.
+//! The shared state of one incarnation of another server: its frame queue, its link and its counters.
+//!
+//! Queueing a frame never waits, with or without a link. Senders that accept backpressure wait in [`Peer::has_room`] first.
 
 pub(crate) mod counters;
 mod state;
@@ -23,8 +25,8 @@ use crate::quic::endpoint::MAX_FORWARDED;
 use crate::quic::wire::extensions::{Extension, Extensions};
 use crate::quic::wire::{Frame, Kind, Resume};
 
-/// The pause between two heartbeats of an idle link. The peer must hear from this server before its `silence_limit` is over, even if this
-/// process stands still for two seconds.
+/// The heartbeat interval of an idle link. A heartbeat must reach the peer within its `silence_limit`, even if this process stalls for two
+/// seconds.
 pub(crate) const IDLE_PAUSE_MS: u64 = 2_000;
 
 /// Another server, or an emitter.
@@ -35,44 +37,44 @@ pub(crate) struct Peer {
     pub(crate) slot: PeerSlot,
     /// The address at which the peer can be dialled.
     pub(crate) advertise: std::net::SocketAddr,
-    /// The protocol extensions that the peer knows. Not set before the first link.
+    /// The protocol extensions that the peer supports. Not set before the first link.
     extensions: OnceLock<Extensions>,
     outbox: Mutex<Outbox>,
     /// None while a link uses the inbox.
     pub(super) inbox: Mutex<Option<Inbox>>,
-    /// Messages of the last link that wait for older ones. Taken by the next link.
+    /// Messages that the last link held back for older ones. Taken by the next link.
     pub(crate) held: Mutex<ReorderBuffer>,
-    /// What the last link has measured of the clocks.
+    /// The clock offset that the last link measured.
     pub(crate) last_difference: Mutex<ClockOffset>,
     /// A [`LinkState`].
     state: AtomicU8,
     link: ArcSwapOption<Link>,
-    /// Whether the peer has a replay log, and whether it has begun to hand that over.
+    /// Whether the peer has a replay log, and whether it has begun the handover of that log.
     has_log: AtomicBool,
     is_handing_over: AtomicBool,
-    /// Since when broadcasts are queued for the peer, in microseconds on the clock of this server.
+    /// Since when broadcasts are queued for the peer, in microseconds on the local clock.
     pub(crate) added_us: u64,
-    /// The last frame of the peer that this server has applied.
+    /// The sequence number of the peer's last frame that this server has applied.
     pub(crate) applied: AtomicU64,
-    /// When data last arrived from the peer, in milliseconds on the clock of this server.
+    /// When data last arrived from the peer, in milliseconds on the local clock.
     heard_ms: AtomicU64,
-    /// The difference between the two clocks that heartbeats report to the peer, in microseconds. `i64::MAX` if it is not known.
+    /// The clock offset that heartbeats report to the peer, in microseconds. `i64::MAX` if it is unknown.
     pub(crate) difference_us: AtomicI64,
-    /// The connection for requests of clients whose sessions are on the peer. It is dialled with the first request.
+    /// The connection that forwards client requests whose sessions are on the peer. It is dialled on the first request.
     pub(crate) for_forwarding: tokio::sync::Mutex<Option<quinn::Connection>>,
     /// Limits the number of streams on this connection.
     pub(crate) forwarding_permits: Arc<Semaphore>,
-    /// Wakes the writer of the link.
+    /// Wakes the link's writer.
     pub(crate) wake: Notify,
-    /// Wakes the writer of the link for broadcasts, which can [wait](crate::peers::link::CpuLoad).
+    /// Wakes the link's writer for broadcasts, which may be [batched](crate::peers::link::CpuLoad).
     pub(super) has_broadcasts: Notify,
     /// Wakes tasks that wait in [`until`](Self::until).
     changed: Notify,
     pub(crate) counters: Arc<PeerCounters>,
 }
 
-/// The state of a peer that was given up. It is kept in case the peer comes back. Then the numbers of the frames continue, so both servers
-/// find out which frames were lost, and no frame arrives twice.
+/// The state of a retired peer, kept in case the peer returns. Sequence numbers then continue, so both servers detect which frames were
+/// lost, and no frame arrives twice.
 #[derive(Debug)]
 pub(crate) struct Memory {
     outbox: Outbox,
@@ -81,8 +83,8 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// Counts messages for the peer that were lost after its queue was closed. If the peer also `waits` for answers, it notices a gap even
-    /// without messages, and asks again.
+    /// Counts messages for the peer that were lost after its queue was closed. If the peer also `waits` for responses, it sees a gap even
+    /// without lost messages, and repeats its requests.
     pub(crate) fn miss(&mut self, messages: u64, waits: bool) -> Gap {
         if waits {
             self.outbox.skip();
@@ -91,9 +93,9 @@ impl Memory {
     }
 }
 
-/// The result of [`Peer::take`], beside the frames.
+/// The result of [`Peer::take`], apart from the frames.
 pub(crate) struct Taken {
-    /// Set if a gap follows the taken frames: the number of the first frame after the gap, and the gap.
+    /// Set if a gap follows the taken frames: the first sequence number after the gap, and the gap.
     pub(crate) start: Option<(Seq, Gap)>,
     /// The latest time at which one of the frames was queued. None if no frame was taken.
     pub(crate) last_ms: Option<u64>,
@@ -135,7 +137,7 @@ impl Peer {
         }
     }
 
-    /// Continues with the state of an earlier queue for the same run of the peer.
+    /// Continues with the state of an earlier queue for the same peer incarnation.
     pub(crate) fn with_memory(self, Memory { outbox, inbox, counters }: Memory) -> Self {
         Self { outbox: Mutex::new(outbox), inbox: Mutex::new(Some(inbox)), counters, ..self }
     }
@@ -157,7 +159,7 @@ impl Peer {
         gap
     }
 
-    /// Queues a frame: see [`Outbox::push`]. Returns the number of the frame. Fails with [`DropReason::PeerGone`], or with
+    /// Queues a frame: see [`Outbox::push`]. Returns its sequence number. Fails with [`DropReason::PeerGone`], or with
     /// [`DropReason::TooLarge`] if the peer cannot read the frame.
     pub(crate) fn push(
         &self,
@@ -186,12 +188,12 @@ impl Peer {
         Ok(seq)
     }
 
-    /// As [`Outbox::first_after`]. None if the peer does not know [`Extension::JoinBarrier`].
+    /// As [`Outbox::first_after`]. `None` if the peer does not support [`Extension::JoinBarrier`].
     pub(crate) fn first_after(&self, number: u64) -> Option<Seq> {
         if self.knows(Extension::JoinBarrier) { self.outbox.lock().first_after(number) } else { None }
     }
 
-    /// Takes no more frames, because this server leaves. Returns false if a frame still has to be sent.
+    /// Stops accepting frames, because this server is leaving. Returns false, and keeps accepting them, if a frame is still unsent.
     pub(crate) fn end_queue(&self) -> bool {
         let mut outbox = self.outbox.lock();
         outbox.is_over = !outbox.has_unsent();
@@ -203,7 +205,7 @@ impl Peer {
         count(&self.counters.dropped[reason as usize], 1);
     }
 
-    /// Notes that the link takes the next frames in a moment: see [`Outbox::gathers`]. Returns the number of the last frame.
+    /// Begins a write batch: see [`Outbox::gathers`]. Returns the last sequence number.
     pub(crate) fn gathers(&self, now_ms: u64) -> Seq {
         let mut outbox = self.outbox.lock();
         outbox.gathers(now_ms);
@@ -226,7 +228,7 @@ impl Peer {
             if outbox.sent >= known
                 && let Some((since_ms, last)) = outbox.unsent_since()
             {
-                // Frames are not always in the order of time, because a broadcast for a late join has its original time.
+                // Frames are not always in time order, because a broadcast for a late join keeps its original time.
                 if since_ms.abs_diff(*first_ms.get_or_insert(since_ms)) > max_ms {
                     break;
                 }
@@ -249,12 +251,12 @@ impl Peer {
         Taken { start, last_ms }
     }
 
-    /// Notes that the link may not take the next frames soon: see [`Outbox::gathered`].
+    /// Ends the write batch, because the link may not take the next frames soon: see [`Outbox::gathered`].
     pub(crate) fn gathered(&self, now_ms: impl FnOnce() -> u64) {
         self.outbox.lock().gathered(now_ms);
     }
 
-    /// Removes the frames up to `seq`, because the peer has applied them. Returns whether this is new.
+    /// Removes the frames up to `seq`, because the peer has applied them. Returns whether the acknowledgement is new.
     pub(crate) fn ack(&self, seq: Seq) -> bool {
         let is_new = self.outbox.lock().ack(seq);
         if is_new {
@@ -263,7 +265,7 @@ impl Peer {
         is_new
     }
 
-    /// Begins a link. Returns the number of its first frame: see [`Outbox::resume`].
+    /// Begins a link. Returns its first sequence number: see [`Outbox::resume`].
     pub(crate) fn resume(&self, theirs: &Resume) -> Seq {
         let (first, rejected) = self.outbox.lock().resume(theirs);
         if let Some(frame) = rejected {
@@ -281,7 +283,7 @@ impl Peer {
         inbox.as_ref().map_or(Resume { epoch, received: None }, |inbox| inbox.resume(epoch))
     }
 
-    /// Notes that data has arrived from the peer. This can be a part of a frame.
+    /// Records that data has arrived from the peer, even a partial frame.
     pub(crate) fn heard(&self, now_ms: u64) {
         self.heard_ms.store(now_ms, Ordering::Relaxed);
     }
@@ -300,18 +302,18 @@ impl Peer {
             && (silent_ms >= quiet_ms + IDLE_PAUSE_MS || self.depth().2.is_some_and(has_waited))
     }
 
-    /// Notes whether the peer has clients, and whether these recover elsewhere what they miss.
+    /// Records whether the peer has clients, and whether they recover missed messages on another server.
     pub(crate) fn set_clients(&self, has_clients: bool, recovers: bool) {
         let mut outbox = self.outbox.lock();
         (outbox.is_idle, outbox.recovers) = (!has_clients, recovers);
     }
 
-    /// Notes that the process of the peer has ended: see [`Outbox::ended`].
+    /// Records that the peer's process has ended: see [`Outbox::ended`].
     pub(crate) fn ended(&self, since_ms: u64) {
         self.outbox.lock().ended(since_ms);
     }
 
-    /// Whether a message to the peer gets into a replay log that will last.
+    /// Whether a message to the peer is stored in a replay log that is not being handed over.
     pub(crate) fn is_replica(&self) -> bool {
         self.has_log.load(Ordering::Relaxed)
             && !self.is_handing_over.load(Ordering::Relaxed)
@@ -328,14 +330,14 @@ impl Peer {
         self.is_handing_over.store(true, Ordering::Relaxed);
     }
 
-    /// Gives up frames that have waited too long without a link: see [`Outbox::expire`].
+    /// Evicts frames that have waited too long without a link: see [`Outbox::expire`].
     pub(crate) fn expire(&self, now_ms: u64, window_ms: u64) -> Gap {
         let gap = self.outbox.lock().expire(now_ms, window_ms);
         self.changed.notify_waiters();
         gap
     }
 
-    /// Gives up the oldest frames until at most `bytes` are left in the queue, or until `is_enough` is true.
+    /// Evicts the oldest frames until at most `bytes` are left in the queue, or until `is_enough` is true.
     pub(crate) fn shrink(&self, bytes: usize, is_enough: impl Fn() -> bool) -> Gap {
         let (mut outbox, mut lost) = (self.outbox.lock(), Gap::default());
         while outbox.bytes > bytes && !is_enough() {
@@ -350,12 +352,12 @@ impl Peer {
         lost
     }
 
-    /// Notes that the peer ends the link because of a frame: see [`Outbox::reject`].
+    /// Records that the peer ended the link because of a frame: see [`Outbox::reject`].
     pub(crate) fn reject(&self) {
         self.outbox.lock().reject();
     }
 
-    /// Closes the queue, because the peer has gone for good. Returns the frames that were still in it.
+    /// Closes the queue, because the peer is permanently gone. Returns the gap for the frames that were still in it.
     pub(crate) fn close(&self) -> Gap {
         let gap = {
             let mut outbox = self.outbox.lock();
@@ -374,7 +376,7 @@ impl Peer {
     /// [`Dead`](LinkState::Dead). Returns false, and does nothing, if there is a link or the peer has gone.
     pub(crate) fn without_link(&self, new: LinkState) -> bool {
         let next = |state| match LinkState::ALL[usize::from(state)] {
-            // The first link is still being made.
+            // The first link is still being established.
             LinkState::New if new == LinkState::Down => Some(state),
             LinkState::New | LinkState::Down | LinkState::Unreachable | LinkState::Dead => Some(new as u8),
             LinkState::Syncing | LinkState::Up | LinkState::Gone => None,
@@ -382,7 +384,7 @@ impl Peer {
         self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, next).is_ok()
     }
 
-    /// Notes that the rooms of the peer are known. Returns whether this is new.
+    /// Records that the peer's rooms are known. Returns whether the state changed.
     pub(crate) fn synced(&self) -> bool {
         let (from, to) = (LinkState::Syncing as u8, LinkState::Up as u8);
         self.state.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
@@ -392,36 +394,36 @@ impl Peer {
         self.link.load_full()
     }
 
-    /// The protocol extensions that the peer knows. None before its first link.
+    /// The protocol extensions that the peer supports. `None` before its first link.
     pub(crate) fn extensions(&self) -> Option<&Extensions> {
         self.extensions.get()
     }
 
-    /// Whether the peer knows an extension.
+    /// Whether the peer supports an extension.
     pub(crate) fn knows(&self, extension: Extension) -> bool {
         self.extensions().is_some_and(|extensions| extensions.has(extension))
     }
 
-    /// Whether the peer does not know an extension. False before its first link.
+    /// Whether the peer is known not to support an extension. False before its first link.
     pub(crate) fn lacks(&self, extension: Extension) -> bool {
         self.extensions().is_some_and(|extensions| !extensions.has(extension))
     }
 
-    /// Whether the peer is dead or has gone for good. A dead peer may come back.
+    /// Whether the peer is dead or permanently gone. A dead peer may return.
     pub(crate) fn is_dead(&self) -> bool {
         matches!(self.state(), LinkState::Dead | LinkState::Gone)
     }
 
-    /// Sets the link, and the extensions that the peer has named in its hello.
+    /// Sets the link, and the extensions that the peer announced in its hello.
     pub(crate) fn link_up(&self, link: Arc<Link>, extensions: &Extensions) {
-        // Fails after the first link. All links to one run of a peer have the same extensions.
+        // Fails after the first link. All links to one incarnation have the same extensions.
         let _ = self.extensions.set(extensions.clone());
         let mut outbox = self.outbox.lock();
         if self.lacks(Extension::LongHeaders) {
             // Long frames may have been queued before the extensions were known.
             outbox.give_up(|frame| frame.is_long);
         }
-        // The hello of the peer has just arrived, so the link is not silent.
+        // The peer's hello has just arrived, so the link is not silent.
         self.heard(link.since_ms);
         if self.state() != LinkState::Gone {
             self.state.store(LinkState::Syncing as u8, Ordering::Release);
@@ -443,33 +445,33 @@ impl Peer {
         self.changed.notify_waiters();
     }
 
-    /// The frames and bytes in the queue, and the time of the oldest frame.
+    /// The backlog: the number of queued frames, their bytes, and the time of the oldest one.
     pub(crate) fn depth(&self) -> (usize, usize, Option<u64>) {
         let outbox = self.outbox.lock();
         (outbox.len(), outbox.bytes, outbox.oldest_ms())
     }
 
-    /// The number of the last frame for the peer.
+    /// The sequence number of the last frame queued for the peer.
     pub(crate) fn last(&self) -> Seq {
         self.outbox.lock().last
     }
 
-    /// The number of the last frame that any link has sent.
+    /// The highest sequence number that any link has sent.
     pub(crate) fn reached(&self) -> Seq {
         self.outbox.lock().reached
     }
 
-    /// Whether the frames up to `seq` are acknowledged or given up.
+    /// Whether the frames up to `seq` are acknowledged or evicted.
     pub(crate) fn has_confirmed(&self, seq: Seq) -> bool {
         !self.outbox.lock().holds(seq)
     }
 
-    /// Waits until all frames that are in the queue now are acknowledged or given up. Cancel safe.
+    /// Waits until all currently queued frames are acknowledged or evicted. Cancel safe.
     pub(crate) async fn flushed(&self) {
         self.confirmed(self.last()).await;
     }
 
-    /// Waits until the frames up to `seq` are acknowledged or given up. Cancel safe.
+    /// Waits until the frames up to `seq` are acknowledged or evicted. Cancel safe.
     pub(crate) async fn confirmed(&self, seq: Seq) {
         self.until(|| self.has_confirmed(seq)).await;
     }
@@ -484,7 +486,7 @@ impl Peer {
         self.until(|| self.link.load().is_none()).await;
     }
 
-    /// Waits until the queue has less than `bytes`, as `size` counts them. Cancel safe.
+    /// Applies backpressure: waits until the backlog, as measured by `size`, is below `bytes`, or the peer has gone. Cancel safe.
     pub(crate) async fn has_room(&self, size: fn(&Outbox) -> usize, bytes: usize) {
         self.until(|| size(&self.outbox.lock()) < bytes).await;
     }

@@ -4,19 +4,19 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum LinkState {
-    /// The first link is being made. Frames and requests wait for it.
+    /// The first link is being established. Frames and requests wait for it.
     New,
-    /// The link has ended a moment ago. Frames and requests wait for the next one.
+    /// The link has just ended. Frames and requests wait for the next one.
     Down,
     /// There has been no link for some seconds, although other servers can reach the peer. Frames wait for some time. Requests do not wait.
     Unreachable,
-    /// The peer seems to be dead, but may come back. Requests do not wait.
+    /// The peer appears to be dead, but may return. Requests do not wait.
     Dead,
-    /// There is a link, but the rooms of the peer are not known yet.
+    /// There is a link, but the peer's rooms are not known yet.
     Syncing,
-    /// There is a link, and the rooms of the peer are known.
+    /// There is a link, and the peer's rooms are known.
     Up,
-    /// The peer has gone for good. Its queue is closed.
+    /// The peer is permanently gone. Its queue is closed.
     Gone,
 }
 

@@ -1,4 +1,4 @@
-//! A peer that was given up and comes back, and peers without a network for other tests.
+//! Tests of a retired peer that returns, and helpers that let other tests use peers without a network.
 
 use bytes::Bytes;
 
@@ -11,13 +11,13 @@ impl Peer {
         self.state.store(LinkState::Up as u8, Ordering::Release);
     }
 
-    /// Behaves as if the peer had named the extensions of this version.
+    /// Behaves as if the peer had announced the extensions of this version.
     pub(crate) fn pretend_greeted(&self) {
         let own = crate::quic::wire::extensions::encode(false);
         self.extensions.set(crate::quic::wire::extensions::decode(&own).unwrap()).unwrap();
     }
 
-    /// Behaves as if the peer was of an older version without extensions.
+    /// Behaves as if the peer ran an older version without extensions.
     pub(crate) fn pretend_older(&self) {
         self.extensions.set(Extensions::default()).unwrap();
     }
@@ -45,7 +45,7 @@ fn a_peer_that_was_given_up_goes_on_with_its_numbers_and_counts() {
     assert_eq!(after.push(frame(), 0, None, || 0), Ok(Seq(7)));
     assert_eq!(after.counters.lost_sent.load(Ordering::Relaxed), 1);
 
-    // The peer has forgotten this server, so it gets the number of all six lost frames.
+    // The peer has forgotten this server, so the gap that it receives covers all six lost frames.
     assert_eq!(after.resume(&Resume { epoch: 9, received: None }), Seq(1));
     let mut frames = Vec::new();
     let first = after.take(usize::MAX, u64::MAX, || 0, &mut frames);
