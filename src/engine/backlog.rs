@@ -165,9 +165,10 @@ impl Backlog {
     /// Reverts a charge, because the client's queue was full.
     pub(crate) fn refund(&self, lease: &Arc<Lease>) {
         let mut queue = self.queue.lock();
-        let is_it = |(_, other): &(_, Option<_>)| other.as_ref().is_some_and(|it| Arc::ptr_eq(it, lease));
+        let is_same_lease =
+            |(_, other): &(_, Option<_>)| other.as_ref().is_some_and(|it| Arc::ptr_eq(it, lease));
         if let Some((bytes, _)) =
-            queue.messages.iter().rposition(is_it).and_then(|at| queue.messages.remove(at))
+            queue.messages.iter().rposition(is_same_lease).and_then(|at| queue.messages.remove(at))
         {
             queue.bytes -= bytes;
         }
@@ -383,7 +384,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn replay_waits_below_the_limit_but_never_for_other_clients_alone() {
+    async fn replay_gets_backpressure_below_the_limit_unless_its_backlog_is_empty() {
         let all = &server().backlogs;
         let [paused, slow, idle] = [true, true, false].map(|is_behind| client(all, is_behind));
         send(1, &[&slow]);

@@ -61,7 +61,7 @@ pub(crate) struct Wire {
     /// Each server's peer for the other one.
     pub(crate) peers: [Arc<Peer>; 2],
     /// The number of room updates that each server has sent.
-    told: [Mutex<Option<u64>>; 2],
+    sent: [Mutex<Option<u64>>; 2],
 }
 
 impl Wire {
@@ -76,7 +76,7 @@ impl Wire {
         Self {
             peers: [peer(a, b), peer(b, a)],
             ends: [Arc::clone(a), Arc::clone(b)],
-            told: Default::default(),
+            sent: Default::default(),
         }
     }
 
@@ -100,14 +100,14 @@ impl Wire {
 
     /// Sends the room interest of server `from` to the other server.
     pub(crate) fn tell(&self, from: usize) {
-        let (here, there) = (&self.ends[from].router.clock, &self.ends[1 - from]);
+        let (clock, receiver) = (&self.ends[from].router.clock, &self.ends[1 - from]);
         let peer = &self.peers[1 - from];
-        let (interests, complete_until_us) = interests(&self.ends[from], &mut self.told[from].lock());
-        interests.into_iter().for_each(|(part, rooms)| there.interest(peer, part, rooms));
-        let now_us = there.router.clock.now_us();
-        let difference_us = Some(here.now_us().cast_signed() - now_us.cast_signed());
+        let (interests, complete_until_us) = interests(&self.ends[from], &mut self.sent[from].lock());
+        interests.into_iter().for_each(|(part, rooms)| receiver.interest(peer, part, rooms));
+        let now_us = receiver.router.clock.now_us();
+        let difference_us = Some(clock.now_us().cast_signed() - now_us.cast_signed());
         let heartbeat = Heartbeat { applied: u64::MAX, clock_us: 0, complete_until_us, difference_us };
-        assert!(there.router.rooms.routes.heard(peer.slot, &heartbeat, now_us));
+        assert!(receiver.router.rooms.routes.heard(peer.slot, &heartbeat, now_us));
     }
 
     /// Runs a future, and passes frames in both directions until it ends.
@@ -125,17 +125,17 @@ impl Wire {
     }
 }
 
-fn interests(of: &Engine, told: &mut Option<u64>) -> (Vec<(RoomsPart, Update)>, u64) {
+fn interests(of: &Engine, sent: &mut Option<u64>) -> (Vec<(RoomsPart, Update)>, u64) {
     of.router.rooms.flush();
-    let (news, mut interests) = (of.router.rooms.news(told), Vec::new());
-    for frame in &news.frames {
+    let (update, mut interests) = (of.router.rooms.news(sent), Vec::new());
+    for frame in &update.frames {
         let frame = &frame[LENGTH_BYTES..];
         let (Header::Rooms(header), used) = decode_header(frame).unwrap() else { panic!("not rooms") };
         let ((opened, closed), since_us) =
             (decode_keys(header.opened, &frame[used..]).unwrap(), header.since_us);
         interests.push((header.part, Update { since_us, opened, closed }));
     }
-    (interests, news.complete_until_us)
+    (interests, update.complete_until_us)
 }
 
 /// The rooms of a server, and the namespaces of which it wants every broadcast.
@@ -153,25 +153,25 @@ pub(crate) fn wanted(of: &Engine) -> (Vec<RoomKey>, Vec<RoomKey>) {
 
 /// An adapter that responds to requests immediately, or keeps them open.
 struct Clients {
-    attachment: AdapterHandle,
+    handle: AdapterHandle,
     /// The requests that it has kept.
     kept: Option<Mutex<Vec<Reply>>>,
 }
 
 impl Clients {
     fn open(engine: &Arc<Engine>, keeps: bool) -> Arc<Self> {
-        let attachment = AdapterHandle::new(engine, &NamespaceId::new("/chat").unwrap()).unwrap();
-        let clients = Arc::new(Self { attachment, kept: keeps.then(Mutex::default) });
-        clients.attachment.begin(Arc::downgrade(&clients) as Weak<dyn Adapter>);
-        clients.attachment.has_clients(true);
+        let handle = AdapterHandle::new(engine, &NamespaceId::new("/chat").unwrap()).unwrap();
+        let clients = Arc::new(Self { handle, kept: keeps.then(Mutex::default) });
+        clients.handle.begin(Arc::downgrade(&clients) as Weak<dyn Adapter>);
+        clients.handle.has_clients(true);
         clients
     }
 
-    fn ask(&self, timeout: Option<Duration>) -> ResponseStream {
+    fn request_count(&self, timeout: Option<Duration>) -> ResponseStream {
         let to = everyone("/chat", PayloadKind::Native);
-        let ask =
+        let outgoing =
             OutgoingRequest { op: Op::Count, names: SmallVec::new(), to, targets: Targets::All, here: false };
-        self.attachment.engine.rpc.request(ask, timeout, &Bytes::new()).unwrap()
+        self.handle.engine.rpc.request(outgoing, timeout, &Bytes::new()).unwrap()
     }
 }
 
@@ -183,7 +183,7 @@ impl Adapter for Clients {
     }
 
     fn request(&self, request: &Request<'_, '_>, reply: &Reply) {
-        assert_ne!(*request.from, self.attachment.engine.router.id);
+        assert_ne!(*request.from, self.handle.engine.router.id);
         match &self.kept {
             Some(kept) => kept.lock().push(reply.clone()),
             None => reply.respond_with(&7u64),
@@ -203,14 +203,14 @@ impl PresenceSource for Clients {
     }
 }
 
-async fn every(asked: ResponseStream) -> (usize, Vec<Missing>) {
-    let mut answers = 0;
-    let missing = asked.all(number, |_, answer| {
+async fn collect_responses(stream: ResponseStream) -> (usize, Vec<Missing>) {
+    let mut responses = 0;
+    let missing = stream.all(number, |_, answer| {
         assert_eq!(answer, 7);
-        answers += 1;
+        responses += 1;
     });
     let missing = missing.await;
-    (answers, missing)
+    (responses, missing)
 }
 
 fn number(body: &Bytes) -> Result<u64, FrameError> {
@@ -228,60 +228,60 @@ fn missing(node: &str, reason: MissingReason) -> Missing {
 }
 
 #[tokio::test]
-async fn who_has_answered_owes_nothing() {
+async fn a_completed_request_leaves_no_state() {
     let (wire, a, b) = two(false);
-    assert_eq!(wire.run(every(a.ask(None))).await, (1, vec![]));
+    assert_eq!(wire.run(collect_responses(a.request_count(None))).await, (1, vec![]));
     // A server without the namespace sends no response.
     drop(b);
-    assert_eq!(wire.run(every(a.ask(None))).await, (0, vec![]));
-    assert_eq!(a.attachment.engine.rpc.counts(), (0, 0));
+    assert_eq!(wire.run(collect_responses(a.request_count(None))).await, (0, vec![]));
+    assert_eq!(a.handle.engine.rpc.counts(), (0, 0));
 }
 
 #[tokio::test]
-async fn a_server_that_goes_settles_its_share_and_is_named() {
+async fn a_server_that_goes_is_reported_as_missing() {
     let (wire, a, b) = two(true);
-    let asked = a.ask(None);
+    let stream = a.request_count(None);
     wire.carry(0);
     assert_eq!(b.kept.as_ref().unwrap().lock().len(), 1);
-    a.attachment.engine.gone(&wire.peers[0], false);
-    assert_eq!(every(asked).await, (0, vec![missing("b", MissingReason::Left)]));
+    a.handle.engine.gone(&wire.peers[0], false);
+    assert_eq!(collect_responses(stream).await, (0, vec![missing("b", MissingReason::Left)]));
     // Its own request is cancelled.
-    b.attachment.engine.gone(&wire.peers[1], false);
+    b.handle.engine.gone(&wire.peers[1], false);
     assert!(!b.kept.as_ref().unwrap().lock()[0].is_wanted());
 }
 
 #[tokio::test]
-async fn who_cannot_be_reached_is_named_and_the_dead_have_left() {
+async fn unreachable_and_dead_servers_are_reported_as_missing() {
     let (wire, a, _b) = two(true);
     assert!(!wire.peers[0].without_link(LinkState::Dead), "a link is there");
     wire.peers[0].link_down(0);
-    for (means, reason) in
+    for (state, reason) in
         [(LinkState::Unreachable, MissingReason::Unreachable), (LinkState::Dead, MissingReason::Left)]
     {
-        assert!(wire.peers[0].without_link(means));
-        assert_eq!(every(a.ask(None)).await, (0, vec![missing("b", reason)]));
+        assert!(wire.peers[0].without_link(state));
+        assert_eq!(collect_responses(a.request_count(None)).await, (0, vec![missing("b", reason)]));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_has_no_link_for_a_moment_is_asked_when_it_has_one() {
+async fn a_request_waits_for_a_link_that_is_briefly_down() {
     let (wire, a, _b) = two(false);
     wire.peers[0].link_down(0);
-    let asked = a.ask(Some(Duration::from_secs(1)));
+    let stream = a.request_count(Some(Duration::from_secs(1)));
     wire.peers[0].pretend_link();
-    assert_eq!(wire.run(every(asked)).await, (1, vec![]));
+    assert_eq!(wire.run(collect_responses(stream)).await, (1, vec![]));
     // The link does not come back in time.
     wire.peers[0].link_down(0);
-    let asked = a.ask(Some(Duration::from_secs(1)));
-    assert_eq!(every(asked).await, (0, vec![missing("b", MissingReason::Unreachable)]));
+    let stream = a.request_count(Some(Duration::from_secs(1)));
+    assert_eq!(collect_responses(stream).await, (0, vec![missing("b", MissingReason::Unreachable)]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_time_is_over_for_those_who_say_nothing() {
+async fn a_request_to_a_silent_server_times_out_and_is_cancelled() {
     let (wire, a, b) = two(true);
-    let asked = a.ask(Some(Duration::from_secs(1)));
+    let stream = a.request_count(Some(Duration::from_secs(1)));
     wire.carry(0);
-    assert_eq!(every(asked).await, (0, vec![missing("b", MissingReason::TimedOut)]));
+    assert_eq!(collect_responses(stream).await, (0, vec![missing("b", MissingReason::TimedOut)]));
     // The other server gets the cancellation.
     wire.carry(0);
     assert!(!b.kept.as_ref().unwrap().lock()[0].is_wanted());
@@ -289,53 +289,54 @@ async fn the_time_is_over_for_those_who_say_nothing() {
 
 /// tokio's cooperative budget limits the messages per poll of a task.
 #[tokio::test(start_paused = true)]
-async fn answers_that_came_in_time_count_however_many_there_are() {
+async fn responses_that_arrived_in_time_count_however_many_there_are() {
     let (a, b) = (server("a", 200, 8), server("b", 200, 8));
     let (clients, _others, wire) = (Clients::open(&a, false), Clients::open(&b, false), Wire::new(&a, &b));
-    let asked: Vec<ResponseStream> = (0..200).map(|_| clients.ask(Some(Duration::from_secs(1)))).collect();
+    let streams: Vec<ResponseStream> =
+        (0..200).map(|_| clients.request_count(Some(Duration::from_secs(1)))).collect();
     assert_eq!((wire.carry(0), wire.carry(1)), (200, 400));
     tokio::time::advance(Duration::from_secs(2)).await;
-    let answers = futures_util::future::join_all(asked.into_iter().map(every)).await;
-    assert_eq!(answers, vec![(1, vec![]); 200]);
+    let responses = futures_util::future::join_all(streams.into_iter().map(collect_responses)).await;
+    assert_eq!(responses, vec![(1, vec![]); 200]);
 }
 
 #[tokio::test]
-async fn of_questions_that_are_given_up_nothing_is_left() {
+async fn dropped_requests_leave_no_state() {
     let (wire, a, b) = two(true);
     for _ in 0..1_000 {
-        drop(a.ask(None));
+        drop(a.request_count(None));
         wire.carry(0);
         b.kept.as_ref().unwrap().lock().clear();
         wire.carry(1);
     }
-    let (a, b) = (&a.attachment.engine, &b.attachment.engine);
+    let (a, b) = (&a.handle.engine, &b.handle.engine);
     assert_eq!((a.rpc.counts(), b.rpc.counts()), ((0, 0), (0, 0)));
 }
 
 #[tokio::test]
-async fn a_server_with_too_much_to_answer_says_so() {
+async fn a_server_at_its_request_limit_responds_busy() {
     let (wire, a, b) = two(true);
-    let (x, y, z) = (a.ask(None), a.ask(None), a.ask(None));
+    let (x, y, z) = (a.request_count(None), a.request_count(None), a.request_count(None));
     wire.carry(0);
     // The limit is 4 requests at a time, and a third server sends two more.
     let c = server("c", 4, 8);
-    let (other, clients) = (Wire::new(&c, &b.attachment.engine), Clients::open(&c, false));
-    let (first, second) = (clients.ask(None), clients.ask(None));
+    let (other, clients) = (Wire::new(&c, &b.handle.engine), Clients::open(&c, false));
+    let (first, second) = (clients.request_count(None), clients.request_count(None));
     other.carry(0);
     other.carry(1);
     drop(first);
-    assert_eq!(every(second).await, (0, vec![missing("b", MissingReason::Busy)]));
+    assert_eq!(collect_responses(second).await, (0, vec![missing("b", MissingReason::Busy)]));
     drop((x, y, z));
 }
 
 #[tokio::test]
-async fn answers_beyond_the_credit_wait_for_the_reader() {
+async fn responses_beyond_the_credit_get_backpressure() {
     let (wire, a, b) = two(true);
-    let mut asked = a.ask(Some(Duration::from_millis(50)));
+    let mut stream = a.request_count(Some(Duration::from_millis(50)));
     wire.carry(0);
     let reply = b.kept.as_ref().unwrap().lock().pop().unwrap();
     let body = encode_body(&7u64).unwrap();
-    let answering = tokio::spawn(async move {
+    let responding = tokio::spawn(async move {
         for _ in 0..100 {
             reply.answer(body.clone()).await;
         }
@@ -349,23 +350,23 @@ async fn answers_beyond_the_credit_wait_for_the_reader() {
     // The reader is slower than the timeout.
     tokio::time::sleep(Duration::from_millis(100)).await;
     for _ in 0..100 {
-        assert!(wire.run(asked.next(number)).await.is_some());
+        assert!(wire.run(stream.next(number)).await.is_some());
     }
-    assert!(wire.run(asked.next(number)).await.is_none());
-    answering.await.unwrap();
+    assert!(wire.run(stream.next(number)).await.is_none());
+    responding.await.unwrap();
 }
 
 /// Under the backpressure of [`Router::has_room`], a fast sender keeps an eighth of the memory in use all the time.
 #[tokio::test]
-async fn answers_do_not_wait_for_a_fast_sender() {
+async fn responses_do_not_wait_for_a_fast_sender() {
     let (wire, a, b) = two(true);
-    let _asked = a.ask(None);
+    let _stream = a.request_count(None);
     wire.carry(0);
-    let (reply, router) = (b.kept.as_ref().unwrap().lock().pop().unwrap(), &b.attachment.engine.router);
+    let (reply, router) = (b.kept.as_ref().unwrap().lock().pop().unwrap(), &b.handle.engine.router);
     let message = Bytes::from(vec![0; 1_000_000]);
     for _ in 0..9 {
         now(router.has_room());
-        router.emit(&b.attachment.ns, &[], everyone("/chat", PayloadKind::Native), &message);
+        router.emit(&b.handle.ns, &[], everyone("/chat", PayloadKind::Native), &message);
     }
     assert!(wire.peers[1].depth().1 > router.config.memory_bytes / 8);
     now(reply.answer(encode_body(&7u64).unwrap()));
@@ -376,9 +377,9 @@ async fn answers_do_not_wait_for_a_fast_sender() {
 }
 
 #[tokio::test]
-async fn lists_that_nobody_takes_have_a_limit() {
+async fn unconsumed_list_parts_are_limited() {
     let (wire, a, b) = two(true);
-    let (first, second, third) = (a.ask(None), a.ask(None), a.ask(None));
+    let (first, second, third) = (a.request_count(None), a.request_count(None), a.request_count(None));
     wire.carry(0);
     let replies = std::mem::take(&mut *b.kept.as_ref().unwrap().lock());
     // A single list may be longer than the limit.
@@ -386,13 +387,13 @@ async fn lists_that_nobody_takes_have_a_limit() {
         reply.respond_with_list(vec![vec![7u64]; parts]);
     }
     drop(replies);
-    assert_eq!(b.attachment.engine.rpc.list_parts.available_permits(), 48);
+    assert_eq!(b.handle.engine.rpc.list_parts.available_permits(), 48);
     let mut second = second;
     assert!(wire.run(second.next(number)).await.is_none());
     assert_eq!(second.missing, [missing("b", MissingReason::Busy)]);
     drop((first, third));
     let is_free = async || {
-        while b.attachment.engine.rpc.list_parts.available_permits() < MAX_PARTS as usize {
+        while b.handle.engine.rpc.list_parts.available_permits() < MAX_PARTS as usize {
             tokio::task::yield_now().await
         }
     };
@@ -401,9 +402,9 @@ async fn lists_that_nobody_takes_have_a_limit() {
 
 /// 15,000 messages of 1 KiB for 30 servers without a link. They share one memory budget. The oldest messages are lost, which is reported.
 #[test]
-fn thirty_servers_that_are_away_cost_one_budget() {
+fn thirty_unlinked_servers_share_one_budget() {
     const LIMIT: usize = 8 << 20;
-    let (router, peers) = beside_servers_that_are_away(30, LIMIT);
+    let (router, peers) = router_with_unlinked_peers(30, LIMIT);
     let mut events = router.events.subscribe();
     let (ns, payload) = (NamespaceId::new("/chat").unwrap(), Bytes::from(vec![7; 1024]));
     for _ in 0..5 * 3_000 {
@@ -425,14 +426,14 @@ fn a_command_that_a_server_does_not_get_is_counted() {
     let wire = Wire::new(&a, &b);
     wire.peers[0].end_queue();
     let (targets, names) = (Targets::All, smallvec![]);
-    let ask = OutgoingRequest {
+    let outgoing = OutgoingRequest {
         op: Op::Disconnect,
         names,
         to: everyone("/chat", PayloadKind::Native),
         targets,
         here: false,
     };
-    let receipt = a.rpc.command(ask, &Bytes::new());
+    let receipt = a.rpc.command(outgoing, &Bytes::new());
     assert_eq!(receipt.dropped, [(b.router.id.clone(), DropReason::PeerGone)]);
     let dropped = &wire.peers[0].counters.dropped[DropReason::PeerGone as usize];
     assert_eq!(dropped.load(Ordering::Relaxed), 1);
@@ -448,20 +449,20 @@ fn servers_of_an_older_version_get_no_old_broadcasts() {
             wire.peers[0].pretend_older();
         }
         wire.tell(1);
-        let (engine, ns) = (&clients.attachment.engine, NamespaceId::new("/chat").unwrap());
+        let (engine, ns) = (&clients.handle.engine, NamespaceId::new("/chat").unwrap());
         let to = || BroadcastHeader { rooms: smallvec!["room"], ..everyone("/chat", PayloadKind::Native) };
         let emit = || engine.router.emit(&ns, &[ns.room("room")], to(), &Bytes::new());
         assert_eq!(emit().targeted, 0);
         let late = usize::from(!is_older);
         for op in [Op::Leave, Op::Join] {
-            let ask = OutgoingRequest {
+            let outgoing = OutgoingRequest {
                 op,
                 names: smallvec!["other"],
                 to: to(),
                 targets: Targets::All,
                 here: false,
             };
-            engine.rpc.command(ask, &Bytes::new());
+            engine.rpc.command(outgoing, &Bytes::new());
             assert_eq!(wire.carry(0), if op == Op::Leave { 1 + late } else { 1 });
         }
         assert_eq!(emit().targeted, 0);
@@ -472,11 +473,11 @@ fn servers_of_an_older_version_get_no_old_broadcasts() {
 
 /// Messages of 200 KiB for servers without a link. When the memory is full, each new message replaces one old message, not more.
 #[test]
-fn a_little_over_the_memory_loses_a_little() {
+fn a_small_memory_overrun_evicts_few_frames() {
     const LIMIT: usize = 8 << 20;
     const MESSAGE: usize = 200 << 10;
     for servers in [1, 3] {
-        let (router, peers) = beside_servers_that_are_away(servers, LIMIT);
+        let (router, peers) = router_with_unlinked_peers(servers, LIMIT);
         let (ns, payload) = (NamespaceId::new("/chat").unwrap(), Bytes::from(vec![7; MESSAGE]));
         for number in 1..200 {
             router.emit(&ns, &[], everyone("/chat", PayloadKind::Native), &payload);
@@ -487,7 +488,7 @@ fn a_little_over_the_memory_loses_a_little() {
     }
 }
 
-fn beside_servers_that_are_away(servers: usize, memory_bytes: usize) -> (Arc<Router>, Vec<Arc<Peer>>) {
+fn router_with_unlinked_peers(servers: usize, memory_bytes: usize) -> (Arc<Router>, Vec<Arc<Peer>>) {
     let config = RouterConfig { memory_bytes, ..server("a", 4, 8).router.config.clone() };
     let router = Router::new(NodeId::new("a").unwrap(), Incarnation(1), config);
     let peer = |number| {

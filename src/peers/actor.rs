@@ -18,13 +18,13 @@ use crate::peers::peer::Peer;
 use crate::peers::tiebreak::{Dialled, replaces};
 
 /// A new connection always replaces a link that has been silent for this long, in milliseconds: see [`Peer::is_quiet`].
-const QUIET_MS: u64 = 1_000;
+const SILENT_LINK_MS: u64 = 1_000;
 /// How long the actor waits for a replacement connection before it reports the link as down. When two servers dial each other
 /// simultaneously, the first connection may be closed before the second handshake completes.
-pub(super) const REPLACED: Duration = Duration::from_millis(300);
+pub(super) const REPLACEMENT_GRACE: Duration = Duration::from_millis(300);
 
 /// The close reason that a retired peer receives.
-const RETIRED: &str = "it declared this server dead, or knows a newer incarnation of it";
+const RETIRED_REASON: &str = "it declared this server dead, or knows a newer incarnation of it";
 
 /// Manages the link to one incarnation of another server.
 pub(crate) struct PeerActor {
@@ -38,8 +38,8 @@ pub(crate) struct PeerActor {
     current: Option<Dialled>,
     /// The connection that becomes the link when the current link has ended.
     waiting: Option<Established>,
-    /// The timer that reports the link as down after [`REPLACED`], unless a new link comes up first.
-    late_report: Option<SpawnHandle>,
+    /// The timer that reports the link as down after [`REPLACEMENT_GRACE`], unless a new link comes up first.
+    down_timer: Option<SpawnHandle>,
     is_retired: bool,
 }
 
@@ -69,34 +69,33 @@ impl PeerActor {
         runtime: Handle,
         listener: Recipient<LinkChange>,
     ) -> Self {
-        let (current, waiting, late_report) = (None, None, None);
-        Self { own, peer, host, runtime, listener, current, waiting, late_report, is_retired: false }
+        let (current, waiting, down_timer) = (None, None, None);
+        Self { own, peer, host, runtime, listener, current, waiting, down_timer, is_retired: false }
     }
 
-    fn start(&mut self, greeted: Established, ctx: &mut Context<Self>) {
-        self.current = Some(greeted.dialled);
-        if let Some(report) = self.late_report.take() {
+    fn start(&mut self, established: Established, ctx: &mut Context<Self>) {
+        self.current = Some(established.dialled);
+        if let Some(report) = self.down_timer.take() {
             ctx.cancel_future(report);
         }
         let since_ms = self.host.clock().now_ms();
         let link = Link::new(
-            greeted.conn.clone(),
+            established.conn.clone(),
             since_ms,
             Arc::<Peer>::downgrade(&self.peer),
             self.runtime.clone(),
         );
         // Set before the task starts, because the next message to this actor may have to close the link.
-        self.peer.link_up(Arc::new(link), &greeted.extensions);
-        self.tell(Change::Up);
+        self.peer.link_up(Arc::new(link), &established.extensions);
+        self.notify(Change::Up);
         let (peer, host, actor) = (Arc::clone(&self.peer), Arc::clone(&self.host), ctx.address());
-        tasks::spawn_on(
-            &self.runtime,
-            async move { _ = actor.send(link::run(greeted, peer, host).await).await },
-        );
+        tasks::spawn_on(&self.runtime, async move {
+            _ = actor.send(link::run(established, peer, host).await).await
+        });
     }
 
     #[expect(clippy::disallowed_methods, reason = "links change rarely, and their changes must not be lost")]
-    fn tell(&self, change: Change) {
+    fn notify(&self, change: Change) {
         self.listener.do_send(LinkChange { peer: Arc::clone(&self.peer), change });
     }
 }
@@ -115,22 +114,22 @@ impl Message for NewLink {
 impl Handler<NewLink> for PeerActor {
     type Result = ();
 
-    fn handle(&mut self, NewLink(greeted): NewLink, ctx: &mut Self::Context) {
+    fn handle(&mut self, NewLink(established): NewLink, ctx: &mut Self::Context) {
         if self.is_retired {
-            CloseCode::Stale.close(&greeted.conn, "this incarnation was replaced or has left");
+            CloseCode::Stale.close(&established.conn, "this incarnation was replaced or has left");
             return;
         }
-        let rival = self.waiting.as_ref().map(|waiting| waiting.dialled).or(self.current);
-        let Some(rival) = rival else { return self.start(greeted, ctx) };
+        let existing = self.waiting.as_ref().map(|waiting| waiting.dialled).or(self.current);
+        let Some(existing) = existing else { return self.start(established, ctx) };
         // If the link is silent and the peer dials, the peer has abandoned the link. Its close frame may not arrive, because QUIC does not
         // send it while earlier packets are unacknowledged.
-        let is_quiet = self.peer.is_quiet(self.host.clock().now_ms(), QUIET_MS);
-        let is_given_up = self.waiting.is_none() && is_quiet;
-        if !is_given_up && !replaces(&self.own, &self.peer.id, rival, greeted.dialled) {
-            CloseCode::Duplicate.close(&greeted.conn, "another link is kept");
+        let is_quiet = self.peer.is_quiet(self.host.clock().now_ms(), SILENT_LINK_MS);
+        let is_abandoned = self.waiting.is_none() && is_quiet;
+        if !is_abandoned && !replaces(&self.own, &self.peer.id, existing, established.dialled) {
+            CloseCode::Duplicate.close(&established.conn, "another link is kept");
             return;
         }
-        if let Some(waiting) = self.waiting.replace(greeted) {
+        if let Some(waiting) = self.waiting.replace(established) {
             CloseCode::Duplicate.close(&waiting.conn, "another link is kept");
         } else if let Some(link) = self.peer.link() {
             link.close(CloseCode::Duplicate, "another link is kept");
@@ -148,22 +147,22 @@ impl Handler<Ended> for PeerActor {
     fn handle(&mut self, ended: Ended, ctx: &mut Self::Context) {
         self.current = None;
         if self.is_retired {
-            self.tell(Change::ShutdownGuard);
+            self.notify(Change::ShutdownGuard);
             ctx.stop();
             return;
         }
-        match self.waiting.take().filter(|greeted| greeted.conn.close_reason().is_none()) {
-            Some(greeted) => self.start(greeted, ctx),
+        match self.waiting.take().filter(|established| established.conn.close_reason().is_none()) {
+            Some(established) => self.start(established, ctx),
             None if ended.error == LinkError::Duplicate => {
                 // A timer that is due still runs after `cancel_future`, if actix handles the message of the new link in the same turn.
                 let report = move |peer: &mut Self, _: &mut _| {
-                    if peer.late_report.take().is_some() {
-                        peer.tell(Change::Down(ended));
+                    if peer.down_timer.take().is_some() {
+                        peer.notify(Change::Down(ended));
                     }
                 };
-                self.late_report = Some(ctx.run_later(REPLACED, report));
+                self.down_timer = Some(ctx.run_later(REPLACEMENT_GRACE, report));
             }
-            None => self.tell(Change::Down(ended)),
+            None => self.notify(Change::Down(ended)),
         }
     }
 }
@@ -183,12 +182,12 @@ impl Handler<Retire> for PeerActor {
             return;
         }
         if let Some(waiting) = self.waiting.take() {
-            code.close(&waiting.conn, RETIRED);
+            code.close(&waiting.conn, RETIRED_REASON);
         }
         match self.peer.link().filter(|_| self.current.is_some()) {
-            Some(link) => link.close(code, RETIRED),
+            Some(link) => link.close(code, RETIRED_REASON),
             None => {
-                self.tell(Change::ShutdownGuard);
+                self.notify(Change::ShutdownGuard);
                 ctx.stop();
             }
         }

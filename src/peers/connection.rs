@@ -35,9 +35,9 @@ const VOLATILE_WINDOW: usize = SIDE_BYTES as usize / 4;
 /// The maximum gossip and survey bytes in flight.
 const GOSSIP_WINDOW: usize = SIDE_BYTES as usize / 8;
 /// The maximum size of one write, in bytes.
-const STEP_BYTES: usize = 32 * 1024;
+const MAX_WRITE_BYTES: usize = 32 * 1024;
 /// A stream that stalls for this long is reset.
-pub(super) const STILL_TIME: Duration = Duration::from_secs(5);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first byte of a stream with a gossip message.
 pub(super) const GOSSIP: u8 = 1;
 /// The first byte of a stream with a volatile message.
@@ -138,7 +138,7 @@ impl Lane {
     }
 
     /// Reserves capacity for a message until the result is dropped. `None` if the lane is full.
-    fn place(&self, bytes: usize) -> Option<[OwnedSemaphorePermit; 2]> {
+    fn try_reserve(&self, bytes: usize) -> Option<[OwnedSemaphorePermit; 2]> {
         let stream = Arc::clone(&self.streams).try_acquire_owned().ok()?;
         let bytes = Arc::clone(&self.bytes).try_acquire_many_owned(bytes.min(MAX_BYTES) as u32).ok()?;
         Some([stream, bytes])
@@ -176,7 +176,7 @@ impl Link {
         }
         if self.conn.max_datagram_size().is_none_or(|max| frame.len() + size_of::<Seq>() > max) {
             let drops = Weak::clone(&self.streams.drops);
-            return self.send_alone(&self.streams.volatile, frame, move || {
+            return self.send_on_new_stream(&self.streams.volatile, frame, move || {
                 drops.upgrade().inspect(|drops| drops.count_drop(DropReason::NotWritable));
             });
         }
@@ -194,7 +194,7 @@ impl Link {
         if self.is_paused() {
             return Err(DropReason::NotWritable);
         }
-        self.send_alone(&self.streams.gossip, message, || {})
+        self.send_on_new_stream(&self.streams.gossip, message, || {})
     }
 
     /// Sends a survey message, waiting for a free stream. Returns `None` if the message was not written completely.
@@ -204,24 +204,24 @@ impl Link {
         }
         let lane = &self.streams.survey;
         let open = async { Some((lane.streams.acquire().await.ok()?, self.conn.open_uni().await.ok()?)) };
-        let (_place, stream) = timeout(STILL_TIME, open).await.ok()??;
+        let (_reservation, stream) = timeout(STALL_TIMEOUT, open).await.ok()??;
         write(stream.into(), lane, message).await
     }
 
-    /// Sends a message on a new stream, if one can be opened immediately. Calls `given_up` if the message cannot be written completely.
-    fn send_alone(
+    /// Sends a message on a new stream, if one can be opened immediately. Calls `on_failure` if the message cannot be written completely.
+    fn send_on_new_stream(
         &self,
         lane: &Arc<Lane>,
         message: Bytes,
-        given_up: impl FnOnce() + Send + 'static,
+        on_failure: impl FnOnce() + Send + 'static,
     ) -> Result<(), DropReason> {
-        let place = lane.place(message.len()).ok_or(DropReason::NotWritable)?;
+        let reservation = lane.try_reserve(message.len()).ok_or(DropReason::NotWritable)?;
         let Some(Ok(stream)) = poll_once(self.conn.open_uni()) else { return Err(DropReason::NotWritable) };
         let (stream, lane) = (OutStream::from(stream), Arc::clone(lane));
         tasks::spawn_on(&self.streams.runtime, async move {
-            let _place = place;
+            let _reservation = reservation;
             if write(stream, &lane, message).await.is_none() {
-                given_up();
+                on_failure();
             }
         });
         Ok(())
@@ -233,25 +233,25 @@ async fn write(mut stream: OutStream, lane: &Lane, mut message: Bytes) -> Option
     stream.set_priority(lane.priority).ok()?;
     let mut kind = Bytes::from_static(lane.kind);
     while !message.is_empty() {
-        let bytes = message.split_to(message.len().min(STEP_BYTES));
+        let bytes = message.split_to(message.len().min(MAX_WRITE_BYTES));
         let step = async {
             let permits = u32::try_from(bytes.len()).ok()?;
             let _permits = Arc::clone(&lane.window).acquire_many_owned(permits).await.ok()?;
-            let step = Bytes::from_owner(Step { bytes, _permits });
+            let step = Bytes::from_owner(InFlight { bytes, _permits });
             stream.write_all_chunks(&mut [std::mem::take(&mut kind), step]).await.ok()
         };
-        timeout(STILL_TIME, step).await.ok()??;
+        timeout(STALL_TIMEOUT, step).await.ok()??;
     }
     stream.finish().ok()
 }
 
 /// Bytes in flight. quinn drops them when the peer has acknowledged them. This returns the permits to the window.
-struct Step {
+struct InFlight {
     bytes: Bytes,
     _permits: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for Step {
+impl AsRef<[u8]> for InFlight {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

@@ -24,7 +24,7 @@ const BUSY_BYTES: usize = READ_BYTES / 4;
 /// The minimum receive buffer on other links. In a large cluster most links are idle.
 const SMALL_READ_BYTES: usize = 1024;
 /// The largest single allocation for the remainder of a partially received frame.
-const LONGEST_REST: usize = 1 << 20;
+const MAX_PREALLOC_BYTES: usize = 1 << 20;
 
 impl FrameReader {
     pub(crate) fn new(recv: RecvStream, limits: FrameLimits) -> Self {
@@ -74,12 +74,12 @@ impl FrameReader {
         }
         if self.buf.capacity() - self.buf.len() < bytes {
             let is_busy = bytes >= BUSY_BYTES;
-            let least = if is_busy { READ_BYTES } else { SMALL_READ_BYTES };
+            let min_size = if is_busy { READ_BYTES } else { SMALL_READ_BYTES };
             // Allocates for a large frame up front, because its received part would be copied each time the buffer grows.
             let begin = if self.buf.is_empty() { &chunks[0] } else { &*self.buf };
             let frame = LENGTH_BYTES + frame_len(begin, &self.limits)?.unwrap_or(0);
-            let rest = frame.saturating_sub(self.buf.len()).min(LONGEST_REST);
-            let size = bytes.max(least).max(rest);
+            let rest = frame.saturating_sub(self.buf.len()).min(MAX_PREALLOC_BYTES);
+            let size = bytes.max(min_size).max(rest);
             if self.buf.is_empty() && !is_busy {
                 // `reserve` would keep the large buffer of a link that was busy before.
                 self.buf = BytesMut::with_capacity(size);
@@ -105,7 +105,7 @@ mod tests {
 
     /// On loopback, packets are so large that 32 of them hold a megabyte.
     #[tokio::test]
-    async fn a_link_reads_little_at_a_time_also_after_a_pause() {
+    async fn reads_stay_small_even_after_a_pause() {
         let (_nodes, [dialed, accepted]) = linked(&QuicConfig::default()).await;
         let mut send = dialed.open_uni().await.unwrap();
         let LinkConfig { max_frame_bytes, max_room_bytes, .. } = LinkConfig::default();

@@ -55,14 +55,14 @@ pub(crate) async fn greet(
     let mut send = OutStream::from(send);
     send_hello(&mut send, own, is_for_forwarding).await?;
     let mut reader = FrameReader::new(recv, limits);
-    let heard = match read_hello(&mut reader, own, conn.remote_address()).await {
+    let received = match read_hello(&mut reader, own, conn.remote_address()).await {
         Ok((theirs, _)) if theirs.is_emitter => {
             Err(LinkError::Violation("an emitter does not accept connections".into()))
         }
-        heard => heard,
+        received => received,
     };
     let close = |error: &LinkError| CloseCode::Refused.close(&conn, &error.to_string());
-    let (theirs, extensions) = heard.inspect_err(close)?;
+    let (theirs, extensions) = received.inspect_err(close)?;
     Ok(Established {
         conn,
         send,
@@ -82,7 +82,7 @@ pub(crate) async fn accept(
     deadline: Instant,
 ) -> Result<Established, LinkError> {
     let connecting = incoming.accept().map_err(|error| connection_error(&error))?;
-    let turn = DriverPriority::of_newest();
+    let priority = DriverPriority::of_newest();
     let conn = connecting.await.map_err(|error| connection_error(&error))?;
     let close = |error: &LinkError| CloseCode::Refused.close(&conn, &error.to_string());
     let verified = tls::verify_peer_name(&conn, &own.cluster);
@@ -93,13 +93,13 @@ pub(crate) async fn accept(
         let theirs = read_hello(&mut reader, own, conn.remote_address()).await;
         Ok::<_, LinkError>((OutStream::from(send), reader, theirs))
     };
-    let too_long = |_| LinkError::Lost("the other server did not send its hello in time".into());
-    let heard = timeout_at(deadline, hello).await.map_err(too_long).inspect_err(close)?;
-    let (mut send, reader, theirs) = heard?;
+    let timed_out = |_| LinkError::Lost("the other server did not send its hello in time".into());
+    let received = timeout_at(deadline, hello).await.map_err(timed_out).inspect_err(close)?;
+    let (mut send, reader, theirs) = received?;
     match theirs {
         Ok((theirs, extensions)) => {
             if extensions.is_for_forwarding {
-                turn.gather();
+                priority.gather();
             }
             let dialled = Dialled { by_us: false, nonce: theirs.nonce };
             Ok(Established { conn, send, reader, theirs, extensions, dialled })

@@ -15,7 +15,7 @@ pub(crate) struct Inbox {
     /// The sequence number of the last received frame.
     pub(super) received: Seq,
     /// How many of the next frames are retransmitted duplicates.
-    repeated: u64,
+    duplicates: u64,
 }
 
 impl Inbox {
@@ -35,32 +35,32 @@ impl Inbox {
             return self.skip_to(first);
         }
         // The peer has a new outbox, and has counted the frames that were lost with the old one.
-        *self = Self { epoch: Some(epoch), received: Seq(first.0.saturating_sub(1)), repeated: 0 };
+        *self = Self { epoch: Some(epoch), received: Seq(first.0.saturating_sub(1)), duplicates: 0 };
         0
     }
 
     /// Skips to a higher sequence number on the same link. Returns how many frames before it are lost, or `None` if the number is not
     /// higher, which is a protocol violation.
     pub(crate) fn jump(&mut self, first: Seq) -> Option<u64> {
-        let next = self.received.next().0 - self.repeated;
+        let next = self.received.next().0 - self.duplicates;
         (first.0 > next).then(|| self.skip_to(first))
     }
 
     fn skip_to(&mut self, first: Seq) -> u64 {
         let expected = self.received.next().0;
         let lost = first.0.saturating_sub(expected);
-        self.repeated = expected.saturating_sub(first.0);
+        self.duplicates = expected.saturating_sub(first.0);
         self.received = Seq(self.received.0 + lost);
         lost
     }
 
     /// Counts a received frame. Returns false if it is a duplicate.
     pub(crate) fn accept(&mut self) -> bool {
-        let is_new = self.repeated == 0;
+        let is_new = self.duplicates == 0;
         if is_new {
             self.received = self.received.next();
         } else {
-            self.repeated -= 1;
+            self.duplicates -= 1;
         }
         is_new
     }
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_that_begins_earlier_repeats_and_later_leaves_a_gap() {
+    fn an_earlier_start_yields_duplicates_and_a_later_one_a_gap() {
         let mut inbox = Inbox::default();
         assert_eq!(inbox.resume(5), Resume { epoch: 5, received: None });
         assert_eq!(inbox.start(1, Seq(1)), 0);
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_may_go_on_later_and_never_earlier() {
+    fn a_link_may_jump_forward_but_never_back() {
         let mut inbox = Inbox::default();
         inbox.start(1, Seq(1));
         assert_eq!((inbox.jump(Seq(1)), inbox.jump(Seq(4))), (None, Some(3)));
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_epoch_begins_anew() {
+    fn a_new_epoch_resets_the_sequence() {
         let mut inbox = Inbox::default();
         inbox.start(1, Seq(1));
         inbox.accept();

@@ -14,22 +14,22 @@ use crate::base::ids::Seq;
 const MAX_BYTES: usize = 4 << 20;
 
 /// An unacknowledged barrier may be sent again after this time.
-const ASK_AGAIN_US: u64 = 1_000_000;
+const BARRIER_RETRY_US: u64 = 1_000_000;
 
 /// The held messages from one peer. If the link ends, they are kept for the next one.
 ///
-/// When a message has to be held, the link sends a barrier and calls [`ask`](Self::ask). It calls [`add`](Self::add) for this message and
-/// all further ones, until the peer acknowledges the barrier ([`known`](Self::known)) or the wait times out ([`end`](Self::end)). Then
-/// [`next`](Self::next) returns the messages in order.
+/// When a message has to be held, the link sends a barrier and calls [`barrier_sent`](Self::barrier_sent). It calls [`add`](Self::add) for
+/// this message and all further ones, until the peer acknowledges the barrier ([`barrier_acked`](Self::barrier_acked)) or the wait times
+/// out ([`release_all`](Self::release_all)). Then [`next`](Self::next) returns the messages in order.
 #[derive(Debug, Default)]
 pub(crate) struct ReorderBuffer {
     /// The peer knows every room that was opened on this server before this time.
     known_us: u64,
     /// When the barrier was sent. `None` if no acknowledgement is expected.
-    asked_us: Option<u64>,
+    barrier_us: Option<u64>,
     messages: VecDeque<Numbered>,
     /// How many messages at the front are ready for delivery.
-    free: usize,
+    ready: usize,
     /// The bytes of all messages.
     bytes: usize,
     /// The lowest sequence number of a held message. `None` if the buffer is empty.
@@ -42,11 +42,11 @@ pub(crate) struct Numbered {
     pub(crate) seq: Seq,
     /// Set for a message that was sent late: the sequence number of the frame that it precedes, and its rank among the late messages. From
     /// [`Header::Backdated`](crate::quic::wire::Header::Backdated).
-    pub(crate) earlier: Option<(Seq, u64)>,
+    pub(crate) backdated: Option<(Seq, u64)>,
     /// The frame without its length field.
     pub(crate) frame: Bytes,
     /// When the message arrived.
-    pub(crate) came_us: u64,
+    pub(crate) arrived_us: u64,
     /// The time of the most recent room opening on this server when the message arrived.
     pub(crate) opened_us: u64,
     /// Set if the message was late when it arrived. Clients that have connected since this time do not receive it.
@@ -55,21 +55,21 @@ pub(crate) struct Numbered {
 
 impl Numbered {
     /// A message that was sent late sorts before the frame that it names.
-    fn place(&self) -> (Seq, u64) {
-        self.earlier.unwrap_or((self.seq, u64::MAX))
+    fn sort_key(&self) -> (Seq, u64) {
+        self.backdated.unwrap_or((self.seq, u64::MAX))
     }
 }
 
 impl ReorderBuffer {
     /// Whether to send a barrier now, because the peer may not know a room that was opened locally at `opened_us`.
-    pub(crate) fn must_ask(&self, opened_us: u64, now_us: impl FnOnce() -> u64) -> bool {
-        let may_ask = || self.asked_us.is_none_or(|asked_us| now_us() > asked_us + ASK_AGAIN_US);
-        opened_us >= self.known_us && opened_us > 0 && may_ask()
+    pub(crate) fn needs_barrier(&self, opened_us: u64, now_us: impl FnOnce() -> u64) -> bool {
+        let may_send = || self.barrier_us.is_none_or(|barrier_us| now_us() > barrier_us + BARRIER_RETRY_US);
+        opened_us >= self.known_us && opened_us > 0 && may_send()
     }
 
     /// Records that a barrier is sent now, to find out when the peer knows all rooms of this server.
-    pub(crate) fn ask(&mut self, now_us: u64) {
-        self.asked_us = Some(now_us);
+    pub(crate) fn barrier_sent(&mut self, now_us: u64) {
+        self.barrier_us = Some(now_us);
     }
 
     /// Whether messages are held. Then all further messages have to be held, too.
@@ -90,44 +90,45 @@ impl ReorderBuffer {
 
     /// Applies a barrier acknowledgement: the peer knows all rooms opened before `until_us`. Messages that arrived after a later room was
     /// opened stay held.
-    pub(crate) fn known(&mut self, until_us: u64) {
+    pub(crate) fn barrier_acked(&mut self, until_us: u64) {
         self.known_us = self.known_us.max(until_us);
-        if self.asked_us.take_if(|asked_us| *asked_us <= until_us).is_some() {
-            self.end();
+        if self.barrier_us.take_if(|barrier_us| *barrier_us <= until_us).is_some() {
+            self.release_all();
             // A message that was sent late only waits for the messages before it.
-            let waits = |message: &Numbered| message.earlier.is_none() && message.opened_us >= self.known_us;
-            self.free = self.messages.iter().position(waits).unwrap_or(self.free);
+            let waits =
+                |message: &Numbered| message.backdated.is_none() && message.opened_us >= self.known_us;
+            self.ready = self.messages.iter().position(waits).unwrap_or(self.ready);
         }
     }
 
     /// Releases all held messages.
-    pub(crate) fn end(&mut self) {
-        self.messages.make_contiguous().sort_by_key(Numbered::place);
-        self.free = self.messages.len();
+    pub(crate) fn release_all(&mut self) {
+        self.messages.make_contiguous().sort_by_key(Numbered::sort_key);
+        self.ready = self.messages.len();
     }
 
     /// The link has ended, so the acknowledgement will not arrive. The next link sends a new barrier.
     pub(crate) fn link_ended(&mut self) {
-        self.asked_us = None;
+        self.barrier_us = None;
     }
 
     /// Releases all messages after frames from the peer were lost, because the acknowledgement may have been among them.
     pub(crate) fn forget(&mut self) {
-        self.asked_us = None;
-        self.end();
+        self.barrier_us = None;
+        self.release_all();
     }
 
     /// Whether [`next`](Self::next) returns messages. All of them must be taken before the next frame is read.
-    pub(crate) fn is_over(&self) -> bool {
-        self.free > 0
+    pub(crate) fn has_ready(&self) -> bool {
+        self.ready > 0
     }
 
     /// Takes the next message that is ready for delivery.
     pub(crate) fn next(&mut self) -> Option<Numbered> {
-        self.free = self.free.checked_sub(1)?;
+        self.ready = self.ready.checked_sub(1)?;
         let message = self.messages.pop_front()?;
         self.bytes -= message.frame.len();
-        if self.free == 0 {
+        if self.ready == 0 {
             self.first = self.messages.iter().map(|message| message.seq).min();
         }
         Some(message)
@@ -138,64 +139,72 @@ impl ReorderBuffer {
 mod tests {
     use super::*;
 
-    fn message(seq: u64, earlier: Option<(u64, u64)>, opened_us: u64) -> Numbered {
-        let (frame, earlier) = (vec![0; 1].into(), earlier.map(|(than, place)| (Seq(than), place)));
-        Numbered { seq: Seq(seq), earlier, frame, came_us: 0, opened_us, late_us: None }
+    fn message(seq: u64, backdated: Option<(u64, u64)>, opened_us: u64) -> Numbered {
+        let (frame, backdated) = (vec![0; 1].into(), backdated.map(|(than, rank)| (Seq(than), rank)));
+        Numbered { seq: Seq(seq), backdated, frame, arrived_us: 0, opened_us, late_us: None }
     }
 
-    fn order(held: &mut ReorderBuffer) -> Vec<u64> {
-        std::iter::from_fn(|| held.next()).map(|message| message.seq.0).collect()
+    fn drain(buffer: &mut ReorderBuffer) -> Vec<u64> {
+        std::iter::from_fn(|| buffer.next()).map(|message| message.seq.0).collect()
     }
 
     #[test]
-    fn what_comes_late_goes_before_the_message_that_it_names() {
-        let mut held = ReorderBuffer::default();
-        assert!(!held.must_ask(0, || 6), "no room was ever opened");
-        assert!(held.must_ask(5, || 6));
-        held.ask(7);
+    fn a_backdated_message_sorts_before_the_frame_that_it_names() {
+        let mut buffer = ReorderBuffer::default();
+        assert!(!buffer.needs_barrier(0, || 6), "no room was ever opened");
+        assert!(buffer.needs_barrier(5, || 6));
+        buffer.barrier_sent(7);
         let late = [(6, Some((4, 20))), (7, Some((5, 30))), (8, Some((4, 10)))];
-        for (seq, earlier) in [(3, None), (4, None), (5, None)].into_iter().chain(late) {
-            held.add(message(seq, earlier, 5));
+        for (seq, backdated) in [(3, None), (4, None), (5, None)].into_iter().chain(late) {
+            buffer.add(message(seq, backdated, 5));
         }
-        held.known(6);
-        assert!(!held.is_over() && held.is_waiting() && held.first == Some(Seq(3)), "an older ack");
-        held.known(7);
-        assert!(held.is_over());
-        assert_eq!(order(&mut held), [3, 8, 6, 4, 7, 5]);
+        buffer.barrier_acked(6);
+        assert!(!buffer.has_ready() && buffer.is_waiting() && buffer.first == Some(Seq(3)), "an older ack");
+        buffer.barrier_acked(7);
+        assert!(buffer.has_ready());
+        assert_eq!(drain(&mut buffer), [3, 8, 6, 4, 7, 5]);
         assert!(
-            !held.is_waiting() && held.first.is_none() && !held.must_ask(6, || 9) && held.must_ask(7, || 9)
+            !buffer.is_waiting()
+                && buffer.first.is_none()
+                && !buffer.needs_barrier(6, || 9)
+                && buffer.needs_barrier(7, || 9)
         );
     }
 
     #[test]
-    fn after_a_further_join_messages_wait_for_the_next_answer() {
-        let mut held = ReorderBuffer::default();
-        held.ask(7);
+    fn after_a_further_join_messages_wait_for_the_next_barrier_ack() {
+        let mut buffer = ReorderBuffer::default();
+        buffer.barrier_sent(7);
         for (seq, opened_us) in [(1, 5), (2, 5), (3, 8), (4, 8)] {
-            held.add(message(seq, None, opened_us));
+            buffer.add(message(seq, None, opened_us));
         }
-        held.add(message(5, Some((2, 10)), 8));
-        held.known(7);
-        assert_eq!(order(&mut held), [1, 5, 2]);
-        assert!(held.is_waiting() && !held.is_over() && held.first == Some(Seq(3)) && held.must_ask(8, || 9));
-        held.ask(9);
-        held.known(9);
-        assert_eq!(order(&mut held), [3, 4]);
+        buffer.add(message(5, Some((2, 10)), 8));
+        buffer.barrier_acked(7);
+        assert_eq!(drain(&mut buffer), [1, 5, 2]);
+        assert!(
+            buffer.is_waiting()
+                && !buffer.has_ready()
+                && buffer.first == Some(Seq(3))
+                && buffer.needs_barrier(8, || 9)
+        );
+        buffer.barrier_sent(9);
+        buffer.barrier_acked(9);
+        assert_eq!(drain(&mut buffer), [3, 4]);
     }
 
     #[test]
-    fn at_the_limit_messages_wait_no_longer_until_the_answer() {
-        let mut held = ReorderBuffer::default();
-        held.ask(7);
-        held.add(Numbered { frame: vec![0; MAX_BYTES].into(), ..message(1, None, 5) });
-        assert!(!held.is_full());
-        held.add(message(2, None, 5));
-        assert!(held.is_full() && !held.is_over());
-        held.end();
-        assert!(held.is_over() && order(&mut held) == [1, 2] && !held.is_over());
-        assert!(!held.must_ask(9, || 10), "a barrier is pending");
-        assert!(held.must_ask(9, || 8 + ASK_AGAIN_US));
-        held.forget();
-        assert!(held.must_ask(9, || 10));
+    fn a_full_buffer_is_released_without_the_barrier_ack() {
+        let mut buffer = ReorderBuffer::default();
+        buffer.barrier_sent(7);
+        buffer.add(Numbered { frame: vec![0; MAX_BYTES].into(), ..message(1, None, 5) });
+        assert!(!buffer.is_full());
+        buffer.add(message(2, None, 5));
+        assert!(buffer.is_full() && !buffer.has_ready());
+        buffer.release_all();
+        assert!(buffer.has_ready() && drain(&mut buffer) == [1, 2] && !buffer.has_ready());
+        assert!(!buffer.needs_barrier(9, || 10), "a barrier is pending");
+        assert!(buffer.needs_barrier(9, || 8 + BARRIER_RETRY_US));
+        buffer.forget();
+        assert!(buffer.needs_barrier(9, || 10));
     }
 }

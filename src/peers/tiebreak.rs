@@ -22,9 +22,9 @@ pub(crate) fn replaces(own: &NodeId, peer: &NodeId, current: Dialled, new: Diall
 }
 
 /// The initial delay between two dials of an address, in milliseconds.
-const MIN_PAUSE_MS: u64 = 100;
+const MIN_DELAY_MS: u64 = 100;
 /// The maximum delay, in milliseconds. After a network failure it may take this long until servers link again.
-const MAX_PAUSE_MS: u64 = 2_000;
+const MAX_DELAY_MS: u64 = 2_000;
 
 /// Exponential backoff with jitter for the dials of one address.
 #[derive(Debug, Clone, Copy, Default)]
@@ -37,7 +37,7 @@ pub(crate) struct Backoff {
 impl Backoff {
     /// Schedules the next dial after a failure. `jitter` is a random number below 1. Lower values shorten the delay, down to half.
     pub(crate) fn failed(&mut self, now_ms: u64, jitter: f64) {
-        let longest = (MIN_PAUSE_MS << self.failures.min(16)).min(MAX_PAUSE_MS);
+        let longest = (MIN_DELAY_MS << self.failures.min(16)).min(MAX_DELAY_MS);
         self.failures = self.failures.saturating_add(1);
         self.next_ms = now_ms + (longest as f64 * (0.5 + jitter / 2.0)) as u64;
     }
@@ -76,14 +76,14 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_up_to_the_limit() {
+    fn the_backoff_doubles_up_to_the_limit() {
         let mut backoff = Backoff::default();
-        let mut pauses = Vec::new();
+        let mut delays = Vec::new();
         for _ in 0..7 {
             backoff.failed(0, 1.0);
-            pauses.push(backoff.next_ms);
+            delays.push(backoff.next_ms);
         }
-        assert_eq!(pauses, [100, 200, 400, 800, 1600, 2000, 2000]);
+        assert_eq!(delays, [100, 200, 400, 800, 1600, 2000, 2000]);
         backoff = Backoff::default();
         assert_eq!(backoff.next_ms, 0);
         backoff.failed(1000, 0.0);

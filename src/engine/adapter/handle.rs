@@ -42,7 +42,7 @@ impl AdapterHandle {
 
     /// The other adapters of the namespace on this server.
     pub(crate) fn others(&self) -> SmallVec<[Arc<dyn Adapter>; 1]> {
-        self.engine.adapters.but(self.ns.path(), self.id)
+        self.engine.adapters.except(self.ns.path(), self.id)
     }
 
     /// Records whether this adapter has clients. Must only be called when that changes.
@@ -118,8 +118,8 @@ impl AdapterHandle {
     }
 
     /// Records whether a Socket.IO server with this id runs on this node.
-    pub(crate) fn has_server(&self, id: &str, is_here: bool) {
-        self.engine.router.rooms.adjust(servers().room(id), if is_here { 1 } else { -1 }, None);
+    pub(crate) fn has_server(&self, id: &str, is_local: bool) {
+        self.engine.router.rooms.adjust(servers().room(id), if is_local { 1 } else { -1 }, None);
     }
 
     /// The number of Socket.IO servers with the namespace that other nodes have reported. A Node.js node may have several.

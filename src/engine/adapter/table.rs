@@ -44,11 +44,11 @@ impl AdapterTable {
 
     /// The adapters of a namespace.
     pub(crate) fn of(&self, path: &str) -> SmallVec<[Arc<dyn Adapter>; 1]> {
-        self.but(path, 0)
+        self.except(path, 0)
     }
 
     /// The adapters of a namespace, except the one with this id.
-    pub(super) fn but(&self, path: &str, id: u64) -> SmallVec<[Arc<dyn Adapter>; 1]> {
+    pub(super) fn except(&self, path: &str, id: u64) -> SmallVec<[Arc<dyn Adapter>; 1]> {
         // For the usual single adapter, pushing takes three quarters of the instructions of `collect` (callgrind with `peers-worker`).
         let mut adapters = SmallVec::new();
         for (other, adapter) in self.namespaces.read().adapters.get(path).into_iter().flatten() {
@@ -124,9 +124,9 @@ mod tests {
     use crate::engine::{Reply, Request};
     use crate::quic::wire::BroadcastHeader;
 
-    struct Nobody;
+    struct EmptyAdapter;
 
-    impl Adapter for Nobody {
+    impl Adapter for EmptyAdapter {
         fn deliver(&self, _: &BroadcastHeader<'_>, _: &Bytes, _: Option<u64>, _: Option<&mut Gate<'_>>) {}
 
         fn clients(&self) -> usize {
@@ -136,7 +136,7 @@ mod tests {
         fn request(&self, _: &Request<'_, '_>, _: &Reply) {}
     }
 
-    impl PresenceSource for Nobody {
+    impl PresenceSource for EmptyAdapter {
         fn list(&self, _: &str, _: &SnapshotSink) {}
 
         fn size(&self, _: &str) -> u64 {
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn the_limit_counts_namespaces() {
         const MANY: usize = 100;
-        let (adapters, adapter) = (AdapterTable::new(MANY), Arc::new(Nobody) as Arc<dyn Adapter>);
+        let (adapters, adapter) = (AdapterTable::new(MANY), Arc::new(EmptyAdapter) as Arc<dyn Adapter>);
         let namespace = |number: usize| NamespaceId::new(format!("/{number}")).unwrap();
         let ids = (0..MANY).map(|number| {
             let id = adapters.reserve(&namespace(number)).unwrap();

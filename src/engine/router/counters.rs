@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_loss_is_logged_for_its_server_and_all_of_it() {
+    fn every_loss_is_logged_per_server_and_direction() {
         let [a, b] = ["a", "b"].map(|id| NodeId::new(id).unwrap());
         let (log, sent, received) = (LostLog::default(), false, true);
         log.add(&a, sent, 5, 100);

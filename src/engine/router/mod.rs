@@ -43,9 +43,9 @@ use crate::rooms::state::Rooms;
 /// The broadcast flag of a volatile message.
 pub(crate) const VOLATILE: u8 = 0x04;
 /// The late-join buffer may take a quarter of the frame memory budget.
-const RECENT_PART: usize = 4;
+const LATE_JOIN_DIVISOR: usize = 4;
 /// When frames exceed the memory budget, an extra 1/256 of it is freed. Otherwise every further emit would have to evict frames.
-const FREED_PART: usize = 256;
+const HEADROOM_DIVISOR: usize = 256;
 
 /// The result of a broadcast, as far as this server knows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -113,7 +113,7 @@ impl Router {
         config.limits.max_frame_bytes = max_message_bytes.max(LEAST_FRAME_BYTES);
         let routes = RoutesConfig {
             max_rooms_per_peer: config.max_rooms_per_peer,
-            recent_bytes: config.memory_bytes / RECENT_PART,
+            recent_bytes: config.memory_bytes / LATE_JOIN_DIVISOR,
             silent_us: 4_000_000,
         };
         let clock = Clock::new(incarnation.0);
@@ -256,18 +256,18 @@ impl Router {
             return;
         }
         let Some(_freeing) = self.freeing.try_lock() else { return };
-        let (peers, aim) = (self.peers(), self.budget.limit - self.budget.limit / FREED_PART);
+        let (peers, target) = (self.peers(), self.budget.limit - self.budget.limit / HEADROOM_DIVISOR);
         loop {
             let used = self.budget.used();
             let mut queues: Vec<_> = peers.iter().map(|peer| (peer.depth().1, peer)).collect();
             queues.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
             let longest = queues.first().map_or(0, |(bytes, _)| *bytes);
-            if used <= aim || longest == 0 {
+            if used <= target || longest == 0 {
                 return;
             }
             for (bytes, peer) in queues.into_iter().take_while(|(bytes, _)| *bytes > longest / 2) {
-                let part = bytes / (used / (used - aim)) + 1;
-                let gap = peer.shrink(bytes.saturating_sub(part), || self.budget.used() <= aim);
+                let part = bytes / (used / (used - target)) + 1;
+                let gap = peer.shrink(bytes.saturating_sub(part), || self.budget.used() <= target);
                 self.lost(peer, &gap, None);
             }
         }
@@ -339,8 +339,8 @@ impl Router {
         let _changes = self.changes.lock();
         self.rooms.routes.remove(peer.slot);
         let mut peers = Vec::clone(&self.peers.load());
-        if let Some(place) = peers.get_mut(usize::from(peer.slot.0)) {
-            *place = None;
+        if let Some(entry) = peers.get_mut(usize::from(peer.slot.0)) {
+            *entry = None;
         }
         self.set_peers(peers);
     }
@@ -485,8 +485,8 @@ impl Queues for Pushes<'_> {
             replicas().for_each(|peer| _ = targets.insert(peer.slot));
         } else if !targets.iter().any(is_replica) {
             // Picks the same replica for a room each time, and spreads rooms over the replicas.
-            let place = room.0.checked_rem(replicas().count() as u64);
-            if let Some(peer) = place.and_then(|place| replicas().nth(place as usize)) {
+            let index = room.0.checked_rem(replicas().count() as u64);
+            if let Some(peer) = index.and_then(|index| replicas().nth(index as usize)) {
                 targets.insert(peer.slot);
             }
         }

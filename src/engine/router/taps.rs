@@ -65,13 +65,13 @@ impl Taps {
         self.is_active.store(!taps.is_empty(), Ordering::Relaxed);
         for tap in taps.iter().filter(|tap| tap.ns == header.ns && header.rooms.contains(&tap.room.as_str()))
         {
-            let Ok(place) = tap.events.try_reserve() else {
+            let Ok(permit) = tap.events.try_reserve() else {
                 count(&tap.left_out, 1);
                 continue;
             };
             let attached: usize = header.attachments.iter().map(|bytes| *bytes as usize).sum();
             let event = &payload[..payload.len().saturating_sub(attached)];
-            place.send(TappedEvent {
+            permit.send(TappedEvent {
                 emitter: emitter.map(ToString::to_string),
                 kind: header.kind,
                 is_volatile: header.flags & VOLATILE != 0,

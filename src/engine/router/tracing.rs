@@ -35,9 +35,9 @@ impl Router {
                 deliver();
             }
         };
-        let what = Traced { node: &self.id, peer: Some(from), ns, operation };
+        let traced = Traced { node: &self.id, peer: Some(from), ns, operation };
         // A panic must not end the current task, which runs a link.
-        if catch_unwind(AssertUnwindSafe(|| tracer.deliver(trace, &what, &mut once))).is_err() {
+        if catch_unwind(AssertUnwindSafe(|| tracer.deliver(trace, &traced, &mut once))).is_err() {
             ::tracing::error!(node = %self.id, "the tracer panicked: its trace may lack a span");
         }
         // If the tracer did not call `once`, only the span is lost, not the message.

@@ -76,18 +76,18 @@ pub(in crate::engine) trait ClusterSubscription: Send + Sync + 'static {
 }
 
 /// Subscribes to every server until the future is dropped.
-pub(in crate::engine) async fn subscribe_to_all<F: ClusterSubscription>(follower: &Arc<F>) {
-    let mut events = follower.rpc().router.events.subscribe();
+pub(in crate::engine) async fn subscribe_to_all<F: ClusterSubscription>(subscription: &Arc<F>) {
+    let mut events = subscription.rpc().router.events.subscribe();
     let (mut tasks, mut last) = (JoinSet::new(), 0);
     loop {
-        follower.sources().add_new(follower.rpc());
-        let sources = follower.sources().all();
+        subscription.sources().add_new(subscription.rpc());
+        let sources = subscription.sources().all();
         let (new, newest) = (
             sources.iter().filter(|source| source.key > last),
             sources.last().map_or(last, |source| source.key),
         );
         for source in new {
-            tasks.spawn(follow(Arc::clone(follower), Arc::clone(source)));
+            tasks.spawn(subscribe_to(Arc::clone(subscription), Arc::clone(source)));
         }
         last = newest;
         tokio::select! {
@@ -98,11 +98,11 @@ pub(in crate::engine) async fn subscribe_to_all<F: ClusterSubscription>(follower
     }
 }
 
-async fn follow<F: ClusterSubscription>(follower: Arc<F>, source: Arc<Source<F::State>>) {
+async fn subscribe_to<F: ClusterSubscription>(subscription: Arc<F>, source: Arc<Source<F::State>>) {
     loop {
-        follower.ask(&source).await;
+        subscription.ask(&source).await;
         if source.peer.as_deref().is_some_and(Peer::is_dead) {
-            return follower.gone(&source).await;
+            return subscription.gone(&source).await;
         }
         sleep(RETRY).await;
     }

@@ -146,38 +146,38 @@ impl Rpc {
     }
 
     /// Checks that a request fits into a frame, if it is for other servers: see [`Router::check`].
-    pub(crate) fn check(&self, ask: &OutgoingRequest<'_>, payload_len: usize) -> Result<(), FrameError> {
-        if matches!(ask.targets, Targets::Nobody) {
+    pub(crate) fn check(&self, outgoing: &OutgoingRequest<'_>, payload_len: usize) -> Result<(), FrameError> {
+        if matches!(outgoing.targets, Targets::Nobody) {
             return Ok(());
         }
-        self.router.check(&ask.to, &ask.names, payload_len)
+        self.router.check(&outgoing.to, &outgoing.names, payload_len)
     }
 
     /// Sends a request. Without a `timeout`, it waits for responses indefinitely. On error, no server has received the request.
     pub(crate) fn request(
         self: &Arc<Self>,
-        ask: OutgoingRequest<'_>,
+        outgoing: OutgoingRequest<'_>,
         timeout: Option<Duration>,
         payload: &Bytes,
     ) -> Result<ResponseStream, TooManyRequests> {
-        self.request_after(|| (), ask, timeout, payload)
+        self.request_after(|| (), outgoing, timeout, payload)
     }
 
     /// As [`request`](Self::request), but calls `first` before other servers receive the request. On error, `first` was not called.
     pub(crate) fn request_after(
         self: &Arc<Self>,
         first: impl FnOnce(),
-        ask: OutgoingRequest<'_>,
+        outgoing: OutgoingRequest<'_>,
         timeout: Option<Duration>,
         payload: &Bytes,
     ) -> Result<ResponseStream, TooManyRequests> {
-        let OutgoingRequest { op, names, to, targets, here } = ask;
+        let OutgoingRequest { op, names, to, targets, here } = outgoing;
         let (mut peers, missing) = self.select(targets);
         let (credit, grace) =
             if op == Op::Deliver { (ACK_CREDIT, RESPONSE_GRACE) } else { (CREDIT, Duration::ZERO) };
         let servers = here.then_some(None).into_iter().chain(peers.iter().cloned().map(Some));
         let longest = timeout.map(|timeout| timeout.saturating_add(grace));
-        let mut asked = ResponseStream::new(self, servers, missing, longest, credit)?;
+        let mut stream = ResponseStream::new(self, servers, missing, longest, credit)?;
         // The states are checked after the request was registered, so that `fail_responses` reports all later changes. A server whose link
         // has just ended receives the request over the next link.
         peers.retain(|peer| {
@@ -186,12 +186,12 @@ impl Rpc {
                 LinkState::Dead | LinkState::Gone => MissingReason::Left,
                 LinkState::New | LinkState::Down | LinkState::Syncing | LinkState::Up => return true,
             };
-            asked.skip(peer.slot, reason);
+            stream.skip(peer.slot, reason);
             false
         });
         let timeout_ms = timeout.map_or(0, |t| u32::try_from(t.as_millis()).unwrap_or(u32::MAX).max(1));
         let at_us = self.router.clock.now_us();
-        let header = RequestHeader { id: asked.id, op, timeout_ms, credit, at_us, names, to };
+        let header = RequestHeader { id: stream.id, op, timeout_ms, credit, at_us, names, to };
         // This server first, because it does not depend on the others.
         first();
         if op == Op::Deliver && !matches!(targets, Targets::Nobody) {
@@ -202,24 +202,24 @@ impl Rpc {
         }
         for (peer, reason) in self.push(&peers, header, payload) {
             let has_left = reason == DropReason::PeerGone;
-            asked.end(peer.slot, Some(if has_left { MissingReason::Left } else { MissingReason::Failed }));
+            stream.end(peer.slot, Some(if has_left { MissingReason::Left } else { MissingReason::Failed }));
         }
-        Ok(asked)
+        Ok(stream)
     }
 
     /// Sends a command. It has no responses.
-    pub(crate) fn command(self: &Arc<Self>, ask: OutgoingRequest<'_>, payload: &Bytes) -> Receipt {
-        self.command_at(self.router.clock.now_us(), ask, payload)
+    pub(crate) fn command(self: &Arc<Self>, outgoing: OutgoingRequest<'_>, payload: &Bytes) -> Receipt {
+        self.command_at(self.router.clock.now_us(), outgoing, payload)
     }
 
     /// Sends a command that the user issued at `at_us`. It excludes clients that have connected, or joined the selected rooms, since then.
     pub(crate) fn command_at(
         self: &Arc<Self>,
         at_us: u64,
-        ask: OutgoingRequest<'_>,
+        outgoing: OutgoingRequest<'_>,
         payload: &Bytes,
     ) -> Receipt {
-        let OutgoingRequest { op, names, to, targets, here } = ask;
+        let OutgoingRequest { op, names, to, targets, here } = outgoing;
         let header = RequestHeader { id: 0, op, timeout_ms: 0, credit: 0, at_us, names, to };
         if here {
             self.receive(None, &header, payload, None);
@@ -328,7 +328,7 @@ impl Rpc {
 
     /// Handles a response or a control message for a request. `None` stands for this server.
     pub(super) fn on_message(&self, from: Option<&Arc<Peer>>, header: &Header<'_>, body: &Bytes) {
-        let (id, said) = match *header {
+        let (id, response) = match *header {
             Header::Credit { id, answers } => return self.serving.grant(from, id, answers),
             Header::Cancel { id } => return self.serving.cancel(from, id),
             // Copied, because the original keeps the link's whole receive buffer in memory.
@@ -343,9 +343,9 @@ impl Rpc {
             }
             _ => return,
         };
-        let answers = self.pending.lock().get(&id).cloned();
-        if let Some(answers) = answers {
-            let _ = answers.send((from.map_or(PeerSlot::SELF, |peer| peer.slot), said));
+        let sender = self.pending.lock().get(&id).cloned();
+        if let Some(sender) = sender {
+            let _ = sender.send((from.map_or(PeerSlot::SELF, |peer| peer.slot), response));
         }
     }
 
@@ -374,16 +374,16 @@ impl Rpc {
 
     /// Makes all requests stop waiting for a peer's responses.
     pub(crate) fn fail_responses(&self, peer: &Peer, reason: MissingReason) {
-        for answers in self.pending.lock().values() {
+        for sender in self.pending.lock().values() {
             // Requests that do not wait for this peer ignore the message.
-            let _ = answers.send((peer.slot, Response::End(Some(reason))));
+            let _ = sender.send((peer.slot, Response::End(Some(reason))));
         }
     }
 
     /// Stops waiting for a peer's responses to the requests among the frames up to `until`.
     pub(super) fn lose_responses(&self, peer: &Peer, until: Seq) {
-        for answers in self.pending.lock().values() {
-            let _ = answers.send((peer.slot, Response::Lost(until)));
+        for sender in self.pending.lock().values() {
+            let _ = sender.send((peer.slot, Response::Lost(until)));
         }
     }
 
@@ -439,7 +439,7 @@ impl Rpc {
         }
         let since_us = self.router.rooms.routes.to_own_clock(peer.slot, header.at_us);
         // An emitter's clock offset is not exact: `late_us` may be some milliseconds too late.
-        let since_us = since_us.or(late_us.map(|late_us| late_us.saturating_sub(EMITTER_US)));
+        let since_us = since_us.or(late_us.map(|late_us| late_us.saturating_sub(EMITTER_SKEW_US)));
         // Messages behind the command reach the new members, even if the clock offset is not exact.
         let since_us = since_us.map(|since_us| since_us.min(self.router.clock.now_us()));
         // For other requests, it does not matter whether they are late.
@@ -461,7 +461,7 @@ pub(crate) fn everyone(ns: &str, kind: PayloadKind) -> BroadcastHeader<'_> {
 }
 
 /// By how much the timestamp of an emitter's command may be too late, in microseconds.
-const EMITTER_US: u64 = 50_000;
+const EMITTER_SKEW_US: u64 = 50_000;
 
 /// The name in a command that disconnects clients from all namespaces.
 pub(crate) const CLOSE: &str = "close";

@@ -25,7 +25,7 @@ const MAX_CREDIT: u32 = 1 << 20;
 pub(in crate::engine) const MAX_PARTS: u32 = 2048;
 
 /// The maximum number of unread follow-up messages to a request, about 32 KiB each. The names of all rooms that a server can watch fit.
-const MAX_MORE: usize = 4096;
+const MAX_FOLLOW_UPS: usize = 4096;
 
 /// The requests that this server is serving, by requester and id. The map is ordered because the key contains an address, whose hash would
 /// differ between two runs of a simulation.
@@ -33,8 +33,8 @@ const MAX_MORE: usize = 4096;
 pub(in crate::engine) struct Serving(Mutex<BTreeMap<(usize, u64), Weak<Responder>>>);
 
 /// The key of a request. The requester `None` is this server.
-fn key(asker: Option<&Arc<Peer>>, id: u64) -> (usize, u64) {
-    (asker.map_or(0, |peer| Arc::as_ptr(peer) as usize), id)
+fn key(requester: Option<&Arc<Peer>>, id: u64) -> (usize, u64) {
+    (requester.map_or(0, |peer| Arc::as_ptr(peer) as usize), id)
 }
 
 impl Serving {
@@ -43,17 +43,17 @@ impl Serving {
     }
 
     /// Adds flow control credit to a request.
-    pub(in crate::engine) fn grant(&self, asker: Option<&Arc<Peer>>, id: u64, answers: u32) {
-        if let Some(answering) = self.get(asker, id) {
-            let left = (MAX_CREDIT as usize).saturating_sub(answering.credit.available_permits());
-            answering.credit.add_permits(left.min(answers as usize));
+    pub(in crate::engine) fn grant(&self, requester: Option<&Arc<Peer>>, id: u64, credit: u32) {
+        if let Some(responder) = self.get(requester, id) {
+            let left = (MAX_CREDIT as usize).saturating_sub(responder.credit.available_permits());
+            responder.credit.add_permits(left.min(credit as usize));
         }
     }
 
     /// Passes a follow-up message to a request: see [`Reply::more`]. If the channel is full, this and all further ones are dropped.
-    pub(in crate::engine) fn pass(&self, asker: Option<&Arc<Peer>>, id: u64, body: Bytes) {
-        if let Some(answering) = self.get(asker, id) {
-            let mut more = answering.more.lock();
+    pub(in crate::engine) fn pass(&self, requester: Option<&Arc<Peer>>, id: u64, body: Bytes) {
+        if let Some(responder) = self.get(requester, id) {
+            let mut more = responder.more.lock();
             if more.as_ref().is_some_and(|more| more.try_send(body).is_err()) {
                 *more = None;
             }
@@ -61,23 +61,23 @@ impl Serving {
     }
 
     /// Cancels a request.
-    pub(in crate::engine) fn cancel(&self, asker: Option<&Arc<Peer>>, id: u64) {
-        if let Some(answering) = self.get(asker, id) {
-            answering.close();
+    pub(in crate::engine) fn cancel(&self, requester: Option<&Arc<Peer>>, id: u64) {
+        if let Some(responder) = self.get(requester, id) {
+            responder.close();
         }
     }
 
     /// Cancels all requests from a requester. Returns whether there were any.
-    pub(in crate::engine) fn cancel_all(&self, asker: &Arc<Peer>) -> bool {
-        let (of, _) = key(Some(asker), 0);
+    pub(in crate::engine) fn cancel_all(&self, requester: &Arc<Peer>) -> bool {
+        let (of, _) = key(Some(requester), 0);
         let keys = (of, 0)..=(of, u64::MAX);
         let all: Vec<_> =
-            self.0.lock().extract_if(keys, |_, _| true).map(|(_, answering)| answering).collect();
-        all.iter().filter_map(Weak::upgrade).map(|answering| answering.close()).count() > 0
+            self.0.lock().extract_if(keys, |_, _| true).map(|(_, responder)| responder).collect();
+        all.iter().filter_map(Weak::upgrade).map(|responder| responder.close()).count() > 0
     }
 
-    fn get(&self, asker: Option<&Arc<Peer>>, id: u64) -> Option<Arc<Responder>> {
-        self.0.lock().get(&key(asker, id)).and_then(Weak::upgrade)
+    fn get(&self, requester: Option<&Arc<Peer>>, id: u64) -> Option<Arc<Responder>> {
+        self.0.lock().get(&key(requester, id)).and_then(Weak::upgrade)
     }
 }
 
@@ -88,13 +88,13 @@ pub(crate) struct Reply(Option<Arc<Responder>>);
 struct Responder {
     rpc: Arc<Rpc>,
     /// `None` if this server is the requester.
-    asker: Option<Arc<Peer>>,
+    requester: Option<Arc<Peer>>,
     /// The request id.
     id: u64,
     /// One permit for each response that may be sent. Closed when the request is cancelled.
     credit: Semaphore,
     /// Has no permits. Closed with `credit`, so waiting on it means waiting for cancellation.
-    wanted: Semaphore,
+    cancelled: Semaphore,
     status: Mutex<EndStatus>,
     /// Passes the requester's follow-up messages to the handler.
     more: Mutex<Option<mpsc::Sender<Bytes>>>,
@@ -109,49 +109,49 @@ impl Reply {
     /// The reply to a new request from a peer or from this server. `None` if there are too many requests, or if the id is in use.
     pub(in crate::engine) fn new(
         rpc: &Arc<Rpc>,
-        asker: Option<&Arc<Peer>>,
+        requester: Option<&Arc<Peer>>,
         id: u64,
         credit: u32,
     ) -> Option<Self> {
         let mut serving = rpc.serving.0.lock();
-        let is_full = asker.is_some() && serving.len() >= rpc.config.max_requests;
-        if is_full || serving.contains_key(&key(asker, id)) {
+        let is_full = requester.is_some() && serving.len() >= rpc.config.max_requests;
+        if is_full || serving.contains_key(&key(requester, id)) {
             return None;
         }
-        let answering = Arc::new(Responder {
+        let responder = Arc::new(Responder {
             rpc: Arc::clone(rpc),
-            asker: asker.cloned(),
+            requester: requester.cloned(),
             id,
             credit: Semaphore::new(credit.clamp(1, MAX_CREDIT) as usize),
-            wanted: Semaphore::new(0),
+            cancelled: Semaphore::new(0),
             status: Mutex::new(EndStatus::Done),
             more: Mutex::default(),
         });
-        serving.insert(key(asker, id), Arc::downgrade(&answering));
-        Some(Self(Some(answering)))
+        serving.insert(key(requester, id), Arc::downgrade(&responder));
+        Some(Self(Some(responder)))
     }
 
     /// The requester's follow-up messages to this request. The channel closes if the requester sends them too fast.
     pub(in crate::engine) fn more(&self) -> mpsc::Receiver<Bytes> {
-        let (sender, receiver) = mpsc::channel(MAX_MORE);
-        if let Some(answering) = &self.0 {
-            *answering.more.lock() = Some(sender);
+        let (sender, receiver) = mpsc::channel(MAX_FOLLOW_UPS);
+        if let Some(responder) = &self.0 {
+            *responder.more.lock() = Some(sender);
         }
         receiver
     }
 
     /// Whether the requester still waits for responses.
     pub(crate) fn is_wanted(&self) -> bool {
-        self.0.as_ref().is_some_and(|answering| !answering.credit.is_closed())
+        self.0.as_ref().is_some_and(|responder| !responder.credit.is_closed())
     }
 
     /// Spawns a task that responds to the request. It is dropped if the request is cancelled.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let Some(answering) = self.0.clone() else { return };
+        let Some(responder) = self.0.clone() else { return };
         tasks::spawn(async move {
             tokio::select! {
                 biased;
-                _ = answering.wanted.acquire() => {}
+                _ = responder.cancelled.acquire() => {}
                 () = task => {}
             }
         });
@@ -160,25 +160,25 @@ impl Reply {
     /// Sends a response, with backpressure: waits for credit from the requester and for room in its queue. Cancel safe: if the future is
     /// dropped, the response is not sent.
     pub(crate) async fn answer(&self, body: Bytes) {
-        let Some(answering) = &self.0 else { return };
-        let Ok(permit) = answering.credit.acquire().await else {
+        let Some(responder) = &self.0 else { return };
+        let Ok(permit) = responder.credit.acquire().await else {
             // The request is cancelled. `spawn` drops the task at this point.
             return tokio::task::yield_now().await;
         };
-        if let Some(peer) = &answering.asker {
+        if let Some(peer) = &responder.requester {
             peer.has_room(|outbox| outbox.response_bytes, QUEUED_BYTES).await;
         }
         permit.forget();
-        answering.send(&body);
+        responder.send(&body);
     }
 
     /// Sends the only response to a request. Never waits, because every request starts with at least one credit.
     pub(crate) fn respond_with<T: Serialize>(&self, value: &T) {
-        let Some(answering) = &self.0 else { return };
-        match (answering.credit.try_acquire(), encode_body(value)) {
+        let Some(responder) = &self.0 else { return };
+        match (responder.credit.try_acquire(), encode_body(value)) {
             (Ok(permit), Ok(body)) => {
                 permit.forget();
-                answering.send(&body);
+                responder.send(&body);
             }
             _ => self.end_as(EndStatus::Failed),
         }
@@ -189,10 +189,10 @@ impl Reply {
     where
         T: Serialize + Send + Sync + 'static,
     {
-        let Some(answering) = self.0.as_ref().filter(|_| !parts.is_empty()) else { return };
-        let places = u32::try_from(parts.len()).unwrap_or(MAX_PARTS).min(MAX_PARTS);
-        let Ok(held) = Arc::clone(&answering.rpc.list_parts).try_acquire_many_owned(places) else {
-            count(&answering.rpc.router.counters.requests_rejected, 1);
+        let Some(responder) = self.0.as_ref().filter(|_| !parts.is_empty()) else { return };
+        let permits = u32::try_from(parts.len()).unwrap_or(MAX_PARTS).min(MAX_PARTS);
+        let Ok(held) = Arc::clone(&responder.rpc.list_parts).try_acquire_many_owned(permits) else {
+            count(&responder.rpc.router.counters.requests_rejected, 1);
             return self.end_as(EndStatus::Busy);
         };
         let reply = self.clone();
@@ -207,8 +207,8 @@ impl Reply {
 
     /// Sets the final status for the requester, if the responses are incomplete.
     pub(crate) fn end_as(&self, status: EndStatus) {
-        if let Some(answering) = &self.0 {
-            *answering.status.lock() = status;
+        if let Some(responder) = &self.0 {
+            *responder.status.lock() = status;
         }
     }
 }
@@ -216,11 +216,11 @@ impl Reply {
 impl Responder {
     fn close(&self) {
         self.credit.close();
-        self.wanted.close();
+        self.cancelled.close();
     }
 
     fn send(&self, body: &Bytes) {
-        if let Err(error) = self.rpc.send(self.asker.as_ref(), &Header::Response { id: self.id }, body) {
+        if let Err(error) = self.rpc.send(self.requester.as_ref(), &Header::Response { id: self.id }, body) {
             tracing::warn!(node = %self.rpc.router.id, %error, "failed to send a response to another server");
             *self.status.lock() = EndStatus::Failed;
         }
@@ -229,10 +229,10 @@ impl Responder {
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        self.rpc.serving.0.lock().remove(&key(self.asker.as_ref(), self.id));
+        self.rpc.serving.0.lock().remove(&key(self.requester.as_ref(), self.id));
         if !self.credit.is_closed() {
             let end = Header::End { id: self.id, status: *self.status.lock() };
-            self.rpc.send_header(self.asker.as_ref(), &end);
+            self.rpc.send_header(self.requester.as_ref(), &end);
         }
     }
 }

@@ -81,7 +81,7 @@ pub(crate) struct ResponseStream {
     rpc: Arc<Rpc>,
     /// The request id.
     pub(in crate::engine) id: u64,
-    said: mpsc::UnboundedReceiver<(PeerSlot, Response)>,
+    receiver: mpsc::UnboundedReceiver<(PeerSlot, Response)>,
     /// The servers that have not finished responding.
     pending: SmallVec<[Pending; 4]>,
     /// The servers whose responses are missing. The list is complete when the stream has ended.
@@ -127,17 +127,17 @@ impl ResponseStream {
             Box::pin(Arc::clone(&rpc.router.clock.active).sleep(timeout))
         });
         let id = rpc.last_id.fetch_add(1, Ordering::Relaxed) + 1;
-        let (to, said) = mpsc::unbounded_channel();
+        let (sender, receiver) = mpsc::unbounded_channel();
         let (mut pending, limit) = (rpc.pending.lock(), rpc.config.max_requests);
         if pending.len() >= limit {
             return Err(TooManyRequests { limit });
         }
-        pending.insert(id, to);
+        pending.insert(id, sender);
         drop(pending);
         Ok(Self {
             rpc: Arc::clone(rpc),
             id,
-            said,
+            receiver,
             pending: servers.map(Pending::new).collect(),
             missing,
             deadline,
@@ -152,32 +152,32 @@ impl ResponseStream {
         mut read: impl FnMut(&Bytes) -> Result<T, E>,
     ) -> Poll<Option<(NodeId, T)>> {
         while !self.pending.is_empty() {
-            let Poll::Ready(Some((slot, said))) = self.said.poll_recv(cx) else {
+            let Poll::Ready(Some((slot, response))) = self.receiver.poll_recv(cx) else {
                 // tokio's cooperative budget limits the messages per poll of a task. The remaining ones arrived in time, too.
-                if !self.said.is_empty() {
+                if !self.receiver.is_empty() {
                     return Poll::Pending;
                 }
                 let Some(deadline) = &mut self.deadline else { return Poll::Pending };
                 ready!(deadline.as_mut().poll(cx));
                 count(&self.rpc.router.counters.requests_timed_out, 1);
-                self.give_up();
+                self.abandon_all();
                 break;
             };
-            let Some(place) = self.pending.iter().position(|server| server.slot() == slot) else { continue };
-            match said {
+            let Some(index) = self.pending.iter().position(|server| server.slot() == slot) else { continue };
+            match response {
                 Response::Body(body) => {
-                    self.extend(cx);
-                    self.take(place);
-                    let server = self.name(&self.pending[place]);
+                    self.extend_deadline(cx);
+                    self.consume(index);
+                    let server = self.name(&self.pending[index]);
                     match read(&body) {
-                        Ok(answer) => return Poll::Ready(Some((server, answer))),
+                        Ok(value) => return Poll::Ready(Some((server, value))),
                         Err(error) => self.unreadable(server, &error),
                     }
                 }
                 Response::End(reason) => self.end(slot, reason),
                 // A request that was not sent yet continues. One without a timeout always ends, because its caller retries.
                 Response::Lost(until) => {
-                    if self.deadline.is_none() || self.pending[place].sent <= until {
+                    if self.deadline.is_none() || self.pending[index].sent <= until {
                         self.end(slot, Some(MissingReason::Lost));
                     }
                 }
@@ -200,8 +200,8 @@ impl ResponseStream {
         mut read: impl FnMut(&Bytes) -> Result<T, E>,
         mut take: impl FnMut(NodeId, T),
     ) -> Vec<Missing> {
-        while let Some((server, answer)) = self.next(&mut read).await {
-            take(server, answer);
+        while let Some((server, value)) = self.next(&mut read).await {
+            take(server, value);
         }
         std::mem::take(&mut self.missing)
     }
@@ -224,8 +224,8 @@ impl ResponseStream {
     }
 
     fn remove(&mut self, slot: PeerSlot) -> Option<Pending> {
-        let place = self.pending.iter().position(|server| server.slot() == slot)?;
-        Some(self.pending.swap_remove(place))
+        let index = self.pending.iter().position(|server| server.slot() == slot)?;
+        Some(self.pending.swap_remove(index))
     }
 
     fn name(&self, server: &Pending) -> NodeId {
@@ -250,8 +250,8 @@ impl ResponseStream {
 
     /// Counts a consumed response. After [`grant_at`](Self::grant_at) responses, grants the server more credit, which releases
     /// backpressure.
-    fn take(&mut self, place: usize) {
-        let server = &mut self.pending[place];
+    fn consume(&mut self, index: usize) {
+        let server = &mut self.pending[index];
         server.taken += 1;
         if server.taken >= self.grant_at {
             let answers = std::mem::take(&mut server.taken);
@@ -260,7 +260,7 @@ impl ResponseStream {
     }
 
     /// Extends an expired timeout while responses keep coming: flow control holds further ones back until the earlier ones are consumed.
-    fn extend(&mut self, cx: &mut Context<'_>) {
+    fn extend_deadline(&mut self, cx: &mut Context<'_>) {
         if let Some(deadline) = &mut self.deadline
             && deadline.as_mut().poll(cx).is_ready()
         {
@@ -269,7 +269,7 @@ impl ResponseStream {
     }
 
     /// Stops waiting for all servers.
-    fn give_up(&mut self) {
+    fn abandon_all(&mut self) {
         while let Some(server) = self.pending.first() {
             let is_away = server.peer.as_ref().is_some_and(|peer| !peer.state().is_linked());
             let reason = if is_away { MissingReason::Unreachable } else { MissingReason::TimedOut };
@@ -281,6 +281,6 @@ impl ResponseStream {
 impl Drop for ResponseStream {
     fn drop(&mut self) {
         self.rpc.pending.lock().remove(&self.id);
-        self.give_up();
+        self.abandon_all();
     }
 }

@@ -82,8 +82,8 @@ impl Drop for ServerEventHandler {
     fn drop(&mut self) {
         let Some(rpc) = self.rpc.upgrade() else { return };
         let mut handlers = rpc.server_events.handlers.lock();
-        let place = handlers.iter().position(|registered| registered.id == self.id);
-        let registered = place.map(|place| handlers.remove(place));
+        let index = handlers.iter().position(|registered| registered.id == self.id);
+        let registered = index.map(|index| handlers.remove(index));
         drop(handlers);
         // Not under the lock, because this drops a user closure.
         drop(registered);
@@ -127,9 +127,9 @@ impl Rpc {
             return reply.end_as(EndStatus::Busy);
         };
         let permit = Arc::new(permit);
-        for (place, handler) in handlers.into_iter().enumerate() {
+        for (index, handler) in handlers.into_iter().enumerate() {
             let (permit, reply) =
-                (Arc::clone(&permit), if place == 0 { reply.clone() } else { Reply::nobody() });
+                (Arc::clone(&permit), if index == 0 { reply.clone() } else { Reply::nobody() });
             let (node, peer, data) = (self.router.id.clone(), request.from.clone(), request.payload.clone());
             let (ns, name) = (ns.to_owned(), name.to_owned());
             let task = async move {

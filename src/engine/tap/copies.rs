@@ -1,7 +1,7 @@
 //! Deduplicates an emitter's events, which every server reports (pure).
 //!
-//! Events have no ids, but each server reports them in the order of the emitter. So the hashes of the shown events form one sequence, in which
-//! each server has a cursor. An event is new if it is not ahead of its server's cursor.
+//! Events have no ids, but each server reports them in the order of the emitter. So the hashes of the shown events form one sequence, in
+//! which each server has a cursor. An event is new if it is not ahead of its server's cursor.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ const MAX_EMITTERS: usize = 1024;
 const MAX_HASHES: usize = 4096;
 
 #[derive(Default)]
-pub(super) struct Copies {
+pub(super) struct Deduplicator {
     emitters: HashMap<String, Shown>,
     /// Counts the events.
     clock: u64,
@@ -30,7 +30,7 @@ struct Shown {
     last_event: u64,
 }
 
-impl Copies {
+impl Deduplicator {
     /// A tap has opened. It reports none of the events so far.
     pub(super) fn opened(&mut self, server: ServerKey) {
         self.emitters
@@ -86,31 +86,35 @@ mod tests {
     use super::*;
 
     /// Returns the events that are shown.
-    fn report(copies: &mut Copies, server: ServerKey, hashes: impl IntoIterator<Item = u64>) -> Vec<u64> {
-        hashes.into_iter().filter(|hash| copies.is_new(server, "job", *hash)).collect()
+    fn report(
+        dedup: &mut Deduplicator,
+        server: ServerKey,
+        hashes: impl IntoIterator<Item = u64>,
+    ) -> Vec<u64> {
+        hashes.into_iter().filter(|hash| dedup.is_new(server, "job", *hash)).collect()
     }
 
     #[test]
-    fn each_event_shows_once_whichever_server_has_it() {
-        let mut copies = Copies::default();
-        assert_eq!(report(&mut copies, 1, [7, 7, 1]), [7, 7, 1]);
-        assert_eq!(report(&mut copies, 2, [7, 7, 1, 7, 2]), [7, 2], "the first server falls behind");
-        assert_eq!(report(&mut copies, 1, [7, 2, 5, 6]), [5, 6], "it has missed two events");
-        assert_eq!(report(&mut copies, 2, [3, 4, 5, 6]), [3, 4]);
-        copies.opened(3);
-        assert_eq!(report(&mut copies, 3, [7]), [7], "a new server has none of the earlier events");
-        assert!(report(&mut copies, 1, [7]).is_empty());
+    fn each_event_is_shown_once_whichever_server_reports_it() {
+        let mut dedup = Deduplicator::default();
+        assert_eq!(report(&mut dedup, 1, [7, 7, 1]), [7, 7, 1]);
+        assert_eq!(report(&mut dedup, 2, [7, 7, 1, 7, 2]), [7, 2], "the first server falls behind");
+        assert_eq!(report(&mut dedup, 1, [7, 2, 5, 6]), [5, 6], "it has missed two events");
+        assert_eq!(report(&mut dedup, 2, [3, 4, 5, 6]), [3, 4]);
+        dedup.opened(3);
+        assert_eq!(report(&mut dedup, 3, [7]), [7], "a new server has none of the earlier events");
+        assert!(report(&mut dedup, 1, [7]).is_empty());
     }
 
     #[test]
     fn a_server_that_is_too_far_behind_repeats_nothing_and_can_take_over() {
-        let (mut copies, count) = (Copies::default(), 2 * MAX_HASHES as u64);
-        assert_eq!(report(&mut copies, 1, 0..count).len() as u64, count);
-        assert_eq!(copies.emitters["job"].hashes.len(), MAX_HASHES);
-        assert!(report(&mut copies, 2, 0..10).is_empty());
-        copies.closed(1);
-        assert_eq!(report(&mut copies, 2, [count]), [count]);
-        (0..2 * MAX_EMITTERS).for_each(|emitter| _ = copies.is_new(1, &emitter.to_string(), 0));
-        assert_eq!(copies.emitters.len(), MAX_EMITTERS);
+        let (mut dedup, count) = (Deduplicator::default(), 2 * MAX_HASHES as u64);
+        assert_eq!(report(&mut dedup, 1, 0..count).len() as u64, count);
+        assert_eq!(dedup.emitters["job"].hashes.len(), MAX_HASHES);
+        assert!(report(&mut dedup, 2, 0..10).is_empty());
+        dedup.closed(1);
+        assert_eq!(report(&mut dedup, 2, [count]), [count]);
+        (0..2 * MAX_EMITTERS).for_each(|emitter| _ = dedup.is_new(1, &emitter.to_string(), 0));
+        assert_eq!(dedup.emitters.len(), MAX_EMITTERS);
     }
 }

@@ -44,11 +44,11 @@ fn serve(router: Arc<Router>, _: &Arc<Peer>, header: &RequestHeader<'_>, _: &Byt
         count(&router.counters.requests_rejected, 1);
         return reply.end_as(EndStatus::Busy);
     };
-    let answers = reply.clone();
+    let responses = reply.clone();
     reply.spawn(async move {
         let mut batch = Batch::default();
         loop {
-            answers.answer(encode_body(&batch).unwrap_or_default()).await;
+            responses.answer(encode_body(&batch).unwrap_or_default()).await;
             let Some(first) = events.recv().await else { return };
             let (mut bytes, mut waiting) = (first.start.len(), vec![first]);
             while bytes < RESPONSE_BYTES / 2

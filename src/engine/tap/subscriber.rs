@@ -9,7 +9,7 @@ use smallvec::smallvec;
 use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::copies::Copies;
+use super::copies::Deduplicator;
 use super::{Batch, REQUEST, TappedEvent};
 use crate::base::ids::NodeId;
 use crate::engine::rpc::fan_in::ServerKey;
@@ -36,8 +36,8 @@ pub(crate) enum Tapped {
 /// Taps a room on all servers, until the future is dropped.
 pub(crate) async fn subscribe(rpc: &Arc<Rpc>, ns: &str, room: &str, output: mpsc::Sender<(NodeId, Tapped)>) {
     let (rpc, ns, room) = (Arc::clone(rpc), ns.to_owned(), room.to_owned());
-    let (sources, copies) = Default::default();
-    subscribe_to_all(&Arc::new(Subscriber { rpc, ns, room, output, sources, copies })).await;
+    let (sources, dedup) = Default::default();
+    subscribe_to_all(&Arc::new(Subscriber { rpc, ns, room, output, sources, dedup })).await;
 }
 
 struct Subscriber {
@@ -47,7 +47,7 @@ struct Subscriber {
     output: mpsc::Sender<(NodeId, Tapped)>,
     /// For each server: whether its events have already been reported as missing.
     sources: Sources<AtomicBool>,
-    copies: Mutex<Copies>,
+    dedup: Mutex<Deduplicator>,
 }
 
 impl Subscriber {
@@ -64,7 +64,7 @@ impl Subscriber {
 
     fn is_new(&self, server: ServerKey, event: &TappedEvent) -> bool {
         let hash = || xxh3_64_with_seed(&event.start, event.bytes);
-        event.emitter.as_deref().is_none_or(|emitter| self.copies.lock().is_new(server, emitter, hash()))
+        event.emitter.as_deref().is_none_or(|emitter| self.dedup.lock().is_new(server, emitter, hash()))
     }
 }
 
@@ -95,20 +95,20 @@ impl ClusterSubscription for Subscriber {
             rooms: smallvec![self.room.as_str()],
             ..everyone(&self.ns, PayloadKind::Native)
         };
-        let ask = OutgoingRequest {
+        let outgoing = OutgoingRequest {
             op: Op::ServerEvent,
             names: smallvec![REQUEST],
             to,
             targets: Targets::Instance(peer),
             here: false,
         };
-        let Ok(mut request) = self.rpc.request(ask, None, &Bytes::new()) else { return };
+        let Ok(mut request) = self.rpc.request(outgoing, None, &Bytes::new()) else { return };
         while let Some((_, Batch { events, left_out })) =
             request.next(|body| decode_body::<Batch>(body)).await
         {
             if events.is_empty() {
                 source.own.store(false, Ordering::Relaxed);
-                self.copies.lock().opened(source.key);
+                self.dedup.lock().opened(source.key);
                 self.send(source, Tapped::Opened).await;
             }
             for event in events {
@@ -120,7 +120,7 @@ impl ClusterSubscription for Subscriber {
                 self.send(source, Tapped::LeftOut(left_out)).await;
             }
         }
-        self.copies.lock().closed(source.key);
+        self.dedup.lock().closed(source.key);
         let reason = request.missing.first().map_or(MissingReason::Left, |missing| missing.reason);
         self.report_missing(source, Tapped::Closed(reason)).await;
     }

@@ -17,25 +17,25 @@ use crate::platform::{CpuTimes, Platform};
 use crate::rooms::peer_set::PeerSet;
 
 /// The tick interval. Shorter intervals save less.
-const BEAT: Duration = Duration::from_millis(20);
+const TICK: Duration = Duration::from_millis(20);
 /// Batching applies while the average interval between two messages to a server is in this range. Above it, batches are too small; below
 /// it, messages form batches by themselves.
-const GAPS: Range<Duration> = Duration::from_micros(300)..Duration::from_millis(20);
+const BATCHED_GAPS: Range<Duration> = Duration::from_micros(300)..Duration::from_millis(20);
 /// The moving average spans about this many writes.
-const WRITES: u32 = 64;
+const AVERAGE_WRITES: u32 = 64;
 /// Longer pauses are clamped to this, so that they do not linger in the average.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 /// How often CPU usage is sampled.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Batching begins when idle CPU time falls below this percentage, and ends when it reaches `ENDS`. Batching saves up to half of the CPU
-/// time, so closer thresholds would oscillate: 3 and 20 cost a tenth of the throughput in `bench clients`.
-const BEGINS: u64 = 8;
-const ENDS: u64 = 45;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Batching begins when idle CPU time falls below this percentage, and ends when it reaches `STOP_IDLE_PERCENT`. Batching saves up to half
+/// of the CPU time, so closer thresholds would oscillate: 3 and 20 cost a tenth of the throughput in `bench clients`.
+const START_IDLE_PERCENT: u64 = 8;
+const STOP_IDLE_PERCENT: u64 = 45;
 /// The minimum percentage of CPU time that this process must use. If other processes saturate the CPUs, batching does not help.
-const LEAST_OWN: u64 = 1;
+const MIN_OWN_PERCENT: u64 = 1;
 /// The minimum number of servers that this one must write to. With two, batching saves a tenth of the CPU time, and can cost a fifth of the
 /// throughput in `bench clients`.
-const LEAST_SERVERS: usize = 3;
+const MIN_SERVERS: usize = 3;
 
 /// Delays a link's broadcasts until the next tick. Holds the time and the last sequence number of the previous batch.
 pub(super) struct BatchTimer {
@@ -56,21 +56,21 @@ impl BatchTimer {
         let messages = u32::try_from(last.0.saturating_sub(before.last.0)).unwrap_or(u32::MAX);
         let Some(load) = load.filter(|_| messages > 0) else { return };
         if load.is_busy(peer.slot, now, now - before.at, messages) {
-            let _ = timeout(until_tick(load.platform.wall_clock(), load.beat), peer.wake.notified()).await;
+            let _ = timeout(until_tick(load.platform.wall_clock(), load.tick), peer.wake.notified()).await;
         }
     }
 }
 
 /// Uses the wall clock: the ticks of [`Clock`](crate::base::clock::Clock::next_tick) differ by the milliseconds that servers take to start.
-fn until_tick(now: SystemTime, beat: Duration) -> Duration {
+fn until_tick(now: SystemTime, tick: Duration) -> Duration {
     let since = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-    let left = beat.as_nanos() - since % beat.as_nanos();
+    let left = tick.as_nanos() - since % tick.as_nanos();
     Duration::from_nanos(u64::try_from(left).unwrap_or(u64::MAX))
 }
 
 /// The CPU load of this server, shared by all its links.
 pub(crate) struct CpuLoad {
-    beat: Duration,
+    tick: Duration,
     platform: Arc<dyn Platform>,
     state: Mutex<State>,
 }
@@ -79,22 +79,23 @@ struct State {
     /// The average interval between two messages to the same server.
     gap: Duration,
     /// The last CPU sample.
-    looked: Option<(Instant, CpuTimes)>,
+    sampled: Option<(Instant, CpuTimes)>,
     /// The servers that were written to since then.
     servers: PeerSet,
-    is_full: bool,
+    is_batching: bool,
 }
 
 impl CpuLoad {
     pub(crate) fn new(platform: Arc<dyn Platform>) -> Self {
-        let state = State { gap: LONGEST_PAUSE, looked: None, servers: PeerSet::default(), is_full: false };
-        Self { beat: BEAT, platform, state: Mutex::new(state) }
+        let state =
+            State { gap: LONGEST_PAUSE, sampled: None, servers: PeerSet::default(), is_batching: false };
+        Self { tick: TICK, platform, state: Mutex::new(state) }
     }
 
     fn is_busy(&self, to: PeerSlot, now: Instant, pause: Duration, messages: u32) -> bool {
-        let processors = || self.platform.cpu_times();
+        let cpu_times = || self.platform.cpu_times();
         // Another link may be sampling the CPU times: do not block on that.
-        self.state.try_lock().is_some_and(|mut state| state.is_busy(to, now, pause, messages, processors))
+        self.state.try_lock().is_some_and(|mut state| state.is_busy(to, now, pause, messages, cpu_times))
     }
 }
 
@@ -106,21 +107,22 @@ impl State {
         now: Instant,
         pause: Duration,
         messages: u32,
-        processors: impl FnOnce() -> Option<CpuTimes>,
+        cpu_times: impl FnOnce() -> Option<CpuTimes>,
     ) -> bool {
-        self.gap = self.gap - self.gap / WRITES + pause.min(LONGEST_PAUSE) / messages / WRITES;
-        if !GAPS.contains(&self.gap) {
+        self.gap =
+            self.gap - self.gap / AVERAGE_WRITES + pause.min(LONGEST_PAUSE) / messages / AVERAGE_WRITES;
+        if !BATCHED_GAPS.contains(&self.gap) {
             return false;
         }
         self.servers.insert(to);
-        if self.looked.is_none_or(|(looked, _)| now - looked >= LOOK_EVERY) {
-            let (before, times) = (self.looked, processors());
-            self.looked = Some((now, times.unwrap_or_default()));
-            let left = if self.is_full { ENDS } else { BEGINS };
-            self.is_full = std::mem::take(&mut self.servers).len() >= LEAST_SERVERS
+        if self.sampled.is_none_or(|(sampled, _)| now - sampled >= SAMPLE_INTERVAL) {
+            let (before, times) = (self.sampled, cpu_times());
+            self.sampled = Some((now, times.unwrap_or_default()));
+            let left = if self.is_batching { STOP_IDLE_PERCENT } else { START_IDLE_PERCENT };
+            self.is_batching = std::mem::take(&mut self.servers).len() >= MIN_SERVERS
                 && before.zip(times).is_some_and(|((_, before), times)| is_saturated(&before, &times, left));
         }
-        self.is_full
+        self.is_batching
     }
 }
 
@@ -129,7 +131,7 @@ fn is_saturated(before: &CpuTimes, now: &CpuTimes, left: u64) -> bool {
     let all = now.all.saturating_sub(before.all);
     let percent = |now: u64, before: u64| now.saturating_sub(before) * 100 / all;
     // In gVisor, all times of the machine stay 0.
-    all > 0 && percent(now.idle, before.idle) < left && percent(now.own, before.own) >= LEAST_OWN
+    all > 0 && percent(now.idle, before.idle) < left && percent(now.own, before.own) >= MIN_OWN_PERCENT
 }
 
 #[cfg(test)]
@@ -140,10 +142,10 @@ mod tests {
     impl CpuLoad {
         /// The load of a server that is busy for the next hour. The next tick is decades away.
         pub(in crate::peers::link) fn full() -> Self {
-            let looked = Some((Instant::now() + Duration::from_secs(3_600), CpuTimes::default()));
-            let state = State { gap: GAPS.end / 2, looked, is_full: true, ..idle() };
+            let sampled = Some((Instant::now() + Duration::from_secs(3_600), CpuTimes::default()));
+            let state = State { gap: BATCHED_GAPS.end / 2, sampled, is_batching: true, ..idle() };
             Self {
-                beat: Duration::from_secs(100 * 365 * 86_400),
+                tick: Duration::from_secs(100 * 365 * 86_400),
                 platform: Arc::new(Os),
                 state: Mutex::new(state),
             }
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_wait_only_if_there_are_many_and_no_time_is_left() {
+    fn messages_are_batched_only_if_frequent_and_the_cpus_are_saturated() {
         assert!(waits(4, 1, [2, 20]));
         assert!(waits(40, 4, [2, 20]), "also when they are already batched");
         assert!(!waits(30, 1, [2, 20]), "few messages");
@@ -181,33 +183,39 @@ mod tests {
         assert!(!waits(4, 1, [2, 0]), "other processes use the CPUs");
         assert!(!waits(4, 1, [15, 20]), "the CPUs are not saturated");
         assert!(!waits_with(2, 4, 1, [2, 20]), "few servers");
-        let mut state = State { gap: GAPS.end / 2, ..idle() };
+        let mut state = State { gap: BATCHED_GAPS.end / 2, ..idle() };
         state.is_busy(PeerSlot(0), Instant::now(), Duration::from_secs(3_600), 1, || None);
-        assert!(GAPS.contains(&state.gap), "one pause does not end it");
-        assert!(!state.is_full, "systems that report no CPU times");
+        assert!(BATCHED_GAPS.contains(&state.gap), "one pause does not end it");
+        assert!(!state.is_batching, "systems that report no CPU times");
         assert!(
-            !is_saturated(&CpuTimes::default(), &CpuTimes { idle: 0, all: 0, own: 1 }, BEGINS),
+            !is_saturated(&CpuTimes::default(), &CpuTimes { idle: 0, all: 0, own: 1 }, START_IDLE_PERCENT),
             "or report only zeros"
         );
     }
 
     #[test]
-    fn what_waiting_saves_does_not_end_it() {
+    fn the_cpu_time_that_batching_saves_does_not_stop_it() {
         let begin = Instant::now();
-        let mut state =
-            State { gap: GAPS.end / 2, looked: Some((begin, CpuTimes::default())), is_full: true, ..idle() };
-        let mut look = |number: u32, idle| {
+        let mut state = State {
+            gap: BATCHED_GAPS.end / 2,
+            sampled: Some((begin, CpuTimes::default())),
+            is_batching: true,
+            ..idle()
+        };
+        let mut sample = |number: u32, idle| {
             let times = CpuTimes { idle, all: u64::from(number) * 100, own: u64::from(number) * 50 };
             (1..3).for_each(|slot| _ = state.servers.insert(PeerSlot(slot)));
-            state.is_busy(PeerSlot(0), begin + LOOK_EVERY * number, GAPS.end / 2, 1, || Some(times))
+            state.is_busy(PeerSlot(0), begin + SAMPLE_INTERVAL * number, BATCHED_GAPS.end / 2, 1, || {
+                Some(times)
+            })
         };
-        assert_eq!([look(1, 40), look(2, 40 + 50), look(3, 90 + 15)], [true, false, false]);
+        assert_eq!([sample(1, 40), sample(2, 40 + 50), sample(3, 90 + 15)], [true, false, false]);
     }
 
     #[test]
-    fn all_servers_have_the_same_beats() {
+    fn all_servers_have_the_same_ticks() {
         let at = |ms, nanos| {
-            until_tick(UNIX_EPOCH + Duration::from_millis(ms) + Duration::from_nanos(nanos), BEAT)
+            until_tick(UNIX_EPOCH + Duration::from_millis(ms) + Duration::from_nanos(nanos), TICK)
         };
         assert_eq!(at(1_700_000_000_003, 0), Duration::from_millis(17));
         assert_eq!(at(1_700_000_000_019, 999_999), Duration::from_nanos(1));

@@ -10,15 +10,15 @@ use crate::peers::peer::IDLE_PAUSE_MS;
 
 /// The interval after a link's first heartbeat. It grows with the link's age up to [`LinkConfig::heartbeat`], so that both servers learn
 /// their clock offset quickly.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const FIRST_INTERVAL: Duration = Duration::from_millis(50);
 /// The maximum interval while messages arrive. With later acknowledgements, the peer's failure detector would suspect this server.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(1);
 /// After this time a link is no longer new.
-const NEW: Duration = Duration::from_secs(1);
+const WARM_UP: Duration = Duration::from_secs(1);
 
 pub(super) struct HeartbeatSchedule {
-    pause: Duration,
-    idle_pause: Duration,
+    interval: Duration,
+    idle_interval: Duration,
     begun: Instant,
     last: Instant,
 }
@@ -27,24 +27,24 @@ impl HeartbeatSchedule {
     /// The schedule of a link that begins now.
     pub(super) fn new(config: &LinkConfig, now: Instant) -> Self {
         let longest = config.silence_limit / 2;
-        let pause = config.heartbeat.min(LONGEST_PAUSE).min(longest).max(Duration::from_millis(1));
-        let idle_pause = Duration::from_millis(IDLE_PAUSE_MS).min(longest).max(pause);
-        Self { pause, idle_pause, begun: now, last: now }
+        let interval = config.heartbeat.min(MAX_INTERVAL).min(longest).max(Duration::from_millis(1));
+        let idle_interval = Duration::from_millis(IDLE_PAUSE_MS).min(longest).max(interval);
+        Self { interval, idle_interval, begun: now, last: now }
     }
 
     /// Whether to respond to the peer's heartbeat now. The response shares a packet with the QUIC acknowledgement.
-    pub(super) fn may_answer(&self, now: Instant) -> bool {
-        now >= self.last + self.pause / 2
+    pub(super) fn may_respond(&self, now: Instant) -> bool {
+        now >= self.last + self.interval / 2
     }
 
     /// When the next heartbeat is due.
     pub(super) fn next(&self, is_idle: bool, clock: &Clock) -> Instant {
         let age = self.last - self.begun;
-        if age < NEW {
-            return self.last + FIRST_PAUSE.max(age).min(self.pause);
+        if age < WARM_UP {
+            return self.last + FIRST_INTERVAL.max(age).min(self.interval);
         }
-        let pause = if is_idle { self.idle_pause } else { self.pause };
-        clock.next_tick(pause, self.last + self.pause / 2)
+        let interval = if is_idle { self.idle_interval } else { self.interval };
+        clock.next_tick(interval, self.last + self.interval / 2)
     }
 
     pub(super) fn sent(&mut self, now: Instant) {
@@ -61,11 +61,11 @@ mod tests {
         let start = Instant::now();
         // Started 100 ms after the beginning of a minute.
         let clock = Clock::new(60_100_000);
-        let mut pace = HeartbeatSchedule::new(&LinkConfig::default(), start);
+        let mut schedule = HeartbeatSchedule::new(&LinkConfig::default(), start);
         let mut times = |count: usize, is_idle| -> Vec<u128> {
             let mut next = || {
-                pace.sent(pace.next(is_idle, &clock));
-                (pace.last - start).as_millis()
+                schedule.sent(schedule.next(is_idle, &clock));
+                (schedule.last - start).as_millis()
             };
             (0..count).map(|_| next()).collect()
         };
@@ -73,10 +73,10 @@ mod tests {
         assert_eq!(times(3, true), [1_900, 3_900, 5_900]);
         assert_eq!(times(3, false), [6_400, 6_900, 7_400]);
         let ms = Duration::from_millis;
-        pace.sent(start + ms(7_700));
-        let next = [false, true].map(|is_idle| (pace.next(is_idle, &clock) - start).as_millis());
+        schedule.sent(start + ms(7_700));
+        let next = [false, true].map(|is_idle| (schedule.next(is_idle, &clock) - start).as_millis());
         assert_eq!(next, [8_400, 9_900]);
-        assert!(!pace.may_answer(start + ms(7_900)) && pace.may_answer(start + ms(8_000)));
+        assert!(!schedule.may_respond(start + ms(7_900)) && schedule.may_respond(start + ms(8_000)));
     }
 
     /// Otherwise the peer would suspect this server, or end the link.
@@ -84,12 +84,12 @@ mod tests {
     async fn no_setting_makes_a_server_silent_for_long() {
         let clock = Clock::new(1);
         for heartbeat in [Duration::from_secs(3), Duration::MAX] {
-            let mut pace =
+            let mut schedule =
                 HeartbeatSchedule::new(&LinkConfig { heartbeat, ..LinkConfig::default() }, Instant::now());
             for _ in 0..20 {
-                let next = pace.next(false, &clock);
-                assert!(next - pace.last <= Duration::from_millis(1_500));
-                pace.sent(next);
+                let next = schedule.next(false, &clock);
+                assert!(next - schedule.last <= Duration::from_millis(1_500));
+                schedule.sent(next);
             }
         }
     }

@@ -34,7 +34,7 @@ use crate::rooms::local::Update;
 use crate::rooms::state::Rooms;
 
 /// How long to wait for the peer to close the connection with a reason, after a stream has ended. Servers of older versions need a second.
-const GOODBYE_TIME: Duration = Duration::from_millis(1_500);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The interface through which links call the server.
 pub(crate) trait LinkHost: Send + Sync + 'static {
@@ -67,7 +67,7 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
 
 /// The state that a link's tasks share.
 #[derive(Clone)]
-struct Ends {
+struct Shared {
     peer: Arc<Peer>,
     host: Arc<dyn LinkHost>,
     signals: Arc<Signals>,
@@ -80,13 +80,13 @@ struct Signals {
     ack: AtomicBool,
     /// The peer has sent a heartbeat. If this server's next heartbeat is due soon, it is sent now, in one packet with the QUIC
     /// acknowledgement.
-    heard: AtomicBool,
+    got_heartbeat: AtomicBool,
     /// There are frames to acknowledge, so the next heartbeat must not use the idle interval.
-    owes: AtomicBool,
+    has_unacked: AtomicBool,
     /// The peer has acknowledged a frame over this link.
     progress: AtomicBool,
     /// Send [`Header::Barrier`] with this time. 0 if there is nothing to send.
-    asks_us: AtomicU64,
+    barrier_us: AtomicU64,
 }
 
 /// How a link ended.
@@ -97,8 +97,8 @@ pub(crate) struct Ended {
 }
 
 /// Runs a link until it ends. After that, none of its tasks is left.
-pub(crate) async fn run(greeted: Established, peer: Arc<Peer>, host: Arc<dyn LinkHost>) -> Ended {
-    let Established { conn, send, reader, .. } = greeted;
+pub(crate) async fn run(established: Established, peer: Arc<Peer>, host: Arc<dyn LinkHost>) -> Ended {
+    let Established { conn, send, reader, .. } = established;
     let own_resume = peer.own_resume();
     let Some(inbox) = peer.inbox.lock().take() else {
         peer.link_down(host.clock().now_ms());
@@ -108,11 +108,11 @@ pub(crate) async fn run(greeted: Established, peer: Arc<Peer>, host: Arc<dyn Lin
     count(&peer.counters.links, 1);
     peer.applied.store(0, Ordering::Release);
     let signals = Arc::new(Signals::default());
-    let ends = Ends { peer: Arc::clone(&peer), host: Arc::clone(&host), signals: Arc::clone(&signals) };
+    let shared = Shared { peer: Arc::clone(&peer), host: Arc::clone(&host), signals: Arc::clone(&signals) };
     let (resume_tx, resume_rx) = oneshot::channel();
-    let datagrams = Datagrams::new(conn.clone(), ends.clone());
-    let read = Reader::new(reader, datagrams, inbox, ends.clone(), resume_tx);
-    let write = Writer::new(send, ends.clone());
+    let datagrams = Datagrams::new(conn.clone(), shared.clone());
+    let read = Reader::new(reader, datagrams, inbox, shared.clone(), resume_tx);
+    let write = Writer::new(send, shared.clone());
     let mut tasks = JoinSet::new();
     let (read_conn, write_conn) = (conn.clone(), conn.clone());
     // One task for both directions, so that a response can be written without waking another task.
@@ -124,7 +124,7 @@ pub(crate) async fn run(greeted: Established, peer: Arc<Peer>, host: Arc<dyn Lin
     });
     let side_conn = conn.clone();
     tasks.spawn(async move {
-        unless_closed(unreliable::read_streams(side_conn.clone(), ends).await, &side_conn).await
+        unless_closed(unreliable::read_streams(side_conn.clone(), shared).await, &side_conn).await
     });
 
     let mut error = match tasks.join_next().await {
@@ -168,7 +168,7 @@ async fn unless_closed(end: Result<(), LinkError>, conn: &Connection) -> Result<
 /// the stream. Meanwhile the stream in the other direction continues.
 async fn with_reason(end: Result<(), LinkError>, conn: &Connection) -> Result<(), LinkError> {
     if matches!(end, Err(LinkError::Lost(_)))
-        && let Ok(closed) = tokio::time::timeout(GOODBYE_TIME, conn.closed()).await
+        && let Ok(closed) = tokio::time::timeout(CLOSE_TIMEOUT, conn.closed()).await
     {
         return Err(connection_error(&closed));
     }

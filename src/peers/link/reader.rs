@@ -14,7 +14,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::unreliable::Datagrams;
-use super::{Ends, LinkHost, Signals};
+use super::{LinkHost, Shared, Signals};
 use crate::base::clock::offset::{ClockOffset, at_most_now};
 use crate::base::ids::{PeerSlot, Seq};
 use crate::base::tasks;
@@ -37,11 +37,11 @@ const ACK_BYTES: usize = 256 * 1024;
 /// socketioxide buffers 128 messages per client, and rejects further ones.
 const STEP_FRAMES: u32 = 32;
 /// After this many volatile messages, the reader returns to the ordered stream.
-const MOST_VOLATILE: usize = 256;
+const MAX_VOLATILE: usize = 256;
 /// After this time the reader yields to other tasks.
 const STEP_TIME: Duration = Duration::from_millis(1);
 /// If the clock offset drops by more than this, in microseconds, a heartbeat reports it to the peer immediately.
-const FELL_US: i64 = 5_000;
+const OFFSET_DROP_US: i64 = 5_000;
 /// The longest time that messages are held for older ones, in addition to two round trips. Older messages that arrive after this time are
 /// delivered out of order.
 const LONGEST_HOLD: Duration = Duration::from_millis(200);
@@ -65,7 +65,7 @@ pub(super) struct Reader {
     epoch: u64,
     /// Whether the first [`Header::Start`] has arrived.
     has_started: bool,
-    difference: ClockOffset,
+    clock_offset: ClockOffset,
     /// Set while late messages arrive: see [`LinkHost::deliver`].
     late_us: Option<u64>,
     /// The shortest round-trip time so far, in microseconds.
@@ -77,9 +77,9 @@ pub(super) struct Reader {
     /// When the messages in `held` are delivered at the latest.
     held_until: Instant,
     /// The last [`Header::LostCount`], which belongs to the next start.
-    missed: Option<u64>,
+    lost_count: Option<u64>,
     /// The last [`Header::Backdated`], which belongs to the next numbered frame.
-    earlier: Option<(Seq, u64)>,
+    backdated: Option<(Seq, u64)>,
     /// The number of messages since the last yield.
     step: u32,
     /// Whether some of these messages were for clients with small buffers.
@@ -91,13 +91,13 @@ impl Reader {
         reader: FrameReader,
         datagrams: Datagrams,
         inbox: Inbox,
-        ends: Ends,
+        shared: Shared,
         resume: oneshot::Sender<Resume>,
     ) -> Self {
-        let Ends { peer, host, signals } = ends;
+        let Shared { peer, host, signals } = shared;
         // Reset, so that the writer does not report the last link's clock offset to the peer.
         peer.difference_us.store(i64::MAX, Ordering::Release);
-        let difference = peer.last_difference.lock().for_next_link();
+        let clock_offset = peer.last_clock_offset.lock().for_next_link();
         let held = std::mem::take(&mut *peer.held.lock());
         Self {
             reader,
@@ -109,15 +109,15 @@ impl Reader {
             resume: Some(resume),
             epoch: 0,
             has_started: false,
-            difference,
+            clock_offset,
             late_us: None,
             round_trip_us: u64::MAX,
             unacked: 0,
             tally: Tally::default(),
             held,
             held_until: Instant::now() + LONGEST_HOLD,
-            missed: None,
-            earlier: None,
+            lost_count: None,
+            backdated: None,
             step: 0,
             is_limited: false,
         }
@@ -138,7 +138,7 @@ impl Reader {
                         self.peer.heard(self.host.clock().now_ms());
                     }
                     () = sleep_until(self.held_until), if self.held.is_waiting() => {
-                        self.give_up();
+                        self.abandon_barrier();
                         self.release().await?;
                         self.applied()?;
                     }
@@ -175,11 +175,11 @@ impl Reader {
             let start = at + LENGTH_BYTES;
             at = start + length;
             self.frame(block, start..at)?;
-            if self.held.is_over() {
+            if self.held.has_ready() {
                 self.release().await?;
             }
             if self.ends_step(begun) {
-                self.rest(&mut begun).await?;
+                self.yield_step(&mut begun).await?;
             }
         }
         self.applied()
@@ -189,10 +189,10 @@ impl Reader {
     async fn volatile(&mut self, first: Option<Bytes>) -> Result<(), LinkError> {
         let Some(mut message) = first.or_else(|| self.datagrams.arrived()) else { return Ok(()) };
         let mut begun = Instant::now();
-        for _ in 0..MOST_VOLATILE {
+        for _ in 0..MAX_VOLATILE {
             self.is_limited |= self.datagrams.take(message, self.delivered())?;
             if self.ends_step(begun) {
-                self.rest(&mut begun).await?;
+                self.yield_step(&mut begun).await?;
             }
             let Some(next) = self.datagrams.arrived() else { return Ok(()) };
             message = next;
@@ -203,7 +203,7 @@ impl Reader {
     }
 
     /// Yields to other tasks.
-    async fn rest(&mut self, begun: &mut Instant) -> Result<(), LinkError> {
+    async fn yield_step(&mut self, begun: &mut Instant) -> Result<(), LinkError> {
         self.applied()?;
         yield_now().await;
         (self.step, self.is_limited, *begun) = (0, false, Instant::now());
@@ -229,7 +229,7 @@ impl Reader {
         if self.has_started {
             let applied = self.delivered().0;
             let is_new = self.peer.applied.swap(applied, Ordering::AcqRel) != applied;
-            if is_new && !self.signals.owes.swap(true, Ordering::AcqRel) {
+            if is_new && !self.signals.has_unacked.swap(true, Ordering::AcqRel) {
                 self.peer.wake.notify_one();
             }
         }
@@ -237,30 +237,30 @@ impl Reader {
         Ok(())
     }
 
-    fn frame(&mut self, block: &Bytes, place: Range<usize>) -> Result<(), LinkError> {
-        let frame = &block[place.clone()];
+    fn frame(&mut self, block: &Bytes, range: Range<usize>) -> Result<(), LinkError> {
+        let frame = &block[range.clone()];
         let mut header = Header::Broadcast(BroadcastHeader::default());
         let used = read_header(frame, &mut header)?;
-        let payload = || block.slice(place.start + used..place.end);
+        let payload = || block.slice(range.start + used..range.end);
         self.tally.add(header.kind(), LENGTH_BYTES + frame.len(), &self.peer.counters.received);
         if header.is_numbered() {
             if !self.has_started {
                 return Err(LinkError::Violation("a numbered frame before the start".into()));
             }
             self.unacked += frame.len();
-            let earlier = self.earlier.take();
+            let backdated = self.backdated.take();
             self.is_limited |= self.datagrams.release(self.delivered())?;
             if !self.inbox.accept() {
                 count(&self.peer.counters.duplicates, 1);
             } else if let Header::BarrierAck { until_us } = header {
-                self.held.known(until_us);
-                if self.held.is_waiting() && !self.held.is_over() {
-                    self.ask();
+                self.held.barrier_acked(until_us);
+                if self.held.is_waiting() && !self.held.has_ready() {
+                    self.send_barrier();
                 }
             } else {
                 let late_us = self.late_us(&header);
                 if self.must_wait(&header) {
-                    self.hold(earlier, block.slice(place), late_us);
+                    self.hold(backdated, block.slice(range), late_us);
                 } else {
                     self.is_limited |= self.host.deliver(&self.peer, &header, payload(), late_us);
                 }
@@ -279,10 +279,10 @@ impl Reader {
             }
             Header::Start { first } => self.start(Seq(first))?,
             Header::QueuedBefore { before_us } => {
-                self.late_us = self.difference.late_since(self.host.clock().now_us(), before_us);
+                self.late_us = self.clock_offset.late_since(self.host.clock().now_us(), before_us);
             }
-            Header::LostCount { messages } => self.missed = Some(messages),
-            Header::Backdated { than, place } => self.earlier = Some((Seq(than), place)),
+            Header::LostCount { messages } => self.lost_count = Some(messages),
+            Header::Backdated { than, place } => self.backdated = Some((Seq(than), place)),
             Header::Barrier { .. } | Header::Members => {
                 _ = self.host.deliver(&self.peer, &header, payload(), None)
             }
@@ -296,7 +296,7 @@ impl Reader {
     fn late_us(&self, header: &Header<'_>) -> Option<u64> {
         match header {
             Header::Request(RequestHeader { op: Op::Join | Op::Leave | Op::Disconnect, at_us, .. }) => {
-                self.difference.latest_us(self.host.clock().now_us(), *at_us)
+                self.clock_offset.latest_us(self.host.clock().now_us(), *at_us)
             }
             _ => self.late_us,
         }
@@ -310,55 +310,55 @@ impl Reader {
             Header::Request(request) => request.op == Op::Deliver,
             _ => false,
         };
-        self.held.is_waiting() || (is_for_clients() && self.ask())
+        self.held.is_waiting() || (is_for_clients() && self.send_barrier())
     }
 
     /// Has the writer send a barrier if the peer may not know all rooms of this server. Returns whether it did.
-    fn ask(&mut self) -> bool {
+    fn send_barrier(&mut self) -> bool {
         let (rooms, clock) = (self.host.rooms(), self.host.clock());
-        let is_due = self.held.must_ask(rooms.opened_us(), || clock.now_us())
+        let is_due = self.held.needs_barrier(rooms.opened_us(), || clock.now_us())
             && self.peer.slot != PeerSlot::EMITTER
             && self.peer.knows(Extension::JoinBarrier);
         if is_due {
             let now_us = self.host.clock().now_us();
-            self.held.ask(now_us);
+            self.held.barrier_sent(now_us);
             let round_trip = self.peer.link().map_or(Duration::ZERO, |link| link.round_trip());
             self.held_until = Instant::now() + LONGEST_HOLD + 2 * round_trip;
-            self.signals.asks_us.store(now_us, Ordering::Release);
+            self.signals.barrier_us.store(now_us, Ordering::Release);
             self.peer.wake.notify_one();
         }
         is_due
     }
 
-    fn hold(&mut self, earlier: Option<(Seq, u64)>, frame: Bytes, late_us: Option<u64>) {
+    fn hold(&mut self, backdated: Option<(Seq, u64)>, frame: Bytes, late_us: Option<u64>) {
         let (rooms, clock) = (self.host.rooms(), self.host.clock());
-        let (came_us, opened_us) = (clock.now_us(), rooms.opened_us());
+        let (arrived_us, opened_us) = (clock.now_us(), rooms.opened_us());
         let seq = self.inbox.received;
-        self.held.add(Numbered { seq, earlier, frame, came_us, opened_us, late_us });
+        self.held.add(Numbered { seq, backdated, frame, arrived_us, opened_us, late_us });
         if self.held.is_full() {
-            self.give_up();
+            self.abandon_barrier();
         }
     }
 
     /// Stops waiting for the barrier acknowledgement, after a timeout or because the reorder buffer is full.
-    fn give_up(&mut self) {
+    fn abandon_barrier(&mut self) {
         count(&self.peer.counters.unordered, 1);
-        self.held.end();
+        self.held.release_all();
     }
 
     /// Delivers the held messages that are ready.
     async fn release(&mut self) -> Result<(), LinkError> {
         let mut begun = Instant::now();
         while let Some(message) = self.held.next() {
-            let place = message.earlier.map_or(message.seq, |(than, _)| than);
-            self.is_limited |= self.datagrams.release(Seq(place.0.saturating_sub(1)))?;
+            let seq = message.backdated.map_or(message.seq, |(than, _)| than);
+            self.is_limited |= self.datagrams.release(Seq(seq.0.saturating_sub(1)))?;
             self.is_limited |= deliver_held(&self.peer, &*self.host, &message)?;
             if self.ends_step(begun) {
-                self.rest(&mut begun).await?;
+                self.yield_step(&mut begun).await?;
             }
         }
         if self.held.is_waiting() {
-            self.ask();
+            self.send_barrier();
         }
         Ok(())
     }
@@ -375,10 +375,10 @@ impl Reader {
         } else {
             self.inbox.start(self.epoch, first)
         };
-        if self.held.is_waiting() && (!is_known || !self.ask()) {
-            self.held.end();
+        if self.held.is_waiting() && (!is_known || !self.send_barrier()) {
+            self.held.release_all();
         }
-        let frames = self.missed.take().map_or(lost, |messages| messages.min(lost));
+        let frames = self.lost_count.take().map_or(lost, |messages| messages.min(lost));
         if lost > 0 {
             self.held.forget();
             let gap = Gap { numbers: before.0 + 1..first.0, frames, messages: frames };
@@ -393,10 +393,10 @@ impl Reader {
             self.signals.progress.store(true, Ordering::Release);
         }
         let now_us = self.host.clock().now_us();
-        let before = self.difference.told_us();
+        let before = self.clock_offset.told_us();
         // The first clock offset is reported immediately, because the peer needs it before it can use this server's rooms.
-        self.signal(if before.is_none() { &self.signals.ack } else { &self.signals.heard });
-        if let Some(by_us) = self.difference.note(now_us, heartbeat.clock_us, heartbeat.difference_us) {
+        self.signal(if before.is_none() { &self.signals.ack } else { &self.signals.got_heartbeat });
+        if let Some(by_us) = self.clock_offset.note(now_us, heartbeat.clock_us, heartbeat.difference_us) {
             tracing::warn!(peer = %self.peer.id, by_ms = by_us / 1000,
                 "the clock of this server or of the other one has jumped: one of the machines was paused or migrated");
             // No replay ticket holds a time from an emitter's clock. A jump of the local clock also shows on the other links.
@@ -404,10 +404,12 @@ impl Reader {
                 self.host.jumped();
             }
         }
-        let told = self.difference.told_us();
-        self.peer.difference_us.store(told.unwrap_or(i64::MAX), Ordering::Release);
-        let has_fallen = before.zip(told).is_some_and(|(before, told)| before.saturating_sub(told) > FELL_US);
-        if has_fallen || self.difference.was_outdated() {
+        let reported = self.clock_offset.told_us();
+        self.peer.difference_us.store(reported.unwrap_or(i64::MAX), Ordering::Release);
+        let has_fallen = before
+            .zip(reported)
+            .is_some_and(|(before, reported)| before.saturating_sub(reported) > OFFSET_DROP_US);
+        if has_fallen || self.clock_offset.was_outdated() {
             // A clock has jumped or stalled. Until both servers know by how much, they misjudge the times of messages and joins.
             self.signal(&self.signals.ack);
         }
@@ -416,12 +418,12 @@ impl Reader {
         }
         let round_trip = self.peer.link().and_then(|link| u64::try_from(link.round_trip().as_micros()).ok());
         self.round_trip_us = self.round_trip_us.min(round_trip.unwrap_or(u64::MAX));
-        let heard = Heartbeat {
+        let adjusted = Heartbeat {
             complete_until_us: self.at_most_now(heartbeat.complete_until_us),
-            difference_us: self.difference.theirs_us(),
+            difference_us: self.clock_offset.theirs_us(),
             ..*heartbeat
         };
-        if self.host.rooms().routes.heard(self.peer.slot, &heard, now_us) && self.peer.synced() {
+        if self.host.rooms().routes.heard(self.peer.slot, &adjusted, now_us) && self.peer.synced() {
             self.host.synced(&self.peer);
         }
     }
@@ -429,7 +431,7 @@ impl Reader {
     /// Clamps a just-received timestamp on the peer's clock: see [`at_most_now`].
     fn at_most_now(&self, peer_us: u64) -> u64 {
         let now_us = self.host.clock().now_us();
-        let difference_us = self.difference.theirs_us();
+        let difference_us = self.clock_offset.theirs_us();
         difference_us.map_or(peer_us, |us| at_most_now(peer_us, us, now_us, self.round_trip_us))
     }
 
@@ -449,7 +451,7 @@ impl Reader {
 impl Drop for Reader {
     /// Keeps the held messages, because the peer does not retransmit them. The next link delivers them, or a task if no link comes up soon.
     fn drop(&mut self) {
-        *self.peer.last_difference.lock() = self.difference.clone();
+        *self.peer.last_clock_offset.lock() = self.clock_offset.clone();
         // Without a runtime, this server has stopped.
         if self.held.is_waiting()
             && let Ok(runtime) = Handle::try_current()
@@ -460,9 +462,9 @@ impl Drop for Reader {
             tasks::spawn_on(&runtime, async move {
                 sleep(LONGEST_HOLD).await;
                 // Locked until all are delivered, so that the next link cannot overtake them.
-                let mut place = peer.held.lock();
-                let mut held = std::mem::take(&mut *place);
-                held.end();
+                let mut guard = peer.held.lock();
+                let mut held = std::mem::take(&mut *guard);
+                held.release_all();
                 while let Some(message) = held.next() {
                     let _ = deliver_held(&peer, &*host, &message);
                 }
@@ -476,7 +478,7 @@ impl Drop for Reader {
 /// Delivers a held message. Returns the same as [`LinkHost::deliver`].
 fn deliver_held(peer: &Arc<Peer>, host: &dyn LinkHost, message: &Numbered) -> Result<bool, LinkError> {
     let (header, used) = decode_header(&message.frame)?;
-    let is_late = || host.clock().now_us() > message.came_us + SHORT_HOLD_US;
-    let late_us = message.late_us.or_else(|| is_late().then_some(message.came_us));
+    let is_late = || host.clock().now_us() > message.arrived_us + SHORT_HOLD_US;
+    let late_us = message.late_us.or_else(|| is_late().then_some(message.arrived_us));
     Ok(host.deliver(peer, &header, message.frame.slice(used..), late_us))
 }

@@ -15,7 +15,7 @@ use crate::base::event::DropReason;
 use crate::base::ids::{Incarnation, NodeId, PeerSlot, RoomKey};
 use crate::engine::tests::{Wire, server};
 use crate::engine::{Engine, everyone};
-use crate::peers::actor::{Change, LinkChange, NewLink, PeerActor, REPLACED};
+use crate::peers::actor::{Change, LinkChange, NewLink, PeerActor, REPLACEMENT_GRACE};
 use crate::peers::connection::Link;
 use crate::peers::frame_reader::FrameReader;
 use crate::peers::handshake::LocalIdentity;
@@ -52,15 +52,15 @@ impl Pair {
 
     /// Waits until `b` has received this many volatile messages.
     async fn got(&self, volatile: u64) {
-        let all_here = async {
+        let all_arrived = async {
             while self.peers[1].counters.volatile_received.load(Ordering::Relaxed) < volatile {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(LONG, all_here).await.expect("they arrive");
+        timeout(LONG, all_arrived).await.expect("they arrive");
     }
 
-    fn stands(&self) -> bool {
+    fn is_up(&self) -> bool {
         self.ends.iter().all(|end| !end.is_finished())
     }
 }
@@ -100,11 +100,15 @@ fn start_with(
     let link =
         Link::new(conn.clone(), host.clock().now_ms(), Arc::<Peer>::downgrade(peer), Handle::current());
     peer.link_up(Arc::new(link), &extensions);
-    tokio::spawn(run(greeted(extensions, conn, streams, host, peer), Arc::clone(peer), Arc::clone(host) as _))
+    tokio::spawn(run(
+        established(extensions, conn, streams, host, peer),
+        Arc::clone(peer),
+        Arc::clone(host) as _,
+    ))
 }
 
 /// A connection to a peer after its handshake.
-fn greeted(
+fn established(
     extensions: Extensions,
     conn: &Connection,
     (send, recv): (SendStream, RecvStream),
@@ -149,7 +153,7 @@ fn beginning() -> Vec<u8> {
 
 /// Gossip and volatile messages go over the wire as in the released version, in both directions.
 #[tokio::test(flavor = "multi_thread")]
-async fn streams_and_datagrams_are_those_of_the_released_version() {
+async fn streams_and_datagrams_match_the_released_version() {
     let recorded = |kind: &str| {
         let mut lines = include_str!("../../tests/recorded.txt").lines();
         let byte = lines.find_map(|line| line.strip_prefix(&format!("stream of {kind}: "))).unwrap();
@@ -177,17 +181,17 @@ async fn streams_and_datagrams_are_those_of_the_released_version() {
     }
     // There is no gossip receiver here, so the message counts as dropped.
     let counts = [&peers[0].counters.volatile_received, &hosts[0].router.counters.gossip_drops];
-    let all_here = async {
+    let all_arrived = async {
         while counts.map(|count| count.load(Ordering::Relaxed)) != [2, 1] {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(LONG, all_here).await.expect("they arrive");
+    timeout(LONG, all_arrived).await.expect("they arrive");
 }
 
 /// Servers of older versions finish the stream of a volatile message that they abandon. This does not end the link.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_part_of_a_volatile_message_is_ignored() {
+async fn a_truncated_volatile_message_is_ignored() {
     let pair = Pair::new().await;
     let message = message(100_000);
     for part in [1, 3, 5, 50_000, message.len()] {
@@ -198,7 +202,7 @@ async fn a_part_of_a_volatile_message_is_ignored() {
     }
     pair.got(1).await;
     // More than one frame is still a violation.
-    assert!(pair.stands());
+    assert!(pair.is_up());
     let mut stream = pair.conns[0].open_uni().await.unwrap();
     stream.write_all(&[&[2], &message[..], &[0]].concat()).await.unwrap();
     stream.finish().unwrap();
@@ -210,7 +214,7 @@ async fn a_part_of_a_volatile_message_is_ignored() {
 
 /// A datagram can overtake the stream.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_volatile_message_waits_for_those_before_it() {
+async fn a_volatile_message_waits_for_earlier_frames() {
     let (_endpoints, conns) = linked(&QuicConfig::default()).await;
     let hosts = [server("a", 8, 8), server("b", 8, 8)];
     let peers = Wire::new(&hosts[0], &hosts[1]).peers;
@@ -243,13 +247,13 @@ async fn volatile_messages_have_a_limit_in_bytes() {
     let sent = (0..100).filter(|_| link.send_volatile(large.clone(), None).is_ok()).count();
     assert!((1..100).contains(&sent), "{sent}");
     pair.got(sent as u64).await;
-    assert!(link.send_volatile(large, None).is_ok() && pair.stands());
+    assert!(link.send_volatile(large, None).is_ok() && pair.is_up());
     pair.got(sent as u64 + 1).await;
 }
 
 /// A peer that abandons the link may end the stream before it sends the reason. The log must show this reason.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_reason_of_a_peer_that_stops_reading_is_heard() {
+async fn the_close_reason_of_a_peer_that_stops_reading_is_reported() {
     let (_endpoints, conns) = linked(&QuicConfig::default()).await;
     let hosts = [server("a", 8, 8), server("b", 8, 8)];
     let peers = Wire::new(&hosts[0], &hosts[1]).peers;
@@ -294,15 +298,15 @@ async fn a_paused_link_sends_only_heartbeats() {
 
 /// Requests are not batched on a busy server, and flush the broadcasts queued before them.
 #[tokio::test(start_paused = true)]
-async fn only_broadcasts_wait_for_a_beat() {
+async fn only_broadcasts_wait_for_a_tick() {
     let hosts = [server("a", 8, 8), server("b", 8, 8)];
     let [peer, _] = Wire::new(&hosts[0], &hosts[1]).peers;
     let push = |header: &Header<'_>| {
         let frame = Frame::new(header, &Bytes::new(), &hosts[0].limits(), &Budget::new(usize::MAX));
         peer.push(frame.unwrap(), 0, None, || 0).unwrap()
     };
-    let (load, mut beat) = (CpuLoad::full(), BatchTimer::new());
-    let mut waits = async || timeout(LONG, beat.wait(Some(&load), &peer)).await.is_err();
+    let (load, mut timer) = (CpuLoad::full(), BatchTimer::new());
+    let mut waits = async || timeout(LONG, timer.wait(Some(&load), &peer)).await.is_err();
     let broadcast = Header::Broadcast(everyone("/chat", PayloadKind::Native));
     push(&broadcast);
     push(&broadcast);
@@ -315,7 +319,7 @@ async fn only_broadcasts_wait_for_a_beat() {
 
 /// An emitter of 0.1.0 sends a heartbeat every 500 ms. It ends its requests to a server that is silent for 1.8 s.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_heartbeats_of_an_emitter_are_answered() {
+async fn the_server_responds_to_the_heartbeats_of_an_emitter() {
     let (_endpoints, conns) = linked(&QuicConfig::default()).await;
     let (host, id) = (server("a", 8, 8), NodeId::new("emitter").unwrap());
     let emitter = Peer::new(id, Incarnation(1), PeerSlot::EMITTER, conns[0].remote_address(), 1);
@@ -339,7 +343,7 @@ async fn the_heartbeats_of_an_emitter_are_answered() {
 
 /// Such a frame would be neither sent nor counted as lost.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_has_said_goodbye_takes_no_message_for_others() {
+async fn a_server_that_has_left_queues_no_more_frames() {
     let Pair { hosts, peers, ends: [leaves, _stays], .. } = &mut Pair::new().await;
     hosts[0].leave();
     assert_eq!(timeout(LONG, leaves).await.unwrap().unwrap().error, LinkError::Stopping);
@@ -350,7 +354,7 @@ async fn a_server_that_has_said_goodbye_takes_no_message_for_others() {
 
 /// On a busy server, the end of the connection can arrive before the link has read the last messages.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_came_before_the_end_of_a_connection_is_delivered() {
+async fn frames_received_before_a_close_are_delivered() {
     let (_endpoints, conns) = linked(&QuicConfig::default()).await;
     let hosts = [server("a", 8, 8), server("b", 8, 8)];
     let peers = Wire::new(&hosts[0], &hosts[1]).peers;
@@ -368,7 +372,7 @@ async fn what_came_before_the_end_of_a_connection_is_delivered() {
 
 /// A client has just joined a room, and the other server never acknowledges the barrier.
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_do_not_wait_for_ever_for_older_ones() {
+async fn held_messages_are_delivered_without_a_barrier_ack() {
     for link_ends in [false, true] {
         let (_endpoints, conns) = linked(&QuicConfig::default()).await;
         let hosts = [server("a", 8, 8), server("b", 8, 8)];
@@ -418,11 +422,11 @@ fn a_link_that_is_replaced_at_the_last_moment_is_not_reported_as_down() {
         let actor = actor.start();
 
         let streams = conns[0].open_bi().await.unwrap();
-        let new = greeted(Extensions::default(), &conns[0], streams, &host, &peer);
+        let new = established(Extensions::default(), &conns[0], streams, &host, &peer);
         tokio::time::pause();
         actor.send(Ended { error: LinkError::Duplicate, was_useful: false }).await.unwrap();
         // Both timers fire together, and this task runs first. So the actor finds the new link and the report in the same turn.
-        sleep(REPLACED).await;
+        sleep(REPLACEMENT_GRACE).await;
         actor.try_send(NewLink(new)).unwrap();
         assert_eq!(changed.recv().await, Some(true));
         assert!(timeout(SHORT, changed.recv()).await.is_err(), "the link is up");

@@ -8,11 +8,11 @@ use quinn::{Connection, RecvStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::Ends;
+use super::Shared;
 use crate::base::ids::Seq;
 use crate::peers::LinkError;
 use crate::peers::close::connection_error;
-use crate::peers::connection::{GOSSIP, MAX_SURVEY_BYTES, STILL_TIME, SURVEY, VOLATILE, poll_once};
+use crate::peers::connection::{GOSSIP, MAX_SURVEY_BYTES, STALL_TIMEOUT, SURVEY, VOLATILE, poll_once};
 use crate::peers::peer::count;
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{Header, LENGTH_BYTES, decode_header, frame_len};
@@ -27,14 +27,14 @@ const LONGEST_WAIT_US: u64 = 1_000_000;
 /// The peer's small volatile messages. They are delivered in order with the numbered frames.
 pub(super) struct Datagrams {
     conn: Connection,
-    ends: Ends,
+    shared: Shared,
     /// Waiting messages, each with the sequence number of the preceding frame and its arrival time.
     early: VecDeque<(Seq, u64, Bytes)>,
 }
 
 impl Datagrams {
-    pub(super) fn new(conn: Connection, ends: Ends) -> Self {
-        Self { conn, ends, early: VecDeque::new() }
+    pub(super) fn new(conn: Connection, shared: Shared) -> Self {
+        Self { conn, shared, early: VecDeque::new() }
     }
 
     /// Waits for a message. Cancel safe.
@@ -50,27 +50,27 @@ impl Datagrams {
     /// Handles a datagram. `delivered` is the last delivered frame. Returns the same as [`LinkHost::deliver`](super::LinkHost::deliver).
     pub(super) fn take(&mut self, mut message: Bytes, delivered: Seq) -> Result<bool, LinkError> {
         let mut after = Seq(0);
-        if self.ends.peer.knows(Extension::DatagramSeq) {
-            let Some((_, place)) = message.split_last_chunk() else {
+        if self.shared.peer.knows(Extension::DatagramSeq) {
+            let Some((_, seq)) = message.split_last_chunk() else {
                 return Err(LinkError::Violation("a volatile message without a sequence number".into()));
             };
-            after = Seq(u64::from_le_bytes(*place));
+            after = Seq(u64::from_le_bytes(*seq));
             message.truncate(message.len() - size_of::<Seq>());
         }
-        self.early.push_back((after, self.ends.host.clock().now_us(), message));
+        self.early.push_back((after, self.shared.host.clock().now_us(), message));
         self.release(delivered)
     }
 
     /// Delivers the messages whose preceding frames were delivered, and any that exceed the wait limits.
     pub(super) fn release(&mut self, delivered: Seq) -> Result<bool, LinkError> {
         let mut is_limited = false;
-        while let Some((after, came_us, _)) = self.early.front() {
-            let is_late = || self.ends.host.clock().now_us() > came_us + LONGEST_WAIT_US;
+        while let Some((after, arrived_us, _)) = self.early.front() {
+            let is_late = || self.shared.host.clock().now_us() > arrived_us + LONGEST_WAIT_US;
             if *after > delivered && self.early.len() <= MAX_EARLY && !is_late() {
                 break;
             }
             if let Some((_, _, message)) = self.early.pop_front() {
-                is_limited |= volatile_frame(&message, &self.ends)?;
+                is_limited |= volatile_frame(&message, &self.shared)?;
             }
         }
         Ok(is_limited)
@@ -78,14 +78,14 @@ impl Datagrams {
 }
 
 /// Reads streams with one message each. QUIC limits the number of open streams.
-pub(super) async fn read_streams(conn: Connection, ends: Ends) -> Result<(), LinkError> {
+pub(super) async fn read_streams(conn: Connection, shared: Shared) -> Result<(), LinkError> {
     let mut streams = JoinSet::new();
     loop {
         tokio::select! {
             stream = conn.accept_uni() => {
                 let stream = stream.map_err(|error| connection_error(&error))?;
-                let ends = ends.clone();
-                streams.spawn(async move { read_stream(stream, &ends).await });
+                let shared = shared.clone();
+                streams.spawn(async move { read_stream(stream, &shared).await });
             }
             Some(done) = streams.join_next() => {
                 // Only a protocol violation ends the link. Other errors end only the stream.
@@ -97,27 +97,27 @@ pub(super) async fn read_streams(conn: Connection, ends: Ends) -> Result<(), Lin
     }
 }
 
-async fn read_stream(mut stream: RecvStream, ends: &Ends) -> Result<(), LinkError> {
-    let still = |_| LinkError::Lost("a stream stalled".into());
+async fn read_stream(mut stream: RecvStream, shared: &Shared) -> Result<(), LinkError> {
+    let stalled = |_| LinkError::Lost("a stream stalled".into());
     let mut kind = [0u8];
-    let first = timeout(STILL_TIME, stream.read_exact(&mut kind)).await.map_err(still)?;
+    let first = timeout(STALL_TIMEOUT, stream.read_exact(&mut kind)).await.map_err(stalled)?;
     first.map_err(|error| LinkError::Lost(error.to_string()))?;
     let limit = match kind[0] {
         GOSSIP => MAX_GOSSIP_BYTES,
         SURVEY => MAX_SURVEY_BYTES,
-        VOLATILE => ends.host.limits().max_frame_bytes + LENGTH_BYTES,
+        VOLATILE => shared.host.limits().max_frame_bytes + LENGTH_BYTES,
         other => return Err(LinkError::Violation(format!("a stream of unknown kind {other}"))),
     };
     // `read_to_end` is not used, because it reads chunks out of order. Then quinn-proto 0.11 counts repeated packets twice, and its counter
     // of unread bytes goes below 0 when the stream is dropped before its end.
     let mut message = BytesMut::new();
     loop {
-        let chunk = timeout(STILL_TIME, stream.read_chunk(limit + 1 - message.len(), true)).await;
-        let chunk = chunk.map_err(still)?.map_err(|error| LinkError::Lost(error.to_string()))?;
+        let chunk = timeout(STALL_TIMEOUT, stream.read_chunk(limit + 1 - message.len(), true)).await;
+        let chunk = chunk.map_err(stalled)?.map_err(|error| LinkError::Lost(error.to_string()))?;
         let Some(chunk) = chunk else { break };
         if kind[0] == VOLATILE {
             // A large message can delay the peer's heartbeats, so its data counts as a sign of life.
-            ends.peer.heard(ends.host.clock().now_ms());
+            shared.peer.heard(shared.host.clock().now_ms());
         }
         message.extend_from_slice(&chunk.bytes);
         if message.len() > limit {
@@ -127,23 +127,24 @@ async fn read_stream(mut stream: RecvStream, ends: &Ends) -> Result<(), LinkErro
         }
     }
     if kind[0] == GOSSIP {
-        ends.host.gossip(&ends.peer, message.freeze());
+        shared.host.gossip(&shared.peer, message.freeze());
         return Ok(());
     }
     if kind[0] == SURVEY {
-        ends.host.survey(&ends.peer, message.freeze());
+        shared.host.survey(&shared.peer, message.freeze());
         return Ok(());
     }
-    if frame_len(&message, &ends.host.limits())?.is_none_or(|length| length + LENGTH_BYTES > message.len()) {
+    if frame_len(&message, &shared.host.limits())?.is_none_or(|length| length + LENGTH_BYTES > message.len())
+    {
         // Servers of older versions finish a stream that they abandon, instead of resetting it.
-        tracing::debug!(peer = %ends.peer.id, bytes = message.len(), "ignored a truncated volatile message");
+        tracing::debug!(peer = %shared.peer.id, bytes = message.len(), "ignored a truncated volatile message");
         return Ok(());
     }
-    volatile_frame(&message.freeze(), ends).map(drop)
+    volatile_frame(&message.freeze(), shared).map(drop)
 }
 
-fn volatile_frame(bytes: &Bytes, ends: &Ends) -> Result<bool, LinkError> {
-    let limits = ends.host.limits();
+fn volatile_frame(bytes: &Bytes, shared: &Shared) -> Result<bool, LinkError> {
+    let limits = shared.host.limits();
     let is_whole = frame_len(bytes, &limits)?.is_some_and(|length| length + LENGTH_BYTES == bytes.len());
     if !is_whole {
         return Err(LinkError::Violation("a volatile message that is not one frame".into()));
@@ -153,7 +154,7 @@ fn volatile_frame(bytes: &Bytes, ends: &Ends) -> Result<bool, LinkError> {
     if !matches!(header, Header::Broadcast(_)) {
         return Err(LinkError::Violation("a volatile frame that is not a broadcast".into()));
     }
-    count(&ends.peer.counters.volatile_received, 1);
+    count(&shared.peer.counters.volatile_received, 1);
     // Never late, because it does not wait in a queue.
-    Ok(ends.host.deliver(&ends.peer, &header, frame.slice(used..), None))
+    Ok(shared.host.deliver(&shared.peer, &header, frame.slice(used..), None))
 }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::batching::BatchTimer;
 use super::heartbeat::HeartbeatSchedule;
-use super::{Ends, LinkHost, Signals};
+use super::{LinkHost, Shared, Signals};
 use crate::base::ids::{PeerSlot, Seq};
 use crate::peers::LinkError;
 use crate::peers::close::connection_error;
@@ -39,12 +39,12 @@ const CHUNK_BYTES: usize = 32 * 1024;
 /// The number of snapshot frames in one write.
 const SNAPSHOT_PARTS: usize = 2;
 
-/// The maximum number of yields in [`Writer::gather`].
-const GATHER_TURNS: usize = 16;
-/// The number of new frames that end [`Writer::gather`].
-const GATHER_FRAMES: u64 = 256;
-/// The time limit of [`Writer::gather`]. Other tasks can take long on a busy server.
-const GATHER_TIME: Duration = Duration::from_millis(1);
+/// The maximum number of yields in [`Writer::fill_batch`].
+const BATCH_YIELDS: usize = 16;
+/// The number of new frames that end [`Writer::fill_batch`].
+const BATCH_FRAMES: u64 = 256;
+/// The time limit of [`Writer::fill_batch`]. Other tasks can take long on a busy server.
+const BATCH_TIME: Duration = Duration::from_millis(1);
 
 pub(super) struct Writer {
     send: OutStream,
@@ -55,13 +55,13 @@ pub(super) struct Writer {
     out: Vec<Bytes>,
     /// The last chunk, into which small frames are copied.
     small: Vec<u8>,
-    beat: BatchTimer,
+    batch_timer: BatchTimer,
 }
 
 impl Writer {
-    pub(super) fn new(send: OutStream, ends: Ends) -> Self {
-        let Ends { peer, host, signals } = ends;
-        Self { send, peer, host, signals, out: Vec::new(), small: Vec::new(), beat: BatchTimer::new() }
+    pub(super) fn new(send: OutStream, shared: Shared) -> Self {
+        let Shared { peer, host, signals } = shared;
+        Self { send, peer, host, signals, out: Vec::new(), small: Vec::new(), batch_timer: BatchTimer::new() }
     }
 
     pub(super) async fn run(
@@ -75,7 +75,7 @@ impl Writer {
         let first = self.peer.resume(&theirs);
         self.add(&Header::Start { first: first.0 })?;
 
-        let mut pace = HeartbeatSchedule::new(self.host.config(), Instant::now());
+        let mut schedule = HeartbeatSchedule::new(self.host.config(), Instant::now());
         let mut is_first = true;
         let mut frames: Vec<Frame> = Vec::new();
         // `sent`: how many room updates this link has sent. `complete_until_us`: the peer knows of every join before this time.
@@ -83,23 +83,25 @@ impl Writer {
         // The unsent frames of a snapshot.
         let mut snapshot = Vec::new().into_iter();
         let (is_emitter, mut members_seen) = (self.peer.slot == PeerSlot::EMITTER, 0);
-        let knows_emitted = self.peer.knows(Extension::QueuedBefore);
+        let knows_queued_before = self.peer.knows(Extension::QueuedBefore);
         // A new server needs the member list, because it links to all members before it accepts clients.
         self.out.extend(self.host.members(is_emitter, &mut members_seen));
         loop {
             let now = Instant::now();
             let is_idle =
-                !self.signals.owes.load(Ordering::Acquire) && !self.host.rooms().routes.keeps_many();
-            let next_heartbeat = pace.next(is_idle, self.host.clock());
-            let is_answer = self.signals.heard.swap(false, Ordering::AcqRel) && pace.may_answer(now);
-            let is_asked = self.signals.ack.swap(false, Ordering::AcqRel) || std::mem::take(&mut is_first);
-            let is_due = is_asked || is_answer || now >= next_heartbeat;
+                !self.signals.has_unacked.load(Ordering::Acquire) && !self.host.rooms().routes.keeps_many();
+            let next_heartbeat = schedule.next(is_idle, self.host.clock());
+            let is_response =
+                self.signals.got_heartbeat.swap(false, Ordering::AcqRel) && schedule.may_respond(now);
+            let is_requested =
+                self.signals.ack.swap(false, Ordering::AcqRel) || std::mem::take(&mut is_first);
+            let is_due = is_requested || is_response || now >= next_heartbeat;
             let is_paused = self.peer.link().is_some_and(|link| link.is_paused());
-            let most = if is_paused { 0 } else { WRITE_BYTES };
+            let max_bytes = if is_paused { 0 } else { WRITE_BYTES };
             let Taken { start, last_ms } =
-                self.peer.take(most, WRITE_MS, || self.host.clock().now_ms(), &mut frames);
-            let asks_us = self.signals.asks_us.swap(0, Ordering::AcqRel);
-            if !frames.is_empty() || asks_us > 0 {
+                self.peer.take(max_bytes, WRITE_MS, || self.host.clock().now_ms(), &mut frames);
+            let barrier_us = self.signals.barrier_us.swap(0, Ordering::AcqRel);
+            if !frames.is_empty() || barrier_us > 0 {
                 // The peer must know of joins before it receives these frames, because it may respond with a message to a new room.
                 self.host.rooms().flush_joins();
             }
@@ -109,24 +111,24 @@ impl Writer {
                 // An emitter needs the addresses of the servers.
                 self.out.extend(self.host.members(is_emitter, &mut members_seen));
             } else if snapshot.len() == 0 && (is_due || sent != Some(self.host.rooms().updates())) {
-                let news = self.host.rooms().news(&mut sent);
-                complete_until_us = news.complete_until_us;
-                let bytes = news.frames.iter().map(Bytes::len).sum();
-                self.peer.counters.sent[Kind::Rooms as usize].count(news.frames.len() as u64, bytes);
-                let parts = if news.is_snapshot { SNAPSHOT_PARTS } else { news.frames.len() };
-                snapshot = news.frames.into_iter();
+                let interest = self.host.rooms().news(&mut sent);
+                complete_until_us = interest.complete_until_us;
+                let bytes = interest.frames.iter().map(Bytes::len).sum();
+                self.peer.counters.sent[Kind::Rooms as usize].count(interest.frames.len() as u64, bytes);
+                let parts = if interest.is_snapshot { SNAPSHOT_PARTS } else { interest.frames.len() };
+                snapshot = interest.frames.into_iter();
                 self.out.extend(snapshot.by_ref().take(parts));
             }
-            if asks_us > 0 {
-                self.add(&Header::Barrier { until_us: asks_us })?;
+            if barrier_us > 0 {
+                self.add(&Header::Barrier { until_us: barrier_us })?;
             }
             if is_due {
-                pace.sent(now);
+                schedule.sent(now);
                 // Cleared before the heartbeat reads the last applied frame, so that the reader sets it again for later frames.
-                self.signals.owes.store(false, Ordering::Release);
+                self.signals.has_unacked.store(false, Ordering::Release);
                 self.heartbeat(if snapshot.len() == 0 { complete_until_us } else { 0 })?;
             }
-            if let Some(last_ms) = last_ms.filter(|_| knows_emitted) {
+            if let Some(last_ms) = last_ms.filter(|_| knows_queued_before) {
                 self.add(&Header::QueuedBefore { before_us: self.host.clock().to_us(last_ms) })?;
             }
             let mut left: usize = frames.iter().map(Frame::copied).sum();
@@ -145,18 +147,18 @@ impl Writer {
                 self.start(first, &gap)?;
             }
             if !self.out.is_empty() || !self.small.is_empty() {
-                self.peer.gathers(self.host.clock().now_ms());
+                self.peer.begin_batch(self.host.clock().now_ms());
                 self.write().await?;
-                self.gather().await;
+                self.fill_batch().await;
             } else if self.host.is_leaving() && !is_paused {
                 if self.peer.end_queue() {
-                    return self.goodbye().await;
+                    return self.finish_stream().await;
                 }
             } else {
                 tokio::select! {
                     () = self.peer.wake.notified() => {}
                     () = self.peer.has_broadcasts.notified() => {
-                        self.beat.wait(self.host.load(), &self.peer).await;
+                        self.batch_timer.wait(self.host.load(), &self.peer).await;
                     }
                     () = sleep_until(next_heartbeat) => {}
                 }
@@ -166,14 +168,14 @@ impl Writer {
 
     /// Waits briefly while new frames are being queued, so that the next batch is larger. Each write costs a wake-up, a lock and a system
     /// call, whatever its size. Each yield lets every other ready task run once.
-    async fn gather(&self) {
-        let (first, begun) = (self.peer.gathers(self.host.clock().now_ms()), Instant::now());
+    async fn fill_batch(&self) {
+        let (first, begun) = (self.peer.begin_batch(self.host.clock().now_ms()), Instant::now());
         let mut last = first;
-        for _ in 0..GATHER_TURNS {
+        for _ in 0..BATCH_YIELDS {
             yield_now().await;
             let before = std::mem::replace(&mut last, self.peer.last());
-            let is_enough = last == before || last.0 - first.0 >= GATHER_FRAMES;
-            if is_enough || begun.elapsed() >= GATHER_TIME {
+            let is_enough = last == before || last.0 - first.0 >= BATCH_FRAMES;
+            if is_enough || begun.elapsed() >= BATCH_TIME {
                 return;
             }
         }
@@ -202,7 +204,7 @@ impl Writer {
     }
 
     /// Ends the stream, because this server is leaving and everything is sent. The last heartbeat acknowledges the peer's frames.
-    async fn goodbye(&mut self) -> Result<(), LinkError> {
+    async fn finish_stream(&mut self) -> Result<(), LinkError> {
         self.heartbeat(0)?;
         self.write().await?;
         if self.send.finish().is_ok() {
@@ -227,7 +229,7 @@ impl Writer {
                 let written = writing.as_mut().poll(cx);
                 // Backpressure or an error: the link may take long to send this, or to end.
                 if !matches!(written, Poll::Ready(Ok(_))) {
-                    self.peer.gathered(|| self.host.clock().now_ms());
+                    self.peer.end_batch(|| self.host.clock().now_ms());
                 }
                 written
             });

@@ -9,7 +9,7 @@ use crate::quic::wire::{Frame, Header, Kind, LENGTH_BYTES, Op, decode_header};
 const RESERVED: char = '\0';
 
 pub(super) fn is_message(frame: &Frame) -> bool {
-    let is_own = |header: &Header<'_>| match header {
+    let is_internal = |header: &Header<'_>| match header {
         Header::Request(request) if request.op == Op::ServerEvent => {
             request.names.iter().any(|name| name.starts_with(RESERVED))
         }
@@ -18,24 +18,24 @@ pub(super) fn is_message(frame: &Frame) -> bool {
     };
     match frame.kind() {
         Kind::Broadcast => true,
-        Kind::Request => !has(frame, is_own),
+        Kind::Request => !header_matches(frame, is_internal),
         _ => false,
     }
 }
 
 /// Whether a message is for all clients, and not only for some rooms.
 pub(super) fn is_for_all(frame: &Frame) -> bool {
-    has(frame, |header| matches!(header, Header::Broadcast(to) if to.rooms.is_empty()))
+    header_matches(frame, |header| matches!(header, Header::Broadcast(to) if to.rooms.is_empty()))
 }
 
 /// Whether clients that reconnect to another server recover this message there. With connection state recovery, it has an offset.
 pub(super) fn is_recovered(frame: &Frame) -> bool {
-    has(
+    header_matches(
         frame,
         |header| matches!(header, Header::Broadcast(to) if to.except.iter().any(|name| name.starts_with(RESERVED))),
     )
 }
 
-fn has(frame: &Frame, is_so: impl FnOnce(&Header<'_>) -> bool) -> bool {
-    decode_header(&frame.to_bytes()[LENGTH_BYTES..]).is_ok_and(|(header, _)| is_so(&header))
+fn header_matches(frame: &Frame, predicate: impl FnOnce(&Header<'_>) -> bool) -> bool {
+    decode_header(&frame.to_bytes()[LENGTH_BYTES..]).is_ok_and(|(header, _)| predicate(&header))
 }

@@ -28,9 +28,9 @@ const MAX_RANGES: usize = 1024;
 /// frames that [`push`](Self::push) has added with [`take`](Self::take), and removes them with [`ack`](Self::ack).
 ///
 /// These methods evict frames: [`drop_oldest`](Self::drop_oldest) to free memory, [`expire`](Self::expire) after a long time without a
-/// link, [`give_up`](Self::give_up) and [`reject`](Self::reject) if the peer cannot read them, and [`clear`](Self::clear) when the peer has
-/// gone. [`miss`](Self::miss) is for messages that were lost before they were queued. A frame counts as lost only if the peer's clients
-/// miss it, as far as this server knows: see [`loss`], [`is_idle`](Self::is_idle) and [`ended`](Self::ended).
+/// link, [`evict_unreadable`](Self::evict_unreadable) and [`reject`](Self::reject) if the peer cannot read them, and [`clear`](Self::clear)
+/// when the peer has gone. [`miss`](Self::miss) is for messages that were lost before they were queued. A frame counts as lost only if the
+/// peer's clients miss it, as far as this server knows: see [`loss`], [`is_idle`](Self::is_idle) and [`ended`](Self::ended).
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub(super) epoch: u64,
@@ -45,9 +45,9 @@ pub(crate) struct Outbox {
     acked: Seq,
     /// The enqueue times, run-length encoded: the first frame of each series with the same time, and that time.
     times: VecDeque<(Seq, u64)>,
-    /// Set between [`gathers`](Self::gathers) and [`gathered`](Self::gathered): the last sequence number before the batch, and its start
-    /// time.
-    gathers: Option<(Seq, u64)>,
+    /// Set between [`begin_batch`](Self::begin_batch) and [`end_batch`](Self::end_batch): the last sequence number before the batch, and
+    /// its start time.
+    batch: Option<(Seq, u64)>,
     /// The position of the last queued frame in this server's emit order: see [`push`](Self::push). Each frame stores only the low 32 bits.
     number: u64,
     /// The bytes of all frames in the queue, as on the wire.
@@ -57,7 +57,7 @@ pub(crate) struct Outbox {
     /// The sequence numbers above `acked` that are already counted as lost, or that no client misses.
     lost: Ranges,
     /// The sequence numbers above `acked` that were evicted and are not [messages](loss).
-    silent: Ranges,
+    non_messages: Ranges,
     /// Whether the peer has reported that it has no clients.
     pub(super) is_idle: bool,
     /// Whether the peer's clients recover missed messages on another server.
@@ -139,21 +139,21 @@ impl Outbox {
         now_ms: impl FnOnce() -> u64,
     ) -> Seq {
         self.bytes += frame.len();
-        self.response_bytes += answer_len(&frame);
-        let gathers_ms = self.gathers.map(|(_, since_ms)| since_ms);
-        self.put(Some(frame), number, at_ms.or(gathers_ms).unwrap_or_else(now_ms))
+        self.response_bytes += response_len(&frame);
+        let batch_ms = self.batch.map(|(_, since_ms)| since_ms);
+        self.put(Some(frame), number, at_ms.or(batch_ms).unwrap_or_else(now_ms))
     }
 
     /// Begins a batch, which the link will take shortly. Until then, new frames get the timestamp `now_ms`, which
-    /// [`gathered`](Self::gathered) corrects. Reading the clock for each frame would cost a thirtieth of a small message's time.
-    pub(crate) fn gathers(&mut self, now_ms: u64) {
-        self.gathers.get_or_insert((self.last, now_ms));
+    /// [`end_batch`](Self::end_batch) corrects. Reading the clock for each frame would cost a thirtieth of a small message's time.
+    pub(crate) fn begin_batch(&mut self, now_ms: u64) {
+        self.batch.get_or_insert((self.last, now_ms));
     }
 
-    /// Ends the batch, and stamps the frames added since [`gathers`](Self::gathers) with the current time. Other tasks may have delayed the
-    /// link, and a frame's timestamp must not be too early.
-    pub(crate) fn gathered(&mut self, now_ms: impl FnOnce() -> u64) {
-        let Some((last, since_ms)) = self.gathers.take() else { return };
+    /// Ends the batch, and stamps the frames added since [`begin_batch`](Self::begin_batch) with the current time. Other tasks may have
+    /// delayed the link, and a frame's timestamp must not be too early.
+    pub(crate) fn end_batch(&mut self, now_ms: impl FnOnce() -> u64) {
+        let Some((last, since_ms)) = self.batch.take() else { return };
         if last == self.last {
             return;
         }
@@ -164,8 +164,8 @@ impl Outbox {
 
     /// The first queued frame that was emitted after the message with this position in the emit order.
     pub(crate) fn first_after(&self, number: u64) -> Option<Seq> {
-        let place = |queued: &Queued| before(self.number, queued.number);
-        let before = self.frames.partition_point(|queued| place(queued) <= number);
+        let position = |queued: &Queued| before(self.number, queued.number);
+        let before = self.frames.partition_point(|queued| position(queued) <= number);
         (before < self.frames.len()).then(|| Seq(self.first().0 + before as u64))
     }
 
@@ -185,11 +185,11 @@ impl Outbox {
     }
 
     /// Evicts frames that the peer cannot read. They keep their sequence numbers, so that the peer detects the gap.
-    pub(crate) fn give_up(&mut self, is_unreadable: impl Fn(&Frame) -> bool) {
+    pub(crate) fn evict_unreadable(&mut self, is_unreadable: impl Fn(&Frame) -> bool) {
         for queued in &mut self.frames {
             if let Some(frame) = queued.frame.take_if(|frame| is_unreadable(frame)) {
                 self.bytes -= frame.len();
-                self.response_bytes -= answer_len(&frame);
+                self.response_bytes -= response_len(&frame);
             }
         }
     }
@@ -197,7 +197,7 @@ impl Outbox {
     /// Consumes a sequence number without a frame, so that the peer detects a gap. Call it after [`clear`](Self::clear).
     pub(crate) fn skip(&mut self) {
         self.last = self.last.next();
-        self.forgo(self.last.0, false);
+        self.exempt(self.last.0, false);
     }
 
     /// Records that the peer's process has ended. Since `since_ms`, its clients are on other servers and receive the messages there.
@@ -214,7 +214,7 @@ impl Outbox {
                 .is_none_or(|frame| is_message(frame) && !(self.recovers && is_recovered(frame)))
         };
         let missed = self.frames.range(..(until - first) as usize).rposition(is_missed);
-        self.last_missed = Some(Seq(missed.map_or(first - 1, |place| first + place as u64)));
+        self.last_missed = Some(Seq(missed.map_or(first - 1, |position| first + position as u64)));
     }
 
     fn put(&mut self, frame: Option<Frame>, number: u64, since_ms: u64) -> Seq {
@@ -224,7 +224,7 @@ impl Outbox {
         self.frames.push_back(Queued { frame, number: self.number as u32 });
         self.last = self.last.next();
         // A batch must not share a timestamp entry with older frames, whose time must not change.
-        let is_older = |(first, _): &(Seq, u64)| self.gathers.is_some_and(|(before, _)| *first <= before);
+        let is_older = |(first, _): &(Seq, u64)| self.batch.is_some_and(|(before, _)| *first <= before);
         if self.times.back().is_none_or(|time| time.1 != since_ms || is_older(time)) {
             self.times.push_back((self.last, since_ms));
         }
@@ -249,8 +249,8 @@ impl Outbox {
         }
         let (from, first) = (self.sent.next(), self.first());
         let mut next = from.max(first);
-        let place = |seq: Seq| (seq.0 - first.0) as usize;
-        while self.frames.get(place(next)).is_some_and(|queued| queued.frame.is_none()) {
+        let position = |seq: Seq| (seq.0 - first.0) as usize;
+        while self.frames.get(position(next)).is_some_and(|queued| queued.frame.is_none()) {
             next = next.next();
         }
         if from < next {
@@ -261,7 +261,7 @@ impl Outbox {
         }
         self.sent = next;
         self.reached = self.reached.max(next);
-        self.frames[place(next)].frame.as_ref().map(Next::Frame)
+        self.frames[position(next)].frame.as_ref().map(Next::Frame)
     }
 
     /// Removes the frames up to `seq`, because the peer has applied them. Returns whether the acknowledgement is new.
@@ -285,7 +285,7 @@ impl Outbox {
             None if has_same_memory => {}
             _ => {
                 let sent = self.reached.next().0.saturating_sub(self.first().0);
-                self.give_up_oldest(sent as usize);
+                self.mark_unmissed(sent as usize);
                 self.remove(self.reached);
             }
         }
@@ -308,7 +308,7 @@ impl Outbox {
     /// Ends the link. Its sent frames stay queued until the next [`resume`](Self::resume) shows whether the peer has them.
     pub(crate) fn link_ended(&mut self, now_ms: u64) {
         // Frames that are queued from now on may wait for long.
-        self.gathered(|| now_ms);
+        self.end_batch(|| now_ms);
         if std::mem::take(&mut self.is_linked) {
             self.ended_ms = now_ms;
         }
@@ -342,7 +342,7 @@ impl Outbox {
 
     /// Evicts all frames, because the peer has gone. If it returns, sequence numbers and epoch continue, and it learns the size of the gap.
     pub(crate) fn clear(&mut self) -> Gap {
-        self.give_up_oldest(self.frames.len());
+        self.mark_unmissed(self.frames.len());
         (self.frames, self.times) = Default::default();
         (self.bytes, self.response_bytes, self.sent) = (0, 0, self.last);
         self.lose(self.acked.0 + 1..self.last.0 + 1)
@@ -354,34 +354,34 @@ impl Outbox {
     }
 
     /// Marks which of the `count` oldest frames no client misses. The caller removes them afterwards.
-    fn give_up_oldest(&mut self, count: usize) {
+    fn mark_unmissed(&mut self, count: usize) {
         let first = self.first().0;
-        for place in 0..count.min(self.frames.len()) {
-            let number = first + place as u64;
-            match &self.frames[place].frame {
-                Some(frame) if !is_message(frame) => self.forgo(number, false),
-                Some(frame) if self.is_idle && is_for_all(frame) => self.forgo(number, true),
+        for position in 0..count.min(self.frames.len()) {
+            let number = first + position as u64;
+            match &self.frames[position].frame {
+                Some(frame) if !is_message(frame) => self.exempt(number, false),
+                Some(frame) if self.is_idle && is_for_all(frame) => self.exempt(number, true),
                 _ => {}
             }
         }
     }
 
     /// Excludes a sequence number from the loss count.
-    fn forgo(&mut self, number: u64, is_message: bool) {
+    fn exempt(&mut self, number: u64, is_message: bool) {
         if self.lost.len() < MAX_RANGES {
             self.lost.add(number..number + 1);
             if !is_message {
-                self.silent.add(number..number + 1);
+                self.non_messages.add(number..number + 1);
             }
         }
     }
 
     /// Evicts the oldest frame.
     fn pop(&mut self) -> Option<Queued> {
-        self.give_up_oldest(1);
+        self.mark_unmissed(1);
         let queued = self.frames.pop_front()?;
         self.bytes -= queued.frame.as_ref().map_or(0, Frame::len);
-        self.response_bytes -= queued.frame.as_ref().map_or(0, answer_len);
+        self.response_bytes -= queued.frame.as_ref().map_or(0, response_len);
         self.removed();
         Some(queued)
     }
@@ -391,7 +391,7 @@ impl Outbox {
         let frames = seq.next().0.saturating_sub(self.first().0).min(self.frames.len() as u64);
         for frame in self.frames.drain(..frames as usize).filter_map(|queued| queued.frame) {
             self.bytes -= frame.len();
-            self.response_bytes -= answer_len(&frame);
+            self.response_bytes -= response_len(&frame);
         }
         self.removed();
     }
@@ -416,7 +416,7 @@ impl Outbox {
         }
         self.acked = seq;
         self.lost.forget(seq.0);
-        self.silent.forget(seq.0);
+        self.non_messages.forget(seq.0);
         self.remove(seq);
     }
 
@@ -433,13 +433,13 @@ impl Outbox {
         let last = self.last_missed.map_or(u64::MAX, |last| last.0 + 1).max(numbers.start);
         let missed = numbers.start..numbers.end.min(last);
         let (frames, messages) =
-            (self.lost.missing_in(missed.clone()), self.silent.missing_in(numbers.clone()));
+            (self.lost.missing_in(missed.clone()), self.non_messages.missing_in(numbers.clone()));
         self.lost.add(missed);
         Gap { numbers, frames, messages }
     }
 }
 
-fn answer_len(frame: &Frame) -> usize {
+fn response_len(frame: &Frame) -> usize {
     if frame.kind() == Kind::Response { frame.len() } else { 0 }
 }
 

@@ -28,9 +28,9 @@ enum Op {
     Deliver(usize),
     Ack,
     Down,
-    /// A link comes up. If it is not `heard`, it breaks before the peer gets the first number.
+    /// A link comes up. If it is not `started`, it breaks before the peer gets the first number.
     Up {
-        heard: bool,
+        started: bool,
     },
     /// The peer forgets this server. Its link breaks.
     Forget,
@@ -42,14 +42,14 @@ enum Op {
     /// Messages are lost before they are queued.
     Miss(u64),
     /// The peer is retired, and will return.
-    GiveUp,
+    Retire,
 }
 
 /// Operations that make the counts of lost frames less exact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Trouble {
     None,
-    GivesUp,
+    Retires,
     Forgets,
 }
 
@@ -62,9 +62,9 @@ fn random_ops(random: &mut Unstructured<'_>, trouble: Trouble) -> Result<Vec<Op>
             11..14 => Op::Deliver(random.int_in_range(0..=19)?),
             14..16 => Op::Ack,
             16 => Op::Down,
-            17..20 => Op::Up { heard: random.ratio(4, 5)? },
+            17..20 => Op::Up { started: random.ratio(4, 5)? },
             20 if trouble == Trouble::Forgets => Op::Forget,
-            20 if trouble == Trouble::GivesUp => Op::GiveUp,
+            20 if trouble == Trouble::Retires => Op::Retire,
             20 => Op::Push { message: true },
             21 => Op::Wait(random.int_in_range(0..=59)?),
             22 => Op::Expire(random.int_in_range(0..=59)?),
@@ -93,7 +93,7 @@ struct Model {
     arrived: Vec<u64>,
     pushed: u64,
     /// The sequence numbers of frames that are not messages.
-    silent: BTreeSet<u64>,
+    non_messages: BTreeSet<u64>,
     /// Messages that were counted as lost by the sender and by the receiver.
     lost: u64,
     gap: u64,
@@ -117,7 +117,7 @@ impl Model {
                     Header::Response { id: 1 }
                 };
                 if !message {
-                    self.silent.insert(self.pushed);
+                    self.non_messages.insert(self.pushed);
                 }
                 let payload = Bytes::from_static(&[0; 4096]);
                 let frame = Frame::new(&header, &payload, &LIMITS, budget).unwrap();
@@ -140,11 +140,11 @@ impl Model {
             Op::Ack if self.wire.is_some() => _ = self.outbox.ack(self.inbox.received),
             Op::Ack => {}
             Op::Down => self.down(),
-            Op::Up { heard } => {
+            Op::Up { started } => {
                 self.down();
                 let (first, _) = self.outbox.resume(&self.inbox.resume(self.peer_epoch));
                 self.wire = Some(VecDeque::new());
-                if heard {
+                if started {
                     self.gap += self.inbox.start(EPOCH, first);
                 } else {
                     self.down();
@@ -178,7 +178,7 @@ impl Model {
                 assert_eq!((gap.frames, self.outbox.last), (frames, Seq(self.pushed)));
                 self.lose(&gap);
             }
-            Op::GiveUp => {
+            Op::Retire => {
                 self.down();
                 let gap = self.outbox.clear();
                 self.lose(&gap);
@@ -224,22 +224,22 @@ fn run(ops: &[Op], trouble: Trouble) {
         wire: None,
         arrived: Vec::new(),
         pushed: 0,
-        silent: BTreeSet::new(),
+        non_messages: BTreeSet::new(),
         lost: 0,
         gap: 0,
     };
-    let last = [Op::Up { heard: true }, Op::Take(usize::MAX), Op::Deliver(usize::MAX), Op::Ack];
+    let last = [Op::Up { started: true }, Op::Take(usize::MAX), Op::Deliver(usize::MAX), Op::Ack];
     ops.iter().chain(&last).for_each(|op| model.step(op, &budget));
-    let Model { outbox, arrived, pushed, silent, lost, gap, .. } = &model;
+    let Model { outbox, arrived, pushed, non_messages, lost, gap, .. } = &model;
     assert_eq!((outbox.bytes, outbox.len(), outbox.acked), (0, 0, Seq(*pushed)), "all is settled");
     assert_eq!(budget.used(), empty);
-    let arrived = arrived.iter().filter(|number| !silent.contains(number)).count() as u64;
-    let pushed = &(pushed - silent.len() as u64);
+    let arrived = arrived.iter().filter(|number| !non_messages.contains(number)).count() as u64;
+    let pushed = &(pushed - non_messages.len() as u64);
     let is_exact = [arrived + lost == *pushed, arrived + gap == *pushed];
     let is_right = match trouble {
         Trouble::None => is_exact == [true, true],
         // Frames that were sent but not acknowledged are counted as lost, and may have arrived.
-        Trouble::GivesUp => arrived + lost >= *pushed && is_exact[1],
+        Trouble::Retires => arrived + lost >= *pushed && is_exact[1],
         Trouble::Forgets => arrived + lost.min(gap) >= *pushed,
     };
     assert!(
@@ -254,7 +254,7 @@ fn message(rooms: &[&'static str], except: &[&'static str], bytes: usize, budget
 }
 
 #[test]
-fn only_messages_are_lost() {
+fn only_messages_count_as_lost() {
     let budget = Budget::new(usize::MAX);
     let mut outbox = Outbox::new(EPOCH);
     let request = |op, name| {
@@ -279,7 +279,7 @@ fn only_messages_are_lost() {
 
 /// A server has died, and its clients are on other servers one second later.
 #[test]
-fn clients_of_a_dead_server_miss_what_comes_before_they_are_elsewhere() {
+fn clients_of_a_dead_server_miss_only_messages_before_their_reconnect() {
     let budget = Budget::new(usize::MAX);
     let lost = |is_idle, except: &'static [&'static str]| {
         let mut outbox = Outbox { is_idle, recovers: true, ..Outbox::new(EPOCH) };
@@ -303,7 +303,7 @@ fn clients_of_a_dead_server_miss_what_comes_before_they_are_elsewhere() {
 }
 
 #[test]
-fn a_frame_that_is_rejected_twice_is_given_up() {
+fn a_frame_that_is_rejected_twice_is_evicted() {
     let budget = Budget::new(usize::MAX);
     let mut outbox = Outbox::new(EPOCH);
     for _ in 1..=3 {
@@ -315,14 +315,14 @@ fn a_frame_that_is_rejected_twice_is_given_up() {
         let (first, rejected) = outbox.resume(&inbox.resume(1));
         inbox.start(EPOCH, first);
         assert_eq!(rejected.is_some(), lost > 0);
-        let mut told = 0;
+        let mut reported = 0;
         while let Some(next) = outbox.take() {
             if let Next::Start(first, gap) = next {
                 assert_eq!(inbox.jump(first), Some(gap.frames));
-                told += gap.frames;
+                reported += gap.frames;
             }
         }
-        assert_eq!(told, lost);
+        assert_eq!(reported, lost);
         (0..applies).for_each(|_| assert!(inbox.accept()));
         outbox.reject();
         outbox.link_ended(0);
@@ -349,13 +349,13 @@ fn late_frames_come_before_newer_ones_only() {
 }
 
 #[test]
-fn a_frame_that_the_peer_cannot_read_is_given_up_alone() {
+fn only_the_frame_that_the_peer_cannot_read_is_evicted() {
     let budget = Budget::new(usize::MAX);
     let mut outbox = Outbox::new(EPOCH);
     for bytes in [1, 100, 2, 3] {
         outbox.push(message(&[], &[], bytes, &budget), 0, None, || 0);
     }
-    outbox.give_up(|frame| frame.len() > 100);
+    outbox.evict_unreadable(|frame| frame.len() > 100);
     let mut inbox = Inbox::default();
     inbox.start(EPOCH, outbox.resume(&inbox.resume(1)).0);
     let (mut arrived, mut lost) = (0, 0);
@@ -379,9 +379,9 @@ fn every_frame_arrives_once_in_order_or_is_counted() {
 }
 
 #[test]
-fn a_peer_that_was_given_up_knows_exactly_what_it_missed() {
+fn a_retired_peer_counts_its_losses_exactly() {
     cases(256, |random| {
-        run(&random_ops(random, Trouble::GivesUp)?, Trouble::GivesUp);
+        run(&random_ops(random, Trouble::Retires)?, Trouble::Retires);
         Ok(())
     });
 }
@@ -395,22 +395,22 @@ fn nothing_arrives_twice_when_the_peer_forgets() {
 }
 
 #[test]
-fn frames_that_the_link_gathers_get_the_time_when_it_takes_them() {
+fn batched_frames_are_stamped_when_the_batch_ends() {
     let (budget, mut outbox) = (Budget::new(usize::MAX), Outbox::new(EPOCH));
     let push = |outbox: &mut Outbox, at_ms, now_ms| {
         let frame = Frame::new(&Header::Response { id: 1 }, &Bytes::new(), &LIMITS, &budget).unwrap();
         outbox.push(frame, 0, at_ms, || now_ms)
     };
     push(&mut outbox, None, 10);
-    outbox.gathers(10);
+    outbox.begin_batch(10);
     push(&mut outbox, None, 60);
     // A late message keeps its own time.
     push(&mut outbox, Some(5), 60);
     push(&mut outbox, None, 60);
-    outbox.gathered(|| 60);
+    outbox.end_batch(|| 60);
     push(&mut outbox, None, 70);
     // Without a link, nothing would correct the timestamp.
-    outbox.gathers(70);
+    outbox.begin_batch(70);
     push(&mut outbox, None, 80);
     outbox.link_ended(80);
     push(&mut outbox, None, 90);

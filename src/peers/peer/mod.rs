@@ -45,7 +45,7 @@ pub(crate) struct Peer {
     /// Messages that the last link held back for older ones. Taken by the next link.
     pub(crate) held: Mutex<ReorderBuffer>,
     /// The clock offset that the last link measured.
-    pub(crate) last_difference: Mutex<ClockOffset>,
+    pub(crate) last_clock_offset: Mutex<ClockOffset>,
     /// A [`LinkState`].
     state: AtomicU8,
     link: ArcSwapOption<Link>,
@@ -119,7 +119,7 @@ impl Peer {
             outbox: Mutex::new(Outbox::new(epoch)),
             inbox: Mutex::new(Some(Inbox::default())),
             held: Mutex::default(),
-            last_difference: Mutex::default(),
+            last_clock_offset: Mutex::default(),
             state: AtomicU8::new(LinkState::New as u8),
             link: ArcSwapOption::empty(),
             has_log: AtomicBool::new(false),
@@ -205,10 +205,10 @@ impl Peer {
         count(&self.counters.dropped[reason as usize], 1);
     }
 
-    /// Begins a write batch: see [`Outbox::gathers`]. Returns the last sequence number.
-    pub(crate) fn gathers(&self, now_ms: u64) -> Seq {
+    /// Begins a write batch: see [`Outbox::begin_batch`]. Returns the last sequence number.
+    pub(crate) fn begin_batch(&self, now_ms: u64) -> Seq {
         let mut outbox = self.outbox.lock();
-        outbox.gathers(now_ms);
+        outbox.begin_batch(now_ms);
         outbox.last
     }
 
@@ -222,7 +222,7 @@ impl Peer {
         frames: &mut Vec<Frame>,
     ) -> Taken {
         let (mut outbox, mut bytes, mut tally) = (self.outbox.lock(), 0, Tally::default());
-        outbox.gathered(now_ms);
+        outbox.end_batch(now_ms);
         let (mut start, mut first_ms, mut last_ms, mut known) = (None, None, None, Seq(0));
         while bytes < max_bytes && start.is_none() {
             if outbox.sent >= known
@@ -251,9 +251,9 @@ impl Peer {
         Taken { start, last_ms }
     }
 
-    /// Ends the write batch, because the link may not take the next frames soon: see [`Outbox::gathered`].
-    pub(crate) fn gathered(&self, now_ms: impl FnOnce() -> u64) {
-        self.outbox.lock().gathered(now_ms);
+    /// Ends the write batch, because the link may not take the next frames soon: see [`Outbox::end_batch`].
+    pub(crate) fn end_batch(&self, now_ms: impl FnOnce() -> u64) {
+        self.outbox.lock().end_batch(now_ms);
     }
 
     /// Removes the frames up to `seq`, because the peer has applied them. Returns whether the acknowledgement is new.
@@ -421,7 +421,7 @@ impl Peer {
         let mut outbox = self.outbox.lock();
         if self.lacks(Extension::LongHeaders) {
             // Long frames may have been queued before the extensions were known.
-            outbox.give_up(|frame| frame.is_long);
+            outbox.evict_unreadable(|frame| frame.is_long);
         }
         // The peer's hello has just arrived, so the link is not silent.
         self.heard(link.since_ms);

@@ -24,7 +24,7 @@ impl Peer {
 }
 
 #[test]
-fn a_peer_that_was_given_up_goes_on_with_its_numbers_and_counts() {
+fn a_retired_peer_resumes_with_its_sequence_numbers_and_counters() {
     let new = |epoch| {
         let (id, addr) = (NodeId::new("b").unwrap(), "127.0.0.1:1".parse().unwrap());
         Peer::new(id, Incarnation(1), PeerSlot(0), addr, epoch)
