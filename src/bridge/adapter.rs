@@ -19,18 +19,18 @@ impl Adapter for JsAdapter {
 
     fn deliver(
         &self,
-        head: &BroadcastHeader<'_>,
+        header: &BroadcastHeader<'_>,
         payload: &Bytes,
         late_us: Option<u64>,
         gate: Option<&mut Gate<'_>>,
     ) {
-        let is_other = head.server.is_some_and(|server| server != self.server);
-        if is_other || head.kind == PayloadKind::Native {
+        let is_other = header.server.is_some_and(|server| server != self.server);
+        if is_other || header.kind == PayloadKind::Native {
             return;
         }
         // The message may wait for JavaScript, and must not reach clients that connect meanwhile.
         let before_us = late_us.unwrap_or_else(|| self.now_us());
-        let mut rooms = head.rooms.clone();
+        let mut rooms = header.rooms.clone();
         {
             let state = self.state.lock();
             if state.joins.is_empty() {
@@ -38,15 +38,15 @@ impl Adapter for JsAdapter {
                 rooms.retain(|room| state.rooms.contains(*room));
             }
         }
-        let is_wanted = head.rooms.is_empty() || !rooms.is_empty();
-        if is_wanted && !self.is_reserved(head.kind, payload) {
+        let is_wanted = header.rooms.is_empty() || !rooms.is_empty();
+        if is_wanted && !self.is_reserved(header.kind, payload) {
             // JavaScript reads a list in half the time of an object with names.
-            let (receiver, kind, flags, except) = (self.receiver, head.kind, head.flags, &head.except);
+            let (receiver, kind, flags, except) = (self.receiver, header.kind, header.flags, &header.except);
             let held = |gate: &Gate<'_>| gate.held().map_or(json!(true), |ids| json!(ids));
             let kept = gate.as_deref().map(|gate| (gate.offset().to_string(), held(gate)));
-            let head =
-                (receiver, kind, flags, rooms, except, head.socket, &head.attachments, before_us, kept);
-            let is_lost = !self.put(&head, payload);
+            let header =
+                (receiver, kind, flags, rooms, except, header.socket, &header.attachments, before_us, kept);
+            let is_lost = !self.put(&header, payload);
             self.count_missed(is_lost);
             if let Some(gate) = gate.filter(|_| is_lost) {
                 gate.lose();
@@ -64,11 +64,11 @@ impl Adapter for JsAdapter {
     }
 
     fn request(&self, request: &Request<'_, '_>, reply: &Reply) {
-        let (head, to) = (request.header, &request.header.to);
+        let (header, to) = (request.header, &request.header.to);
         let is_other = to.server.is_some_and(|server| server != self.server);
-        let is_own = *self.asking.lock() == Some(thread::current().id());
+        let is_own = *self.requesting_thread.lock() == Some(thread::current().id());
         let is_refused = || to.kind == PayloadKind::Native || self.is_reserved(to.kind, request.payload);
-        if is_other || is_own || (head.op == Op::Deliver && is_refused()) {
+        if is_other || is_own || (header.op == Op::Deliver && is_refused()) {
             return;
         }
         let mut since_us = request.since_us;
@@ -80,13 +80,13 @@ impl Adapter for JsAdapter {
             }
             state.last = state.last.wrapping_add(1);
             let number = state.last;
-            if head.op == Op::Join {
+            if header.op == Op::Join {
                 // JavaScript joins later, but messages that are emitted from now on are for the clients.
                 let begun_us = self.handle.engine.router.rooms.begin_joins(since_us);
                 state.joins.insert(number, begun_us);
                 since_us = Some(begun_us);
             }
-            state.open.insert(number, (head.op, to.kind, reply.clone()));
+            state.open.insert(number, (header.op, to.kind, reply.clone()));
             number
         };
         let wanted = reply.is_wanted();
@@ -97,10 +97,10 @@ impl Adapter for JsAdapter {
             "wanted": wanted,
             "sinceUs": since_us,
             "beforeUs": before_us,
-            "request": head,
+            "request": header,
         });
         if !self.put(&message, request.payload) {
-            self.count_missed(head.op.is_for_clients());
+            self.count_missed(header.op.is_for_clients());
             self.end(number, Some(EndStatus::Busy));
         }
     }
@@ -111,12 +111,12 @@ impl PresenceSource for JsAdapter {
         self.state.lock().rooms.iter().cloned().collect()
     }
 
-    fn list(&self, room: &str, listing: &SnapshotSink) {
-        self.list_clients(room, listing);
+    fn list(&self, room: &str, sink: &SnapshotSink) {
+        self.list_clients(room, sink);
     }
 
     fn watch_ended(&self, room: &str) {
-        self.wants_less(room);
+        self.on_watch_ended(room);
     }
 
     fn size(&self, room: &str) -> u64 {

@@ -22,14 +22,14 @@ use serde_json::{from_slice, json, to_string};
 use smallvec::SmallVec;
 
 pub use self::forwarding::accept::{is_elsewhere, name_session, take_requests, while_running};
-pub use self::forwarding::{Detour, RequestOrigin, ask, ask_upgrade};
+pub use self::forwarding::{ForwardedRequest, RequestOrigin, forward, forward_upgrade};
 pub use self::presence::JsPresenceWatch;
 use self::presence::cache::PresenceCache;
 pub use self::replay::ReplaySession;
 pub use self::sockets::Connection;
 pub use self::start::{
-    ask_event_loop, config, count_unreadable, displaced, flushed, has_older, linked, meet, memory,
-    report_backlog, start_emitter, start_replay, told,
+    bootstrap, config, count_unreadable, displaced, event_for_js, flushed, has_older, linked, memory,
+    report_backlog, set_event_loop_probe, start_emitter, start_replay,
 };
 use crate::adapters::native::EmitError;
 use crate::base::hash::{HashMap, HashSet};
@@ -55,8 +55,8 @@ pub type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 /// Passes messages to JavaScript.
 pub trait JsQueue: Send + Sync + 'static {
     /// Puts a message into the queue of JavaScript, without waiting. If the queue is full, the message is lost and the result is
-    /// false. A message that is `owed` is queued even then.
-    fn put(&self, head: &str, payload: &[u8], owed: bool) -> bool;
+    /// false. A message that is `must_deliver` is queued even then.
+    fn put(&self, header: &str, payload: &[u8], must_deliver: bool) -> bool;
 
     /// Whether the queue is so full that messages which can wait should come later.
     fn is_full(&self) -> bool {
@@ -81,7 +81,7 @@ pub struct JsAdapter {
     cache: Mutex<PresenceCache>,
     /// The thread on which this adapter sends a request. A request that reaches it on the same thread meanwhile is its own, and is ignored.
     /// Other threads of this process send requests, too: those for `POST /emit`.
-    asking: Mutex<Option<ThreadId>>,
+    requesting_thread: Mutex<Option<ThreadId>>,
 }
 
 #[derive(Default)]
@@ -170,7 +170,7 @@ impl JsAdapter {
             origin: OnceLock::new(),
             state: Mutex::default(),
             cache: Mutex::default(),
-            asking: Mutex::default(),
+            requesting_thread: Mutex::default(),
         });
         if keeps && !adapter.handle.others().is_empty() {
             adapter.use_own_origin();
@@ -242,21 +242,21 @@ impl JsAdapter {
 
     /// Checks whether other servers can take a request or a command of JavaScript. Called before clients here get it, so that it reaches
     /// all servers or none.
-    pub fn check(&self, head: &[u8], payload_len: usize) -> Result<()> {
-        let JsCommand::OutgoingRequest(.., names, to) = from_slice(head)? else { return Ok(()) };
-        self.check_head(&names, &self.head(&to), payload_len)
+    pub fn check(&self, header: &[u8], payload_len: usize) -> Result<()> {
+        let JsCommand::OutgoingRequest(.., names, to) = from_slice(header)? else { return Ok(()) };
+        self.check_header(&names, &self.header(&to), payload_len)
     }
 
-    fn check_head(&self, names: &[String], to: &BroadcastHeader<'_>, payload_len: usize) -> Result<()> {
+    fn check_header(&self, names: &[String], to: &BroadcastHeader<'_>, payload_len: usize) -> Result<()> {
         let names: SmallVec<[&str; 1]> = names.iter().map(String::as_str).collect();
         let checked = self.handle.engine.router.check(to, &names, payload_len);
         Ok(checked.map_err(EmitError::from)?)
     }
 
     /// Executes a message from JavaScript. Must be called in the runtime of the server. After an error, nothing was done.
-    pub fn execute(&self, head: &[u8], payload: &Bytes) -> Result<()> {
+    pub fn execute(&self, header: &[u8], payload: &Bytes) -> Result<()> {
         let engine = &self.handle.engine;
-        match from_slice(head)? {
+        match from_slice(header)? {
             JsCommand::Emit(to) => self.publish(Source::Unkept, &to, payload)?,
             JsCommand::Publish(number, to) => {
                 let published =
@@ -265,55 +265,56 @@ impl JsAdapter {
                 published?;
             }
             JsCommand::OutgoingRequest(id, timeout_ms, op, names, to) => {
-                let (at_us, to) = (to.at_us, self.head(&to));
-                self.check_head(&names, &to, payload.len())?;
+                let (at_us, to) = (to.at_us, self.header(&to));
+                self.check_header(&names, &to, payload.len())?;
                 let names = names.iter().map(String::as_str).collect();
                 let targets = to.server.map_or(Targets::All, Targets::SocketIoServer);
-                let ask = OutgoingRequest { op, names, to, targets, here: !self.handle.others().is_empty() };
-                *self.asking.lock() = Some(thread::current().id());
-                let asked = if id == 0 {
-                    engine.rpc.command_at(at_us.unwrap_or_else(|| self.now_us()), ask, payload);
+                let request =
+                    OutgoingRequest { op, names, to, targets, here: !self.handle.others().is_empty() };
+                *self.requesting_thread.lock() = Some(thread::current().id());
+                let responses = if id == 0 {
+                    engine.rpc.command_at(at_us.unwrap_or_else(|| self.now_us()), request, payload);
                     None
                 } else {
-                    Some(engine.rpc.request(ask, Some(Duration::from_millis(timeout_ms)), payload))
+                    Some(engine.rpc.request(request, Some(Duration::from_millis(timeout_ms)), payload))
                 };
-                *self.asking.lock() = None;
-                if let Some(asked) = asked {
-                    tasks::spawn(collect(Arc::clone(engine), Arc::clone(&self.js_queue), id, op, asked?));
+                *self.requesting_thread.lock() = None;
+                if let Some(responses) = responses {
+                    tasks::spawn(collect(Arc::clone(engine), Arc::clone(&self.js_queue), id, op, responses?));
                 }
             }
             JsCommand::Answer(to, socket, attachments) => {
-                let answered = self.answer(to, &socket, &attachments, payload);
-                if answered.is_err()
+                let result = self.respond(to, &socket, &attachments, payload);
+                if result.is_err()
                     && let Some((_, _, reply)) = self.state.lock().open.get(&to)
                 {
                     reply.end_as(EndStatus::Failed);
                 }
-                answered?;
+                result?;
             }
             JsCommand::End(to, failed) => self.end(to, failed.then_some(EndStatus::Failed)),
-            JsCommand::Present(room, has_data) => self.told_clients(&room, has_data, payload)?,
+            JsCommand::Present(room, has_data) => self.apply_report(&room, has_data, payload)?,
         }
         Ok(())
     }
 
     /// Sends a broadcast that JavaScript has delivered to its own clients.
     fn publish(&self, source: Source, to: &Selector, payload: &Bytes) -> Result<()> {
-        let (engine, ns, head) = (&self.handle.engine, &self.handle.ns, self.head(to));
-        self.check_head(&[], &head, payload.len())?;
+        let (engine, ns, header) = (&self.handle.engine, &self.handle.ns, self.header(to));
+        self.check_header(&[], &header, payload.len())?;
         let (rooms, others) = (engine.router.event_rooms(ns, &to.rooms), self.handle.others());
-        engine.replay.publish(source, ns, &rooms, &head, payload, |mut gate| {
-            others.iter().for_each(|other| other.deliver(&head, payload, None, gate.as_deref_mut()));
+        engine.replay.publish(source, ns, &rooms, &header, payload, |mut gate| {
+            others.iter().for_each(|other| other.deliver(&header, payload, None, gate.as_deref_mut()));
         });
         Ok(())
     }
 
-    fn answer(&self, to: u32, socket: &str, attachments: &[u32], payload: &Bytes) -> Result<()> {
+    fn respond(&self, to: u32, socket: &str, attachments: &[u32], payload: &Bytes) -> Result<()> {
         let open = self.state.lock().open.get(&to).cloned();
         let Some((op, kind, reply)) = open else { return Ok(()) };
-        let answer = |body| {
-            let answering = reply.clone();
-            reply.spawn(async move { answering.answer(body).await });
+        let send = |body| {
+            let responder = reply.clone();
+            reply.spawn(async move { responder.answer(body).await });
         };
         match op {
             Op::Deliver => {
@@ -324,7 +325,7 @@ impl JsAdapter {
                     Ok(decode_value(kind, attachments, payload)?)
                 };
                 // A client of version 2 of Socket.IO can have an id that Rust servers cannot read. Its answer counts all the same.
-                answer(encode_ack((socket.parse().unwrap_or_default(), ack))?);
+                send(encode_ack((socket.parse().unwrap_or_default(), ack))?);
             }
             Op::Count => reply.respond_with(&from_slice::<u64>(payload)?),
             Op::Rooms => reply.respond_with_list(parts::<String>(from_slice(payload)?)),
@@ -339,7 +340,7 @@ impl JsAdapter {
                 let sockets = from_slice::<Vec<Socket>>(payload)?.into_iter().map(record).collect();
                 reply.respond_with_list(parts(sockets));
             }
-            _ => answer(payload.clone()),
+            _ => send(payload.clone()),
         }
         Ok(())
     }
@@ -353,7 +354,7 @@ impl JsAdapter {
         }
     }
 
-    fn head<'a>(&'a self, to: &'a Selector) -> BroadcastHeader<'a> {
+    fn header<'a>(&'a self, to: &'a Selector) -> BroadcastHeader<'a> {
         let names = |names: &'a [String]| names.iter().map(String::as_str).collect();
         let attachments = SmallVec::from_slice(&to.attachments);
         BroadcastHeader {
@@ -374,8 +375,8 @@ impl JsAdapter {
         is_reserved
     }
 
-    fn put(&self, head: &impl Serialize, payload: &[u8]) -> bool {
-        to_string(head).is_ok_and(|head| self.js_queue.put(&head, payload, false))
+    fn put(&self, header: &impl Serialize, payload: &[u8]) -> bool {
+        to_string(header).is_ok_and(|header| self.js_queue.put(&header, payload, false))
     }
 
     /// Counts a message for clients of this server if it `is_dropped`.
@@ -408,7 +409,13 @@ impl Drop for JsAdapter {
 }
 
 /// Passes the answers to a request to JavaScript, then the names of the servers whose answers are missing.
-async fn collect(engine: Arc<Engine>, js_queue: Arc<dyn JsQueue>, id: u64, op: Op, asked: ResponseStream) {
+async fn collect(
+    engine: Arc<Engine>,
+    js_queue: Arc<dyn JsQueue>,
+    id: u64,
+    op: Op,
+    responses: ResponseStream,
+) {
     let read = |body: &Bytes| match op {
         Op::Deliver => decode_ack(body).map(|(_, ack)| ack.ok().map(encode_value)),
         Op::Sockets => decode_body::<Vec<SocketRecord>>(body).map(|records| {
@@ -426,13 +433,13 @@ async fn collect(engine: Arc<Engine>, js_queue: Arc<dyn JsQueue>, id: u64, op: O
         Op::Count => decode_body::<u64>(body).map(|count| Some((count.to_string().into(), SmallVec::new()))),
         _ => Ok(Some((body.clone(), SmallVec::new()))),
     };
-    let take = |_, answer: Option<Payload>| {
-        let (payload, attachments) = answer.unzip();
-        let head = json!({ "answerTo": id, "failed": payload.is_none(), "attachments": attachments });
-        js_queue.put(&head.to_string(), &payload.unwrap_or_default(), true);
+    let take = |_, response: Option<Payload>| {
+        let (payload, attachments) = response.unzip();
+        let header = json!({ "answerTo": id, "failed": payload.is_none(), "attachments": attachments });
+        js_queue.put(&header.to_string(), &payload.unwrap_or_default(), true);
     };
     // A server that has left has no clients, so no answer of it is missing. While this server leaves, all others seem to have left.
-    let mut missing = asked.all(read, take).await;
+    let mut missing = responses.all(read, take).await;
     missing.retain(|missing| missing.reason != MissingReason::Left || engine.is_leaving());
     let missing: Vec<_> = missing.iter().map(|missing| missing.node.as_str()).collect();
     js_queue.put(&json!({ "answerTo": id, "missing": missing }).to_string(), &[], true);
@@ -445,14 +452,14 @@ mod tests {
 
     /// Keeps the heads of messages. If it has a node, all clients are disconnected from another thread before the first message is taken.
     #[derive(Default)]
-    struct Heads {
-        heads: Mutex<Vec<String>>,
+    struct Headers {
+        headers: Mutex<Vec<String>>,
         node: Mutex<Option<Node>>,
     }
 
-    impl JsQueue for Heads {
-        fn put(&self, head: &str, _: &[u8], _: bool) -> bool {
-            self.heads.lock().push(head.to_owned());
+    impl JsQueue for Headers {
+        fn put(&self, header: &str, _: &[u8], _: bool) -> bool {
+            self.headers.lock().push(header.to_owned());
             let node = self.node.lock().take();
             if let Some(node) = node {
                 let disconnect = move || node.namespace("/").unwrap().all().disconnect().map(drop);
@@ -464,13 +471,13 @@ mod tests {
 
     /// Otherwise the clients would miss what other servers emit until JavaScript has carried out the command.
     #[tokio::test]
-    async fn clients_are_in_a_room_from_the_command_on() {
-        let (node, heads) = (Node::builder().listen("127.0.0.1:0").start().await.unwrap(), Arc::default());
+    async fn a_join_takes_effect_from_the_time_of_its_command() {
+        let (node, headers) = (Node::builder().listen("127.0.0.1:0").start().await.unwrap(), Arc::default());
         let _adapter =
-            JsAdapter::open(&node, "/", "io", 1, false, false, Arc::<Heads>::clone(&heads)).unwrap();
+            JsAdapter::open(&node, "/", "io", 1, false, false, Arc::<Headers>::clone(&headers)).unwrap();
         node.namespace("/").unwrap().all().join("room").unwrap();
         let clock = &node.engine().router.clock;
-        let command: serde_json::Value = from_slice(heads.heads.lock()[0].as_bytes()).unwrap();
+        let command: serde_json::Value = from_slice(headers.headers.lock()[0].as_bytes()).unwrap();
         assert!(command["sinceUs"].as_u64().unwrap() <= clock.now_us());
     }
 
@@ -479,7 +486,7 @@ mod tests {
     async fn an_event_to_a_room_with_16_characters_goes_to_servers_with_members_only() {
         let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
         let elsewhere = ["with-member", "without"].map(|id| server(id, 9, 9));
-        let adapter = JsAdapter::open(&node, "/", "io", 1, false, false, Arc::<Heads>::default()).unwrap();
+        let adapter = JsAdapter::open(&node, "/", "io", 1, false, false, Arc::<Headers>::default()).unwrap();
         let handles =
             elsewhere.each_ref().map(|engine| AdapterHandle::new(engine, &adapter.handle.ns).unwrap());
         handles.iter().for_each(|handle| handle.has_clients(true));
@@ -492,27 +499,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_of_another_thread_is_not_taken_for_an_own_one() {
+    async fn a_command_from_another_thread_is_not_mistaken_for_the_adapters_own() {
         let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
-        let (asks, other) = (Arc::new(Heads::default()), Arc::new(Heads::default()));
+        let (requester, other) = (Arc::new(Headers::default()), Arc::new(Headers::default()));
         *other.node.lock() = Some(node.clone());
-        let open = |receiver: u32, js_queue: &Arc<Heads>| {
-            let js_queue = Arc::<Heads>::clone(js_queue);
+        let open = |receiver: u32, js_queue: &Arc<Headers>| {
+            let js_queue = Arc::<Headers>::clone(js_queue);
             JsAdapter::open(&node, "/", &receiver.to_string(), receiver, false, false, js_queue).unwrap()
         };
-        let (adapter, _other) = (open(1, &asks), open(2, &other));
+        let (adapter, _other) = (open(1, &requester), open(2, &other));
         let all = r#"{"kind":"SocketIoText","flags":2,"rooms":[],"except":[],"attachments":[]}"#;
         let leave = format!(r#"{{"ask":[0,0,"Leave",["room"],{all}]}}"#);
         adapter.execute(leave.as_bytes(), &Bytes::new()).unwrap();
 
-        let ops = |js_queue: &Heads| {
-            let heads = js_queue.heads.lock();
-            let op = |head: &String| {
-                from_slice::<serde_json::Value>(head.as_bytes()).unwrap()["request"]["op"].clone()
+        let ops = |js_queue: &Headers| {
+            let headers = js_queue.headers.lock();
+            let op = |header: &String| {
+                from_slice::<serde_json::Value>(header.as_bytes()).unwrap()["request"]["op"].clone()
             };
-            heads.iter().map(op).collect::<Vec<_>>()
+            headers.iter().map(op).collect::<Vec<_>>()
         };
         assert_eq!(ops(&other), ["Leave", "Disconnect"]);
-        assert_eq!(ops(&asks), ["Disconnect"]);
+        assert_eq!(ops(&requester), ["Disconnect"]);
     }
 }

@@ -164,9 +164,9 @@ impl Target {
     /// The head and the payload of a finished event for this socket.
     fn record(&self, event: Value) -> (String, Bytes) {
         let ((payload, attachments), nobody) = (encode_value(event), [(); 0]);
-        let head =
+        let header =
             json!([self.receiver, self.kind, 0, [&*self.id], nobody, null, attachments, ALWAYS_US, "direct"]);
-        (head.to_string(), payload)
+        (header.to_string(), payload)
     }
 }
 
@@ -180,9 +180,9 @@ impl ReplayTarget for Target {
         {
             return false;
         }
-        let (head, payload) = self.record(event);
+        let (header, payload) = self.record(event);
         self.unwritten.fetch_add(payload.len(), Ordering::Relaxed);
-        self.js_queue.put(&head, &payload, true)
+        self.js_queue.put(&header, &payload, true)
     }
 
     fn local_origin(&self) -> Option<InstanceId> {

@@ -42,12 +42,12 @@ pub async fn linked(emitter: &Emitter) -> Result<(), ConnectError> {
 
 /// Waits until a new server is linked to the others, because its clients would miss their messages. If the others refuse it, it
 /// stops, and its port is free.
-pub async fn meet(node: &Node) -> Result<(), StartError> {
-    let met = node.meet().await;
-    if met.is_err() {
+pub async fn bootstrap(node: &Node) -> Result<(), StartError> {
+    let result = node.meet().await;
+    if result.is_err() {
         node.stop().await;
     }
-    met
+    result
 }
 
 /// Waits until every other server has received everything that this one has sent. Called when the process exits.
@@ -59,8 +59,8 @@ pub async fn flushed(node: &Node) {
 }
 
 /// Makes `/livez` also ask the event loop, which answers by dropping the sender.
-pub fn ask_event_loop(node: &Node, ask: impl Fn() -> oneshot::Receiver<()> + Send + Sync + 'static) {
-    let _ = node.inner.event_loop.set(Box::new(ask));
+pub fn set_event_loop_probe(node: &Node, probe: impl Fn() -> oneshot::Receiver<()> + Send + Sync + 'static) {
+    let _ = node.inner.event_loop.set(Box::new(probe));
 }
 
 /// Returns a function that gives the most memory that messages for other servers have used since its last call, in bytes. It
@@ -94,7 +94,7 @@ pub fn has_older(node: &Node) -> bool {
 
 /// Returns an event as JSON for JavaScript, and whether it must arrive even if the queue is full. That is so for lost messages, because
 /// applications repair them. `None` for events that JavaScript does not get.
-pub fn told(own: &NodeId, event: &Event) -> Option<(Value, bool)> {
+pub fn event_for_js(own: &NodeId, event: &Event) -> Option<(Value, bool)> {
     let lost = |id: &NodeId, messages: u64, outgoing: bool| {
         (json!({ "event": "lost", "id": id.as_str(), "messages": messages, "outgoing": outgoing }), true)
     };
@@ -118,14 +118,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn javascript_hears_of_every_loss() {
+    fn every_loss_is_reported_to_javascript() {
         let (own, peer) = (NodeId::new("a").unwrap(), NodeId::new("b").unwrap());
         let gap = Event::Gap { peer, frames: 3, numbers: 4..7, outgoing: false };
         let lost = |id: &str, messages: u64| {
             Some((json!({ "event": "lost", "id": id, "messages": messages, "outgoing": false }), true))
         };
-        assert_eq!(told(&own, &gap), lost("b", 3));
+        assert_eq!(event_for_js(&own, &gap), lost("b", 3));
         // Each of the missed events may have been a gap.
-        assert_eq!(told(&own, &Event::Missed(2)), lost("a", 2));
+        assert_eq!(event_for_js(&own, &Event::Missed(2)), lost("a", 2));
     }
 }

@@ -38,10 +38,10 @@ static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
     builder.worker_threads(1).thread_name("roomcast").on_thread_start(never_interrupt).enable_all().build()
 });
 /// How long an exiting process waits until the other servers know that this one has stopped.
-const LAST_WORD: Duration = Duration::from_millis(200);
+const STOP_TIMEOUT: Duration = Duration::from_millis(200);
 /// How much memory is kept for the next messages instead of being freed, in bytes.
-const KEPT: usize = 1 << 20;
-/// How often [`give_back`] checks whether a burst of messages is over.
+const RETAINED_BYTES: usize = 1 << 20;
+/// How often [`trim_memory`] checks whether a burst of messages is over.
 const BURST_PAUSE: Duration = Duration::from_secs(1);
 
 /// Wakes JavaScript. Weak: it does not keep the process running.
@@ -82,7 +82,7 @@ struct Waiting {
     /// Whether JavaScript has been woken, and has not taken the records yet.
     is_awake: bool,
     /// Open checks whether the event loop runs. They end when JavaScript calls [`NativeNode::take`], which drops the senders.
-    asking: Vec<oneshot::Sender<()>>,
+    probes: Vec<oneshot::Sender<()>>,
 }
 
 impl Queue {
@@ -93,32 +93,32 @@ impl Queue {
     }
 
     /// Asks whether the event loop runs.
-    fn ask(&self) -> oneshot::Receiver<()> {
-        let (asking, answer) = oneshot::channel();
+    fn probe(&self) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
         let mut waiting = self.state.lock();
-        waiting.asking.push(asking);
+        waiting.probes.push(sender);
         self.wake(&mut waiting);
-        answer
+        receiver
     }
 
     /// Answers the request `id` of JavaScript, with an error if it failed.
-    fn answer(&self, id: f64, error: Option<String>) {
+    fn respond(&self, id: f64, error: Option<String>) {
         self.put(&json!({ "answerTo": id, "missing": [], "error": error }).to_string(), &[], true);
     }
 }
 
 impl JsQueue for Queue {
-    fn put(&self, head: &str, payload: &[u8], owed: bool) -> bool {
+    fn put(&self, header: &str, payload: &[u8], must_deliver: bool) -> bool {
         let mut waiting = self.state.lock();
-        if !owed && waiting.records.len() + head.len() + payload.len() > self.limit {
+        if !must_deliver && waiting.records.len() + header.len() + payload.len() > self.limit {
             waiting.lost += 1;
             return false;
         }
-        for part in [head.as_bytes(), payload] {
+        for part in [header.as_bytes(), payload] {
             // No head or payload is longer than a `u32` can say.
             waiting.records.extend_from_slice(&u32::try_from(part.len()).unwrap_or(0).to_le_bytes());
         }
-        waiting.records.extend_from_slice(head.as_bytes());
+        waiting.records.extend_from_slice(header.as_bytes());
         waiting.records.extend_from_slice(payload);
         self.wake(&mut waiting);
         true
@@ -272,13 +272,13 @@ impl NativeNode {
             runtime()?.block_on(bridge::start_replay(&node)).map_err(failed)?;
         }
         let event_loop = Arc::clone(&queue);
-        bridge::ask_event_loop(&node, move || event_loop.ask());
-        runtime()?.spawn(give_back(bridge::memory(&node)));
-        runtime()?.spawn(tell_events(node.clone(), Arc::clone(&queue)));
+        bridge::set_event_loop_probe(&node, move || event_loop.probe());
+        runtime()?.spawn(trim_memory(bridge::memory(&node)));
+        runtime()?.spawn(report_events(node.clone(), Arc::clone(&queue)));
         runtime()?.spawn(report_displacement(bridge::displaced(&node), Arc::clone(&queue)));
         // A seed function cannot run while this thread waits.
         if !is_emitter && !has_seed_function {
-            runtime()?.block_on(bridge::meet(&node)).map_err(failed)?;
+            runtime()?.block_on(bridge::bootstrap(&node)).map_err(failed)?;
         }
         let while_running = Box::new(bridge::while_running(&node));
         let running = Some(Running { node, emitter, status: Vec::new() });
@@ -299,7 +299,7 @@ impl NativeNode {
                 Some(emitter) => bridge::linked(&emitter).await,
                 None => Ok(()),
             };
-            queue.answer(id, linked.err().map(|error| error.to_string()));
+            queue.respond(id, linked.err().map(|error| error.to_string()));
         });
         Ok(())
     }
@@ -309,12 +309,12 @@ impl NativeNode {
     #[napi]
     pub fn take(&self, mut memory: BufferSlice<'_>) -> f64 {
         let mut waiting = self.queue.state.lock();
-        waiting.asking.clear();
+        waiting.probes.clear();
         let length = waiting.records.len();
         if let Some(memory) = memory.get_mut(..length) {
             memory.copy_from_slice(&waiting.records);
             waiting.records.clear();
-            waiting.records.shrink_to(KEPT);
+            waiting.records.shrink_to(RETAINED_BYTES);
             waiting.is_awake = false;
             let lost = std::mem::take(&mut waiting.lost);
             drop(waiting);
@@ -393,9 +393,15 @@ impl NativeNode {
         body: BufferSlice<'_>,
     ) -> Result<Detour> {
         let _runtime = runtime()?.enter();
-        let asker = self.asker(number, &address, port);
+        let origin = self.origin(number, &address, port);
         Ok(Detour {
-            detour: Some(bridge::ask((self.while_running)().as_ref(), id, &head, body.to_vec(), asker)),
+            forwarded: Some(bridge::forward(
+                (self.while_running)().as_ref(),
+                id,
+                &head,
+                body.to_vec(),
+                origin,
+            )),
         })
     }
 
@@ -410,12 +416,12 @@ impl NativeNode {
         request: BufferSlice<'_>,
     ) -> Result<Detour> {
         let _runtime = runtime()?.enter();
-        let asker = self.asker(number, &address, port);
+        let origin = self.origin(number, &address, port);
         let node = (self.while_running)();
-        Ok(Detour { detour: Some(bridge::ask_upgrade(node.as_ref(), id, request.to_vec(), asker)) })
+        Ok(Detour { forwarded: Some(bridge::forward_upgrade(node.as_ref(), id, request.to_vec(), origin)) })
     }
 
-    fn asker(&self, number: u32, address: &str, port: u16) -> RequestOrigin {
+    fn origin(&self, number: u32, address: &str, port: u16) -> RequestOrigin {
         let client = address.parse().ok().map(|ip| SocketAddr::new(ip, port));
         RequestOrigin { number, client, js_queue: Arc::<Queue>::clone(&self.queue) }
     }
@@ -430,8 +436,8 @@ impl NativeNode {
         let queue = Arc::clone(&self.queue);
         bridge::take_requests(node, move |socket, client| {
             let (address, port) = (client.ip().to_string(), client.port());
-            let head = json!({ "socket": socket, "address": address, "port": port });
-            queue.put(&head.to_string(), &[], true);
+            let header = json!({ "socket": socket, "address": address, "port": port });
+            queue.put(&header.to_string(), &[], true);
         });
         Ok(())
     }
@@ -521,7 +527,7 @@ impl NativeNode {
                 node.stop().await;
                 drop(status);
             }
-            queue.answer(id, None);
+            queue.respond(id, None);
         });
         Ok(())
     }
@@ -547,7 +553,7 @@ impl NativeNode {
                 let _ = tokio::time::timeout(millis(most_ms), leaving).await;
             } else if let Ok(node) = self.node() {
                 let _ = tokio::time::timeout(millis(most_ms), bridge::flushed(node)).await;
-                let _ = tokio::time::timeout(LAST_WORD, node.stop()).await;
+                let _ = tokio::time::timeout(STOP_TIMEOUT, node.stop()).await;
             }
         };
         runtime()?.block_on(stop);
@@ -558,7 +564,7 @@ impl NativeNode {
 /// A request or a WebSocket that another server answers.
 #[napi]
 pub struct Detour {
-    detour: Option<bridge::Detour>,
+    forwarded: Option<bridge::ForwardedRequest>,
 }
 
 #[napi]
@@ -566,7 +572,7 @@ impl Detour {
     /// Asks for the next part of a long answer.
     #[napi]
     pub fn more(&self) {
-        self.detour.iter().for_each(bridge::Detour::more);
+        self.forwarded.iter().for_each(bridge::ForwardedRequest::more);
     }
 
     /// Connects a client with its WebSocket. `early` is what it has sent after its request. Takes over the connection that has this
@@ -574,14 +580,14 @@ impl Detour {
     #[napi]
     pub fn connect(&mut self, connection: Option<i32>, early: BufferSlice<'_>) -> Result<Option<i32>> {
         let _runtime = runtime()?.enter();
-        let Some(detour) = &mut self.detour else { return Ok(None) };
-        detour.connect(connection.map(duplicate), early.to_vec()).map_err(failed)
+        let Some(forwarded) = &mut self.forwarded else { return Ok(None) };
+        forwarded.connect(connection.map(duplicate), early.to_vec()).map_err(failed)
     }
 
     /// Ends it.
     #[napi]
     pub fn end(&mut self) {
-        self.detour = None;
+        self.forwarded = None;
     }
 }
 
@@ -647,8 +653,8 @@ impl Namespace {
 
     /// Throws an error if other servers cannot take a message with a payload of this length. `order` is the head of the message.
     #[napi]
-    pub fn check(&self, order: String, payload_bytes: f64) -> Result<()> {
-        self.adapter.check(order.as_bytes(), payload_bytes as usize).map_err(failed)
+    pub fn check(&self, header: String, payload_bytes: f64) -> Result<()> {
+        self.adapter.check(header.as_bytes(), payload_bytes as usize).map_err(failed)
     }
 
     /// Handles the messages in `records`, one after the other. Returns an error for each message that failed.
@@ -659,13 +665,13 @@ impl Namespace {
         let (mut records, mut errors) = (Bytes::copy_from_slice(records), Vec::new());
         while let Some((lengths, _)) = records.split_first_chunk::<8>() {
             let length = |at: usize| u32::from_le_bytes([0, 1, 2, 3].map(|byte| lengths[at + byte])) as usize;
-            let (head, payload) = (length(0), length(4));
-            if records.len() < 8 + head + payload {
+            let (header, payload) = (length(0), length(4));
+            if records.len() < 8 + header + payload {
                 errors.push("a record is cut off".to_owned());
                 break;
             }
-            let mut record = records.split_to(8 + head + payload);
-            let payload = record.split_off(8 + head);
+            let mut record = records.split_to(8 + header + payload);
+            let payload = record.split_off(8 + header);
             errors.extend(self.adapter.execute(&record[8..], &payload).err().map(|error| error.to_string()));
         }
         Ok(errors)
@@ -797,10 +803,10 @@ impl Session {
 
 /// Gives memory back to the system when a burst of messages is over, or when a server that was cut off has received its queue. By itself,
 /// glibc keeps freed memory as long as any memory behind it is in use.
-async fn give_back(took: impl Fn() -> Option<usize>) {
+async fn trim_memory(peak: impl Fn() -> Option<usize>) {
     let mut most = 0;
-    while let Some(took) = took() {
-        if most > KEPT && took < most / 2 {
+    while let Some(peak) = peak() {
+        if most > RETAINED_BYTES && peak < most / 2 {
             #[cfg(all(target_os = "linux", target_env = "gnu"))]
             // SAFETY: `malloc_trim` may be called on any thread at any time.
             unsafe {
@@ -808,18 +814,18 @@ async fn give_back(took: impl Fn() -> Option<usize>) {
             }
             most = 0;
         }
-        most = most.max(took);
+        most = most.max(peak);
         tokio::time::sleep(BURST_PAUSE).await;
     }
 }
 
 /// Tells JavaScript what happens in the cluster.
-async fn tell_events(node: Node, queue: Arc<Queue>) {
+async fn report_events(node: Node, queue: Arc<Queue>) {
     let (id, mut events) = (node.id().clone(), node.events());
     drop(node);
     while let Some(event) = events.recv().await {
-        if let Some((told, is_owed)) = bridge::told(&id, &event) {
-            queue.put(&told.to_string(), &[], is_owed);
+        if let Some((json, must_deliver)) = bridge::event_for_js(&id, &event) {
+            queue.put(&json.to_string(), &[], must_deliver);
         }
     }
 }

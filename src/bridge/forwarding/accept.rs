@@ -23,12 +23,12 @@ pub fn name_session(node: &Node, id: &str) -> String {
 
 /// Whether a session id names another server.
 pub fn is_elsewhere(node: &Node, id: &str) -> bool {
-    let detours = node.detours();
-    let owner = detours.ids.read(id).map(|(_, owner)| owner);
+    let forwarder = node.detours();
+    let owner = forwarder.ids.read(id).map(|(_, owner)| owner);
     if owner.is_none() {
-        detours.unknown();
+        forwarder.unknown();
     }
-    owner.is_some_and(|owner| owner != detours.owner())
+    owner.is_some_and(|owner| owner != forwarder.owner())
 }
 
 /// Passes connections from other servers to `take`, each as the descriptor of a socket and with the address of its client. Must be called

@@ -31,20 +31,20 @@ use crate::node::Node;
 use crate::peers::peer::count;
 
 /// A request or a WebSocket whose session another server has. It ends when this is dropped.
-pub struct Detour {
+pub struct ForwardedRequest {
     wants_more: Arc<Notify>,
     /// Takes the connection of a client that asks for a WebSocket, and what it has sent after its request.
-    takes_client: Option<oneshot::Sender<(Socket, Vec<u8>)>>,
+    client_sender: Option<oneshot::Sender<(Socket, Vec<u8>)>>,
     task: AbortHandle,
 }
 
-impl Drop for Detour {
+impl Drop for ForwardedRequest {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Detour {
+impl ForwardedRequest {
     /// Asks for the next part of a long answer.
     pub fn more(&self) {
         self.wants_more.notify_one();
@@ -60,14 +60,14 @@ impl Detour {
         connection: Option<io::Result<Connection>>,
         early: Vec<u8>,
     ) -> io::Result<Option<i32>> {
-        // If this function fails, `takes_client` is dropped, and the task notices that.
-        let takes_client = self.takes_client.take();
+        // If this function fails, `client_sender` is dropped, and the task notices that.
+        let client_sender = self.client_sender.take();
         let (socket, other) = match connection {
             Some(connection) => (open(connection?)?, None),
             None => pair().map(|(near, far)| (near, Some(far)))?,
         };
         // Fails if the WebSocket has ended.
-        takes_client.map(|takes_client| takes_client.send((socket, early)));
+        client_sender.map(|client_sender| client_sender.send((socket, early)));
         Ok(other)
     }
 }
@@ -81,9 +81,9 @@ pub struct RequestOrigin {
 }
 
 impl RequestOrigin {
-    fn tell(&self, mut head: Value, part: &[u8]) {
-        head["detour"] = self.number.into();
-        self.js_queue.put(&head.to_string(), part, true);
+    fn send(&self, mut header: Value, part: &[u8]) {
+        header["detour"] = self.number.into();
+        self.js_queue.put(&header.to_string(), part, true);
     }
 }
 
@@ -92,26 +92,32 @@ impl RequestOrigin {
 ///
 /// JavaScript gets the status and headers of the answer with the first part of its body, and each further part when it asks for
 /// [`more`](Detour::more). Must be called in the runtime of the server.
-pub fn ask(node: Option<&Node>, id: String, head: &str, body: Vec<u8>, asker: RequestOrigin) -> Detour {
-    let detours = node.map(|node| Arc::clone(node.detours()));
+pub fn forward(
+    node: Option<&Node>,
+    id: String,
+    head: &str,
+    body: Vec<u8>,
+    origin: RequestOrigin,
+) -> ForwardedRequest {
+    let forwarder = node.map(|node| Arc::clone(node.detours()));
     let wants_more = Arc::<Notify>::default();
     let (request, wanted) = (request(head, body), Arc::clone(&wants_more));
     let task = tasks::spawn(async move {
-        let answered = async {
-            let detours = detours.ok_or("this server has stopped")?;
-            let (_, owner) = detours.ids.read(&id).ok_or("the id names no server")?;
-            let answer = detours.pass_on(owner, id, asker.client, request?).await?;
+        let forwarding = async {
+            let forwarder = forwarder.ok_or("this server has stopped")?;
+            let (_, owner) = forwarder.ids.read(&id).ok_or("the id names no server")?;
+            let response = forwarder.forward(owner, id, origin.client, request?).await?;
             // So that a slow client does not keep this server running.
-            let router = Arc::downgrade(&detours.router);
-            drop(detours);
-            tell_answer(answer, &asker, &wanted, &router).await
+            let router = Arc::downgrade(&forwarder.router);
+            drop(forwarder);
+            send_response(response, &origin, &wanted, &router).await
         };
-        if let Err(error) = answered.await {
+        if let Err(error) = forwarding.await {
             tracing::debug!(error, "the detour of a request has failed");
-            asker.tell(json!({ "failed": true }), &[]);
+            origin.send(json!({ "failed": true }), &[]);
         }
     });
-    Detour { wants_more, takes_client: None, task: task.abort_handle() }
+    ForwardedRequest { wants_more, client_sender: None, task: task.abort_handle() }
 }
 
 fn request(head: &str, body: Vec<u8>) -> Result<Request> {
@@ -129,18 +135,18 @@ fn request(head: &str, body: Vec<u8>) -> Result<Request> {
 }
 
 /// The headers of an answer, by their names. The values are lists, and their characters are bytes.
-fn headers_of(answer: &HeaderMap) -> Value {
+fn headers_of(header_map: &HeaderMap) -> Value {
     let mut headers = Map::new();
-    for (name, value) in answer {
+    for (name, value) in header_map {
         let value: String = value.as_bytes().iter().copied().map(char::from).collect();
-        let values = headers.entry(usual_name(name)).or_insert_with(|| json!([]));
+        let values = headers.entry(title_case(name)).or_insert_with(|| json!([]));
         values.as_array_mut().expect("a list").push(value.into());
     }
     headers.into()
 }
 
 /// Some clients only know the usual form of names, as in `Content-Length`.
-fn usual_name(name: &HeaderName) -> String {
+fn title_case(name: &HeaderName) -> String {
     let mut is_first = true;
     let letter = |letter: char| {
         let form = if is_first { letter.to_ascii_uppercase() } else { letter };
@@ -152,55 +158,64 @@ fn usual_name(name: &HeaderName) -> String {
 
 /// Passes the request for a WebSocket on to the server that its session id names. When that answers, JavaScript has to call
 /// [`connect`](Detour::connect). It also hears of the end. Must be called in the runtime of the server.
-pub fn ask_upgrade(node: Option<&Node>, id: String, request: Vec<u8>, asker: RequestOrigin) -> Detour {
-    let detours = node.map(|node| Arc::clone(node.detours()));
-    let (takes_client, client) = oneshot::channel::<(Socket, Vec<u8>)>();
+pub fn forward_upgrade(
+    node: Option<&Node>,
+    id: String,
+    request: Vec<u8>,
+    origin: RequestOrigin,
+) -> ForwardedRequest {
+    let forwarder = node.map(|node| Arc::clone(node.detours()));
+    let (client_sender, client) = oneshot::channel::<(Socket, Vec<u8>)>();
     let task = tasks::spawn(async move {
-        let asked = async {
-            let detours = detours.ok_or("this server has stopped")?;
-            let (_, owner) = detours.ids.read(&id).ok_or("the id names no server")?;
-            let (stream, answer) = detours.upgrade(owner, asker.client, &request).await?;
-            Ok::<_, String>((stream, answer, Arc::downgrade(&detours.router)))
+        let upgrade = async {
+            let forwarder = forwarder.ok_or("this server has stopped")?;
+            let (_, owner) = forwarder.ids.read(&id).ok_or("the id names no server")?;
+            let (stream, response) = forwarder.upgrade(owner, origin.client, &request).await?;
+            Ok::<_, String>((stream, response, Arc::downgrade(&forwarder.router)))
         };
-        match asked.await {
-            Ok((mut stream, answer, router)) => {
-                asker.tell(json!({ "more": true }), &[]);
+        match upgrade.await {
+            Ok((mut stream, response, router)) => {
+                origin.send(json!({ "more": true }), &[]);
                 let Ok((mut client, early)) = client.await else {
                     router.upgrade().iter().for_each(|router| count(&router.counters.detours_failed, 1));
-                    return asker.tell(json!({ "failed": true }), &[]);
+                    return origin.send(json!({ "failed": true }), &[]);
                 };
                 let begun = async {
-                    client.write_all(&answer).await?;
+                    client.write_all(&response).await?;
                     stream.write_all(&early).await
                 };
                 if begun.await.is_ok() && !splice(client, stream).await.unwrap_or(true) {
                     count_stuck(&router);
                 }
-                asker.tell(json!({ "more": false }), &[]);
+                origin.send(json!({ "more": false }), &[]);
             }
             Err(error) => {
                 tracing::debug!(error, "the detour of a WebSocket has failed");
-                asker.tell(json!({ "failed": true }), &[]);
+                origin.send(json!({ "failed": true }), &[]);
             }
         }
     });
-    Detour { wants_more: Arc::default(), takes_client: Some(takes_client), task: task.abort_handle() }
+    ForwardedRequest {
+        wants_more: Arc::default(),
+        client_sender: Some(client_sender),
+        task: task.abort_handle(),
+    }
 }
 
 /// Tells JavaScript the answer, the next part whenever it wants more.
-async fn tell_answer(
-    answer: Response,
-    asker: &RequestOrigin,
+async fn send_response(
+    response: Response,
+    origin: &RequestOrigin,
     wants_more: &Notify,
     router: &Weak<Router>,
 ) -> Result<()> {
-    let (head, mut body) = answer.into_parts();
+    let (head, mut body) = response.into_parts();
     let mut head = json!({ "status": head.status.as_u16(), "headers": headers_of(&head.headers) });
     loop {
         let part = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await.transpose()?;
         let is_last = part.is_none() || body.is_end_stream();
         head["more"] = (!is_last).into();
-        asker.tell(head, &part.and_then(|part| part.into_data().ok()).unwrap_or_default());
+        origin.send(head, &part.and_then(|part| part.into_data().ok()).unwrap_or_default());
         if is_last {
             return Ok(());
         }

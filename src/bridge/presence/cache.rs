@@ -14,7 +14,7 @@ use crate::quic::wire::SocketRecord;
 
 /// A report of JavaScript about the clients in a room: whether it lists all clients, the ids of clients that have left, and the ids and
 /// data of clients that have come or have new data.
-type Told = (bool, Vec<String>, Vec<(String, String)>);
+type Report = (bool, Vec<String>, Vec<(String, String)>);
 
 /// The rooms of a namespace in JavaScript that some server watches.
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub(in crate::bridge) struct PresenceCache {
     is_closed: bool,
     rooms: HashMap<Arc<str>, CachedRoom>,
     /// Rooms whose kind of watch JavaScript has not read yet. JavaScript is called for the first one, and then takes all.
-    news: HashSet<Arc<str>>,
+    pending: HashSet<Arc<str>>,
 }
 
 #[derive(Default)]
@@ -31,7 +31,7 @@ struct CachedRoom {
     /// Whether the clients are wanted, and not only their number.
     wants_clients: bool,
     /// Whether the clients, or their number, are known.
-    is_told: bool,
+    is_known: bool,
     /// The data of each client, by its id. The data is empty if only the number is wanted.
     clients: HashMap<Arc<str>, Box<str>>,
     /// Lists for other servers that wait for JavaScript.
@@ -40,58 +40,58 @@ struct CachedRoom {
 
 impl JsAdapter {
     /// Lists the clients in a room as soon as JavaScript has told of them.
-    pub(in crate::bridge) fn list_clients(&self, room: &str, listing: &SnapshotSink) {
+    pub(in crate::bridge) fn list_clients(&self, room: &str, sink: &SnapshotSink) {
         let is_empty = !self.state.lock().rooms.contains(room);
         let mut cache = self.cache.lock();
         if cache.is_closed {
             return;
         }
-        let known = cache.rooms.entry(room.into()).or_default();
-        let wants_more = !listing.only_size() && !known.wants_clients;
-        if known.is_told && !wants_more {
-            if !listing.only_size() {
-                known.clients.iter().for_each(|(id, data)| listing.add(self.record(id, data)));
+        let cached = cache.rooms.entry(room.into()).or_default();
+        let wants_more = !sink.only_size() && !cached.wants_clients;
+        if cached.is_known && !wants_more {
+            if !sink.only_size() {
+                cached.clients.iter().for_each(|(id, data)| sink.add(self.record(id, data)));
             }
             return;
         }
-        let is_asked = !known.waiting.is_empty() && !wants_more;
-        known.wants_clients |= wants_more;
+        let is_requested = !cached.waiting.is_empty() && !wants_more;
+        cached.wants_clients |= wants_more;
         // If the room has no clients here, the list is complete without JavaScript. Clients that join later are reported as changes.
-        known.is_told = is_empty;
+        cached.is_known = is_empty;
         if is_empty {
-            known.waiting.clear();
+            cached.waiting.clear();
             // JavaScript has not reported yet that the last clients have left.
-            known.clients.drain().for_each(|(id, _)| self.handle.remove_presence(room, || id));
+            cached.clients.drain().for_each(|(id, _)| self.handle.remove_presence(room, || id));
         } else {
-            known.waiting.push(listing.clone());
+            cached.waiting.push(sink.clone());
         }
-        if !is_asked {
-            self.call(&mut cache, room);
+        if !is_requested {
+            self.notify_js(&mut cache, room);
         }
     }
 
     /// The number of clients in a room that is watched.
     pub(in crate::bridge) fn size_of(&self, room: &str) -> u64 {
-        self.cache.lock().rooms.get(room).map_or(0, |known| known.clients.len() as u64)
+        self.cache.lock().rooms.get(room).map_or(0, |cached| cached.clients.len() as u64)
     }
 
     /// One of the watches of a room has ended.
-    pub(in crate::bridge) fn wants_less(&self, room: &str) {
+    pub(in crate::bridge) fn on_watch_ended(&self, room: &str) {
         let mut cache = self.cache.lock();
-        let Some(known) = cache.rooms.get_mut(room) else { return };
+        let Some(cached) = cache.rooms.get_mut(room) else { return };
         match self.handle.engine.presence.subscriptions.wants_clients(&self.handle.ns, room) {
             None => _ = cache.rooms.remove(room),
-            Some(false) if known.wants_clients => known.wants_clients = false,
+            Some(false) if cached.wants_clients => cached.wants_clients = false,
             Some(_) => return,
         }
-        self.call(&mut cache, room);
+        self.notify_js(&mut cache, room);
     }
 
     /// Tells JavaScript that a room is watched in another way than before.
-    fn call(&self, cache: &mut PresenceCache, room: &str) {
-        let is_called = !cache.news.is_empty();
-        cache.news.insert(room.into());
-        if !is_called {
+    fn notify_js(&self, cache: &mut PresenceCache, room: &str) {
+        let is_notified = !cache.pending.is_empty();
+        cache.pending.insert(room.into());
+        if !is_notified {
             self.js_queue.put(&json!({ "receiver": self.receiver, "watched": true }).to_string(), &[], true);
         }
     }
@@ -100,36 +100,38 @@ impl JsAdapter {
     /// wanted, false if only their number is wanted, and null if no server watches the room any more.
     pub fn take_watched(&self) -> String {
         let mut cache = self.cache.lock();
-        let rooms = std::mem::take(&mut cache.news);
+        let rooms = std::mem::take(&mut cache.pending);
         let wants = |room: Arc<str>| {
-            let wants_clients = cache.rooms.get(&room).map(|known| known.wants_clients);
+            let wants_clients = cache.rooms.get(&room).map(|cached| cached.wants_clients);
             json!([&*room, wants_clients])
         };
         serde_json::Value::from(rooms.into_iter().map(wants).collect::<Vec<_>>()).to_string()
     }
 
     /// Applies a report of JavaScript, and passes its changes on to the servers that watch the room.
-    pub(in crate::bridge) fn told_clients(&self, room: &str, has_data: bool, payload: &[u8]) -> Result<()> {
-        let (is_all, mut left, here): Told = from_slice(payload)?;
+    pub(in crate::bridge) fn apply_report(&self, room: &str, has_data: bool, payload: &[u8]) -> Result<()> {
+        let (is_snapshot, mut left, present): Report = from_slice(payload)?;
         let mut cache = self.cache.lock();
         // JavaScript may not know yet what is wanted. It reports all clients when it does.
-        let known = cache.rooms.get_mut(room).filter(|known| known.wants_clients == has_data);
-        let Some(known) = known else { return Ok(()) };
-        if is_all {
-            let here: HashSet<&str> = here.iter().map(|(id, _)| &**id).collect();
-            left.extend(known.clients.keys().filter(|id| !here.contains(&***id)).map(|id| id.to_string()));
+        let cached = cache.rooms.get_mut(room).filter(|cached| cached.wants_clients == has_data);
+        let Some(cached) = cached else { return Ok(()) };
+        if is_snapshot {
+            let present: HashSet<&str> = present.iter().map(|(id, _)| &**id).collect();
+            left.extend(
+                cached.clients.keys().filter(|id| !present.contains(&***id)).map(|id| id.to_string()),
+            );
         }
-        for (id, _) in left.iter().filter_map(|id| known.clients.remove_entry(&**id)) {
+        for (id, _) in left.iter().filter_map(|id| cached.clients.remove_entry(&**id)) {
             self.handle.remove_presence(room, || id);
         }
-        for (id, data) in here {
+        for (id, data) in present {
             self.handle.upsert_presence(room, || self.record(&id, &data));
-            known.clients.insert(id.into(), data.into());
+            cached.clients.insert(id.into(), data.into());
         }
-        if is_all {
-            known.is_told = true;
+        if is_snapshot {
+            cached.is_known = true;
             // Dropping the listings completes the lists.
-            known.waiting.clear();
+            cached.waiting.clear();
         }
         Ok(())
     }
@@ -147,8 +149,8 @@ impl JsAdapter {
     pub(in crate::bridge) fn close_cache(&self) {
         let closed = PresenceCache { is_closed: true, ..PresenceCache::default() };
         let PresenceCache { rooms, .. } = std::mem::replace(&mut *self.cache.lock(), closed);
-        for (room, known) in rooms {
-            known.clients.into_keys().for_each(|id| self.handle.remove_presence(&room, || id));
+        for (room, cached) in rooms {
+            cached.clients.into_keys().for_each(|id| self.handle.remove_presence(&room, || id));
         }
     }
 }

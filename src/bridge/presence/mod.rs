@@ -34,27 +34,27 @@ impl JsAdapter {
         })?;
         let watch = Arc::new(watch);
         let (js_queue, receiver) = (Arc::clone(&self.js_queue), self.receiver);
-        let (watched, is_called) = (Arc::clone(&watch), Arc::new(AtomicBool::new(true)));
-        let called = Arc::clone(&is_called);
+        let (watched, is_notified) = (Arc::clone(&watch), Arc::new(AtomicBool::new(true)));
+        let notified = Arc::clone(&is_notified);
         let task = tasks::spawn(async move {
-            let call = |what: &str, value: serde_json::Value| {
+            let notify = |key: &str, value: serde_json::Value| {
                 js_queue.put(
-                    &json!({ "receiver": receiver, "watch": number, what: value }).to_string(),
+                    &json!({ "receiver": receiver, "watch": number, key: value }).to_string(),
                     &[],
                     true,
                 );
             };
             let missing = watched.complete(Duration::from_millis(timeout_ms.into())).await;
-            call("missing", missing.iter().map(|server| server.as_str()).collect());
+            notify("missing", missing.iter().map(|server| server.as_str()).collect());
             while watched.changed().await {
                 // Once until JavaScript takes the changes.
-                if !called.swap(true, Ordering::AcqRel) {
-                    call("isChanged", true.into());
+                if !notified.swap(true, Ordering::AcqRel) {
+                    notify("isChanged", true.into());
                 }
             }
-            call("isOver", true.into());
+            notify("isOver", true.into());
         });
-        Ok(JsPresenceWatch { watch, is_called, task: task.abort_handle() })
+        Ok(JsPresenceWatch { watch, is_notified, task: task.abort_handle() })
     }
 }
 
@@ -62,7 +62,7 @@ impl JsAdapter {
 pub struct JsPresenceWatch {
     watch: Arc<PresenceWatch>,
     /// Whether JavaScript is called, and has not taken the changes yet.
-    is_called: Arc<AtomicBool>,
+    is_notified: Arc<AtomicBool>,
     task: AbortHandle,
 }
 
@@ -71,7 +71,7 @@ impl JsPresenceWatch {
     /// `[key, id, hasLeft, now]`: a number for the server, the id of the client, whether the client has left since the last call, and
     /// `[server, Socket.IO server, data]` if it is in the room now, otherwise null.
     pub fn take(&self) -> String {
-        self.is_called.store(false, Ordering::Release);
+        self.is_notified.store(false, Ordering::Release);
         let changes = self.watch.take().into_iter().filter_map(|((key, id), change)| {
             let now = match change.now {
                 // If the server of the client has just left, the next changes remove the client.
@@ -88,7 +88,7 @@ impl JsPresenceWatch {
 
     /// The number of clients, if only this is watched.
     pub fn size(&self) -> u64 {
-        self.is_called.store(false, Ordering::Release);
+        self.is_notified.store(false, Ordering::Release);
         self.watch.size()
     }
 }

@@ -31,21 +31,21 @@ const MAX_HANDSHAKE_BYTES: u64 = 4096;
 /// The layer of [`any_server`](crate::any_server).
 #[derive(Clone)]
 pub struct AnyServer {
-    detours: Arc<Forwarder>,
+    forwarder: Arc<Forwarder>,
     polls: Arc<DuplicatePollDetector>,
     sessions: Arc<Sessions>,
     is_displaced: watch::Receiver<bool>,
 }
 
-type Answer = Pin<Box<dyn Future<Output = Response> + Send>>;
-type Handler = fn(State<AnyServer>, Request, Next) -> Answer;
+type ResponseFuture = Pin<Box<dyn Future<Output = Response> + Send>>;
+type Handler = fn(State<AnyServer>, Request, Next) -> ResponseFuture;
 
 impl<S> Layer<S> for AnyServer {
     type Service = FromFn<Handler, Self, S, (State<Self>, Request)>;
 
     fn layer(&self, inner: S) -> Self::Service {
         let handler: Handler =
-            |State(own), request, next| Box::pin(async move { own.answer(request, next).await });
+            |State(layer), request, next| Box::pin(async move { layer.handle(request, next).await });
         from_fn_with_state(self.clone(), handler).layer(inner)
     }
 }
@@ -58,19 +58,19 @@ impl std::fmt::Debug for AnyServer {
 
 impl AnyServer {
     pub(crate) fn new(
-        detours: &Arc<Forwarder>,
+        forwarder: &Arc<Forwarder>,
         backlogs: &Arc<Backlogs>,
         is_displaced: watch::Receiver<bool>,
     ) -> Self {
         Self {
-            detours: Arc::clone(detours),
+            forwarder: Arc::clone(forwarder),
             polls: Arc::default(),
             sessions: Arc::new(Sessions::new(Arc::clone(backlogs))),
             is_displaced,
         }
     }
 
-    async fn answer(self, mut request: Request, next: Next) -> Response {
+    async fn handle(self, mut request: Request, next: Next) -> Response {
         let query = request.uri().query().unwrap_or_default();
         if parameter(query, "EIO").is_none() {
             return next.run(request).await;
@@ -80,12 +80,12 @@ impl AnyServer {
                 .into_response();
         }
         let Some(id) = parameter(query, "sid") else { return self.handshake(request, next).await };
-        match self.detours.ids.read(id) {
+        match self.forwarder.ids.read(id) {
             // Other servers only send requests that name this one, so no request is passed on twice.
-            Some((session, owner)) if owner == self.detours.owner() => {
+            Some((session, owner)) if owner == self.forwarder.owner() => {
                 let is_poll = is_poll(&request);
-                let text = parameter(query, "t").filter(|_| is_poll);
-                let is_repeated = text.is_some_and(|text| self.polls.is_repeated(session, text));
+                let token = parameter(query, "t").filter(|_| is_poll);
+                let is_repeated = token.is_some_and(|token| self.polls.is_repeated(session, token));
                 let session = session.to_owned();
                 if let Some(uri) = with_session(request.uri(), id, &session) {
                     *request.uri_mut() = uri;
@@ -101,9 +101,10 @@ impl AnyServer {
             Some((_, owner)) => {
                 let id = id.to_owned();
                 let (head, body) = request.into_parts();
-                let passed = self.clone().pass_on(owner, id, Request::from_parts(head.clone(), body));
-                let answer = if head.method == Method::POST { detached(passed).await } else { passed.await };
-                match answer {
+                let forwarding = self.clone().forward(owner, id, Request::from_parts(head.clone(), body));
+                let result =
+                    if head.method == Method::POST { detached(forwarding).await } else { forwarding.await };
+                match result {
                     Ok(response) => response,
                     Err(error) => {
                         tracing::debug!(error, "the detour of a request has failed");
@@ -116,7 +117,7 @@ impl AnyServer {
                 let (id, is_poll) = (id.to_owned(), is_poll(&request));
                 let response = self.sessions.serve(id, is_poll, request, next).await;
                 if response.status() == StatusCode::BAD_REQUEST {
-                    self.detours.unknown();
+                    self.forwarder.unknown();
                 }
                 response
             }
@@ -162,7 +163,7 @@ impl AnyServer {
         let named = std::str::from_utf8(&body).ok().and_then(|body| {
             let (id, rest) = body.strip_prefix(r#"0{"sid":""#)?.split_once('"')?;
             begin(id);
-            Some(format!(r#"0{{"sid":"{}"{rest}"#, self.detours.name(id)))
+            Some(format!(r#"0{{"sid":"{}"{rest}"#, self.forwarder.name(id)))
         });
         if let Some(named) = named {
             parts.headers.insert(CONTENT_LENGTH, HeaderValue::from(named.len()));
@@ -172,12 +173,12 @@ impl AnyServer {
     }
 
     /// Passes a request on to another server, and returns its answer.
-    async fn pass_on(self, owner: InstanceId, id: String, mut request: Request) -> Result<Response, String> {
+    async fn forward(self, owner: InstanceId, id: String, mut request: Request) -> Result<Response, String> {
         let client = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
         let upgrade = upgrade_of(&mut request);
-        let mut response = self.detours.pass_on(owner, id, client, request).await?;
+        let mut response = self.forwarder.forward(owner, id, client, request).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let router = Arc::downgrade(&self.detours.router);
+            let router = Arc::downgrade(&self.forwarder.router);
             tasks::spawn(join(upgrade, upgrade_of(&mut response), router));
         }
         Ok(response)
@@ -186,21 +187,21 @@ impl AnyServer {
 
 /// Goes on if the caller is cancelled because the client has left: what a client sends arrives, also if it does not wait for the answer.
 async fn detached(
-    answer: impl Future<Output = Result<Response, String>> + Send + 'static,
+    response: impl Future<Output = Result<Response, String>> + Send + 'static,
 ) -> Result<Response, String> {
-    let (mut tell, answered) = oneshot::channel();
+    let (mut sender, receiver) = oneshot::channel();
     tasks::spawn(async move {
         let is_late = async {
-            tell.closed().await;
+            sender.closed().await;
             sleep(STALL_TIME).await;
         };
-        let answer = tokio::select! {
-            answer = answer => answer,
+        let response = tokio::select! {
+            response = response => response,
             () = is_late => return,
         };
-        _ = tell.send(answer);
+        _ = sender.send(response);
     });
-    answered.await.unwrap_or_else(|_| Err("this server ends".into()))
+    receiver.await.unwrap_or_else(|_| Err("this server ends".into()))
 }
 
 /// Whether a request begins a session with long-polling, or asks for its messages.
@@ -258,13 +259,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_that_are_passed_on_end_with_their_clients_and_have_a_limit() {
+    async fn forwarded_requests_end_with_their_clients_and_are_limited() {
         let [a, b] = two().await;
         let (_, on_a) = serve(&a, Router::new().fallback(std::future::pending::<()>)).await;
         let (addr, on_b) = serve(&b, Router::new().fallback(async || StatusCode::BAD_REQUEST)).await;
         let id = a.detours().name("AAAAAAAAAAAAAAAA");
         let request = format!("GET /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\n\r\n");
-        let ask = async || {
+        let send = async || {
             let mut client = TcpStream::connect(addr).await.unwrap();
             client.write_all(request.as_bytes()).await.unwrap();
             client
@@ -278,26 +279,26 @@ mod tests {
         };
         let mut clients = Vec::new();
         for _ in 0..50 {
-            clients.push(ask().await);
+            clients.push(send().await);
         }
         until(50).await;
         drop(clients);
         until(0).await;
 
         let all = Arc::clone(&peer.forwarding_permits).acquire_many_owned(MAX_FORWARDED).await.unwrap();
-        let mut answer = [0; 12];
-        ask().await.read_exact(&mut answer).await.unwrap();
-        assert_eq!(&answer, b"HTTP/1.1 400", "that of this server to an unknown session");
+        let mut response = [0; 12];
+        send().await.read_exact(&mut response).await.unwrap();
+        assert_eq!(&response, b"HTTP/1.1 400", "that of this server to an unknown session");
         drop(all);
         let failed = &b.engine().router.counters.detours_failed;
         assert_eq!(failed.load(std::sync::atomic::Ordering::Relaxed), 1);
     }
 
     #[tokio::test]
-    async fn a_message_arrives_if_its_client_does_not_wait_for_the_answer() {
+    async fn a_post_is_forwarded_even_if_its_client_disconnects_before_the_response() {
         let [a, b] = two().await;
-        let (heard, mut hears) = tokio::sync::mpsc::unbounded_channel();
-        let app = Router::new().fallback(async move |body: String| heard.send(body).unwrap());
+        let (received, mut bodies) = tokio::sync::mpsc::unbounded_channel();
+        let app = Router::new().fallback(async move |body: String| received.send(body).unwrap());
         serve(&a, app).await;
         let (addr, _) = serve(&b, Router::new()).await;
         let id = a.detours().name("AAAAAAAAAAAAAAAA");
@@ -308,7 +309,7 @@ mod tests {
             );
             client.write_all(request.as_bytes()).await.unwrap();
             drop(client);
-            assert_eq!(hears.recv().await.unwrap(), format!("{number:02}"));
+            assert_eq!(bodies.recv().await.unwrap(), format!("{number:02}"));
         }
 
         // One that breaks off ends the session, as on its own server.
@@ -318,17 +319,17 @@ mod tests {
         );
         client.write_all(request.as_bytes()).await.unwrap();
         drop(client);
-        assert_eq!(hears.recv().await.unwrap(), "1");
+        assert_eq!(bodies.recv().await.unwrap(), "1");
     }
 
     #[tokio::test]
     async fn requests_of_a_session_share_connections_to_its_server() {
         let [a, b] = two().await;
         // The address of the client is said once for each connection.
-        let answer = async |ConnectInfo(client): ConnectInfo<SocketAddr>, body: String| {
+        let handler = async |ConnectInfo(client): ConnectInfo<SocketAddr>, body: String| {
             ([("keep-alive", "timeout=5")], format!("{client} {body}"))
         };
-        let (_, on_a) = serve(&a, Router::new().fallback(answer)).await;
+        let (_, on_a) = serve(&a, Router::new().fallback(handler)).await;
         let (addr, _) = serve(&b, Router::new()).await;
         let mut clients = HashSet::new();
         for number in 0..12 {
@@ -337,12 +338,15 @@ mod tests {
             let request = format!(
                 "{method} /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{number:02}"
             );
-            let (mut tcp, mut answer) = (TcpStream::connect(addr).await.unwrap(), String::new());
+            let (mut tcp, mut response) = (TcpStream::connect(addr).await.unwrap(), String::new());
             tcp.write_all(request.as_bytes()).await.unwrap();
-            tcp.read_to_string(&mut answer).await.unwrap();
-            let (client, body) = answer.lines().last().unwrap().split_once(' ').unwrap();
+            tcp.read_to_string(&mut response).await.unwrap();
+            let (client, body) = response.lines().last().unwrap().split_once(' ').unwrap();
             assert_eq!(body, format!("{number:02}"));
-            assert!(!answer.contains("timeout=5"), "only for the connection between the servers: {answer}");
+            assert!(
+                !response.contains("timeout=5"),
+                "only for the connection between the servers: {response}"
+            );
             clients.insert(client.to_owned());
         }
         assert_eq!((clients.len(), on_a.count()), (4, 4), "one for each session and method");
@@ -351,7 +355,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_that_was_not_sent_over_an_old_connection_takes_a_new_one() {
+    async fn an_unsent_request_is_retried_on_a_new_connection() {
         let [a, b] = two().await;
         serve(&a, Router::new().fallback(async |body: String| body)).await;
         let (own, id) = (any_server(&b), a.detours().name("AAAAAAAAAAAAAAAA"));
@@ -361,21 +365,21 @@ mod tests {
         while !connection.is_ready() {
             tokio::task::yield_now().await;
         }
-        b.detours().idle.keep((id.clone(), None, Method::POST), connection);
+        b.detours().pool.keep((id.clone(), None, Method::POST), connection);
         // When the request is sent, no task has noticed yet that the connection has ended.
         drop(far);
         let request = Request::post("/").body(Body::from("hello")).unwrap();
-        let response = own.pass_on(a.detours().owner(), id, request).await.unwrap();
+        let response = own.forward(a.detours().owner(), id, request).await.unwrap();
         assert_eq!(to_bytes(response.into_body(), 100).await.unwrap(), "hello");
     }
 
     #[tokio::test]
-    async fn a_session_ends_when_a_request_for_messages_is_repeated() {
+    async fn a_duplicate_poll_closes_the_session() {
         let [a, b] = two().await;
-        let heard = Arc::new(parking_lot::Mutex::new(Vec::new()));
-        let hears = Arc::clone(&heard);
+        let received = Arc::new(parking_lot::Mutex::new(Vec::new()));
+        let bodies = Arc::clone(&received);
         let app = Router::new().fallback(async move |method: Method, body: String| {
-            hears.lock().push(format!("{method} {body}"));
+            bodies.lock().push(format!("{method} {body}"));
         });
         let (on_a, _) = serve(&a, app).await;
         let (on_b, _) = serve(&b, Router::new()).await;
@@ -387,16 +391,16 @@ mod tests {
             let request = format!(
                 "{method} /?EIO=4&transport=polling&t={text}&sid={id} HTTP/1.1\r\nHost: b\r\nConnection: close\r\n\r\n"
             );
-            let (mut tcp, mut answer) = (TcpStream::connect(addr).await.unwrap(), String::new());
+            let (mut tcp, mut response) = (TcpStream::connect(addr).await.unwrap(), String::new());
             tcp.write_all(request.as_bytes()).await.unwrap();
-            tcp.read_to_string(&mut answer).await.unwrap();
+            tcp.read_to_string(&mut response).await.unwrap();
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        assert_eq!(*heard.lock(), ["GET ", "POST ", "GET ", "POST 1", "GET "]);
+        assert_eq!(*received.lock(), ["GET ", "POST ", "GET ", "POST 1", "GET "]);
     }
 
     #[tokio::test]
-    async fn it_works_in_a_nested_router_and_around_compression() {
+    async fn forwarding_works_in_a_nested_router_and_around_compression() {
         let [a, b] = two().await;
         let compresses = async |headers: axum::http::HeaderMap| {
             let is_readable = !headers.contains_key(ACCEPT_ENCODING);
@@ -413,24 +417,24 @@ mod tests {
             let app = Router::new().nest_service("/api", app);
             tokio::spawn(async move { axum::serve(listener, app).await });
         }
-        let ask = async |server: SocketAddr, query: &str| {
+        let send = async |server: SocketAddr, query: &str| {
             let request = format!(
                 "GET /api/socket.io/?EIO=4&transport=polling{query} HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip\r\nConnection: close\r\n\r\n"
             );
-            let (mut tcp, mut answer) = (TcpStream::connect(server).await.unwrap(), Vec::new());
+            let (mut tcp, mut response) = (TcpStream::connect(server).await.unwrap(), Vec::new());
             tcp.write_all(request.as_bytes()).await.unwrap();
-            tcp.read_to_end(&mut answer).await.unwrap();
-            String::from_utf8_lossy(&answer).into_owned()
+            tcp.read_to_end(&mut response).await.unwrap();
+            String::from_utf8_lossy(&response).into_owned()
         };
-        let answer = ask(servers[0], "").await;
-        let id = answer.split('"').nth(3).unwrap();
+        let response = send(servers[0], "").await;
+        let id = response.split('"').nth(3).unwrap();
         assert_eq!(
             a.detours().ids.read(id).map(|(session, _)| session),
             Some("AAAAAAAAAAAAAAAA"),
-            "{answer}"
+            "{response}"
         );
-        let answer = ask(servers[1], &format!("&sid={id}")).await;
-        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        let response = send(servers[1], &format!("&sid={id}")).await;
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
         let detours = &b.engine().router.counters.detours;
         assert_eq!(detours.load(std::sync::atomic::Ordering::Relaxed), 1);
     }

@@ -51,9 +51,9 @@ use crate::quic::endpoint::{Endpoint, FORWARDING_WINDOW_BYTES, MAX_FORWARDED};
 use crate::quic::wire::extensions::Extension;
 
 /// The longest time to open a stream for a request, and on the other server, to hand the stream to a listener.
-const OPEN_TIME: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most accepted streams that wait for a listener.
-const QUEUE: usize = 64;
+const ACCEPT_QUEUE: usize = 64;
 
 /// Counts a WebSocket that has ended because its client, or the server of its session, read nothing for too long.
 pub(crate) fn count_stuck(router: &Weak<Router>) {
@@ -67,7 +67,7 @@ pub(crate) enum ForwardError {
     Gone,
     #[error("{MAX_FORWARDED} detours lead to the same server, which is the limit")]
     Full,
-    #[error("the server of the session did not answer within {} s", OPEN_TIME.as_secs())]
+    #[error("the server of the session did not answer within {} s", OPEN_TIMEOUT.as_secs())]
     Late,
     #[error("the server of the session cannot be reached: {0}")]
     Link(#[from] LinkError),
@@ -84,16 +84,16 @@ pub(crate) struct Forwarder {
     /// How this server introduces itself now: its address and its incarnation can change.
     pub(crate) card: Box<dyn Fn() -> LocalIdentity + Send + Sync>,
     /// The listeners that take streams of other servers.
-    takers: Mutex<Vec<Acceptor>>,
+    acceptors: Mutex<Vec<Acceptor>>,
     /// Whether this server has left: it takes no streams any more.
     has_left: watch::Sender<bool>,
     pub(crate) upgrades: Upgrades,
     #[cfg(feature = "status")]
-    pub(crate) idle: Arc<ConnectionPool>,
+    pub(crate) pool: Arc<ConnectionPool>,
     /// Whether it was logged that nobody takes streams.
     has_warned: AtomicBool,
     /// Whether it was logged that a server is too old to be asked.
-    has_named_older: AtomicBool,
+    has_warned_of_legacy: AtomicBool,
 }
 
 impl Forwarder {
@@ -103,19 +103,19 @@ impl Forwarder {
         card: Box<dyn Fn() -> LocalIdentity + Send + Sync>,
         ids: SessionIds,
     ) -> Arc<Self> {
-        let (takers, has_left, has_warned, has_named_older) = Default::default();
+        let (acceptors, has_left, has_warned, has_warned_of_legacy) = Default::default();
         Arc::new(Self {
             ids,
             router,
             endpoint,
             card,
-            takers,
+            acceptors,
             has_left,
             upgrades: Upgrades::default(),
             #[cfg(feature = "status")]
-            idle: Arc::default(),
+            pool: Arc::default(),
             has_warned,
-            has_named_older,
+            has_warned_of_legacy,
         })
     }
 
@@ -135,7 +135,7 @@ impl Forwarder {
         let is_older = |peer: &Arc<Peer>| peer.link().is_some() && !peer.knows(Extension::Forwarding);
         let Some(older) = self.router.peers().into_iter().find(is_older) else { return };
         self.failed();
-        if !self.has_named_older.swap(true, Ordering::Relaxed) {
+        if !self.has_warned_of_legacy.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 node = %self.router.id, peer = %older.id,
                 "a client's session is not known here, and the other server is too old to be asked for it: keep each client at its server \
@@ -153,7 +153,7 @@ impl Forwarder {
         owner: InstanceId,
         client: Option<SocketAddr>,
     ) -> Result<Stream, ForwardError> {
-        let opened = timeout(OPEN_TIME, self.try_open(owner, client)).await;
+        let opened = timeout(OPEN_TIMEOUT, self.try_open(owner, client)).await;
         let opened = opened.unwrap_or(Err(ForwardError::Late));
         let counters = &self.router.counters;
         count(if opened.is_ok() { &counters.detours } else { &counters.detours_failed }, 1);
@@ -162,12 +162,12 @@ impl Forwarder {
 
     async fn try_open(&self, owner: InstanceId, client: Option<SocketAddr>) -> Result<Stream, ForwardError> {
         let peer = self.peer(owner).ok_or(ForwardError::Gone)?;
-        let place =
+        let permit =
             Arc::clone(&peer.forwarding_permits).try_acquire_owned().map_err(|_| ForwardError::Full)?;
         let conn = self.connection(&peer).await?;
         let lost = |error: std::io::Error| LinkError::Lost(error.to_string());
         let stream = conn.open_bi().await.map_err(|error| connection_error(&error))?;
-        Ok(Stream::begin(stream, client, place).await.map_err(lost)?)
+        Ok(Stream::begin(stream, client, permit).await.map_err(lost)?)
     }
 
     /// Counts a request that was passed on and not answered.
@@ -193,58 +193,58 @@ impl Forwarder {
         let addr = peer.link().map_or(peer.advertise, |link| link.remote());
         let card = (self.card)();
         let connecting = self.endpoint.dial_for_forwarding(addr, &card.cluster.server_name());
-        let greeted = handshake::greet(connecting, &card, self.router.config.limits, true).await?;
-        if (&greeted.theirs.id, greeted.theirs.incarnation) != (&peer.id, peer.incarnation) {
-            CloseCode::Stale.close(&greeted.conn, "another run of the server was expected");
+        let established = handshake::greet(connecting, &card, self.router.config.limits, true).await?;
+        if (&established.theirs.id, established.theirs.incarnation) != (&peer.id, peer.incarnation) {
+            CloseCode::Stale.close(&established.conn, "another run of the server was expected");
             return Err(LinkError::Lost("another server has its address".into()));
         }
-        Ok(current.insert(greeted.conn).clone())
+        Ok(current.insert(established.conn).clone())
     }
 
     /// Takes streams of other servers from now on, until the receiver is dropped.
     pub(crate) fn listen(&self) -> mpsc::Receiver<(Stream, SocketAddr)> {
-        let (taker, streams) = mpsc::channel(QUEUE);
-        self.takers.lock().push(taker);
+        let (acceptor, streams) = mpsc::channel(ACCEPT_QUEUE);
+        self.acceptors.lock().push(acceptor);
         streams
     }
 
     /// Accepts the streams of a connection that another server has dialled for them, until it ends.
-    pub(crate) async fn accept(&self, mut greeted: Established) {
+    pub(crate) async fn accept(&self, mut established: Established) {
         // The limits are raised before the welcome, after which the other server opens streams. One more stream is for the handshake.
-        greeted.conn.set_max_concurrent_bi_streams(VarInt::from_u32(MAX_FORWARDED + 1));
-        greeted.conn.set_receive_window(VarInt::from_u32(FORWARDING_WINDOW_BYTES));
-        if greeted.welcome(&(self.card)()).await.is_err() || greeted.send.finish().is_err() {
+        established.conn.set_max_concurrent_bi_streams(VarInt::from_u32(MAX_FORWARDED + 1));
+        established.conn.set_receive_window(VarInt::from_u32(FORWARDING_WINDOW_BYTES));
+        if established.welcome(&(self.card)()).await.is_err() || established.send.finish().is_err() {
             return;
         }
         let (mut left, mut streams) = (self.has_left.subscribe(), JoinSet::new());
         loop {
             tokio::select! {
-                stream = greeted.conn.accept_bi() => match stream {
+                stream = established.conn.accept_bi() => match stream {
                     Ok(stream) => {
-                        let takers = self.takers();
-                        streams.spawn(timeout(OPEN_TIME, hand_over(stream, greeted.conn.remote_address(), takers)));
+                        let acceptors = self.acceptors();
+                        streams.spawn(timeout(OPEN_TIMEOUT, dispatch(stream, established.conn.remote_address(), acceptors)));
                     }
                     Err(_) => return,
                 },
                 Some(_) = streams.join_next() => {}
                 _ = left.wait_for(|left| *left) => {
-                    CloseCode::Left.close(&greeted.conn, "the server leaves");
+                    CloseCode::Left.close(&established.conn, "the server leaves");
                     return;
                 }
             }
         }
     }
 
-    fn takers(&self) -> Vec<Acceptor> {
-        let mut takers = self.takers.lock();
-        takers.retain(|taker| !taker.is_closed());
-        if takers.is_empty() && !self.has_warned.swap(true, Ordering::Relaxed) {
+    fn acceptors(&self) -> Vec<Acceptor> {
+        let mut acceptors = self.acceptors.lock();
+        acceptors.retain(|acceptor| !acceptor.is_closed());
+        if acceptors.is_empty() && !self.has_warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 node = %self.router.id,
                 "another server sends requests of clients on a detour, but this server has no listener for them: serve clients with a listener of `Connections::of(&node)`"
             );
         }
-        takers.clone()
+        acceptors.clone()
     }
 
     /// Ends the streams of other servers, and takes no more: the clients go to other servers.
@@ -254,8 +254,8 @@ impl Forwarder {
 }
 
 /// Hands a stream to the first open listener. Without a listener the stream is reset.
-async fn hand_over(stream: (SendStream, RecvStream), server: SocketAddr, takers: Vec<Acceptor>) {
-    if let (Ok((stream, client)), Some(taker)) = (Stream::accept(stream).await, takers.first()) {
-        let _ = taker.send((stream, client.unwrap_or(server))).await;
+async fn dispatch(stream: (SendStream, RecvStream), server: SocketAddr, acceptors: Vec<Acceptor>) {
+    if let (Ok((stream, client)), Some(acceptor)) = (Stream::accept(stream).await, acceptors.first()) {
+        let _ = acceptor.send((stream, client.unwrap_or(server))).await;
     }
 }

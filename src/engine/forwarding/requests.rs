@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::Forwarder;
 use super::Stream;
-use super::pool::PooledConnection;
+use super::pool::PoolKey;
 use crate::base::ids::InstanceId;
 use crate::base::tasks;
 use crate::peers::peer::count;
@@ -30,20 +30,20 @@ pub(crate) const CLOSE: &str = "1";
 
 impl Forwarder {
     /// Passes a request on to another server, for a client with this address, and returns the answer.
-    pub(crate) async fn pass_on(
+    pub(crate) async fn forward(
         &self,
         owner: InstanceId,
         id: String,
         client: Option<SocketAddr>,
         mut request: Request,
     ) -> Result<Response, String> {
-        let way = (id, client.map(|client| client.ip()), request.method().clone());
+        let key = (id, client.map(|client| client.ip()), request.method().clone());
         as_http1(&mut request);
         if request.headers().contains_key(UPGRADE) && !self.upgrades.begin() {
             return Err("this server leaves, and its client goes on with long-polling".into());
         }
         let (mut head, body) = request.into_parts();
-        let (body, broken) = match at_once(body).await {
+        let (body, broken) = match buffer_small_body(body).await {
             Ok(body) => (body, None),
             // The client has broken off. Its session ends, as on its own server.
             Err(error) if head.method == Method::POST => {
@@ -53,7 +53,7 @@ impl Forwarder {
             Err(error) => return Err(error.to_string()),
         };
         let request = Request::from_parts(head, body);
-        let (connection, response) = self.ask(owner, client, &way, request).await?;
+        let (connection, response) = self.send_request(owner, client, &key, request).await?;
         if let Some(error) = broken {
             return Err(error);
         }
@@ -61,28 +61,28 @@ impl Forwarder {
             return Ok(response);
         }
         let (mut head, body) = response.into_parts();
-        let body = at_once(body).await.map_err(|error| {
+        let body = buffer_small_body(body).await.map_err(|error| {
             self.failed();
             error.to_string()
         })?;
-        self.idle.keep(way, connection);
+        self.pool.keep(key, connection);
         remove_connection_headers(&mut head.headers);
         Ok(Response::from_parts(head, body))
     }
 
     /// Sends a request over a connection that was kept, or else over a new one.
-    async fn ask(
+    async fn send_request(
         &self,
         owner: InstanceId,
         client: Option<SocketAddr>,
-        way: &PooledConnection,
+        key: &PoolKey,
         mut request: Request,
     ) -> Result<(SendRequest<Body>, Response), String> {
         let failed = |error: hyper::Error| {
             self.refused(error.source().and_then(|cause| cause.downcast_ref()));
             error.to_string()
         };
-        if let Some(mut connection) = self.idle.take(way) {
+        if let Some(mut connection) = self.pool.take(key) {
             match connection.try_send_request(request).await {
                 Ok(response) => {
                     count(&self.router.counters.detours, 1);
@@ -112,13 +112,13 @@ impl Forwarder {
         request: &[u8],
     ) -> Result<(Stream, Vec<u8>), String> {
         let mut stream = self.open(owner, client).await.map_err(|error| error.to_string())?;
-        let mut answer = Vec::with_capacity(4096);
-        let answered = async {
+        let mut response = Vec::with_capacity(4096);
+        let exchange = async {
             stream.write_all(request).await?;
-            stream.read_buf(&mut answer).await
+            stream.read_buf(&mut response).await
         };
-        match answered.await {
-            Ok(1..) => Ok((stream, answer)),
+        match exchange.await {
+            Ok(1..) => Ok((stream, response)),
             Ok(0) => {
                 self.refused(None);
                 Err("the other server has ended the connection".into())
@@ -146,7 +146,7 @@ impl Forwarder {
 }
 
 /// Waits for all of a small body, so that it is written together with its head. hyper writes a head at once if the body is not there.
-async fn at_once(body: Body) -> Result<Body, axum::Error> {
+async fn buffer_small_body(body: Body) -> Result<Body, axum::Error> {
     let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BYTES);
     if is_small { Ok(Body::from(to_bytes(body, SMALL_BYTES as usize).await?)) } else { Ok(body) }
 }

@@ -21,7 +21,7 @@ pub(crate) struct SessionIds {
 /// The bytes of one part.
 const PART_BYTES: usize = InstanceId::BYTES;
 /// The characters of one part.
-const PART: usize = 8;
+const PART_CHARS: usize = 8;
 
 impl SessionIds {
     pub(crate) fn new(keys: Vec<hmac::Key>) -> Self {
@@ -41,8 +41,8 @@ impl SessionIds {
 
     /// Splits an id into the Engine.IO id and the server of the session. None if no server of the cluster has made the id.
     pub(crate) fn read<'a>(&self, id: &'a str) -> Option<(&'a str, InstanceId)> {
-        let (named, sum) = id.split_at_checked(id.len().checked_sub(PART)?)?;
-        let (session, owner) = named.split_at_checked(named.len().checked_sub(PART)?)?;
+        let (named, sum) = id.split_at_checked(id.len().checked_sub(PART_CHARS)?)?;
+        let (session, owner) = named.split_at_checked(named.len().checked_sub(PART_CHARS)?)?;
         let part = |text| -> Option<[u8; PART_BYTES]> { BASE64URL.decode(text).ok()?.try_into().ok() };
         let (sum, owner) = (part(sum)?, InstanceId(part(owner)?));
         let is_valid = |key| hmac::sign(key, named.as_bytes()).as_ref()[..PART_BYTES].ct_eq(&sum).into();
@@ -62,12 +62,12 @@ mod tests {
         SessionIds::new(keys.iter().map(|key| hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes())).collect())
     }
 
-    fn owner(name: &str, run: u64) -> InstanceId {
-        InstanceId::new(&NodeId::new(name).unwrap(), Incarnation(run))
+    fn owner(name: &str, incarnation: u64) -> InstanceId {
+        InstanceId::new(&NodeId::new(name).unwrap(), Incarnation(incarnation))
     }
 
     #[test]
-    fn an_id_names_its_session_and_one_run_of_a_server() {
+    fn an_id_encodes_its_session_and_server_instance() {
         let (ids, a) = (ids(&["key"]), owner("a", 1));
         let id = ids.name("AAAAAAAAAAAAAAHs", a);
         assert_eq!(id.len(), 32);
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_stay_good_while_the_secret_changes() {
+    fn ids_stay_valid_during_secret_rotation() {
         let (old, both, new) = (ids(&["old"]), ids(&["new", "old"]), ids(&["new"]));
         let name = |ids: &SessionIds| ids.name("session", owner("a", 1));
         assert!(both.read(&name(&old)).is_some() && both.read(&name(&new)).is_some());
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_ids_are_known_at_once() {
+    fn invalid_ids_are_rejected() {
         let (ids, a) = (ids(&["key"]), owner("a", 1));
         cases(200, |u| {
             let session: String = u.arbitrary()?;

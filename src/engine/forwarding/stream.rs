@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::quic::stream::OutStream;
 
 /// After one direction of a connection has ended, how long the other direction may take to end.
-const GOODBYE_TIME: Duration = Duration::from_secs(5);
+const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one side of a connection may read nothing. Longer than a client may take for a ping by default (45 s), so that its session has
 /// ended by then. Otherwise the connection would keep its stream and its memory.
 pub(crate) const STALL_TIME: Duration = Duration::from_secs(60);
@@ -27,7 +27,7 @@ pub(crate) struct Stream {
     /// Set when an HTTP server uses the stream. It ends a connection by dropping it, and what it has written must still be sent, as over TCP.
     pub(crate) is_served: bool,
     /// Counts for the limit of streams to the other server. None on the server that accepts the stream.
-    _place: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Stream {
@@ -36,14 +36,14 @@ impl Stream {
     pub(super) async fn begin(
         (send, recv): (quinn::SendStream, RecvStream),
         client: Option<SocketAddr>,
-        place: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
     ) -> io::Result<Self> {
-        let mut stream = Self { send: send.into(), recv, is_served: false, _place: Some(place) };
+        let mut stream = Self { send: send.into(), recv, is_served: false, _permit: Some(permit) };
         let client = client.map(|client| client.to_string()).unwrap_or_default();
         // The text of an address has at most 58 bytes.
-        let mut head = vec![client.len() as u8 + 1, client.len() as u8];
-        head.extend_from_slice(client.as_bytes());
-        AsyncWriteExt::write_all(&mut stream, &head).await?;
+        let mut header = vec![client.len() as u8 + 1, client.len() as u8];
+        header.extend_from_slice(client.as_bytes());
+        AsyncWriteExt::write_all(&mut stream, &header).await?;
         Ok(stream)
     }
 
@@ -51,11 +51,11 @@ impl Stream {
     pub(super) async fn accept(
         (send, recv): (quinn::SendStream, RecvStream),
     ) -> io::Result<(Self, Option<SocketAddr>)> {
-        let mut stream = Self { send: send.into(), recv, is_served: false, _place: None };
+        let mut stream = Self { send: send.into(), recv, is_served: false, _permit: None };
         let length = stream.read_u8().await?;
-        let mut head = vec![0; usize::from(length)];
-        AsyncReadExt::read_exact(&mut stream, &mut head).await?;
-        let client = head.split_first().and_then(|(length, rest)| rest.get(..usize::from(*length)));
+        let mut header = vec![0; usize::from(length)];
+        AsyncReadExt::read_exact(&mut stream, &mut header).await?;
+        let client = header.split_first().and_then(|(length, rest)| rest.get(..usize::from(*length)));
         let client = client.and_then(|client| std::str::from_utf8(client).ok());
         Ok((stream, client.and_then(|client| client.parse().ok())))
     }
@@ -109,15 +109,15 @@ pub(crate) async fn splice(
     tokio::pin!(up, down);
     // The other side gets a deadline, because a client that has vanished does not end its side.
     tokio::select! {
-        is_over = &mut up => {
-            if is_over? {
-                let _ = timeout(GOODBYE_TIME, down).await;
+        is_eof = &mut up => {
+            if is_eof? {
+                let _ = timeout(HALF_CLOSE_TIMEOUT, down).await;
                 return Ok(true);
             }
         }
-        is_over = &mut down => {
-            if is_over? {
-                let _ = timeout(GOODBYE_TIME, up).await;
+        is_eof = &mut down => {
+            if is_eof? {
+                let _ = timeout(HALF_CLOSE_TIMEOUT, up).await;
                 return Ok(true);
             }
         }
@@ -152,7 +152,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_client_that_reads_nothing_loses_its_connection() {
-        let ((client, _stands_still), (mut session, server)) = (duplex(64), duplex(64));
+        let ((client, _stalled), (mut session, server)) = (duplex(64), duplex(64));
         tokio::spawn(async move { while session.write_all(&[0; 64]).await.is_ok() {} });
         let begin = Instant::now();
         assert!(!splice(client, server).await.unwrap());

@@ -32,17 +32,17 @@ async fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
         assert_eq!(from, client.unwrap_or(b.local_addr()));
         let sent: Vec<u8> = (0..3_000_000).map(|i| i as u8).collect();
         let (mut got, mut back) = (Vec::new(), Vec::new());
-        let ask = async {
+        let request = async {
             near.write_all(&sent).await.unwrap();
             near.shutdown().await.unwrap();
             near.read_to_end(&mut back).await.unwrap();
         };
-        let answer = async {
+        let response = async {
             far.read_to_end(&mut got).await.unwrap();
             far.write_all(&got).await.unwrap();
             far.shutdown().await.unwrap();
         };
-        tokio::join!(ask, answer);
+        tokio::join!(request, response);
         assert!(got == sent && back == sent);
     }
 
@@ -74,9 +74,9 @@ async fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
     assert_eq!(peer.forwarding_permits.available_permits(), MAX_FORWARDED as usize);
 
     // The limit, a server that is leaving, and one that is gone.
-    let places = Arc::clone(&peer.forwarding_permits).acquire_many_owned(MAX_FORWARDED).await.unwrap();
+    let permits = Arc::clone(&peer.forwarding_permits).acquire_many_owned(MAX_FORWARDED).await.unwrap();
     assert_eq!(b.detours().open(owner, None).await.unwrap_err(), ForwardError::Full);
-    drop(places);
+    drop(permits);
     let _streams = a.detours().listen();
     let mut near = b.detours().open(owner, None).await.unwrap();
     a.drain().await;
@@ -93,7 +93,7 @@ async fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
 
 /// The new process has the id of the old one. Only then is it known at once that the old one has gone.
 #[tokio::test]
-async fn a_stream_ends_when_its_server_has_started_anew() {
+async fn a_stream_ends_when_its_server_restarts() {
     let secret = ClusterSecret::generate().unwrap();
     let builder = |id: &str| Node::builder().id(id).listen("127.0.0.1:0").secret(secret.clone());
     let b = builder("b").start().await.unwrap();
@@ -109,7 +109,7 @@ async fn a_stream_ends_when_its_server_has_started_anew() {
 
 /// The address that a server advertises can be old, for example after its machine has changed networks.
 #[tokio::test]
-async fn a_stream_takes_the_way_of_the_link() {
+async fn a_stream_dials_the_address_of_the_link() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let old = silent.local_addr().unwrap();
     let secret = ClusterSecret::generate().unwrap();
@@ -125,7 +125,7 @@ async fn a_stream_takes_the_way_of_the_link() {
 
 /// 100 clients that do not read get more than all windows of a link hold.
 #[tokio::test]
-async fn slow_clients_hold_up_neither_the_link_nor_other_clients() {
+async fn slow_clients_block_neither_the_link_nor_other_clients() {
     let [a, b] = two().await;
     let (owner, mut streams) = (a.detours().owner(), a.detours().listen());
     let mut slow = Vec::new();
@@ -144,10 +144,10 @@ async fn slow_clients_hold_up_neither_the_link_nor_other_clients() {
     assert!(written.is_ok() && read.is_ok() && got == sent);
 
     let [(on_a, _), (on_b, mut messages)] = [&a, &b].map(|node| {
-        let (tell, messages) = mpsc::unbounded_channel();
+        let (sender, messages) = mpsc::unbounded_channel();
         let chat = node.namespace("/chat").unwrap();
         let client = chat.connect(move |_| {
-            let _ = tell.send(());
+            let _ = sender.send(());
         });
         client.join("lobby").unwrap();
         ((chat, client), messages)
@@ -158,7 +158,7 @@ async fn slow_clients_hold_up_neither_the_link_nor_other_clients() {
 }
 
 #[tokio::test]
-async fn an_older_server_is_asked_for_no_stream() {
+async fn no_stream_is_opened_to_an_older_server() {
     let b = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
     let (id, addr) = (NodeId::new("older").unwrap(), "127.0.0.1:9".parse().unwrap());
     let owner = InstanceId::new(&id, Incarnation(1));

@@ -16,17 +16,17 @@ pub(crate) struct Upgrades(Mutex<State>);
 struct State {
     /// When the last one began.
     last: Option<Instant>,
-    are_over: bool,
+    is_closed: bool,
 }
 
 impl Upgrades {
     /// Returns whether one more may be passed on.
     pub(crate) fn begin(&self) -> bool {
         let mut state = self.0.lock();
-        if !state.are_over {
+        if !state.is_closed {
             state.last = Some(Instant::now());
         }
-        !state.are_over
+        !state.is_closed
     }
 
     /// Allows no more, and waits until clients use the last ones. If a WebSocket ended before that, the official client would neither use it nor go
@@ -34,7 +34,7 @@ impl Upgrades {
     pub(crate) async fn end(&self) {
         let last = {
             let mut state = self.0.lock();
-            state.are_over = true;
+            state.is_closed = true;
             state.last
         };
         if let Some(last) = last {

@@ -78,8 +78,8 @@ pub(crate) trait PresenceSource: Send + Sync {
 
     /// Lists the clients in a room, while no client can join or leave it. Lists nobody if only the size is wanted. From now on the adapter
     /// reports changes with its `AdapterHandle`. An adapter that cannot list the clients at once keeps a clone of
-    /// `listing`.
-    fn list(&self, room: &str, listing: &SnapshotSink);
+    /// `sink`.
+    fn list(&self, room: &str, sink: &SnapshotSink);
 
     /// One of the watches of a room has ended. There may be others.
     fn watch_ended(&self, _room: &str) {}
@@ -97,7 +97,7 @@ pub(crate) trait PresenceSource: Send + Sync {
         &self,
         _room: &Arc<PushedRoom>,
         _newcomers: Option<&[String]>,
-        _head: &BroadcastHeader<'_>,
+        _header: &BroadcastHeader<'_>,
         _payload: &Bytes,
     ) {
     }

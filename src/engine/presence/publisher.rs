@@ -54,9 +54,9 @@ struct Subscription {
 struct State {
     changes: Changes<Arc<str>>,
     /// The number of [`SnapshotSink`]s that are not complete. Nothing is sent before all are complete.
-    listings: usize,
+    open_sinks: usize,
     /// Whether the list was sent.
-    is_told: bool,
+    is_snapshot_sent: bool,
     /// Whether the subscription is in the list of the stream.
     is_changed: bool,
 }
@@ -75,20 +75,20 @@ struct Stream {
 
 /// Receives the clients in a room from an adapter. When the last clone is dropped, the list is complete.
 #[derive(Clone)]
-pub(crate) struct SnapshotSink(Arc<Listed>);
+pub(crate) struct SnapshotSink(Arc<SinkGuard>);
 
-struct Listed(Arc<Subscription>);
+struct SinkGuard(Arc<Subscription>);
 
-impl Drop for Listed {
+impl Drop for SinkGuard {
     fn drop(&mut self) {
-        self.0.change(|state| state.listings -= 1);
+        self.0.change(|state| state.open_sinks -= 1);
     }
 }
 
 impl SnapshotSink {
     fn new(subscription: &Arc<Subscription>) -> Self {
-        subscription.state.lock().listings += 1;
-        Self(Arc::new(Listed(Arc::clone(subscription))))
+        subscription.state.lock().open_sinks += 1;
+        Self(Arc::new(SinkGuard(Arc::clone(subscription))))
     }
 
     /// Adds a client, or changes its data. The caller must hold the lock for the rooms of the adapter.
@@ -122,11 +122,11 @@ impl Subscription {
         let mut change = {
             let mut state = self.state.lock();
             state.is_changed = false;
-            if state.listings > 0 {
+            if state.open_sinks > 0 {
                 return None;
             }
-            let is_list = !std::mem::replace(&mut state.is_told, true);
-            state.changes.to_wire(self.number, is_list)
+            let is_snapshot = !std::mem::replace(&mut state.is_snapshot_sent, true);
+            state.changes.to_wire(self.number, is_snapshot)
         };
         if self.only_size {
             let adapters = presence.adapters.of(self.ns.path());
@@ -139,25 +139,33 @@ impl Subscription {
 impl Subscriptions {
     /// Tells the servers that watch a room of a client there. The caller must hold the lock for the rooms of the adapter.
     #[inline]
-    pub(crate) fn publish(&self, ns: &NamespaceId, room: &str, step: impl FnOnce() -> (Arc<str>, Delta)) {
+    pub(crate) fn publish(&self, ns: &NamespaceId, room: &str, delta: impl FnOnce() -> (Arc<str>, Delta)) {
         if self.count.load(Ordering::Acquire) > 0 {
-            self.each(ns, room, step);
+            self.publish_to_subscribers(ns, room, delta);
         }
     }
 
-    fn each(&self, ns: &NamespaceId, room: &str, step: impl FnOnce() -> (Arc<str>, Delta)) {
+    fn publish_to_subscribers(
+        &self,
+        ns: &NamespaceId,
+        room: &str,
+        delta: impl FnOnce() -> (Arc<str>, Delta),
+    ) {
         let namespaces = self.namespaces.read();
         let Some(subscriptions) = namespaces.get(ns.path()).and_then(|rooms| rooms.get(room)) else { return };
-        let step =
-            if subscriptions.iter().all(|subscription| subscription.only_size) { None } else { Some(step()) };
+        let delta = if subscriptions.iter().all(|subscription| subscription.only_size) {
+            None
+        } else {
+            Some(delta())
+        };
         for subscription in subscriptions {
-            let step = step.as_ref().filter(|_| !subscription.only_size);
+            let delta = delta.as_ref().filter(|_| !subscription.only_size);
             subscription.change(|state| {
-                if let Some((id, step)) = step {
-                    state.changes.add(Arc::clone(id), step.clone());
+                if let Some((id, delta)) = delta {
+                    state.changes.add(Arc::clone(id), delta.clone());
                 }
             });
-            if let Some((_, Delta::Left)) = step
+            if let Some((_, Delta::Left)) = delta
                 && let Some(stream) = subscription.stream.upgrade()
                 && stream.left.fetch_add(1, Ordering::Relaxed) == MAX_LEFT
             {
@@ -244,11 +252,11 @@ impl Subscriber {
         if let Some(before) = self.subscriptions.insert(number, Arc::clone(&subscription)) {
             self.end(&before);
         }
-        let listing = SnapshotSink::new(&subscription);
+        let sink = SnapshotSink::new(&subscription);
         // Added before the adapters list their clients, so that no change is missed.
         self.presence.subscriptions.add(&subscription);
         for adapter in self.presence.adapters.of(subscription.ns.path()) {
-            adapter.list(&subscription.room, &listing);
+            adapter.list(&subscription.room, &sink);
         }
         Ok(())
     }
@@ -279,7 +287,7 @@ impl Presence {
         let mut subscriber =
             Subscriber { presence: self, subscriptions: HashMap::default(), stream: Arc::clone(&stream) };
         // Both at the same time, so that a subscriber that takes its answers slowly can still change its rooms.
-        let hear = async {
+        let receive = async {
             while let Some(change) = changes.recv().await {
                 if let Err(error) = subscriber.apply(&change) {
                     tracing::warn!(node = %presence.router.id, %error, "another server cannot watch rooms here");
@@ -289,7 +297,7 @@ impl Presence {
             // The subscriber has sent too many messages at once.
             EndStatus::Busy
         };
-        let tell = async {
+        let send = async {
             loop {
                 stream.wake.notified().await;
                 sleep(GATHER).await;
@@ -303,8 +311,8 @@ impl Presence {
             }
         };
         let status = tokio::select! {
-            status = hear => status,
-            () = tell => EndStatus::Done,
+            status = receive => status,
+            () = send => EndStatus::Done,
             () = stream.full.notified() => EndStatus::Busy,
         };
         if status == EndStatus::Busy {

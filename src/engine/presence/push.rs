@@ -30,25 +30,25 @@ pub(crate) struct PushedRoom {
     pub(crate) room: Arc<str>,
     pub(crate) event: Arc<str>,
     /// The ids of the clients that have asked for the complete list.
-    asking: Mutex<Vec<String>>,
-    asked: Notify,
+    resync_clients: Mutex<Vec<String>>,
+    resync_requested: Notify,
 }
 
 impl PushedRoom {
     pub(crate) fn new(room: &Arc<str>, event: &Arc<str>) -> Self {
         let (room, event) = (Arc::clone(room), Arc::clone(event));
-        Self { room, event, asking: Mutex::default(), asked: Notify::new() }
+        Self { room, event, resync_clients: Mutex::default(), resync_requested: Notify::new() }
     }
 
     /// A client asks for the complete list.
     pub(crate) fn ask(&self, client: String) {
-        self.asking.lock().push(client);
-        self.asked.notify_one();
+        self.resync_clients.lock().push(client);
+        self.resync_requested.notify_one();
     }
 
     /// Waits for clients that ask for the complete list. Cancel safe.
     pub(crate) async fn asked(&self) -> Vec<String> {
-        self.asked.notified().await;
-        std::mem::take(&mut *self.asking.lock())
+        self.resync_requested.notified().await;
+        std::mem::take(&mut *self.resync_clients.lock())
     }
 }

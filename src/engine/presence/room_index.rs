@@ -47,7 +47,7 @@ impl RoomIndex {
         let snapshot = self.snapshots.get(&server).copied().unwrap_or(0);
         if let Some(servers) = self.namespaces.get_mut(ns).and_then(|rooms| rooms.get_mut(room)) {
             match servers.iter_mut().find(|(other, _)| *other == server) {
-                Some((_, said)) => *said = snapshot,
+                Some((_, last_snapshot)) => *last_snapshot = snapshot,
                 None => servers.push((server, snapshot)),
             }
             return;
@@ -85,7 +85,7 @@ impl RoomIndex {
     /// Ends the snapshot of a server, and removes the rooms that were not in it.
     pub(crate) fn end(&mut self, server: ServerKey, out: &mut Vec<RoomEvent>) {
         let snapshot = self.snapshots.get(&server).copied().unwrap_or(0);
-        self.forget(|(other, said)| other == server && said != snapshot, out);
+        self.forget(|(other, last_snapshot)| other == server && last_snapshot != snapshot, out);
     }
 
     /// Removes a server with all its rooms.
@@ -133,54 +133,54 @@ mod tests {
 
     #[test]
     fn a_room_opens_with_the_first_node_and_closes_with_the_last() {
-        let (mut open, mut out) = (RoomIndex::new(10), Vec::new());
-        open.add(1, "/", "r", &mut out);
-        open.add(2, "/", "r", &mut out);
-        open.add(1, "/chat", "r", &mut out);
-        open.remove(1, "/", "r", &mut out);
-        open.remove(1, "/", "r", &mut out);
+        let (mut index, mut out) = (RoomIndex::new(10), Vec::new());
+        index.add(1, "/", "r", &mut out);
+        index.add(2, "/", "r", &mut out);
+        index.add(1, "/chat", "r", &mut out);
+        index.remove(1, "/", "r", &mut out);
+        index.remove(1, "/", "r", &mut out);
         assert_eq!(std::mem::take(&mut out), [opened("/", "r"), opened("/chat", "r")]);
-        open.gone(2, &mut out);
+        index.gone(2, &mut out);
         assert_eq!(std::mem::take(&mut out), [closed("/", "r")]);
-        open.remove(1, "/chat", "r", &mut out);
-        assert_eq!((std::mem::take(&mut out), open.rooms), (vec![closed("/chat", "r")], 0));
-        assert!(open.namespaces.is_empty());
+        index.remove(1, "/chat", "r", &mut out);
+        assert_eq!((std::mem::take(&mut out), index.rooms), (vec![closed("/chat", "r")], 0));
+        assert!(index.namespaces.is_empty());
     }
 
     #[test]
-    fn what_a_snapshot_repeats_makes_no_noise() {
-        let (mut open, mut out) = (RoomIndex::new(10), Vec::new());
-        open.add(1, "/", "stays", &mut out);
-        open.add(1, "/", "goes", &mut out);
+    fn rooms_that_a_snapshot_repeats_cause_no_events() {
+        let (mut index, mut out) = (RoomIndex::new(10), Vec::new());
+        index.add(1, "/", "stays", &mut out);
+        index.add(1, "/", "goes", &mut out);
         out.clear();
-        open.begin(1);
-        open.add(1, "/", "goes", &mut out);
+        index.begin(1);
+        index.add(1, "/", "goes", &mut out);
         // The link broke and came back.
-        open.begin(1);
-        open.add(1, "/", "stays", &mut out);
-        open.add(1, "/", "new", &mut out);
+        index.begin(1);
+        index.add(1, "/", "stays", &mut out);
+        index.add(1, "/", "new", &mut out);
         assert_eq!(out, [opened("/", "new")]);
-        open.end(1, &mut out);
-        open.end(1, &mut out);
+        index.end(1, &mut out);
+        index.end(1, &mut out);
         assert_eq!(out, [opened("/", "new"), closed("/", "goes")]);
     }
 
     #[test]
-    fn beyond_the_limit_rooms_are_counted_and_nothing_is_said_of_them() {
-        let (mut open, mut out) = (RoomIndex::new(1), Vec::new());
-        open.add(1, "/", "a", &mut out);
-        open.add(1, "/", "b", &mut out);
-        open.add(2, "/", "a", &mut out);
-        open.remove(1, "/", "b", &mut out);
-        assert_eq!((open.refused, out.len()), (1, 1));
-        open.gone(1, &mut out);
-        open.gone(2, &mut out);
-        open.add(2, "/", "b", &mut out);
+    fn rooms_over_the_limit_are_counted_and_cause_no_events() {
+        let (mut index, mut out) = (RoomIndex::new(1), Vec::new());
+        index.add(1, "/", "a", &mut out);
+        index.add(1, "/", "b", &mut out);
+        index.add(2, "/", "a", &mut out);
+        index.remove(1, "/", "b", &mut out);
+        assert_eq!((index.refused, out.len()), (1, 1));
+        index.gone(1, &mut out);
+        index.gone(2, &mut out);
+        index.add(2, "/", "b", &mut out);
         assert_eq!(out, [opened("/", "a"), closed("/", "a"), opened("/", "b")]);
     }
 
     #[derive(Debug, Clone)]
-    enum Delta {
+    enum Step {
         Begin(ServerKey),
         Add(ServerKey, u8, u8),
         Remove(ServerKey, u8, u8),
@@ -188,15 +188,15 @@ mod tests {
         Gone(ServerKey),
     }
 
-    fn random_step(random: &mut Unstructured<'_>) -> Result<Delta> {
+    fn random_step(random: &mut Unstructured<'_>) -> Result<Step> {
         let node = random.int_in_range(0..=2)?;
         let (ns, room) = (random.int_in_range(0..=1)?, random.int_in_range(0..=3)?);
         Ok(match random.int_in_range(0..=11)? {
-            0 => Delta::Begin(node),
-            1..7 => Delta::Add(node, ns, room),
-            7..10 => Delta::Remove(node, ns, room),
-            10 => Delta::End(node),
-            _ => Delta::Gone(node),
+            0 => Step::Begin(node),
+            1..7 => Step::Add(node, ns, room),
+            7..10 => Step::Remove(node, ns, room),
+            10 => Step::End(node),
+            _ => Step::Gone(node),
         })
     }
 
@@ -206,34 +206,34 @@ mod tests {
     #[derive(Default)]
     struct Model {
         rooms: Rooms,
-        said: BTreeMap<ServerKey, BTreeSet<(String, String)>>,
+        snapshot: BTreeMap<ServerKey, BTreeSet<(String, String)>>,
     }
 
     impl Model {
-        fn apply(&mut self, step: &Delta, max_rooms: usize) {
+        fn apply(&mut self, step: &Step, max_rooms: usize) {
             let name = |ns: u8, room: u8| (format!("/{ns}"), format!("r{room}"));
             match *step {
-                Delta::Begin(node) => _ = self.said.insert(node, BTreeSet::new()),
-                Delta::Add(node, ns, room) => {
+                Step::Begin(node) => _ = self.snapshot.insert(node, BTreeSet::new()),
+                Step::Add(node, ns, room) => {
                     let name = name(ns, room);
                     if self.rooms.len() < max_rooms || self.rooms.contains_key(&name) {
                         self.rooms.entry(name.clone()).or_default().insert(node);
-                        self.said.entry(node).and_modify(|said| _ = said.insert(name));
+                        self.snapshot.entry(node).and_modify(|snapshot| _ = snapshot.insert(name));
                     }
                 }
-                Delta::Remove(node, ns, room) => {
+                Step::Remove(node, ns, room) => {
                     self.rooms.entry(name(ns, room)).and_modify(|nodes| _ = nodes.remove(&node));
                 }
-                Delta::End(node) => {
-                    let Some(said) = self.said.remove(&node) else { return };
+                Step::End(node) => {
+                    let Some(snapshot) = self.snapshot.remove(&node) else { return };
                     for (name, nodes) in &mut self.rooms {
-                        if !said.contains(name) {
+                        if !snapshot.contains(name) {
                             nodes.remove(&node);
                         }
                     }
                 }
-                Delta::Gone(node) => {
-                    self.said.remove(&node);
+                Step::Gone(node) => {
+                    self.snapshot.remove(&node);
                     self.rooms.values_mut().for_each(|nodes| _ = nodes.remove(&node));
                 }
             }
@@ -245,7 +245,7 @@ mod tests {
     fn agrees_with_a_plain_model() {
         cases(256, |random| {
             let max_rooms = *random.choose(&[3, 100])?;
-            let (mut open, mut model) = (RoomIndex::new(max_rooms), Model::default());
+            let (mut index, mut model) = (RoomIndex::new(max_rooms), Model::default());
             for _ in 0..random.int_in_range(0..=199)? {
                 let step = random_step(random)?;
                 let before: BTreeSet<_> = model.rooms.keys().cloned().collect();
@@ -256,20 +256,20 @@ mod tests {
                 expected.extend(before.difference(&after).map(|(ns, room)| closed(ns, room)));
                 let mut out = Vec::new();
                 match step {
-                    Delta::Begin(node) => open.begin(node),
-                    Delta::Add(node, ns, room) => {
-                        open.add(node, &format!("/{ns}"), &format!("r{room}"), &mut out);
+                    Step::Begin(node) => index.begin(node),
+                    Step::Add(node, ns, room) => {
+                        index.add(node, &format!("/{ns}"), &format!("r{room}"), &mut out);
                     }
-                    Delta::Remove(node, ns, room) => {
-                        open.remove(node, &format!("/{ns}"), &format!("r{room}"), &mut out);
+                    Step::Remove(node, ns, room) => {
+                        index.remove(node, &format!("/{ns}"), &format!("r{room}"), &mut out);
                     }
-                    Delta::End(node) => open.end(node, &mut out),
-                    Delta::Gone(node) => open.gone(node, &mut out),
+                    Step::End(node) => index.end(node, &mut out),
+                    Step::Gone(node) => index.gone(node, &mut out),
                 }
                 out.sort_by_key(|event| format!("{event:?}"));
                 expected.sort_by_key(|event| format!("{event:?}"));
                 assert_eq!(out, expected);
-                assert_eq!(open.rooms, after.len());
+                assert_eq!(index.rooms, after.len());
             }
             Ok(())
         });

@@ -23,7 +23,7 @@ const ALL: &str = "!rooms";
 /// The most rooms in a watch. Further rooms are left out, which is logged. Cost: about 100 bytes for each room.
 const MAX_ROOMS: usize = 4_000_000;
 /// The most events that wait for the listener. If there are more, the watch takes no further answers until the listener has taken some.
-const WAITING: usize = 256;
+const EVENT_BUFFER: usize = 256;
 
 /// An answer of a server. The index of the variant is on the wire, so new variants go to the end.
 #[derive(Debug, Serialize, Deserialize)]
@@ -46,26 +46,27 @@ impl Presence {
     /// Answers a request of a watch until the watch ends.
     pub(in crate::engine) async fn serve_rooms(self: Arc<Self>, reply: Reply) {
         // Encoding cannot fail, because each part is far below the limit of an answer.
-        let tell = async |told: RoomUpdate<'_>| reply.answer(encode_body(&told).unwrap_or_default()).await;
-        'anew: loop {
+        let send =
+            async |update: RoomUpdate<'_>| reply.answer(encode_body(&update).unwrap_or_default()).await;
+        'snapshot: loop {
             // Listens before it lists the rooms, so that no change is missed.
             let mut events = self.router.room_events.listen();
-            tell(RoomUpdate::Begin).await;
+            send(RoomUpdate::Begin).await;
             for (ns, adapter) in self.adapters.all() {
                 let rooms = adapter.rooms();
                 for rooms in parts(rooms.iter().map(|room| &**room).collect()) {
-                    tell(RoomUpdate::Rooms { ns: &ns, rooms }).await;
+                    send(RoomUpdate::Rooms { ns: &ns, rooms }).await;
                 }
             }
-            tell(RoomUpdate::End).await;
+            send(RoomUpdate::End).await;
             while let Some(event) = events.recv().await {
                 match &event {
                     RoomEvent::RoomCreated { ns, room } => {
-                        tell(RoomUpdate::Rooms { ns, rooms: vec![room] }).await
+                        send(RoomUpdate::Rooms { ns, rooms: vec![room] }).await
                     }
-                    RoomEvent::RoomDeleted { ns, room } => tell(RoomUpdate::Deleted { ns, room }).await,
+                    RoomEvent::RoomDeleted { ns, room } => send(RoomUpdate::Deleted { ns, room }).await,
                     // The watch was too slow, and some changes were dropped.
-                    RoomEvent::Missed(_) => continue 'anew,
+                    RoomEvent::Missed(_) => continue 'snapshot,
                     _ => {}
                 }
             }
@@ -93,7 +94,7 @@ impl RoomWatch {
 
 /// Makes a watch, and the future that keeps it up to date. The caller runs this future until the server stops.
 pub(crate) fn watch(rpc: &Arc<Rpc>) -> (RoomWatch, impl Future<Output = ()> + Send + use<>) {
-    let (listener, events) = mpsc::channel(WAITING);
+    let (listener, events) = mpsc::channel(EVENT_BUFFER);
     let rooms = Mutex::new(RoomIndex::new(MAX_ROOMS));
     let watcher = Arc::new(Watcher { rpc: Arc::clone(rpc), sources: Sources::default(), rooms, listener });
     let task = async move {
@@ -125,10 +126,10 @@ impl ClusterSubscription for Watcher {
 
     async fn ask(self: &Arc<Self>, source: &Source<()>) {
         // If this server has reached its limit of requests, it asks again after the pause.
-        let ask = OutgoingRequest::to_instance(Op::WatchRooms, ALL, source.peer.as_ref());
-        let Ok(mut asked) = self.rpc.request(ask, None, &Bytes::new()) else { return };
-        while let Some((_, told)) = asked.next(|body| Ok::<_, FrameError>(body.clone())).await {
-            if let Err(error) = self.change(|rooms, out| apply(rooms, source.key, &told, out)).await {
+        let request = OutgoingRequest::to_instance(Op::WatchRooms, ALL, source.peer.as_ref());
+        let Ok(mut responses) = self.rpc.request(request, None, &Bytes::new()) else { return };
+        while let Some((_, body)) = responses.next(|body| Ok::<_, FrameError>(body.clone())).await {
+            if let Err(error) = self.change(|rooms, out| apply(rooms, source.key, &body, out)).await {
                 let (node, peer) = (&self.rpc.router.id, &source.id);
                 tracing::warn!(%node, %peer, %error, "the rooms of another server cannot be decoded: asking again");
                 return;
@@ -163,16 +164,18 @@ impl Watcher {
 
 /// Applies an answer of a server. Fails if it cannot be decoded.
 pub(crate) fn apply(
-    open: &mut RoomIndex,
+    index: &mut RoomIndex,
     server: ServerKey,
     body: &[u8],
     out: &mut Vec<RoomEvent>,
 ) -> Result<(), FrameError> {
     match decode_body(body)? {
-        RoomUpdate::Begin => open.begin(server),
-        RoomUpdate::Rooms { ns, rooms } => rooms.into_iter().for_each(|room| open.add(server, ns, room, out)),
-        RoomUpdate::End => open.end(server, out),
-        RoomUpdate::Deleted { ns, room } => open.remove(server, ns, room, out),
+        RoomUpdate::Begin => index.begin(server),
+        RoomUpdate::Rooms { ns, rooms } => {
+            rooms.into_iter().for_each(|room| index.add(server, ns, room, out))
+        }
+        RoomUpdate::End => index.end(server, out),
+        RoomUpdate::Deleted { ns, room } => index.remove(server, ns, room, out),
     }
     Ok(())
 }

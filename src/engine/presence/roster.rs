@@ -40,13 +40,13 @@ pub(crate) struct Change {
 pub(crate) struct Changes<K>(HashMap<K, Change>);
 
 impl<K: Hash + Eq> Changes<K> {
-    pub(crate) fn add(&mut self, client: K, step: Delta) {
-        match (self.0.entry(client), step) {
-            (Entry::Occupied(place), Delta::Left) if place.get().is_new => _ = place.remove(),
-            (place, Delta::Left) => _ = place.insert(Change { has_left: true, ..Change::default() }),
-            (place, Delta::Here(record)) => place.or_default().now = Some(record),
-            (place, Delta::Came(record)) => {
-                place.or_insert(Change { is_new: true, ..Change::default() }).now = Some(record);
+    pub(crate) fn add(&mut self, client: K, delta: Delta) {
+        match (self.0.entry(client), delta) {
+            (Entry::Occupied(entry), Delta::Left) if entry.get().is_new => _ = entry.remove(),
+            (entry, Delta::Left) => _ = entry.insert(Change { has_left: true, ..Change::default() }),
+            (entry, Delta::Here(record)) => entry.or_default().now = Some(record),
+            (entry, Delta::Came(record)) => {
+                entry.or_insert(Change { is_new: true, ..Change::default() }).now = Some(record);
             }
         }
     }
@@ -58,16 +58,16 @@ impl<K: Hash + Eq> Changes<K> {
 }
 
 impl Changes<Arc<str>> {
-    /// Takes all changes, to report them to another server. If `is_list` is true, they are a list of all clients.
-    pub(crate) fn to_wire(&mut self, watch: u32, is_list: bool) -> RoomChange {
+    /// Takes all changes, to report them to another server. If `is_snapshot` is true, they are a list of all clients.
+    pub(crate) fn to_wire(&mut self, watch: u32, is_snapshot: bool) -> RoomChange {
         let (mut left, mut here) = (Vec::new(), Vec::new());
         for (id, change) in self.take() {
-            if change.has_left && !is_list {
+            if change.has_left && !is_snapshot {
                 left.push(id.to_string());
             }
             here.extend(change.now.map(Arc::unwrap_or_clone));
         }
-        RoomChange { watch, is_first: is_list, is_last: is_list, size: 0, left, here }
+        RoomChange { watch, is_first: is_snapshot, is_last: is_snapshot, size: 0, left, here }
     }
 }
 
@@ -87,7 +87,7 @@ pub(crate) struct Roster {
 struct OnServer {
     clients: HashMap<Arc<str>, Arc<SocketRecord>>,
     /// Set while a new list of all clients arrives: clients of the last list that were not named yet.
-    unnamed: Option<HashSet<Arc<str>>>,
+    unconfirmed: Option<HashSet<Arc<str>>>,
     /// Whether a whole list, or a number of clients, has arrived.
     is_known: bool,
     size: u64,
@@ -108,7 +108,7 @@ impl Roster {
         let (on_server, mut left_out) = (self.servers.entry(server).or_default(), 0);
         on_server.size = change.size;
         if change.is_first {
-            on_server.unnamed = Some(on_server.clients.keys().cloned().collect());
+            on_server.unconfirmed = Some(on_server.clients.keys().cloned().collect());
         }
         for id in &change.left {
             if let Some((id, _)) = on_server.clients.remove_entry(&**id) {
@@ -117,8 +117,8 @@ impl Roster {
             }
         }
         for record in change.here {
-            if let Some(unnamed) = &mut on_server.unnamed {
-                unnamed.remove(&*record.id);
+            if let Some(unconfirmed) = &mut on_server.unconfirmed {
+                unconfirmed.remove(&*record.id);
             }
             let is_new = !on_server.clients.contains_key(&*record.id);
             if is_new && self.clients >= self.max_clients {
@@ -132,7 +132,7 @@ impl Roster {
         }
         if change.is_last {
             on_server.is_known = true;
-            for id in on_server.unnamed.take().into_iter().flatten() {
+            for id in on_server.unconfirmed.take().into_iter().flatten() {
                 if on_server.clients.remove(&id).is_some() {
                     self.clients -= 1;
                     changed((server, id), Delta::Left);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_and_leaves_between_two_looks_needs_no_memory() {
+    fn a_client_that_joins_and_leaves_between_two_reads_needs_no_memory() {
         let mut changes = Changes::default();
         changes.add(0, Delta::Left);
         for client in 1..1000 {
@@ -196,12 +196,12 @@ mod tests {
         let mut apply = |server, left: &[&str], here: &[&str]| {
             let left = left.iter().map(|id| id.to_string()).collect();
             let here = here.iter().map(|id| record(id)).collect();
-            let mut steps = Vec::new();
+            let mut deltas = Vec::new();
             let change = RoomChange { left, here, ..RoomChange::default() };
-            let left_out = room.apply(server, change, |(server, id), step| {
-                steps.push((server, id.to_string(), step != Delta::Left));
+            let left_out = room.apply(server, change, |(server, id), delta| {
+                deltas.push((server, id.to_string(), delta != Delta::Left));
             });
-            (left_out, steps)
+            (left_out, deltas)
         };
         let is = |server, id: &str, is_here| (server, id.to_owned(), is_here);
         assert_eq!(apply(1, &[], &["a", "b", "c"]), (1, vec![is(1, "a", true), is(1, "b", true)]));

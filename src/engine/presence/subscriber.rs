@@ -52,8 +52,8 @@ impl ClusterSubscription for Presence {
 impl Presence {
     /// Follows every server from the first watch on. Runs until this server stops. Dropping the future ends all watches.
     pub(crate) async fn run_subscriber(self: Arc<Self>) {
-        let _over = ShutdownGuard(Arc::clone(&self));
-        self.watches.begun.notified().await;
+        let _guard = ShutdownGuard(Arc::clone(&self));
+        self.watches.first_watch.notified().await;
         subscribe_to_all(&self).await;
     }
 
@@ -66,31 +66,31 @@ impl Presence {
         self.watched().iter().for_each(|room| room.wake());
     }
 
-    /// All rooms that are watched. Clears `news`, which from now on has the changes since this call.
-    fn watched_rooms(&self, news: &PendingWatches) -> Rooms {
+    /// All rooms that are watched. Clears `pending`, which from now on has the changes since this call.
+    fn watched_rooms(&self, pending: &PendingWatches) -> Rooms {
         let table = self.watches.table.lock();
-        news.rooms.lock().clear();
+        pending.rooms.lock().clear();
         table.rooms.iter().map(|(number, room)| (*number, Some(Arc::clone(room)))).collect()
     }
 
     /// Watches the rooms on a server until the request ends, for example because messages were lost.
     async fn watch(self: &Arc<Self>, source: &Source<PendingWatches>) {
-        let (peer, news) = (source.peer.as_ref(), &source.own);
+        let (peer, pending) = (source.peer.as_ref(), &source.own);
         // If this server has reached its limit of requests, it asks again after the pause.
-        let Ok(mut asked) =
+        let Ok(mut responses) =
             self.rpc.request(OutgoingRequest::to_instance(Op::WatchClients, ALL, peer), None, &Bytes::new())
         else {
             return;
         };
-        if !asked.missing.is_empty() {
+        if !responses.missing.is_empty() {
             // The server cannot be reached.
             return;
         }
-        self.send_watch_changes(peer, &asked, self.watched_rooms(news));
+        self.send_watch_changes(peer, &responses, self.watched_rooms(pending));
         loop {
             tokio::select! {
-                answer = asked.next(|body| Ok::<_, FrameError>(body.clone())) => {
-                    let Some((server, body)) = answer else { return };
+                response = responses.next(|body| Ok::<_, FrameError>(body.clone())) => {
+                    let Some((server, body)) = response else { return };
                     match decode_body::<Vec<RoomChange>>(&body) {
                         Ok(changes) => changes.into_iter().for_each(|change| self.apply_change(source.key, change)),
                         Err(error) => {
@@ -100,17 +100,22 @@ impl Presence {
                         }
                     }
                 }
-                () = news.wake.notified() => {
+                () = pending.wake.notified() => {
                     sleep(GATHER / 10).await;
-                    let rooms = std::mem::take(&mut *news.rooms.lock());
-                    self.send_watch_changes(peer, &asked, rooms);
+                    let rooms = std::mem::take(&mut *pending.rooms.lock());
+                    self.send_watch_changes(peer, &responses, rooms);
                 }
             }
         }
     }
 
     /// Tells a server which rooms are watched from now on, and which are not watched any more.
-    fn send_watch_changes(self: &Arc<Self>, peer: Option<&Arc<Peer>>, asked: &ResponseStream, rooms: Rooms) {
+    fn send_watch_changes(
+        self: &Arc<Self>,
+        peer: Option<&Arc<Peer>>,
+        responses: &ResponseStream,
+        rooms: Rooms,
+    ) {
         // Ends first, because the other server limits the number of watches.
         let (begins, ends): (Vec<_>, Vec<_>) = rooms.iter().partition(|(_, room)| room.is_some());
         let changes = ends.into_iter().chain(begins).map(|(watch, room)| match room {
@@ -122,7 +127,7 @@ impl Presence {
         });
         for changes in parts(changes.collect()) {
             let mut payload = BytesMut::new();
-            payload.put_u64_le(asked.id);
+            payload.put_u64_le(responses.id);
             payload.put(encode_body(&changes).unwrap_or_default());
             // If the server does not get the command, the request that it belongs to ends, too.
             let _ = self

@@ -28,9 +28,9 @@ pub(crate) struct Watches {
     /// The servers that are followed. Empty before the first watch. Never locked before `table`.
     pub(in crate::engine) sources: Sources<PendingWatches>,
     /// Wakes the task at the first watch.
-    pub(super) begun: Notify,
+    pub(super) first_watch: Notify,
     /// Set when this server has stopped.
-    is_over: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
 #[derive(Default)]
@@ -88,7 +88,7 @@ pub(super) struct WatchedRoom {
     pub(super) only_size: bool,
     state: Mutex<State>,
     /// Wakes the users that wait for the first lists.
-    heard: Notify,
+    snapshot_arrived: Notify,
 }
 
 struct State {
@@ -107,9 +107,9 @@ impl WatchedRoom {
     fn change<T>(&self, change: impl FnOnce(&mut Roster, &mut dyn FnMut(ClientKey, Delta)) -> T) -> T {
         let mut state = self.state.lock();
         let State { roster, users } = &mut *state;
-        let changed = change(roster, &mut |client, step| {
+        let changed = change(roster, &mut |client, delta| {
             for user in users.iter() {
-                user.changes.lock().add(client.clone(), step.clone());
+                user.changes.lock().add(client.clone(), delta.clone());
             }
         });
         users.iter().for_each(|user| user.wake.notify_one());
@@ -123,7 +123,7 @@ impl WatchedRoom {
 
     /// Wakes the users that wait for the first lists. Needed after each new list, and when a server has gone.
     pub(super) fn wake(&self) {
-        self.heard.notify_waiters();
+        self.snapshot_arrived.notify_waiters();
     }
 }
 
@@ -133,7 +133,7 @@ pub(super) struct ShutdownGuard(pub(super) Arc<Presence>);
 impl Drop for ShutdownGuard {
     fn drop(&mut self) {
         let watches = &self.0.watches;
-        watches.is_over.store(true, Ordering::Release);
+        watches.is_stopped.store(true, Ordering::Release);
         let rooms: Vec<_> = watches.table.lock().rooms.values().cloned().collect();
         for room in rooms {
             room.wake();
@@ -166,10 +166,10 @@ impl Drop for PresenceWatch {
 impl PresenceWatch {
     /// Waits for changes. Returns false if this server has stopped. Cancel safe.
     pub(crate) async fn changed(&self) -> bool {
-        if !self.presence.watches.is_over.load(Ordering::Acquire) {
+        if !self.presence.watches.is_stopped.load(Ordering::Acquire) {
             self.user.wake.notified().await;
         }
-        !self.presence.watches.is_over.load(Ordering::Acquire)
+        !self.presence.watches.is_stopped.load(Ordering::Acquire)
     }
 
     /// Takes the changes since the last call. The first ones are the clients in the room.
@@ -190,9 +190,9 @@ impl PresenceWatch {
     /// Waits until the clients on all servers are known, but not longer than `timeout`, and not for servers that are unreachable. Returns
     /// the servers whose clients are not known.
     pub(crate) async fn complete(&self, timeout: Duration) -> Vec<NodeId> {
-        let answers =
+        let responds =
             |peer: &Arc<Peer>| peer.state() != LinkState::Unreachable && !peer.lacks(Extension::Presence);
-        let is_awaited = |peer: &Option<Arc<Peer>>| peer.as_ref().is_none_or(answers);
+        let is_awaited = |peer: &Option<Arc<Peer>>| peer.as_ref().is_none_or(responds);
         let missing = || {
             let (sources, state) = (self.presence.watches.sources.all(), self.watched.state.lock());
             let missing = sources.iter().filter(|source| !state.roster.knows(source.key));
@@ -202,13 +202,13 @@ impl PresenceWatch {
         };
         let complete = async {
             loop {
-                let mut heard = std::pin::pin!(self.watched.heard.notified());
-                heard.as_mut().enable();
+                let mut snapshot_arrived = std::pin::pin!(self.watched.snapshot_arrived.notified());
+                snapshot_arrived.as_mut().enable();
                 let (missing, awaited) = missing();
-                if !awaited.contains(&true) || self.presence.watches.is_over.load(Ordering::Acquire) {
+                if !awaited.contains(&true) || self.presence.watches.is_stopped.load(Ordering::Acquire) {
                     return missing;
                 }
-                heard.await;
+                snapshot_arrived.await;
             }
         };
         let active = Arc::clone(&self.presence.router.clock.active);
@@ -237,9 +237,9 @@ impl Presence {
             self.watches.sources.add_new(&self.rpc);
         }
         let (user, name) = (Arc::<User>::default(), (Arc::clone(ns), Arc::<str>::from(room), only_size));
-        let known = table.numbers.get(&name).and_then(|number| table.rooms.get(number)).cloned();
+        let existing = table.numbers.get(&name).and_then(|number| table.rooms.get(number)).cloned();
         let long_names = table.long_names + self.long_name(room);
-        let watched = match known {
+        let watched = match existing {
             Some(watched) => watched,
             None if table.rooms.len() >= MAX_WATCHES || long_names > MAX_LONG_NAMES => {
                 count(&self.router.counters.watches_refused, 1);
@@ -248,7 +248,8 @@ impl Presence {
             None => {
                 let state = Mutex::new(State { roster: Roster::new(MAX_CLIENTS), users: Vec::new() });
                 let (number, (ns, room, _)) = (table.next_number(), name.clone());
-                let watched = WatchedRoom { number, ns, room, only_size, state, heard: Notify::new() };
+                let watched =
+                    WatchedRoom { number, ns, room, only_size, state, snapshot_arrived: Notify::new() };
                 let watched = Arc::new(watched);
                 table.rooms.insert(number, Arc::clone(&watched));
                 table.numbers.insert(name, number);
@@ -266,7 +267,7 @@ impl Presence {
             user.wake.notify_one();
             state.users.push(Arc::clone(&user));
         }
-        self.watches.begun.notify_one();
+        self.watches.first_watch.notify_one();
         Some(PresenceWatch { presence: Arc::clone(self), watched, user })
     }
 

@@ -16,7 +16,7 @@ use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
 use crate::rooms::RoomMap;
 
 /// How long clients wait for all servers. Then they get the messages of those that have answered.
-const PATIENCE_MS: u64 = 300;
+const PARTIAL_REPLAY_MS: u64 = 300;
 /// How long `rejoin` waits for the verdict. A crash is noticed within this time.
 const VERDICT_MS: u64 = 3_000;
 /// The pause between two reports of a backfill that waits for a server.
@@ -93,8 +93,8 @@ pub(super) struct Backfill {
     pub(super) queries: Arc<Queries>,
     pub(super) sessions: Vec<SessionId>,
     /// The servers that were alive at the start. They answer for their own messages; all answer for those of other origins.
-    pub(super) asked: Arc<[InstanceId]>,
-    pub(super) unanswered: HashSet<InstanceId>,
+    pub(super) responders: Arc<[InstanceId]>,
+    pub(super) outstanding: HashSet<InstanceId>,
     pub(super) watermark: u64,
     pub(super) losses: RoomMap<Vec<Loss>>,
     /// Whether all sessions get the position.
@@ -106,7 +106,7 @@ pub(super) struct Backfill {
 }
 
 impl Backfill {
-    /// Looks at the answers so far. `silent_ms` says for how long a server has not answered this backfill or an earlier one. `met_late`
+    /// Looks at the answers so far. `silent_ms` says for how long a server has not answered this backfill or an earlier one. `late_origins`
     /// gives the origins without stamps of which this server may lack earlier messages.
     pub(super) fn poll(
         &mut self,
@@ -114,13 +114,13 @@ impl Backfill {
         now: u64,
         now_ms: u64,
         silent_ms: impl Fn(InstanceId) -> u64,
-        met_late: impl FnOnce(&Queries) -> HashSet<InstanceId>,
+        late_origins: impl FnOnce(&Queries) -> HashSet<InstanceId>,
     ) -> Option<Outcome> {
         let awaited: Vec<InstanceId> =
-            self.unanswered.iter().copied().filter(|id| ledger.is_alive(*id)).collect();
+            self.outstanding.iter().copied().filter(|id| ledger.is_alive(*id)).collect();
         if awaited.is_empty() {
-            let has_newcomer = ledger.alive().any(|id| self.asked.binary_search(&id).is_err());
-            if has_newcomer || !self.unanswered.is_empty() {
+            let has_newcomer = ledger.alive().any(|id| self.responders.binary_search(&id).is_err());
+            if has_newcomer || !self.outstanding.is_empty() {
                 return Some(Outcome::Void);
             }
             let (waiting, losses) = (Arc::default(), std::mem::take(&mut self.losses));
@@ -131,15 +131,17 @@ impl Backfill {
                 is_overdue: false,
             })));
         }
-        let is_news = |(at_ms, count)| now_ms >= at_ms + REPORT_MS || count != awaited.len();
-        if awaited.iter().any(|id| silent_ms(*id) < PATIENCE_MS) || !self.reported.is_none_or(is_news) {
+        let is_report_due = |(at_ms, count)| now_ms >= at_ms + REPORT_MS || count != awaited.len();
+        if awaited.iter().any(|id| silent_ms(*id) < PARTIAL_REPLAY_MS)
+            || !self.reported.is_none_or(is_report_due)
+        {
             return None;
         }
         self.reported = Some((now_ms, awaited.len()));
-        let servers = self.unanswered.iter().copied().chain(ledger.recently_ended(now));
-        let mut waiting = met_late(&self.queries);
+        let servers = self.outstanding.iter().copied().chain(ledger.recently_ended(now));
+        let mut waiting = late_origins(&self.queries);
         // A 0.2.0 server also has numbers without stamps, but its own response contains all its messages.
-        self.asked.iter().flat_map(|id| [*id, id.of_events()]).for_each(|id| _ = waiting.remove(&id));
+        self.responders.iter().flat_map(|id| [*id, id.of_events()]).for_each(|id| _ = waiting.remove(&id));
         waiting.extend(servers.flat_map(|id| [id, id.of_events()]));
         Some(Outcome::Progress(Arc::new(Progress {
             waiting: Arc::new(waiting),

@@ -93,7 +93,7 @@ impl SessionState {
             let horizon = if is_for_emitters { Horizon::default() } else { cx.ledger.horizon };
             let is_unknown =
                 || progress.is_complete && catch_up.issuer.is_some_and(|issuer| !cx.vouches_for(issuer));
-            let news = match catch_up.reported {
+            let new_reason = match catch_up.reported {
                 Some(reported) => {
                     // The horizon can grow with every step, so it counts once. After that, the page hears of lost servers as all connected ones do.
                     let is_due = progress.is_complete && !catch_up.is_judged;
@@ -104,11 +104,11 @@ impl SessionState {
                     .or_else(|| is_unknown().then_some(Incomplete::Lost)),
             };
             catch_up.is_judged |= progress.is_complete;
-            catch_up.reason = catch_up.reason.or(news);
+            catch_up.reason = catch_up.reason.or(new_reason);
             room.has_holes |= catch_up.reason.is_some();
-            if news.is_some() && self.version == Version::Current {
+            if new_reason.is_some() && self.version == Version::Current {
                 catch_up.reported = Some(cx.now);
-                self.control.rejoined.insert(room.name.clone(), news);
+                self.control.rejoined.insert(room.name.clone(), new_reason);
             }
             ready.push(*key);
         }
@@ -224,7 +224,7 @@ impl SessionState {
 
     /// Gives the verdict for the rooms whose backfill is complete, and the position for all live rooms.
     fn go_live(&mut self, cx: &Context<'_>) {
-        let mut has_news = false;
+        let mut has_new_live_room = false;
         let renews = std::mem::take(&mut self.wants_checkpoint);
         for (key, room) in &mut self.rooms {
             let is_done = room.progress.as_ref().is_some_and(|progress| progress.is_complete);
@@ -240,7 +240,7 @@ impl SessionState {
                 }
                 continue;
             }
-            (room.stage, room.progress, has_news) = (Stage::Live, None, true);
+            (room.stage, room.progress, has_new_live_room) = (Stage::Live, None, true);
             if let Some(catch_up) = room.catch_up.take() {
                 for waiter in self
                     .waiters
@@ -263,7 +263,7 @@ impl SessionState {
             }
             self.control.live.push(room.name.clone());
         }
-        if has_news || renews {
+        if has_new_live_room || renews {
             self.position = self.position.max(cx.settled);
             self.control.position = Some(Offset { origin: cx.own, number: self.position });
         }

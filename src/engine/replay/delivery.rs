@@ -24,7 +24,7 @@ pub(crate) enum Admission {
     /// The client gets it with its offset. Its membership is older than the message.
     Always,
     /// The client has the message, or gets it from the log later.
-    ReorderBuffer,
+    Held,
 }
 
 impl SessionState {
@@ -33,7 +33,7 @@ impl SessionState {
         let mut admission = Admission::Plain;
         for room in message.rooms().filter_map(|key| self.rooms.get(&key)) {
             if room.range.is_claimed(message.offset) {
-                return Admission::ReorderBuffer;
+                return Admission::Held;
             }
             let is_too_old = is_late && message.stamp < room.range.first_readable();
             admission = match admission {
@@ -47,7 +47,7 @@ impl SessionState {
                 }
                 _ if room.passes(message.offset.origin) && !room.is_resumed => Admission::IfJoined,
                 Admission::IfJoined => Admission::IfJoined,
-                Admission::Plain | Admission::ReorderBuffer => Admission::ReorderBuffer,
+                Admission::Plain | Admission::Held => Admission::Held,
             };
         }
         admission

@@ -64,7 +64,7 @@ pub(super) struct Schedule {
     /// `crashes` at the last call of [`State::refetch`].
     refetch: u64,
     /// The last stamp at which this server ran and had a link to every other one.
-    in_touch: Option<u64>,
+    last_connected: Option<u64>,
     polled_ms: u64,
     expired_ms: u64,
     gap_ms: Option<u64>,
@@ -165,9 +165,9 @@ impl Replay {
     fn tick(self: &Arc<Self>, state: &mut State, now: u64, has_event: bool, fetches: &mut JoinSet<()>) {
         let now_ms = self.router.clock.now_ms();
         // Emitters give up a server that is stalled or cut off, and may end before it is back.
-        let was_absent = state.schedule.in_touch.is_some_and(|stamp| now > stamp + ABSENT_US);
+        let was_absent = state.schedule.last_connected.is_some_and(|stamp| now > stamp + ABSENT_US);
         if !state.ledger.has_unlinked() {
-            state.schedule.in_touch = Some(now);
+            state.schedule.last_connected = Some(now);
             if was_absent {
                 state.refetch();
             }
@@ -193,8 +193,8 @@ impl Replay {
         ready.extend(retries.iter().filter(|(_, (at_ms, _))| *at_ms <= now_ms).map(|(id, _)| *id));
         self.poll_backfills(state, now, now_ms);
         if state.next_backfill_ms() <= now_ms {
-            let (id, asked) = state.begin_backfill(now, now_ms);
-            for server in asked.iter() {
+            let (id, responders) = state.begin_backfill(now, now_ms);
+            for server in responders.iter() {
                 fetches.spawn(Arc::clone(self).fetch(id, *server));
             }
             self.poll_backfills(state, now, now_ms);
@@ -249,7 +249,7 @@ impl Replay {
     fn poll_backfills(&self, state: &mut State, now: u64, now_ms: u64) {
         let mut silent_ms = HashMap::<InstanceId, u64>::default();
         for backfill in state.backfills.values() {
-            for server in &backfill.unanswered {
+            for server in &backfill.outstanding {
                 silent_ms.entry(*server).or_insert(now_ms - backfill.began_ms);
             }
         }
@@ -264,7 +264,7 @@ impl Replay {
                 now,
                 now_ms,
                 |server| silent_ms[&server],
-                |queries| state.met_late(queries),
+                |queries| state.late_origins(queries),
             );
             if !outcome.is_some_and(|outcome| state.report(id, &backfill, &outcome)) {
                 state.backfills.insert(id, backfill);
@@ -301,11 +301,11 @@ impl State {
     }
 
     /// The origins without stamps that have sent to this server, or to these rooms, unless their first message has come here.
-    fn met_late(&self, queries: &Queries) -> HashSet<InstanceId> {
+    fn late_origins(&self, queries: &Queries) -> HashSet<InstanceId> {
         let newest = queries.keys().flat_map(|room| self.log.lists(*room)).filter_map(|list| list.newest());
         let logged = newest.filter(|offset| offset.stamp().is_none()).map(|offset| offset.origin);
         logged
-            .chain(self.met.iter().copied())
+            .chain(self.known_origins.iter().copied())
             .filter(|origin| !self.known_from_first.contains(origin))
             .collect()
     }
@@ -332,10 +332,10 @@ impl State {
         // Servers learn of new and ended ones through backfills, and only a backfill notices a silent one.
         let has_single_copies =
             self.ledger.horizon.single_copy_until > schedule.single_copy_until && self.ledger.has_replica();
-        let news_ms = (self.ledger.version != schedule.version || has_single_copies)
+        let change_ms = (self.ledger.version != schedule.version || has_single_copies)
             .then(|| schedule.last_backfill_ms + 10 * schedule.servers);
         let due_ms =
-            [schedule.backfill_ms, news_ms].into_iter().flatten().fold(self.next_checkpoint_ms(), u64::min);
+            [schedule.backfill_ms, change_ms].into_iter().flatten().fold(self.next_checkpoint_ms(), u64::min);
         let pause_ms = BACKFILL_PAUSE_MS + schedule.servers / 4 + 4 * self.backfills.len() as u64;
         due_ms.max(if schedule.last_backfill == 0 { 0 } else { schedule.last_backfill_ms + pause_ms })
     }
@@ -352,23 +352,23 @@ impl State {
             schedule.checkpoint = Some((now_ms, now));
         }
         let (id, sessions) = (schedule.last_backfill, Vec::from_iter(std::mem::take(&mut schedule.due)));
-        let mut asked: Vec<InstanceId> = self.ledger.alive().collect();
-        asked.sort_unstable();
+        let mut responders: Vec<InstanceId> = self.ledger.alive().collect();
+        responders.sort_unstable();
         let backfill = Backfill {
             began_ms: now_ms,
             queries: Arc::new(self.queries(id, &sessions)),
             sessions,
-            unanswered: asked.iter().copied().collect(),
-            asked: asked.into(),
+            outstanding: responders.iter().copied().collect(),
+            responders: responders.into(),
             watermark: self.watermark(now),
             losses: Default::default(),
             is_checkpoint,
             crashes: self.ledger.crashes,
             reported: None,
         };
-        let asked = Arc::clone(&backfill.asked);
+        let responders = Arc::clone(&backfill.responders);
         self.backfills.insert(id, backfill);
-        (id, asked)
+        (id, responders)
     }
 
     /// Assigns the due rooms of some sessions to a backfill, and returns what it has to fetch.
@@ -382,7 +382,7 @@ impl State {
             let Some(session) = self.sessions.get_mut(id) else { continue };
             let local = session.target.local_origin();
             for (key, room) in session.rooms.iter_mut().filter(|(_, room)| room.stage == Stage::Due) {
-                room.stage = Stage::Asked(backfill);
+                room.stage = Stage::Requested(backfill);
                 if room.catch_up.is_some() {
                     room.follow_log(*key, &self.log, local);
                     add(&session.ns, *key, &room.range);
@@ -408,7 +408,7 @@ impl State {
     fn report(&mut self, id: u64, backfill: &Backfill, outcome: &Outcome) -> bool {
         for session_id in &backfill.sessions {
             let Some(session) = self.sessions.get_mut(session_id) else { continue };
-            for room in session.rooms.values_mut().filter(|room| room.stage == Stage::Asked(id)) {
+            for room in session.rooms.values_mut().filter(|room| room.stage == Stage::Requested(id)) {
                 match outcome {
                     Outcome::Progress(progress) => room.progress = Some(Arc::clone(progress)),
                     Outcome::Void => room.stage = Stage::Due,

@@ -122,17 +122,17 @@ impl Replay {
         loop {
             let needed = self.with_state(|state, _| {
                 let backfill = state.backfills.get(&id).filter(|_| state.ledger.is_alive(server))?;
-                Some((Arc::clone(&backfill.queries), Arc::clone(&backfill.asked)))
+                Some((Arc::clone(&backfill.queries), Arc::clone(&backfill.responders)))
             });
-            let Some((queries, asked)) = needed else { return };
+            let Some((queries, responders)) = needed else { return };
             let peer =
                 self.router.peers().into_iter().find(|peer| !peer.is_dead() && instance_of(peer) == server);
             if let Some(peer) = peer.filter(|peer| peer.link().is_some())
-                && let Some(fetched) = self.fetch_queries(&peer, &queries, &asked).await
+                && let Some(fetched) = self.fetch_queries(&peer, &queries, &responders).await
             {
                 let mut state = self.state.lock();
                 let Some(backfill) = state.backfills.get_mut(&id) else { return };
-                backfill.unanswered.remove(&server);
+                backfill.outstanding.remove(&server);
                 backfill.watermark = backfill.watermark.min(fetched.watermark.unwrap_or(u64::MAX));
                 for (room, loss) in fetched.losses {
                     backfill.losses.entry(room).or_default().push(loss);
@@ -168,9 +168,9 @@ impl Replay {
             kind,
         });
         let (names, to) = (smallvec![REQUEST], everyone(ns.path(), PayloadKind::Native));
-        let ask =
+        let outgoing =
             OutgoingRequest { op: Op::ServerEvent, names, to, targets: Targets::Instance(peer), here: false };
-        self.rpc.request(ask, Some(self.link.resume_window), &encode_body(&request).ok()?).ok()
+        self.rpc.request(outgoing, Some(self.link.resume_window), &encode_body(&request).ok()?).ok()
     }
 
     /// Responds to a request of another server.
@@ -184,7 +184,7 @@ impl Replay {
             return self.report_gap(&mut state);
         }
         if let Kind::Earlier(origin) = kind {
-            if state.meet(origin) {
+            if state.mark_known(origin) {
                 return self.fetch_earlier(&mut state, origin);
             }
             // A later message has come first, and the backfill for it may have overtaken earlier ones on their way to other servers.
@@ -198,7 +198,7 @@ impl Replay {
             state.ledger.set_linked(id, is_linked(from), now);
             state.ledger.describe(id, Some(keeps), None);
             state.ledger.merge_horizon(id, horizon);
-            if has_strays && state.meet(id) {
+            if has_strays && state.mark_known(id) {
                 state.refetch();
             }
             if was_apart && state.was_apart_from(from, self.time_ms()) && state.ledger.diverge(id, now) {
@@ -276,13 +276,13 @@ impl Replay {
         self: &Arc<Self>,
         peer: &Arc<Peer>,
         queries: &Queries,
-        asked: &[InstanceId],
+        responders: &[InstanceId],
     ) -> Option<Fetched> {
         let mut fetched = Fetched::default();
         if peer.lacks(Extension::Replay) {
             // An empty request is the barrier.
             self.fetch_once(peer, &[], Some(Vec::new()), &mut fetched).await?;
-            self.fetch_legacy(peer, queries, asked, &mut fetched).await?;
+            self.fetch_legacy(peer, queries, responders, &mut fetched).await?;
             return Some(fetched);
         }
         let mut rest = queries.values().peekable();
@@ -292,7 +292,7 @@ impl Replay {
                 bytes += 32 + 16 * query.cursor.len();
                 chunk.push(query.clone());
             }
-            let alive = if chunk.is_empty() { &[] } else { asked };
+            let alive = if chunk.is_empty() { &[] } else { responders };
             self.fetch_once(peer, alive, Some(chunk), &mut fetched).await?;
             if rest.peek().is_none() {
                 return Some(fetched);

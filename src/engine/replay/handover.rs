@@ -76,18 +76,18 @@ impl Replay {
 
     /// Offers the log to one server after the other, until one accepts. Earlier offers stay open, because all servers may be slow.
     async fn find_successor(self: &Arc<Self>, is_leaving: impl Fn(&NodeId) -> bool) -> Option<End> {
-        let (until, mut asked, mut offers) = (Instant::now() + SEARCH_TIME, Vec::new(), JoinSet::new());
+        let (until, mut offered, mut offers) = (Instant::now() + SEARCH_TIME, Vec::new(), JoinSet::new());
         let accepted = Arc::new(AtomicUsize::new(0));
         loop {
             let mut peers = self.router.peers();
             peers.retain(|peer| {
-                is_linked(peer) && peer.knows(Extension::Replay) && !asked.contains(&instance_of(peer))
+                is_linked(peer) && peer.knows(Extension::Replay) && !offered.contains(&instance_of(peer))
             });
             // The newest server is the last to go in a rolling update.
             let rank = |peer: &&Arc<Peer>| (!is_leaving(&peer.id), peer.incarnation);
             let successor = peers.iter().filter(|peer| peer.is_replica()).max_by_key(rank);
             let pause = if let Some(successor) = successor.filter(|_| accepted.load(Ordering::Relaxed) == 0) {
-                asked.push(instance_of(successor));
+                offered.push(instance_of(successor));
                 offers.spawn(Arc::clone(self).offer_log(Arc::clone(successor), Arc::clone(&accepted)));
                 ACCEPT_TIME
             } else if offers.is_empty()

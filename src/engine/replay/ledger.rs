@@ -48,7 +48,7 @@ struct Instance {
     /// The stamp by which it was gone: its link here had ended, and its end was first noticed. The wait for a farewell does not count.
     gone: u64,
     /// Whether its farewell has arrived here, and with it all its messages for this server.
-    has_said_farewell: bool,
+    has_sent_farewell: bool,
     /// See [`Ledger::diverge`].
     has_diverged: bool,
     is_linked: bool,
@@ -126,7 +126,7 @@ impl Ledger {
     /// Notes the end that an instance has announced to this server.
     pub(super) fn farewell(&mut self, id: InstanceId, end: End, now: u64) {
         if let Some(instance) = self.instances.get_mut(&id) {
-            (instance.has_said_farewell, instance.gone) = (true, now);
+            (instance.has_sent_farewell, instance.gone) = (true, now);
         }
         self.report(id, end, now);
     }
@@ -168,11 +168,11 @@ impl Ledger {
     /// id. Returns whether that is news.
     pub(super) fn diverge(&mut self, id: InstanceId, now: u64) -> bool {
         let Some(instance) = self.instances.get_mut(&id) else { return false };
-        let is_news = !instance.has_said_farewell && !std::mem::replace(&mut instance.has_diverged, true);
-        if is_news {
+        let is_new = !instance.has_sent_farewell && !std::mem::replace(&mut instance.has_diverged, true);
+        if is_new {
             self.horizon.lost_until = now;
         }
-        is_news
+        is_new
     }
 
     /// Takes over the horizon that an instance has sent.
@@ -299,7 +299,7 @@ impl Ledger {
         else {
             return;
         };
-        let Instance { keeps, has_said_farewell, single_copy_until, gone, .. } = *instance;
+        let Instance { keeps, has_sent_farewell, single_copy_until, gone, .. } = *instance;
         let is_handed_over = matches!(end, End::HandedOver { began, .. } if !self.has_crash_since(began));
         match keeps {
             _ if is_handed_over => {}
@@ -312,7 +312,7 @@ impl Ledger {
         }
         tracing::debug!(?id, ?end, ?keeps, now, horizon = ?self.horizon, "an instance has ended");
         self.instance(id).status = Status::Ended(end, now);
-        self.crashes += u64::from(!has_said_farewell);
+        self.crashes += u64::from(!has_sent_farewell);
         if keeps != Some(false) {
             self.last_end = self.last_end.max(gone);
             self.horizon.last_end = self.horizon.last_end.max(gone);
@@ -351,7 +351,7 @@ impl Ledger {
             reported: None,
             crashed_from: None,
             gone: 0,
-            has_said_farewell: false,
+            has_sent_farewell: false,
             has_diverged: false,
             is_linked: false,
             single_copy_until: 0,
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_loses_what_is_older_than_the_end_before_it() {
+    fn a_crash_loses_messages_older_than_the_previous_end() {
         let mut ledger = ledger();
         end(&mut ledger, A, handover(9), 10);
         assert_eq!([end(&mut ledger, B, End::Crashed, 20), end(&mut ledger, C, End::Crashed, 30)], [10, 20]);
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missed_farewell_is_no_crash_if_another_server_has_heard_it() {
+    fn a_missed_farewell_is_no_crash_if_another_server_received_it() {
         let mut ledger = ledger();
         for id in [A, B] {
             ledger.set_linked(id, false, 10);
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_counts_from_when_it_was_noticed_also_on_a_server_that_hears_of_it_later() {
+    fn an_end_counts_from_its_detection_even_on_a_server_that_learns_of_it_later() {
         let (mut old, mut new) = (ledger(), Ledger::default());
         old.records(0).for_each(|record| new.merge(record, 5));
         old.set_linked(A, false, 10);
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_server_moves_the_horizon_when_it_is_given_up_and_when_it_returns() {
+    fn an_unresponsive_server_moves_the_horizon_when_declared_lost_and_when_it_returns() {
         let mut ledger = ledger();
         ledger.set_linked(A, false, 5);
         ledger.lose(A, 10);

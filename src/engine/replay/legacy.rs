@@ -178,10 +178,14 @@ impl Replay {
         query: &Query,
     ) -> Option<ResponseStream> {
         let (names, to) = (smallvec![LEGACY_REQUEST], everyone(ns.path(), PayloadKind::Native));
-        let ask =
+        let outgoing =
             OutgoingRequest { op: Op::ServerEvent, names, to, targets: Targets::Instance(peer), here: false };
         self.rpc
-            .request(ask, Some(self.link.resume_window), &encode_body(&(query.room, &query.cursor)).ok()?)
+            .request(
+                outgoing,
+                Some(self.link.resume_window),
+                &encode_body(&(query.room, &query.cursor)).ok()?,
+            )
             .ok()
     }
 

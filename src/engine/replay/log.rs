@@ -185,15 +185,15 @@ impl ReplayLog {
         let (mut lists, mut is_known) = (0, false);
         for room in entry.message.rooms() {
             let (list, room_bytes) = self.list(room, offset.origin);
-            let place = if list.newest() < Some(offset) {
+            let index = if list.newest() < Some(offset) {
                 Err(list.entries.len())
             } else {
                 list.entries.binary_search_by_key(&offset, |other| other.message.offset)
             };
-            match place {
-                Ok(place) => is_known |= !Arc::ptr_eq(&list.entries[place], &entry),
-                Err(place) => {
-                    list.entries.insert(place, Arc::clone(&entry));
+            match index {
+                Ok(index) => is_known |= !Arc::ptr_eq(&list.entries[index], &entry),
+                Err(index) => {
+                    list.entries.insert(index, Arc::clone(&entry));
                     *room_bytes += bytes;
                     lists += 1;
                 }

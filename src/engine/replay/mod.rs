@@ -74,7 +74,7 @@ const NO_KEY: &str = "replay (`keep_missed`, `keepMissed`) needs a secret to sig
 /// The pause between two checkpoints in a quiet cluster, which is that of Socket.IO's ping.
 const CHECKPOINT_MS: u64 = 25_000;
 /// The most entries in [`State::met`].
-const MAX_MET: usize = 4096;
+const MAX_KNOWN_ORIGINS: usize = 4096;
 
 /// The limits of the replay log. They apply only with `keep_missed`.
 #[doc(alias = "replay")]
@@ -147,8 +147,8 @@ struct State {
     /// The origins without stamps that send straight to this server: the last number of each, and when it arrived.
     direct: HashMap<InstanceId, (u64, u64)>,
     /// The origins and servers that this one has [met](Self::meet).
-    met: HashSet<InstanceId>,
-    /// The origins of emitters in `met` whose first message has come here. For any other, only another server may have earlier ones.
+    known_origins: HashSet<InstanceId>,
+    /// The origins of emitters in `known_origins` whose first message has come here. For any other, only another server may have earlier ones.
     known_from_first: HashSet<InstanceId>,
     /// When this server first got a message of an emitter, on its monotonic clock. Servers that it has met later may lack such messages.
     first_direct_us: Option<u64>,
@@ -306,13 +306,13 @@ impl State {
         [self.active_since_us, expired_us].into_iter().flatten().any(|since_us| since_us < peer.added_us)
     }
 
-    /// Returns whether this is the first call for an origin or a server. Above [`MAX_MET`] all are forgotten, which costs a backfill for each.
-    fn meet(&mut self, id: InstanceId) -> bool {
-        if self.met.len() == MAX_MET {
-            self.met.clear();
+    /// Returns whether this is the first call for an origin or a server. Above [`MAX_KNOWN_ORIGINS`] all are forgotten, which costs a backfill for each.
+    fn mark_known(&mut self, id: InstanceId) -> bool {
+        if self.known_origins.len() == MAX_KNOWN_ORIGINS {
+            self.known_origins.clear();
             self.known_from_first.clear();
         }
-        self.met.insert(id)
+        self.known_origins.insert(id)
     }
 
     /// Moves the clock to a stamp of another server.
@@ -410,8 +410,9 @@ impl Replay {
                 };
                 // One entry for each pair of server and origin.
                 let pair = InstanceId(std::array::from_fn(|at| instance_of(peer).0[at] ^ origin.0[at]));
-                let is_due = !peer.lacks(Extension::Replay) && !self.state.lock().met.contains(&pair);
-                if is_due && peers.iter().all(has_confirmed) && self.state.lock().meet(pair) {
+                let is_due =
+                    !peer.lacks(Extension::Replay) && !self.state.lock().known_origins.contains(&pair);
+                if is_due && peers.iter().all(has_confirmed) && self.state.lock().mark_known(pair) {
                     drop(self.request(peer, exchange::Kind::Earlier(origin)));
                 }
             }

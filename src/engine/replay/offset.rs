@@ -85,7 +85,7 @@ impl<'a> Encoded<'a> {
             &[body, TEXT_START, text.as_bytes(), TEXT_END, attached]
         } else {
             let (len, items) = read_list(event)?;
-            &[&list_head(len.checked_add(1)?), items, &BYTES_START, &text_head(&text), text.as_bytes()]
+            &[&list_header(len.checked_add(1)?), items, &BYTES_START, &text_header(&text), text.as_bytes()]
         };
         Some(parts.concat().into())
     }
@@ -98,10 +98,10 @@ impl<'a> Encoded<'a> {
         } else {
             let (len, items) = read_list(self.payload)?;
             &[
-                &list_head(len.checked_add(2)?),
-                &text_head(RESERVED_EVENT),
+                &list_header(len.checked_add(2)?),
+                &text_header(RESERVED_EVENT),
                 name,
-                &text_head(&text),
+                &text_header(&text),
                 text.as_bytes(),
                 items,
             ]
@@ -116,7 +116,7 @@ impl<'a> Encoded<'a> {
             &[before, b"]", attached]
         } else {
             let (len, items) = read_list(before).filter(|(len, _)| *len > 1)?;
-            &[&list_head(len - 1), items]
+            &[&list_header(len - 1), items]
         };
         Some((offset, parts.concat().into()))
     }
@@ -168,7 +168,7 @@ fn read_list(bytes: &[u8]) -> Option<(u32, &[u8])> {
     }
 }
 
-fn list_head(len: u32) -> Vec<u8> {
+fn list_header(len: u32) -> Vec<u8> {
     let [a, b, c, d] = len.to_be_bytes();
     match len {
         0..16 => vec![0x90 | d],
@@ -178,7 +178,7 @@ fn list_head(len: u32) -> Vec<u8> {
 }
 
 /// For a text of at most 31 bytes.
-fn text_head(text: &str) -> [u8; 1] {
+fn text_header(text: &str) -> [u8; 1] {
     [0xa0 | text.len() as u8]
 }
 
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_is_what_a_parser_would_write() {
+    fn each_form_matches_the_parser_output() {
         for (length, number) in [(1, 0), (2, 7), (14, 77), (15, u64::MAX), (16, 1), (300, 1), (65_535, 1)] {
             let offset = Offset { origin: InstanceId([0, 1, 2, 250, 251, 252]), number };
             let event: Vec<Json> = vec!["{\"~\":\"AAAAAAAA.1\"}".into(); length];

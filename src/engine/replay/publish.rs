@@ -88,8 +88,7 @@ impl Gate<'_> {
         let (State { sessions, members, .. }, message) = (&*self.state, &self.entry.message);
         let selected =
             message.rooms().filter_map(|room| members.get(&room)).flatten().filter_map(|id| sessions.get(id));
-        let held =
-            selected.filter(|session| session.admit(message, self.is_late) == Admission::ReorderBuffer);
+        let held = selected.filter(|session| session.admit(message, self.is_late) == Admission::Held);
         (!self.is_repeat).then(|| held.map(|session| &*session.id).collect())
     }
 
@@ -199,7 +198,7 @@ impl Replay {
                 state.strays_since_us = Some(now_us);
             }
             state.first_direct_us.get_or_insert(now_us);
-            let is_new = state.meet(offset.origin);
+            let is_new = state.mark_known(offset.origin);
             if header.flags & IS_FIRST != 0 {
                 state.known_from_first.insert(offset.origin);
             } else if is_new {

@@ -80,7 +80,7 @@ pub(super) enum Stage {
     Joining,
     /// Waits for the next backfill.
     Due,
-    Asked(u64),
+    Requested(u64),
     Live,
     /// Joined without `rejoin`, while the page still has a gap here. Until this time, the page keeps its old state.
     Unredeemed(u64),
@@ -400,12 +400,12 @@ impl SessionState {
     pub(super) fn leave(&mut self, name: &RoomName) -> bool {
         let key = self.key(name);
         let had_ticket = self.rooms.remove(&key).is_some_and(|room| room.has_ticket);
-        let is_told =
+        let is_notified =
             had_ticket | self.claims.remove(&key).is_some() | self.forged.remove(&key) | self.is_partial;
-        if is_told {
+        if is_notified {
             self.control.set_ticket(name, None);
         }
-        is_told
+        is_notified
     }
 
     /// The rooms that the client is in, or has a ticket for.

@@ -81,8 +81,8 @@ mod tests {
             }
             cases(150, |u| {
                 let mut bytes = BASE64URL.decode(&text).unwrap();
-                let place = u.choose_index(bytes.len())?;
-                bytes[place] ^= u.int_in_range(1..=255)?;
+                let index = u.choose_index(bytes.len())?;
+                bytes[index] ^= u.int_in_range(1..=255)?;
                 assert_eq!(Ticket::read(&keys, &BASE64URL.encode(bytes), "/", Some("a")), None);
                 assert_eq!(Ticket::read(&keys, u.arbitrary()?, "/", Some("a")), None);
                 Ok(())

@@ -20,7 +20,7 @@ struct Server {
     /// The data of each client. This is the truth.
     clients: BTreeMap<u8, Vec<u8>>,
     changes: Changes<Arc<str>>,
-    is_listed: bool,
+    is_snapshot_sent: bool,
     /// The messages that are on their way.
     sent: VecDeque<RoomChange>,
 }
@@ -28,11 +28,11 @@ struct Server {
 impl Server {
     fn change(&mut self, client: u8, data: Option<Vec<u8>>) {
         let id = client.to_string();
-        let step = match &data {
+        let delta = match &data {
             Some(data) => Delta::Here(Arc::new(record(client, data))),
             None => Delta::Left,
         };
-        self.changes.add(id.into(), step);
+        self.changes.add(id.into(), delta);
         match data {
             Some(data) => self.clients.insert(client, data),
             None => self.clients.remove(&client),
@@ -40,14 +40,14 @@ impl Server {
     }
 
     fn to_wire(&mut self) {
-        let is_list = !std::mem::replace(&mut self.is_listed, true);
-        self.sent.extend(self.changes.to_wire(1, is_list).divide());
+        let is_snapshot = !std::mem::replace(&mut self.is_snapshot_sent, true);
+        self.sent.extend(self.changes.to_wire(1, is_snapshot).divide());
     }
 
     /// The request has ended, and the next one begins with a list.
-    fn begin_anew(&mut self) {
+    fn resubscribe(&mut self) {
         self.sent.clear();
-        (self.changes, self.is_listed) = Default::default();
+        (self.changes, self.is_snapshot_sent) = Default::default();
         self.clients.clone().into_iter().for_each(|(client, data)| self.change(client, Some(data)));
     }
 }
@@ -69,8 +69,8 @@ type Expected = BTreeMap<String, Vec<SocketInfo>>;
 /// The user, with what the changes have told.
 struct User {
     waiting: Changes<ClientKey>,
-    people: Groups,
-    told: Expected,
+    groups: Groups,
+    reported: Expected,
     /// The clients that were reported as newcomers since the last [`World::settle`].
     newcomers: BTreeSet<(NodeId, String)>,
 }
@@ -78,25 +78,25 @@ struct User {
 impl User {
     fn apply(&mut self, changes: HashMap<ClientKey, Change>, gone: Option<ServerKey>) {
         let (changes, newcomers) =
-            self.people.apply(changes, |key| Some(node(key)).filter(|_| gone != Some(key)));
+            self.groups.apply(changes, |key| Some(node(key)).filter(|_| gone != Some(key)));
         self.newcomers.extend(newcomers.into_iter().map(|client| (client.node, client.id)));
         for change in changes {
             match change {
                 PresenceChange::Came(Present { key, clients }) => {
-                    assert_eq!(self.told.insert(key.to_string(), clients), None, "{key} was there");
+                    assert_eq!(self.reported.insert(key.to_string(), clients), None, "{key} was there");
                 }
                 PresenceChange::Changed(Present { key, clients }) => {
-                    let before = self.told.insert(key.to_string(), clients.clone());
+                    let before = self.reported.insert(key.to_string(), clients.clone());
                     assert!(before.is_some_and(|before| before != clients), "{key} has not changed");
                 }
                 PresenceChange::Left(key) => {
-                    assert!(self.told.remove(&*key).is_some(), "{key} was not there")
+                    assert!(self.reported.remove(&*key).is_some(), "{key} was not there")
                 }
             }
         }
-        let list: Expected = self.people.list().map(|it| (it.key.to_string(), it.clients)).collect();
-        assert_eq!(list, self.told, "the changes give the new list");
-        assert!(list.values().all(|clients| !clients.is_empty()) && list.len() == self.people.len());
+        let list: Expected = self.groups.list().map(|entry| (entry.key.to_string(), entry.clients)).collect();
+        assert_eq!(list, self.reported, "the changes give the new list");
+        assert!(list.values().all(|clients| !clients.is_empty()) && list.len() == self.groups.len());
     }
 }
 
@@ -115,7 +115,8 @@ impl World {
     fn arrive(&mut self, server: usize) {
         let Server { key, sent, .. } = &mut self.servers[server];
         if let Some(change) = sent.pop_front() {
-            let left_out = self.room.apply(*key, change, |client, step| self.user.waiting.add(client, step));
+            let left_out =
+                self.room.apply(*key, change, |client, delta| self.user.waiting.add(client, delta));
             assert_eq!(left_out, 0);
         }
     }
@@ -129,13 +130,13 @@ impl World {
     fn restart(&mut self, server: usize, is_reading: bool) {
         let server = &mut self.servers[server];
         let taken = if is_reading { self.user.waiting.take() } else { Default::default() };
-        self.room.gone(server.key, |client, step| self.user.waiting.add(client, step));
+        self.room.gone(server.key, |client, delta| self.user.waiting.add(client, delta));
         self.user.apply(taken, Some(server.key));
         let gone = node(server.key);
         self.expected.retain(|(node, _)| *node != gone);
         self.last_key += 1;
         server.key = self.last_key;
-        server.begin_anew();
+        server.resubscribe();
         let back = server.clients.keys().map(|client| (node(self.last_key), client.to_string()));
         self.joined.extend(back.clone());
         self.expected.extend(back);
@@ -157,7 +158,7 @@ impl World {
                     if !is_here {
                         self.joined.insert(name.clone());
                         // Until the next list, the user cannot see whether a client of the last list has left and come back.
-                        self.expected.extend(Some(name).filter(|_| self.servers[server].is_listed));
+                        self.expected.extend(Some(name).filter(|_| self.servers[server].is_snapshot_sent));
                     }
                 }
             }
@@ -165,7 +166,7 @@ impl World {
             12..=15 => self.arrive(server),
             16..=17 => self.read(),
             18 => {
-                self.servers[server].begin_anew();
+                self.servers[server].resubscribe();
                 let own = node(self.servers[server].key);
                 self.expected.retain(|(node, _)| *node != own);
             }
@@ -189,7 +190,7 @@ impl World {
         });
         let mut truth = Expected::new();
         clients.for_each(|client| truth.entry(key(&client)).or_default().push(client));
-        let mut list = self.user.told.clone();
+        let mut list = self.user.reported.clone();
         for clients in truth.values_mut().chain(list.values_mut()) {
             clients.sort_by_key(|client| (client.node.clone(), client.id.clone()));
         }
@@ -201,11 +202,11 @@ impl World {
 }
 
 #[test]
-fn a_list_ends_as_the_truth_and_its_changes_lead_there() {
+fn the_list_converges_and_its_deltas_are_consistent() {
     cases(256, |random| {
-        let people = Groups::new(Arc::new(key));
-        let (waiting, told, newcomers) = Default::default();
-        let user = User { waiting, people, told, newcomers };
+        let groups = Groups::new(Arc::new(key));
+        let (waiting, reported, newcomers) = Default::default();
+        let user = User { waiting, groups, reported, newcomers };
         let (room, joined, expected) = (Roster::new(100), BTreeSet::new(), BTreeSet::new());
         let servers = std::array::from_fn(|key| Server { key: key as ServerKey, ..Server::default() });
         let mut world = World { servers, last_key: SERVERS as ServerKey, room, user, joined, expected };
