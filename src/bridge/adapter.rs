@@ -1,4 +1,6 @@
-//! What comes for the clients of Node.js: messages and requests, which are put into the queue of JavaScript.
+//! The inbound side of the Node.js adapter: queues broadcasts and requests for JavaScript.
+//!
+//! Nothing here waits for the event loop. If the queue is full, a broadcast is dropped and counted, and a request ends as busy.
 
 use std::sync::Arc;
 use std::thread;
@@ -28,7 +30,7 @@ impl Adapter for JsAdapter {
         if is_other || header.kind == PayloadKind::Native {
             return;
         }
-        // The message may wait for JavaScript, and must not reach clients that connect meanwhile.
+        // The message may wait in the queue, and must not reach clients that connect meanwhile.
         let before_us = late_us.unwrap_or_else(|| self.now_us());
         let mut rooms = header.rooms.clone();
         {
@@ -40,7 +42,7 @@ impl Adapter for JsAdapter {
         }
         let is_wanted = header.rooms.is_empty() || !rooms.is_empty();
         if is_wanted && !self.is_reserved(header.kind, payload) {
-            // JavaScript reads a list in half the time of an object with names.
+            // JavaScript parses an array in half the time of an object.
             let (receiver, kind, flags, except) = (self.receiver, header.kind, header.flags, &header.except);
             let held = |gate: &Gate<'_>| gate.held().map_or(json!(true), |ids| json!(ids));
             let kept = gate.as_deref().map(|gate| (gate.offset().to_string(), held(gate)));
@@ -58,7 +60,7 @@ impl Adapter for JsAdapter {
         self.state.lock().clients
     }
 
-    /// Where recovery is off, no message is marked for it.
+    /// If connection state recovery is off, no message is marked for it.
     fn recovers(&self) -> bool {
         true
     }
@@ -75,13 +77,13 @@ impl Adapter for JsAdapter {
         let number = {
             let mut state = self.state.lock();
             if state.is_closed {
-                // Nobody would answer. When `reply` is dropped, the other server knows that this one has finished.
+                // JavaScript would never respond. Dropping `reply` signals to the requester that this server has finished.
                 return;
             }
             state.last = state.last.wrapping_add(1);
             let number = state.last;
             if header.op == Op::Join {
-                // JavaScript joins later, but messages that are emitted from now on are for the clients.
+                // JavaScript executes the join later, but the clients must receive messages that are emitted from now on.
                 let begun_us = self.handle.engine.router.rooms.begin_joins(since_us);
                 state.joins.insert(number, begun_us);
                 since_us = Some(begun_us);

@@ -1,6 +1,7 @@
-//! The interface for the Node.js addon (`src/nodejs`). It is no part of the API, and changes without notice.
+//! The Rust half of the Node.js adapter, used by the addon in `src/nodejs`. It is not part of the public API, and changes without notice.
 //!
-//! Both sides exchange messages with a head in JSON and a payload. A request from another server contains its `RequestHeader` of `wire`.
+//! Rust and JavaScript exchange messages that consist of a JSON header and a payload. For a request from another server, the JSON contains
+//! its `wire::RequestHeader`.
 
 mod adapter;
 mod forwarding;
@@ -49,38 +50,37 @@ use crate::quic::wire::{
     BroadcastHeader, EndStatus, Op, PayloadKind, RoomRecord, SocketRecord, decode_body, parts,
 };
 
-/// The error is a sentence for the caller in JavaScript.
+/// The error is a message for the JavaScript caller.
 pub type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
-/// Passes messages to JavaScript.
+/// The message queue to JavaScript.
 pub trait JsQueue: Send + Sync + 'static {
-    /// Puts a message into the queue of JavaScript, without waiting. If the queue is full, the message is lost and the result is
-    /// false. A message that is `must_deliver` is queued even then.
+    /// Queues a message without blocking. If the queue is full, drops the message and returns false, unless `must_deliver` is set.
     fn put(&self, header: &str, payload: &[u8], must_deliver: bool) -> bool;
 
-    /// Whether the queue is so full that messages which can wait should come later.
+    /// Backpressure: whether the queue is so full that deferrable messages should be sent later.
     fn is_full(&self) -> bool {
         false
     }
 }
 
-/// The adapter of a namespace of a Socket.IO server. If several Socket.IO servers share a node, each treats the others like servers
-/// elsewhere.
+/// The adapter for one namespace of a Socket.IO server. If several Socket.IO servers share a node, each treats the others as remote
+/// servers.
 pub struct JsAdapter {
     handle: AdapterHandle,
-    /// The number of the adapter in JavaScript. Messages to it begin with this number.
+    /// The adapter's number in JavaScript. Messages to it begin with this number.
     receiver: u32,
-    /// The format of events, which the parser of the Socket.IO server gives.
+    /// The event format, which depends on the Socket.IO server's parser.
     kind: PayloadKind,
     /// The id of the Socket.IO server.
     server: String,
     js_queue: Arc<dyn JsQueue>,
-    /// The origin of the kept broadcasts of JavaScript.
+    /// The origin in the offsets of replayable broadcasts from JavaScript.
     origin: OnceLock<InstanceId>,
     state: Mutex<State>,
     cache: Mutex<PresenceCache>,
-    /// The thread on which this adapter sends a request. A request that reaches it on the same thread meanwhile is its own, and is ignored.
-    /// Other threads of this process send requests, too: those for `POST /emit`.
+    /// The thread on which this adapter is sending a request. A request that reaches it on that thread meanwhile is its own, and is
+    /// ignored. Other threads of this process also send requests, for `POST /emit`.
     requesting_thread: Mutex<Option<ThreadId>>,
 }
 
@@ -90,12 +90,12 @@ struct State {
     is_closed: bool,
     clients: usize,
     rooms: HashSet<Arc<str>>,
-    /// Requests and commands that JavaScript has not finished, by their numbers.
+    /// Requests and commands that JavaScript has not finished, by number.
     open: HashMap<u32, (Op, PayloadKind, Reply)>,
     /// The number of the last request or command.
     last: u32,
-    /// The open commands that make sockets join rooms, by their numbers, with the time since when the joins count. Until they are
-    /// finished, it is not known which rooms have clients.
+    /// The pending join commands by number, each with the time from which its joins take effect. Until they finish, it is not known which
+    /// rooms have clients.
     joins: HashMap<u32, u64>,
 }
 
@@ -104,16 +104,16 @@ struct State {
 #[serde(rename_all = "camelCase")]
 enum JsCommand {
     Emit(Selector),
-    /// A kept broadcast, with the number from [`JsAdapter::stamp`].
+    /// A replayable broadcast, with the number from [`JsAdapter::stamp`].
     Publish(u64, Selector),
     /// A request or a command: its number (0 for a command), the timeout in milliseconds, the operation, its names, and the
     /// selected clients.
     OutgoingRequest(u64, u64, Op, Vec<String>, Selector),
-    /// An answer to the request with this number: the socket that answers, and the lengths of the attachments.
+    /// A response to the request with this number: the responding socket, and the attachment lengths.
     Answer(u32, String, Vec<u32>),
     /// The request with this number is finished. The flag says whether it failed.
     End(u32, bool),
-    /// A report about the clients in a room that is watched, and whether it has their data.
+    /// A presence report for a subscribed room, and whether it includes client data.
     Present(String, bool),
 }
 
@@ -124,15 +124,15 @@ struct Selector {
     rooms: Vec<String>,
     except: Vec<String>,
     attachments: Vec<u32>,
-    /// The only Socket.IO server that is asked.
+    /// Restricts the request to this Socket.IO server.
     #[serde(default)]
     server: Option<String>,
-    /// When the user gave a command: a time of [`JsAdapter::now_us`].
+    /// When the application issued the command, on the clock of [`JsAdapter::now_us`].
     #[serde(default)]
     at_us: Option<u64>,
 }
 
-/// A socket in an answer, with its data as text.
+/// A socket in a response, with its data as text.
 #[derive(Serialize, Deserialize)]
 struct Socket {
     id: String,
@@ -142,7 +142,7 @@ struct Socket {
 }
 
 impl JsAdapter {
-    /// Adds a namespace to the cluster, which `keeps` messages for clients that come back. Fails if the path is invalid, or if there are too
+    /// Adds a namespace to the cluster. `keeps` enables replay for reconnecting clients. Fails if the path is invalid, or if there are too
     /// many namespaces.
     pub fn open(
         node: &Node,
@@ -179,7 +179,7 @@ impl JsAdapter {
         Ok(adapter)
     }
 
-    /// A room has a client here, since `since_us` if a command gave this time, otherwise since now.
+    /// Records that a room has a local client: since `since_us` if a command supplied that time, otherwise since now.
     pub fn join(&self, room: &str, since_us: Option<u64>) {
         let (mut state, room) = (self.state.lock(), Arc::<str>::from(room));
         if state.is_closed {
@@ -192,7 +192,7 @@ impl JsAdapter {
         }
     }
 
-    /// A room has no clients here any more.
+    /// Records that a room has no local clients any more.
     pub fn leave(&self, room: &str) {
         let mut state = self.state.lock();
         if let Some(room) = state.rooms.take(room) {
@@ -200,20 +200,20 @@ impl JsAdapter {
         }
     }
 
-    /// Lets this server get the messages to a room, also those of the last 200 ms.
+    /// Subscribes this server to a room's messages, including those of the last 200 ms.
     pub fn hold(&self, room: &str) {
         self.join(room, Some(self.now_us().saturating_sub(200_000)));
     }
 
-    /// Takes the namespace out of the cluster, so that no more messages come here. JavaScript can still send messages, because the
-    /// disconnect handlers of clients may emit.
+    /// Removes the namespace from the cluster, so that it receives no more messages. JavaScript can still send messages, because disconnect
+    /// handlers may emit.
     pub fn close(&self) {
         let closed = State { is_closed: true, ..State::default() };
         let State { is_closed, rooms, joins, open, .. } = std::mem::replace(&mut *self.state.lock(), closed);
         if is_closed {
             return;
         }
-        // Dropping the replies tells other servers that this one has finished.
+        // Dropping the replies signals to the requesters that this server has finished.
         drop(open);
         joins.values().for_each(|since_us| self.handle.engine.router.rooms.end_joins(*since_us));
         rooms.iter().for_each(|room| self.handle.left(room, true, None));
@@ -224,7 +224,7 @@ impl JsAdapter {
         self.handle.end();
     }
 
-    /// Sets the number of clients. Returns [`now_us`](Self::now_us). JavaScript notes it as the time when a client connected.
+    /// Sets the number of clients. Returns [`now_us`](Self::now_us), which JavaScript records as a client's connection time.
     pub fn set_clients(&self, clients: usize) -> u64 {
         self.state.lock().clients = clients;
         self.now_us()
@@ -240,8 +240,8 @@ impl JsAdapter {
         self.handle.servers_elsewhere() + servers_here(&self.handle)
     }
 
-    /// Checks whether other servers can take a request or a command of JavaScript. Called before clients here get it, so that it reaches
-    /// all servers or none.
+    /// Checks whether other servers can accept a request or command from JavaScript. Called before local delivery, so that it reaches all
+    /// servers or none.
     pub fn check(&self, header: &[u8], payload_len: usize) -> Result<()> {
         let JsCommand::OutgoingRequest(.., names, to) = from_slice(header)? else { return Ok(()) };
         self.check_header(&names, &self.header(&to), payload_len)
@@ -253,7 +253,7 @@ impl JsAdapter {
         Ok(checked.map_err(EmitError::from)?)
     }
 
-    /// Executes a message from JavaScript. Must be called in the runtime of the server. After an error, nothing was done.
+    /// Executes a message from JavaScript. Must be called in the server's runtime. After an error, nothing was done.
     pub fn execute(&self, header: &[u8], payload: &Bytes) -> Result<()> {
         let engine = &self.handle.engine;
         match from_slice(header)? {
@@ -324,7 +324,7 @@ impl JsAdapter {
                 } else {
                     Ok(decode_value(kind, attachments, payload)?)
                 };
-                // A client of version 2 of Socket.IO can have an id that Rust servers cannot read. Its answer counts all the same.
+                // A Socket.IO v2 client can have an id that Rust servers cannot parse. Its acknowledgement still counts.
                 send(encode_ack((socket.parse().unwrap_or_default(), ack))?);
             }
             Op::Count => reply.respond_with(&from_slice::<u64>(payload)?),
@@ -379,15 +379,15 @@ impl JsAdapter {
         to_string(header).is_ok_and(|header| self.js_queue.put(&header, payload, false))
     }
 
-    /// Counts a message for clients of this server if it `is_dropped`.
+    /// Counts a message for local clients as lost if `is_dropped` is set.
     fn count_missed(&self, is_dropped: bool) {
         let is_missed = is_dropped && self.clients() > 0;
         count(&self.handle.engine.router.counters.client_drops, is_missed.into());
     }
 }
 
-/// Tells the other nodes how many Socket.IO servers with this namespace are on this node. For the second server and each further one,
-/// the node joins a room: see [`AdapterHandle::node_with`].
+/// Advertises how many Socket.IO servers on this node have the namespace. The node joins one room for each server after the first: see
+/// [`AdapterHandle::node_with`].
 fn count_servers(handle: &AdapterHandle, change: i32) {
     let count = servers_here(handle);
     if count > 1 {
@@ -395,8 +395,8 @@ fn count_servers(handle: &AdapterHandle, change: i32) {
     }
 }
 
-/// The number of Socket.IO servers with the namespace on this node, the one of this adapter included. For a moment, `POST /emit` has an
-/// adapter, too.
+/// The number of Socket.IO servers with the namespace on this node, including this adapter's. `POST /emit` briefly has an adapter too,
+/// which does not count.
 fn servers_here(handle: &AdapterHandle) -> usize {
     let is_server = |other: &&Arc<dyn Adapter>| (&***other as &dyn Any).is::<JsAdapter>();
     handle.others().iter().filter(is_server).count() + 1
@@ -408,7 +408,7 @@ impl Drop for JsAdapter {
     }
 }
 
-/// Passes the answers to a request to JavaScript, then the names of the servers whose answers are missing.
+/// Queues the responses to a request for JavaScript, followed by the ids of the servers whose responses are missing.
 async fn collect(
     engine: Arc<Engine>,
     js_queue: Arc<dyn JsQueue>,
@@ -438,7 +438,8 @@ async fn collect(
         let header = json!({ "answerTo": id, "failed": payload.is_none(), "attachments": attachments });
         js_queue.put(&header.to_string(), &payload.unwrap_or_default(), true);
     };
-    // A server that has left has no clients, so no answer of it is missing. While this server leaves, all others seem to have left.
+    // A server that has left has no clients, so its response does not count as missing. While this server leaves, all others appear to have
+    // left.
     let mut missing = responses.all(read, take).await;
     missing.retain(|missing| missing.reason != MissingReason::Left || engine.is_leaving());
     let missing: Vec<_> = missing.iter().map(|missing| missing.node.as_str()).collect();
@@ -450,7 +451,7 @@ mod tests {
     use super::*;
     use crate::engine::tests::{Wire, server};
 
-    /// Keeps the heads of messages. If it has a node, all clients are disconnected from another thread before the first message is taken.
+    /// Records message headers. If it has a node, it disconnects all clients from another thread while the first message is being queued.
     #[derive(Default)]
     struct Headers {
         headers: Mutex<Vec<String>>,
@@ -469,7 +470,7 @@ mod tests {
         }
     }
 
-    /// Otherwise the clients would miss what other servers emit until JavaScript has carried out the command.
+    /// Otherwise the clients would miss broadcasts from other servers until JavaScript has executed the command.
     #[tokio::test]
     async fn a_join_takes_effect_from_the_time_of_its_command() {
         let (node, headers) = (Node::builder().listen("127.0.0.1:0").start().await.unwrap(), Arc::default());

@@ -1,8 +1,8 @@
 //! Replay for Node.js.
 //!
-//! Replayed messages and controls go through the queue of JavaScript, in order with the broadcasts of other servers. JavaScript delivers its own
-//! broadcasts before the engine knows them, so it keeps a small gate for these: it holds them back until it reads that a room has opened, and
-//! then [takes](ReplaySession::take_local) those that the log has meanwhile.
+//! Replayed messages and control events go through the JavaScript queue, in order with broadcasts from other servers. JavaScript delivers
+//! its own broadcasts before the engine sees them, so it has a small gate for these: it holds them back until it reads that a room's gate
+//! has opened, and then [takes](ReplaySession::take_local) the ones logged in the meantime.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,13 +19,14 @@ use crate::engine::replay::{ReplayTarget, ResumeRequest, RoomName, Session};
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::encode_value;
 
-/// Later than any client has connected: JavaScript drops messages from before that. The largest exact integer there.
+/// A timestamp after any client's connection time, because JavaScript drops messages that predate the connection. This is JavaScript's
+/// largest safe integer.
 const ALWAYS_US: u64 = (1 << 53) - 1;
-/// The most bytes of a replay that JavaScript may hold for a client beside what its transport is writing. `lib/replay/session.ts` credits
-/// them in halves.
+/// The flow control window of a replay: the bytes that JavaScript may buffer for a client in addition to what its transport is writing.
+/// `lib/replay/session.ts` returns credit in halves of the window.
 const WINDOW_BYTES: usize = 128 << 10;
 
-/// The session of a socket in Node.js.
+/// The replay session of a socket in Node.js.
 pub struct ReplaySession {
     session: Session,
     target: Target,
@@ -33,7 +34,7 @@ pub struct ReplaySession {
     pub is_gated: bool,
 }
 
-/// A socket, for the engine.
+/// The engine's view of a socket.
 #[derive(Clone)]
 struct Target {
     js_queue: Arc<dyn JsQueue>,
@@ -46,17 +47,17 @@ struct Target {
 }
 
 impl JsAdapter {
-    /// The origin in the offsets that JavaScript makes.
+    /// The origin in the offsets that JavaScript creates.
     pub fn origin_name(&self) -> String {
         origin_name(self.origin())
     }
 
-    /// The number of the next kept broadcast, which JavaScript has to publish.
+    /// Reserves the number of the next replayable broadcast, which JavaScript must then publish.
     pub fn stamp(&self) -> u64 {
         self.handle.engine.replay.reserve_stamp()
     }
 
-    /// Records a broadcast from a source that keeps nothing. No rooms stands for everybody.
+    /// Records a broadcast from a source without replay. An empty `rooms` means the whole namespace.
     pub fn unkept(&self, rooms: &[String]) {
         self.handle
             .engine
@@ -64,7 +65,7 @@ impl JsAdapter {
             .record_unkept(&self.handle.ns, &rooms.iter().map(String::as_str).collect::<Vec<_>>());
     }
 
-    /// Whether a server is linked whose pages take a last argument that looks like an offset for one.
+    /// Whether a legacy server is linked, whose pages would mistake an offset-like last argument for an offset.
     pub fn needs_escape(&self) -> bool {
         self.handle.engine.replay.has_legacy_peer()
     }
@@ -86,8 +87,8 @@ impl JsAdapter {
         ReplaySession { session, target, is_gated }
     }
 
-    /// Gives this Socket.IO server an origin of its own. Its clients get the messages of the others on this node later than its own, so one
-    /// number cannot say what they have seen of both.
+    /// Gives this Socket.IO server its own origin. Its clients get messages from the other servers on this node later than its own, so a
+    /// single cursor entry cannot cover both.
     pub(super) fn use_own_origin(&self) {
         if let Ok(id) = NodeId::new(&*self.server) {
             let _ = self.origin.set(InstanceId::new(&id, Incarnation(0)));
@@ -105,7 +106,7 @@ impl ReplaySession {
         self.session.version as u32
     }
 
-    /// The client has got its CONNECT packet.
+    /// Reports that the client has received its CONNECT packet.
     pub fn connected(&self) {
         self.session.connected();
     }
@@ -115,8 +116,8 @@ impl ReplaySession {
         self.session.join(&names(rooms), since_us);
     }
 
-    /// The client is about to join rooms, and asks for a replay from the Unix time `since_ms` on. The request `id` ends with the reason as
-    /// `missing` if it is incomplete. Returns the rooms that are gated.
+    /// The client is about to join rooms, and requests a replay from the Unix time `since_ms` on. If the replay is incomplete, the request
+    /// `id` ends with the reason in `missing`. Returns the gated rooms.
     pub fn rejoin(&self, id: u64, rooms: Vec<String>, since_ms: Option<u64>) -> Vec<String> {
         let js_queue = Arc::clone(&self.target.js_queue);
         let since = since_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
@@ -127,17 +128,18 @@ impl ReplaySession {
         gated.into_iter().flatten().map(|room| room.to_string()).collect()
     }
 
-    /// The cluster has been told of a join.
+    /// Reports that a join has been announced to the cluster.
     pub fn joined(&self, rooms: Vec<String>) {
         self.session.joined(&names(rooms));
     }
 
-    /// The client leaves a room, or would if it were a member. Returns whether the page has to give up a ticket.
+    /// The client leaves a room, or would if it were a member. Returns whether the page must discard a ticket.
     pub fn left(&self, room: String) -> bool {
         self.session.leave(&[Some(room.into())])
     }
 
-    /// The broadcasts of JavaScript that the client has missed since these rooms opened, as records. `None` is the whole namespace.
+    /// JavaScript's own broadcasts that the client has missed since the gates of these rooms opened, as records. `None` is the whole
+    /// namespace.
     pub fn take_local(&self, rooms: Vec<Option<String>>) -> Vec<(String, Bytes)> {
         let rooms: Vec<RoomName> = rooms.into_iter().map(|room| room.map(Arc::from)).collect();
         self.session.take_local(&rooms).into_iter().map(|event| self.target.record(event)).collect()
@@ -148,20 +150,20 @@ impl ReplaySession {
         self.session.take_new_tickets().map(|event| self.target.record(event))
     }
 
-    /// So many bytes of direct records have reached the transport.
+    /// Returns flow control credit: this many bytes of direct records have reached the transport.
     pub fn written(&self, bytes: usize) {
         let rest = |unwritten: usize| Some(unwritten.saturating_sub(bytes));
         let _ = self.target.unwritten.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest);
     }
 
-    /// The socket has gone.
+    /// Ends the session, because the socket has disconnected.
     pub fn close(&self) {
         self.session.close();
     }
 }
 
 impl Target {
-    /// The head and the payload of a finished event for this socket.
+    /// The header and payload of a fully encoded event for this socket.
     fn record(&self, event: Value) -> (String, Bytes) {
         let ((payload, attachments), nobody) = (encode_value(event), [(); 0]);
         let header =

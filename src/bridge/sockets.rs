@@ -1,17 +1,17 @@
-//! Sockets of the system, for data between a client or JavaScript and the tasks here. On Windows there are none: Node.js takes no socket
-//! there that it has not opened itself.
+//! Operating system sockets that carry data between a client or JavaScript and the forwarding tasks. Not available on Windows, where
+//! Node.js only accepts sockets that it has opened itself.
 
 use std::io;
 #[cfg(unix)]
 use std::os::fd::{IntoRawFd, OwnedFd};
 
-/// Also for TCP: the system reads and writes all sockets alike.
+/// Also used for TCP: the operating system reads and writes all stream sockets alike.
 #[cfg(unix)]
 pub(super) type Socket = tokio::net::UnixStream;
 #[cfg(not(unix))]
 pub(super) type Socket = tokio::io::Empty;
 
-/// The connection of a client. Its reads and writes do not block.
+/// A client connection in non-blocking mode.
 #[cfg(unix)]
 pub type Connection = OwnedFd;
 #[cfg(not(unix))]
@@ -27,7 +27,7 @@ pub(super) fn open(connection: Connection) -> io::Result<Socket> {
     match connection {}
 }
 
-/// Two connected sockets: one for the tasks here, and the descriptor of one for JavaScript.
+/// Creates a socket pair: one end for the forwarding tasks, and the descriptor of the other end for JavaScript.
 #[cfg(unix)]
 pub(super) fn pair() -> io::Result<(Socket, i32)> {
     let (near, far) = std::os::unix::net::UnixStream::pair()?;
@@ -40,7 +40,7 @@ pub(super) fn pair() -> io::Result<(Socket, i32)> {
     static WARNED: std::sync::Once = std::sync::Once::new();
     WARNED.call_once(|| {
         tracing::warn!(
-            "a client has reached another server than that of its session, and is refused. In Node.js on Windows, several servers \
+            "refused a client that reached a server which does not own its session. In Node.js on Windows, several servers \
              behind one address need sticky sessions, or clients that only use WebSockets"
         );
     });

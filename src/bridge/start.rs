@@ -1,4 +1,4 @@
-//! Starts a server or an emitter for Node.js, and selects the events that JavaScript gets.
+//! Lifecycle functions for the Node.js addon: starts a server or an emitter, and selects the cluster events that JavaScript receives.
 
 use std::result::Result;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub async fn start_emitter(builder: NodeBuilder) -> Result<(Node, Emitter), Star
     Ok((node.clone(), Emitter { node }))
 }
 
-/// Switches replay on. If that is not possible, stops the server and says what to set.
+/// Enables replay. If that fails, stops the server and returns an error that names the missing setting.
 pub async fn start_replay(node: &Node) -> Result<(), StartError> {
     let Err(reason) = node.engine().replay.keep() else { return Ok(()) };
     node.stop().await;
@@ -40,8 +40,8 @@ pub async fn linked(emitter: &Emitter) -> Result<(), ConnectError> {
     emitter.linked().await
 }
 
-/// Waits until a new server is linked to the others, because its clients would miss their messages. If the others refuse it, it
-/// stops, and its port is free.
+/// Waits until a new server is linked to the others, because its clients would otherwise miss their messages. If the others reject it,
+/// stops the server, which frees its port.
 pub async fn bootstrap(node: &Node) -> Result<(), StartError> {
     let result = node.meet().await;
     if result.is_err() {
@@ -58,31 +58,31 @@ pub async fn flushed(node: &Node) {
     let _ = Emitter { node: node.clone() }.flush().await;
 }
 
-/// Makes `/livez` also ask the event loop, which answers by dropping the sender.
+/// Makes `/livez` also probe the event loop, which responds by dropping the sender.
 pub fn set_event_loop_probe(node: &Node, probe: impl Fn() -> oneshot::Receiver<()> + Send + Sync + 'static) {
     let _ = node.inner.event_loop.set(Box::new(probe));
 }
 
-/// Returns a function that gives the most memory that messages for other servers have used since its last call, in bytes. It
-/// returns `None` when the server has ended.
+/// Returns a function that reports the peak memory, in bytes, of messages queued for other servers since its last call. It returns `None`
+/// once the server has ended.
 pub fn memory(node: &Node) -> impl Fn() -> Option<usize> + Send + use<> {
     let budget = Arc::downgrade(&node.engine().router.budget);
     move || budget.upgrade().map(|budget| budget.take_most())
 }
 
-/// Counts an unreadable message as one that the clients of this server missed.
+/// Counts an unreadable message as dropped, if this server has clients.
 pub fn count_unreadable(node: &Node) {
     count(&node.engine().router.counters.client_drops, u64::from(node.engine().clients() > 0));
 }
 
-/// Notes the memory of the messages that wait for clients, and the backlogs of the clients that JavaScript has disconnected.
+/// Records the memory of all client backlogs, and the backlog size of each client that JavaScript has evicted.
 pub fn report_backlog(node: &Node, bytes: usize, evicted: impl Iterator<Item = usize>) {
     let backlogs = &node.engine().backlogs;
     backlogs.bytes.store(bytes, Ordering::Relaxed);
     evicted.for_each(|bytes| backlogs.count_eviction(bytes));
 }
 
-/// Says whether the cluster has replaced this process with a newer one of the same id.
+/// Watches whether the cluster has replaced this process with a newer one that has the same id.
 pub fn displaced(node: &Node) -> watch::Receiver<bool> {
     node.engine().is_displaced.subscribe()
 }
@@ -92,8 +92,8 @@ pub fn has_older(node: &Node) -> bool {
     node.engine().router.peers().iter().any(|peer| !peer.is_dead() && peer.lacks(Extension::LongHeaders))
 }
 
-/// Returns an event as JSON for JavaScript, and whether it must arrive even if the queue is full. That is so for lost messages, because
-/// applications repair them. `None` for events that JavaScript does not get.
+/// Converts an event to JSON for JavaScript, and returns whether it must be delivered even if the queue is full. That applies to message
+/// loss, because applications repair it. `None` for events that JavaScript does not receive.
 pub fn event_for_js(own: &NodeId, event: &Event) -> Option<(Value, bool)> {
     let lost = |id: &NodeId, messages: u64, outgoing: bool| {
         (json!({ "event": "lost", "id": id.as_str(), "messages": messages, "outgoing": outgoing }), true)

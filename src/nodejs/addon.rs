@@ -1,9 +1,9 @@
-//! The addon of the npm package `roomcast`: starts a server of the cluster inside Node.js, and passes messages between its
-//! tasks and the one thread of JavaScript.
+//! The N-API addon of the npm package `roomcast`: starts a cluster server inside Node.js, and passes messages between its tasks and the
+//! JavaScript thread.
 //!
-//! Each message is a record: the length of the head and of the payload (`u32`, little endian), the head in JSON, and the payload. Many
-//! records are passed in one buffer, because each call between Rust and JavaScript costs some microseconds. JavaScript is woken for the
-//! first record, and then takes all that wait.
+//! Each message is a record: the header and payload lengths (`u32`, little endian), the JSON header, and the payload. Records are batched
+//! in one buffer, because each call between Rust and JavaScript costs a few microseconds. JavaScript is woken for the first record, and
+//! then takes the whole queue.
 
 mod native_watch;
 mod seeds;
@@ -32,14 +32,14 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use self::seeds::JsSeeds;
 
-/// The tasks of all servers in this process. Never dropped: the system ends its threads with the process.
+/// The runtime for all servers in this process. Never dropped: its threads end with the process.
 static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder.worker_threads(1).thread_name("roomcast").on_thread_start(never_interrupt).enable_all().build()
 });
-/// How long an exiting process waits until the other servers know that this one has stopped.
+/// How long an exiting process waits to notify the other servers that this one has stopped.
 const STOP_TIMEOUT: Duration = Duration::from_millis(200);
-/// How much memory is kept for the next messages instead of being freed, in bytes.
+/// How much memory is retained for later messages instead of being freed, in bytes.
 const RETAINED_BYTES: usize = 1 << 20;
 /// How often [`trim_memory`] checks whether a burst of messages is over.
 const BURST_PAUSE: Duration = Duration::from_secs(1);
@@ -48,29 +48,29 @@ const BURST_PAUSE: Duration = Duration::from_secs(1);
 type Wake = ThreadsafeFunction<(), (), (), Status, false, true>;
 
 fn runtime() -> Result<&'static Runtime> {
-    RUNTIME.as_ref().map_err(|error| failed(format!("the threads of roomcast do not start: {error}")))
+    RUNTIME.as_ref().map_err(|error| failed(format!("failed to start the roomcast runtime: {error}")))
 }
 
 fn failed(reason: impl ToString) -> Error {
     Error::new(Status::GenericFailure, reason.to_string())
 }
 
-/// Keeps this thread from interrupting the event loop of Node.js when all cores are busy, because an interruption for each message costs
-/// more than the message. With a free core this changes nothing.
+/// Keeps this thread from preempting the Node.js event loop when all cores are busy, because a preemption per message costs more than the
+/// message. With a free core this changes nothing.
 fn never_interrupt() {
     #[cfg(target_os = "linux")]
     // SAFETY: the call only reads the priority, which lives until it returns. If it fails, the thread keeps its usual scheduling. In musl,
-    // the function `sched_setscheduler` does nothing, so this asks the system itself.
+    // the function `sched_setscheduler` does nothing, so this makes the system call directly.
     unsafe {
         libc::syscall(libc::SYS_sched_setscheduler, 0, libc::SCHED_BATCH, &0i32);
     }
 }
 
-/// The messages that wait for JavaScript.
+/// The bounded message queue to JavaScript.
 struct Queue {
     state: Mutex<Waiting>,
     wake: Wake,
-    /// The most bytes that may wait. Further messages are lost, except those that are owed.
+    /// The queue limit in bytes. Further messages are dropped, unless they are marked `must_deliver`.
     limit: usize,
 }
 
@@ -81,7 +81,7 @@ struct Waiting {
     lost: u64,
     /// Whether JavaScript has been woken, and has not taken the records yet.
     is_awake: bool,
-    /// Open checks whether the event loop runs. They end when JavaScript calls [`NativeNode::take`], which drops the senders.
+    /// Pending event loop probes. They complete when JavaScript calls [`NativeNode::take`], which drops the senders.
     probes: Vec<oneshot::Sender<()>>,
 }
 
@@ -92,7 +92,7 @@ impl Queue {
         }
     }
 
-    /// Asks whether the event loop runs.
+    /// Probes whether the event loop is running.
     fn probe(&self) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let mut waiting = self.state.lock();
@@ -101,7 +101,7 @@ impl Queue {
         receiver
     }
 
-    /// Answers the request `id` of JavaScript, with an error if it failed.
+    /// Responds to the JavaScript request `id`, with an error if it failed.
     fn respond(&self, id: f64, error: Option<String>) {
         self.put(&json!({ "answerTo": id, "missing": [], "error": error }).to_string(), &[], true);
     }
@@ -115,7 +115,7 @@ impl JsQueue for Queue {
             return false;
         }
         for part in [header.as_bytes(), payload] {
-            // No head or payload is longer than a `u32` can say.
+            // Header and payload lengths always fit into a `u32`.
             waiting.records.extend_from_slice(&u32::try_from(part.len()).unwrap_or(0).to_le_bytes());
         }
         waiting.records.extend_from_slice(header.as_bytes());
@@ -149,11 +149,11 @@ struct Options {
     /// Whether replay is on.
     #[serde(default)]
     keep_missed: bool,
-    /// The most memory for what clients may have missed, with the option `keepMissed`, in bytes.
+    /// The memory limit of the replay log (option `keepMissed`), in bytes.
     missed_bytes: Option<usize>,
-    /// The most bytes of messages that may wait for JavaScript. Default is 64 MiB.
+    /// The limit of the message queue to JavaScript, in bytes. Default is 64 MiB.
     queue_bytes: Option<usize>,
-    /// Whether to log what roomcast does from the level `DEBUG` on, and not only warnings and errors.
+    /// Whether roomcast logs from the level `DEBUG` up, and not only warnings and errors.
     #[serde(default)]
     verbose: bool,
 }
@@ -167,7 +167,7 @@ fn prepare(options: Options, wake: &Function<'_, (), ()>) -> Result<(NodeBuilder
         // Otherwise a task panics if it cannot write to the log, for example because the disk is full. That would end the membership.
         .log_internal_errors(false)
         .finish();
-    // The libraries write many lines for each second.
+    // At `DEBUG`, the dependencies would log many lines per second.
     let shown = Targets::new().with_default(Level::WARN).with_target("roomcast", level);
     // Fails if another server in this process has set up the log before. Its level stays.
     let _ = log.with(shown).try_init();
@@ -211,19 +211,19 @@ fn prepare(options: Options, wake: &Function<'_, (), ()>) -> Result<(NodeBuilder
     Ok((builder, Arc::new(Queue { state: Mutex::default(), wake, limit })))
 }
 
-/// Reads a number of bytes, like `64MiB`.
+/// Parses a byte size, like `64MiB`.
 #[napi]
 pub fn read_bytes(text: String) -> Option<f64> {
     parse::bytes(&text).map(|bytes| bytes as f64)
 }
 
-/// The known name that was probably meant by an unknown one.
+/// Suggests the known name that is closest to an unknown one.
 #[napi]
 pub fn closest_name(name: String, known: Vec<String>) -> Option<String> {
     parse::closest(&name, known.iter().map(String::as_str)).map(str::to_owned)
 }
 
-/// Runs the command line `roomcast` with these arguments, and returns its exit code. JavaScript stands still meanwhile.
+/// Runs the `roomcast` command line with these arguments, and returns its exit code. Blocks the event loop meanwhile.
 #[napi]
 pub fn run_command(args: Vec<String>) -> u32 {
     let program = std::iter::once("roomcast".to_owned());
@@ -235,7 +235,7 @@ pub fn run_command(args: Vec<String>) -> u32 {
 pub struct NativeNode {
     /// `None` once [`drain`](Self::drain) was called, which then owns the server and frees its port at the end.
     running: Option<Running>,
-    /// Returns the server until it has left. While it drains, it still passes requests on to the servers of their sessions.
+    /// Returns the server until it has left. While it drains, it still forwards requests to the owners of their sessions.
     while_running: Box<dyn Fn() -> Option<Node> + Send>,
     /// Completes when the server has left. `None` before [`drain`](Self::drain) is called.
     leaving: Option<oneshot::Receiver<()>>,
@@ -251,7 +251,7 @@ struct Running {
 
 #[napi]
 impl NativeNode {
-    /// Starts a server or an emitter, with options in JSON. `wake` is called when messages wait for [`take`](Self::take).
+    /// Starts a server or an emitter, with options in JSON. `wake` is called when messages are queued for [`take`](Self::take).
     #[napi(factory)]
     pub fn start(options: String, is_emitter: bool, wake: Function<'_, (), ()>) -> Result<Self> {
         let options: Options = serde_json::from_str(&options).map_err(failed)?;
@@ -289,7 +289,7 @@ impl NativeNode {
         self.running.as_ref().map(|running| &running.node).ok_or_else(|| failed("the server has stopped"))
     }
 
-    /// Answers the request `id` when this emitter is linked to the servers, or with an error if it finds none within 10 s.
+    /// Responds to the request `id` when this emitter is linked to the servers, or with an error if it finds none within 10 s.
     #[napi]
     pub fn link(&self, id: f64) -> Result<()> {
         let emitter = self.running.as_ref().and_then(|running| running.emitter.clone());
@@ -304,8 +304,7 @@ impl NativeNode {
         Ok(())
     }
 
-    /// Moves all records that wait for JavaScript into `memory`, and returns their length in bytes. If `memory` is too small, they stay
-    /// in the queue.
+    /// Moves all queued records into `memory`, and returns their length in bytes. If `memory` is too small, they stay in the queue.
     #[napi]
     pub fn take(&self, mut memory: BufferSlice<'_>) -> f64 {
         let mut waiting = self.queue.state.lock();
@@ -331,13 +330,13 @@ impl NativeNode {
         self.node().iter().for_each(|node| bridge::count_unreadable(node));
     }
 
-    /// The most memory for messages that wait for clients, in bytes.
+    /// The memory limit for all client backlogs, in bytes.
     #[napi]
     pub fn backlog_limit(&self) -> Result<f64> {
         Ok(self.node()?.config().client_memory_bytes as f64)
     }
 
-    /// Reports the memory of these messages, and the backlog of each client that was disconnected at the limit.
+    /// Reports the memory of all client backlogs, and the backlog size of each client that was evicted at the limit.
     #[napi]
     pub fn report_backlog(&self, bytes: f64, evicted: Vec<f64>) {
         if let Ok(node) = self.node() {
@@ -345,14 +344,14 @@ impl NativeNode {
         }
     }
 
-    /// Whether a server of version 0.1.0 is there.
+    /// Whether a server of version 0.1.0 is linked, or was a moment ago.
     #[napi]
     pub fn has_older(&self) -> bool {
         self.node().is_ok_and(bridge::has_older)
     }
 
     /// Adds a namespace of the Socket.IO server with the id `server`, whose parser may be binary. Messages for the namespace contain the
-    /// number `receiver`. If it `keeps` messages, clients that come back get them.
+    /// number `receiver`. `keeps` enables replay for reconnecting clients.
     #[napi]
     pub fn open(
         &self,
@@ -368,20 +367,20 @@ impl NativeNode {
         Ok(Namespace { adapter })
     }
 
-    /// The text to append to the id of a session, so that the id names this server. Empty if this server has stopped.
+    /// The suffix for a session id, which encodes this server as the owner. Empty if this server has stopped.
     #[napi]
     pub fn name_session(&self, id: String) -> String {
         self.node().map_or_else(|_| String::new(), |node| bridge::name_session(node, &id))
     }
 
-    /// Whether the id of a session names another server.
+    /// Whether a session id encodes another server as its owner.
     #[napi]
     pub fn is_elsewhere(&self, id: String) -> bool {
         (self.while_running)().is_some_and(|node| bridge::is_elsewhere(&node, &id))
     }
 
-    /// Passes a request on to the server that its session id names, for a client with this address. JavaScript gets messages with `number`
-    /// for the answer.
+    /// Forwards a request from the client with this address to the owner encoded in its session id. JavaScript receives the response as
+    /// messages with `number`.
     #[napi]
     pub fn ask(
         &self,
@@ -405,7 +404,7 @@ impl NativeNode {
         })
     }
 
-    /// Passes the request for a WebSocket on, with all its bytes.
+    /// Forwards a raw WebSocket upgrade request.
     #[napi]
     pub fn ask_upgrade(
         &self,
@@ -426,8 +425,7 @@ impl NativeNode {
         RequestOrigin { number, client, js_queue: Arc::<Queue>::clone(&self.queue) }
     }
 
-    /// From now on, accepts the connections that other servers pass on. JavaScript gets a message for each, with the descriptor of a
-    /// socket.
+    /// Starts to accept connections that other servers forward. JavaScript gets a message with a socket descriptor for each.
     #[napi]
     pub fn take_requests(&self) -> Result<()> {
         let _runtime = runtime()?.enter();
@@ -462,7 +460,7 @@ impl NativeNode {
         Ok(())
     }
 
-    /// Passes on what the seed function has returned, or why it has failed.
+    /// Supplies the seed function's result, or its error.
     #[napi]
     pub fn set_seeds(&self, seeds: Vec<String>, error: Option<String>) {
         if let Some(function) = &self.seeds {
@@ -470,7 +468,7 @@ impl NativeNode {
         }
     }
 
-    /// Why this server should get no clients now; none when it is ready.
+    /// Why this server should not get clients now. `None` if it is ready.
     #[napi]
     pub fn why_not_ready(&self) -> Option<String> {
         self.node().map_or_else(|error| Some(error.reason.clone()), Node::why_not_ready)
@@ -490,7 +488,7 @@ impl NativeNode {
         let addresses = parse::own_addresses(&address);
         if addresses.is_empty() {
             return Err(failed(format!(
-                "invalid address for the status {address:?}: expected ip:port, like 127.0.0.1:9090 or [::1]:9090"
+                "invalid status address {address:?}: expected ip:port, like 127.0.0.1:9090 or [::1]:9090"
             )));
         }
         let serving = roomcast::status::serve(self.node()?, &addresses[..]);
@@ -510,7 +508,7 @@ impl NativeNode {
         Ok(())
     }
 
-    /// Leaves the cluster when the other servers have received everything, then stops. The request `id` is answered at the end.
+    /// Leaves the cluster when the other servers have received everything, then stops. Responds to the request `id` at the end.
     #[napi]
     pub fn drain(&mut self, id: f64) -> Result<()> {
         let (running, queue) = (self.running.take(), Arc::clone(&self.queue));
@@ -543,8 +541,8 @@ impl NativeNode {
         Ok(matches!(runtime()?.block_on(linked), Ok(Ok(()))))
     }
 
-    /// Blocks until the other servers have received everything, for at most `most_ms`, and tells them that this one stops. Called when the
-    /// process exits.
+    /// Blocks until the other servers have received everything, for at most `most_ms`, and notifies them that this one stops. Called when
+    /// the process exits.
     #[napi]
     pub fn stop_now(&mut self, most_ms: u32) -> Result<()> {
         let leaving = self.leaving.take();
@@ -561,7 +559,7 @@ impl NativeNode {
     }
 }
 
-/// A request or a WebSocket that another server answers.
+/// A request or WebSocket that is being forwarded to the session's owner.
 #[napi]
 pub struct Detour {
     forwarded: Option<bridge::ForwardedRequest>,
@@ -569,14 +567,14 @@ pub struct Detour {
 
 #[napi]
 impl Detour {
-    /// Asks for the next part of a long answer.
+    /// Requests the next chunk of a long response.
     #[napi]
     pub fn more(&self) {
         self.forwarded.iter().for_each(bridge::ForwardedRequest::more);
     }
 
-    /// Connects a client with its WebSocket. `early` is what it has sent after its request. Takes over the connection that has this
-    /// descriptor, so JavaScript has to close its own. Without a descriptor, returns that of a socket for the data.
+    /// Connects a client to its WebSocket. `early` holds the bytes that it sent after its request. Takes over the connection with this
+    /// descriptor, so JavaScript must close its own handle. Without a descriptor, returns the descriptor of a socket for the data.
     #[napi]
     pub fn connect(&mut self, connection: Option<i32>, early: BufferSlice<'_>) -> Result<Option<i32>> {
         let _runtime = runtime()?.enter();
@@ -584,14 +582,14 @@ impl Detour {
         forwarded.connect(connection.map(duplicate), early.to_vec()).map_err(failed)
     }
 
-    /// Ends it.
+    /// Aborts the forwarding.
     #[napi]
     pub fn end(&mut self) {
         self.forwarded = None;
     }
 }
 
-/// Another handle for a connection that JavaScript has open.
+/// Duplicates the descriptor of a connection that JavaScript has open.
 #[cfg(unix)]
 fn duplicate(connection: i32) -> std::io::Result<Connection> {
     // SAFETY: JavaScript calls this while it has the connection open.
@@ -615,19 +613,19 @@ pub struct Namespace {
 
 #[napi]
 impl Namespace {
-    /// Notes that a room has a client here, since `since_us` or since now.
+    /// Records that a room has a local client, since `since_us` or since now.
     #[napi]
     pub fn join(&self, room: String, since_us: Option<f64>) {
         self.adapter.join(&room, since_us.map(|since| since as u64));
     }
 
-    /// Notes that a room has no clients here any more.
+    /// Records that a room has no local clients any more.
     #[napi]
     pub fn leave(&self, room: String) {
         self.adapter.leave(&room);
     }
 
-    /// Lets this server get the messages to a room, also those of the last 200 ms.
+    /// Subscribes this server to a room's messages, including those of the last 200 ms.
     #[napi]
     pub fn hold(&self, room: String) {
         self.adapter.hold(&room);
@@ -651,23 +649,23 @@ impl Namespace {
         u32::try_from(self.adapter.servers()).unwrap_or(u32::MAX)
     }
 
-    /// Throws an error if other servers cannot take a message with a payload of this length. `order` is the head of the message.
+    /// Throws an error if other servers cannot accept a message with this header and payload length.
     #[napi]
     pub fn check(&self, header: String, payload_bytes: f64) -> Result<()> {
         self.adapter.check(header.as_bytes(), payload_bytes as usize).map_err(failed)
     }
 
-    /// Handles the messages in `records`, one after the other. Returns an error for each message that failed.
+    /// Executes a batch of records in order. Returns an error for each message that failed.
     #[napi]
     pub fn send(&self, records: &[u8]) -> Result<Vec<String>> {
         let _runtime = runtime()?.enter();
-        // The records are copied once, and frames and answers share this copy.
+        // The records are copied once, and frames and responses share this copy.
         let (mut records, mut errors) = (Bytes::copy_from_slice(records), Vec::new());
         while let Some((lengths, _)) = records.split_first_chunk::<8>() {
             let length = |at: usize| u32::from_le_bytes([0, 1, 2, 3].map(|byte| lengths[at + byte])) as usize;
             let (header, payload) = (length(0), length(4));
             if records.len() < 8 + header + payload {
-                errors.push("a record is cut off".to_owned());
+                errors.push("truncated record".to_owned());
                 break;
             }
             let mut record = records.split_to(8 + header + payload);
@@ -683,13 +681,13 @@ impl Namespace {
         self.adapter.origin_name()
     }
 
-    /// The number of the next kept broadcast. It must be published.
+    /// Reserves the number of the next replayable broadcast, which must then be published.
     #[napi]
     pub fn stamp(&self) -> f64 {
         self.adapter.stamp() as f64
     }
 
-    /// Records a broadcast from a source that keeps nothing. No rooms stands for everybody.
+    /// Records a broadcast from a source without replay. An empty `rooms` means the whole namespace.
     #[napi]
     pub fn unkept(&self, rooms: Vec<String>) {
         self.adapter.unkept(&rooms);
@@ -708,7 +706,7 @@ impl Namespace {
         Ok(Session { session: self.adapter.session(&id, &field) })
     }
 
-    /// Takes the namespace out of the cluster. It gets no more messages, but can still send some.
+    /// Removes the namespace from the cluster. It receives no more messages, but can still send.
     #[napi]
     pub fn close(&self) {
         self.adapter.close();
@@ -721,12 +719,12 @@ pub struct Session {
     session: bridge::ReplaySession,
 }
 
-/// A finished event for one client.
+/// A fully encoded event for one client.
 #[napi(object)]
 pub struct DirectRecord {
-    /// As in a record.
+    /// The record's JSON header.
     pub head: String,
-    /// As in a record.
+    /// The record's payload.
     pub payload: Buffer,
 }
 
@@ -744,7 +742,7 @@ impl Session {
         self.session.is_gated
     }
 
-    /// The client has got its CONNECT packet.
+    /// Reports that the client has received its CONNECT packet.
     #[napi]
     pub fn connected(&self) {
         self.session.connected();
@@ -762,7 +760,7 @@ impl Session {
         self.session.rejoin(id as u64, rooms, since_ms.map(|since| since as u64))
     }
 
-    /// The cluster has been told of a join.
+    /// Reports that a join has been announced to the cluster.
     #[napi]
     pub fn joined(&self, rooms: Vec<String>) {
         self.session.joined(rooms);
@@ -774,35 +772,35 @@ impl Session {
         self.session.left(room)
     }
 
-    /// So many bytes of direct records have reached the transport.
+    /// Returns flow control credit: this many bytes of direct records have reached the transport.
     #[napi]
     pub fn written(&self, bytes: f64) {
         self.session.written(bytes as usize);
     }
 
-    /// Takes what JavaScript has emitted since these rooms opened.
+    /// Takes JavaScript's own broadcasts since the gates of these rooms opened.
     #[napi]
     pub fn take_local(&self, rooms: Vec<Option<String>>) -> Vec<DirectRecord> {
         let records = self.session.take_local(rooms).into_iter();
         records.map(|(head, payload)| DirectRecord { head, payload: payload.to_vec().into() }).collect()
     }
 
-    /// The control with the tickets of new memberships.
+    /// Takes the control event with the tickets of new memberships.
     #[napi]
     pub fn take_new_tickets(&self) -> Option<DirectRecord> {
         let (head, payload) = self.session.take_new_tickets()?;
         Some(DirectRecord { head, payload: payload.to_vec().into() })
     }
 
-    /// The socket has gone.
+    /// Ends the session, because the socket has disconnected.
     #[napi]
     pub fn close(&self) {
         self.session.close();
     }
 }
 
-/// Gives memory back to the system when a burst of messages is over, or when a server that was cut off has received its queue. By itself,
-/// glibc keeps freed memory as long as any memory behind it is in use.
+/// Returns memory to the operating system after a burst of messages, or when a server that was cut off has received its backlog. By itself,
+/// glibc keeps freed memory as long as any memory above it is in use.
 async fn trim_memory(peak: impl Fn() -> Option<usize>) {
     let mut most = 0;
     while let Some(peak) = peak() {
@@ -819,7 +817,7 @@ async fn trim_memory(peak: impl Fn() -> Option<usize>) {
     }
 }
 
-/// Tells JavaScript what happens in the cluster.
+/// Queues cluster events for JavaScript.
 async fn report_events(node: Node, queue: Arc<Queue>) {
     let (id, mut events) = (node.id().clone(), node.events());
     drop(node);
@@ -830,7 +828,7 @@ async fn report_events(node: Node, queue: Arc<Queue>) {
     }
 }
 
-/// Tells JavaScript when a newer process takes the id of this server, and when it gives it up.
+/// Notifies JavaScript when a newer process takes this server's id, and when it releases the id.
 async fn report_displacement(mut is_displaced: watch::Receiver<bool>, queue: Arc<Queue>) {
     while is_displaced.changed().await.is_ok() {
         queue.put(&json!({ "displaced": *is_displaced.borrow_and_update() }).to_string(), &[], true);

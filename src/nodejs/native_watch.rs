@@ -1,4 +1,4 @@
-//! Lists of the clients in a room on all servers, for JavaScript.
+//! N-API bindings for presence: cluster-wide lists of the clients in a room.
 
 use napi::Result;
 use napi_derive::napi;
@@ -8,7 +8,7 @@ use super::{Namespace, failed, runtime};
 
 #[napi]
 impl Namespace {
-    /// Takes the rooms that are watched in another way than before, in JSON: see `JsAdapter::take_watched`.
+    /// Takes the rooms whose subscription mode has changed, in JSON: see `JsAdapter::take_watched`.
     #[napi]
     pub fn take_watched(&self) -> String {
         self.adapter.take_watched()
@@ -37,7 +37,7 @@ impl NativeWatch {
         self.watch.as_ref().map_or_else(|| "[]".to_owned(), JsPresenceWatch::take)
     }
 
-    /// The number of clients, if only this is watched.
+    /// The number of clients, for a size-only watch.
     #[napi]
     pub fn size(&self) -> f64 {
         self.watch.as_ref().map_or(0.0, |watch| watch.size() as f64)

@@ -1,7 +1,7 @@
-//! Seeds from a function in JavaScript.
+//! Seed discovery through a JavaScript function.
 //!
-//! JavaScript makes the first call by itself, because a script that only emits would end before it is asked. For each later lookup it gets a
-//! record.
+//! JavaScript makes the first call on its own, because a script that only emits would exit before a lookup is requested. Each later lookup
+//! is requested with a queue record.
 
 use std::io;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! Takes requests of clients whose session is on this server from the others.
+//! Accepts requests that other servers forward for sessions on this server.
 //!
-//! JavaScript gets each connection between two servers as a socket of the system, with everything that Node.js does for sockets.
-//! The other end of the socket is here, and a task copies the bytes between it and the other server.
+//! JavaScript gets each forwarded connection as an operating system socket, so all of Node.js's socket handling applies. A task splices the
+//! other end of that socket to the stream from the forwarding server.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,17 +11,17 @@ use crate::bridge::sockets::pair;
 use crate::engine::forwarding::splice;
 use crate::node::Node;
 
-/// Returns a function that gives the server while it runs, also while it drains. It does not keep the server running.
+/// Returns a function that yields the server while it runs or drains. It does not keep the server alive.
 pub fn while_running(node: &Node) -> impl Fn() -> Option<Node> + Send + 'static + use<> {
     node.downgrade()
 }
 
-/// The part that follows the id of a session in the id that its client gets. It names this server.
+/// The suffix for the client-facing session id, which encodes this server as the owner.
 pub fn name_session(node: &Node, id: &str) -> String {
     node.detours().name(id).split_off(id.len())
 }
 
-/// Whether a session id names another server.
+/// Whether a session id encodes another server as its owner.
 pub fn is_elsewhere(node: &Node, id: &str) -> bool {
     let forwarder = node.detours();
     let owner = forwarder.ids.read(id).map(|(_, owner)| owner);
@@ -31,8 +31,7 @@ pub fn is_elsewhere(node: &Node, id: &str) -> bool {
     owner.is_some_and(|owner| owner != forwarder.owner())
 }
 
-/// Passes connections from other servers to `take`, each as the descriptor of a socket and with the address of its client. Must be called
-/// in the runtime of the server.
+/// Calls `take` for each forwarded connection, with a socket descriptor and the client's address. Must be called in the server's runtime.
 pub fn take_requests(node: &Node, take: impl Fn(i32, SocketAddr) + Send + 'static) {
     let mut streams = node.detours().listen();
     tasks::spawn(async move {
@@ -43,7 +42,7 @@ pub fn take_requests(node: &Node, take: impl Fn(i32, SocketAddr) + Send + 'stati
                     take(far, client);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
-                Err(error) => tracing::warn!(%error, "a request of another server is refused"),
+                Err(error) => tracing::warn!(%error, "refused a request that another server forwarded"),
             }
         }
     });

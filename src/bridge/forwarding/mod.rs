@@ -1,7 +1,7 @@
-//! Passes requests and WebSockets of clients on to the server that has their session.
+//! Forwards client requests and WebSockets from Node.js to the server that owns their session.
 //!
-//! JavaScript gets the answers to requests as messages, but not the data of a WebSocket: a task copies that between the connection of the
-//! client and the other server.
+//! JavaScript receives responses as queue messages, one chunk at a time. WebSocket data bypasses JavaScript: a task splices the client's
+//! connection to the stream to the owner.
 
 pub(super) mod accept;
 
@@ -30,10 +30,10 @@ use crate::engine::router::Router;
 use crate::node::Node;
 use crate::peers::peer::count;
 
-/// A request or a WebSocket whose session another server has. It ends when this is dropped.
+/// A request or WebSocket that is being forwarded to the session's owner. Dropping it aborts the forwarding.
 pub struct ForwardedRequest {
     wants_more: Arc<Notify>,
-    /// Takes the connection of a client that asks for a WebSocket, and what it has sent after its request.
+    /// For a WebSocket upgrade: hands the task the client's connection, and the bytes that the client sent after its request.
     client_sender: Option<oneshot::Sender<(Socket, Vec<u8>)>>,
     task: AbortHandle,
 }
@@ -45,13 +45,13 @@ impl Drop for ForwardedRequest {
 }
 
 impl ForwardedRequest {
-    /// Asks for the next part of a long answer.
+    /// Requests the next chunk of a long response.
     pub fn more(&self) {
         self.wants_more.notify_one();
     }
 
-    /// Connects a client with its WebSocket, once the other server has answered. `early` is what the client has sent after its request.
-    /// Without its `connection`, returns the descriptor of a socket for its data.
+    /// Connects a client to its WebSocket, once the owner has responded. `early` holds the bytes that the client sent after its request.
+    /// Without a `connection`, returns the descriptor of a socket for the client's data.
     ///
     /// # Errors
     /// This process has too many open files. JavaScript also gets a message that the request has failed.
@@ -72,7 +72,7 @@ impl ForwardedRequest {
     }
 }
 
-/// Where the answers to a request go: they contain its number.
+/// The JavaScript side of a forwarded request. Messages about the request contain its number.
 pub struct RequestOrigin {
     pub number: u32,
     /// The address of the client.
@@ -87,11 +87,11 @@ impl RequestOrigin {
     }
 }
 
-/// Passes a request on to the server that its session id names. `head` is a list in JSON: the method, the address, and names and values of
-/// headers. The characters are bytes.
+/// Forwards a request to the owner encoded in its session id. `head` is a JSON list: the method, the URL, and alternating header names and
+/// values. Each character stands for one byte.
 ///
-/// JavaScript gets the status and headers of the answer with the first part of its body, and each further part when it asks for
-/// [`more`](Detour::more). Must be called in the runtime of the server.
+/// JavaScript gets the response status and headers with the first body chunk, and each further chunk when it calls
+/// [`more`](ForwardedRequest::more). Must be called in the server's runtime.
 pub fn forward(
     node: Option<&Node>,
     id: String,
@@ -105,7 +105,7 @@ pub fn forward(
     let task = tasks::spawn(async move {
         let forwarding = async {
             let forwarder = forwarder.ok_or("this server has stopped")?;
-            let (_, owner) = forwarder.ids.read(&id).ok_or("the id names no server")?;
+            let (_, owner) = forwarder.ids.read(&id).ok_or("the session id encodes no owner")?;
             let response = forwarder.forward(owner, id, origin.client, request?).await?;
             // So that a slow client does not keep this server running.
             let router = Arc::downgrade(&forwarder.router);
@@ -113,7 +113,7 @@ pub fn forward(
             send_response(response, &origin, &wanted, &router).await
         };
         if let Err(error) = forwarding.await {
-            tracing::debug!(error, "the detour of a request has failed");
+            tracing::debug!(error, "failed to forward a request");
             origin.send(json!({ "failed": true }), &[]);
         }
     });
@@ -122,10 +122,10 @@ pub fn forward(
 
 fn request(head: &str, body: Vec<u8>) -> Result<Request> {
     let texts: Vec<Cow<'_, str>> = from_str(head)?;
-    let [method, address, headers @ ..] = &texts[..] else { return Err("no whole request".into()) };
+    let [method, address, headers @ ..] = &texts[..] else { return Err("incomplete request".into()) };
     let mut request = Request::builder().method(&**method).uri(&**address);
     for [name, value] in headers.as_chunks().0 {
-        // Those with a colon are the parts of a request over HTTP/2. hyper counts the bytes of the body itself.
+        // Names with a leading colon are HTTP/2 pseudo-headers. hyper computes the content length itself.
         if !name.starts_with(':') && !name.eq_ignore_ascii_case("content-length") {
             let value: Vec<u8> = value.chars().map(|byte| byte as u8).collect();
             request = request.header(&**name, value);
@@ -134,7 +134,7 @@ fn request(head: &str, body: Vec<u8>) -> Result<Request> {
     Ok(request.body(Body::from(body))?)
 }
 
-/// The headers of an answer, by their names. The values are lists, and their characters are bytes.
+/// Response headers by name. The values are lists of strings, in which each character stands for one byte.
 fn headers_of(header_map: &HeaderMap) -> Value {
     let mut headers = Map::new();
     for (name, value) in header_map {
@@ -145,7 +145,7 @@ fn headers_of(header_map: &HeaderMap) -> Value {
     headers.into()
 }
 
-/// Some clients only know the usual form of names, as in `Content-Length`.
+/// Some clients only recognize title-case header names, as in `Content-Length`.
 fn title_case(name: &HeaderName) -> String {
     let mut is_first = true;
     let letter = |letter: char| {
@@ -156,8 +156,8 @@ fn title_case(name: &HeaderName) -> String {
     name.as_str().chars().map(letter).collect()
 }
 
-/// Passes the request for a WebSocket on to the server that its session id names. When that answers, JavaScript has to call
-/// [`connect`](Detour::connect). It also hears of the end. Must be called in the runtime of the server.
+/// Forwards a WebSocket upgrade request to the owner encoded in its session id. When the owner responds, JavaScript must call
+/// [`connect`](ForwardedRequest::connect). It is also notified when the WebSocket closes. Must be called in the server's runtime.
 pub fn forward_upgrade(
     node: Option<&Node>,
     id: String,
@@ -169,7 +169,7 @@ pub fn forward_upgrade(
     let task = tasks::spawn(async move {
         let upgrade = async {
             let forwarder = forwarder.ok_or("this server has stopped")?;
-            let (_, owner) = forwarder.ids.read(&id).ok_or("the id names no server")?;
+            let (_, owner) = forwarder.ids.read(&id).ok_or("the session id encodes no owner")?;
             let (stream, response) = forwarder.upgrade(owner, origin.client, &request).await?;
             Ok::<_, String>((stream, response, Arc::downgrade(&forwarder.router)))
         };
@@ -190,7 +190,7 @@ pub fn forward_upgrade(
                 origin.send(json!({ "more": false }), &[]);
             }
             Err(error) => {
-                tracing::debug!(error, "the detour of a WebSocket has failed");
+                tracing::debug!(error, "failed to forward a WebSocket");
                 origin.send(json!({ "failed": true }), &[]);
             }
         }
@@ -202,7 +202,7 @@ pub fn forward_upgrade(
     }
 }
 
-/// Tells JavaScript the answer, the next part whenever it wants more.
+/// Streams a response to JavaScript with backpressure: each further chunk waits for `wants_more`.
 async fn send_response(
     response: Response,
     origin: &RequestOrigin,

@@ -1,7 +1,7 @@
-//! The clients of a namespace in JavaScript, in the rooms that some server watches.
+//! A cache of a JavaScript namespace's clients, for the rooms that have presence subscribers.
 //!
-//! JavaScript reports changes, and the list of each watched room is kept here. So a further server gets the list without the event loop, and
-//! the clients leave all lists when the namespace closes.
+//! JavaScript reports deltas, and the client list of each subscribed room is kept here. So a new subscriber gets its snapshot without
+//! involving the event loop, and the clients can be removed from all lists when the namespace closes.
 
 use std::sync::Arc;
 
@@ -12,34 +12,34 @@ use crate::bridge::{JsAdapter, Result};
 use crate::engine::presence::SnapshotSink;
 use crate::quic::wire::SocketRecord;
 
-/// A report of JavaScript about the clients in a room: whether it lists all clients, the ids of clients that have left, and the ids and
-/// data of clients that have come or have new data.
+/// A presence report from JavaScript for one room: whether it is a snapshot, the ids of clients that have left, and the ids and data of
+/// clients that have joined or have new data.
 type Report = (bool, Vec<String>, Vec<(String, String)>);
 
-/// The rooms of a namespace in JavaScript that some server watches.
+/// The rooms of a JavaScript namespace that have presence subscribers.
 #[derive(Default)]
 pub(in crate::bridge) struct PresenceCache {
     /// Whether the namespace has left the cluster.
     is_closed: bool,
     rooms: HashMap<Arc<str>, CachedRoom>,
-    /// Rooms whose kind of watch JavaScript has not read yet. JavaScript is called for the first one, and then takes all.
+    /// Rooms with a subscription change that JavaScript has not read yet. JavaScript is notified of the first one, and then takes all.
     pending: HashSet<Arc<str>>,
 }
 
 #[derive(Default)]
 struct CachedRoom {
-    /// Whether the clients are wanted, and not only their number.
+    /// Whether a subscriber needs the client list, and not only its size.
     wants_clients: bool,
     /// Whether the clients, or their number, are known.
     is_known: bool,
-    /// The data of each client, by its id. The data is empty if only the number is wanted.
+    /// Client data by client id. The data is empty for size-only subscriptions.
     clients: HashMap<Arc<str>, Box<str>>,
-    /// Lists for other servers that wait for JavaScript.
+    /// Snapshots for subscribers that wait for JavaScript's report.
     waiting: Vec<SnapshotSink>,
 }
 
 impl JsAdapter {
-    /// Lists the clients in a room as soon as JavaScript has told of them.
+    /// Writes a snapshot of a room's clients to `sink`, as soon as JavaScript has reported them.
     pub(in crate::bridge) fn list_clients(&self, room: &str, sink: &SnapshotSink) {
         let is_empty = !self.state.lock().rooms.contains(room);
         let mut cache = self.cache.lock();
@@ -56,7 +56,7 @@ impl JsAdapter {
         }
         let is_requested = !cached.waiting.is_empty() && !wants_more;
         cached.wants_clients |= wants_more;
-        // If the room has no clients here, the list is complete without JavaScript. Clients that join later are reported as changes.
+        // If the room has no local clients, the snapshot is complete without JavaScript. Clients that join later are reported as deltas.
         cached.is_known = is_empty;
         if is_empty {
             cached.waiting.clear();
@@ -70,12 +70,12 @@ impl JsAdapter {
         }
     }
 
-    /// The number of clients in a room that is watched.
+    /// The number of clients in a subscribed room.
     pub(in crate::bridge) fn size_of(&self, room: &str) -> u64 {
         self.cache.lock().rooms.get(room).map_or(0, |cached| cached.clients.len() as u64)
     }
 
-    /// One of the watches of a room has ended.
+    /// Drops or downgrades a room's cache entry after one of its subscriptions has ended.
     pub(in crate::bridge) fn on_watch_ended(&self, room: &str) {
         let mut cache = self.cache.lock();
         let Some(cached) = cache.rooms.get_mut(room) else { return };
@@ -87,7 +87,7 @@ impl JsAdapter {
         self.notify_js(&mut cache, room);
     }
 
-    /// Tells JavaScript that a room is watched in another way than before.
+    /// Notifies JavaScript that a room's subscription mode has changed.
     fn notify_js(&self, cache: &mut PresenceCache, room: &str) {
         let is_notified = !cache.pending.is_empty();
         cache.pending.insert(room.into());
@@ -96,8 +96,8 @@ impl JsAdapter {
         }
     }
 
-    /// Takes the rooms that are watched in another way than before, as a JSON list of `[room, how]`. `how` is true if the clients are
-    /// wanted, false if only their number is wanted, and null if no server watches the room any more.
+    /// Takes the rooms whose subscription mode has changed, as a JSON list of `[room, mode]`. `mode` is true if the client list is needed,
+    /// false if only its size is needed, and null if the room has no subscribers any more.
     pub fn take_watched(&self) -> String {
         let mut cache = self.cache.lock();
         let rooms = std::mem::take(&mut cache.pending);
@@ -108,11 +108,11 @@ impl JsAdapter {
         serde_json::Value::from(rooms.into_iter().map(wants).collect::<Vec<_>>()).to_string()
     }
 
-    /// Applies a report of JavaScript, and passes its changes on to the servers that watch the room.
+    /// Applies a report from JavaScript, and publishes its deltas to the room's subscribers.
     pub(in crate::bridge) fn apply_report(&self, room: &str, has_data: bool, payload: &[u8]) -> Result<()> {
         let (is_snapshot, mut left, present): Report = from_slice(payload)?;
         let mut cache = self.cache.lock();
-        // JavaScript may not know yet what is wanted. It reports all clients when it does.
+        // JavaScript may not know the current mode yet. It sends a snapshot once it does.
         let cached = cache.rooms.get_mut(room).filter(|cached| cached.wants_clients == has_data);
         let Some(cached) = cached else { return Ok(()) };
         if is_snapshot {
@@ -130,7 +130,7 @@ impl JsAdapter {
         }
         if is_snapshot {
             cached.is_known = true;
-            // Dropping the listings completes the lists.
+            // Dropping the sinks completes the snapshots.
             cached.waiting.clear();
         }
         Ok(())
@@ -145,7 +145,7 @@ impl JsAdapter {
         }
     }
 
-    /// Tells other servers that no clients are here any more.
+    /// Closes the cache, and reports to all subscribers that the clients have left.
     pub(in crate::bridge) fn close_cache(&self) {
         let closed = PresenceCache { is_closed: true, ..PresenceCache::default() };
         let PresenceCache { rooms, .. } = std::mem::replace(&mut *self.cache.lock(), closed);

@@ -1,4 +1,6 @@
-//! The rooms that JavaScript watches: calls it when their clients change on any server, and hands over the changes.
+//! Presence watches for JavaScript: notifies it when a watched room's clients change on any server, and hands over the changes.
+//!
+//! At most one change notification per watch is outstanding. Further changes are coalesced until JavaScript takes them.
 
 pub(crate) mod cache;
 
@@ -14,8 +16,8 @@ use crate::base::tasks;
 use crate::engine::presence::{MAX_LONG_NAMES, MAX_WATCHES, PresenceWatch};
 
 impl JsAdapter {
-    /// Watches the clients in a room on all servers, or only their number. JavaScript is called with `number` when the first list is complete,
-    /// or after the timeout, and then for changes. Must be called in the runtime of the server.
+    /// Watches the clients in a room on all servers, or only their number. JavaScript is notified with `number` when the initial snapshot
+    /// is complete or the timeout expires, and then on changes. Must be called in the server's runtime.
     pub fn watch(
         &self,
         room: &str,
@@ -28,8 +30,8 @@ impl JsAdapter {
         let watch = watch.ok_or_else(|| {
             let long = engine.router.config.limits.max_room_bytes;
             format!(
-                "the room is not watched: at most {MAX_WATCHES} rooms are, and names of rooms that are over {long} bytes have at most \
-                 {MAX_LONG_NAMES} together"
+                "the room is not watched: at most {MAX_WATCHES} rooms can be watched, and room names over {long} bytes are limited to \
+                 {MAX_LONG_NAMES} bytes in total"
             )
         })?;
         let watch = Arc::new(watch);
@@ -47,7 +49,7 @@ impl JsAdapter {
             let missing = watched.complete(Duration::from_millis(timeout_ms.into())).await;
             notify("missing", missing.iter().map(|server| server.as_str()).collect());
             while watched.changed().await {
-                // Once until JavaScript takes the changes.
+                // Notifies only once until JavaScript takes the changes.
                 if !notified.swap(true, Ordering::AcqRel) {
                     notify("isChanged", true.into());
                 }
@@ -61,7 +63,7 @@ impl JsAdapter {
 /// A room that JavaScript watches on all servers. Dropping it ends the watch.
 pub struct JsPresenceWatch {
     watch: Arc<PresenceWatch>,
-    /// Whether JavaScript is called, and has not taken the changes yet.
+    /// Whether JavaScript was notified, and has not taken the changes yet.
     is_notified: Arc<AtomicBool>,
     task: AbortHandle,
 }
@@ -86,7 +88,7 @@ impl JsPresenceWatch {
         serde_json::Value::from(changes.collect::<Vec<_>>()).to_string()
     }
 
-    /// The number of clients, if only this is watched.
+    /// The number of clients, for a size-only watch.
     pub fn size(&self) -> u64 {
         self.is_notified.store(false, Ordering::Release);
         self.watch.size()

@@ -1,4 +1,4 @@
-//! Gives each session a [`Backlog`], and credits what its client fetches with long-polling.
+//! Gives each session a [`Backlog`], and credits it with the bytes that the client fetches by long-polling.
 
 use std::sync::Arc;
 
@@ -22,11 +22,11 @@ const SEPARATOR: u8 = 0x1e;
 /// The backlogs of the sessions on this server.
 pub(super) struct Sessions {
     pub(super) all: Arc<Backlogs>,
-    /// The sessions that began with long-polling, by their ids in engineioxide.
+    /// The sessions that began with long-polling, by engineioxide id.
     by_id: Mutex<WeakMap<String>>,
 }
 
-/// A poll that waits for messages. When it ends or is cancelled, the client is behind until its next one.
+/// A pending poll. When it ends or is cancelled, the client counts as behind until its next poll.
 struct WaitingPoll<'a>(&'a Backlog);
 
 impl Sessions {
@@ -34,7 +34,7 @@ impl Sessions {
         Self { all, by_id: Mutex::default() }
     }
 
-    /// Notes a session with long-polling. `head` is its handshake, whose headers get a later request through the same layers.
+    /// Registers a long-polling session. `head` is its handshake, whose headers let a later close request pass the same layers.
     pub(super) fn begin_polling(&self, id: &str, backlog: &Arc<Backlog>, mut head: Parts, next: Next) {
         let Ok(uri) = format!("{}&sid={id}", head.uri).parse() else { return };
         head.uri = uri;
@@ -47,7 +47,7 @@ impl Sessions {
         self.by_id.lock().insert(id.to_owned(), backlog);
     }
 
-    /// Serves a request for a session of this server.
+    /// Serves a request for a local session.
     pub(super) async fn serve(&self, id: String, is_poll: bool, request: Request, next: Next) -> Response {
         let Some(backlog) = self.by_id.lock().get(&id) else { return next.run(request).await };
         let waiting = is_poll.then(|| WaitingPoll::new(&backlog));
@@ -84,7 +84,7 @@ impl Drop for WaitingPoll<'_> {
     }
 }
 
-/// The request with which a client ends its session.
+/// Builds the request with which a client would close its session.
 pub(super) fn close_request(head: Parts) -> Request {
     let mut close = Request::from_parts(head, Body::from(CLOSE));
     *close.method_mut() = Method::POST;

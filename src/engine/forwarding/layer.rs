@@ -1,4 +1,5 @@
-//! Lets any server take any request. A request whose session is on another server is passed on to that server.
+//! The tower layer that makes sticky sessions unnecessary: any server accepts any Engine.IO request, and forwards it if another server owns
+//! the session. A request is forwarded at most once.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -25,10 +26,11 @@ use crate::engine::backlog::Backlogs;
 use crate::engine::forwarding::{Forwarder, STALL_TIME, count_stuck, splice};
 use crate::engine::router::Router;
 
-/// The longest answer to a handshake, in bytes. That of engineioxide has about 120.
+/// The maximum size of a handshake response, in bytes. engineioxide's has about 120.
 const MAX_HANDSHAKE_BYTES: u64 = 4096;
 
-/// The layer of [`any_server`](crate::any_server).
+/// The session forwarding layer returned by [`any_server`](crate::any_server).
+#[doc(alias = "forwarding", alias = "sticky sessions")]
 #[derive(Clone)]
 pub struct AnyServer {
     forwarder: Arc<Forwarder>,
@@ -81,7 +83,7 @@ impl AnyServer {
         }
         let Some(id) = parameter(query, "sid") else { return self.handshake(request, next).await };
         match self.forwarder.ids.read(id) {
-            // Other servers only send requests that name this one, so no request is passed on twice.
+            // Other servers only forward requests that this one owns, so no request is forwarded twice.
             Some((session, owner)) if owner == self.forwarder.owner() => {
                 let is_poll = is_poll(&request);
                 let token = parameter(query, "t").filter(|_| is_poll);
@@ -93,7 +95,7 @@ impl AnyServer {
                 if !is_repeated {
                     return self.sessions.serve(session, is_poll, request, next).await;
                 }
-                // The client has to notice that it misses messages, so its session is closed, as by itself.
+                // The client must notice that it has lost messages, so its session is closed as if it had sent a close packet.
                 let (head, body) = request.into_parts();
                 next.clone().run(close_request(head.clone())).await;
                 next.run(Request::from_parts(head, body)).await
@@ -107,8 +109,8 @@ impl AnyServer {
                 match result {
                     Ok(response) => response,
                     Err(error) => {
-                        tracing::debug!(error, "the detour of a request has failed");
-                        // engineioxide answers that it does not know the id, because of its length.
+                        tracing::debug!(error, "failed to forward a request");
+                        // engineioxide responds that the session is unknown, because the id has the wrong length.
                         next.run(Request::from_parts(head, Body::empty())).await
                     }
                 }
@@ -137,7 +139,7 @@ impl AnyServer {
             }
             return response;
         }
-        // The answer has to be readable here, also with a layer that compresses between this one and that of socketioxide.
+        // The response must be readable here, even with a compression layer between this layer and socketioxide's.
         head.headers.remove(ACCEPT_ENCODING);
         let mut request = Request::from_parts(head.clone(), body);
         request.extensions_mut().insert(Arc::clone(&backlog));
@@ -149,7 +151,7 @@ impl AnyServer {
         self.name_session(response, begin).await
     }
 
-    /// Adds the name of this server to the session id in the answer to a handshake, `0{"sid":"...",...}`. `begin` gets the plain id.
+    /// Appends this server's identity to the session id in a handshake response, `0{"sid":"...",...}`. `begin` gets the plain id.
     async fn name_session(&self, response: Response, begin: impl FnOnce(&str)) -> Response {
         let length: Option<u64> =
             response.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
@@ -172,7 +174,7 @@ impl AnyServer {
         Response::from_parts(parts, Body::from(body))
     }
 
-    /// Passes a request on to another server, and returns its answer.
+    /// Forwards a request to `owner` and returns its response. After a WebSocket upgrade, a task splices the two connections.
     async fn forward(self, owner: InstanceId, id: String, mut request: Request) -> Result<Response, String> {
         let client = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
         let upgrade = upgrade_of(&mut request);
@@ -185,7 +187,8 @@ impl AnyServer {
     }
 }
 
-/// Goes on if the caller is cancelled because the client has left: what a client sends arrives, also if it does not wait for the answer.
+/// Runs a forwarded request in its own task, which continues if the client disconnects and the caller is cancelled. So a client's messages
+/// arrive even if it does not wait for the response.
 async fn detached(
     response: impl Future<Output = Result<Response, String>> + Send + 'static,
 ) -> Result<Response, String> {
@@ -201,21 +204,21 @@ async fn detached(
         };
         _ = sender.send(response);
     });
-    receiver.await.unwrap_or_else(|_| Err("this server ends".into()))
+    receiver.await.unwrap_or_else(|_| Err("this server is shutting down".into()))
 }
 
-/// Whether a request begins a session with long-polling, or asks for its messages.
+/// Whether a request is a long-polling handshake or a poll.
 fn is_poll(request: &Request) -> bool {
     let query = request.uri().query().unwrap_or_default();
     request.method() == Method::GET && parameter(query, "transport") == Some("polling")
 }
 
-/// The value of a query parameter, read as in engineioxide.
+/// The value of a query parameter, parsed as in engineioxide.
 fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
     query.split('&').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
 }
 
-/// The same address with the session id that engineioxide knows.
+/// The same URI with the plain session id that engineioxide knows.
 fn with_session(uri: &Uri, id: &str, session: &str) -> Option<Uri> {
     let mut parts = uri.clone().into_parts();
     let path = parts.path_and_query?.as_str().replacen(&format!("sid={id}"), &format!("sid={session}"), 1);
@@ -223,7 +226,7 @@ fn with_session(uri: &Uri, id: &str, session: &str) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// Copies the data of a WebSocket between client and server until one of them ends it.
+/// Splices a WebSocket between the client and the session's owner until one of them closes it.
 async fn join(client: OnUpgrade, server: OnUpgrade, router: Weak<Router>) {
     let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
     if !splice(TokioIo::new(client), TokioIo::new(server)).await.unwrap_or(true) {
@@ -288,7 +291,7 @@ mod tests {
         let all = Arc::clone(&peer.forwarding_permits).acquire_many_owned(MAX_FORWARDED).await.unwrap();
         let mut response = [0; 12];
         send().await.read_exact(&mut response).await.unwrap();
-        assert_eq!(&response, b"HTTP/1.1 400", "that of this server to an unknown session");
+        assert_eq!(&response, b"HTTP/1.1 400", "the response of this server to an unknown session");
         drop(all);
         let failed = &b.engine().router.counters.detours_failed;
         assert_eq!(failed.load(std::sync::atomic::Ordering::Relaxed), 1);
@@ -312,7 +315,7 @@ mod tests {
             assert_eq!(bodies.recv().await.unwrap(), format!("{number:02}"));
         }
 
-        // One that breaks off ends the session, as on its own server.
+        // An aborted request closes the session, as it would on the owner.
         let mut client = TcpStream::connect(addr).await.unwrap();
         let request = format!(
             "POST /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\nContent-Length: 2\r\n\r\n4"
@@ -325,7 +328,7 @@ mod tests {
     #[tokio::test]
     async fn requests_of_a_session_share_connections_to_its_server() {
         let [a, b] = two().await;
-        // The address of the client is said once for each connection.
+        // The client address is sent once per connection.
         let handler = async |ConnectInfo(client): ConnectInfo<SocketAddr>, body: String| {
             ([("keep-alive", "timeout=5")], format!("{client} {body}"))
         };
@@ -366,7 +369,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         b.detours().pool.keep((id.clone(), None, Method::POST), connection);
-        // When the request is sent, no task has noticed yet that the connection has ended.
+        // When the request is sent, no task has noticed yet that the connection is closed.
         drop(far);
         let request = Request::post("/").body(Body::from("hello")).unwrap();
         let response = own.forward(a.detours().owner(), id, request).await.unwrap();
@@ -384,7 +387,7 @@ mod tests {
         let (on_a, _) = serve(&a, app).await;
         let (on_b, _) = serve(&b, Router::new()).await;
         let id = a.detours().name("AAAAAAAAAAAAAAAA");
-        // The answer to the third one was lost.
+        // The response to the third request was lost.
         for (addr, method, text) in
             [(on_b, "GET", "t1"), (on_a, "POST", "t1"), (on_b, "GET", "t2"), (on_a, "GET", "t2")]
         {

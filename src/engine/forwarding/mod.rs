@@ -1,9 +1,9 @@
-//! Detours: requests of clients that are passed on to the server that has their session, over streams between servers.
+//! Session forwarding: proxies a client's requests to the server that owns its session, over QUIC streams between servers.
 //!
-//! The streams do not use the link. The server that passes requests on dials another QUIC connection for them, with the first request. So
-//! a client that reads slowly cannot fill the flow control window of the link, and frames and heartbeats never wait for it. Both sides begin it
-//! with a Hello: see [`Extension::Detours`]. Only the dialler opens streams, with HTTP/1.1: one for each WebSocket, while other requests of a
-//! session may share one.
+//! Forwarding streams never use the link. The forwarding server dials a separate QUIC connection at the first request. So a slow client
+//! cannot fill the link's flow control window, and never delays frames or heartbeats. Both sides begin this connection with a Hello: see
+//! [`Extension::Forwarding`]. Only the dialler opens streams, which carry HTTP/1.1: each WebSocket has its own stream, while a session's
+//! other requests may share one.
 
 #[cfg(feature = "status")]
 mod backlogs;
@@ -50,49 +50,49 @@ use crate::peers::peer::{LinkState, Peer, count};
 use crate::quic::endpoint::{Endpoint, FORWARDING_WINDOW_BYTES, MAX_FORWARDED};
 use crate::quic::wire::extensions::Extension;
 
-/// The longest time to open a stream for a request, and on the other server, to hand the stream to a listener.
+/// The timeout for opening a stream and, on the accepting server, for handing it to a listener.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most accepted streams that wait for a listener.
+/// The maximum number of accepted streams queued for a listener.
 const ACCEPT_QUEUE: usize = 64;
 
-/// Counts a WebSocket that has ended because its client, or the server of its session, read nothing for too long.
+/// Counts a WebSocket that was closed because its client, or the session's owner, stalled for too long.
 pub(crate) fn count_stuck(router: &Weak<Router>) {
     router.upgrade().iter().for_each(|router| count(&router.counters.stuck_clients, 1));
 }
 
-/// Why a request cannot be passed on.
+/// Why a request cannot be forwarded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ForwardError {
-    #[error("the server of the session is not in the cluster")]
+    #[error("the server that owns the session is not in the cluster")]
     Gone,
-    #[error("{MAX_FORWARDED} detours lead to the same server, which is the limit")]
+    #[error("reached the limit of {MAX_FORWARDED} forwarded connections to one server")]
     Full,
-    #[error("the server of the session did not answer within {} s", OPEN_TIMEOUT.as_secs())]
+    #[error("the server that owns the session did not respond within {} s", OPEN_TIMEOUT.as_secs())]
     Late,
-    #[error("the server of the session cannot be reached: {0}")]
+    #[error("the server that owns the session is unreachable: {0}")]
     Link(#[from] LinkError),
 }
 
-/// Takes streams of other servers, each with the address of the client. If that is not known, it is the address of the other server.
+/// Receives incoming streams, each with the client's address or, if that is unknown, the forwarding server's.
 type Acceptor = mpsc::Sender<(Stream, SocketAddr)>;
 
-/// The streams of this server, in both directions.
+/// Opens and accepts this server's forwarding streams.
 pub(crate) struct Forwarder {
     pub(crate) ids: SessionIds,
     pub(crate) router: Arc<Router>,
     endpoint: Arc<Endpoint>,
-    /// How this server introduces itself now: its address and its incarnation can change.
+    /// Returns this server's current identity for handshakes: its address and its incarnation can change.
     pub(crate) card: Box<dyn Fn() -> LocalIdentity + Send + Sync>,
-    /// The listeners that take streams of other servers.
+    /// The listeners for incoming streams.
     acceptors: Mutex<Vec<Acceptor>>,
-    /// Whether this server has left: it takes no streams any more.
+    /// Whether this server has left the cluster, and accepts no more streams.
     has_left: watch::Sender<bool>,
     pub(crate) upgrades: Upgrades,
     #[cfg(feature = "status")]
     pub(crate) pool: Arc<ConnectionPool>,
-    /// Whether it was logged that nobody takes streams.
+    /// Whether the warning about a missing listener was logged.
     has_warned: AtomicBool,
-    /// Whether it was logged that a server is too old to be asked.
+    /// Whether the warning about a server without forwarding support was logged.
     has_warned_of_legacy: AtomicBool,
 }
 
@@ -119,18 +119,18 @@ impl Forwarder {
         })
     }
 
-    /// The name of this server in the ids of its sessions.
+    /// The owner that this server encodes in its session ids.
     pub(crate) fn owner(&self) -> InstanceId {
         InstanceId::new(&self.router.id, (self.card)().incarnation)
     }
 
-    /// Makes the id for clients from the Engine.IO id of a session on this server.
+    /// Returns the client-facing id for the Engine.IO id of a local session.
     pub(crate) fn name(&self, session: &str) -> String {
         self.ids.name(session, self.owner())
     }
 
-    /// A request has an id that names no server, and this server does not know the session. Tells the operator if there is a server of
-    /// version 0.1.0, because these make such ids.
+    /// Handles a request for an unknown session whose id encodes no owner. Warns if a server of version 0.1.0 is linked, because that
+    /// version issues such ids.
     pub(crate) fn unknown(&self) {
         let is_older = |peer: &Arc<Peer>| peer.link().is_some() && !peer.knows(Extension::Forwarding);
         let Some(older) = self.router.peers().into_iter().find(is_older) else { return };
@@ -138,7 +138,7 @@ impl Forwarder {
         if !self.has_warned_of_legacy.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 node = %self.router.id, peer = %older.id,
-                "a client's session is not known here, and the other server is too old to be asked for it: keep each client at its server \
+                "a client's session is not known here, and the other server is too old to be asked for it: use sticky sessions \
                  until all servers are newer than 0.1.0"
             );
         }
@@ -147,7 +147,7 @@ impl Forwarder {
     /// Opens a stream to another server, for a client with this address.
     ///
     /// # Errors
-    /// [`ForwardError`], at once when the server is known to be gone.
+    /// [`ForwardError`], immediately if the server is known to be gone.
     pub(crate) async fn open(
         &self,
         owner: InstanceId,
@@ -170,12 +170,12 @@ impl Forwarder {
         Ok(Stream::begin(stream, client, permit).await.map_err(lost)?)
     }
 
-    /// Counts a request that was passed on and not answered.
+    /// Counts a forwarded request that got no response.
     pub(crate) fn failed(&self) {
         count(&self.router.counters.detours_failed, 1);
     }
 
-    /// The peer that an id names, if it can be asked.
+    /// The peer with this instance id, if it is reachable and supports forwarding.
     fn peer(&self, owner: InstanceId) -> Option<Arc<Peer>> {
         let is_owner = |peer: &Arc<Peer>| InstanceId::new(&peer.id, peer.incarnation) == owner;
         let peer = self.router.peers().into_iter().find(is_owner)?;
@@ -183,32 +183,32 @@ impl Forwarder {
         (is_there && peer.knows(Extension::Forwarding)).then_some(peer)
     }
 
-    /// The connection for streams to a peer, which is dialled if there is none.
+    /// The forwarding connection to a peer, which is dialled on demand.
     async fn connection(&self, peer: &Peer) -> Result<Connection, LinkError> {
         let mut current = peer.for_forwarding.lock().await;
         if let Some(conn) = current.as_ref().filter(|conn| conn.close_reason().is_none()) {
             return Ok(conn.clone());
         }
-        // The other end of the link can be dialled, even if the address of the peer has changed since its start.
+        // The link's remote address can be dialled even if the peer's address has changed since its start.
         let addr = peer.link().map_or(peer.advertise, |link| link.remote());
         let card = (self.card)();
         let connecting = self.endpoint.dial_for_forwarding(addr, &card.cluster.server_name());
         let established = handshake::greet(connecting, &card, self.router.config.limits, true).await?;
         if (&established.theirs.id, established.theirs.incarnation) != (&peer.id, peer.incarnation) {
-            CloseCode::Stale.close(&established.conn, "another run of the server was expected");
-            return Err(LinkError::Lost("another server has its address".into()));
+            CloseCode::Stale.close(&established.conn, "another incarnation of the server was expected");
+            return Err(LinkError::Lost("another server is listening at its address".into()));
         }
         Ok(current.insert(established.conn).clone())
     }
 
-    /// Takes streams of other servers from now on, until the receiver is dropped.
+    /// Registers a listener for incoming streams, until the receiver is dropped.
     pub(crate) fn listen(&self) -> mpsc::Receiver<(Stream, SocketAddr)> {
         let (acceptor, streams) = mpsc::channel(ACCEPT_QUEUE);
         self.acceptors.lock().push(acceptor);
         streams
     }
 
-    /// Accepts the streams of a connection that another server has dialled for them, until it ends.
+    /// Accepts the streams of an incoming forwarding connection until it closes.
     pub(crate) async fn accept(&self, mut established: Established) {
         // The limits are raised before the welcome, after which the other server opens streams. One more stream is for the handshake.
         established.conn.set_max_concurrent_bi_streams(VarInt::from_u32(MAX_FORWARDED + 1));
@@ -241,13 +241,13 @@ impl Forwarder {
         if acceptors.is_empty() && !self.has_warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 node = %self.router.id,
-                "another server sends requests of clients on a detour, but this server has no listener for them: serve clients with a listener of `Connections::of(&node)`"
+                "another server forwards client requests, but this server has no listener for them: serve clients with a listener of `Connections::of(&node)`"
             );
         }
         acceptors.clone()
     }
 
-    /// Ends the streams of other servers, and takes no more: the clients go to other servers.
+    /// Closes all incoming streams and accepts no more, so that their clients move to other servers.
     pub(crate) fn leave(&self) {
         self.has_left.send_replace(true);
     }

@@ -1,4 +1,5 @@
-//! Notices that a proxy or a browser repeats a request for messages. Then the answer to the first one was lost, with the messages in it.
+//! Detects that a proxy or a browser has retried a long-poll. A retry means that the response to the first request was lost, along with the
+//! messages in it.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -8,50 +9,51 @@ use tokio::time::Instant;
 
 use crate::base::hash::HashMap;
 
-/// How long a request is remembered, at least. Clients ask again after each answer, and get one with each ping.
+/// The minimum time for which a poll is remembered. Clients poll again after each response, and get a response with each ping.
 const RETENTION: Duration = Duration::from_secs(60);
-/// The most sessions that are remembered in this time. Those beyond the limit are not protected. Each takes about 60 bytes.
+/// The maximum number of sessions tracked per retention period. Sessions beyond the limit are not protected. Cost: about 60 bytes each.
 const MAX_SESSIONS: usize = 1 << 17;
-/// A request that follows the last one so soon is no repetition: clients for Dart write the time in milliseconds. When a server dies, a
-/// proxy repeats a request hardly later.
+/// A poll that follows the previous one sooner than this is not a retry: Dart clients use the time in milliseconds as the token. When a
+/// server dies, a proxy's retry comes only slightly later.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// The last requests of the sessions on this server. Clients put another text into each address (`t`), so that no cache answers.
+/// The last poll of each session on this server. Clients put a new cache-busting token into each URL (`t`), so a repeated token marks a
+/// retry.
 #[derive(Default)]
 pub(super) struct DuplicatePollDetector {
     hasher: RandomState,
     sessions: Mutex<Sessions>,
 }
 
-/// By the hashes of the session ids.
+/// Keyed by the hash of the session id.
 #[derive(Default)]
 struct Sessions {
     new: HashMap<u64, Last>,
-    /// Those of the time before `since`.
+    /// The entries from before `since`.
     old: HashMap<u64, Last>,
     since: Option<Instant>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Last {
-    /// The hash of the text in the handshake.
+    /// The hash of the handshake's token.
     Handshake(u64),
-    /// The hash of the text in the last request for messages, and when that came.
+    /// The hash of the last poll's token, and its arrival time.
     Poll(u64, Instant),
-    /// The text is the same in all requests of this client, so it says nothing.
+    /// This client uses the same token in all requests, so retries cannot be detected.
     Same,
 }
 
 impl DuplicatePollDetector {
-    /// Notes the text of a handshake.
+    /// Records the token of a handshake.
     pub(super) fn begin(&self, session: &str, token: &str) {
         self.note(session, |_| Last::Handshake(self.hasher.hash_one(token)));
     }
 
-    /// Notes the text of a request for messages. Returns whether the last one had the same.
+    /// Records the token of a poll. Returns whether the poll is a retry of the previous one.
     pub(super) fn is_repeated(&self, session: &str, token: &str) -> bool {
         if token.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'.')) {
-            // Clients for .NET and Python write the time, some in seconds.
+            // .NET and Python clients use the time as the token, some in seconds.
             return false;
         }
         let hash = self.hasher.hash_one(token);
@@ -63,7 +65,7 @@ impl DuplicatePollDetector {
         matches!(last, Some(Last::Poll(before, at)) if before == hash && at.elapsed() >= MIN_RETRY_DELAY)
     }
 
-    /// Replaces what is known of a session, and returns it.
+    /// Replaces a session's entry, and returns the previous one.
     fn note(&self, session: &str, next: impl FnOnce(Option<Last>) -> Last) -> Option<Last> {
         let session = self.hasher.hash_one(session);
         let Sessions { new, old, since } = &mut *self.sessions.lock();
@@ -90,7 +92,10 @@ mod tests {
         assert!(!polls.is_repeated("b", "t1"));
         assert!(!polls.is_repeated("a", "t2") && !polls.is_repeated("a", "t2"));
         tokio::time::sleep(Duration::from_millis(20)).await;
-        assert!(polls.is_repeated("a", "t2"), "a server has died, and a proxy asks another one at once");
+        assert!(
+            polls.is_repeated("a", "t2"),
+            "a server has died, and a proxy immediately retries on another one"
+        );
         tokio::time::sleep(RETENTION).await;
         assert!(polls.is_repeated("a", "t2"));
         assert!(!polls.is_repeated("a", "1700000000.5"));

@@ -1,4 +1,5 @@
-//! Connections to other servers that wait for the next request of a session: a new one for each request costs more than the request.
+//! A pool of idle HTTP connections to other servers, each reserved for the next request of one session. Opening a connection per request
+//! would cost more than the request itself.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,16 +14,16 @@ use tokio::time::{Instant, sleep};
 use crate::base::hash::HashMap;
 use crate::base::tasks;
 
-/// How long a connection is kept for the next request.
+/// How long an idle connection stays in the pool.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most connections that are kept. Each takes a place among the streams to its server.
+/// The maximum number of pooled connections. Each counts against the stream limit for its server.
 const MAX_IDLE: usize = 4096;
 
-/// All requests on one connection have the same session id, client address and method. A stream names the client only once, at its start.
-/// A client sends messages (POST) while it waits for others (GET), so each method has a connection of its own.
+/// All requests on one connection have the same session id, client address and method. A stream carries the client address only once, in
+/// its header. A client sends messages (POST) while its poll (GET) is pending, so each method has its own connection.
 pub(crate) type PoolKey = (String, Option<IpAddr>, Method);
 
-/// The connections that are kept, at most one for each way.
+/// The idle connections, at most one per key.
 #[derive(Default)]
 pub(crate) struct ConnectionPool(Mutex<Table>);
 
@@ -40,7 +41,7 @@ impl ConnectionPool {
         connection.is_ready().then_some(connection)
     }
 
-    /// Keeps a connection whose answer has begun. At the limit the connection is dropped, and ends after its answer.
+    /// Pools a connection whose response has begun. At the limit, the connection is dropped and closes after its response.
     pub(crate) fn keep(self: &Arc<Self>, key: PoolKey, connection: SendRequest<Body>) {
         let mut table = self.0.lock();
         if table.connections.len() < MAX_IDLE {
@@ -51,7 +52,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Ends connections that have waited for too long, until none is left.
+    /// Closes connections after their idle timeout, until the pool is empty.
     async fn sweep(self: Arc<Self>) {
         loop {
             sleep(IDLE_TIMEOUT / 5).await;
@@ -89,7 +90,7 @@ mod tests {
         let taken = pool.take(&key(0)).unwrap();
         assert!(pool.take(&key(0)).is_none(), "it serves one request at a time");
 
-        // The others end.
+        // The other connections time out.
         assert_eq!(far[1].read(&mut [0]).await.unwrap(), 0);
         assert!(pool.take(&key(1)).is_none());
         assert!(!taken.is_closed());

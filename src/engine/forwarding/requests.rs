@@ -1,4 +1,6 @@
-//! Passes requests of clients on, over connections of HTTP/1.1 between servers.
+//! Forwards client requests to the session's owner, over HTTP/1.1 connections between servers.
+//!
+//! A request is retried only if none of it was sent, so the owner never receives it twice.
 
 use std::error::Error;
 use std::io;
@@ -21,15 +23,15 @@ use crate::base::ids::InstanceId;
 use crate::base::tasks;
 use crate::peers::peer::count;
 
-/// Up to this size, the body of a request or an answer is passed on as a whole.
+/// Request and response bodies up to this size are buffered and forwarded in one piece.
 const SMALL_BYTES: u64 = 16 << 10;
-/// Headers that are only for a single connection (RFC 9110, section 7.6.1). `Keep-Alive` and `Proxy-Connection` are of older standards.
+/// Hop-by-hop headers (RFC 9110, section 7.6.1). `Keep-Alive` and `Proxy-Connection` are from older standards.
 const CONNECTION_HEADERS: [&str; 4] = ["connection", "keep-alive", "proxy-connection", "transfer-encoding"];
-/// The packet of Engine.IO that ends a session.
+/// The Engine.IO packet that closes a session.
 pub(crate) const CLOSE: &str = "1";
 
 impl Forwarder {
-    /// Passes a request on to another server, for a client with this address, and returns the answer.
+    /// Forwards a request from the client with this address to `owner`, and returns the response.
     pub(crate) async fn forward(
         &self,
         owner: InstanceId,
@@ -40,12 +42,12 @@ impl Forwarder {
         let key = (id, client.map(|client| client.ip()), request.method().clone());
         as_http1(&mut request);
         if request.headers().contains_key(UPGRADE) && !self.upgrades.begin() {
-            return Err("this server leaves, and its client goes on with long-polling".into());
+            return Err("this server is draining: the client continues with long-polling".into());
         }
         let (mut head, body) = request.into_parts();
         let (body, broken) = match buffer_small_body(body).await {
             Ok(body) => (body, None),
-            // The client has broken off. Its session ends, as on its own server.
+            // The client has aborted the request. Its session is closed, as it would be on the owner.
             Err(error) if head.method == Method::POST => {
                 head.headers.remove(CONTENT_LENGTH);
                 (Body::from(CLOSE), Some(error.to_string()))
@@ -70,7 +72,7 @@ impl Forwarder {
         Ok(Response::from_parts(head, body))
     }
 
-    /// Sends a request over a connection that was kept, or else over a new one.
+    /// Sends a request over a pooled connection, or else over a new one.
     async fn send_request(
         &self,
         owner: InstanceId,
@@ -89,7 +91,7 @@ impl Forwarder {
                     return Ok((connection, response.map(Body::new)));
                 }
                 Err(mut error) => match error.take_message() {
-                    // The connection has ended before anything was sent.
+                    // The connection closed before anything was sent.
                     Some(unsent) => request = unsent,
                     None => return Err(failed(error.into_error())),
                 },
@@ -97,14 +99,14 @@ impl Forwarder {
         }
         let stream = self.open(owner, client).await.map_err(|error| error.to_string())?;
         let (mut connection, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
-        // This task ends when `connection` is dropped. If the client disconnects before its answer, this function is cancelled, which drops
-        // it.
+        // This task ends when `connection` is dropped. If the client disconnects before the response, this function is cancelled, which
+        // drops it.
         tasks::spawn(async move { _ = driver.with_upgrades().await });
         let response = connection.send_request(request).await.map_err(failed)?;
         Ok((connection, response.map(Body::new)))
     }
 
-    /// Sends all bytes of a request for a WebSocket to another server. Returns the stream, and the first bytes of the answer.
+    /// Sends a raw WebSocket upgrade request to `owner`. Returns the stream, and the first bytes of the response.
     pub(crate) async fn upgrade(
         &self,
         owner: InstanceId,
@@ -121,7 +123,7 @@ impl Forwarder {
             Ok(1..) => Ok((stream, response)),
             Ok(0) => {
                 self.refused(None);
-                Err("the other server has ended the connection".into())
+                Err("the other server closed the connection".into())
             }
             Err(error) => {
                 self.refused(Some(&error));
@@ -130,22 +132,23 @@ impl Forwarder {
         }
     }
 
-    /// Counts a request that another server has not answered. Logs, once in this process, if it refuses all.
+    /// Counts a forwarded request that got no response. Logs once per process if the other server resets the stream, which is how it
+    /// refuses requests.
     fn refused(&self, cause: Option<&io::Error>) {
         static WARNED: Once = Once::new();
         self.failed();
         if cause.is_some_and(|cause| cause.kind() == io::ErrorKind::ConnectionReset) {
             WARNED.call_once(|| {
                 tracing::warn!(
-                    "another server refuses requests of its clients that come through this one: its log says why. \
-                     More are only counted, in the metric roomcast_detours_failed_total"
+                    "another server refuses requests of its clients that this server forwards: see its log for the reason. \
+                     Further failures are only counted, in the metric roomcast_detours_failed_total"
                 );
             });
         }
     }
 }
 
-/// Waits for all of a small body, so that it is written together with its head. hyper writes a head at once if the body is not there.
+/// Buffers a small body, so that it is written together with the headers. hyper writes the headers immediately if the body is not ready.
 async fn buffer_small_body(body: Body) -> Result<Body, axum::Error> {
     let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BYTES);
     if is_small { Ok(Body::from(to_bytes(body, SMALL_BYTES as usize).await?)) } else { Ok(body) }
@@ -157,18 +160,18 @@ fn remove_connection_headers(headers: &mut HeaderMap) {
     }
 }
 
-/// Turns a request into one of HTTP/1.1 for another connection. HTTP/2 has the host in the address instead of a header.
+/// Converts a request to HTTP/1.1 for forwarding. HTTP/2 carries the host in the URI instead of a header.
 fn as_http1(request: &mut Request) {
     *request.version_mut() = Version::HTTP_11;
     if !request.headers().contains_key(UPGRADE) {
-        // They may ask to close the connection of the client. The connection to the other server is kept.
+        // These headers may request closing the client's connection, but the connection to the owner is pooled.
         remove_connection_headers(request.headers_mut());
     }
     let host = request.uri().authority().and_then(|host| HeaderValue::from_str(host.as_str()).ok());
     if let Some(host) = host {
         request.headers_mut().entry(HOST).or_insert(host);
     }
-    // In a nested router, the address lacks the path of that router.
+    // In a nested router, the URI lacks that router's path prefix.
     let uri = request.extensions().get().map_or(request.uri(), |OriginalUri(uri)| uri);
     if let Some(path) = uri.path_and_query().cloned() {
         *request.uri_mut() = path.into();

@@ -1,8 +1,8 @@
-//! Session ids that contain the server of the session (pure).
+//! Session ids that encode the server that owns the session (pure).
 //!
-//! Two parts of 6 bytes each are appended to the id of Engine.IO, as base64url. The first part is the owner, a hash of the server's id and
-//! run. The second part is a checksum, HMAC-SHA256 with a key of the cluster. So every server knows where a request belongs, and can reject
-//! invalid ids, without asking other servers.
+//! Two parts of 6 bytes each are appended to the Engine.IO id, as base64url. The first is the owner: a hash of the server's id and
+//! incarnation. The second is a checksum: HMAC-SHA256 with a cluster key. So every server can route a request, and reject an invalid id,
+//! without contacting another server.
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64URL;
@@ -11,10 +11,10 @@ use subtle::ConstantTimeEq;
 
 use crate::base::ids::InstanceId;
 
-/// Makes and decodes session ids.
+/// Encodes and decodes session ids.
 #[derive(Debug)]
 pub(crate) struct SessionIds {
-    /// The keys for the checksum. New ids use the first key. The others are accepted while the secret of the cluster is replaced.
+    /// The checksum keys. New ids use the first key. The others are accepted while the cluster secret is rotated.
     keys: Vec<hmac::Key>,
 }
 
@@ -28,7 +28,7 @@ impl SessionIds {
         Self { keys }
     }
 
-    /// Makes the id for clients from the Engine.IO id of a session on the server `own`.
+    /// Returns the client-facing id for the Engine.IO id of a session on the server `own`.
     pub(crate) fn name(&self, session: &str, own: InstanceId) -> String {
         let mut id = session.to_owned();
         BASE64URL.encode_string(own.0, &mut id);
@@ -39,7 +39,7 @@ impl SessionIds {
         id
     }
 
-    /// Splits an id into the Engine.IO id and the server of the session. None if no server of the cluster has made the id.
+    /// Splits an id into the Engine.IO id and the session's owner. `None` if no server of the cluster issued the id.
     pub(crate) fn read<'a>(&self, id: &'a str) -> Option<(&'a str, InstanceId)> {
         let (named, sum) = id.split_at_checked(id.len().checked_sub(PART_CHARS)?)?;
         let (session, owner) = named.split_at_checked(named.len().checked_sub(PART_CHARS)?)?;
@@ -71,14 +71,11 @@ mod tests {
         let (ids, a) = (ids(&["key"]), owner("a", 1));
         let id = ids.name("AAAAAAAAAAAAAAHs", a);
         assert_eq!(id.len(), 32);
-        assert!(
-            id.chars().all(|digit| URL_SAFE.as_str().contains(digit)),
-            "{id} needs no escapes in an address"
-        );
+        assert!(id.chars().all(|digit| URL_SAFE.as_str().contains(digit)), "{id} needs no escaping in a URL");
         assert_eq!(ids.read(&id), Some(("AAAAAAAAAAAAAAHs", a)));
         assert_ne!(a, owner("b", 1));
-        assert_ne!(a, owner("a", 2), "another run");
-        // Servers of all versions have to make and read the same ids.
+        assert_ne!(a, owner("a", 2), "another incarnation");
+        // Servers of all versions must encode and decode the same ids.
         assert_eq!(id, "AAAAAAAAAAAAAAHsbsVy7viKX_LVzAu-");
     }
 

@@ -1,4 +1,4 @@
-//! A stream between two servers for one connection of a client.
+//! A QUIC stream between two servers that carries one client connection, and the splicing of two connections with a stall timeout.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,26 +13,27 @@ use tokio::time::timeout;
 
 use crate::quic::stream::OutStream;
 
-/// After one direction of a connection has ended, how long the other direction may take to end.
+/// After one direction of a connection has closed, how long the other direction may take to close.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long one side of a connection may read nothing. Longer than a client may take for a ping by default (45 s), so that its session has
-/// ended by then. Otherwise the connection would keep its stream and its memory.
+/// How long one side of a connection may stall without reading. Longer than a client may take for a ping by default (45 s), so that its
+/// session has ended by then. Without this limit, the connection would keep its stream and its memory.
 pub(crate) const STALL_TIME: Duration = Duration::from_secs(60);
 
-/// The connection of a client that has reached another server. If the stream is dropped before it is shut down, it is reset.
+/// A forwarded client connection. If the stream is dropped before it is shut down, it is reset.
 #[derive(Debug)]
 pub(crate) struct Stream {
     send: OutStream,
     recv: RecvStream,
-    /// Set when an HTTP server uses the stream. It ends a connection by dropping it, and what it has written must still be sent, as over TCP.
+    /// Set when an HTTP server uses the stream. Such a server closes a connection by dropping it, and written data must still be sent, as
+    /// with TCP.
     pub(crate) is_served: bool,
-    /// Counts for the limit of streams to the other server. None on the server that accepts the stream.
+    /// Counts against the stream limit for the other server. `None` on the accepting server.
     _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Stream {
-    /// Begins a stream by sending the head. Its first byte is the length of the rest. Then comes the address of the client as text, after
-    /// one byte for its length. The length is 0 if the address is not known. Later versions may append fields.
+    /// Begins a stream by sending its header. The first byte is the length of the rest. The client address follows as text, prefixed with
+    /// one length byte, which is 0 if the address is unknown. Later versions may append fields.
     pub(super) async fn begin(
         (send, recv): (quinn::SendStream, RecvStream),
         client: Option<SocketAddr>,
@@ -47,7 +48,7 @@ impl Stream {
         Ok(stream)
     }
 
-    /// Reads the head of a stream that another server has opened, with the address of the client.
+    /// Reads the header of an incoming stream, which contains the client address.
     pub(super) async fn accept(
         (send, recv): (quinn::SendStream, RecvStream),
     ) -> io::Result<(Self, Option<SocketAddr>)> {
@@ -94,7 +95,7 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// Copies the data of a connection between client and server until one of them ends it. Returns false if one has read nothing for too long.
+/// Copies data in both directions between client and server until one of them closes. Returns false if one has stalled for [`STALL_TIME`].
 ///
 /// # Errors
 /// One of the connections has broken.
@@ -125,7 +126,7 @@ pub(crate) async fn splice(
     Ok(false)
 }
 
-/// Copies until the end. Returns false if the reader stands still.
+/// Copies until EOF. Returns false if the receiver stalls.
 async fn copy(from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + Unpin)) -> io::Result<bool> {
     let mut bytes = vec![0; 8192];
     let end = loop {
@@ -138,7 +139,7 @@ async fn copy(from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + U
             Err(error) => break Err(error),
         }
     };
-    // What was sent arrives, also if the connection breaks right after that.
+    // Data already written is delivered, even if the connection breaks right afterwards.
     to.shutdown().await?;
     end
 }

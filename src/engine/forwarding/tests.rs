@@ -1,4 +1,4 @@
-//! Streams between real servers on this machine.
+//! Forwarding streams between real servers on this machine.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -91,7 +91,7 @@ async fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
     assert_eq!(counters.detours_failed.load(Ordering::Relaxed), 2);
 }
 
-/// The new process has the id of the old one. Only then is it known at once that the old one has gone.
+/// The new process has the id of the old one. Only then is the old one immediately known to be gone.
 #[tokio::test]
 async fn a_stream_ends_when_its_server_restarts() {
     let secret = ClusterSecret::generate().unwrap();
@@ -104,10 +104,10 @@ async fn a_stream_ends_when_its_server_restarts() {
     let _far = streams.recv().await.unwrap();
     let _new = builder("a").seeds([b.local_addr()]).start().await.unwrap();
     let ended = timeout(Duration::from_secs(30), near.read_u8()).await;
-    assert!(ended.expect("the old process still answers, so nothing times out").is_err());
+    assert!(ended.expect("the old process still responds, so nothing times out").is_err());
 }
 
-/// The address that a server advertises can be old, for example after its machine has changed networks.
+/// A server's advertised address can be stale, for example after its machine has changed networks.
 #[tokio::test]
 async fn a_stream_dials_the_address_of_the_link() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -123,7 +123,7 @@ async fn a_stream_dials_the_address_of_the_link() {
     assert!(streams.recv().await.is_some());
 }
 
-/// 100 clients that do not read get more than all windows of a link hold.
+/// 100 clients that do not read are sent more than all flow control windows of a link can hold.
 #[tokio::test]
 async fn slow_clients_block_neither_the_link_nor_other_clients() {
     let [a, b] = two().await;

@@ -1,26 +1,26 @@
-//! The end of WebSockets that a server passes on, when it leaves.
+//! Tracks forwarded WebSocket upgrades, so that a draining server does not cut one off before the client has switched to it.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-/// How long a client takes at most until it uses its new WebSocket.
+/// The longest time that a client takes to switch to its new WebSocket.
 const UPGRADE_TIME: Duration = Duration::from_secs(1);
 
-/// The WebSockets that this server passes on.
+/// The WebSocket upgrades that this server forwards.
 #[derive(Default)]
 pub(crate) struct Upgrades(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// When the last one began.
+    /// When the last upgrade began.
     last: Option<Instant>,
     is_closed: bool,
 }
 
 impl Upgrades {
-    /// Returns whether one more may be passed on.
+    /// Records an upgrade. Returns false if no more may be forwarded.
     pub(crate) fn begin(&self) -> bool {
         let mut state = self.0.lock();
         if !state.is_closed {
@@ -29,8 +29,8 @@ impl Upgrades {
         !state.is_closed
     }
 
-    /// Allows no more, and waits until clients use the last ones. If a WebSocket ended before that, the official client would neither use it nor go
-    /// on with long-polling, and would notice only when a ping is missing.
+    /// Refuses further upgrades, and waits until clients have switched to the last WebSockets. If a WebSocket closed before that, the
+    /// official client would neither use it nor continue long-polling, and would notice only at the ping timeout.
     pub(crate) async fn end(&self) {
         let last = {
             let mut state = self.0.lock();

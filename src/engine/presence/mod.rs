@@ -1,10 +1,11 @@
-//! Lists and numbers of the clients in a room, on all servers of the cluster.
+//! Presence: cluster-wide lists and counts of the clients in a room.
 //!
-//! A server whose users watch rooms sends one request to each server. The request stays open, and commands name the rooms. Each server answers
-//! with its clients in these rooms, and then with the changes ([`tell`]). [`listen`] receives the answers, and [`watches`] has the result for
-//! the users. A *watch* is what a user of this server holds. A *subscription* is its counterpart on each server that answers.
+//! A server that watches rooms keeps one streaming request open to each server, and sends commands on it to subscribe to rooms. Each server
+//! responds with a snapshot of its clients in these rooms, followed by deltas ([`publisher`]). [`subscriber`] receives the responses, and
+//! [`watches`] holds the merged result. A *watch* is the handle that the application holds. A *subscription* is its counterpart on each
+//! responding server. If a request ends, the next one starts with new snapshots.
 //!
-//! The clients of servers that do not know [`Extension::Presence`](crate::quic::wire::extensions::Extension::Presence) are missing.
+//! Clients on servers without [`Extension::Presence`](crate::quic::wire::extensions::Extension::Presence) are not listed.
 
 pub(crate) mod groups;
 mod publisher;
@@ -32,10 +33,10 @@ use super::router::Router;
 use super::rpc::Rpc;
 use crate::quic::wire::{BroadcastHeader, Op};
 
-/// The most bytes of all names over `max_room_bytes` among the watched rooms. After a lost message, a server gets all names again at once,
-/// and they have to fit into the memory for messages. For shorter names, [`MAX_WATCHES`] is enough.
+/// The maximum total size, in bytes, of watched room names that exceed `max_room_bytes`. After a lost message, all names are resent to a
+/// server at once, and must fit into the message memory budget. For shorter names, [`MAX_WATCHES`] is a sufficient bound.
 pub(crate) const MAX_LONG_NAMES: usize = 4 << 20;
-/// Changes are gathered for this time before they are sent.
+/// The batching delay for deltas.
 pub(crate) const GATHER: Duration = Duration::from_millis(50);
 
 /// The presence state of a server.
@@ -43,15 +44,15 @@ pub(crate) struct Presence {
     router: Arc<Router>,
     rpc: Arc<Rpc>,
     adapters: Arc<dyn PresenceSources>,
-    /// The rooms whose clients on this server are watched, by any server.
+    /// The local rooms that any server has subscribed to.
     pub(crate) subscriptions: Subscriptions,
-    /// The rooms that users of this server watch, with their clients on all servers.
+    /// The rooms that the application on this server watches, with their clients on all servers.
     pub(crate) watches: Watches,
     pub(crate) events: PresenceEvents,
 }
 
 impl Presence {
-    /// Creates the state, and registers the handlers for the subscriptions of all servers.
+    /// Creates the state, and registers the request handlers for subscriptions.
     pub(super) fn new(rpc: &Arc<Rpc>, adapters: Arc<dyn PresenceSources>) -> Arc<Self> {
         let presence = Arc::new(Self {
             router: Arc::clone(&rpc.router),
@@ -76,9 +77,9 @@ pub(crate) trait PresenceSource: Send + Sync {
     /// All rooms with members.
     fn rooms(&self) -> Vec<Arc<str>>;
 
-    /// Lists the clients in a room, while no client can join or leave it. Lists nobody if only the size is wanted. From now on the adapter
-    /// reports changes with its `AdapterHandle`. An adapter that cannot list the clients at once keeps a clone of
-    /// `sink`.
+    /// Writes a snapshot of the clients in a room to `sink`, while no client can join or leave it. Adds no clients for a size-only
+    /// subscription. From then on, the adapter reports deltas through its `AdapterHandle`. An adapter that cannot list its clients
+    /// immediately keeps a clone of `sink`.
     fn list(&self, room: &str, sink: &SnapshotSink);
 
     /// One of the watches of a room has ended. There may be others.
@@ -87,12 +88,12 @@ pub(crate) trait PresenceSource: Send + Sync {
     /// The number of clients in a room.
     fn size(&self, room: &str) -> u64;
 
-    /// Has the connected clients answered when they ask for the lists of a presence event. For clients that connect later, the adapter reads
+    /// Installs the resync handler for this presence event on all connected clients. For clients that connect later, the adapter reads
     /// `presence_events`.
     fn enable_resync(&self, _event: &Arc<str>) {}
 
-    /// Sends a presence event of a room. With `newcomers`, the payload is the complete list, for these clients alone. Otherwise it has the
-    /// changes, for all clients that have a list.
+    /// Pushes a presence event to the clients in a room. With `newcomers`, the payload is a snapshot for these clients alone. Otherwise it
+    /// is a delta for all clients that have a snapshot.
     fn push_presence(
         &self,
         _room: &Arc<PushedRoom>,

@@ -1,5 +1,6 @@
-//! Tells the servers that watch a room which clients of this server are in it. If users of this server watch a room, this server also tells
-//! itself.
+//! The publishing side of presence: streams the local clients in a room to each subscribed server, including this one.
+//!
+//! Each subscription gets one complete snapshot first, and then batched deltas.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -21,27 +22,27 @@ use crate::quic::wire::{
     EndStatus, FrameError, RoomChange, SocketRecord, WatchChange, decode_body, encode_body, parts,
 };
 
-/// The most rooms that one server can watch.
+/// The maximum number of rooms that one server can watch.
 pub(crate) const MAX_WATCHES: usize = 65_536;
-/// The most clients that leave watched rooms while the subscriber takes no answers. If there are more, the request ends as busy, and the
-/// subscriber begins anew with lists. Cost: about 100 bytes for each.
+/// The maximum number of leaves buffered while the subscriber reads no responses. Above it, the request ends as busy, and the subscriber
+/// starts over with new snapshots. Cost: about 100 bytes per leave.
 pub(crate) const MAX_LEFT: usize = 1 << 17;
 
-/// The rooms of this server that are watched.
+/// The local rooms that have subscribers.
 #[derive(Default)]
 pub(crate) struct Subscriptions {
     /// The number of subscriptions. Joins read it without a lock.
     count: AtomicUsize,
-    /// By the path of the namespace.
+    /// By namespace path.
     namespaces: RwLock<HashMap<Arc<str>, Rooms>>,
 }
 
-/// The subscriptions of the rooms in a namespace, by the name of the room.
+/// The subscriptions in a namespace, by room name.
 type Rooms = HashMap<Arc<str>, SmallVec<[Arc<Subscription>; 1]>>;
 
-/// A room of this server, as one server watches it.
+/// One server's subscription to a local room.
 struct Subscription {
-    /// The number that the other server has given to the room.
+    /// The watch number that the subscriber assigned to the room.
     number: u32,
     ns: NamespaceId,
     room: Arc<str>,
@@ -53,15 +54,15 @@ struct Subscription {
 #[derive(Default)]
 struct State {
     changes: Changes<Arc<str>>,
-    /// The number of [`SnapshotSink`]s that are not complete. Nothing is sent before all are complete.
+    /// The number of incomplete [`SnapshotSink`]s. Nothing is sent until all are complete.
     open_sinks: usize,
-    /// Whether the list was sent.
+    /// Whether the initial snapshot was sent.
     is_snapshot_sent: bool,
-    /// Whether the subscription is in the list of the stream.
+    /// Whether the subscription is queued in [`Stream::changed`].
     is_changed: bool,
 }
 
-/// The answers to one server.
+/// The response stream to one subscriber.
 #[derive(Default)]
 struct Stream {
     /// The subscriptions that have something to send.
@@ -69,11 +70,11 @@ struct Stream {
     wake: Notify,
     /// How many clients have left since the changes were last taken.
     left: AtomicUsize,
-    /// Wakes the task if there are more than [`MAX_LEFT`].
+    /// Wakes the task when `left` exceeds [`MAX_LEFT`].
     full: Notify,
 }
 
-/// Receives the clients in a room from an adapter. When the last clone is dropped, the list is complete.
+/// Receives a snapshot of the clients in a room from an adapter. The snapshot is complete when the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct SnapshotSink(Arc<SinkGuard>);
 
@@ -91,7 +92,7 @@ impl SnapshotSink {
         Self(Arc::new(SinkGuard(Arc::clone(subscription))))
     }
 
-    /// Adds a client, or changes its data. The caller must hold the lock for the rooms of the adapter.
+    /// Adds a client, or updates its data. The caller must hold the adapter's room lock.
     pub(crate) fn add(&self, client: SocketRecord) {
         let id = Arc::from(&*client.id);
         self.0.0.change(|state| state.changes.add(id, Delta::Here(Arc::new(client))));
@@ -116,8 +117,8 @@ impl Subscription {
         }
     }
 
-    /// Takes the changes for the other server: first a list of all clients, then the changes since the last call. None while an adapter
-    /// still lists its clients.
+    /// Takes the next message for the subscriber: first a snapshot, then the delta since the last call. `None` while an adapter is still
+    /// writing its snapshot.
     fn take(&self, presence: &Presence) -> Option<RoomChange> {
         let mut change = {
             let mut state = self.state.lock();
@@ -137,7 +138,7 @@ impl Subscription {
 }
 
 impl Subscriptions {
-    /// Tells the servers that watch a room of a client there. The caller must hold the lock for the rooms of the adapter.
+    /// Publishes a client's delta to the room's subscribers. The caller must hold the adapter's room lock.
     #[inline]
     pub(crate) fn publish(&self, ns: &NamespaceId, room: &str, delta: impl FnOnce() -> (Arc<str>, Delta)) {
         if self.count.load(Ordering::Acquire) > 0 {
@@ -174,7 +175,7 @@ impl Subscriptions {
         }
     }
 
-    /// Asks a new adapter of a namespace for the clients in the rooms that are watched already.
+    /// Requests snapshots from a new adapter for the rooms in its namespace that already have subscribers.
     pub(crate) fn list_for(&self, ns: &NamespaceId, adapter: &dyn PresenceSource) {
         let rooms = self.namespaces.read().get(ns.path()).cloned().unwrap_or_default();
         for subscription in rooms.values().flatten() {
@@ -182,8 +183,8 @@ impl Subscriptions {
         }
     }
 
-    /// Whether a subscription needs the clients of a room themselves. False if all need only their number, and none if the room is not
-    /// watched.
+    /// Whether any subscription to a room needs the client list. `Some(false)` if all are size-only, and `None` if there is no
+    /// subscription.
     pub(crate) fn wants_clients(&self, ns: &NamespaceId, room: &str) -> Option<bool> {
         let namespaces = self.namespaces.read();
         let subscriptions = namespaces.get(ns.path())?.get(room)?;
@@ -214,7 +215,7 @@ impl Subscriptions {
     }
 }
 
-/// The rooms that one server watches. Dropping it ends the subscriptions.
+/// The subscriptions of one server. Dropping it ends them.
 struct Subscriber {
     presence: Arc<Presence>,
     subscriptions: HashMap<u32, Arc<Subscription>>,
@@ -253,7 +254,7 @@ impl Subscriber {
             self.end(&before);
         }
         let sink = SnapshotSink::new(&subscription);
-        // Added before the adapters list their clients, so that no change is missed.
+        // Registered before the adapters take their snapshots, so that no change is missed.
         self.presence.subscriptions.add(&subscription);
         for adapter in self.presence.adapters.of(subscription.ns.path()) {
             adapter.list(&subscription.room, &sink);
@@ -276,8 +277,8 @@ impl Drop for Subscriber {
 }
 
 impl Presence {
-    /// Answers a request for the clients in some rooms until it ends. `changes` receives messages of the subscriber, which begin and end
-    /// subscriptions: see [`WatchChange`].
+    /// Serves a presence request until it ends. `changes` receives the subscriber's commands, which begin and end subscriptions: see
+    /// [`WatchChange`].
     pub(in crate::engine) async fn serve_clients(
         self: Arc<Self>,
         reply: Reply,
@@ -286,15 +287,15 @@ impl Presence {
         let (stream, presence) = (Arc::<Stream>::default(), Arc::clone(&self));
         let mut subscriber =
             Subscriber { presence: self, subscriptions: HashMap::default(), stream: Arc::clone(&stream) };
-        // Both at the same time, so that a subscriber that takes its answers slowly can still change its rooms.
+        // Both run concurrently, so that a subscriber that reads its responses slowly can still change its subscriptions.
         let receive = async {
             while let Some(change) = changes.recv().await {
                 if let Err(error) = subscriber.apply(&change) {
-                    tracing::warn!(node = %presence.router.id, %error, "another server cannot watch rooms here");
+                    tracing::warn!(node = %presence.router.id, %error, "rejected a presence subscription of another server");
                     return EndStatus::Failed;
                 }
             }
-            // The subscriber has sent too many messages at once.
+            // The subscriber has sent too many commands at once.
             EndStatus::Busy
         };
         let send = async {

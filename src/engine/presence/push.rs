@@ -1,12 +1,12 @@
-//! Presence events: Socket.IO events with the list of clients in a room, and its changes. `native::presence` writes them, and the adapters
-//! send them.
+//! Shared state for presence events: Socket.IO events that push a room's client list to its members, as a snapshot followed by deltas.
+//! `adapters::native::presence` encodes them, and the adapters send them.
 
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The names of the presence events on this server, each with the path of its namespace. An event ends when the last reference to its name is
+/// The presence event names on this server, each with its namespace path. An event is unregistered when the last reference to its name is
 /// dropped.
 #[derive(Default)]
 pub(crate) struct PresenceEvents(Mutex<Vec<(Arc<str>, Weak<str>)>>);
@@ -25,11 +25,11 @@ impl PresenceEvents {
     }
 }
 
-/// A room whose clients on this server get an event.
+/// A room whose local clients receive a presence event.
 pub(crate) struct PushedRoom {
     pub(crate) room: Arc<str>,
     pub(crate) event: Arc<str>,
-    /// The ids of the clients that have asked for the complete list.
+    /// The ids of the clients that have requested a snapshot.
     resync_clients: Mutex<Vec<String>>,
     resync_requested: Notify,
 }
@@ -40,13 +40,13 @@ impl PushedRoom {
         Self { room, event, resync_clients: Mutex::default(), resync_requested: Notify::new() }
     }
 
-    /// A client asks for the complete list.
+    /// Queues a client's resync request.
     pub(crate) fn ask(&self, client: String) {
         self.resync_clients.lock().push(client);
         self.resync_requested.notify_one();
     }
 
-    /// Waits for clients that ask for the complete list. Cancel safe.
+    /// Waits for resync requests, and returns the ids of the requesting clients. Cancel safe.
     pub(crate) async fn asked(&self) -> Vec<String> {
         self.resync_requested.notified().await;
         std::mem::take(&mut *self.resync_clients.lock())

@@ -1,6 +1,6 @@
-//! The rooms of all servers by name, for users who watch them (pure).
+//! An index of the rooms of all servers by name, for room watches (pure).
 //!
-//! Each server sends a snapshot of its rooms, then the changes. A room is open while at least one server has it.
+//! Each server sends a snapshot of its rooms, then deltas. A room is open while at least one server has it.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::engine::rpc::fan_in::ServerKey;
 /// The rooms of all servers.
 ///
 /// The messages of a server are applied in order: [`begin`](Self::begin), [`add`](Self::add) and [`end`](Self::end) for a snapshot,
-/// [`add`](Self::add) and [`remove`](Self::remove) for changes. [`gone`](Self::gone) removes a server. These functions append events to
+/// [`add`](Self::add) and [`remove`](Self::remove) for deltas. [`gone`](Self::gone) removes a server. These functions append events to
 /// `out`: [`RoomEvent::RoomOpened`] and [`RoomEvent::RoomClosed`], which alternate for each room.
 #[derive(Debug, Default)]
 pub(crate) struct RoomIndex {
@@ -23,11 +23,12 @@ pub(crate) struct RoomIndex {
     /// The number of rooms in all namespaces.
     rooms: usize,
     max_rooms: usize,
-    /// How often a room was left out because of `max_rooms`.
+    /// How often a room was omitted because of `max_rooms`.
     pub(crate) refused: u64,
 }
 
-/// The servers that have a room, each with the snapshot that was current when the server last named the room. 0 if it had sent none.
+/// The servers that have a room, each with the number of the snapshot that was current when it last reported the room. 0 before its first
+/// snapshot.
 type Servers = SmallVec<[(ServerKey, u32); 2]>;
 
 impl RoomIndex {
@@ -36,13 +37,14 @@ impl RoomIndex {
         Self { max_rooms, ..Self::default() }
     }
 
-    /// Begins a snapshot of a server. Rooms that are not added before [`end`](Self::end) are removed there. A second call begins anew.
+    /// Begins a server's snapshot. [`end`](Self::end) removes the rooms that were not added in between. A second call restarts the
+    /// snapshot.
     pub(crate) fn begin(&mut self, server: ServerKey) {
         let snapshot = self.snapshots.entry(server).or_default();
         *snapshot = snapshot.wrapping_add(1);
     }
 
-    /// Adds a room of a server. If the table is full, a new room is left out and counted.
+    /// Adds a server's room. If the index is full, a new room is omitted and counted.
     pub(crate) fn add(&mut self, server: ServerKey, ns: &str, room: &str, out: &mut Vec<RoomEvent>) {
         let snapshot = self.snapshots.get(&server).copied().unwrap_or(0);
         if let Some(servers) = self.namespaces.get_mut(ns).and_then(|rooms| rooms.get_mut(room)) {
@@ -94,7 +96,7 @@ impl RoomIndex {
         self.forget(|(other, _)| other == server, out);
     }
 
-    /// Removes all entries of servers for which `stale` is true.
+    /// Removes all server entries for which `stale` is true.
     fn forget(&mut self, stale: impl Fn((ServerKey, u32)) -> bool, out: &mut Vec<RoomEvent>) {
         let before = out.len();
         self.namespaces.retain(|ns, rooms| {
@@ -155,7 +157,7 @@ mod tests {
         out.clear();
         index.begin(1);
         index.add(1, "/", "goes", &mut out);
-        // The link broke and came back.
+        // The link broke and was reestablished.
         index.begin(1);
         index.add(1, "/", "stays", &mut out);
         index.add(1, "/", "new", &mut out);

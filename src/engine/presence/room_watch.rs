@@ -1,8 +1,8 @@
-//! Watches the rooms of the whole cluster. A watch sends a request to each server. The server answers with the names of its rooms, and then
-//! with each room that is created or deleted. The watch reports when a room opens on the first server, and when it is closed on the last
-//! one.
+//! Cluster-wide room events. A watch keeps a streaming request open to each server, which responds with a snapshot of its room names and
+//! then a delta for each room created or deleted. The watch reports a room as opened when the first server has it, and as closed when the
+//! last server has deleted it.
 //!
-//! Without a watch, servers only tell each other hashes of room names, which is enough for routing.
+//! Without a watch, servers exchange only hashes of room names, which is enough for routing.
 
 use std::sync::Arc;
 
@@ -20,15 +20,15 @@ use crate::quic::wire::{FrameError, Op, decode_body, encode_body, parts};
 
 /// The namespace in requests for the rooms of all namespaces. Socket.IO paths begin with `/`, so they cannot clash with it.
 const ALL: &str = "!rooms";
-/// The most rooms in a watch. Further rooms are left out, which is logged. Cost: about 100 bytes for each room.
+/// The maximum number of rooms in a watch. Further rooms are omitted, which is logged. Cost: about 100 bytes per room.
 const MAX_ROOMS: usize = 4_000_000;
-/// The most events that wait for the listener. If there are more, the watch takes no further answers until the listener has taken some.
+/// The number of events buffered for the listener. A full buffer applies backpressure: the watch stops reading responses.
 const EVENT_BUFFER: usize = 256;
 
-/// An answer of a server. The index of the variant is on the wire, so new variants go to the end.
+/// A response in the stream. The variant index is on the wire, so new variants go at the end.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum RoomUpdate<'a> {
-    /// Begins the list of all rooms. Earlier rooms that are not in the list are closed.
+    /// Begins a snapshot. Known rooms that it does not contain are closed.
     Begin,
     /// Rooms of a namespace that have clients.
     Rooms {
@@ -36,20 +36,20 @@ pub(crate) enum RoomUpdate<'a> {
         #[serde(borrow)]
         rooms: Vec<&'a str>,
     },
-    /// Ends the list of all rooms. Changes follow.
+    /// Ends the snapshot. Deltas follow.
     End,
     /// The last client has left a room.
     Deleted { ns: &'a str, room: &'a str },
 }
 
 impl Presence {
-    /// Answers a request of a watch until the watch ends.
+    /// Streams a snapshot of the local rooms, then deltas, until the watch ends.
     pub(in crate::engine) async fn serve_rooms(self: Arc<Self>, reply: Reply) {
-        // Encoding cannot fail, because each part is far below the limit of an answer.
+        // Encoding cannot fail, because each part is far below the response size limit.
         let send =
             async |update: RoomUpdate<'_>| reply.answer(encode_body(&update).unwrap_or_default()).await;
         'snapshot: loop {
-            // Listens before it lists the rooms, so that no change is missed.
+            // Subscribes before taking the snapshot, so that no change is missed.
             let mut events = self.router.room_events.listen();
             send(RoomUpdate::Begin).await;
             for (ns, adapter) in self.adapters.all() {
@@ -65,7 +65,7 @@ impl Presence {
                         send(RoomUpdate::Rooms { ns, rooms: vec![room] }).await
                     }
                     RoomEvent::RoomDeleted { ns, room } => send(RoomUpdate::Deleted { ns, room }).await,
-                    // The watch was too slow, and some changes were dropped.
+                    // The watch lagged and events were dropped, so it needs a new snapshot.
                     RoomEvent::Missed(_) => continue 'snapshot,
                     _ => {}
                 }
@@ -75,7 +75,7 @@ impl Presence {
     }
 }
 
-/// The rooms of the cluster: [`RoomEvent::RoomOpened`] and [`RoomEvent::RoomClosed`], from
+/// A stream of cluster-wide [`RoomEvent::RoomOpened`] and [`RoomEvent::RoomClosed`] events, returned by
 /// [`Node::watch_rooms`](crate::Node::watch_rooms). Dropping it ends the watch.
 #[derive(Debug)]
 pub struct RoomWatch {
@@ -83,8 +83,8 @@ pub struct RoomWatch {
 }
 
 impl RoomWatch {
-    /// The next event. None after the server has stopped. A slow listener does not slow the server: it gets events later, and may miss
-    /// rooms that were opened and closed in the meantime.
+    /// Receives the next event, or `None` after the server has stopped. A slow listener does not slow the server down: its events are
+    /// delayed, and it may miss rooms that were opened and closed in the meantime.
     ///
     /// Cancel safe: no event is lost when the future is dropped.
     pub async fn recv(&mut self) -> Option<RoomEvent> {
@@ -92,7 +92,7 @@ impl RoomWatch {
     }
 }
 
-/// Makes a watch, and the future that keeps it up to date. The caller runs this future until the server stops.
+/// Creates a watch and the future that keeps it up to date. The caller runs this future until the server stops.
 pub(crate) fn watch(rpc: &Arc<Rpc>) -> (RoomWatch, impl Future<Output = ()> + Send + use<>) {
     let (listener, events) = mpsc::channel(EVENT_BUFFER);
     let rooms = Mutex::new(RoomIndex::new(MAX_ROOMS));
@@ -125,13 +125,13 @@ impl ClusterSubscription for Watcher {
     }
 
     async fn ask(self: &Arc<Self>, source: &Source<()>) {
-        // If this server has reached its limit of requests, it asks again after the pause.
+        // If this server is at its request limit, the subscription is retried after a pause.
         let request = OutgoingRequest::to_instance(Op::WatchRooms, ALL, source.peer.as_ref());
         let Ok(mut responses) = self.rpc.request(request, None, &Bytes::new()) else { return };
         while let Some((_, body)) = responses.next(|body| Ok::<_, FrameError>(body.clone())).await {
             if let Err(error) = self.change(|rooms, out| apply(rooms, source.key, &body, out)).await {
                 let (node, peer) = (&self.rpc.router.id, &source.id);
-                tracing::warn!(%node, %peer, %error, "the rooms of another server cannot be decoded: asking again");
+                tracing::warn!(%node, %peer, %error, "failed to decode the rooms of another server: resubscribing");
                 return;
             }
         }
@@ -144,7 +144,7 @@ impl ClusterSubscription for Watcher {
 }
 
 impl Watcher {
-    /// Changes the rooms, and sends the events to the listener.
+    /// Updates the room index, and sends the resulting events to the listener.
     async fn change<T>(&self, change: impl FnOnce(&mut RoomIndex, &mut Vec<RoomEvent>) -> T) -> T {
         // Locked until the events are sent, so that they keep their order.
         let (mut rooms, mut out) = (self.rooms.lock().await, Vec::new());
@@ -152,7 +152,7 @@ impl Watcher {
         let changed = change(&mut rooms, &mut out);
         if !was_full && rooms.refused > 0 {
             let (node, limit) = (&self.rpc.router.id, MAX_ROOMS);
-            tracing::warn!(%node, limit, "the cluster has more rooms than a watch holds: others are left out");
+            tracing::warn!(%node, limit, "the cluster exceeds the room limit of a watch: further rooms are omitted");
         }
         for event in out {
             // Fails if the listener was dropped. Then this task ends soon.
@@ -162,7 +162,7 @@ impl Watcher {
     }
 }
 
-/// Applies an answer of a server. Fails if it cannot be decoded.
+/// Applies a server's response. Fails if it cannot be decoded.
 pub(crate) fn apply(
     index: &mut RoomIndex,
     server: ServerKey,

@@ -1,4 +1,6 @@
-//! The clients in a room, as several servers report them (pure).
+//! The roster of a room: its clients, merged from the snapshots and deltas of all servers (pure).
+//!
+//! Unread changes are coalesced per client, so a slow reader does not build up an unbounded backlog.
 
 use std::hash::Hash;
 use std::sync::Arc;
@@ -16,7 +18,7 @@ pub(crate) type ClientKey = (ServerKey, Arc<str>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Delta {
     Came(Arc<SocketRecord>),
-    /// The client is in the room. It may have come, or its data may have changed.
+    /// The client is in the room: it has just joined, or its data may have changed.
     Here(Arc<SocketRecord>),
     Left,
 }
@@ -26,16 +28,16 @@ pub(crate) enum Delta {
 pub(crate) struct Change {
     /// Whether the client was not in the room at the last call.
     is_new: bool,
-    /// Whether the client has left the room. It may have come back.
+    /// Whether the client has left the room. It may have rejoined since.
     pub(crate) has_left: bool,
     /// The client, if it is in the room.
     pub(crate) now: Option<Arc<SocketRecord>>,
 }
 
-/// The changes of the clients in a room that the reader has not taken yet.
+/// Coalesced changes to the clients in a room that the reader has not taken yet.
 ///
-/// Each client has at most one entry. A client that [came](Delta::Came) after the last call of [`take`](Self::take) and has left again has
-/// none, so the changes need no more memory than the clients at the last call and the clients now.
+/// Each client has at most one entry. A client that [joined](Delta::Came) after the last [`take`](Self::take) and has left again has none,
+/// so memory is bounded by the clients present at the last call plus those present now.
 #[derive(Debug, Default)]
 pub(crate) struct Changes<K>(HashMap<K, Change>);
 
@@ -58,7 +60,7 @@ impl<K: Hash + Eq> Changes<K> {
 }
 
 impl Changes<Arc<str>> {
-    /// Takes all changes, to report them to another server. If `is_snapshot` is true, they are a list of all clients.
+    /// Takes all changes as a message for a subscriber: a snapshot of all clients if `is_snapshot` is true, otherwise a delta.
     pub(crate) fn to_wire(&mut self, watch: u32, is_snapshot: bool) -> RoomChange {
         let (mut left, mut here) = (Vec::new(), Vec::new());
         for (id, change) in self.take() {
@@ -73,12 +75,12 @@ impl Changes<Arc<str>> {
 
 /// The clients in a room on all servers.
 ///
-/// [`apply`](Self::apply) takes the messages of a server in order, and [`gone`](Self::gone) removes a server. Both pass on what happens to
-/// each client. Data is not compared here: the readers do that, because they also see clients that left and came back.
+/// [`apply`](Self::apply) takes a server's messages in order, and [`gone`](Self::gone) removes a server. Both report a [`Delta`] per
+/// affected client. Client data is not compared here: the readers do that, because they also see clients that left and rejoined.
 #[derive(Debug)]
 pub(crate) struct Roster {
     servers: HashMap<ServerKey, OnServer>,
-    /// The number of clients in all lists.
+    /// The number of clients on all servers.
     clients: usize,
     max_clients: usize,
 }
@@ -86,9 +88,9 @@ pub(crate) struct Roster {
 #[derive(Debug, Default)]
 struct OnServer {
     clients: HashMap<Arc<str>, Arc<SocketRecord>>,
-    /// Set while a new list of all clients arrives: clients of the last list that were not named yet.
+    /// Set while a snapshot is arriving: the known clients that it has not listed yet.
     unconfirmed: Option<HashSet<Arc<str>>>,
-    /// Whether a whole list, or a number of clients, has arrived.
+    /// Whether a complete snapshot, or a client count, has arrived.
     is_known: bool,
     size: u64,
 }
@@ -98,7 +100,7 @@ impl Roster {
         Self { servers: HashMap::default(), clients: 0, max_clients }
     }
 
-    /// Applies a message of a server. Returns how many clients were left out because of `max_clients`.
+    /// Applies a server's snapshot or delta. Returns how many clients were omitted because of `max_clients`.
     pub(crate) fn apply(
         &mut self,
         server: ServerKey,
@@ -149,7 +151,7 @@ impl Roster {
         clients.into_keys().for_each(|id| changed((server, id), Delta::Left));
     }
 
-    /// Whether a server has reported all its clients.
+    /// Whether a server has sent a complete snapshot.
     pub(crate) fn knows(&self, server: ServerKey) -> bool {
         self.servers.get(&server).is_some_and(|server| server.is_known)
     }
@@ -161,7 +163,7 @@ impl Roster {
         })
     }
 
-    /// The number of clients, if only this is known.
+    /// The number of clients, for a size-only watch.
     pub(crate) fn size(&self) -> u64 {
         self.servers.values().map(|server| server.size).sum()
     }
@@ -206,7 +208,7 @@ mod tests {
         let is = |server, id: &str, is_here| (server, id.to_owned(), is_here);
         assert_eq!(apply(1, &[], &["a", "b", "c"]), (1, vec![is(1, "a", true), is(1, "b", true)]));
         assert_eq!(apply(2, &[], &["a"]), (1, vec![]));
-        // Nobody knows the client that was left out.
+        // The leave of an omitted client is ignored.
         assert_eq!(apply(1, &["c"], &[]), (0, vec![]));
         assert_eq!(apply(1, &["b"], &[]), (0, vec![is(1, "b", false)]));
         assert_eq!(apply(2, &[], &["b"]), (0, vec![is(2, "b", true)]));

@@ -1,4 +1,4 @@
-//! A client as presence lists and `Selection::sockets` show it.
+//! The description of a client in presence lists and in `Selection::sockets`.
 
 use bytes::Bytes;
 
@@ -9,13 +9,13 @@ use crate::quic::wire::SocketRecord;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SocketInfo {
-    /// The server of the client.
+    /// The server that the client is connected to.
     pub node: NodeId,
-    /// The Socket.IO id, or the number of a client of the native API, which is unique on its server.
+    /// The Socket.IO id. For a native API client, its number, which is unique on its server.
     pub id: String,
-    /// The id of the Socket.IO server. `None` for a client of the native API.
+    /// The id of the Socket.IO server. `None` for a native API client.
     pub server: Option<String>,
-    /// The rooms of the client, sorted.
+    /// The client's rooms, sorted.
     pub rooms: Vec<String>,
     /// The value of [`Client::set_data`](crate::Client::set_data), or of `SocketRef::set_data` of the socketioxide adapter.
     pub data: Bytes,

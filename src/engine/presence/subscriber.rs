@@ -1,4 +1,6 @@
-//! Asks all servers for the clients in the rooms that users of this server watch.
+//! The subscribing side of presence: keeps one streaming request open to every server, for all rooms watched on this one.
+//!
+//! Each new request subscribes to all watched rooms again, so new snapshots repair a lost message.
 
 use std::sync::Arc;
 
@@ -19,7 +21,7 @@ use crate::quic::wire::{FrameError, Op, RoomChange, WatchChange, decode_body, en
 /// The namespace in requests for rooms of several namespaces. Socket.IO paths begin with `/`, so they cannot clash with it.
 const ALL: &str = "!presence";
 
-/// Rooms by their numbers, as in [`PendingWatches::rooms`].
+/// Rooms by watch number, as in [`PendingWatches::rooms`].
 type Rooms = HashMap<u32, Option<Arc<WatchedRoom>>>;
 
 impl ClusterSubscription for Presence {
@@ -34,11 +36,11 @@ impl ClusterSubscription for Presence {
     }
 
     async fn ask(self: &Arc<Self>, source: &Source<PendingWatches>) {
-        // A server that does not name this extension is not linked yet, or is of version 0.1.0: its clients are missing.
+        // A server that does not advertise this extension is not linked yet, or runs version 0.1.0. Its clients are not listed.
         if source.peer.as_ref().is_none_or(|peer| peer.knows(Extension::Presence)) {
             self.watch(source).await;
         }
-        // Nobody waits for a server that cannot be reached.
+        // Watches do not wait for an unreachable server.
         self.wake_watches();
     }
 
@@ -50,7 +52,7 @@ impl ClusterSubscription for Presence {
 }
 
 impl Presence {
-    /// Follows every server from the first watch on. Runs until this server stops. Dropping the future ends all watches.
+    /// Subscribes to every server once the first watch exists. Runs until this server stops. Dropping the future ends all watches.
     pub(crate) async fn run_subscriber(self: Arc<Self>) {
         let _guard = ShutdownGuard(Arc::clone(&self));
         self.watches.first_watch.notified().await;
@@ -61,22 +63,22 @@ impl Presence {
         self.watches.table.lock().rooms.values().cloned().collect()
     }
 
-    /// Wakes the watches that wait for their first lists, so that they check again which servers are missing.
+    /// Wakes the watches that wait for their initial snapshots, so that they check again which servers are missing.
     fn wake_watches(&self) {
         self.watched().iter().for_each(|room| room.wake());
     }
 
-    /// All rooms that are watched. Clears `pending`, which from now on has the changes since this call.
+    /// Returns all watched rooms and clears `pending`, which then collects the changes after this call.
     fn watched_rooms(&self, pending: &PendingWatches) -> Rooms {
         let table = self.watches.table.lock();
         pending.rooms.lock().clear();
         table.rooms.iter().map(|(number, room)| (*number, Some(Arc::clone(room)))).collect()
     }
 
-    /// Watches the rooms on a server until the request ends, for example because messages were lost.
+    /// Subscribes to the rooms on one server until the request ends, for example because messages were lost.
     async fn watch(self: &Arc<Self>, source: &Source<PendingWatches>) {
         let (peer, pending) = (source.peer.as_ref(), &source.own);
-        // If this server has reached its limit of requests, it asks again after the pause.
+        // If this server is at its request limit, the subscription is retried after a pause.
         let Ok(mut responses) =
             self.rpc.request(OutgoingRequest::to_instance(Op::WatchClients, ALL, peer), None, &Bytes::new())
         else {
@@ -95,7 +97,7 @@ impl Presence {
                         Ok(changes) => changes.into_iter().for_each(|change| self.apply_change(source.key, change)),
                         Err(error) => {
                             let node = &self.router.id;
-                            tracing::warn!(%node, peer = %server, %error, "the clients on another server cannot be decoded: asking again");
+                            tracing::warn!(%node, peer = %server, %error, "failed to decode the presence update of another server: resubscribing");
                             return;
                         }
                     }
@@ -109,14 +111,14 @@ impl Presence {
         }
     }
 
-    /// Tells a server which rooms are watched from now on, and which are not watched any more.
+    /// Sends subscribe and unsubscribe commands to a server.
     fn send_watch_changes(
         self: &Arc<Self>,
         peer: Option<&Arc<Peer>>,
         responses: &ResponseStream,
         rooms: Rooms,
     ) {
-        // Ends first, because the other server limits the number of watches.
+        // Unsubscribes first, because the other server limits the number of subscriptions.
         let (begins, ends): (Vec<_>, Vec<_>) = rooms.iter().partition(|(_, room)| room.is_some());
         let changes = ends.into_iter().chain(begins).map(|(watch, room)| match room {
             Some(room) => {
@@ -129,7 +131,7 @@ impl Presence {
             let mut payload = BytesMut::new();
             payload.put_u64_le(responses.id);
             payload.put(encode_body(&changes).unwrap_or_default());
-            // If the server does not get the command, the request that it belongs to ends, too.
+            // If the command is lost, the request that it belongs to ends too.
             let _ = self
                 .rpc
                 .command(OutgoingRequest::to_instance(Op::WatchClients, ALL, peer), &payload.freeze());

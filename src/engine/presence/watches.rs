@@ -1,4 +1,6 @@
-//! The rooms that users of this server watch, with their clients on all servers.
+//! The rooms that the application on this server watches, with their clients on all servers.
+//!
+//! Watches of the same room and kind share one roster and one subscription per server. The last watch to be dropped unsubscribes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,16 +20,17 @@ use crate::peers::peer::{LinkState, Peer, count};
 use crate::quic::wire::RoomChange;
 use crate::quic::wire::extensions::Extension;
 
-/// The most clients of a room that are listed. Further ones are left out, which is counted and logged. Cost: about 300 bytes for each.
+/// The maximum number of clients listed per room. Further clients are omitted, which is counted and logged. Cost: about 300 bytes per
+/// client.
 const MAX_CLIENTS: usize = 1_000_000;
 
-/// The rooms that users of this server watch.
+/// The rooms that the application on this server watches.
 #[derive(Default)]
 pub(crate) struct Watches {
     pub(super) table: Mutex<Table>,
-    /// The servers that are followed. Empty before the first watch. Never locked before `table`.
+    /// The servers that this one subscribes to. Empty before the first watch. Never locked before `table`.
     pub(in crate::engine) sources: Sources<PendingWatches>,
-    /// Wakes the task at the first watch.
+    /// Wakes the subscriber task at the first watch.
     pub(super) first_watch: Notify,
     /// Set when this server has stopped.
     is_stopped: AtomicBool,
@@ -35,26 +38,26 @@ pub(crate) struct Watches {
 
 #[derive(Default)]
 pub(super) struct Table {
-    /// The rooms by their numbers.
+    /// The watched rooms by watch number.
     pub(super) rooms: HashMap<u32, Arc<WatchedRoom>>,
-    /// The numbers of the rooms, by namespace, name, and whether only the size is watched.
+    /// The watch numbers by namespace, room name, and whether only the size is watched.
     numbers: HashMap<(Arc<str>, Arc<str>, bool), u32>,
-    /// The number of the last room.
+    /// The last watch number assigned.
     last: u32,
-    /// The bytes that count for [`MAX_LONG_NAMES`].
+    /// The bytes counted against [`MAX_LONG_NAMES`].
     long_names: usize,
 }
 
-/// The changes of the watched rooms that a server was not told yet.
+/// Subscribe and unsubscribe commands that have not been sent to a server yet.
 #[derive(Default)]
 pub(crate) struct PendingWatches {
-    /// By the number of the room. None for a room that is not watched any more.
+    /// By watch number. `None` unsubscribes.
     pub(super) rooms: Mutex<HashMap<u32, Option<Arc<WatchedRoom>>>>,
     pub(super) wake: Notify,
 }
 
 impl Table {
-    /// The number for a new room.
+    /// Returns an unused watch number.
     fn next_number(&mut self) -> u32 {
         loop {
             self.last = self.last.wrapping_add(1);
@@ -66,11 +69,11 @@ impl Table {
 }
 
 impl Watches {
-    /// Tells all servers that a room is watched, or not any more.
+    /// Queues a subscribe command for every server, or an unsubscribe command if `room` is `None`.
     fn announce(&self, number: u32, room: Option<&Arc<WatchedRoom>>) {
         for source in self.sources.all() {
             let mut rooms = source.own.rooms.lock();
-            // If the server was not told of the watch yet, it does not have to hear of its end.
+            // An unsubscribe cancels a subscribe that has not been sent yet.
             if room.is_some() || rooms.remove(&number).is_none() {
                 rooms.insert(number, room.cloned());
             }
@@ -87,7 +90,7 @@ pub(super) struct WatchedRoom {
     pub(super) room: Arc<str>,
     pub(super) only_size: bool,
     state: Mutex<State>,
-    /// Wakes the users that wait for the first lists.
+    /// Wakes the watches that wait for the initial snapshots.
     snapshot_arrived: Notify,
 }
 
@@ -116,12 +119,12 @@ impl WatchedRoom {
         changed
     }
 
-    /// Removes the clients of a server that has gone.
+    /// Removes the clients of a server that has left the cluster.
     pub(super) fn gone(&self, server: ServerKey) {
         self.change(|roster, changed| roster.gone(server, changed));
     }
 
-    /// Wakes the users that wait for the first lists. Needed after each new list, and when a server has gone.
+    /// Wakes the watches that wait for the initial snapshots. Needed after each snapshot, and when a server has left.
     pub(super) fn wake(&self) {
         self.snapshot_arrived.notify_waiters();
     }
@@ -172,23 +175,22 @@ impl PresenceWatch {
         !self.presence.watches.is_stopped.load(Ordering::Acquire)
     }
 
-    /// Takes the changes since the last call. The first ones are the clients in the room.
+    /// Takes the changes since the last call. The first call returns all clients in the room.
     pub(crate) fn take(&self) -> HashMap<ClientKey, Change> {
         self.user.changes.lock().take()
     }
 
-    /// The number of clients, if only this is watched.
+    /// The number of clients, for a size-only watch.
     pub(crate) fn size(&self) -> u64 {
         self.watched.state.lock().roster.size()
     }
 
-    /// The id of the server with this key, which is a part of each [`ClientKey`]. None if the server has left.
+    /// Resolves the server key in a [`ClientKey`] to a node id. `None` if the server has left.
     pub(crate) fn server(&self, key: ServerKey) -> Option<NodeId> {
         self.presence.watches.sources.id(key)
     }
 
-    /// Waits until the clients on all servers are known, but not longer than `timeout`, and not for servers that are unreachable. Returns
-    /// the servers whose clients are not known.
+    /// Waits for a snapshot from every reachable server, for at most `timeout`. Returns the servers whose snapshots are missing.
     pub(crate) async fn complete(&self, timeout: Duration) -> Vec<NodeId> {
         let responds =
             |peer: &Arc<Peer>| peer.state() != LinkState::Unreachable && !peer.lacks(Extension::Presence);
@@ -220,12 +222,12 @@ impl PresenceWatch {
 }
 
 impl Presence {
-    /// The bytes of a room name that count for [`MAX_LONG_NAMES`].
+    /// The bytes of a room name that count against [`MAX_LONG_NAMES`].
     fn long_name(&self, room: &str) -> usize {
         if self.router.check_room(room).is_ok() { 0 } else { room.len() }
     }
 
-    /// Watches the clients in a room, or only their number. Returns none if too many rooms are watched, or too many with long names.
+    /// Watches the clients in a room, or only their number. Returns `None` if that would exceed [`MAX_WATCHES`] or [`MAX_LONG_NAMES`].
     pub(crate) fn watch_clients(
         self: &Arc<Self>,
         ns: &Arc<str>,
@@ -271,9 +273,9 @@ impl Presence {
         Some(PresenceWatch { presence: Arc::clone(self), watched, user })
     }
 
-    /// Applies a message of a server about one of the rooms.
+    /// Applies a server's snapshot or delta for one room.
     pub(super) fn apply_change(&self, key: ServerKey, change: RoomChange) {
-        // The last user may have dropped the watch while the message was on its way.
+        // The last watch may have been dropped while the message was in flight.
         let Some(watched) = self.watches.table.lock().rooms.get(&change.watch).cloned() else { return };
         let is_last = change.is_last;
         let left_out = watched.change(|roster, changed| roster.apply(key, change, changed));
@@ -283,7 +285,7 @@ impl Presence {
         let counter = &self.router.counters.clients_left_out;
         if left_out > 0 && counter.fetch_add(left_out, Ordering::Relaxed) == 0 {
             let (ns, room, limit) = (&watched.ns, &watched.room, MAX_CLIENTS);
-            tracing::warn!(%ns, %room, limit, "a room has more clients than can be listed: others are left out");
+            tracing::warn!(%ns, %room, limit, "a room exceeds the client limit for presence lists: further clients are omitted");
         }
     }
 }

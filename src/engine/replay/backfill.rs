@@ -1,8 +1,8 @@
-//! Backfills: rounds in which this server asks all others for the messages that its clients lack (pure).
+//! Backfills: rounds in which this server requests the messages that its clients lack from all other servers (pure).
 //!
-//! A backfill is also a barrier. Its request moves each server's clock past the stamp of the round, and the response is queued behind all
-//! that the server has sent here. So when every live server has answered, this server has got every message up to the *watermark*, which it
-//! gives to its clients as their position.
+//! A backfill is also a barrier. Its request moves each server's clock past the stamp of the round, and the response is queued behind
+//! everything that the server has sent here. So when every live server has responded, this server has received every message up to the
+//! *watermark*, which it gives to its clients as their position.
 
 use std::sync::Arc;
 
@@ -15,9 +15,9 @@ use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
 use crate::rooms::RoomMap;
 
-/// How long clients wait for all servers. Then they get the messages of those that have answered.
+/// How long clients wait for all servers. After that, they get the messages from the servers that have responded.
 const PARTIAL_REPLAY_MS: u64 = 300;
-/// How long `rejoin` waits for the verdict. A crash is noticed within this time.
+/// How long `rejoin` waits for the verdict. A crash is detected within this time.
 const VERDICT_MS: u64 = 3_000;
 /// The pause between two reports of a backfill that waits for a server.
 const REPORT_MS: u64 = 1_000;
@@ -61,7 +61,7 @@ impl Query {
 /// The queries of a backfill, each with its namespace.
 pub(super) type Queries = RoomMap<(NamespaceId, Query)>;
 
-/// What a server has sent in response to a fetch, beside messages.
+/// The contents of a fetch response other than messages.
 #[derive(Default)]
 pub(super) struct Fetched {
     /// `None` if the server gives no stamps.
@@ -69,22 +69,22 @@ pub(super) struct Fetched {
     pub(super) losses: Vec<(RoomKey, Loss)>,
 }
 
-/// What the rooms of a backfill may rely on.
+/// The state of a backfill that its rooms can rely on.
 #[derive(Debug)]
 pub(super) struct Progress {
-    /// The origins whose messages have to wait: of servers that have not answered, and of ended ones and of emitters that this server
-    /// has met late, which any server may hold.
+    /// The origins whose messages must wait: servers that have not responded, and also ended servers and emitters that this server
+    /// discovered late, whose messages any server may hold.
     pub(super) waiting: Arc<HashSet<InstanceId>>,
     pub(super) losses: RoomMap<Vec<Loss>>,
     pub(super) is_complete: bool,
-    /// Whether a server has not answered for longer than a crash takes to be noticed.
+    /// Whether a server has not responded for longer than crash detection takes.
     pub(super) is_overdue: bool,
 }
 
-/// A change of a backfill that its sessions have to know.
+/// A backfill state change that is reported to its sessions.
 pub(super) enum Outcome {
     Progress(Arc<Progress>),
-    /// The servers have changed, and the answers may not cover the messages of one. The rooms need another backfill.
+    /// The membership has changed, and the responses may not cover one server's messages. The rooms need another backfill.
     Void,
 }
 
@@ -92,7 +92,7 @@ pub(super) struct Backfill {
     pub(super) began_ms: u64,
     pub(super) queries: Arc<Queries>,
     pub(super) sessions: Vec<SessionId>,
-    /// The servers that were alive at the start. They answer for their own messages; all answer for those of other origins.
+    /// The servers that were alive at the start. Each returns its own messages, and all return those of other origins.
     pub(super) responders: Arc<[InstanceId]>,
     pub(super) outstanding: HashSet<InstanceId>,
     pub(super) watermark: u64,
@@ -106,8 +106,8 @@ pub(super) struct Backfill {
 }
 
 impl Backfill {
-    /// Looks at the answers so far. `silent_ms` says for how long a server has not answered this backfill or an earlier one. `late_origins`
-    /// gives the origins without stamps of which this server may lack earlier messages.
+    /// Evaluates the responses so far. `silent_ms` returns how long a server has left this backfill or an earlier one without a response.
+    /// `late_origins` returns the origins without stamps from which this server may lack earlier messages.
     pub(super) fn poll(
         &mut self,
         ledger: &Ledger,

@@ -1,4 +1,4 @@
-//! Takes the rooms of a client from gated to live (pure).
+//! Catch-up: replays missed messages to a reconnected client, and takes its rooms from gated to live (pure).
 //!
 //! Each [`step`](SessionState::step) judges first, then sends a batch from the log, and opens the gates when nothing is left. The order
 //! matters: a cursor that passes a dropped message would hide the loss from the next replay.
@@ -18,9 +18,10 @@ use crate::base::ids::{InstanceId, RoomKey};
 
 /// The most messages that one step sends, because it holds the replay lock.
 const BATCH: usize = 256;
-/// After this many replayed messages, the page hears of the progress. If the replay breaks off, it has to recognize at most as many again.
+/// The page gets a progress report after this many replayed messages. If the replay is interrupted, it must deduplicate at most as many.
 const REPORT_EVERY: usize = 1024;
-/// After the client has connected, broadcasts to everybody that except some rooms wait this long, while the application joins these rooms.
+/// For this time after the client has connected, namespace-wide broadcasts that exclude some rooms are held back, while the application
+/// joins these rooms.
 const EXCEPT_GRACE_MS: u64 = 250;
 
 /// When a session needs its next step.
@@ -42,8 +43,8 @@ impl SessionState {
         next
     }
 
-    /// Returns the messages of the adapter's local origin that it has published since the gates of these rooms opened. It delivers all later
-    /// ones itself.
+    /// Returns the messages of the adapter's local origin that it has published since the gates of these rooms opened. It delivers all
+    /// later ones itself.
     pub(super) fn take_local(&mut self, names: &[RoomName], cx: &Context<'_>) -> Vec<Value> {
         let awaits = |key: &RoomKey| self.rooms.get(key).is_some_and(awaits_local);
         let keys: Vec<RoomKey> = names.iter().map(|name| self.key(name)).filter(awaits).collect();
@@ -62,7 +63,7 @@ impl SessionState {
         events
     }
 
-    /// Looks for reasons against the replays whose backfill has answers. Returns the rooms that can be sent messages.
+    /// Checks the replays whose backfill has responses for reasons to be incomplete. Returns the rooms that are ready for messages.
     fn judge(&mut self, cx: &Context<'_>) -> Vec<RoomKey> {
         let (mut ready, local) = (Vec::new(), self.target.local_origin());
         for (key, room) in &mut self.rooms {
@@ -70,7 +71,7 @@ impl SessionState {
             room.follow_log(*key, cx.log, local);
             let Some(catch_up) = &mut room.catch_up else { continue };
             if catch_up.is_for_emitters && !progress.is_complete {
-                // The server that has not answered may be the one with the earlier messages.
+                // The server that has not responded may be the one with the earlier messages.
                 continue;
             }
             if let Some(ticket) = catch_up.unresolved {
@@ -95,7 +96,8 @@ impl SessionState {
                 || progress.is_complete && catch_up.issuer.is_some_and(|issuer| !cx.vouches_for(issuer));
             let new_reason = match catch_up.reported {
                 Some(reported) => {
-                    // The horizon can grow with every step, so it counts once. After that, the page hears of lost servers as all connected ones do.
+                    // The horizon can grow with every step, so it counts once. After that, the page learns of lost servers like all
+                    // connected ones.
                     let is_due = progress.is_complete && !catch_up.is_judged;
                     judge_again(&room.range, reported, if is_due { horizon.lost_until } else { 0 }, losses)
                 }
@@ -269,7 +271,7 @@ impl SessionState {
         }
     }
 
-    /// Tells the page how far it is in the rooms that are not live.
+    /// Reports the page's cursor in the rooms that are not live.
     fn report_progress(&mut self) {
         self.unreported = 0;
         for room in self.rooms.values().filter(|room| room.progress.is_some() && !room.range.sent.is_empty())
@@ -314,7 +316,7 @@ impl SessionState {
     }
 }
 
-/// A message as a client with replay gets it.
+/// Encodes a message for a client with replay.
 pub(super) fn form(message: &Message, version: Version) -> Option<Value> {
     let encoded = message.encoded();
     let payload = match version {

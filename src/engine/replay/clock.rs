@@ -1,7 +1,7 @@
 //! The logical clock of the cluster, whose readings are called *stamps* (pure).
 //!
 //! It is a hybrid logical clock in microseconds. A server starts at its wall clock, advances with its monotonic clock, and moves forward to
-//! every later stamp that it hears of. So stamps of different servers can be compared without a conversion, and a server that has seen a stamp
+//! every later stamp that it receives. So stamps of different servers can be compared without a conversion, and a server that has seen a stamp
 //! never gives a message an earlier one. That is all that the proof of completeness needs; wall clocks may be wrong.
 
 /// Every stamp is at least this. Numbers below it come from a clock of their own: that of an emitter, or of a 0.2.0 server.

@@ -1,4 +1,4 @@
-//! Decides which messages a client with replay gets, and what happens when it cannot take them (pure).
+//! Decides which messages a client with replay gets, and applies backpressure when its buffer is full (pure).
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use super::verdict::Incomplete;
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, RoomKey};
 
-/// What to do with a live message for a client.
+/// The decision on a live message for one client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admission {
     /// The client is in none of its rooms as far as replay knows, so it gets no offset.
@@ -28,7 +28,7 @@ pub(crate) enum Admission {
 }
 
 impl SessionState {
-    /// Decides about a live message that the adapter has selected this client for. `is_late` says whether it may be older than a join.
+    /// Decides on a live message for which the adapter has selected this client. `is_late` is whether it may be older than a join.
     pub(super) fn admit(&self, message: &Message, is_late: bool) -> Admission {
         let mut admission = Admission::Plain;
         for room in message.rooms().filter_map(|key| self.rooms.get(&key)) {
@@ -41,7 +41,7 @@ impl SessionState {
                 _ if room.passes(message.offset.origin) && room.is_resumed && !is_too_old => {
                     Admission::Always
                 }
-                // Just after a jump of this server's clock, the adapter takes a message for older than it is.
+                // Just after a jump of this server's clock, the adapter overestimates the age of a message.
                 _ if room.passes(message.offset.origin) && message.stamp >= room.range.since => {
                     Admission::Always
                 }
@@ -58,7 +58,7 @@ impl SessionState {
         (self.connected_ms.is_none() || self.flush()) && self.target.send(event, false)
     }
 
-    /// Whether the client should have got a message when it arrived, which a backfill has brought only now.
+    /// Whether the client should have received a message live that a backfill has fetched only now.
     pub(super) fn lacks(&self, message: &Message) -> bool {
         let is_lacking = |room: &Room| {
             let is_checked =
@@ -72,8 +72,8 @@ impl SessionState {
         self.connected_ms.is_some() && rooms.any(is_lacking) && self.is_addressed(message)
     }
 
-    /// Whether a message from the log is for this client. A room that the page was in a moment ago still excepts it from the messages of its
-    /// gap, because the application may join that one later.
+    /// Whether a logged message is addressed to this client. A room that the page was in a moment ago still excludes it from the messages
+    /// in its gap, because the application may join that room later.
     pub(super) fn is_addressed(&self, message: &Message) -> bool {
         let is_from_gap = self.gap_end.is_none_or(|end| message.stamp < end);
         let excepts = |room: &u64| {
@@ -88,7 +88,8 @@ impl SessionState {
             && !message.except.iter().any(excepts)
     }
 
-    /// Whether the page has certainly got a message to several rooms through one of them. In doubt it is sent, and the page drops a repeat.
+    /// Whether the page has certainly received a multi-room message through one of its rooms. In doubt it is sent, and the page drops a
+    /// duplicate.
     pub(super) fn has_through_any_room(&self, message: &Message, cx: &Context<'_>) -> bool {
         let (offset, local) = (message.offset, self.target.local_origin());
         // Such a page has one cursor for all rooms, and remembers no offsets.
@@ -121,7 +122,7 @@ impl SessionState {
         message.rooms.len() > 1 && message.rooms().filter(is_intact).any(has)
     }
 
-    /// Tells the page that messages for all its rooms may have been lost on their way to it.
+    /// Notifies the page that messages for all its rooms may have been lost on their way to it.
     pub(super) fn report_gap(&mut self, reason: Incomplete, cx: &Context<'_>) {
         self.expire_claims(u64::MAX, cx);
         for room in self.rooms.values_mut().filter(|room| room.has_ticket) {
@@ -129,7 +130,7 @@ impl SessionState {
             if let Some(catch_up) = &mut room.catch_up {
                 catch_up.reason.get_or_insert(reason);
                 if self.version == Version::Legacy {
-                    // Such a page would take the event for the end of the replay.
+                    // Such a page would mistake the event for the end of the replay.
                     continue;
                 }
                 catch_up.reported = Some(cx.now);
@@ -176,10 +177,10 @@ impl SessionState {
         });
     }
 
-    /// Asks for a backfill for the rooms in which `gate` has begun a catch-up, and returned true.
+    /// Requests a backfill for the rooms in which `gate` has begun a catch-up and returned true.
     fn suspend(&mut self, cx: &Context<'_>, gate: impl Fn(&mut Room) -> bool) {
         let local = self.target.local_origin();
-        // The page must not take these rooms for live any more.
+        // The page must no longer treat these rooms as live.
         (self.control.live, self.control.position) = (Vec::new(), None);
         for (key, room) in &mut self.rooms {
             room.follow_log(*key, cx.log, local);
@@ -198,7 +199,7 @@ impl SessionState {
         self.due = Some(true);
     }
 
-    /// Moves the page's cursor past the messages that have excepted it. Otherwise a replay after it has left a room would send them.
+    /// Moves the page's cursor past the messages that excluded it. Otherwise a replay after it has left a room would send them.
     pub(super) fn pass_excepted(&mut self, cx: &Context<'_>) {
         if cx.log.last_except <= self.position || self.version == Version::Legacy {
             return;

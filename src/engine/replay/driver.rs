@@ -34,14 +34,14 @@ const BUSY_MS: u64 = 50;
 /// The first and the longest pause for a client whose buffer is full.
 const RETRY_MS: u64 = 2;
 const LONGEST_RETRY_MS: u64 = 128;
-/// The shortest pause between two reports of lost messages to the pages.
+/// The shortest pause between two reports of message loss to the pages.
 const GAP_PAUSE_MS: u64 = 1_000;
 /// A server that was stalled or lacked a link for this long, in microseconds, may have missed messages of emitters.
 const ABSENT_US: u64 = 2_000_000;
-/// After this many sessions, other tasks can run.
+/// The driver yields to other tasks after this many sessions.
 const SESSIONS_PER_TURN: usize = 8;
 
-/// What the driver has to do, and when. Times are those of `Clock::now_ms`.
+/// The driver's pending work and its deadlines. Times are those of `Clock::now_ms`.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     /// The sessions that need a step now.
@@ -59,7 +59,7 @@ pub(super) struct Schedule {
     /// [`Ledger::version`](super::ledger::Ledger::version) at the last backfill, and `crashes` at the last complete one.
     version: u64,
     crashes: u64,
-    /// The `single_copy_until` that the last backfill has told the others.
+    /// The `single_copy_until` that the last backfill sent to the other servers.
     single_copy_until: u64,
     /// `crashes` at the last call of [`State::refetch`].
     refetch: u64,
@@ -72,7 +72,7 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// Asks for a backfill at this time or sooner. Returns whether that is sooner than before.
+    /// Requests a backfill at this time or sooner. Returns whether that is sooner than before.
     pub(super) fn request(&mut self, at_ms: u64) -> bool {
         let is_sooner = self.backfill_ms.is_none_or(|before_ms| at_ms < before_ms);
         if is_sooner {
@@ -90,7 +90,8 @@ impl Schedule {
         self.ready.insert(id);
     }
 
-    /// Notes what a session needs: see [`SessionState::due`](super::session::SessionState::due). Returns whether the driver has to wake up.
+    /// Records a session's pending work: see [`SessionState::due`](super::session::SessionState::due). Returns whether the driver must wake
+    /// up.
     pub(super) fn note(&mut self, id: SessionId, due: Option<bool>, is_blocked: bool, now_ms: u64) -> bool {
         let is_new_retry = is_blocked && !self.retries.contains_key(&id);
         if is_new_retry {
@@ -147,7 +148,7 @@ impl Replay {
         self.wake.notify_one();
     }
 
-    /// Tells every page that messages were lost. In a burst of losses, the first and the last are reported.
+    /// Notifies every page that messages were lost. In a burst of losses, the first and the last are reported.
     pub(super) fn report_gap(&self, state: &mut State) {
         let (schedule, now_ms) = (&mut state.schedule, self.router.clock.now_ms());
         schedule.has_unreported_gap = schedule.gap_ms.is_some_and(|last_ms| now_ms < last_ms + GAP_PAUSE_MS);
@@ -164,7 +165,7 @@ impl Replay {
 
     fn tick(self: &Arc<Self>, state: &mut State, now: u64, has_event: bool, fetches: &mut JoinSet<()>) {
         let now_ms = self.router.clock.now_ms();
-        // Emitters give up a server that is stalled or cut off, and may end before it is back.
+        // Emitters stop sending to a server that is stalled or cut off, and may exit before it is back.
         let was_absent = state.schedule.last_connected.is_some_and(|stamp| now > stamp + ABSENT_US);
         if !state.ledger.has_unlinked() {
             state.schedule.last_connected = Some(now);
@@ -209,7 +210,7 @@ impl Replay {
         if state.schedule.ready.is_empty() { next_ms.saturating_sub(now_ms).max(1) } else { 0 }
     }
 
-    /// Tells the ledger which servers are linked.
+    /// Updates the ledger with the current link states.
     fn poll_peers(&self, state: &mut State, now: u64) {
         let (peers, had_legacy) = (self.router.peers(), !state.legacy_peers.is_empty());
         // A peer that has gone may still be listed beside its successor.
@@ -228,7 +229,7 @@ impl Replay {
         let State { legacy_peers, ledger, .. } = state;
         ledger.expire(now);
         legacy_peers.retain(|id| ledger.is_alive(*id));
-        // Gossip says that such a server runs, so it accepts messages that this one does not get.
+        // According to gossip, such a server is running, so it accepts messages that this one does not receive.
         if peers
             .iter()
             .any(|peer| peer.state() == LinkState::Unreachable && ledger.is_lost(instance_of(peer)))
@@ -245,7 +246,7 @@ impl Replay {
         }
     }
 
-    /// Gives up servers that have not answered within the resume window, and reports the progress of each backfill to its sessions.
+    /// Declares servers lost that have not responded within the resume window, and reports the progress of each backfill to its sessions.
     fn poll_backfills(&self, state: &mut State, now: u64, now_ms: u64) {
         let mut silent_ms = HashMap::<InstanceId, u64>::default();
         for backfill in state.backfills.values() {
@@ -292,15 +293,15 @@ impl Replay {
 }
 
 impl State {
-    /// Fetches the messages of emitters anew for all connected clients. An emitter may have sent some only to other servers, because it had
-    /// not heard of this one, or could not reach it.
+    /// Refetches emitter messages for all connected clients. An emitter may have sent some only to other servers, because it had not
+    /// discovered this one yet, or could not reach it.
     pub(super) fn refetch(&mut self) {
         self.ledger.crashes += 1;
         self.schedule.refetch = self.ledger.crashes;
         self.schedule.request(0);
     }
 
-    /// The origins without stamps that have sent to this server, or to these rooms, unless their first message has come here.
+    /// The origins without stamps that have sent to this server or to these rooms, except those whose first message arrived here.
     fn late_origins(&self, queries: &Queries) -> HashSet<InstanceId> {
         let newest = queries.keys().flat_map(|room| self.log.lists(*room)).filter_map(|list| list.newest());
         let logged = newest.filter(|offset| offset.stamp().is_none()).map(|offset| offset.origin);
@@ -329,7 +330,7 @@ impl State {
 
     fn next_backfill_ms(&self) -> u64 {
         let schedule = &self.schedule;
-        // Servers learn of new and ended ones through backfills, and only a backfill notices a silent one.
+        // Servers learn of new and ended servers through backfills, and only a backfill detects an unresponsive one.
         let has_single_copies =
             self.ledger.horizon.single_copy_until > schedule.single_copy_until && self.ledger.has_replica();
         let change_ms = (self.ledger.version != schedule.version || has_single_copies)
@@ -340,7 +341,7 @@ impl State {
         due_ms.max(if schedule.last_backfill == 0 { 0 } else { schedule.last_backfill_ms + pause_ms })
     }
 
-    /// Starts a backfill for all rooms that are due. Returns its number, and the servers to ask.
+    /// Starts a backfill for all rooms that are due. Returns its number, and the servers to query.
     fn begin_backfill(&mut self, now: u64, now_ms: u64) -> (u64, Arc<[InstanceId]>) {
         let is_checkpoint = self.next_checkpoint_ms() <= now_ms;
         let schedule = &mut self.schedule;
@@ -371,7 +372,7 @@ impl State {
         (id, responders)
     }
 
-    /// Assigns the due rooms of some sessions to a backfill, and returns what it has to fetch.
+    /// Assigns the due rooms of some sessions to a backfill, and returns its queries.
     fn queries(&mut self, backfill: u64, due: &[SessionId]) -> Queries {
         let mut queries = Queries::default();
         let mut add = |ns: &_, key, range: &ReplayRange| match queries.get_mut(&key) {

@@ -1,4 +1,4 @@
-//! Backfills on the wire: the requests of this server, and its responses to those of others.
+//! The backfill wire protocol: this server's requests, and its responses to other servers.
 //!
 //! A request is a server event with a [`Request`] as its payload. The response is a stream of [`Part`]s. Servers that do not know the event
 //! end it without a part.
@@ -27,7 +27,7 @@ use crate::quic::wire::{EndStatus, Op, PayloadKind, RESPONSE_BYTES, decode_body,
 
 /// The name of the server event. Older servers in Node.js would take a name that begins with a zero byte for one of their own.
 pub(super) const REQUEST: &str = "\x01replay";
-/// The pause before a server is asked again that has no link, or whose response was lost.
+/// The retry delay for a server that has no link, or whose response was lost.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a fetched message of an emitter waits for earlier ones that come directly.
 const IN_FLIGHT_TIME: Duration = Duration::from_millis(100);
@@ -43,24 +43,24 @@ pub(super) struct Request {
     keeps: bool,
     /// See [`State::was_apart_from`].
     was_apart: bool,
-    /// Whether the sender has messages of emitters from before it knew of the receiver: see [`State::first_direct_us`].
+    /// Whether the sender has emitter messages from before it knew of the receiver: see [`State::first_direct_us`].
     has_strays: bool,
     kind: Kind,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Kind {
-    /// Asks for the ledger since `version`, and for messages and losses. Those of the `alive` servers come from these servers. `queries` is
-    /// `None` in a handover, which takes all rooms.
+    /// Requests the ledger changes since `version`, and messages and losses. Those of the `alive` servers are fetched from these servers
+    /// directly. `queries` is `None` in a handover, which takes all rooms.
     Fetch { version: u64, alive: Vec<InstanceId>, queries: Option<Vec<Query>> },
-    /// Asks the receiver to fetch the whole log, once the `predecessors` have ended: the servers whose log the sender has taken over. It
-    /// responds with [`Part::Accepted`], and later with [`Part::TakenOver`].
+    /// Requests that the receiver fetch the whole log, once the `predecessors` have ended: the servers whose log the sender has taken over.
+    /// It responds with [`Part::Accepted`], and later with [`Part::TakenOver`].
     TakeOver { predecessors: Vec<InstanceId> },
-    /// Says that the sender has handed its log over. It has no response.
+    /// Announces that the sender has handed its log over. It has no response.
     Farewell(End),
-    /// Says that the sender, an emitter, has lost messages that no server has. It has no response.
+    /// Reports that the sender, an emitter, has lost messages that no server has. It has no response.
     Stranded,
-    /// Says that the sender, an emitter, has sent messages of this origin before it knew of the receiver. It has no response.
+    /// Reports that the sender, an emitter, has sent messages of this origin before it knew of the receiver. It has no response.
     Earlier(InstanceId),
 }
 
@@ -86,7 +86,7 @@ pub(super) struct Status {
     keeps: bool,
     epoch: i64,
     version: u64,
-    /// The servers that the sender has given up.
+    /// The servers that the sender has declared lost.
     lost: Vec<InstanceId>,
 }
 
@@ -117,7 +117,7 @@ pub(crate) fn decode(bytes: &[u8]) -> usize {
 }
 
 impl Replay {
-    /// Asks a server until it has answered a backfill, or the backfill does not need it any more.
+    /// Sends a backfill request to one server, and retries until it has responded or the backfill no longer needs it.
     pub(super) async fn fetch(self: Arc<Self>, id: u64, server: InstanceId) {
         loop {
             let needed = self.with_state(|state, _| {
@@ -143,7 +143,7 @@ impl Replay {
         }
     }
 
-    /// Fetches the whole log of a server that drains, except for the messages of servers that stay. Returns whether all has arrived.
+    /// Fetches the whole log of a draining server, except for the messages of servers that stay. Returns whether everything arrived.
     pub(super) async fn fetch_log(self: &Arc<Self>, peer: &Arc<Peer>) -> bool {
         let alive = self.with_state(|state, _| state.ledger.alive().collect::<Vec<_>>());
         let mut fetched = Fetched::default();
@@ -187,7 +187,7 @@ impl Replay {
             if state.mark_known(origin) {
                 return self.fetch_earlier(&mut state, origin);
             }
-            // A later message has come first, and the backfill for it may have overtaken earlier ones on their way to other servers.
+            // A later message arrived first, and its backfill may have overtaken earlier messages in flight to other servers.
             state.refetch();
             return self.wake.notify_one();
         }
@@ -230,7 +230,7 @@ impl Replay {
     /// Logs fetched messages, and sends them to the connected clients that have missed them.
     pub(super) async fn absorb(&self, mut messages: Vec<(Message, u32)>) {
         messages.sort_by_key(|(message, _)| message.offset);
-        // A message of an emitter could overtake earlier ones that are on their way here. But it may also have gone only to other servers.
+        // A fetched emitter message could overtake earlier ones in flight to this server. But it may also have gone only to other servers.
         let is_ahead = |state: &State, Message { offset, .. }: &Message| {
             state.direct.get(&offset.origin).is_some_and(|(last, _)| offset.number > *last)
         };
@@ -387,7 +387,7 @@ impl Replay {
         parts
     }
 
-    /// Sends the parts as fast as the asker takes them.
+    /// Sends the parts in batches, under the requester's flow control.
     async fn send_parts(self: Arc<Self>, parts: Vec<Outgoing>, reply: Reply) {
         let (now_ms, largest) = (self.log_time_ms(), self.router.config.limits.max_frame_bytes);
         let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -400,7 +400,7 @@ impl Replay {
             bytes += size;
             match part {
                 Outgoing::Part(part) => batch.push(part),
-                // The response has a longer head than the broadcast had.
+                // The response has a longer header than the broadcast had.
                 Outgoing::Entry(entry)
                     if size + 1024 + entry.message.rooms.len() + entry.message.except.len() > largest =>
                 {
@@ -425,7 +425,7 @@ pub(super) async fn send_batch(reply: &Reply, parts: &[Part]) {
 }
 
 impl State {
-    /// Takes over what another server knows of the cluster.
+    /// Merges another server's view of the cluster.
     fn merge(&mut self, from: InstanceId, status: Status, mut records: Vec<Record>, now_us: u64) {
         self.observe(status.stamp, now_us);
         let now = self.clock.now(now_us);
@@ -437,7 +437,7 @@ impl State {
         for record in records.into_iter().filter(|record| record.id != self.own) {
             self.ledger.merge(record, now);
         }
-        // That server gives out positions without the messages of one that runs.
+        // That server issues positions that omit the messages of a running server.
         if status.lost.iter().any(|id| *id == self.own || self.ledger.is_linked(*id)) {
             self.ledger.horizon.lost_until = now;
         }

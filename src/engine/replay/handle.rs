@@ -1,7 +1,7 @@
-//! The handle with which an adapter reports what a client with replay does.
+//! The handle through which an adapter reports the joins and leaves of a client with replay.
 //!
-//! No lock of the adapter may be held during a call. A join takes two: [`join`](Session::join) or [`rejoin`](Session::rejoin) before the client
-//! can get a message of the room, and [`joined`](Session::joined) when the cluster has been told.
+//! No adapter lock may be held during a call. A join takes two calls: [`join`](Session::join) or [`rejoin`](Session::rejoin) before the
+//! client can get a message from the room, and [`joined`](Session::joined) once the join has been announced to the cluster.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -35,7 +35,7 @@ impl Session {
             count(&replay.router.counters.replay_malformed, 1);
             if replay.malformed.is_due() {
                 tracing::warn!(node = %replay.router.id, %ns,
-                    "a client has sent a malformed `roomcast` field, and is told that its replay is incomplete; \
+                    "a client sent a malformed `roomcast` field, so its replay is reported as incomplete; \
                      the metric roomcast_replay_malformed_total counts further ones");
             }
         }
@@ -62,13 +62,13 @@ impl Session {
         self.change(&[], |session, _| session.early = early);
     }
 
-    /// The client has missed a broadcast that is not kept, because its buffer was full.
+    /// The client has missed an unlogged broadcast, because its buffer was full.
     #[cfg(feature = "socketioxide")]
     pub(crate) fn report_drop(&self) {
         self.change(&[], |session, cx| session.report_gap(Incomplete::Unkept, cx));
     }
 
-    /// The client has got its CONNECT packet.
+    /// The client has received its CONNECT packet.
     pub(crate) fn connected(&self) {
         self.change(&[], |session, cx| session.connect(cx));
         self.step();
@@ -82,8 +82,8 @@ impl Session {
         });
     }
 
-    /// The client joins rooms and asks for what it has missed there, but for nothing before `since`. `end` gets the verdict, under the replay
-    /// lock. Returns the rooms that are gated from now on.
+    /// The client joins rooms and requests a replay of its missed messages, but of none before `since`. `end` gets the verdict, under the
+    /// replay lock. Returns the rooms that are gated from now on.
     pub(crate) fn rejoin(
         &self,
         rooms: &[RoomName],
@@ -115,7 +115,7 @@ impl Session {
         gated.unwrap_or_default()
     }
 
-    /// The cluster has been told of a join.
+    /// A join has been announced to the cluster.
     pub(crate) fn joined(&self, rooms: &[RoomName]) {
         self.change(&[], |session, cx| {
             rooms.iter().for_each(|room| session.joined(room));
@@ -123,7 +123,7 @@ impl Session {
         });
     }
 
-    /// The client leaves rooms, or would if it were a member. Returns whether the page has to give up a ticket.
+    /// The client leaves rooms, or would if it were a member. Returns whether the page must discard a ticket.
     pub(crate) fn leave(&self, rooms: &[RoomName]) -> bool {
         let had_ticket = self.change(rooms, |session, cx| {
             session.pass_excepted(cx);
@@ -140,8 +140,8 @@ impl Session {
         self.leave(&rooms.unwrap_or_default());
     }
 
-    /// The answer to [`ReplayTarget::opened`]: the messages of the local origin that the adapter has held back. It must have published all
-    /// that it has emitted.
+    /// The response to [`ReplayTarget::opened`]: returns the messages of the local origin that the adapter has held back. The adapter must
+    /// have published everything that it has emitted.
     #[cfg(feature = "nodejs")]
     pub(crate) fn take_local(&self, rooms: &[RoomName]) -> Vec<socketioxide_core::Value> {
         let events = self.change(&[], |session, cx| session.take_local(rooms, cx));

@@ -1,7 +1,7 @@
-//! A server that drains hands its log over to one that stays.
+//! Log handover: a draining server transfers its replay log to a successor that stays.
 //!
-//! The heir fetches the log as in a backfill. If it begins to drain before it has everything, it refuses; afterwards it passes the messages on
-//! with its own. Only a server that has told the others of its heir does not count as crashed.
+//! The successor fetches the log as in a backfill. If it begins to drain before it has everything, it refuses; afterwards it hands the
+//! messages over with its own. A server counts as crashed unless it has announced its successor to the others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,18 +20,18 @@ use crate::peers::peer::Peer;
 use crate::quic::wire::decode_body;
 use crate::quic::wire::extensions::Extension;
 
-/// How long a server may take to accept, before the next one is asked, too.
+/// How long a server may take to accept, before the log is also offered to the next one.
 const ACCEPT_TIME: Duration = Duration::from_millis(700);
-/// How long to look for an heir among servers that have just linked, and have not switched replay on yet.
+/// How long to look for a successor among servers that have just linked, and have not switched replay on yet.
 const SEARCH_TIME: Duration = Duration::from_secs(1);
 const SEARCH_PAUSE: Duration = Duration::from_millis(50);
-/// How often an heir checks whether the predecessors have ended.
+/// How often a successor checks whether the predecessors have ended.
 const PREDECESSOR_PAUSE: Duration = Duration::from_millis(10);
-/// A server remembers so many of the newest predecessors, which is more than a cluster has servers.
+/// The number of most recent predecessors that a server remembers, which is more than a cluster has servers.
 const MAX_PREDECESSORS: usize = 1024;
 
 impl Replay {
-    /// Hands the log over, and tells the other servers. `is_leaving` says whether a server has announced that it leaves.
+    /// Hands the log over, and notifies the other servers. `is_leaving` returns whether a server has announced that it leaves.
     pub(crate) async fn hand_over(self: &Arc<Self>, is_leaving: impl Fn(&NodeId) -> bool, deadline: Instant) {
         self.state.lock().is_draining = true;
         if !self.is_active.load(Ordering::SeqCst) {
@@ -106,7 +106,7 @@ impl Replay {
         }
     }
 
-    /// Returns the end of this server, if the heir has got everything. `accepted` counts the heirs that are fetching the log.
+    /// Returns this server's [`End`], if the successor has received everything. `accepted` counts the successors that are fetching the log.
     async fn offer_log(self: Arc<Self>, successor: Arc<Peer>, accepted: Arc<AtomicUsize>) -> Option<End> {
         let predecessors = self.state.lock().predecessors.clone();
         let mut request = self.request(&successor, Kind::TakeOver { predecessors })?;

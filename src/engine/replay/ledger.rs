@@ -1,8 +1,8 @@
-//! The ledger of server instances: which must answer a backfill, and what their ends mean for old messages (pure).
+//! The ledger of server instances: which ones must respond to a backfill, and what their ends mean for old messages (pure).
 //!
-//! Every kept message has a copy on its origin and on one more server, and a server that drains hands its log over. So one end is harmless.
-//! A crash after an earlier end may take the last copy of anything older than that end, and moves the [`Horizon`] there. A server that only
-//! stops answering may still accept messages, so it moves the horizon to the present.
+//! Every logged message has a copy on its origin and on one more server, and a draining server hands its log over. So a single end is
+//! harmless. A crash after an earlier end may take the last copy of anything older than that end, and moves the [`Horizon`] there. A server
+//! that merely stops responding may still accept messages, so it moves the horizon to the present.
 //!
 //! Servers exchange their ledgers in every backfill, which is how a new server inherits the history of the cluster.
 
@@ -12,12 +12,13 @@ use super::verdict::Horizon;
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::InstanceId;
 
-/// The most instances. Above it, the oldest ends are forgotten, and pages with a position from these servers are told [`Lost`](super::Incomplete::Lost).
+/// The maximum number of instances. Above it, the oldest ends are forgotten, and pages with a position from these servers get the verdict
+/// [`Lost`](super::Incomplete::Lost).
 const MAX_INSTANCES: usize = 4096;
 /// For this time after an end, in microseconds, logs may have messages of the instance.
 const RECENT_US: u64 = 400_000_000;
-/// For this time, in microseconds, an end without a farewell is no crash yet. A server that has just started can miss the farewell, and hears
-/// of the handover from the others.
+/// For this time, in microseconds, an end without a farewell does not count as a crash yet. A server that has just started can miss the
+/// farewell, and learns of the handover from the others.
 const FAREWELL_US: u64 = 600_000;
 
 /// How an instance has ended.
@@ -32,18 +33,18 @@ pub(super) enum End {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Status {
     Alive,
-    /// With the stamp at which this was noticed.
+    /// With the stamp at which the end was detected.
     Ended(End, u64),
-    /// It did not answer until this stamp. Each server decides that for itself.
+    /// It had not responded by this stamp. Each server decides this for itself.
     Lost(u64),
 }
 
 #[derive(Debug)]
 struct Instance {
     status: Status,
-    /// An end that is known. It counts when the link has ended, because frames may still arrive until then.
+    /// A reported end. It takes effect when the link has closed, because frames may still arrive until then.
     reported: Option<End>,
-    /// The stamp from which on it counts as crashed, unless another end is reported.
+    /// The stamp from which it counts as crashed, unless another end is reported.
     crashed_from: Option<u64>,
     /// The stamp by which it was gone: its link here had ended, and its end was first noticed. The wait for a farewell does not count.
     gone: u64,
@@ -54,7 +55,7 @@ struct Instance {
     is_linked: bool,
     /// Its own [`Horizon::single_copy_until`].
     single_copy_until: u64,
-    /// Whether it has a log. `None` until it has said so.
+    /// Whether it has a log. `None` until it has reported that.
     keeps: Option<bool>,
     /// The stamp at which its monotonic clock was 0, for tickets in the format of 0.2.0.
     epoch: Option<i64>,
@@ -108,7 +109,7 @@ impl Ledger {
             // Positions were given out without its messages.
             (instance.status, instance.reported) = (Status::Alive, None);
             self.horizon.lost_until = now;
-            tracing::debug!(?id, now, "an instance is back that had ended or was given up");
+            tracing::debug!(?id, now, "an instance is back after it had ended or was declared lost");
             self.touch(id);
         }
         self.settle(id, now);
@@ -131,7 +132,7 @@ impl Ledger {
         self.report(id, end, now);
     }
 
-    /// Takes ends for crashes whose farewell is overdue.
+    /// Marks instances as crashed if their farewell is overdue.
     pub(super) fn expire(&mut self, now: u64) {
         let is_due = |id: &InstanceId| self.instances[id].crashed_from.is_some_and(|from| from <= now);
         for id in self.alive().filter(is_due).collect::<Vec<_>>() {
@@ -153,19 +154,19 @@ impl Ledger {
         self.settle(id, now);
     }
 
-    /// Gives up an instance that does not answer.
+    /// Declares an unresponsive instance lost.
     pub(super) fn lose(&mut self, id: InstanceId, now: u64) {
         if self.is_alive(id) {
             self.instance(id).status = Status::Lost(now);
             (self.horizon.lost_until, self.horizon.last_end, self.last_end) = (now, now, now);
             self.crashes += 1;
-            tracing::debug!(?id, now, "an instance is given up");
+            tracing::debug!(?id, now, "an instance is declared lost");
             self.touch(id);
         }
     }
 
-    /// Notes that an instance has accepted messages or clients apart from this server: before they met, or after a newer process took its
-    /// id. Returns whether that is news.
+    /// Notes that an instance has accepted messages or clients in isolation from this server: before they first linked, or after a newer
+    /// process took its id. Returns whether this is new information.
     pub(super) fn diverge(&mut self, id: InstanceId, now: u64) -> bool {
         let Some(instance) = self.instances.get_mut(&id) else { return false };
         let is_new = !instance.has_sent_farewell && !std::mem::replace(&mut instance.has_diverged, true);
@@ -175,7 +176,7 @@ impl Ledger {
         is_new
     }
 
-    /// Takes over the horizon that an instance has sent.
+    /// Merges the horizon that an instance has sent.
     pub(super) fn merge_horizon(&mut self, from: InstanceId, horizon: Horizon) {
         self.horizon.merge(horizon);
         self.last_single_copy = self.last_single_copy.max(horizon.single_copy_until);
@@ -184,7 +185,7 @@ impl Ledger {
         }
     }
 
-    /// Notes what an instance has said about itself.
+    /// Records the properties that an instance has reported about itself.
     pub(super) fn describe(&mut self, id: InstanceId, keeps: Option<bool>, epoch: Option<i64>) {
         let Some(instance) = self.instances.get_mut(&id) else { return };
         let before = (instance.keeps, instance.epoch.is_some());
@@ -194,7 +195,7 @@ impl Ledger {
         }
     }
 
-    /// Takes over a record from the ledger of another server. That server's horizon already reflects ends that this one has not witnessed.
+    /// Merges a record from another server's ledger. That server's horizon already reflects ends that this one has not witnessed.
     pub(super) fn merge(&mut self, Record { id, ended, gone, keeps, epoch }: Record, now: u64) {
         let known = self.instances.get(&id);
         let (is_new, epoch) = (known.is_none(), known.and_then(|known| known.epoch).or(epoch));

@@ -1,7 +1,7 @@
-//! Backfills from and for servers of 0.2.0, which have no logical clock, no ledger and no handover.
+//! Backfill compatibility with 0.2.0 servers, which have no logical clock, no ledger and no handover.
 //!
-//! They ask for one room at a time, with the server event [`LEGACY_REQUEST`]. Its payload has the key of the room and a cursor, and the response
-//! is a list of [`Part`]s. All times are microseconds on the monotonic clock of the server that responds.
+//! They request one room at a time, with the server event [`LEGACY_REQUEST`]. Its payload has the room key and a cursor, and the response
+//! is a list of [`Part`]s. All times are microseconds on the responder's monotonic clock.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::peers::peer::Peer;
 use crate::quic::wire::{EndStatus, Op, PayloadKind, decode_body, encode_body, list, parts};
 
 pub(super) const LEGACY_REQUEST: &str = "\x01missed";
-/// How many rooms are asked for at a time.
+/// The number of concurrent room requests.
 const PARALLEL: usize = 64;
 /// The most clocks that 0.2.0 takes from a response.
 const MAX_CLOCKS: usize = 1024;
@@ -89,7 +89,7 @@ pub(super) fn decode(bytes: &[u8]) -> Vec<Message> {
 }
 
 impl Replay {
-    /// Notes what can be known of an older server without asking it.
+    /// Records the properties of an older server that are known without a request.
     pub(super) fn describe_legacy(&self, state: &mut State, peer: &Peer) {
         let version = peer.extensions().and_then(|extensions| extensions.version.as_deref());
         let keeps = version.is_some_and(|version| version.starts_with("0.2."));
@@ -233,7 +233,7 @@ impl Replay {
         })
     }
 
-    /// Adds the servers that have ended before this one met them. Pages may have their tickets.
+    /// Adds the servers that ended before this one learned of them. Pages may have their tickets.
     fn learn_clocks(&self, state: &mut State, clocks: Vec<(InstanceId, Clock)>, epoch: i64, now: u64) {
         let peers = self.router.peers();
         for (id, Clock { ahead_us, known_us }) in clocks.into_iter().take(MAX_CLOCKS) {

@@ -22,9 +22,9 @@ use crate::rooms::RoomMap;
 const BUCKETS: usize = 1 << 14;
 /// How long a loss stays exact after its message has expired. It covers the age of an idle page's position.
 const EXACT_LOSS_MS: i64 = 35_000;
-/// At the limit, this part of the memory is freed at once, because finding the largest rooms visits all of them.
+/// At the limit, this fraction of the memory is evicted at once, because finding the largest rooms visits all of them.
 const EVICTED_PART: usize = 64;
-/// What the allocator adds to a block, on average.
+/// The average allocator overhead per block.
 const MALLOC_BYTES: usize = 16;
 /// The memory of a message without its payload: the entry with its counters, and the block that shares the payload.
 const ENTRY_BYTES: usize = size_of::<Entry>() + 16 + 3 * MALLOC_BYTES;
@@ -33,7 +33,7 @@ const SLOT_BYTES: usize = 12;
 /// The memory of a room with one list: its slot in a table that is about half full, and the smallest queue.
 const LIST_BYTES: usize = 7 * size_of::<(RoomKey, RoomLog)>() / 4 + 32 + MALLOC_BYTES;
 
-/// A kept broadcast.
+/// A logged broadcast.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Message {
     pub(super) offset: Offset,
@@ -133,7 +133,7 @@ struct RoomLog {
     bytes: usize,
 }
 
-/// What is left of old losses: the newest stamp for each bucket of rooms, and its reason.
+/// A summary of old losses: the newest stamp for each bucket of rooms, and its reason.
 #[derive(Debug, Default)]
 struct Buckets(Vec<(u64, Incomplete)>);
 
@@ -160,7 +160,7 @@ pub(super) struct ReplayLog {
     buckets: Buckets,
     pub(super) bytes: usize,
     pub(super) limit: usize,
-    /// A page with a position from this stamp on gets no replay of a message that excepts a room.
+    /// A page with a position from this stamp on gets no replay of a message that excludes a room.
     pub(super) last_except: u64,
 }
 
@@ -264,7 +264,7 @@ impl ReplayLog {
         }
     }
 
-    /// Above the limit, drops the oldest messages of the rooms that hold the most.
+    /// Above the limit, evicts the oldest messages from the largest rooms.
     pub(super) fn evict(&mut self) {
         if self.bytes <= self.limit {
             return;

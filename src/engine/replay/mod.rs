@@ -1,6 +1,7 @@
-//! Replay: a client that reconnects gets the broadcasts that it has missed, on any server, and is told whether they are complete.
+//! Replay: a client that reconnects to any server receives the broadcasts that it has missed, and a verdict on whether they are complete. A
+//! *page* is the client-side state that survives reconnects: its cursor, its position and its tickets.
 //!
-//! Invariant: "complete" is proven and never estimated. Every live server has answered, and nothing that the page lacks can have
+//! Invariant: "complete" is proven and never estimated. Every live server has responded, and no message that the page lacks can have
 //! disappeared. `docs/replay.md` has the contract and the client protocol, and `docs/design/replay.md` the reasons.
 //!
 //! | file | job |
@@ -8,9 +9,9 @@
 //! | [`publish`] | numbers, logs, delivers and sends a broadcast, and gives adapters the delivery [`Gate`] |
 //! | [`handle`], [`session`], [`delivery`], [`catch_up`] | one client: its rooms, its gates and its replay |
 //! | [`backfill`], [`driver`], [`exchange`] | rounds that fetch messages from the other servers and give clients their position |
-//! | [`handover`] | passes the log on when a server drains |
-//! | [`verdict`], [`ledger`], [`log`], [`clock`] | the facts, and the decision |
-//! | [`protocol`], [`offset`], [`ticket`] | what pages see |
+//! | [`handover`] | transfers the log when a server drains |
+//! | [`verdict`], [`ledger`], [`log`], [`clock`] | the completeness decision, and its inputs |
+//! | [`protocol`], [`offset`], [`ticket`] | the client-facing formats |
 //! | [`legacy`] | servers of 0.2.0 |
 //!
 //! One lock covers all of it, and comes before the locks of adapters and routes.
@@ -73,7 +74,7 @@ const NO_KEY: &str = "replay (`keep_missed`, `keepMissed`) needs a secret to sig
 
 /// The pause between two checkpoints in a quiet cluster, which is that of Socket.IO's ping.
 const CHECKPOINT_MS: u64 = 25_000;
-/// The most entries in [`State::met`].
+/// The maximum number of entries in [`State::known_origins`].
 const MAX_KNOWN_ORIGINS: usize = 4096;
 
 /// The limits of the replay log. They apply only with `keep_missed`.
@@ -81,11 +82,11 @@ const MAX_KNOWN_ORIGINS: usize = 4096;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct MissedConfig {
-    /// How long a message is kept. Default is 60 s, and the most is 5 minutes.
+    /// How long a message is retained. Default is 60 s, and the maximum is 5 minutes.
     pub time: Duration,
-    /// The most memory for the log, in bytes. Default is 64 MiB. At the limit, the rooms that hold the most lose their oldest messages, and
-    /// clients that would need them are told [`Evicted`](Incomplete::Evicted). Cost: the message and about 250 bytes, on each server that has
-    /// got it.
+    /// The memory limit of the log, in bytes. Default is 64 MiB. At the limit, the oldest messages in the largest rooms are evicted, and
+    /// clients that would need them get the verdict [`Evicted`](Incomplete::Evicted). Cost: the message plus about 250 bytes, on each
+    /// server that has received it.
     pub memory_bytes: usize,
 }
 
@@ -113,11 +114,11 @@ pub(crate) struct Replay {
     settings: OnceLock<(MissedConfig, Vec<hmac::Key>)>,
     /// Whether this server has a log, or this emitter gives its events offsets.
     keeps: AtomicBool,
-    /// Whether this server keeps messages, or another one has asked it for some. Until then, a broadcast takes no lock.
+    /// Whether this server has a log, or another one has sent it a replay request. Until then, a broadcast takes no lock.
     is_active: AtomicBool,
     /// Whether this server has emitted an event before it was active.
     has_unrecorded: AtomicBool,
-    /// Whether this emitter has lost messages that no server has, and has not told one yet.
+    /// Whether this emitter has lost messages that no server has, and has not reported that yet.
     has_stranded: AtomicBool,
     /// Wakes the [`driver`].
     wake: Notify,
@@ -146,11 +147,12 @@ struct State {
     unpublished: Option<(u64, u64)>,
     /// The origins without stamps that send straight to this server: the last number of each, and when it arrived.
     direct: HashMap<InstanceId, (u64, u64)>,
-    /// The origins and servers that this one has [met](Self::meet).
+    /// The origins and servers that this one has [marked as known](Self::mark_known).
     known_origins: HashSet<InstanceId>,
-    /// The origins of emitters in `known_origins` whose first message has come here. For any other, only another server may have earlier ones.
+    /// The emitter origins in `known_origins` whose first message arrived here. For any other, only another server may have earlier
+    /// messages.
     known_from_first: HashSet<InstanceId>,
-    /// When this server first got a message of an emitter, on its monotonic clock. Servers that it has met later may lack such messages.
+    /// When this server first received an emitter message, on its monotonic clock. Servers that it discovered later may lack such messages.
     first_direct_us: Option<u64>,
     /// The same, while it knew no other server. Then the emitter may have known none either.
     strays_since_us: Option<u64>,
@@ -165,13 +167,13 @@ struct State {
     is_synced: bool,
     /// When this server first published or issued a ticket, on its monotonic clock.
     active_since_us: Option<u64>,
-    /// Set when the handover begins. From then on, this server accepts none, and sends its own messages to every other server.
+    /// Set when the handover begins. From then on, this server accepts no handover, and sends its own messages to every other server.
     is_draining: bool,
     /// The servers whose log this one has taken over, directly or through another one.
     predecessors: Vec<InstanceId>,
 }
 
-/// What a session reads while it changes.
+/// The shared state that a session reads during an update.
 struct Context<'a> {
     own: InstanceId,
     /// The current stamp, and the clock for timeouts.
@@ -250,7 +252,7 @@ impl Replay {
         let _ = self.settings.set((config, keys));
     }
 
-    /// Switches replay on. Fails if the servers have no key for tickets; the error says what to set.
+    /// Enables replay. Fails if the servers have no key for tickets; the error names the missing setting.
     pub(crate) fn keep(&self) -> Result<(), &'static str> {
         if self.settings.get().is_some_and(|(_, keys)| keys.is_empty()) && !self.state.lock().is_emitter {
             return Err(NO_KEY);
@@ -265,7 +267,7 @@ impl Replay {
         self.keeps.load(Ordering::Acquire)
     }
 
-    /// The bytes that a broadcast has to leave for its offset.
+    /// The bytes that a broadcast must reserve for its offset.
     pub(crate) fn offset_bytes(&self) -> usize {
         if self.keeps() { offset::OFFSET_BYTES } else { 0 }
     }
@@ -306,7 +308,8 @@ impl State {
         [self.active_since_us, expired_us].into_iter().flatten().any(|since_us| since_us < peer.added_us)
     }
 
-    /// Returns whether this is the first call for an origin or a server. Above [`MAX_KNOWN_ORIGINS`] all are forgotten, which costs a backfill for each.
+    /// Returns whether this is the first call for an origin or a server. Above [`MAX_KNOWN_ORIGINS`] all are forgotten, which costs a
+    /// backfill for each.
     fn mark_known(&mut self, id: InstanceId) -> bool {
         if self.known_origins.len() == MAX_KNOWN_ORIGINS {
             self.known_origins.clear();
@@ -362,7 +365,7 @@ impl Replay {
         }
     }
 
-    /// Messages from another server, or on the way to Node.js, were lost. Every page hears of it before it gets a later message.
+    /// Messages from another server, or on the way to Node.js, were lost. Every page is notified before it gets a later message.
     pub(crate) fn on_gap(&self) {
         if self.keeps() {
             self.report_gap(&mut self.state.lock());
@@ -393,8 +396,8 @@ impl Replay {
         }
     }
 
-    /// Tells each server that this emitter has met only after its first message, once the other servers have confirmed what they got until then.
-    /// To be called regularly, and before the links end.
+    /// Notifies each server that this emitter discovered only after its first message, once the other servers have acknowledged the
+    /// messages up to then. To be called regularly, and before the links close.
     pub(crate) fn report_earlier(self: &Arc<Self>) {
         let Some(emitted) = self.keeps().then(|| self.state.lock().emitted.clone()) else {
             return;
@@ -427,7 +430,7 @@ impl Replay {
         }
     }
 
-    /// Tells the linked servers of messages that no server has. To be called regularly.
+    /// Reports to the linked servers that messages were lost which no server has. To be called regularly.
     pub(crate) fn report_stranded(self: &Arc<Self>) {
         if !self.has_stranded.load(Ordering::Relaxed) {
             return;
@@ -459,7 +462,7 @@ impl Replay {
         change(&mut state, now)
     }
 
-    /// Changes a session, and schedules what it needs afterwards. `None` if it is closed.
+    /// Updates a session, and schedules its follow-up work. `None` if it is closed.
     fn with_session<T>(
         &self,
         state: &mut State,
@@ -499,7 +502,7 @@ impl Replay {
         }
     }
 
-    /// Starts to record what this server emits. What it has emitted before counts as not kept.
+    /// Starts to record this server's broadcasts. Earlier ones count as [`Unkept`](Incomplete::Unkept).
     fn activate(&self, state: &mut State) {
         if !self.is_active.swap(true, Ordering::SeqCst) && self.has_unrecorded.load(Ordering::SeqCst) {
             state.ledger.horizon.unkept_until = state.clock.next(self.router.clock.now_us());

@@ -35,7 +35,7 @@ const TEXT_END: &[u8] = b"\"}]";
 /// A MessagePack map with one entry, whose key is `~`.
 const BYTES_START: [u8; 3] = [0x81, 0xa1, b'~'];
 
-/// The name of a kept message, written `ORIGIN.NUMBER`. The numbers of an origin grow, with holes.
+/// Identifies a logged message, written `ORIGIN.NUMBER`. The numbers of an origin increase, but are not consecutive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Offset {
     pub(crate) origin: InstanceId,

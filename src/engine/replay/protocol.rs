@@ -1,4 +1,5 @@
-//! The client protocol: what a page sends when it connects, and the controls that it gets (pure). `docs/replay.md` describes it.
+//! The client protocol: the resume request that a page sends when it connects, and the control events that it receives (pure).
+//! `docs/replay.md` describes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ pub(crate) enum Version {
 /// The field `roomcast` in the `auth` of a page.
 pub(crate) struct ResumeRequest {
     pub(super) version: Version,
-    /// The earlier ids of the client.
+    /// The client's earlier socket ids.
     pub(super) was: Vec<String>,
     /// The first one was live last.
     pub(super) groups: Vec<Group>,
@@ -41,7 +42,7 @@ pub(crate) struct ResumeRequest {
     pub(super) is_malformed: bool,
 }
 
-/// Rooms in which a page has got equally far.
+/// Rooms in which a page has the same cursor and position.
 pub(super) struct Group {
     pub(super) position: Option<Offset>,
     pub(super) away_ms: Option<u64>,
@@ -104,10 +105,10 @@ impl ResumeRequest {
     }
 }
 
-/// What a page has not been told yet. Later news of a room replace earlier ones, so this stays small while a client does not read.
+/// The pending control event for a page. A room's later updates replace earlier ones, so this stays small while a client does not read.
 #[derive(Debug, Default)]
 pub(super) struct Control {
-    /// The first control says that the server speaks version 2, even if it is empty.
+    /// The first control event announces that the server speaks version 2, even if it is empty.
     pub(super) is_hello: bool,
     /// New memberships, and `None` for rooms that the client has left.
     pub(super) tickets: BTreeMap<RoomName, Option<String>>,
@@ -148,7 +149,7 @@ impl Control {
             && tickets.len() + renewed.len() + progress.len() + live.len() + rejoined.len() == 0
     }
 
-    /// Replaces all news of a room by the start or the end of a membership.
+    /// Replaces all pending updates for a room with the start or the end of a membership.
     pub(super) fn set_ticket(&mut self, room: &RoomName, ticket: Option<String>) {
         self.renewed.remove(room);
         self.progress.remove(room);
@@ -157,7 +158,7 @@ impl Control {
         self.tickets.insert(room.clone(), ticket);
     }
 
-    /// Sends the news with `send`, which returns false if the client's buffer is full. Returns whether all are sent.
+    /// Sends the pending updates with `send`, which returns false if the client's buffer is full. Returns whether all were sent.
     pub(super) fn flush(
         &mut self,
         version: Version,

@@ -1,4 +1,4 @@
-//! The way of a Socket.IO broadcast through replay, from this server or from another one.
+//! The path of a Socket.IO broadcast through replay, whether it comes from this server or from another one.
 //!
 //! Invariant: a message is numbered, logged, delivered and queued for other servers under one lock. So each client gets the messages of an
 //! origin in the order of their numbers, and gets each one either live or from the log.
@@ -26,15 +26,15 @@ use crate::quic::wire::{BroadcastHeader, PayloadKind};
 
 /// The bit in the flags of a broadcast whose last argument is an offset, or an empty one. Older servers ignore it.
 const HAS_TRAILER: u8 = 0x80;
-/// The bit in the flags of an emitter's first kept message. A server that gets another one first has missed some.
+/// The bit in the flags of an emitter's first replayable message. A server that receives another one first has missed some.
 const IS_FIRST: u8 = 0x40;
 
-/// What emits a broadcast.
+/// The source of a broadcast.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Source {
     /// An adapter with replay.
     Adapter,
-    /// An emitter, HTTP or the native API. Its events are kept if this server keeps any.
+    /// An emitter, HTTP or the native API. Its events are replayable if this server has replay enabled.
     Event,
     /// An adapter in Node.js, which has numbered the message with [`Replay::reserve_stamp`].
     Numbered(Offset),
@@ -42,12 +42,12 @@ pub(crate) enum Source {
     Unkept,
 }
 
-/// A kept message on its way to the clients of this server. It decides which clients with replay get it now, and in which form.
+/// A logged message on its way to local clients. The gate decides which clients with replay get it now, and in which form.
 pub(crate) struct Gate<'a> {
     replay: &'a Replay,
     state: &'a mut State,
     entry: Arc<Entry>,
-    /// Whether a backfill has brought the message before. Then clients with replay have got it.
+    /// Whether a backfill has already fetched the message. Then clients with replay have received it.
     is_repeat: bool,
     is_late: bool,
     /// The message for each [`Version`].
@@ -59,7 +59,7 @@ impl Gate<'_> {
         self.entry.message.offset
     }
 
-    /// Sends the message to a client that the adapter has selected, if the gate admits it. `has_joined` says whether the client was here
+    /// Sends the message to a client that the adapter has selected, if the gate admits it. `has_joined` is whether the client had joined
     /// when the message was emitted. The adapter sends the plain event if the result is [`Admission::Plain`].
     pub(crate) fn deliver(&mut self, id: SessionId, has_joined: bool) -> Admission {
         let message = &self.entry.message;
@@ -100,8 +100,8 @@ impl Gate<'_> {
 }
 
 impl Replay {
-    /// Emits a Socket.IO event: logs it, calls `deliver` for the clients here, and sends it to the servers with members of `route`. `deliver`
-    /// gets a gate if the message is kept.
+    /// Emits a Socket.IO event: logs it, calls `deliver` for local clients, and sends it to the servers with members of `route`. `deliver`
+    /// gets a gate if the message is logged.
     pub(crate) fn publish<T>(
         &self,
         source: Source,
@@ -159,7 +159,7 @@ impl Replay {
         (delivered, receipt)
     }
 
-    /// Takes a broadcast of another server: logs it, and calls `deliver` with the event as clients without replay get it.
+    /// Receives a broadcast from another server: logs it, and calls `deliver` with the event in the form for clients without replay.
     pub(in crate::engine) fn receive<T>(
         &self,
         from: &Peer,
@@ -219,7 +219,8 @@ impl Replay {
         self.log_and_deliver(&mut state, message, late_us, |gate| deliver(&plain, gate))
     }
 
-    /// Records a broadcast that no log has, so that a replay across it is [`Unkept`](Incomplete::Unkept). No rooms stands for everybody.
+    /// Records a broadcast that no log has, so that a replay across it is [`Unkept`](Incomplete::Unkept). An empty `rooms` means the whole
+    /// namespace.
     pub(crate) fn record_unkept(&self, ns: &NamespaceId, rooms: &[&str]) {
         if !self.keeps() && !self.is_active.load(Ordering::SeqCst) {
             if !self.has_unrecorded.load(Ordering::SeqCst) {
@@ -268,7 +269,7 @@ impl Replay {
         late_us: Option<u64>,
         deliver: impl FnOnce(Option<&mut Gate<'_>>) -> T,
     ) -> T {
-        // From the arrival on, however late it is: a client may have left only now.
+        // Retention starts at arrival, however late the message is: a client may have disconnected only now.
         let (entry, is_new) = state.log.add(message, self.log_time_ms());
         let mut gate = Gate {
             replay: self,
@@ -289,7 +290,7 @@ impl Replay {
     }
 }
 
-/// Whether a client could ask for the message later. Volatile messages and those to one socket are not kept.
+/// Whether a client could request the message later. Volatile messages and messages to a single socket are not logged.
 fn is_replayable(header: &BroadcastHeader<'_>) -> bool {
     let is_to_one = header.rooms.is_empty() && header.flags & BroadcastFlags::Broadcast as u8 == 0;
     header.flags & VOLATILE == 0 && header.server.is_none() && !is_to_one

@@ -1,6 +1,6 @@
 //! The replay state of one client: its rooms, and the delivery gate of each (pure).
 //!
-//! Invariant: the page's cursor and position never pass a message that it has not been sent, unless it has been told why. So a room is gated
+//! Invariant: the page's cursor and position never pass a message that it has not been sent, unless it has been sent the reason. So a room is gated
 //! while older messages are outstanding, and nothing is sent while a [`Control`] waits for space in the client's buffer.
 //! [`delivery`](super::delivery) applies the gates, and [`catch_up`](super::catch_up) opens them.
 
@@ -20,18 +20,18 @@ use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
 use crate::quic::wire::PayloadKind;
 use crate::rooms::RoomMap;
 
-/// After a plain join, `rejoin` can still ask for the replay for at least this time. A command from another server can overtake the
+/// After a plain join, `rejoin` can still request the replay for at least this time. A command from another server can overtake the
 /// application's handler.
 const REDEEM_MS: u64 = 10_000;
-/// A ticket still excepts its client from replayed messages if its position is at most this far behind the page's newest one, in
+/// A ticket still excludes its client from replayed messages if its position is at most this far behind the page's newest one, in
 /// microseconds. That covers the age of a position, a gap, and a connection on which the room did not become live.
 const RECENT_US: u64 = 100_000_000;
-/// How much earlier than its stopwatch says a page may have lost its connection, in microseconds: the handshake takes time, too.
+/// How much earlier than its stopwatch shows a page may have lost its connection, in microseconds: the handshake takes time too.
 const STOPWATCH_SLACK_US: u64 = 500_000;
 
 /// The connection of a client, as its adapter provides it. The methods are called under the replay lock, and must not wait.
 pub(crate) trait ReplayTarget: Send + Sync + 'static {
-    /// The format of events, which the parser gives.
+    /// The event format, which depends on the parser.
     fn kind(&self) -> PayloadKind;
 
     /// Sends an event. Returns false if the buffer is full.
@@ -42,7 +42,7 @@ pub(crate) trait ReplayTarget: Send + Sync + 'static {
         None
     }
 
-    /// The gates of these rooms have opened. An adapter with a local origin answers with [`Session::take_local`](super::Session::take_local).
+    /// The gates of these rooms have opened. An adapter with a local origin responds with [`Session::take_local`](super::Session::take_local).
     fn opened(&self, _rooms: &[RoomName]) {}
 }
 
@@ -61,19 +61,19 @@ pub(super) struct Claim {
     pub(super) ticket: Ticket,
     /// The server that gave the position, or else the ticket.
     issuer: InstanceId,
-    /// Whether the page was in the room shortly before its gap. Then the room excepts it from the messages of the gap.
+    /// Whether the page was in the room shortly before its gap. Then the room excludes it from the messages of the gap.
     pub(super) is_recent: bool,
 }
 
 #[derive(Debug, Clone)]
 pub(super) enum Gate {
     Open,
-    /// Open except for these origins, whose servers have not answered.
+    /// Open except for these origins, whose servers have not responded.
     Partial(Arc<HashSet<InstanceId>>),
     Closed,
 }
 
-/// How far a room is from being live on the page. It needs a backfill that began after the cluster was told of the join.
+/// A room's progress towards being live on the page. It needs a backfill that began after the join was announced to the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     /// The adapter is registering the join.
@@ -93,12 +93,13 @@ pub(super) struct CatchUp {
     pub(super) issuer: Option<InstanceId>,
     /// A ticket whose time is not converted to a stamp yet.
     pub(super) unresolved: Option<Ticket>,
-    /// Whether the page waits for a verdict. Otherwise it only hears of a loss.
+    /// Whether the page waits for a verdict. Otherwise it is only notified of a loss.
     pub(super) is_requested: bool,
     pub(super) reason: Option<Incomplete>,
-    /// The stamp at which the page was last told "incomplete". It then loads what came before, and has to hear of each later loss.
+    /// The stamp at which the page last got the verdict "incomplete". It then reloads the earlier state, and must be notified of each later
+    /// loss.
     pub(super) reported: Option<u64>,
-    /// Whether the replay has been judged with the answers of all servers.
+    /// Whether the replay has been judged with the responses of all servers.
     pub(super) is_judged: bool,
     /// Whether the client has got everything live, except for earlier messages of emitters. Then only their losses count.
     pub(super) is_for_emitters: bool,
@@ -120,9 +121,9 @@ pub(super) struct Room {
     pub(super) is_resumed: bool,
     /// Whether the page has a ticket. A page of 0.2.0 only gets one from `rejoin`.
     pub(super) has_ticket: bool,
-    /// Set if the page's gap was given up after a plain join. A later `rejoin` reports it.
+    /// Set if the replay of the page's gap was skipped after a plain join. A later `rejoin` reports it.
     skipped: Option<Incomplete>,
-    /// Whether the page was told "incomplete" on this connection, so the cursor may have passed messages that the page lacks.
+    /// Whether the page got the verdict "incomplete" on this connection, so the cursor may have passed messages that the page lacks.
     pub(super) has_holes: bool,
 }
 
@@ -151,7 +152,7 @@ pub(super) struct SessionState {
     new_rooms: Vec<RoomKey>,
     pub(super) waiters: Vec<Waiter>,
     pub(super) wants_checkpoint: bool,
-    /// The number of replayed messages since the page last heard of the progress.
+    /// The number of replayed messages since the last progress report.
     pub(super) unreported: usize,
     /// Whether a room is [`Due`](Stage::Due): `Some(true)` if it waits for a replay.
     pub(super) due: Option<bool>,
@@ -292,7 +293,7 @@ impl SessionState {
         }
     }
 
-    /// The client joins a room without asking for a replay. It has been a member since the stamp `since`.
+    /// The client joins a room without requesting a replay. It has been a member since the stamp `since`.
     pub(super) fn join(&mut self, name: &RoomName, since: u64, cx: &Context<'_>) {
         let key = self.key(name);
         if self.rooms.contains_key(&key) {
@@ -311,8 +312,8 @@ impl SessionState {
         self.rooms.insert(key, room);
     }
 
-    /// The client joins a room and asks for what it has missed there since the stamp `earliest`. Returns whether the room is gated now, or the
-    /// reason why there is no replay.
+    /// The client joins a room and requests a replay from the stamp `earliest` on. Returns whether the room is gated now, or the reason why
+    /// there is no replay.
     pub(super) fn rejoin(
         &mut self,
         name: &RoomName,
@@ -386,7 +387,7 @@ impl SessionState {
         event.into_inner()
     }
 
-    /// The adapter has told the cluster of a join.
+    /// The adapter has announced a join to the cluster.
     pub(super) fn joined(&mut self, name: &RoomName) {
         let key = self.key(name);
         if let Some(room) = self.rooms.get_mut(&key).filter(|room| room.stage == Stage::Joining) {
@@ -396,7 +397,7 @@ impl SessionState {
     }
 
     /// The client leaves a room, or was to leave one that it has not rejoined yet. Either ends its right to read there. Returns whether the
-    /// page is told.
+    /// page is notified.
     pub(super) fn leave(&mut self, name: &RoomName) -> bool {
         let key = self.key(name);
         let had_ticket = self.rooms.remove(&key).is_some_and(|room| room.has_ticket);
@@ -429,7 +430,7 @@ impl SessionState {
         }
     }
 
-    /// Sends the control that waits. Returns whether none is left.
+    /// Sends the pending control event. Returns whether none is left.
     pub(super) fn flush(&mut self) -> bool {
         let Self { control, target, version, .. } = self;
         control.is_empty()

@@ -1,7 +1,7 @@
 //! Decides whether a replay is complete (pure).
 //!
-//! Once every live server has answered a backfill, the log has all that the cluster still holds. The replay is then complete unless something
-//! that the page lacks may have disappeared: a [`Loss`] in its room, or anything before the [`Horizon`].
+//! Once every live server has responded to a backfill, the log has everything that the cluster still holds. The replay is then complete
+//! unless a message that the page lacks may have disappeared: a [`Loss`] in its room, or anything before the [`Horizon`].
 
 use std::sync::Arc;
 
@@ -17,8 +17,8 @@ use crate::rooms::late_join::JOIN_GRACE_US;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Incomplete {
-    /// The client was away for longer than [`MissedConfig::time`](crate::node::config::MissedConfig::time).
-    #[error("messages were too old to be kept")]
+    /// The client was disconnected for longer than [`MissedConfig::time`](crate::node::config::MissedConfig::time).
+    #[error("messages expired from the replay log")]
     Expired,
     /// Messages of the room were evicted at the memory limit.
     #[error("messages were evicted at the memory limit")]
@@ -27,13 +27,13 @@ pub enum Incomplete {
     #[error("servers that may have had messages were lost")]
     Lost,
     /// A server or an emitter without replay has emitted meanwhile.
-    #[error("a source of messages does not keep them")]
+    #[error("a server or emitter without replay sent messages")]
     Unkept,
-    /// The page sent a malformed `roomcast` field or an invalid ticket, or had no room for all its tickets.
+    /// The page sent a malformed `roomcast` field or an invalid ticket, or could not fit all its tickets into the field.
     #[error("the page did not send a valid ticket")]
     Invalid,
-    /// Not known yet, because a server is stalled or the client has gone. The page gets the verdict when there is one.
-    #[error("a server has not answered yet")]
+    /// Not known yet, because a server is stalled or the client has disconnected. The page gets the verdict when there is one.
+    #[error("a server has not responded yet")]
     Pending,
 }
 
@@ -107,7 +107,7 @@ impl ReplayRange {
         *sent = number.max(*sent);
     }
 
-    /// Whether the page had a message when it connected, as its cursor says.
+    /// Whether the page had a message when it connected, according to its cursor.
     pub(super) fn is_claimed(&self, offset: Offset) -> bool {
         self.claimed.get(&offset.origin).is_some_and(|last| offset.number <= *last)
     }
@@ -116,7 +116,7 @@ impl ReplayRange {
         self.cursor(offset.origin).is_some_and(|last| offset.number <= last)
     }
 
-    /// Whether the page needed no replay of a message, as its cursor or its position says.
+    /// Whether the page needed no replay of a message, according to its cursor or its position.
     pub(super) fn was_settled(&self, offset: Offset) -> bool {
         self.is_claimed(offset) || offset.stamp().is_some_and(|stamp| stamp <= self.position)
     }
@@ -159,8 +159,8 @@ pub(super) fn judge(
     }
 }
 
-/// The same for a page that was told "incomplete" at the stamp `reported`, and still reads its replay: only later messages count. It gets those
-/// that are not kept as they arrive.
+/// Like [`judge`], for a page that got the verdict "incomplete" at the stamp `reported` and is still reading its replay: only later
+/// messages count. It receives unlogged messages live, as they arrive.
 pub(super) fn judge_again(
     range: &ReplayRange,
     reported: u64,

@@ -1,4 +1,6 @@
-//! The clients in a room, grouped by keys that the program chooses (pure).
+//! Groups the clients in a room by a key that the application chooses (pure).
+//!
+//! Each client is in at most one group, and no group is empty.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -13,23 +15,26 @@ use crate::quic::wire::SocketRecord;
 /// Returns the key of a client.
 pub(crate) type Key = Arc<dyn Fn(&SocketInfo) -> String + Send + Sync>;
 
-/// An entry in the list of a room: all clients there that have the same key.
+/// An entry in a room's presence list: all clients in the room that have the same key.
+#[doc(alias = "member", alias = "presence entry")]
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Present {
     /// The key of the clients: see [`Presence::by`](crate::Presence::by).
     pub key: Arc<str>,
-    /// The clients with this key, the first one first. Their [`rooms`](SocketInfo::rooms) are empty.
+    /// The clients with this key, earliest first. Their [`rooms`](SocketInfo::rooms) are empty.
     pub clients: Vec<SocketInfo>,
 }
 
-/// A change in a room.
+/// A change to a room's presence list.
+#[doc(alias = "delta")]
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PresenceChange {
-    /// The first client with a key has come.
+    /// The first client with a key has joined.
+    #[doc(alias = "joined")]
     Came(Present),
-    /// Another client with the same key has come or left, or a client has other data.
+    /// Another client with the same key has joined or left, or a client's data has changed.
     Changed(Present),
     /// The last client with this key has left.
     Left(Arc<str>),
@@ -38,10 +43,10 @@ pub enum PresenceChange {
 /// The clients by their keys.
 pub(crate) struct Groups {
     key: Key,
-    /// The key of each client, and its number in the group.
+    /// Each client's key, and its sequence number, which orders the group.
     clients: HashMap<ClientKey, (Arc<str>, u64)>,
     groups: HashMap<Arc<str>, BTreeMap<u64, SocketInfo>>,
-    /// The number of the last client that has come.
+    /// The last sequence number assigned.
     last: u64,
 }
 
@@ -63,18 +68,18 @@ impl Groups {
         self.groups.iter().map(|(key, group)| present(key, group))
     }
 
-    /// The key of a client. None if the function of the user panics.
+    /// The key of a client. `None` if the application's key function panics.
     fn key_of(&self, client: &SocketInfo) -> Option<Arc<str>> {
         let key = catch_unwind(AssertUnwindSafe(|| (self.key)(client)));
         if key.is_err() {
             let (id, server) = (&client.id, &client.node);
-            tracing::error!(client = id, %server, "no key for a client in a room: the function panicked, and the client is left out");
+            tracing::error!(client = id, %server, "the presence key function panicked: the client is omitted from the list");
         }
         key.ok().map(Arc::from)
     }
 
-    /// Applies changes of clients. `server` returns the id of a server. Returns the changes of groups, and the clients that have come.
-    /// These include clients that have left and come back since the last call.
+    /// Applies client changes. `server` resolves a server key to its id. Returns the group changes, and the clients that have joined,
+    /// including those that have left and rejoined since the last call.
     pub(crate) fn apply(
         &mut self,
         changes: HashMap<ClientKey, Change>,
@@ -89,7 +94,7 @@ impl Groups {
             // If the server of the client has just left, `server` returns `None`, and the next changes remove the client.
             let now = now.and_then(|record| {
                 let info = SocketInfo::new(&server(client.0)?, SocketRecord::clone(&record));
-                // A new list of a server repeats clients. The function of the user gets each only once.
+                // A new snapshot repeats known clients. The key function is called only once for each.
                 let same = known.filter(|(_, known)| **known == info).map(|(key, _)| Arc::clone(key));
                 Some((same.or_else(|| self.key_of(&info))?, info))
             });
@@ -113,7 +118,7 @@ impl Groups {
                 continue;
             };
             touched.entry(Arc::clone(&key)).or_insert(self.groups.contains_key(&key));
-            // With the same key, the client keeps its place in the group.
+            // With the same key, the client keeps its position in the group.
             let (key, number) = before.filter(|(old, _)| *old == key).unwrap_or_else(|| {
                 self.last += 1;
                 (key, self.last)

@@ -1,4 +1,4 @@
-//! Random histories of clients on several servers, on the whole way from the servers to the list of a user.
+//! Random histories of clients on several servers, end to end: from the publishers to the application's list.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,16 +12,16 @@ use crate::tests::cases;
 const SERVERS: usize = 3;
 const CLIENTS: u8 = 5;
 
-/// A server that tells of the clients in the room.
+/// A server that publishes its clients in the room.
 #[derive(Default)]
 struct Server {
-    /// Each run of the server has a new key.
+    /// Each incarnation of the server has a new key.
     key: ServerKey,
-    /// The data of each client. This is the truth.
+    /// The data of each client: the ground truth.
     clients: BTreeMap<u8, Vec<u8>>,
     changes: Changes<Arc<str>>,
     is_snapshot_sent: bool,
-    /// The messages that are on their way.
+    /// The messages in flight.
     sent: VecDeque<RoomChange>,
 }
 
@@ -44,7 +44,7 @@ impl Server {
         self.sent.extend(self.changes.to_wire(1, is_snapshot).divide());
     }
 
-    /// The request has ended, and the next one begins with a list.
+    /// The request has ended, and the next one begins with a snapshot.
     fn resubscribe(&mut self) {
         self.sent.clear();
         (self.changes, self.is_snapshot_sent) = Default::default();
@@ -66,7 +66,7 @@ fn key(client: &SocketInfo) -> String {
 
 type Expected = BTreeMap<String, Vec<SocketInfo>>;
 
-/// The user, with what the changes have told.
+/// The application, with the list that it has built from the reported changes.
 struct User {
     waiting: Changes<ClientKey>,
     groups: Groups,
@@ -157,7 +157,7 @@ impl World {
                     self.servers[server].change(client, Some(vec![random.arbitrary()?; bytes]));
                     if !is_here {
                         self.joined.insert(name.clone());
-                        // Until the next list, the user cannot see whether a client of the last list has left and come back.
+                        // Until the next snapshot, the user cannot see whether a client of the last one has left and rejoined.
                         self.expected.extend(Some(name).filter(|_| self.servers[server].is_snapshot_sent));
                     }
                 }
@@ -176,7 +176,7 @@ impl World {
         Ok(())
     }
 
-    /// Everything arrives and is read. The list is the truth.
+    /// Delivers and reads all messages, then compares the list with the ground truth.
     fn settle(&mut self) {
         for server in 0..SERVERS {
             self.servers[server].to_wire();
