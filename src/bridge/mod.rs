@@ -108,6 +108,7 @@ enum JsCommand {
     Publish(u64, Selector),
     /// A request or a command: its number (0 for a command), the timeout in milliseconds, the operation, its names, and the
     /// selected clients.
+    #[serde(rename = "ask")]
     OutgoingRequest(u64, u64, Op, Vec<String>, Selector),
     /// A response to the request with this number: the responding socket, and the attachment lengths.
     Answer(u32, String, Vec<u32>),
