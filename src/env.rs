@@ -1,4 +1,4 @@
-//! Reads the settings of a server from the environment.
+//! Reads server settings from environment variables. `env.md` documents them, and is also the list used to detect misspelled names.
 
 use std::sync::Once;
 
@@ -9,13 +9,13 @@ use crate::node::{Node, NodeBuilder};
 use crate::quic::tls::{ClusterSecret, PemFiles};
 
 impl Node {
-    /// A builder with the settings from environment variables. A variable that is missing or empty leaves the default. Methods
-    /// called on the builder override the variables; `seeds` and `also_accept` add to them.
+    /// Returns a builder configured from environment variables. A missing or empty variable leaves the default. Builder methods override
+    /// the variables, except `seeds` and `also_accept`, which add to them.
     ///
     #[doc = include_str!("env.md")]
     ///
     /// # Errors
-    /// [`StartError`] when a value cannot be used.
+    /// [`StartError`] if a value is invalid.
     pub fn from_env() -> Result<NodeBuilder, StartError> {
         NodeBuilder::from_env_without(&[])
     }
@@ -24,7 +24,7 @@ impl Node {
 /// How many characters of `ROOMCAST_POD_UID` go into the id.
 const POD_UID_CHARS: usize = 6;
 
-/// Variables that are read elsewhere: by the component for Kubernetes, the example `chat`, the build of the npm package, and the tests.
+/// Variables that are read elsewhere: by the Kubernetes component, the `chat` example, the npm package build, and the tests.
 const OTHERS: [&str; 7] = [
     "ROOMCAST_PEERS",
     "ROOMCAST_HTTP",
@@ -36,7 +36,7 @@ const OTHERS: [&str; 7] = [
 ];
 
 impl NodeBuilder {
-    /// As [`Node::from_env`], but ignores some variables. For the command line and Node.js, whose options replace them.
+    /// Like [`Node::from_env`], but ignores some variables. For the command line and Node.js, whose options replace them.
     #[doc(hidden)]
     pub fn from_env_without(ignored: &[&str]) -> Result<Self, StartError> {
         static WARNED: Once = Once::new();
@@ -48,7 +48,7 @@ impl NodeBuilder {
         })
     }
 
-    /// A sentence for each `ROOMCAST_*` variable of the environment that nothing reads.
+    /// Returns a warning for each unknown `ROOMCAST_*` variable in the environment.
     #[doc(hidden)]
     pub fn unknown_variables() -> Vec<String> {
         let variables = std::env::vars_os();
@@ -131,7 +131,7 @@ impl NodeBuilder {
     }
 }
 
-/// The id of a pod. With the start of its UID, a pod of a StatefulSet differs from the one that it replaces, so both can be members.
+/// The node id of a pod. The UID prefix distinguishes a StatefulSet pod from the pod that it replaces, so both can be members.
 fn pod_id(name: String, uid: Option<String>) -> String {
     match uid {
         Some(uid) => format!("{name:.*}.{uid:.POD_UID_CHARS$}", NodeId::MAX_LEN - POD_UID_CHARS - 1),
@@ -139,8 +139,8 @@ fn pod_id(name: String, uid: Option<String>) -> String {
     }
 }
 
-/// Puts the value of a variable in the place of `$(NAME)`. Kubernetes does so only if this variable comes first in the list of the container,
-/// which the order in a manifest decides.
+/// Expands a `$(NAME)` reference. Kubernetes only does so if the referenced variable comes earlier in the container's list, which depends
+/// on the order in the manifest.
 fn expanded(value: String, get: impl Fn(&str) -> Option<String>) -> String {
     let expanded = || {
         let (before, rest) = value.split_once("$(")?;
@@ -150,10 +150,10 @@ fn expanded(value: String, get: impl Fn(&str) -> Option<String>) -> String {
     expanded().unwrap_or(value)
 }
 
-/// The sentence about a variable, if nothing reads it.
+/// The warning for a variable, if it is unknown.
 fn unknown(name: &str, value: &str) -> Option<String> {
     let short = name.strip_prefix("ROOMCAST_")?;
-    // The table in the documentation has all variables that roomcast reads.
+    // The documentation table lists every variable that roomcast reads.
     let words = include_str!("env.md").split(|c: char| !c.is_ascii_uppercase() && c != '_');
     let known = words.filter_map(|word| word.strip_prefix("ROOMCAST_"));
     if OTHERS.contains(&name) || known.clone().any(|known| known == short) || is_of_kubernetes(name, value) {
@@ -163,8 +163,8 @@ fn unknown(name: &str, value: &str) -> Option<String> {
     Some(format!("nothing reads the environment variable {name}{}", meant.unwrap_or_default()))
 }
 
-/// Whether Kubernetes has made a variable, for a service whose name begins with `roomcast`. There are `ROOMCAST_SERVICE_HOST`,
-/// `ROOMCAST_SERVICE_PORT_GOSSIP`, `ROOMCAST_PORT=udp://10.0.0.1:7946`, `ROOMCAST_PORT_7946_UDP_ADDR` and more.
+/// Whether Kubernetes injected the variable for a service whose name begins with `roomcast`, such as `ROOMCAST_SERVICE_HOST`,
+/// `ROOMCAST_SERVICE_PORT_GOSSIP`, `ROOMCAST_PORT=udp://10.0.0.1:7946` or `ROOMCAST_PORT_7946_UDP_ADDR`.
 fn is_of_kubernetes(name: &str, value: &str) -> bool {
     let has_number = |(_, end): (&str, &str)| end.starts_with(|c: char| c.is_ascii_digit());
     name.ends_with("_SERVICE_HOST")
@@ -200,7 +200,7 @@ mod tests {
             ("POD_IP", "127.0.0.1"),
             ("ROOMCAST_CLUSTER", "Chat"),
             ("ROOMCAST_LISTEN", "localhost:0"),
-            // Kubernetes leaves this as it is if the other variable comes later.
+            // Kubernetes leaves the reference unexpanded if the other variable comes later.
             ("ROOMCAST_SEEDS", "$(ROOMCAST_PEERS):7946\n[::1]:7946;\n"),
             ("ROOMCAST_PEERS", "127.0.0.1"),
             ("ROOMCAST_SECRET", &format!("\"{SECRET}\"")),
@@ -252,7 +252,7 @@ mod tests {
         }
         let port = "nothing reads the environment variable ROOMCAST_PORT";
         assert_eq!(ignored("PORT", "7946").as_deref(), Some(port));
-        // Those that Kubernetes makes for services named `roomcast` and `roomcast-peers`.
+        // Kubernetes injects these for services named `roomcast` and `roomcast-peers`.
         for (name, value) in [
             ("SERVICE_HOST", "10.0.0.1"),
             ("SERVICE_PORT_GOSSIP", "7946"),
@@ -266,7 +266,7 @@ mod tests {
         ] {
             assert_eq!(ignored(name, value), None);
         }
-        // A new variable has to be in the documentation.
+        // Every new variable must be documented.
         let is_known = |name: &str| {
             assert!(!name.starts_with("ROOMCAST_") || unknown(name, "").is_none(), "{name}");
             None
@@ -280,7 +280,7 @@ mod tests {
             (&[("ROOMCAST_ID", "a b")][..], "\"a b\""),
             (&[("ROOMCAST_CLUSTER", "my_chat")], "\"my_chat\""),
             (&[("ROOMCAST_LISTEN", "7946")], "0.0.0.0:7946"),
-            (&[("ROOMCAST_ADVERTISE", "0.0.0.0")], "nobody can dial it"),
+            (&[("ROOMCAST_ADVERTISE", "0.0.0.0")], "cannot dial it"),
             (&[("POD_IP", "pod")], "\"pod\""),
             (&[("ROOMCAST_SEEDS", "a:1,b")], "\"b\""),
             (&[("ROOMCAST_SECRET", "xyz-is-secret")], "ROOMCAST_SECRET"),

@@ -1,26 +1,26 @@
 //! Joins Socket.IO servers into one cluster, without a broker.
 //!
-//! Each server runs a [`Node`]. Nodes find each other, tell each other which rooms they have clients in, and send each broadcast over
-//! QUIC, straight to the servers that need it.
+//! Each server runs a [`Node`]. Nodes discover each other, announce which rooms they have clients in, and send each broadcast over QUIC
+//! directly to the servers that need it.
 //!
 //! # With socketioxide
 //!
-//! The adapter in [`roomcast::socketioxide`](crate::adapters::socketioxide) makes a server of [socketioxide](https://docs.rs/socketioxide)
-//! one of many:
+//! The adapter in [`roomcast::socketioxide`](crate::socketioxide) connects a [socketioxide](https://docs.rs/socketioxide) server to the
+//! cluster:
 //!
 //! ```no_run
 //! # async fn doc() -> Result<(), Box<dyn std::error::Error>> {
 //! use roomcast::Node;
 //! use roomcast::socketioxide::{RoomcastAdapter, RoomcastAdapterCtr, SocketRef, in_order};
-//! use adapters::socketioxide::{SocketIo, extract::Data, handler::ConnectHandler};
+//! use socketioxide::{SocketIo, extract::Data, handler::ConnectHandler};
 //!
 //! // Reads ROOMCAST_SECRET, ROOMCAST_LISTEN and ROOMCAST_SEEDS. Without these, the server is alone.
 //! let node = Node::from_env()?.start().await?;
 //! let (layer, io) = SocketIo::builder()
-//!     .max_buffer_size(4096) // messages that may wait for one client
+//!     .max_buffer_size(4096) // per-client backlog limit, in messages
 //!     .with_adapter::<RoomcastAdapter<_>>(RoomcastAdapterCtr::new(&node))
 //!     .build_layer();
-//! // A middleware runs before the client hears that it is connected: its first event finds the handler.
+//! // A middleware runs before the client learns that it is connected, so handlers are in place for its first event.
 //! let prepare = async |socket: SocketRef| {
 //!     socket.join("lobby");
 //!     socket.on("say", |socket: SocketRef, Data(text): Data<String>| {
@@ -37,11 +37,11 @@
 //! # }
 //! ```
 //!
-//! [`connections`] ends connections of clients that do not read, and [`status`] serves a dashboard and metrics.
+//! [`connections`] closes the connections of stalled clients, and [`status`] serves a dashboard and metrics.
 //!
 //! # With another server
 //!
-//! The native API has namespaces, rooms and clients, and leaves the connections to you:
+//! The native API provides namespaces, rooms and clients, and leaves connection handling to you:
 //!
 //! ```no_run
 //! # async fn doc() -> Result<(), Box<dyn std::error::Error>> {
@@ -64,14 +64,14 @@
 //! # }
 //! ```
 //!
-//! A process that is no server publishes with an [`Emitter`].
+//! A process that is not a server publishes with an [`Emitter`].
 
 // `docs/architecture.md` in the repository lists the modules by layer, and follows an emit and a join through them.
 
 #![warn(clippy::self_named_module_files)]
 #![cfg_attr(
     not(all(feature = "nodejs", feature = "socketioxide")),
-    expect(dead_code, reason = "some of the engine is for one of the adapters alone")
+    expect(dead_code, reason = "parts of the engine are used by only one adapter")
 )]
 
 mod adapters;

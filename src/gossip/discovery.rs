@@ -1,6 +1,6 @@
-//! Discovery finds addresses at which other servers may be. A seed is an address, or a name or function that is looked up again and again.
+//! Discovery finds candidate addresses of other servers. A seed is a fixed address, or a name or function that is resolved periodically.
 //!
-//! A server stays a member when its address is no longer found.
+//! Invariant: discovery never removes a member. A server stays a member when its address disappears from the seeds.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -21,16 +21,16 @@ use crate::base::ids::NodeId;
 use crate::base::parse::{MAX_PORTS, each_port, list};
 use crate::base::tasks;
 
-/// The most addresses used of one name; others are ignored. Cost: a dial of each address, again and again while this server is
+/// The maximum number of addresses used per name; the rest are ignored. Cost: each address is dialled repeatedly while this server is
 /// alone.
 const MAX_ADDRESSES: usize = 256;
-/// How long a lookup may take. A system whose first name server is dead asks the second one after 5 s, each time.
+/// The lookup timeout. If the first name server is dead, the system falls back to the second after 5 s, on every lookup.
 const LOOKUP_TIME: Duration = Duration::from_secs(30);
-/// After this time, a lookup that goes on counts as failed, so that users learn of it.
+/// After this time, a pending lookup is reported as failed, so that users notice it.
 const SLOW_TIME: Duration = Duration::from_secs(5);
 /// How often [`Discovery::first_addresses`] checks the lookups.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
-/// Prefixes for the name of a headless service, each with the age of a pod from which on it is tried.
+/// Prefixes for a headless service's name, each with the pod age from which it is tried.
 ///
 /// A pod starts a second or two before Kubernetes publishes its address, and CoreDNS then caches its first answer for 30 s, including
 /// NXDOMAIN. It serves the same addresses under the name of the service's port, in any of these spellings, each with its own cache entry.
@@ -40,7 +40,7 @@ const FRESH_NAMES: [(Duration, &str); 4] = [
     (Duration::from_secs(7), "_roomcast.udp."),
     (Duration::from_secs(12), "roomcast._udp."),
 ];
-/// The age of a pod at which the DNS has dropped every answer from before its start.
+/// The pod age at which every DNS response cached before its start has expired.
 pub(super) const CACHED_TIME: Duration = Duration::from_secs(40);
 /// Why a server that listens on an IPv4 address cannot dial an IPv6 address.
 const ONLY_IPV6: &str = "it has only IPv6 addresses, and this server listens on IPv4 only: listen on [::]";
@@ -48,13 +48,14 @@ const ONLY_IPV6: &str = "it has only IPv6 addresses, and this server listens on 
 const ONLY_IPV4: &str =
     "it has only IPv4 addresses, and this server listens on one IPv6 address: listen on [::]";
 
-/// Turns names into addresses.
+/// Resolves seed names to addresses.
 #[async_trait]
 pub trait Resolver: Send + Sync + 'static {
-    /// Returns all addresses of a name, with the port. A name without addresses is no error.
+    /// Returns all addresses of a name, with the given port. A name without addresses is not an error.
     ///
-    /// # Errors [`NotFound`](io::ErrorKind::NotFound) says that there is no such name. After any other error, a new server expects that
-    /// others run, and waits longer for them.
+    /// # Errors
+    /// [`NotFound`](io::ErrorKind::NotFound) means that the name does not exist. After any other error, a new server assumes that other
+    /// servers are running, and waits longer for them.
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>>;
 }
 
@@ -65,7 +66,7 @@ pub(crate) struct SystemResolver;
 impl Resolver for SystemResolver {
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let ((send, found), host) = (oneshot::channel(), host.to_owned());
-        // A lookup can take half a minute. tokio would wait for its own threads when the program ends.
+        // A lookup can take half a minute, and tokio would wait for its own blocking threads at program exit.
         std::thread::Builder::new().name("roomcast-dns".into()).spawn(move || {
             let _ = send.send(look_up(&host, port));
         })?;
@@ -73,8 +74,8 @@ impl Resolver for SystemResolver {
     }
 }
 
-/// Asks the system. The errors of `to_socket_addrs` do not tell an unknown name from a DNS that does not answer. On macOS, both are
-/// [`NotFound`](io::ErrorKind::NotFound).
+/// Calls `getaddrinfo`, because the errors of `to_socket_addrs` do not distinguish an unknown name from an unresponsive DNS server. On
+/// macOS, both are [`NotFound`](io::ErrorKind::NotFound).
 fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let hints = AddrInfoHints { socktype: SockType::DGram.into(), ..AddrInfoHints::default() };
     let found = getaddrinfo(Some(host), Some(&port.to_string()), Some(hints));
@@ -90,7 +91,7 @@ fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
 
 type SeedTexts = Pin<Box<dyn Future<Output = io::Result<Vec<String>>> + Send>>;
 
-/// Gives the current seeds, as they are written in the settings.
+/// Returns the current seeds, in the same syntax as in the settings.
 #[derive(Clone)]
 pub(crate) struct SeedFunction(pub(crate) Arc<dyn Fn() -> SeedTexts + Send + Sync>);
 
@@ -100,7 +101,7 @@ impl fmt::Debug for SeedFunction {
     }
 }
 
-/// Where the addresses of a seed come from, unless they are given.
+/// The source of a seed's addresses, unless they are fixed.
 #[derive(Clone, Debug)]
 enum Query {
     /// A host and a port.
@@ -111,11 +112,11 @@ enum Query {
 /// The result of the last lookup of a seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// Nothing: it has not ended, or has failed. Other servers may run.
+    /// The lookup is pending or has failed. Other servers may be running.
     None,
     /// There is no such name.
     Unknown,
-    /// All addresses, of which there may be none. A seed that is an address needs no lookup.
+    /// The complete, possibly empty, address list. A seed that is an address needs no lookup.
     Addresses,
 }
 
@@ -126,7 +127,7 @@ pub(crate) struct Seed {
     pub(crate) source: String,
     /// `None` if the seed is an address.
     query: Option<Query>,
-    /// The addresses that the last successful lookup gave. They may include the address of this server.
+    /// The addresses from the last successful lookup. They may include this server's own.
     pub(crate) addresses: BTreeSet<SocketAddr>,
     /// Whether that lookup also gave IPv6 addresses, and this server can dial only IPv4.
     pub(crate) has_ignored: bool,
@@ -138,12 +139,12 @@ pub(crate) struct Seed {
 }
 
 impl Seed {
-    /// Whether the seed is an address, and no name.
+    /// Whether the seed is a fixed address rather than a name.
     pub(crate) fn is_fixed(&self) -> bool {
         self.query.is_none() && self.source.parse::<SocketAddr>().is_ok()
     }
 
-    /// Reads `10.0.0.7:7946`, `[fd00::7]:7946` or `peers.example.:7946`. Returns `None` for any other text.
+    /// Parses `10.0.0.7:7946`, `[fd00::7]:7946` or `peers.example.:7946`. Returns `None` for any other text.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let source = text.trim().to_owned();
         let (query, addresses) = match source.parse() {
@@ -152,7 +153,7 @@ impl Seed {
                 let (host, port) = source.rsplit_once(':')?;
                 let is_allowed =
                     |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
-                // The system would take `10.7` for 10.0.0.7.
+                // The system resolver would read `10.7` as 10.0.0.7.
                 let is_number = host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
                 let is_name = !is_number && host.bytes().all(is_allowed);
                 let port = port.parse().ok().filter(|port| *port != 0 && is_name)?;
@@ -162,7 +163,7 @@ impl Seed {
         Some(Self::new(source, query, addresses))
     }
 
-    /// Reads a seed that may have a range of ports.
+    /// Parses a seed that may have a port range.
     pub(crate) fn parse_range(text: &str) -> Result<Vec<Self>, String> {
         let seeds: Option<Vec<Self>> = each_port(text).iter().map(|address| Self::parse(address)).collect();
         seeds.ok_or_else(|| {
@@ -186,7 +187,7 @@ impl Seed {
         matches!(self.query, Some(Query::Name(..)))
     }
 
-    /// Notes the result of a lookup. Addresses that this server cannot dial are ignored. Each change is logged once.
+    /// Records a lookup result. Addresses that this server cannot dial are ignored. Each change is logged once.
     fn take(&mut self, found: io::Result<Vec<SocketAddr>>, node: &NodeId, listen: IpAddr) {
         let count = found.as_ref().map_or(0, Vec::len);
         let found = found.and_then(|mut found| {
@@ -273,8 +274,7 @@ impl Discovery {
         })
     }
 
-    /// Adds addresses at which to look for other servers. They replace those of the last call with the same `source`, which names their
-    /// origin.
+    /// Adds discovery addresses, replacing those from the previous call with the same `source`, which names their origin.
     pub(crate) fn add(&self, source: &str, addresses: Vec<SocketAddr>) {
         let mut seeds = self.seeds.lock();
         let place = seeds.iter().position(|seed| seed.source == source).unwrap_or_else(|| {
@@ -289,8 +289,8 @@ impl Discovery {
         why_not_dialled(self.listen, addr)
     }
 
-    /// Starts a lookup of each name or function, unless its last lookup is still under way. So a slow name does not delay the others. A pod that
-    /// still looks for its cluster passes its address as `unlisted`, and gets around cached answers that lack it.
+    /// Starts a lookup for each name or function whose previous lookup has finished, so a slow name does not delay the others. A pod that
+    /// is still looking for its cluster passes its address as `unlisted`, to bypass cached responses that lack it.
     pub(crate) fn look_up(self: &Arc<Self>, runtime: &Handle, unlisted: Option<IpAddr>) {
         for (index, seed) in self.seeds.lock().iter_mut().enumerate() {
             let is_idle = seed.lookup.as_ref().is_none_or(AbortHandle::is_finished);
@@ -307,7 +307,7 @@ impl Discovery {
                 });
                 let mut found = timeout(SLOW_TIME, &mut looking).await;
                 if found.is_err() {
-                    // With addresses from before, a slow answer is no news.
+                    // A slow lookup is not reported if earlier addresses are known.
                     if own.seeds.lock()[index].addresses.is_empty() {
                         take(late(SLOW_TIME));
                     }
@@ -319,7 +319,7 @@ impl Discovery {
         }
     }
 
-    /// Looks a name up. If the answer lacks the address `own`, and one of the [`FRESH_NAMES`] has it, that one is newer.
+    /// Resolves a name. If the result lacks the address `own` and one of the [`FRESH_NAMES`] has it, the latter result is newer and wins.
     async fn resolve(&self, host: &str, port: u16, own: Option<IpAddr>) -> io::Result<Vec<SocketAddr>> {
         let found = self.resolver.resolve(host, port).await;
         let Some(own) = own.filter(|_| self.lists_own) else { return found };
@@ -336,8 +336,8 @@ impl Discovery {
         }
     }
 
-    /// Calls a seed function, and looks up the names that it gives. One that does not exist is left out, because a registry may still list a
-    /// server that has ended. Any other error fails the whole lookup, so that a part of the list is never taken for all servers.
+    /// Calls a seed function, and resolves the names that it returns. A nonexistent name is skipped, because a registry may still list a
+    /// terminated server. Any other error fails the whole lookup, so that a partial list is never mistaken for the whole cluster.
     async fn call(&self, function: &SeedFunction) -> io::Result<Vec<SocketAddr>> {
         let (mut found, mut unknown) = (Vec::new(), None);
         let texts: Vec<String> =
@@ -361,8 +361,8 @@ impl Discovery {
         unknown.filter(|_| found.is_empty()).map_or(Ok(found), Err)
     }
 
-    /// Waits until a seed has an address or the lookups of all names have ended, at most for `limit`. Returns the addresses. A function may
-    /// need the thread that waits here.
+    /// Waits at most `limit` until a seed has an address or all name lookups have finished. Returns the addresses. Seed functions are not
+    /// awaited, because they may need the thread that is waiting here.
     pub(crate) async fn first_addresses(self: &Arc<Self>, limit: Duration) -> Vec<SocketAddr> {
         self.look_up(&Handle::current(), None);
         let is_idle =
@@ -386,8 +386,8 @@ impl Discovery {
         self.seeds.lock().iter().flat_map(|seed| &seed.addresses).copied().collect()
     }
 
-    /// Whether the answers about the seeds are older than this server, because they should list it and do not. The DNS may give an old
-    /// answer for half a minute, also that there is no such name.
+    /// Whether the DNS results predate this server: they should list it, but do not. DNS may serve a stale response, NXDOMAIN included, for
+    /// half a minute.
     pub(crate) fn is_behind(&self, own: IpAddr) -> bool {
         let seeds = self.seeds.lock();
         let names = || seeds.iter().filter(|seed| seed.is_name());
@@ -504,7 +504,7 @@ mod tests {
         assert_eq!(discovery.seeds()[1].last_error.as_deref(), Some("no answer within 30s"));
     }
 
-    /// The first answer is from before the pods were published: no such name, or the addresses of pods that have gone.
+    /// The first response predates the pods' publication: NXDOMAIN, or the addresses of deleted pods.
     #[tokio::test(start_paused = true)]
     async fn a_new_pod_gets_around_a_cached_answer() {
         /// Publishes two pods after 3 s, and keeps the first answer for each name.
@@ -537,7 +537,7 @@ mod tests {
         }
     }
 
-    /// The system asks its second name server after 5 s.
+    /// The system falls back to its second name server after 5 s.
     #[tokio::test(start_paused = true)]
     async fn a_slow_answer_counts() {
         struct Slow;

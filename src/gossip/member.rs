@@ -1,4 +1,4 @@
-//! The members of the cluster, as users see them.
+//! The public view of cluster members.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,7 @@ use crate::base::ids::{Incarnation, NodeId};
 pub struct Member {
     /// The id of the server. No two listed members share one.
     pub id: NodeId,
-    /// Which run of the server this is.
+    /// The server's incarnation, which identifies one lifetime of its process.
     pub incarnation: Incarnation,
     /// The address at which the server is dialled. It comes from the server itself while its link is up, else from gossip.
     pub addr: SocketAddr,
@@ -19,7 +19,7 @@ pub struct Member {
     pub state: MemberState,
     /// Whether the link to the member is up.
     pub linked: bool,
-    /// When `state` last changed, in milliseconds since this server started. Time in which this process stood still does not count.
+    /// When `state` last changed, in milliseconds since this server started. Time in which this process was stalled does not count.
     pub since_ms: u64,
     /// How many clients and rooms the server has.
     pub facts: Facts,
@@ -39,26 +39,26 @@ pub struct Conflict {
 }
 
 impl Conflict {
-    /// Explains the conflict to an operator, with what to do. `own` is the incarnation of this process, and `id` the server id.
+    /// Explains the conflict and its remedy to an operator. `own` is this process's incarnation, and `id` the server id.
     pub fn reason(&self, id: &NodeId, own: Incarnation) -> String {
         let newer = self.incarnation;
         let place = self.addr.map(|addr| format!(" at {addr}")).unwrap_or_default();
         format!(
             "another process uses the server id {id} and is newer (incarnation {newer}{place}, this one is {own}): the \
-             cluster listens to that one; stop one of the two, or give each server its own id; when the other one has ended, \
-             this one is let in by itself within two minutes"
+             cluster accepts the newer process; stop one of the two, or give each server its own id; once the other process has \
+             terminated, this one rejoins automatically within two minutes"
         )
     }
 }
 
-/// Time limits for members, in milliseconds. Programs set [`MembershipConfig`](crate::node::config::MembershipConfig).
+/// Membership timeouts in milliseconds. Applications set [`MembershipConfig`](crate::config::MembershipConfig) instead.
 #[derive(Clone, Debug)]
 pub struct MembersConfig {
-    /// See [`MembershipConfig::dead_linger`](crate::node::config::MembershipConfig::dead_linger). Default is 60,000.
+    /// See [`MembershipConfig::dead_linger`](crate::config::MembershipConfig::dead_linger). Default is 60,000.
     pub dead_linger_ms: u64,
-    /// See [`MembershipConfig::unheard`](crate::node::config::MembershipConfig::unheard). Default is 10,000.
+    /// See [`MembershipConfig::unheard`](crate::config::MembershipConfig::unheard). Default is 10,000.
     pub unheard_ms: u64,
-    /// See [`MembershipConfig::unreachable`](crate::node::config::MembershipConfig::unreachable). Default is 3,000.
+    /// See [`MembershipConfig::unreachable`](crate::config::MembershipConfig::unreachable). Default is 3,000.
     pub unreachable_ms: u64,
 }
 
@@ -68,12 +68,13 @@ impl Default for MembersConfig {
     }
 }
 
-/// Counts that each server tells the others, for their status pages.
+/// Node statistics that each server gossips to the others, for their status pages.
+#[doc(alias = "statistics")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Facts {
-    /// The clients of the server.
+    /// The number of clients on the server.
     pub clients: u64,
-    /// The rooms that have clients on the server.
+    /// The number of rooms with clients on the server.
     pub rooms: u64,
 }

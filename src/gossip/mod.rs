@@ -1,4 +1,6 @@
-//! The members of the cluster: one list, made from gossip and from the state of the links, and a link to each member.
+//! Cluster membership and failure detection: derives one member list from gossip and link state, and keeps a link to each member.
+//!
+//! Invariant: only the pure state machine in `table` changes a member's state. `actor` performs the I/O.
 
 #[expect(clippy::module_inception, reason = "the actor has the name of what it does")]
 pub(crate) mod actor;

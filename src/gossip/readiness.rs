@@ -1,18 +1,20 @@
-//! Decides when a new server is ready for clients: when it has met all others, or finds none (pure).
+//! Decides when a new server is ready for clients: when bootstrap is complete, or when it finds no other server (pure).
+//!
+//! Invariant: [`Readiness::Met`] is final.
 
-/// How long after the start to wait for dials that are under way.
+/// How long after startup to wait for dials in progress.
 pub(super) const REACHING_MS: u64 = 200;
 /// After this time, a server that finds no other is ready.
 const LONELY_MS: u64 = 10_000;
-/// The limit that applies instead while the DNS gives [old answers](crate::gossip::discovery::Discovery::is_behind).
+/// The timeout that applies instead while DNS serves [stale responses](crate::gossip::discovery::Discovery::is_behind).
 pub(super) const UNLISTED_MS: u64 = super::discovery::CACHED_TIME.as_secs() * 1000;
-/// The limit while others may run and do not answer, because a firewall drops packets or a machine has gone. During a rolling update, each
-/// new server would otherwise become a cluster of its own.
+/// The timeout while other servers may be running but do not respond, because a firewall drops packets or a machine is gone. During a
+/// rolling update, each new server would otherwise form its own cluster.
 const SILENCE_MS: u64 = 120_000;
 /// The same in a pod. Kubernetes reports a rolling update as failed after 10 minutes, and replaces the pods of a machine that has gone.
 const POD_SILENCE_MS: u64 = 900_000;
 
-/// How far a new server has come.
+/// A new server's progress towards readiness.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Readiness {
     /// It has found no other server yet.
@@ -20,38 +22,38 @@ pub(crate) enum Readiness {
     Looking,
     /// It is a pod, and waits until the DNS lists it.
     Unlisted,
-    /// Others may run, and do not answer. The sentence says what to do.
+    /// Other servers may be running, but do not respond. The text describes the remedy.
     Unanswered(String),
-    /// It has found servers, and waits until it has met all that these have named.
+    /// It has found servers, and waits for member lists from all the servers that they list.
     Bootstrap,
-    /// It has met all others, or is the first server. This is final.
+    /// Bootstrap is complete, or this is the first server. This state is final.
     Met,
     /// No server that it found can link to it, for this reason.
     Refused(String),
 }
 
-/// What a server without a link knows about the others.
+/// The situation of a server without any link.
 pub(crate) enum Alone {
     /// No server that it found can link to it, for this reason.
     Refused(String),
-    /// The only address to look at is its own.
+    /// The seeds lead only to this server.
     First,
     /// The DNS does not list this server yet, so other new servers may be missing there, too.
     Unlisted,
-    /// Others may run, and do not answer. The text says what was tried.
+    /// Other servers may be running, but do not respond. The text lists the attempts.
     Unanswered(String),
     /// It may still find another server.
     Looking,
 }
 
 impl Readiness {
-    /// What [`Unlisted`](Self::Unlisted) means to an operator.
-    pub(crate) const UNLISTED: &str = "the DNS does not list this pod yet, so it may lack other new pods, too; it can repeat an old answer for 30 s";
+    /// The operator-facing explanation of [`Unlisted`](Self::Unlisted).
+    pub(crate) const UNLISTED: &str = "the DNS does not list this pod yet, so other new pods may be missing too; it can serve a cached response for 30 s";
 
-    /// Returns the next stage of the start. `has_met` says whether it has met all others that were named. `alone` is called
-    /// if no other server has a link to this one. In a pod, it waits longer for an answer.
+    /// Returns the next readiness state. `has_met` is whether bootstrap is complete. `alone` is `Some` if this server has no link. A pod
+    /// waits longer for a response.
     ///
-    /// If all others refuse this server, a setting is wrong. Then it does not become ready, because it would take clients that belong
+    /// If all other servers refuse this one, it is misconfigured. It then does not become ready, because it would take clients that belong
     /// to the cluster.
     pub(crate) fn next(
         self,
@@ -74,8 +76,8 @@ impl Readiness {
             Some(Alone::Unlisted) if now_ms < UNLISTED_MS => Self::Unlisted,
             Some(_) if now_ms < LONELY_MS => Self::Looking,
             Some(Alone::Unanswered(tried)) if now_ms < silence_ms => Self::Unanswered(format!(
-                "other servers may run, but none answers: {tried}; let UDP and DNS through, or remove seeds without a server; alone, this \
-                 one is ready {} minutes after its start",
+                "other servers may run, but none answers: {tried}; allow UDP and DNS traffic, or remove seeds without a server; otherwise \
+                 this server starts alone and is ready {} minutes after startup",
                 silence_ms / 60_000
             )),
             Some(_) => Self::Met,
@@ -106,7 +108,8 @@ mod tests {
         }
     }
 
-    /// Silence may come from a firewall, and then a rolling update must not go on. A machine that has gone is silent, too, so there is a limit.
+    /// Silence may be caused by a firewall, in which case a rolling update must not proceed. A deleted machine is silent too, hence the
+    /// timeout.
     #[test]
     fn a_server_waits_longer_for_others_that_do_not_answer() {
         for (is_pod, limit_ms) in [(false, SILENCE_MS), (true, POD_SILENCE_MS)] {
@@ -126,7 +129,7 @@ mod tests {
                 Readiness::Met,
                 "a server that was ready stays ready"
             );
-            // Then it is known that nobody is there.
+            // It is now known that no server is there.
             let waiting = decide(Readiness::Looking, LONELY_MS);
             let looking = || Alone::Looking;
             assert_eq!(waiting.next(LONELY_MS, false, false, is_pod, Some(looking)), Readiness::Met);

@@ -1,4 +1,4 @@
-//! The actors of a server. They run on a thread of their own, because programs have no actix `System`.
+//! Starts, health-checks and stops a server's actors. They run on a dedicated thread, because applications have no actix `System`.
 
 use std::io;
 use std::time::Duration;
@@ -9,18 +9,18 @@ use tokio::sync::oneshot;
 use crate::gossip::actor::{Deps, Membership, Tried};
 use crate::rooms::actor::{Ping, RoomRegistry, Stop};
 
-/// An actor that does not answer within this time counts as stuck.
+/// An actor that does not respond within this time counts as stalled.
 pub(super) const ANSWER_TIME: Duration = Duration::from_secs(5);
 
 pub(crate) struct Actors {
     pub(crate) membership: Addr<Membership>,
     registry: Addr<RoomRegistry>,
-    /// The system of the thread. `None` if the actors run in the system of the caller.
+    /// The dedicated thread's system. `None` if the actors run in the caller's system.
     system: Option<System>,
 }
 
 impl Actors {
-    /// Starts the actors on a thread of their own, or with `here` in the actix system of the calling thread.
+    /// Starts the actors on a dedicated thread or, with `here`, in the calling thread's actix system.
     pub(crate) async fn start(deps: Deps, here: bool) -> io::Result<Self> {
         if here {
             return Ok(Self::launch(deps, None));
@@ -30,7 +30,7 @@ impl Actors {
             let runner = System::new();
             runner.block_on(async move {
                 if ready_tx.send(Self::launch(deps, System::try_current())).is_err() {
-                    // The caller has given up.
+                    // The caller was cancelled.
                     System::current().stop();
                 }
             });
@@ -44,14 +44,14 @@ impl Actors {
         Self { membership: Membership::new(deps).start(), registry, system }
     }
 
-    /// The name of an actor that has ended, if there is one.
+    /// The name of an actor that has terminated, if any.
     pub(crate) fn ended(&self) -> Option<&'static str> {
         let actors =
             [("membership", self.membership.connected()), ("room registry", self.registry.connected())];
         actors.into_iter().find(|(_, runs)| !runs).map(|(name, _)| name)
     }
 
-    /// The name of an actor that does not answer, if there is one.
+    /// The name of an actor that does not respond to a ping, if any.
     pub(crate) async fn stuck(&self) -> Option<&'static str> {
         let membership = tokio::time::timeout(ANSWER_TIME, self.membership.send(Ping));
         let registry = tokio::time::timeout(ANSWER_TIME, self.registry.send(Ping));
@@ -62,7 +62,7 @@ impl Actors {
         }
     }
 
-    /// The addresses that were tried in vain, with the reasons.
+    /// The seeds that could not be reached, with the reasons.
     pub(crate) async fn tried(&self) -> Option<String> {
         tokio::time::timeout(ANSWER_TIME, self.membership.send(Tried)).await.ok()?.ok()?
     }
@@ -72,8 +72,8 @@ impl Actors {
         let _ = self.registry.send(Stop).await;
     }
 
-    /// Ends the actors and their thread. `Membership` ends by itself when the server has stopped.
-    #[expect(clippy::disallowed_methods, reason = "it must hear of it, however full its mailbox is")]
+    /// Stops the actors and their thread. `Membership` stops by itself once the server has stopped.
+    #[expect(clippy::disallowed_methods, reason = "`Stop` must be delivered even if the mailbox is full")]
     pub(crate) fn stop(&self) {
         match &self.system {
             Some(system) => system.stop(),

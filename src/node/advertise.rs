@@ -1,4 +1,4 @@
-//! How others find a server: the address that it advertises, and what it says if it has no seeds.
+//! Chooses and validates the advertised address, and warns if a server without seeds stays alone.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,23 +25,23 @@ pub(super) fn advertised(given: Option<&str>, local: SocketAddr) -> Result<Socke
             let only = || <[SocketAddr; 1]>::try_from(own_addresses(text)).ok().map(|[addr]| addr);
             addr.or_else(only).ok_or_else(|| {
                 StartError::Config(format!(
-                    "advertise {text:?}: give ip:port or ip, for example 10.0.0.7:7946, [fd00::7]:7946 or fd00::7"
+                    "invalid advertised address {text:?}: expected ip:port or ip, for example 10.0.0.7:7946, [fd00::7]:7946 or fd00::7"
                 ))
             })?
         }
         None => local,
     };
     let reason = if !can_be_dialled(&addr) {
-        "nobody can dial it: pass the address of this machine to .advertise(), in Kubernetes the pod IP"
+        "other servers cannot dial it: pass this machine's address to .advertise(), in Kubernetes the pod IP"
     } else if local.is_ipv4() && addr.ip().to_canonical().is_ipv6() {
-        "nobody can reach it there: it listens on IPv4 only; listen on [::] to be reached on both"
+        "it is an IPv6 address, but this server listens on IPv4 only; listen on [::] to accept both"
     } else {
         return Ok(addr);
     };
     Err(StartError::Config(format!("invalid advertised address {addr}: {reason}")))
 }
 
-/// Says that a server has no seeds, which many forget. If it has a secret and nobody comes, that is a warning.
+/// Logs that the server has no seeds, a common oversight. Warns if it has a secret and no other server connects.
 pub(super) async fn wait_to_be_found(
     node: NodeId,
     has_secret: bool,
@@ -74,7 +74,7 @@ mod tests {
         assert_eq!(advertised(Some("udp://10.1.2.3:9"), listen).unwrap(), "10.1.2.3:9".parse().unwrap());
         let error = advertised(Some("0.0.0.0"), listen).unwrap_err().to_string();
         assert!(error.contains(".advertise()"), "{error}");
-        assert!(advertised(Some("nonsense"), listen).unwrap_err().to_string().contains("give ip:port"));
+        assert!(advertised(Some("nonsense"), listen).unwrap_err().to_string().contains("expected ip:port"));
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use super::Node;
 use crate::engine::forwarding::layer::AnyServer;
 
-/// A layer around that of socketioxide, so that a load balancer can send each request of a client to any server. Sticky sessions
-/// are not needed then.
+/// Returns a layer that wraps the socketioxide layer and adds session forwarding, so that a load balancer can send any request to any
+/// server. Sticky sessions are then unnecessary.
 ///
 /// ```no_run
 /// # fn doc(node: roomcast::Node, socketio: socketioxide::layer::SocketIoLayer) {
@@ -12,19 +12,21 @@ use crate::engine::forwarding::layer::AnyServer;
 /// # }
 /// ```
 ///
-/// With this layer, the ids of sessions name their server. A request that arrives at another server is passed on, also for
-/// WebSockets. On the server of the session, it comes out of the first open listener of
-/// [`Connections::of`](crate::connections::Connections::of); without such a listener, no request can be passed on. `ConnectInfo`
-/// has the address of the client there, too, and the headers are the same. The port can be that of an earlier connection of the client.
+/// With this layer, a session id identifies the server that owns the session. A request that arrives at another server is forwarded to the
+/// owner, WebSockets included. There it is accepted through the first open listener of
+/// [`Connections::of`](crate::connections::Connections::of); without such a listener, no request can be forwarded. The headers and the
+/// client address in `ConnectInfo` are preserved, but the port may be that of one of the client's earlier connections.
 ///
-/// The service has to be a `Router` of axum; others fit into one with `Router::new().fallback_service(service)`.
+/// The service must be an axum `Router`. Wrap any other service with `Router::new().fallback_service(service)`.
 ///
-/// If the server of a session is gone, the client gets the error for an unknown session, and connects again. Clients of version 2 of
-/// Socket.IO (`EIO=3`) still need sticky sessions: their session id is also the id of their socket, so it cannot name the server. All
-/// clients need sticky sessions while a server of the cluster has no such layer.
+/// If the session's owner is gone, the client gets the unknown-session error and reconnects. Socket.IO 2 clients (`EIO=3`) still need
+/// sticky sessions: their session id is also their socket id, so it cannot identify the server. All clients need sticky sessions as long as
+/// any server in the cluster lacks this layer.
 ///
-/// The layer also measures the backlog of each client for [`Config::client_memory_bytes`](crate::Config::client_memory_bytes), and answers
-/// Socket.IO requests with 503 while a newer process has taken the id of this server.
+/// The layer also measures each client's backlog for [`Config::client_memory_bytes`](crate::Config::client_memory_bytes), and responds to
+/// Socket.IO requests with 503 while a newer process has taken this server's id.
+#[doc(alias = "forwarding")]
+#[doc(alias = "sticky sessions")]
 pub fn any_server(node: &Node) -> AnyServer {
     let engine = node.engine();
     AnyServer::new(node.detours(), &engine.backlogs, engine.is_displaced.subscribe())

@@ -1,4 +1,4 @@
-//! The builder of a server.
+//! [`NodeBuilder`] collects a server's settings. The setters never fail: values are validated at startup.
 
 use std::sync::Arc;
 
@@ -14,21 +14,21 @@ use crate::node::error::StartError;
 use crate::platform::{Os, Platform};
 use crate::quic::tls::{ClusterSecret, PemFiles};
 
-/// Runs when the server has started.
+/// A hook that runs once the server has started.
 pub(crate) type OnStart = Box<dyn FnOnce(&Node) -> Result<(), StartError> + Send + Sync>;
 
-/// Builds a [`Node`](crate::Node). See the crate's first page for an example.
+/// Builds a [`Node`](crate::Node). See the crate documentation for an example.
 pub struct NodeBuilder {
     pub(crate) cluster: String,
     pub(crate) id: Option<String>,
     pub(crate) listen: String,
-    /// Whether `id` and `listen` come from the environment. For an emitter, this may be the environment of a server on the same machine.
+    /// Whether `id` and `listen` come from the environment. An emitter may share its environment with a server on the same machine.
     pub(crate) has_env_id: bool,
     pub(crate) has_env_listen: bool,
     pub(crate) advertise: Option<String>,
     pub(crate) seeds: Vec<String>,
     pub(super) seed_function: Option<SeedFunction>,
-    /// Whether this server is a pod of Kubernetes.
+    /// Whether this server runs in a Kubernetes pod.
     pub(crate) is_pod: bool,
     pub(crate) secret: Option<ClusterSecret>,
     pub(crate) accepted: Vec<ClusterSecret>,
@@ -39,7 +39,7 @@ pub struct NodeBuilder {
     pub(super) resolver: Arc<dyn Resolver>,
     pub(super) platform: Arc<dyn Platform>,
     pub(crate) on_start: Vec<OnStart>,
-    /// For simulations: the socket, the seed of all random numbers, and the incarnation.
+    /// For simulations: the socket, the random seed and the incarnation.
     pub(super) simulated: Option<(Arc<dyn AsyncUdpSocket>, u64, Incarnation)>,
 }
 
@@ -68,76 +68,74 @@ impl NodeBuilder {
         }
     }
 
-    /// The name of the cluster: 1 to 63 letters, digits and `-`. Upper and lower case are the same. Default is `roomcast`. Servers of other
-    /// clusters are refused.
+    /// The cluster name: 1 to 63 letters, digits or `-`, case-insensitive. Default is `roomcast`. Servers of other clusters are refused.
     pub fn cluster(mut self, name: impl Into<String>) -> Self {
         self.cluster = name.into();
         self
     }
 
-    /// The name of this server, unique in the cluster. Default is a random one. With a stable name, for example the pod name, a
-    /// restarted server takes the place of its earlier run at once.
+    /// This server's name, unique in the cluster. Default is a random name. With a stable name, such as the pod name, a restarted server
+    /// replaces its previous incarnation immediately.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.id = Some(id.into());
         self.has_env_id = false;
         self
     }
 
-    /// The UDP address to listen on, as `ip:port`, or as `:port` for all IPv4 addresses. With port 0 the system chooses a free port. With
-    /// several ports, as in `127.0.0.1:7946-7953`, the first free one is taken: then all processes of a machine can have the same settings,
-    /// if their [`seeds`](Self::seeds) are these ports, too. Default is `0.0.0.0:0`, and for an emitter `[::]:0`, which dials both IPv4 and
-    /// IPv6.
+    /// The UDP address to listen on, as `ip:port`, or as `:port` for all IPv4 addresses. With port 0 the operating system picks a free
+    /// port. With a port range, such as `127.0.0.1:7946-7953`, the first free port is used, so all processes on a machine can share the
+    /// same settings if their [`seeds`](Self::seeds) are the same range. Default is `0.0.0.0:0`, and for an emitter `[::]:0`, which can
+    /// dial both IPv4 and IPv6.
     pub fn listen(mut self, addr: impl ToString) -> Self {
         self.listen = addr.to_string();
         self.has_env_listen = false;
         self
     }
 
-    /// The address that other servers dial, as `ip:port`, or as `ip` with the port of [`listen`](Self::listen). Default is the
-    /// address listened on. If that is `0.0.0.0` or `[::]`, the default is the address of this machine that leads to a seed, or
-    /// else to other networks, and it follows when this machine gets another address. To find it, the names of the seeds are looked up for
-    /// at most half a second.
+    /// The address that other servers dial, as `ip:port`, or as `ip` with the [`listen`](Self::listen) port. Default is the listen address.
+    /// If that is `0.0.0.0` or `[::]`, the default is the local address that routes to a seed, or else to other networks, and it is updated
+    /// when the machine's address changes. To find it, startup waits at most half a second for seed names to resolve.
     pub fn advertise(mut self, addr: impl ToString) -> Self {
         self.advertise = Some(addr.to_string());
         self
     }
 
-    /// Where to look for other servers, each as `host:port` or `host:first-last`. One text can have several, separated by commas or spaces.
-    /// Names are looked up again and again. The address of this server itself is ignored, so all servers can have the same seeds. Default is
-    /// none: the server waits for others.
+    /// Where to discover other servers, each as `host:port` or `host:first-last`. One string may hold several seeds, separated by commas or
+    /// spaces. Names are resolved periodically. This server's own address is ignored, so all servers can share the same seeds. Default is
+    /// none: the server waits for others to connect.
     pub fn seeds<S: ToString>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
         for text in seeds {
             let text = text.to_string();
             let seeds = list(&text);
-            // An empty text is kept, to be refused.
+            // An empty string is kept, so that validation rejects it.
             self.seeds.extend(if seeds.is_empty() { vec![text] } else { seeds });
         }
         self
     }
 
-    /// The secret that all servers of the cluster share. Each server makes its certificate from it. Required if there are seeds,
-    /// unless [`certificates`](Self::certificates) are given. Beside certificates, it only signs the tickets of replay.
+    /// The secret shared by all servers in the cluster. Each server derives its certificate from it. Required if there are seeds, unless
+    /// [`certificates`](Self::certificates) are given. Together with certificates, it only signs replay tickets.
     pub fn secret(mut self, secret: ClusterSecret) -> Self {
         self.secret = Some(secret);
         self
     }
 
-    /// Also accepts servers with another secret, so that the secret can be changed without a break.
+    /// Also accepts servers that use another secret, so that the secret can be rotated without downtime.
     pub fn also_accept(mut self, secret: ClusterSecret) -> Self {
         self.accepted.push(secret);
         self
     }
 
-    /// Uses certificates from PEM files instead of a secret, for example those of cert-manager. The files are read again every 10
-    /// s. If the new ones are not valid, the old ones stay in use. The certificate must be valid for `node.<cluster>.roomcast`, as
-    /// client and as server.
+    /// Uses certificates from PEM files, such as those of cert-manager, instead of a secret. The files are reloaded every 10 s. If the new
+    /// ones are invalid, the old ones stay in use. The certificate must be valid for `node.<cluster>.roomcast`, for both client and server
+    /// authentication.
     pub fn certificates(mut self, files: PemFiles) -> Self {
         self.pem = Some(files);
         self
     }
 
-    /// Lets programs with this token emit to the clients of the cluster, by `POST /emit` on the status endpoint. Without a token,
-    /// or with an empty one, that path is off. Default is none.
+    /// Lets external publishers with this token emit to the cluster's clients through `POST /emit` on the status endpoint. A missing or
+    /// empty token disables that route. Default is none.
     pub fn emit_token(mut self, token: impl Into<String>) -> Self {
         self.emit_token = Some(plain(&token.into()).to_owned()).filter(|token| !token.is_empty());
         self
@@ -149,14 +147,14 @@ impl NodeBuilder {
         self
     }
 
-    /// Takes part in traces: sends the trace context of sampled emits to other servers, and continues the traces of other servers.
-    /// Default is none, and trace contexts are ignored. See [`crate::base::trace`].
+    /// Enables distributed tracing: propagates the trace context of sampled emits to other servers, and continues their traces. Default is
+    /// none, which ignores trace contexts. See [`crate::trace`].
     pub fn tracer(mut self, tracer: impl Tracer) -> Self {
         self.tracer = Some(Box::new(tracer));
         self
     }
 
-    /// Adds a function that gives seeds, and is called as often as a name is looked up. Only for the npm package.
+    /// Adds a function that returns seeds. It is called as often as seed names are resolved. Only for the npm package.
     #[doc(hidden)]
     pub fn seed_function<F>(mut self, function: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
@@ -170,7 +168,7 @@ impl NodeBuilder {
         !self.seeds.is_empty() || self.seed_function.is_some()
     }
 
-    /// How names of seeds are looked up. Default is the resolver of the system.
+    /// The resolver for seed names. Default is the system resolver.
     pub fn resolver(mut self, resolver: Arc<dyn Resolver>) -> Self {
         self.resolver = resolver;
         self
@@ -196,10 +194,10 @@ impl NodeBuilder {
         self
     }
 
-    /// Starts the server. It listens, and looks for other servers in the background for as long as it runs. Without a secret and
+    /// Starts the server. It listens, and keeps discovering other servers in the background until it stops. Without a secret or
     /// certificates it stays alone.
     ///
-    /// Must be called in a tokio runtime, which then runs the tasks of the server.
+    /// Must be called within a tokio runtime, which then runs the server's tasks.
     ///
     /// # Errors
     /// [`StartError`]. Nothing is left running.

@@ -1,4 +1,4 @@
-//! The settings of a server, put together from those of its parts.
+//! Server settings. [`Config`] combines the settings of all subsystems.
 
 use std::time::Duration;
 
@@ -13,33 +13,34 @@ pub use crate::gossip::member::MembersConfig;
 pub use crate::peers::config::LinkConfig;
 pub use crate::quic::endpoint::QuicConfig;
 
-/// The largest `event_buffer`, because tokio reserves memory for all places at once.
+/// The maximum `event_buffer`, because tokio allocates a channel's whole capacity up front.
 const MOST_EVENTS: usize = 1 << 20;
-/// The longest time in the settings. Programs write `Duration::MAX` for "no limit", but no clock can reach a time so far ahead.
+/// The maximum for timeouts. Applications use `Duration::MAX` for "no limit", but no clock can represent a deadline that far ahead.
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// The settings of a server beyond names and addresses. The defaults suit a cluster in one data centre.
+/// Server settings other than names and addresses. The defaults suit a cluster in one data centre.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Config {
-    /// The most memory for all messages to other servers, in bytes. Default is 64 MiB. At the limit, the servers with the longest
-    /// queues lose their oldest messages, which is reported. The memory is used when other servers are slow or away. A message to
-    /// several servers counts once. Recent broadcasts, which are kept for clients that are just joining a room, use up to a quarter.
+    /// The memory limit for all messages to other servers, in bytes. Default is 64 MiB. At the limit, the oldest messages in the longest
+    /// peer queues are evicted and reported as a [`Gap`](crate::Event::Gap). Queues grow while other servers are slow or disconnected. A
+    /// message to several servers counts once. The late-join buffer, which holds recent broadcasts for clients that are just joining a
+    /// room, uses up to a quarter.
     pub memory_bytes: usize,
-    /// The most memory for messages that wait for slow clients, for all clients together, in bytes. Default is 64 MiB. At the limit, the
-    /// client with the longest backlog is disconnected, and reconnects by itself. A message to several clients counts once. In Rust, this
-    /// needs the layer `any_server`, a listener of `Connections::of`, and roomcast's `SocketRef` in the connect handler or a middleware.
+    /// The memory limit for the backlogs of all slow clients combined, in bytes. Default is 64 MiB. At the limit, the client with the
+    /// longest backlog is disconnected, and reconnects automatically. A message to several clients counts once. In Rust, this requires the
+    /// `any_server` layer, a listener from `Connections::of`, and roomcast's `SocketRef` in the connect handler or a middleware.
     #[doc(alias = "backlog")]
     pub client_memory_bytes: usize,
-    /// The most rooms of another server that are stored here. Default is 2,000,000. A server with more rooms gets every broadcast.
-    /// Cost: about 32 bytes for each room of another server.
+    /// The maximum number of rooms tracked for each peer. Default is 2,000,000. A peer with more rooms receives every broadcast. Cost:
+    /// about 32 bytes per room and peer.
     pub max_rooms_per_peer: usize,
-    /// The most namespaces on this server. Default is 16,384. Further ones are rejected. With dynamic namespaces, clients decide
-    /// how many there are, because socketioxide keeps each of them. Cost: about 1 KiB for each.
+    /// The maximum number of namespaces on this server. Default is 16,384. Further ones are rejected. With dynamic namespaces, clients
+    /// control the number, because socketioxide retains each of them. Cost: about 1 KiB each.
     pub max_namespaces: usize,
-    /// How many events may wait for a slow listener before it misses some. Default is 4,096. Cost: about 100 bytes for each.
+    /// How many events are buffered for a slow subscriber before it misses some. Default is 4,096. Cost: about 100 bytes each.
     pub event_buffer: usize,
-    /// How long [`Node::drain`](crate::Node::drain) waits until the other servers have received everything. Default is 5 s.
+    /// How long [`Node::drain`](crate::Node::drain) waits for the other servers to receive all queued messages. Default is 5 s.
     pub drain_timeout: Duration,
     /// Links to other servers.
     pub link: LinkConfig,
@@ -51,13 +52,13 @@ pub struct Config {
     pub gossip: GossipConfig,
     /// When members become unreachable or dead, and when they are removed.
     pub membership: MembershipConfig,
-    /// The fields of `membership` in milliseconds. A value that differs from its default here takes the place of that in
-    /// `membership`.
+    /// The `membership` fields in milliseconds. A non-default value here overrides the one in `membership`.
     #[deprecated(note = "use `membership`, whose fields are of the type `Duration`")]
     pub members: MembersConfig,
-    /// How clients are closed when the server leaves.
+    /// How clients are drained when the server leaves.
     pub drain: DrainConfig,
-    /// What is kept for clients that come back, with `RoomcastAdapterCtr::keep_missed`.
+    /// Replay log retention for reconnecting clients, used with `RoomcastAdapterCtr::keep_missed`.
+    #[doc(alias = "replay")]
     #[cfg(feature = "events")]
     pub missed: MissedConfig,
 }
@@ -86,7 +87,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Replaces settings that would cause a panic, or keep servers from linking.
+    /// Clamps settings that would cause a panic or prevent servers from linking.
     pub(crate) fn limit(&mut self) {
         #[cfg(feature = "events")]
         {
@@ -102,11 +103,11 @@ impl Config {
         }
         link.max_frame_bytes = link.max_frame_bytes.min(i32::MAX as usize);
         link.max_handshakes = link.max_handshakes.min(Semaphore::MAX_PERMITS);
-        // A channel has at least one place.
+        // A channel's capacity is at least 1.
         *event_buffer = (*event_buffer).clamp(1, MOST_EVENTS);
     }
 
-    /// The name of a setting with which no other server can be linked.
+    /// The name of a setting that makes every link impossible, if any.
     pub(crate) fn keeps_alone(&self) -> Option<&'static str> {
         let Self { link, quic, .. } = self;
         if link.handshake_timeout.is_zero() {
@@ -118,7 +119,7 @@ impl Config {
         }
     }
 
-    /// The times of `membership`, unless `members` says otherwise.
+    /// The `membership` timeouts, with any overrides from `members`.
     #[expect(deprecated, reason = "programs may still set `members`")]
     pub(crate) fn members(&self) -> MembersConfig {
         let (times, given, default) = (&self.membership, &self.members, MembersConfig::default());
@@ -133,16 +134,16 @@ impl Config {
     }
 }
 
-/// Time limits for members of the cluster.
+/// Failure detection timeouts for cluster members.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct MembershipConfig {
     /// How long a dead member stays in the list and is still dialled. Default is 60 s.
     pub dead_linger: Duration,
-    /// How long a member without a link stays suspect if gossip never said that it is alive. Then it is dead. If gossip has heard of it and
-    /// hears nothing new, it is dead after four intervals of gossip. Default is 10 s.
+    /// How long a member without a link stays suspect before it is declared dead, if gossip never reported it alive. If gossip has seen its
+    /// heartbeat and the heartbeat stops advancing, it is declared dead after four gossip intervals. Default is 10 s.
     pub unheard: Duration,
-    /// How long a member may be without a link while gossip says that it is alive. Then it is unreachable. Default is 3 s.
+    /// How long a member that gossip reports alive may lack a link before it becomes unreachable. Default is 3 s.
     pub unreachable: Duration,
 }
 
@@ -157,16 +158,17 @@ impl Default for MembershipConfig {
     }
 }
 
-/// How a server that leaves closes its clients.
+/// How a leaving server drains its clients: in batches, which the API calls slices.
 #[derive(Debug, Clone)]
 pub struct DrainConfig {
-    /// How many clients are closed at a time. Default is 50. Slices are larger if that is needed to close all clients within
-    /// `clients_timeout`. The other servers get this many handshakes at once.
+    /// The batch size: how many clients are closed at a time. Default is 50. Batches grow if necessary to close all clients within
+    /// `clients_timeout`. The other servers receive this many handshakes at once.
+    #[doc(alias = "batch")]
     pub clients_per_slice: usize,
-    /// The time between two slices. Default is 200 ms.
+    /// The interval between batches. Default is 200 ms.
     pub interval: Duration,
-    /// The longest time for closing all clients. Default is 15 s. Together with
-    /// [`Config::drain_timeout`](crate::Config::drain_timeout) it should be well below the time after which the process is killed.
+    /// The time limit for closing all clients. Default is 15 s. Its sum with [`Config::drain_timeout`](crate::Config::drain_timeout) should
+    /// be well below the grace period after which the process is killed.
     pub clients_timeout: Duration,
 }
 

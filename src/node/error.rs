@@ -1,4 +1,4 @@
-//! Errors that users see.
+//! Public error types.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ pub use crate::base::event::DropReason;
 pub use crate::base::ids::IdError;
 pub use crate::peers::LinkError;
 
-/// Why a server did not start. Nothing is left running, except after [`Refused`](Self::Refused).
+/// Why a server failed to start. Nothing is left running, except after [`Refused`](Self::Refused).
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -24,15 +24,15 @@ pub enum StartError {
     Bind {
         /// The address.
         listen: std::net::SocketAddr,
-        /// The error of the system.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// The servers at the seeds refuse this one, or this one refuses them. Or they cannot dial this server, because it advertises a
-    /// loopback address and is on another machine. This server runs, but is not ready.
+    /// The seed servers refuse this server, or it refuses them. Or they cannot dial it, because it advertises a loopback address and is on
+    /// another machine. This server keeps running, but is not ready.
     #[error("cannot join the cluster: {0}")]
     Refused(String),
-    /// The system could not start a thread, or could not set up the UDP socket for QUIC.
-    #[error("the system refuses what a server needs: {0}")]
+    /// The operating system could not start a thread, or could not set up the UDP socket for QUIC.
+    #[error("I/O error during startup: {0}")]
     System(#[from] std::io::Error),
 }
 

@@ -1,4 +1,4 @@
-//! The limit of open files of the process. Each client needs one.
+//! Raises and monitors the process's file descriptor limit. Each client needs one descriptor.
 
 use std::io;
 use std::time::Duration;
@@ -9,14 +9,14 @@ use crate::base::ids::NodeId;
 
 /// How often to check whether the process can open another file.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
-/// How long to wait after a warning before the next one.
+/// The minimum interval between two warnings.
 const QUIET_TIME: Duration = Duration::from_secs(600);
 /// The limit that macOS accepts, whatever maximum it reports.
 #[cfg(unix)]
 const MACOS_LIMIT: u64 = 10_240;
 
-/// Raises the number of files that this process may open to the maximum that the system allows. Each client needs one, and many
-/// systems begin with 1,024: then further clients wait. Call it when the program starts. Does nothing on Windows, which has no such
+/// Raises this process's open file limit (`RLIMIT_NOFILE`) to the maximum that the system allows. Each client needs a file descriptor, and
+/// many systems default to 1,024, beyond which new clients wait. Call it at program start. Does nothing on Windows, which has no such
 /// limit.
 pub fn raise_file_limit() {
     #[cfg(unix)]
@@ -30,12 +30,12 @@ pub fn raise_file_limit() {
     }
 }
 
-/// An open file that can be closed to make room for another one.
+/// A spare file descriptor, which can be closed to make room for another.
 pub(crate) fn spare_file() -> io::Result<Socket> {
     Socket::new(Domain::IPV4, Type::DGRAM, None)
 }
 
-/// Logs an error when the process can open no more files, because servers such as `axum::serve` then wait without a message.
+/// Logs an error when the process runs out of file descriptors, because servers such as `axum::serve` then wait silently.
 pub(super) async fn warn_at_limit(node: NodeId) {
     loop {
         tokio::time::sleep(CHECK_PAUSE).await;

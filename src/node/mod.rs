@@ -1,4 +1,6 @@
-//! A server of the cluster, from its start to its end.
+//! [`Node`], the handle to a running server: startup, readiness, liveness, drain and shutdown.
+//!
+//! Invariant: the lifecycle stage only advances, from running through leaving and draining to stopped.
 
 mod actors;
 mod advertise;
@@ -43,14 +45,14 @@ use crate::peers::close::CloseCode;
 use crate::quic::endpoint::Endpoint;
 use crate::quic::tls::ClusterName;
 
-/// How long after its start a server holds clients back while it finds no other server.
+/// How long after startup a server holds back clients while it has found no other server.
 const LOOKING_TIME: Duration = Duration::from_millis(500);
-/// How long a server that has found others holds clients back until it is linked to all of them.
+/// How long a server that has found others holds back clients while bootstrap is incomplete.
 const MEETING_TIME: Duration = Duration::from_secs(10);
-/// How long [`Node::stop`] waits at most. The port is usually free within a few milliseconds after the other servers know of the end.
+/// The timeout of [`Node::stop`]. The port is usually released within a few milliseconds after the other servers learn of the shutdown.
 const STOPPING_TIME: Duration = Duration::from_millis(1_500);
 
-/// A server of the cluster. Cheap to clone. It stops when the last clone is dropped.
+/// A server in the cluster. Cheap to clone. It stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct Node {
     pub(crate) inner: Arc<Inner>,
@@ -68,13 +70,13 @@ pub(crate) struct Inner {
     members: watch::Receiver<Arc<Vec<Member>>>,
     progress: watch::Receiver<Readiness>,
     pub(crate) discovery: Arc<Discovery>,
-    /// The token for `POST /emit` of the status endpoint. `None` switches that path off.
+    /// The token for `POST /emit` on the status endpoint. `None` disables that route.
     pub(crate) emit_token: Option<String>,
-    /// Asks whether the event loop of Node.js runs. Only set in Node.js.
+    /// Pings the Node.js event loop. Only set in Node.js.
     pub(crate) event_loop: OnceLock<EventLoop>,
     #[cfg(feature = "status")]
     surveys: survey::Surveys,
-    /// Whether this server has [drained](Node::drain). Locked while it does.
+    /// Whether this server has [drained](Node::drain). Locked during the drain.
     has_drained: Mutex<bool>,
     local: SocketAddr,
     stage: watch::Sender<Stage>,
@@ -94,8 +96,8 @@ impl Node {
         &self.inner.engine.router.id
     }
 
-    /// The incarnation of this server, which identifies this run of it. It changes if the cluster remembers a higher one from before the
-    /// clock went back.
+    /// This server's incarnation, which identifies this lifetime of the process. It is raised if the cluster remembers a higher one from
+    /// before the clock went back.
     pub fn incarnation(&self) -> Incarnation {
         self.inner.members.borrow()[0].incarnation
     }
@@ -115,8 +117,7 @@ impl Node {
         self.inner.members.borrow()[0].addr
     }
 
-    /// Adds addresses at which to look for other servers. They replace those of the last call with the same `source`. Only for the npm
-    /// package.
+    /// Adds discovery addresses, replacing those from the previous call with the same `source`. Only for the npm package.
     #[doc(hidden)]
     pub fn look_at(&self, source: &str, addresses: Vec<SocketAddr>) {
         self.inner.discovery.add(source, addresses);
@@ -132,30 +133,29 @@ impl Node {
         self.inner.members.borrow().as_ref().clone()
     }
 
-    /// The events from the moment of the call: members, links, lost messages.
+    /// Subscribes to cluster events from now on: membership changes, links and lost messages.
     pub fn events(&self) -> Events {
         Events { receiver: self.inner.engine.router.events.subscribe() }
     }
 
-    /// The events of the rooms of this server from the moment of the call, in all namespaces. For one namespace use
-    /// [`RoomEvents::only`].
+    /// Subscribes to this server's room events from now on, in all namespaces. For one namespace, use [`RoomEvents::only`].
     pub fn room_events(&self) -> RoomEvents {
         self.inner.engine.router.room_events.listen()
     }
 
-    /// Watches all rooms of the cluster: when a room gets its first client anywhere, and when it loses its last one. The first
-    /// events are about the rooms that are open. This has a cost on every server, because each sends the names of its rooms to this
-    /// one. Rooms over 4,000,000 are left out. Must be called in a tokio runtime.
+    /// Watches all rooms in the cluster: reports when a room gets its first client anywhere, and when it loses its last one. The first
+    /// events are a snapshot of the open rooms. This has a cost on every server, because each sends its room names to this one. Rooms
+    /// beyond the first 4,000,000 are omitted. Must be called within a tokio runtime.
     pub fn watch_rooms(&self) -> RoomWatch {
         let (watch, watcher) = room_watch::watch(&self.inner.engine.rpc);
         self.run_until_stopped(watcher);
         watch
     }
 
-    /// Whether clients may be sent to this server. It is not ready while it leaves, while a newer process uses its id, or until it
-    /// is linked to every server that the others know. If it finds no other server, it is ready after 10 s, or in a pod that the DNS
-    /// does not list yet, after 40 s. If others may run and do not answer, it is ready after 2 minutes, and in a pod after 15. It does not
-    /// become ready if all others refuse it or cannot dial it.
+    /// Readiness: whether clients may be routed to this server. It is not ready while it is leaving, while a newer process uses its id, or
+    /// until it is linked to every server that the others know. If it finds no other server, it becomes ready after 10 s, or after 40 s in
+    /// a pod that DNS does not list yet. If other servers may be running but do not respond, it becomes ready after 2 minutes, or 15
+    /// minutes in a pod. It does not become ready if all other servers refuse it or cannot dial it.
     pub fn is_ready(&self) -> bool {
         self.why_not_ready().is_none()
     }
@@ -163,7 +163,7 @@ impl Node {
     /// Why this server is not ready. `None` when it is.
     pub fn why_not_ready(&self) -> Option<String> {
         if *self.inner.stage.borrow() != Stage::Running {
-            return Some("it leaves, or has stopped".to_owned());
+            return Some("it is leaving or has stopped".to_owned());
         }
         if let Some(part) = self.ended() {
             return Some(format!(
@@ -183,13 +183,13 @@ impl Node {
         }
     }
 
-    /// The name of a part of this server that has ended. None of them ends while it runs, except by an error.
+    /// The name of a component that has terminated. While the server runs, that only happens after an error.
     fn ended(&self) -> Option<&'static str> {
         let has_lost_task = self.inner.tasks.iter().any(JoinHandle::is_finished);
-        self.inner.actors.ended().or_else(|| has_lost_task.then_some("work in the background"))
+        self.inner.actors.ended().or_else(|| has_lost_task.then_some("background task"))
     }
 
-    /// Why other servers may not get what this one emits now. `None` when they do, also while it leaves.
+    /// Why other servers may not receive this server's emits now. `None` if they do, which includes while it is leaving.
     pub(crate) fn why_unheard(&self) -> Option<String> {
         self.why_not_ready().filter(|_| *self.inner.stage.borrow() != Stage::Leaving)
     }
@@ -198,12 +198,12 @@ impl Node {
         self.inner.progress.borrow().clone()
     }
 
-    /// Waits until [`is_ready`](Self::is_ready). Waits for ever if the server leaves before, or if its id stays taken. Cancel safe.
+    /// Waits until [`is_ready`](Self::is_ready). Never returns if the server leaves first, or if its id stays taken. Cancel safe.
     pub async fn ready(&self) {
         self.until(|| self.is_ready()).await;
     }
 
-    /// Waits until a condition holds that depends on the members, their links and the progress.
+    /// Waits for a condition that depends on the members, their links and readiness.
     pub(crate) async fn until(&self, holds: impl Fn() -> bool) {
         let mut events = self.inner.engine.router.events.subscribe();
         let (mut members, mut progress) = (self.inner.members.clone(), self.inner.progress.clone());
@@ -216,8 +216,8 @@ impl Node {
         }
     }
 
-    /// Waits until this server is linked to the others, because its clients would miss messages of servers without a link. Gives up
-    /// after [`LOOKING_TIME`] if it finds no other server, and after [`MEETING_TIME`] if some servers are missing.
+    /// Waits for bootstrap to complete, because this server's clients would miss messages from unlinked servers. Times out after
+    /// [`LOOKING_TIME`] if no other server is found, and after [`MEETING_TIME`] if some servers are missing.
     ///
     /// # Errors
     /// [`StartError::Refused`].
@@ -239,10 +239,10 @@ impl Node {
         }
     }
 
-    /// Asks the actors of this server whether they run, and waits at most 5 s. The result does not depend on other servers.
+    /// Liveness check: pings this server's actors, and waits at most 5 s. The result does not depend on other servers.
     ///
     /// # Errors
-    /// Names the part that does not run.
+    /// Names the component that has terminated or stalled.
     pub async fn check_live(&self) -> Result<(), String> {
         if *self.inner.stage.borrow() == Stage::Stopped {
             return Err("the server has stopped".to_owned());
@@ -252,23 +252,23 @@ impl Node {
             return Err(format!("the {part} has ended"));
         }
         match self.inner.actors.stuck().await {
-            Some(actor) => Err(format!("the {actor} does not answer")),
+            Some(actor) => Err(format!("the {actor} actor does not answer")),
             None => Ok(()),
         }
     }
 
-    /// Asks the event loop of Node.js whether it runs, and waits at most 5 s.
+    /// Pings the Node.js event loop, and waits at most 5 s.
     pub(crate) async fn check_event_loop(&self) -> Result<(), String> {
         if let Some(ask) = self.inner.event_loop.get()
             && timeout(actors::ANSWER_TIME, ask()).await.is_err()
         {
-            return Err("the event loop of Node.js does not answer: something blocks it".to_owned());
+            return Err("the event loop of Node.js does not answer: something is blocking it".to_owned());
         }
         Ok(())
     }
 
-    /// Announces that this server leaves. It is not ready any more, other servers list it as leaving, and it looks for no other
-    /// servers. Its links stay up and everything works until [`drain`](Self::drain), so that your clients can leave before: see
+    /// Announces that this server is leaving. It stops being ready, other servers list it as leaving, and discovery stops. Its links stay
+    /// up and everything works until [`drain`](Self::drain), so that you can close your clients first: see
     /// [`client_slices`](Self::client_slices).
     pub fn leave(&self) {
         if self.inner.enter(Stage::Leaving) {
@@ -278,8 +278,8 @@ impl Node {
         }
     }
 
-    /// Says when to close how many of your clients, according to [`Config::drain`]. They leave in slices, so that they do not all
-    /// reconnect to the other servers at once. For servers on axum, `roomcast::connections::Connections` does this.
+    /// Returns a schedule for draining your clients, according to [`Config::drain`]. They are closed in batches (slices), so that they do
+    /// not all reconnect to the other servers at once. For axum servers, `roomcast::connections::Connections` does this.
     ///
     /// ```no_run
     /// # async fn doc(node: roomcast::Node, mut clients: Vec<tokio::net::TcpStream>) {
@@ -293,8 +293,8 @@ impl Node {
         ClientSlices::new(&self.inner.config.drain, clients)
     }
 
-    /// Stops the server at once: closes the links and the socket. Queued messages are lost, so call [`drain`](Self::drain) before.
-    /// Afterwards, another server can take the port.
+    /// Stops the server immediately: closes the links and the socket. Queued messages are lost, so call [`drain`](Self::drain) first.
+    /// Afterwards, another server can bind the port.
     pub async fn stop(&self) {
         self.inner.shut_down();
         let _ = timeout(STOPPING_TIME, self.inner.endpoint.closed()).await;
@@ -305,8 +305,8 @@ impl Node {
         *self.inner.stage.borrow() != Stage::Running
     }
 
-    /// The number of the last frame to each other server, as in [`Event::Gap`](crate::Event::Gap). Tests find out with it which
-    /// messages a gap is about.
+    /// The sequence number of the last frame to each peer, as in [`Event::Gap`](crate::Event::Gap). Tests use it to identify the messages
+    /// in a gap.
     #[doc(hidden)]
     pub fn last_frames(&self) -> Vec<(NodeId, Incarnation, u64)> {
         let peers = self.inner.engine.router.peers();
@@ -321,7 +321,7 @@ impl Node {
         &self.inner.engine
     }
 
-    /// Returns a function that gives a clone while another clone exists. It does not keep the server running.
+    /// Returns a weak handle: a function that yields a clone as long as another clone exists. It does not keep the server running.
     pub(crate) fn downgrade(&self) -> impl Fn() -> Option<Self> + Send + 'static + use<> {
         let inner = Arc::downgrade(&self.inner);
         move || inner.upgrade().map(|inner| Self { inner })
@@ -351,7 +351,7 @@ impl std::fmt::Debug for Node {
 }
 
 impl Inner {
-    /// Moves on to a later stage. Returns whether the server was in an earlier one.
+    /// Advances to `stage`. Returns whether the server was in an earlier stage.
     fn enter(&self, stage: Stage) -> bool {
         self.stage.send_if_modified(|now| {
             let before = *now;
@@ -373,9 +373,9 @@ impl Inner {
         self.engine.rpc.server_events.stop();
         let has_drained = self.has_drained.try_lock().is_ok_and(|drained| *drained);
         for peer in self.engine.router.peers() {
-            // After `drain`, only messages about the end itself are queued. They do not count as lost.
+            // After `drain`, only shutdown messages are queued. They do not count as lost.
             self.engine.gone(&peer, has_drained);
-            // The handle of this connection would keep the socket open.
+            // The forwarding connection's handle would keep the socket open.
             drop(peer.for_forwarding.try_lock().map(|mut for_forwarding| for_forwarding.take()));
         }
         self.engine.router.log_lost(u64::MAX, |_| None);
@@ -407,7 +407,7 @@ mod tests {
         }
         assert!(node.why_not_ready().unwrap().contains("room registry has ended"));
         assert!(node.check_live().await.is_err());
-        // Both end, though nobody answers.
+        // Both return, although the actor does not respond.
         node.drain().await;
         node.stop().await;
     }
@@ -417,15 +417,15 @@ mod tests {
         let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
         node.ready().await;
         node.check_live().await.unwrap();
-        // As after an error of the UDP socket.
+        // Simulates a UDP socket error.
         node.inner.endpoint.quinn().close(0_u32.into(), b"");
         while node.is_ready() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        assert_eq!(node.check_live().await, Err("the work in the background has ended".to_owned()));
+        assert_eq!(node.check_live().await, Err("the background task has ended".to_owned()));
     }
 
-    /// As `localhost` may be: an address of this server, and one that it does not listen on.
+    /// Resolves as `localhost` may: to this server's address, and to one that it does not listen on.
     struct Both;
 
     #[async_trait::async_trait]
@@ -467,7 +467,7 @@ mod tests {
         }
     }
 
-    /// The workers of one machine, of which each takes a free port.
+    /// Like worker processes on one machine, each of which binds a free port.
     #[tokio::test]
     async fn servers_with_the_same_settings_share_a_range_of_ports() {
         let free = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().min(65_000);
@@ -522,7 +522,7 @@ mod tests {
         }
     }
 
-    /// Otherwise a computer whose clock went back would be cut off for minutes, and two processes would throw each other out in turns.
+    /// Otherwise a machine whose clock went back would be locked out for minutes, and two processes would displace each other in turns.
     #[tokio::test]
     async fn of_two_processes_with_one_id_the_last_one_wins_whatever_its_clock_says() {
         let secret = ClusterSecret::generate().unwrap();

@@ -1,4 +1,4 @@
-//! Starts a server: checks its settings, then makes its parts from the lowest layer up.
+//! Server startup: validates the settings, then builds the components from the lowest layer up.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -39,16 +39,16 @@ use crate::quic::own_address::OwnIp;
 use crate::quic::tls::{ClusterName, ClusterSecret, Identity};
 use crate::quic::wire::{FrameLimits, MemberRecord};
 
-/// The error of a server that has seeds and no secret.
-const NO_SECRET: &str = "a server with seeds needs the secret of its cluster: give it as ROOMCAST_SECRET or with `secret`; \
-                         `openssl rand -hex 32` makes one";
-/// How many gossip messages may wait to be read. Further ones are dropped and counted. Cost: up to 80 KiB each.
+/// The error for a server that has seeds but no secret.
+const NO_SECRET: &str = "a server with seeds needs the secret of its cluster: set ROOMCAST_SECRET or `secret`; \
+                         generate one with `openssl rand -hex 32`";
+/// The capacity of the incoming gossip queue. Further messages are dropped and counted. Cost: up to 80 KiB each.
 const GOSSIP_QUEUE: usize = 256;
-/// The most lists of members that wait. Each new link brings one, and a new server needs all of them.
+/// The capacity of the member list queue. Each new link delivers one list, and a new server needs all of them.
 const LISTS_QUEUE: usize = 1024;
-/// How long to look up seeds before the start, to find the address of this machine that leads to them.
+/// How long startup waits for seeds to resolve, to find the local address that routes to them.
 const FIRST_LOOKUP: Duration = Duration::from_millis(500);
-/// How often to check whether the certificate is due, or its files have changed.
+/// How often to check whether the certificate is due for renewal, or its files have changed.
 const CERTIFICATE_PAUSE: Duration = Duration::from_secs(10);
 
 struct Network {
@@ -61,7 +61,7 @@ struct Network {
     random_seed: u64,
 }
 
-/// Lists of members that other servers have sent, each with the name of its sender.
+/// Member lists received from other servers, each with its sender's id.
 type Named = mpsc::Receiver<(NodeId, Vec<MemberRecord>)>;
 
 impl NodeBuilder {
@@ -70,7 +70,9 @@ impl NodeBuilder {
         self.config.limit();
         let has_seeds = self.has_seeds();
         if let Some(setting) = self.config.keeps_alone().filter(|_| has_seeds) {
-            return Err(StartError::Config(format!("`{setting}` is 0, so no other server could be linked")));
+            return Err(StartError::Config(format!(
+                "`{setting}` is 0, which prevents all links to other servers"
+            )));
         }
         let is_simulated = self.simulated.is_some();
         let session_keys = self.session_keys().map_err(unusable)?;
@@ -84,7 +86,7 @@ impl NodeBuilder {
         let config = self.config;
         engine.backlogs.limit.store(config.client_memory_bytes, std::sync::atomic::Ordering::Relaxed);
         if config.memory_bytes < 1 << 20 {
-            tracing::warn!(node = %card.id, bytes = config.memory_bytes, "there is very little memory for messages to other servers: see ROOMCAST_MEMORY_BYTES");
+            tracing::warn!(node = %card.id, bytes = config.memory_bytes, "the memory limit for messages to other servers is very low: see ROOMCAST_MEMORY_BYTES");
         }
         let link = config.link.clone();
         let stage = watch::Sender::new(Stage::Running);
@@ -137,7 +139,7 @@ impl NodeBuilder {
         }
         tracing::info!(node = %id, %cluster, %local, %advertise, %incarnation, "started");
         if !is_emitter && !has_seeds {
-            // Not one of the tasks below, because it ends before the server does.
+            // Not in the task list, because it finishes before the server stops.
             tasks::spawn(wait_to_be_found(id.clone(), has_secret, Arc::clone(&discovery), members.clone()));
         }
         let inner = Inner {
@@ -166,13 +168,13 @@ impl NodeBuilder {
         Ok(node)
     }
 
-    /// Checks the seeds and the name of the cluster.
+    /// Validates the seeds and the cluster name.
     #[doc(hidden)]
     pub fn check(&self) -> Result<(), StartError> {
         self.seeds_and_cluster().map(drop)
     }
 
-    /// The seeds, those with a range of ports together, and the name of the cluster.
+    /// Parses the seeds, grouped by port range, and the cluster name.
     fn seeds_and_cluster(&self) -> Result<(Vec<Vec<Seed>>, ClusterName), StartError> {
         let seeds: Result<Vec<_>, _> = self.seeds.iter().map(|text| Seed::parse_range(text)).collect();
         let mut seeds = seeds.map_err(StartError::Config)?;
@@ -180,7 +182,7 @@ impl NodeBuilder {
         Ok((seeds, ClusterName::new(&self.cluster).map_err(unusable)?))
     }
 
-    /// Checks the settings, opens the socket, and finds the address that other servers dial.
+    /// Validates the settings, binds the socket, and determines the advertised address.
     async fn network(&mut self, is_emitter: bool) -> Result<Network, StartError> {
         let (mut seeds, cluster) = self.seeds_and_cluster()?;
         let started = wall_clock();
@@ -209,14 +211,14 @@ impl NodeBuilder {
         for ports in
             seeds.iter_mut().filter(|ports| ports.len() > 1 && !is_emitter && ports.iter().any(is_own))
         {
-            // Nobody is at a port that is free. A server that takes it later finds this one, because it has the same seeds.
+            // No server listens on a free port. One that binds it later finds this server, because it has the same seeds.
             ports.retain(|seed| seed.addresses.iter().any(|addr| UdpSocket::bind(addr).is_err()));
         }
         // A seed that is given twice is looked up once.
         let mut sources = HashSet::default();
         let is_new = |seed: &Seed| sources.insert(seed.source.clone());
         let seeds = seeds.into_iter().flatten().filter(is_new).collect();
-        // The service of the pods has no emitters.
+        // The headless service does not list emitters.
         let lists_own = self.is_pod && !is_emitter;
         let discovery = Discovery::new(id.clone(), Arc::clone(&self.resolver), seeds, local.ip(), lists_own);
         let (mut own, mut own_ip) = (local, None);
@@ -230,7 +232,7 @@ impl NodeBuilder {
         Ok(Network { endpoint, discovery, card, own_ip, local, random_seed })
     }
 
-    /// The certificate of this server, and the authorities that it accepts.
+    /// This server's certificate, and the certificate authorities that it trusts.
     fn identity(&mut self, cluster: &ClusterName, is_alone: bool) -> Result<Identity, StartError> {
         let identity = match (self.secret.take(), self.pem.take()) {
             (Some(secret), None) => Identity::from_secret(cluster.clone(), &secret, &self.accepted),
@@ -244,9 +246,9 @@ impl NodeBuilder {
         identity.map_err(unusable)
     }
 
-    /// The keys for the checksums of session ids. They come from the secrets, or with certificates from the name of the cluster.
-    /// Then anybody can make a valid id, but the other server refuses requests with ids that it does not know. A secret beside
-    /// certificates is not used, so that it can be added in a rolling update.
+    /// The keys for session id checksums. They derive from the secrets or, with certificates, from the cluster name. In that case anybody
+    /// can forge a valid id, but the owning server rejects requests with unknown ids. A secret given together with certificates is not
+    /// used, so that it can be added in a rolling update.
     fn session_keys(&self) -> anyhow::Result<Vec<hmac::Key>> {
         let secrets = self.secret.iter().filter(|_| self.pem.is_none()).chain(&self.accepted);
         let mut keys = secrets.map(ClusterSecret::session_key).collect::<anyhow::Result<Vec<_>>>()?;
@@ -257,7 +259,7 @@ impl NodeBuilder {
         Ok(keys)
     }
 
-    /// The keys that sign replay tickets, which no client may know. Empty if the servers have no secret in common.
+    /// The keys that sign replay tickets. Clients must not know them. Empty if the servers share no secret.
     #[cfg(feature = "events")]
     fn ticket_keys(&self) -> Result<Vec<hmac::Key>, StartError> {
         let is_alone = self.secret.is_none() && self.pem.is_none();
@@ -266,7 +268,7 @@ impl NodeBuilder {
         secrets.map(ClusterSecret::session_key).collect::<anyhow::Result<_>>().map_err(unusable)
     }
 
-    /// Returns the socket, the seed of all random numbers, and the incarnation.
+    /// Returns the socket, the random seed and the incarnation.
     fn socket(
         &mut self,
         started: SystemTime,
@@ -280,7 +282,7 @@ impl NodeBuilder {
             listen.truncate(1);
             listen.iter_mut().for_each(|addr| addr.set_port(0));
         }
-        // An emitter dials both families where the system has IPv6. Nobody dials it.
+        // An emitter dials both address families if the system has IPv6. It is never dialled.
         let bind_both = || endpoint::bind((Ipv6Addr::UNSPECIFIED, 0).into(), &self.config.quic).ok();
         let is_default = listen == [(Ipv4Addr::UNSPECIFIED, 0).into()];
         let both = if is_emitter && is_default { bind_both() } else { None };
@@ -296,11 +298,11 @@ impl NodeBuilder {
         Ok((socket, RandomState::new().hash_one(incarnation), incarnation))
     }
 
-    /// Opens the first of these addresses whose port is free.
+    /// Binds the first of these addresses whose port is free.
     fn bind(&self, listen: &[SocketAddr]) -> Result<UdpSocket, StartError> {
         let [listen, others @ ..] = listen else {
             return Err(StartError::Config(format!(
-                "invalid address to listen on {:?}: expected ip:port, like 0.0.0.0:7946 or [::]:7946, or up to {MAX_PORTS} ports, \
+                "invalid listen address {:?}: expected ip:port, like 0.0.0.0:7946 or [::]:7946, or up to {MAX_PORTS} ports, \
                  like 0.0.0.0:7946-7953",
                 self.listen
             )));
@@ -317,7 +319,7 @@ impl NodeBuilder {
         }
     }
 
-    /// Makes the engine, the gossip over the links (`None` for an emitter), and the channel for lists of members.
+    /// Creates the engine, gossip (`None` for an emitter), and the channel for member lists.
     fn engine(&mut self, card: &LocalIdentity) -> (Arc<Engine>, Option<Arc<Gossip>>, Named) {
         let (config, link) = (&self.config, &self.config.link);
         let limits =
@@ -349,7 +351,7 @@ fn unusable(error: anyhow::Error) -> StartError {
     StartError::Config(format!("{error:#}"))
 }
 
-/// Passes lists of members on to `Membership`.
+/// Forwards received member lists to `Membership`.
 fn pass_on(mut named: Named, actors: &Actors) -> JoinHandle<()> {
     let membership = actors.membership.clone();
     tasks::spawn(async move {
@@ -367,7 +369,7 @@ impl GossipSender for Links {
         let peers = self.0.peers();
         let advertised = || peers.iter().filter(|peer| peer.advertise == to).find_map(|peer| peer.link());
         let dialled = || peers.iter().filter_map(|peer| peer.link()).find(|link| link.remote() == to);
-        // If the server has no link, the message is not needed: `Membership` dials servers that gossip names.
+        // Without a link, the message can be dropped: `Membership` dials the servers that gossip lists.
         if advertised().or_else(dialled).is_some_and(|link| link.send_gossip(message).is_err()) {
             self.ignored();
         }
@@ -396,14 +398,14 @@ async fn keep_certificates(endpoint: Arc<Endpoint>, node: NodeId) {
             Ok(false) => {}
             Err(_) if is_failing => {}
             Err(error) => {
-                tracing::error!(%node, error = format!("{error:#}"), "the certificate was not renewed: the old one is kept")
+                tracing::error!(%node, error = format!("{error:#}"), "failed to renew the certificate: keeping the old one")
             }
         }
         is_failing = renewed.is_err();
     }
 }
 
-/// Runs gossip, and begins anew if this server gets another incarnation.
+/// Runs gossip, and restarts it when this server's incarnation changes.
 async fn keep_gossiping(
     gossip: Arc<Gossip>,
     #[cfg_attr(not(feature = "events"), expect(unused_variables))] engine: Arc<Engine>,
@@ -457,12 +459,12 @@ mod tests {
         b.until(|| b.members().len() == 2 && b.is_ready()).await;
     }
 
-    /// Programs write `MAX` for "no limit".
+    /// Applications use `MAX` for "no limit".
     #[tokio::test]
     async fn no_setting_is_too_large() {
         let mut most = Config { event_buffer: usize::MAX, ..Config::default() };
         most.limit();
-        // It panics if the number is too large.
+        // Panics if the capacity is too large.
         drop(tokio::sync::broadcast::channel::<()>(most.event_buffer));
         let mut config = Config { event_buffer: 0, drain_timeout: Duration::MAX, ..Config::default() };
         config.memory_bytes = usize::MAX;
@@ -510,7 +512,7 @@ mod tests {
         }
     }
 
-    /// With certificates, the keys come from the name.
+    /// With certificates, the keys derive from the cluster name.
     #[test]
     fn servers_know_session_ids_of_a_cluster_in_upper_case() {
         let [lower, upper] =

@@ -23,9 +23,9 @@ use crate::peers::peer::count;
 use crate::platform::Platform;
 use crate::platform::port_probe::is_refused;
 
-/// How much longer than its limit a handshake may take when it is refused, so that the other server still hears the reason.
+/// Extra time beyond the handshake timeout for a refusal, so that the other server still receives the reason.
 const REFUSAL: Duration = Duration::from_secs(2);
-/// How long a dial goes on before this server asks whether anybody listens there. Most servers answer within milliseconds.
+/// How long a dial runs before this server probes whether the port is closed. Most servers respond within milliseconds.
 const PROBE_AFTER: Duration = Duration::from_millis(200);
 
 /// Dials an address. The connection becomes a link if `Membership` accepts it.
@@ -49,7 +49,7 @@ pub(super) async fn dial(
     Ok(Instance { id, incarnation, addr: advertise })
 }
 
-/// Waits for the end of a dial. If it has no answer because nobody listens at the address, the error says so.
+/// Awaits a dial. If it gets no response and a port probe finds the port closed, the error is [`LinkError::Deserted`].
 pub(super) async fn dial_and_probe(
     dial: impl Future<Output = Result<Instance, LinkError>>,
     platform: &dyn Platform,
@@ -84,8 +84,7 @@ pub(crate) async fn accept_all(
     let LinkConfig { max_handshakes, handshake_timeout, .. } = config;
     let slots = Arc::new(tokio::sync::Semaphore::new(max_handshakes));
     while let Some(incoming) = endpoint.accept().await {
-        // Under load an address has to prove that it is real (a QUIC retry), so that packets with forged addresses cannot take the
-        // last slots.
+        // Under load, a QUIC retry validates the source address, so that spoofed packets cannot take the last slots.
         let is_busy = slots.available_permits() < max_handshakes.div_ceil(2);
         if is_busy && !incoming.remote_address_validated() && incoming.may_retry() {
             let _ = incoming.retry();
@@ -119,7 +118,7 @@ pub(crate) async fn accept_all(
     }
 }
 
-/// Performs the handshake of an accepted connection. Returns the connection if it is for detours and not a link.
+/// Performs the handshake of an accepted connection. Returns the connection if it is for session forwarding rather than a link.
 async fn accept(
     incoming: quinn::Incoming,
     router: &Router,

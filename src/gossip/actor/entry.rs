@@ -1,4 +1,4 @@
-//! What `Membership` keeps for each run of another server.
+//! The state that `Membership` keeps for each peer instance, and fast crash detection by port probe.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::peers::peer::Peer;
 use crate::platform::Platform;
 use crate::platform::port_probe::is_refused;
 
-/// After this many ticks without an answer, this server knocks at the port of the other one.
+/// After this many ticks without a response, this server probes the peer's port.
 const UNANSWERED_TICKS: u32 = 2;
 
 /// The actor of one incarnation of another server.
@@ -30,21 +30,21 @@ pub(super) struct Entry {
     unanswered: Unanswered,
     /// Whether [`knock`] has closed the link.
     has_crashed: Arc<AtomicBool>,
-    /// Whether a firewall refuses knocks, although the server runs.
+    /// Whether a firewall rejects port probes although the server is running.
     is_firewalled: bool,
 }
 
-/// Counts the ticks in which a packet should have come over a link, and none did.
+/// Counts the ticks in which a packet was expected on a link, but none arrived.
 #[derive(Default)]
 struct Unanswered {
-    /// How many packets the link had sent and received when it was last looked at.
+    /// The link's sent and received packet counts at the last check.
     packets: (u64, u64),
     ticks: u32,
 }
 
 impl Unanswered {
-    /// Returns whether it is time to knock. A packet should come if one was sent, or if a heartbeat is missing. Sent packets alone are not
-    /// enough: after slow answers, QUIC repeats a heartbeat so rarely that the link would end first.
+    /// Returns whether a port probe is due. A packet is expected if one was sent, or if a heartbeat is overdue. Sent packets alone are not
+    /// enough: after slow responses, QUIC retransmits a heartbeat so rarely that the link would time out first.
     fn tick(&mut self, (sent, received): (u64, u64), lacks_heartbeat: bool) -> bool {
         let (sent_before, received_before) = std::mem::replace(&mut self.packets, (sent, received));
         if received != received_before {
@@ -71,12 +71,12 @@ impl Entry {
         self.peer.link().is_some()
     }
 
-    /// Whether the last link has ended because the process of this incarnation had ended.
+    /// Whether the last link closed because this incarnation's process had terminated.
     pub(super) fn has_crashed(&self, incarnation: Incarnation) -> bool {
         self.peer.incarnation == incarnation && self.has_crashed.load(Ordering::Acquire)
     }
 
-    /// A link is up. If the process was taken for dead, it was a mistake, which must not happen again.
+    /// Records that a link is up. If a port probe had reported a crash, that was a false positive, so probing is disabled for this peer.
     pub(super) fn link_up(&mut self, incarnation: Incarnation) {
         if self.has_crashed(incarnation) {
             self.has_crashed.store(false, Ordering::Release);
@@ -84,9 +84,9 @@ impl Entry {
         }
     }
 
-    /// If the server does not answer, begins to [`knock`]. To be called at each tick.
+    /// Starts [`knock`] if the server does not respond. Call on every tick.
     pub(super) fn check(&mut self, now_ms: u64, runtime: &Handle, platform: &Arc<dyn Platform>) {
-        // An idle link is looked at only when a heartbeat is missing: with many servers, the numbers of QUIC take noticeable time.
+        // An idle link is only checked when a heartbeat is overdue: with many servers, reading QUIC statistics takes noticeable time.
         let Some(link) = self.peer.link().filter(|_| self.peer.is_quiet(now_ms, 0)) else {
             self.unanswered.ticks = 0;
             return;
@@ -94,13 +94,13 @@ impl Entry {
         let lacks_heartbeat = now_ms.saturating_sub(self.peer.heard_ms()) >= IDLE_PAUSE_MS;
         let is_due = self.unanswered.tick(link.packets(), lacks_heartbeat);
         let addr = self.peer.advertise;
-        // Behind a router, another address may be closed for all but the link.
+        // Behind a router, a different address may be closed to everything but the link.
         let is_direct = (link.remote().ip().to_canonical(), link.remote().port()) == (addr.ip(), addr.port());
         if is_due && is_direct && !self.is_firewalled {
             let (peer, has_crashed) = (Arc::clone(&self.peer), Arc::clone(&self.has_crashed));
             let platform = Arc::clone(platform);
             tasks::spawn_on(runtime, async move {
-                // The only packet that the other system refuses in a second has to be a knock, not a message or gossip.
+                // The remote system rejects only one packet per second, and that must be the probe rather than a message or gossip.
                 link.pause(true);
                 knock(&*platform, addr, &link, &has_crashed).await;
                 link.pause(false);
@@ -110,7 +110,8 @@ impl Entry {
     }
 }
 
-/// Closes a link without answers if the process of the server has ended. Otherwise only the silence would tell, which takes seconds.
+/// Probes the port of an unresponsive link, and closes the link if the peer's process has terminated. Otherwise only the silence timeout
+/// would detect the crash, which takes seconds.
 async fn knock(platform: &dyn Platform, addr: SocketAddr, link: &Link, has_crashed: &AtomicBool) {
     let (_, received) = link.packets();
     if is_refused(platform, addr, || link.packets().1 != received || link.is_closed()).await {

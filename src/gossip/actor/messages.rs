@@ -1,4 +1,4 @@
-//! The messages that `Membership` handles, and the inputs that they become.
+//! The messages that `Membership` handles, and their translation into member table inputs.
 
 use actix::{Addr, AsyncContext, Context, Handler, Message};
 
@@ -18,8 +18,8 @@ use crate::peers::peer::count;
 use crate::quic::wire::MemberRecord;
 use crate::rooms::actor::Ping;
 
-/// A server has greeted on a new connection. The answer is the peer that takes the connection as its link, or the reason to refuse
-/// it.
+/// A server has sent its handshake on a new connection. The response is the peer actor that adopts the connection as its link, or the
+/// reason to refuse it.
 pub(crate) struct Offer(pub(crate) LocalIdentity);
 
 impl Message for Offer {
@@ -49,7 +49,7 @@ impl Handler<Offer> for Membership {
             return Err(LinkError::Taken(id));
         }
         self.peers.expect(&run, ctx);
-        // Not only when the server is a member: the next server that connects has to find it in the list.
+        // Even before the server is a member: the next server that connects must find it in the member list.
         self.set_directory();
         self.peers.servers.get(&id).map(|entry| entry.actor.clone()).ok_or(LinkError::Stopping)
     }
@@ -96,7 +96,7 @@ impl Membership {
         let (node, &Instance { ref id, incarnation, addr }) = (&self.deps.card.id, &run);
         self.peers.servers.get_mut(id).into_iter().for_each(|entry| entry.link_up(incarnation));
         if self.servers.get(id).is_some_and(|member| member.linked && member.incarnation == incarnation) {
-            tracing::debug!(%node, peer = %id, "another connection is the link now");
+            tracing::debug!(%node, peer = %id, "a new connection replaced the link");
         } else {
             tracing::info!(%node, peer = %id, %addr, "link up");
             if addr == self.deps.card.advertise && !(addr.ip().is_loopback() && self.deps.own_ip.is_some()) {
@@ -114,7 +114,7 @@ impl Membership {
     }
 }
 
-/// The list of members that another server sends when its link has come up. An emitter gets it again after each change.
+/// The member list that another server sends when its link comes up. An emitter receives it again after each change.
 pub(crate) struct NamedMembers {
     pub(crate) by: NodeId,
     pub(crate) members: Vec<MemberRecord>,
@@ -141,7 +141,7 @@ impl Handler<NamedMembers> for Membership {
     }
 }
 
-/// Asks which addresses were tried in vain, with the reasons.
+/// Requests the seeds that could not be reached, with the reasons.
 pub(crate) struct Tried;
 
 impl Message for Tried {
@@ -156,7 +156,7 @@ impl Handler<Tried> for Membership {
     }
 }
 
-/// Asks for the servers without a working link.
+/// Requests the servers without a working link.
 pub(crate) struct ListUnlinked;
 
 impl Message for ListUnlinked {

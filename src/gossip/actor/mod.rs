@@ -1,4 +1,4 @@
-//! The actor `Membership` turns messages and ticks into inputs for the table of other servers, and carries out its outputs.
+//! The `Membership` actor turns messages and ticks into inputs for the member table, and executes the table's outputs in order.
 
 pub(crate) mod connect;
 mod entry;
@@ -43,21 +43,21 @@ use crate::quic::wire::MemberRecord;
 
 /// How often the actor does its periodic work.
 const TICK: Duration = Duration::from_millis(200);
-/// How long after the start, and after the first of several new links, the actor reads gossip. The first messages have usually arrived
-/// by then.
+/// How long after startup, and after the first of several new links, the actor reads gossip. The first messages have usually arrived by
+/// then.
 const NEWS: Duration = Duration::from_millis(20);
-/// How many exchanges of gossip this server begins within [`NEWS`] for new links. When many servers start at once, these few are enough to
-/// tell everybody of everybody.
+/// How many gossip exchanges this server starts for new links within [`NEWS`]. When many servers start at once, these few suffice to spread
+/// the full membership.
 const EXCHANGES: usize = 3;
 
-/// What the actor needs from the node.
+/// The actor's dependencies, provided by the node.
 pub(crate) struct Deps {
     pub(crate) engine: Arc<Engine>,
     /// `None` for an emitter.
     pub(crate) gossip: Option<Arc<Gossip>>,
     pub(crate) endpoint: Arc<Endpoint>,
     pub(crate) card: LocalIdentity,
-    /// `None` if the address to advertise is given.
+    /// `None` if the advertised address is configured.
     pub(crate) own_ip: Option<OwnIp>,
     pub(crate) discovery: Arc<Discovery>,
     pub(crate) runtime: Handle,
@@ -78,20 +78,20 @@ pub(crate) struct Membership {
     /// When to warn that this server is alone.
     warn_ms: u64,
     ticks: u64,
-    /// Which of the rooms of servers this one is in: see [`update_rooms`](Self::update_rooms).
+    /// Which of the internal server rooms this server is in: see [`update_rooms`](Self::update_rooms).
     in_rooms: [bool; 2],
-    /// How many exchanges of gossip this server has begun since the first of several new links came up. `None` after it has read gossip,
-    /// which it does within [`NEWS`].
+    /// How many gossip exchanges this server has started since the first of several new links came up. `None` once it has read gossip,
+    /// which happens within [`NEWS`].
     exchanges: Option<usize>,
 }
 
-/// The stages in the life of this server.
+/// A server's lifecycle stages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
     Running,
-    /// The server has announced that it leaves. It dials only to restore links.
+    /// The server has announced that it is leaving. It dials only to restore links.
     Leaving,
-    /// The server takes no new links, and sends what is queued.
+    /// The server accepts no new links, and flushes its queues.
     Draining,
     Stopped,
 }
@@ -120,7 +120,7 @@ impl Membership {
         *self.deps.stage.borrow()
     }
 
-    /// Gives an input to the table, and carries out its outputs.
+    /// Feeds an input to the member table, and executes its outputs.
     fn apply(&mut self, input: Input, ctx: &mut Context<Self>) {
         let now = Now {
             ms: self.now_ms(),
@@ -177,7 +177,7 @@ impl Membership {
         }
     }
 
-    /// Begins an exchange of gossip, unless there were [`EXCHANGES`] already.
+    /// Starts a gossip exchange, unless [`EXCHANGES`] have already been started.
     fn exchange(&mut self, addr: SocketAddr) {
         let exchanges = self.exchanges.get_or_insert_default();
         if let Some(gossip) = self.deps.gossip.as_ref().filter(|_| *exchanges < EXCHANGES) {
@@ -189,12 +189,12 @@ impl Membership {
     fn renumber(&mut self, known: Incarnation, new: Incarnation) {
         let old = std::mem::replace(&mut self.deps.card.incarnation, new);
         tracing::warn!(node = %self.deps.card.id, %old, %known, %new,
-            "the clock went back since the last run of this server, or another process uses its id: this run takes a higher incarnation");
+            "the clock went back since this server last started, or another process uses its id: adopting a higher incarnation");
         self.publish();
         self.peers.give_up_all();
     }
 
-    /// Logs the event of a member, and sends it to the listeners.
+    /// Logs a membership event, and sends it to the subscribers.
     fn announce(&self, event: Event) {
         let node = &self.router().id;
         match &event {
@@ -205,11 +205,11 @@ impl Membership {
                 tracing::info!(%node, peer = %id, %addr, %incarnation, "member restarted");
             }
             Event::MemberState { id, state: MemberState::Dead, .. } if self.servers.get(id).is_none() => {
-                // It has left in order. Programs may clean up when a server is dead, so they get this event, too.
+                // It left gracefully. Applications may clean up when a server is dead, so they get this event too.
                 let _ = self.router().events.send(event);
                 return;
             }
-            // A server that leaves ends its links, and so suspects all others.
+            // A draining server closes its links, and therefore suspects all others.
             Event::MemberState { .. } if self.stage() >= Stage::Draining => {}
             Event::MemberState { id, state: MemberState::Dead, .. } => {
                 tracing::warn!(%node, peer = %id, reason = self.why_dead(id), "another server is dead");
@@ -251,7 +251,7 @@ impl Membership {
         self.deps.published.send_replace(Arc::new(members));
     }
 
-    /// Updates the list of servers that is sent to emitters, and to each server when its link comes up.
+    /// Updates the member list that is sent to emitters, and to each server when its link comes up.
     fn set_directory(&self) {
         let card = &self.deps.card;
         let record = |id: &NodeId, Incarnation(incarnation), addr| MemberRecord {
@@ -264,20 +264,20 @@ impl Membership {
         let (dead, live): (Vec<_>, Vec<_>) = self.peers.servers.values().partition(is_dead);
         let mut members: Vec<_> = live.into_iter().map(known).collect();
         members.push(record(&card.id, card.incarnation, card.advertise));
-        // A server that is only cut off, or stands still, seems dead, too.
+        // A server that is merely partitioned or stalled looks dead too.
         let away = dead.into_iter().filter(|entry| !entry.has_crashed(entry.peer.incarnation));
         self.deps.engine.directory.set(members, away.map(known).collect());
         // Emitters get the new list at once: until an emitter has a link to a new server, the clients there miss its messages.
         self.peers.emitters.values().for_each(|emitter| emitter.peer.wake.notify_one());
     }
 
-    /// The address of a server, which may have moved since it was met.
+    /// A server's current address, which may have changed since its peer was created.
     fn addr(&self, peer: &Peer) -> SocketAddr {
         self.servers.addr(&peer.id, peer.incarnation).unwrap_or(peer.advertise)
     }
 }
 
-/// The entry of this server in its own list of members.
+/// This server's entry in its own member list.
 pub(crate) fn own_member(engine: &Engine, card: &LocalIdentity, stage: Stage) -> Member {
     let router = &engine.router;
     Member {

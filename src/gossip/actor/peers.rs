@@ -1,4 +1,7 @@
-//! Starts and ends the peers of other servers and emitters. They own queues, links and actors, so they are not in the pure table.
+//! Creates and retires the peers for other servers and emitters. Peers own queues, links and actors, so they are kept outside the pure
+//! member table.
+//!
+//! Invariant: each server id has at most one current peer.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,7 +22,7 @@ use crate::peers::actor::{PeerActor, Retire};
 use crate::peers::close::CloseCode;
 use crate::peers::peer::{LinkState, Memory, Peer};
 
-/// The most servers that are remembered. Each pod that crashes adds one, and most never come back. The oldest is forgotten first.
+/// The maximum number of evicted peers remembered. Each crashed pod adds one, and most never return. The oldest is forgotten first.
 const MAX_GIVEN_UP: usize = 1024;
 
 pub(super) struct Peers {
@@ -28,22 +31,22 @@ pub(super) struct Peers {
     rng: StdRng,
     pub(super) servers: HashMap<NodeId, Entry>,
     pub(super) emitters: HashMap<(NodeId, Incarnation), Entry>,
-    /// What is left of the peers that were given up. If a server comes back, both sides report how many messages it missed.
+    /// The retained state of evicted peers. If such a server reconnects, both sides report how many messages it missed.
     given_up: VecDeque<GivenUp>,
 }
 
-/// An incarnation that was given up.
+/// The retained state of an evicted instance.
 struct GivenUp {
     id: NodeId,
     incarnation: Incarnation,
-    /// The number of broadcasts, without volatile ones, when it was given up.
+    /// The count of non-volatile broadcasts at the time of eviction.
     broadcasts: u64,
-    /// Whether the server had open requests, which have ended without its knowledge.
+    /// Whether the server had open requests, which were ended without notifying it.
     waited: bool,
     memory: Memory,
 }
 
-/// Closes the connection for detours to a server. Otherwise their clients would learn that it has gone only when this
+/// Closes the session forwarding connection to a server. Otherwise the forwarded clients would only notice that it is gone when this
 /// connection times out.
 pub(super) fn end_forwarding(peer: Arc<Peer>, code: CloseCode) {
     actix::spawn(async move {
@@ -64,7 +67,7 @@ impl Peers {
         !self.servers.values().any(Entry::is_linked)
     }
 
-    /// Makes sure that a server has a peer. From then on messages are queued for it, whether it has a link or not.
+    /// Ensures that a server has a peer. From then on, messages are queued for it, with or without a link.
     pub(super) fn expect(&mut self, run: &Instance, ctx: &mut Context<Membership>) {
         // An actor that has panicked is replaced.
         let is_current = |entry: &Entry| entry.peer.incarnation >= run.incarnation && entry.actor.connected();
@@ -87,7 +90,7 @@ impl Peers {
         let peer = self.servers.get(id).map(|entry| &entry.peer);
         let Some(peer) = peer.filter(|peer| peer.incarnation == incarnation) else { return };
         if peer.without_link(state) && state != LinkState::Down {
-            // Requests do not wait for this server any more. Messages stay queued, in case it comes back.
+            // Requests no longer wait for this server. Messages stay queued in case it reconnects.
             let is_dead = state == LinkState::Dead;
             let reason = if is_dead { MissingReason::Left } else { MissingReason::Unreachable };
             self.engine.rpc.fail_responses(peer, reason);
@@ -98,7 +101,7 @@ impl Peers {
         }
     }
 
-    /// Returns the peer for an emitter that has greeted.
+    /// Returns the peer actor for an emitter that has sent its handshake.
     pub(super) fn admit_emitter(
         &mut self,
         run: Instance,
@@ -119,7 +122,7 @@ impl Peers {
         Ok(self.emitters.entry(key).or_insert(entry).actor.clone())
     }
 
-    /// Ends a peer or an emitter. Messages that it had not confirmed are lost.
+    /// Retires the peer of a server or an emitter. Its unacknowledged messages are lost.
     pub(super) fn retire(&mut self, id: &NodeId, incarnation: Incarnation, code: CloseCode) {
         let is_peer = self.servers.get(id).is_some_and(|entry| entry.peer.incarnation == incarnation);
         let entry =
@@ -135,7 +138,7 @@ impl Peers {
         std::mem::take(&mut self.servers).into_values().for_each(|entry| self.give_up(entry));
     }
 
-    /// Ends the peer of a server that may come back.
+    /// Evicts the peer of a server that may reconnect.
     fn give_up(&mut self, entry: Entry) {
         let peer = Arc::clone(&entry.peer);
         let waited = self.close(entry, CloseCode::Stale);
@@ -149,7 +152,7 @@ impl Peers {
         }
     }
 
-    /// Ends the peer of a server. Returns whether the server still waited for answers.
+    /// Closes a peer. Returns whether the server was still waiting for responses.
     fn close(&self, entry: Entry, code: CloseCode) -> bool {
         let Entry { actor, peer, .. } = entry;
         let engine = Arc::clone(&self.engine);
@@ -164,7 +167,7 @@ impl Peers {
         waited
     }
 
-    /// Starts the peer of an incarnation that is new, or that was given up before.
+    /// Starts the peer for a new or previously evicted instance.
     fn start(
         &mut self,
         &Instance { ref id, incarnation, addr }: &Instance,
@@ -174,7 +177,7 @@ impl Peers {
         let place = self.given_up.iter().position(|before| before.id == *id);
         let mut given_up = place.and_then(|place| self.given_up.remove(place));
         given_up.take_if(|before| before.incarnation != incarnation);
-        // An upper limit, because nobody knows how many of the broadcasts were for rooms of this server.
+        // An upper bound, because it is unknown how many of the broadcasts targeted that server's rooms.
         let missed =
             given_up.as_mut().map(|before| before.memory.miss(now - before.broadcasts, before.waited));
         let epoch = self.rng.random::<u64>() | 1;

@@ -1,4 +1,4 @@
-//! Tells the node how far a new server has come, and warns when it finds no other.
+//! Publishes a new server's readiness to the node, and warns when it finds no other server.
 
 use std::net::SocketAddr;
 
@@ -26,7 +26,7 @@ impl Membership {
             let is_unlisted = deps.discovery.is_behind(own.ip());
             let strangers = dialer.strangers(&seeds, own).map(LinkError::to_string);
             match strangers.or_else(|| deps.hidden()) {
-                // The addresses in an old answer may be silent by now, or belong to pods of another cluster.
+                // The addresses in a stale DNS response may be silent by now, or belong to pods of another cluster.
                 _ if is_unlisted && deps.discovery.has_answers() && now_ms < UNLISTED_MS => Alone::Unlisted,
                 Some(reason) => Alone::Refused(reason),
                 None if deps.discovery.only_own(|addr| *addr == own || dialer.is_own(addr)) => Alone::First,
@@ -64,8 +64,8 @@ impl Membership {
         self.warn_if_alone(now_ms);
     }
 
-    /// Keeps messages for the servers that others have named and that have not answered. They may only be cut off for a moment, and
-    /// their clients must not miss what the clients of this new server say meanwhile.
+    /// Queues messages for servers that others have listed but that have not responded. They may be partitioned only briefly, and their
+    /// clients must not miss what this new server's clients emit meanwhile.
     fn await_absent(&mut self, ctx: &mut Context<Self>) {
         for run in self.servers.named() {
             if !self.peers.servers.contains_key(&run.id) {
@@ -76,7 +76,7 @@ impl Membership {
         }
     }
 
-    /// Logs a warning when this server has seeds and is still alone, and again from time to time.
+    /// Logs a warning, repeated periodically, while this server has seeds but is still alone.
     fn warn_if_alone(&mut self, now_ms: u64) {
         let progress = self.deps.progress.borrow().clone();
         let own = self.deps.card.advertise;
@@ -98,8 +98,8 @@ impl Membership {
             tracing::warn!(%node, addr = %own, "not ready: {reason}");
         } else {
             tracing::warn!(%node, addr = %own, tried,
-                "still alone: if other servers run, their clients and those of this one miss each other's messages. Check the names, \
-                 addresses and ports of the seeds, and that UDP is let through. This server keeps trying");
+                "still alone: if other servers are running, their clients and those of this one miss each other's messages. Check the names, \
+                 addresses and ports of the seeds, and that UDP traffic is allowed. This server keeps trying");
         }
     }
 }
@@ -114,7 +114,7 @@ impl Deps {
             |seed: SocketAddr| Some((seed, ip_towards(seed.ip()).filter(|ip| *ip != seed.ip())?));
         let (seed, ip) = seeds.filter_map(is_elsewhere).next()?;
         Some(format!(
-            "the seed {seed} is on another machine, and nobody there can dial {own}: listen on 0.0.0.0 (ROOMCAST_LISTEN) and \
+            "the seed {seed} is on another machine, which cannot dial {own}: listen on 0.0.0.0 (ROOMCAST_LISTEN) and \
              advertise {ip} (ROOMCAST_ADVERTISE)"
         ))
     }

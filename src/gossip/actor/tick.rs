@@ -1,4 +1,4 @@
-//! The periodic work of `Membership`.
+//! The periodic work of `Membership`: link checks, gossip polling, seed lookups, dials and queue expiry.
 
 use std::sync::atomic::Ordering;
 
@@ -15,26 +15,25 @@ use crate::peers::close::CloseCode;
 use crate::quic::wire::extensions::Extension;
 use crate::rooms::peer_set::PeerSet;
 
-/// How many ticks lie between two lookups of the seed names. There are more lookups while this server is alone.
+/// Ticks between seed name lookups. Lookups are more frequent while this server is alone.
 const LOOKUP_TICKS: u64 = 25;
 const LOOKUP_TICKS_ALONE: u64 = 5;
-/// How many ticks lie between two checks of the seeds and of remembered addresses. They are checked at each tick while this server
-/// is alone.
+/// Ticks between checks of the seeds and remembered addresses. They are checked on every tick while this server is alone.
 const SEED_TICKS: u64 = 10;
-/// How many ticks lie between two updates of the numbers of clients and rooms in gossip.
+/// Ticks between updates of the client and room counts in gossip.
 const FACTS_TICKS: u64 = 25;
-/// How many ticks lie between two checks of the own address. It is checked at each tick while this server is alone.
+/// Ticks between checks of the local address. It is checked on every tick while this server is alone.
 const ADDR_TICKS: u64 = 5;
-/// How many ticks lie between two looks at gossip while the cluster is calm. When a link becomes quiet, the cluster is no longer calm.
+/// Ticks between gossip polls while the cluster is stable. As soon as a link falls silent, the cluster is no longer stable.
 const CALM_TICKS: u64 = 10;
-/// A server is suspect when its link is quiet for this long: see [`Peer::is_quiet`](crate::peers::peer::Peer::is_quiet).
+/// A server is suspect when its link has been silent for this long: see [`Peer::is_quiet`](crate::peers::peer::Peer::is_quiet).
 const QUIET_MS: u64 = 1_800;
-/// How long after the end of its server a client is back on another one. The official client waits for up to 1.5 s.
+/// How long a client takes to reconnect elsewhere after its server has terminated. The official client waits up to 1.5 s.
 const CLIENTS_BACK_MS: u64 = 1_500;
-/// Two rooms of servers: those that have clients, and those without connection state recovery. All other rooms in the namespace of the
-/// servers are named after a Socket.IO server, whose id is longer.
+/// Two internal rooms whose members are servers: servers with clients, and servers without connection state recovery. All other rooms in
+/// the server namespace are named after a Socket.IO server, whose id is longer.
 const ROOMS: [&str; 2] = ["clients", "no-recovery"];
-/// After this process was paused, gossip hears the other servers again within this many gossip intervals.
+/// After this process has stalled, gossip sees the other servers again within this many gossip intervals.
 const WAKING_INTERVALS: u32 = 5;
 
 impl Membership {
@@ -46,7 +45,7 @@ impl Membership {
         let now_ms = self.now_ms();
         let [with_clients, without_recovery] = self.update_rooms();
         let mut quiet = Vec::new();
-        // A quiet server stays suspect when its link ends. Otherwise it would be live for a moment before it is dead.
+        // A silent server stays suspect when its link closes. Otherwise it would briefly be live before it is dead.
         for entry in self.peers.servers.values_mut().filter(|entry| entry.is_linked()) {
             quiet.push(Input::Quiet(entry.run(), entry.peer.is_quiet(now_ms, QUIET_MS)));
             let knows = entry.peer.knows(Extension::LostCount);
@@ -55,7 +54,7 @@ impl Membership {
             entry.check(now_ms, &self.deps.runtime, &self.deps.platform);
         }
         quiet.into_iter().for_each(|input| self.apply(input, ctx));
-        // A server that still meets the others has to hear of them soon, also if those that it knows are calm.
+        // A bootstrapping server must learn of the others quickly, even if the members that it knows are stable.
         let has_met = *self.deps.progress.borrow() == Readiness::Met;
         let is_calm = has_met && self.stage() == Stage::Running && self.servers.are_calm(now_ms);
         if let Some(gossip) = &self.deps.gossip {
@@ -64,7 +63,7 @@ impl Membership {
             }
             gossip.set_calm(is_calm);
             if self.ticks.is_multiple_of(SEED_TICKS) {
-                // The first gossip message to these servers, or its answer, was lost.
+                // The first gossip message to these servers, or its response, was lost.
                 self.servers.unheard().for_each(|addr| gossip.contact(addr));
             }
         }
@@ -88,7 +87,7 @@ impl Membership {
         ctx.run_later(self.router().clock.until_tick(TICK), Self::tick);
     }
 
-    /// Notices that this machine has another address now, as after a start without a network.
+    /// Detects a change of this machine's address, for example after a start without a network.
     fn follow_addr(&mut self) {
         let is_due = self.peers.is_alone() || self.ticks.is_multiple_of(ADDR_TICKS);
         let Deps { card, discovery, own_ip, .. } = &mut self.deps;
@@ -103,8 +102,8 @@ impl Membership {
         self.publish();
     }
 
-    /// Joins or leaves the [`ROOMS`] of this server, which other servers know within milliseconds. Returns the other servers in each room. A
-    /// server whose rooms are not known yet is in both.
+    /// Joins or leaves the [`ROOMS`], which other servers learn within milliseconds. Returns the other servers in each room. A server whose
+    /// rooms are not known yet counts as being in both.
     fn update_rooms(&mut self) -> [PeerSet; 2] {
         let engine = &self.deps.engine;
         // Counting the clients takes time, so only every 25th tick checks whether the last one has gone.
@@ -125,7 +124,7 @@ impl Membership {
         gossip.tell(own_facts(&self.deps.engine), is_leaving, self.deps.card.advertise);
     }
 
-    /// Looks what gossip knows, and dials the servers that are due.
+    /// Reads the gossip state, dials the servers that are due, and updates readiness.
     pub(super) fn look(&mut self, ctx: &mut Context<Self>) {
         self.exchanges = None;
         let view = self.deps.gossip.as_ref().and_then(|gossip| gossip.view());
@@ -162,7 +161,7 @@ impl Membership {
         self.apply(Input::MayDial(seeds), ctx);
     }
 
-    /// Drops messages that wait too long for a peer without a link, and ends peers that are not members any more.
+    /// Drops messages that have been queued too long for a peer without a link, and retires peers that are no longer members.
     fn expire(&mut self, now_ms: u64) {
         let window_ms = u64::try_from(self.deps.link.resume_window.as_millis()).unwrap_or(u64::MAX);
         let mut gone = Vec::new();
@@ -176,7 +175,8 @@ impl Membership {
                 if entry.has_crashed(peer.incarnation) || self.servers.has_run_ended(&entry.run()) {
                     self.deps.engine.peer_ended(peer);
                 }
-                // The cluster takes nothing more from a displaced process, which may be killed soon: its losses are reported at once.
+                // The cluster accepts nothing more from a displaced process, which may be killed soon, so its losses are reported
+                // immediately.
                 let is_displaced = *self.deps.engine.is_displaced.borrow();
                 let gap = peer.expire(now_ms, if is_displaced { 0 } else { window_ms });
                 self.deps.engine.router.lost(peer, &gap, None);
@@ -197,7 +197,7 @@ impl Membership {
         }
     }
 
-    /// Why a server has no link: it is gone, or the last dial has failed.
+    /// Why a server has no link: it is gone, or the last dial failed.
     fn why_no_link(&self, id: &NodeId) -> Option<String> {
         let Some(entry) = self.peers.servers.get(id) else { return Some(self.why_dead(id).into()) };
         let peer = (!entry.is_linked()).then_some(&entry.peer)?;
@@ -207,7 +207,7 @@ impl Membership {
         error.map(|error| format!("{addr}: {error}"))
     }
 
-    /// Why a server is taken for dead.
+    /// The reason to log for a dead server. `MemberEntry::state` in the member table makes the decision.
     pub(super) fn why_dead(&self, id: &NodeId) -> &'static str {
         if self.servers.conflict().is_some() {
             "it refuses this server, because another process uses the same id"

@@ -1,4 +1,5 @@
-//! Gossip tells each server which servers are in the cluster. The crate chitchat implements it. Its messages travel over the links.
+//! Spreads cluster membership by gossip, using the chitchat crate and its phi accrual failure detector. Gossip messages travel over the
+//! peer links, never over a separate socket.
 
 pub(crate) mod transport;
 
@@ -22,19 +23,19 @@ use crate::gossip::member::Facts;
 use crate::gossip::table::GossipEntry;
 use crate::peers::handshake::LocalIdentity;
 
-/// The chitchat key that holds a server's [`Facts`] and whether it is leaving. Short, because every server gets it.
+/// The chitchat key that holds a server's [`Facts`] and whether it is leaving. Short, because it is sent to every server.
 const KEY: &str = "f";
-/// The chitchat key that holds the address of a server whose address has changed. In chitchat itself, a server keeps its first one.
+/// The chitchat key that holds a server's new address. chitchat itself keeps a server's initial address.
 const MOVED: &str = "a";
-/// How long to wait before chitchat is started again after it has ended by itself.
+/// The delay before restarting chitchat after it has terminated unexpectedly.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// How often servers gossip, and how long they remember dead ones.
 #[derive(Clone, Debug)]
 pub struct GossipConfig {
-    /// How often a server gossips, each time with up to three others. At least 10 ms. A server counts as dead when it was silent
-    /// for about five intervals. Cost of an interval: three messages out and three in, with 40 bytes and the name of each server.
-    /// Default is 1 s.
+    /// How often a server gossips, each time with up to three others. The minimum is 10 ms. The failure detector considers a server dead
+    /// after about five intervals of silence. Cost per interval: three messages out and three in, each with 40 bytes plus the name for
+    /// every server. Default is 1 s.
     pub interval: Duration,
     /// How long a dead incarnation is remembered. It is part of every gossip message for half of this time, so servers that restart
     /// often make the messages larger. Default is 120 s.
@@ -49,8 +50,8 @@ impl Default for GossipConfig {
 
 /// Sends gossip messages over the links.
 pub(crate) trait GossipSender: Send + Sync + 'static {
-    /// Sends a message to the server at `to`, without waiting. A message that the link does not take is dropped and counted: gossip
-    /// repeats itself.
+    /// Sends a message to the server at `to`, without blocking. A message that the link rejects is dropped and counted: gossip resends its
+    /// state anyway.
     fn send(&self, to: SocketAddr, message: Bytes);
 
     /// Counts an incoming message that was ignored.
@@ -60,18 +61,18 @@ pub(crate) trait GossipSender: Send + Sync + 'static {
 /// Gossip messages from the links, each with the address of its sender.
 pub(crate) type Incoming = mpsc::Receiver<(SocketAddr, Bytes)>;
 
-/// The gossip of one server.
+/// One server's gossip instance.
 pub(crate) struct Gossip {
     carrier: Box<dyn GossipSender>,
     incoming: tokio::sync::Mutex<Incoming>,
-    /// Empty while chitchat does not run.
+    /// Empty while chitchat is not running.
     chitchat: Mutex<Weak<ChitchatHandle>>,
     /// How many incarnations each message lists, this one included.
     incarnations: AtomicUsize,
     /// See [`set_calm`](Self::set_calm).
     is_calm: AtomicBool,
-    /// The servers that have moved: the address that chitchat knows, and the current one. Several may have had the same address at first, for
-    /// example before there was a network.
+    /// Servers whose address has changed: the address that chitchat knows, and the current one. Several may share an initial address, for
+    /// example if they started before the network was up.
     moved: Mutex<Vec<(SocketAddr, SocketAddr)>>,
 }
 
@@ -87,22 +88,22 @@ impl Gossip {
         })
     }
 
-    /// Runs the gossip of the server that `card` describes, until the future is dropped. It sends nothing before
-    /// [`contact`](Self::contact) is called or a message comes in.
+    /// Runs gossip for the server that `card` identifies, until the future is dropped. Sends nothing until [`contact`](Self::contact) is
+    /// called or a message arrives.
     ///
-    /// A server with the cluster's secret can make chitchat panic. Then chitchat is started again, and takes about a second to see
-    /// that the other servers are alive. Members whose link works stay live for that time.
+    /// A server that holds the cluster secret can make chitchat panic. chitchat is then restarted, and takes about a second to see that the
+    /// other servers are alive. Members with a working link stay live meanwhile.
     pub(crate) async fn run(self: Arc<Self>, config: GossipConfig, card: LocalIdentity) {
         let mut before = None;
         loop {
             let ended = self.run_once(&config, &card, &mut before).await;
             let error = ended.err().map_or_else(|| "it stopped".to_owned(), |error| error.to_string());
-            tracing::error!(node = %card.id, error, "gossip has ended, and is restarted");
+            tracing::error!(node = %card.id, error, "gossip terminated unexpectedly: restarting it");
             tokio::time::sleep(RESTART_DELAY).await;
         }
     }
 
-    /// Runs chitchat once. `before` holds the heartbeat and the version that the previous run had reached.
+    /// Runs chitchat until it terminates. `before` holds the heartbeat and version that the previous chitchat instance reached.
     async fn run_once(
         self: &Arc<Self>,
         config: &GossipConfig,
@@ -146,9 +147,8 @@ impl Gossip {
         ended
     }
 
-    /// Every incarnation that gossip knows, alive or not, without this one. Left out are incarnations with an unusable name or address,
-    /// and incarnations that have been dead for more than half of [`GossipConfig::dead_node_grace`]. `None` while chitchat is busy or
-    /// restarts.
+    /// Every incarnation that gossip knows, alive or not, except this one. Omits incarnations with an invalid name or address, and those
+    /// dead for more than half of [`GossipConfig::dead_node_grace`]. `None` while chitchat is busy or restarting.
     pub(crate) fn view(&self) -> Option<Vec<GossipEntry>> {
         let chitchat = self.handle()?.chitchat().try_lock_owned().ok()?;
         let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
@@ -186,8 +186,7 @@ impl Gossip {
         }
     }
 
-    /// Tells the cluster the facts and the address of this server, and whether it is leaving. Does nothing while chitchat is busy or
-    /// restarts.
+    /// Publishes this server's statistics and address, and whether it is leaving. Does nothing while chitchat is busy or restarting.
     pub(crate) fn tell(&self, facts: Facts, is_leaving: bool, addr: SocketAddr) {
         let Some(chitchat) = self.handle() else { return };
         let Ok(mut chitchat) = chitchat.chitchat().try_lock_owned() else { return };
@@ -202,8 +201,8 @@ impl Gossip {
         }
     }
 
-    /// Sets whether the cluster is calm: all members have links, and none has changed for a while. Gossip then has no news, so this server
-    /// gossips less often.
+    /// Sets whether the cluster is stable: all members have links, and none has changed for a while. Gossip then carries no updates, so
+    /// this server gossips less often.
     pub(crate) fn set_calm(&self, is_calm: bool) {
         self.is_calm.store(is_calm, Ordering::Relaxed);
     }

@@ -151,7 +151,7 @@ async fn nodes_find_each_other_through_one_contact() {
     }
 }
 
-/// After a power failure, servers may start before their network. Then all of them first have the loopback address.
+/// After a power failure, servers may start before their network, so all of them initially have the loopback address.
 #[tokio::test(start_paused = true)]
 async fn servers_that_had_the_same_address_at_first_do_not_depend_on_one_of_them() {
     let (net, mut nodes) = (Arc::<Net>::default(), Vec::new());
@@ -161,7 +161,7 @@ async fn servers_that_had_the_same_address_at_first_do_not_depend_on_one_of_them
         node.contact(addr(1));
         nodes.push(node);
     }
-    // `alive` also notes the current addresses of servers that have moved.
+    // `alive` also records the current addresses of servers that have moved.
     until(|| nodes.iter().filter(|node| node.alive() == 5).count() == 6).await;
     net.cut(6);
     nodes.pop();
@@ -262,7 +262,7 @@ async fn junk_and_floods_are_counted_and_nothing_else() {
     }
     sleep(Duration::from_secs(1)).await;
     assert_eq!(net.ignored(), 5);
-    // 2,100 incarnations of 53 bytes are more than an answer can have.
+    // 2,100 incarnations of 53 bytes exceed the size limit of a response.
     for part in 0..3 {
         net.inject(1, syn(digest(part * 700, 700)));
     }

@@ -1,4 +1,4 @@
-//! The transport of chitchat: sends its messages over the links, and checks each message that comes in.
+//! The chitchat transport: sends gossip over the peer links, and validates every incoming message before chitchat decodes it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,27 +14,26 @@ use super::Gossip;
 /// The size of a digest entry without its id: a heartbeat and two versions.
 const DIGEST_ENTRY_BYTES: usize = 24;
 
-/// The limit on the digest, the list of all incarnations in each message. 600 to 900 incarnations reach it. chitchat 0.11 subtracts
-/// the size of the digest from 65,506 without a check to see how much news fits into an answer, and needs at least 100 bytes for
-/// that.
+/// The size limit for the digest, the list of all incarnations in each message. 600 to 900 incarnations reach it. To find the space left
+/// for the delta in a response, chitchat 0.11 subtracts the digest size from 65,506 unchecked, and needs at least 100 bytes.
 const MAX_DIGEST_BYTES: usize = 60_000;
 
-/// While the cluster is calm, this server begins only one in this many exchanges. Without that, gossip takes a sixth of the CPU time of
-/// an idle server in a cluster of 60 (`bench start`).
+/// While the cluster is stable, this server starts only one in this many exchanges. Otherwise gossip takes a sixth of an idle server's CPU
+/// time in a cluster of 60 (`bench start`).
 const CALM_PART: usize = 3;
 
 /// zstd's fastest level. Messages are compressed because they name every server, which is most of the traffic of a large idle
 /// cluster.
 const LEVEL: i32 = 1;
-/// The most bytes that a message may unpack to. The messages of chitchat stay below 64 KiB.
+/// The maximum decompressed message size. chitchat's messages stay below 64 KiB.
 const MAX_MESSAGE_BYTES: usize = 80 * 1024;
 
-/// The most compressed blocks in a message. A block unpacks to up to 64 KiB, so a message takes up to 1 MiB of memory; without this
-/// limit it could take 200 MiB. chitchat fills a block with 16 KiB, so that 2,000 servers fit.
+/// The maximum number of compressed blocks in a message. A block decompresses to at most 64 KiB, so a message takes up to 1 MiB of memory;
+/// without this limit it could take 200 MiB. chitchat fills a block with 16 KiB, so 2,000 servers fit.
 const MAX_COMPRESSED_BLOCKS: usize = 16;
 
-/// The highest heartbeat or version accepted. Both grow by a few hundred a second at most. A value near the end of `u64` would make
-/// the server it is about look dead for ever, or stop chitchat.
+/// The highest heartbeat or version accepted. Both grow by at most a few hundred per second. A value near `u64::MAX` would make its server
+/// look dead forever, or stop chitchat.
 pub(super) const MAX_COUNT: u64 = 1 << 48;
 
 /// Gives chitchat a socket that sends over the links.
@@ -59,7 +58,7 @@ struct LinkSocket {
     begun: usize,
     packer: Compressor<'static>,
     unpacker: Decompressor<'static>,
-    /// The last message that came in.
+    /// The last incoming message, decompressed.
     unpacked: Vec<u8>,
 }
 
@@ -74,7 +73,7 @@ impl Socket for LinkSocket {
             let all_moved = self.gossip.moved.lock();
             let moved: Vec<_> = all_moved.iter().filter(|(first, _)| *first == to).collect();
             if !moved.is_empty() {
-                // They take turns. While the cluster is calm, `begun` is a multiple of `CALM_PART` here.
+                // Round-robin. While the cluster is stable, `begun` is a multiple of `CALM_PART` here.
                 to = moved[self.begun / CALM_PART % moved.len()].1;
             }
         }
@@ -84,7 +83,7 @@ impl Socket for LinkSocket {
         Ok(())
     }
 
-    /// Never fails, because an error would end chitchat's loop. Cancelling it loses nothing.
+    /// Never fails, because an error would end chitchat's loop. Cancel safe.
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         loop {
             let next = self.gossip.incoming.lock().await.recv().await;
@@ -106,15 +105,15 @@ impl Gossip {
     pub(super) fn has_room_for(&self, ids: &[ChitchatId]) -> bool {
         let size = |id: &ChitchatId| id.serialized_len() + DIGEST_ENTRY_BYTES;
         let Some(handle) = self.handle() else { return true };
-        // While another task uses the state of chitchat, the message is ignored: gossip repeats itself.
+        // While another task holds chitchat's state, the message is ignored: gossip resends its state anyway.
         let Ok(chitchat) = handle.chitchat().try_lock_owned() else { return false };
         let new: usize = ids.iter().filter(|id| chitchat.node_state(id).is_none()).map(size).sum();
         new == 0 || new + chitchat.node_states().keys().map(size).sum::<usize>() <= MAX_DIGEST_BYTES
     }
 }
 
-/// Decodes a message. `None` if chitchat did not write it, if it has numbers that no server can reach, or if `has_room_for` refuses
-/// the incarnations of its digest.
+/// Decodes a message. `None` if it is malformed, if it has implausibly high counters, or if `has_room_for` rejects the incarnations in its
+/// digest.
 pub(crate) fn read(
     message: &[u8],
     has_room_for: impl FnOnce(&[ChitchatId]) -> bool,
@@ -123,11 +122,11 @@ pub(crate) fn read(
     if has_room_for(&ids) { ChitchatMessage::deserialize(&mut &*message).ok() } else { None }
 }
 
-/// Checks a message before chitchat decodes it: how much it unpacks to, and the numbers in its digest. Returns the ids of the
-/// digest, or `None` if chitchat did not write the message.
+/// Validates a message's decompressed size and digest counters before chitchat decodes it. Returns the ids in the digest, or `None` if the
+/// message is invalid.
 ///
-/// The format is that of chitchat 0.11, version 0: 2 bytes of magic, 1 byte of version, 1 byte of kind. Then come, depending on the
-/// kind, a digest, the name of the cluster and a delta.
+/// The format is that of chitchat 0.11, version 0. The header has 2 bytes of magic, 1 of version and 1 of kind. Depending on the kind, a
+/// digest, the cluster name and a delta follow.
 fn vet(message: &[u8]) -> Option<Vec<ChitchatId>> {
     let (head, mut rest) = message.split_at_checked(4)?;
     let rest = &mut rest;

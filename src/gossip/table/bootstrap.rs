@@ -1,8 +1,9 @@
-//! Decides when a new server has met all others, so that clients may connect to it (pure).
+//! Bootstrap: the initial exchange of member lists, which must complete before a new server is ready for clients (pure).
 //!
-//! Clients of a server miss what is emitted on servers to which it has no link. So a new server waits until every server that others
-//! name is linked and has sent its own list. A server adds a new one to its list before it sends the list, so of two servers that start at
-//! the same time, at least one hears of the other. Lists also name servers that are cut off, so that the new one keeps messages for them.
+//! A server's clients miss messages emitted on servers to which it has no link. So a new server waits until every server in the received
+//! lists is linked and has sent its own list. Invariant: a server adds a newcomer to its list before sending the list, so of two servers
+//! that start simultaneously, at least one learns of the other. Lists also include partitioned servers, so that the newcomer queues
+//! messages for them.
 
 use std::net::SocketAddr;
 
@@ -10,24 +11,23 @@ use super::entry::{Bootstrap, BootstrapState};
 use super::{Instance, LinkSignal, MAX_NAMED, MemberEntry, MemberTable, Now};
 use crate::base::ids::NodeId;
 
-/// A named server counts as dead when its answer takes this many times as long as the slowest answer so far, and at least
-/// [`PATIENCE_MS`].
+/// Bootstrap stops waiting for a listed server after this multiple of the slowest response time so far, and at least [`PATIENCE_MS`].
 const PATIENCE: u64 = 4;
 const PATIENCE_MS: u64 = 1_000;
-/// How long to wait for a server that gossip hears, but to which no link comes up.
+/// How long to wait for a server that is active in gossip, but to which no link comes up.
 const LONGEST_MS: u64 = 30_000;
 /// How long to wait for any server while the machines are busy.
 const LONGEST_BUSY_MS: u64 = 300_000;
-/// Gossip hears a server if its heartbeat has grown within this time. The failure detector of chitchat would take seconds to notice that
-/// a server has died.
+/// A server is active in gossip if its heartbeat has advanced within this time. chitchat's failure detector would take seconds to notice
+/// that a server has died.
 const HEARD_MS: u64 = 1_000;
 /// Two servers count as started at the same time if their start times (incarnations) differ by less than this, in microseconds.
 const STARTS_US: u64 = 10_000_000;
 
 impl MemberTable {
-    /// Another server has named this run, which has to be met.
+    /// Adds an instance from another server's member list to the bootstrap set.
     pub(super) fn must_meet(&mut self, run: &Instance, is_linked: bool, now: &Now<'_>) {
-        // Another id at the address of this server belongs to an earlier server, which has ended.
+        // A different id at this server's address belongs to an earlier server, which has terminated.
         if run.id == self.own.id || run.addr == now.addr || self.own.is_emitter {
             return;
         }
@@ -38,17 +38,17 @@ impl MemberTable {
         self.name(run, Bootstrap { contact, since_ms: now.ms, dials });
     }
 
-    /// A server has to be met, because another one has named it or a dial has found it. It may have been named before.
+    /// Records that bootstrap must wait for a server, which was listed by another or found by a dial. It may have been recorded before.
     pub(super) fn name(&mut self, run @ &Instance { ref id, addr, .. }: &Instance, meeting: Bootstrap) {
         let before = self.servers.get(id).and_then(|server| Some((server.addr, server.meeting?)));
         let Some(server) = self.server(run, meeting.since_ms) else {
-            // The list is older than what is known: the newer run has to be met.
+            // The list is out of date: bootstrap must wait for the newer incarnation.
             if let Some(server) = self.servers.get_mut(id) {
                 server.meeting.get_or_insert(meeting);
             }
             return;
         };
-        // A server that was met stays met, because its link may use another address than the one it advertises.
+        // A server that has sent its list stays complete, because its link may use an address other than the advertised one.
         if before.is_none_or(|(known, before)| known != addr && before.contact != BootstrapState::Listed) {
             server.meeting = Some(meeting);
             if server.link != LinkSignal::Up {
@@ -57,12 +57,12 @@ impl MemberTable {
         }
     }
 
-    /// Notes that this server dials an address. The time for the answer begins now.
+    /// Records a dial to an address, which starts the response timeout.
     pub(super) fn dialled(&mut self, addr: SocketAddr, now_ms: u64) {
         self.meetings_at(addr).for_each(|(_, meeting)| meeting.dialled(now_ms));
     }
 
-    /// Notes which server a dial has found at an address, if any. Other servers that were named with this address are absent.
+    /// Records which server a dial found at an address, if any. Other servers listed with this address are absent.
     pub(super) fn found(&mut self, addr: SocketAddr, there: Option<&NodeId>) {
         for (id, meeting) in self.meetings_at(addr) {
             if Some(id) != there && meeting.is_waiting() {
@@ -76,8 +76,8 @@ impl MemberTable {
         there.filter_map(|(id, server)| Some((id, server.meeting.as_mut()?)))
     }
 
-    /// Notes that a server has sent its list of members. Only the first list says how fast the server answers: it sends another one whenever
-    /// a new connection takes the place of its link.
+    /// Records that a server has sent its member list. Only the first list measures its response time: it sends another whenever a new
+    /// connection replaces its link.
     pub(super) fn listed(&mut self, id: &NodeId, now_ms: u64) {
         let meeting = self.servers.get_mut(id).and_then(|server| server.meeting.as_mut());
         if let Some(meeting) = meeting.filter(|meeting| meeting.contact != BootstrapState::Listed) {
@@ -86,8 +86,8 @@ impl MemberTable {
         }
     }
 
-    /// Whether this server has met all others that were named, or waits for them no longer. False if it has found nobody. On a busy
-    /// machine, even live servers take long to answer.
+    /// Whether bootstrap is complete: every listed server has sent its list, is absent or has timed out. False if no server was found. On a
+    /// busy machine, even live servers respond slowly.
     pub(crate) fn has_met(&self, now_ms: u64, is_busy: bool) -> bool {
         let mut named = self.servers.values().filter_map(|server| Some((server, server.meeting?))).peekable();
         let is_over = |(server, meeting): (&MemberEntry, Bootstrap)| {
@@ -105,7 +105,7 @@ impl MemberTable {
         named.peek().is_some() && named.all(is_over)
     }
 
-    /// The servers that were named, except those that have ended.
+    /// The servers in the bootstrap set, except those that have terminated.
     pub(crate) fn named(&self) -> impl Iterator<Item = Instance> {
         let named = self.servers.iter().filter(|(_, it)| it.meeting.is_some() && it.end.is_none());
         let run = |(id, it): (&NodeId, &MemberEntry)| Instance {
@@ -116,7 +116,7 @@ impl MemberTable {
         named.take(MAX_NAMED).map(run)
     }
 
-    /// No server has to be met any more.
+    /// Clears the bootstrap state.
     pub(super) fn end_meeting(&mut self) {
         self.servers.values_mut().for_each(|server| server.meeting = None);
         self.slowest_ms = 0;
@@ -137,7 +137,7 @@ mod tests {
         servers.name(&run(name, 1, port), named(now_ms, false));
     }
 
-    /// A server that has met `a`, which has named `b`.
+    /// A table that has received the member list of `a`, which includes `b`.
     fn named_b(met_ms: u64) -> MemberTable {
         let mut servers = servers();
         name(&mut servers, "a", 1, 0);
@@ -221,7 +221,7 @@ mod tests {
             assert!(!servers.has_met(at_ms, false));
         }
         assert!(servers.has_met(10 + LONGEST_MS, false));
-        // Its heartbeat grows no more.
+        // Its heartbeat stops advancing.
         let mut servers = named_b(10);
         for (heartbeat, at_ms) in [(1, 100), (2, 600), (2, 1_100)] {
             beat(&mut servers, heartbeat, at_ms);
@@ -253,7 +253,7 @@ mod tests {
             servers.listed(&id("b"), 20);
             assert!(servers.has_met(20, false));
         }
-        // Gossip or a link may have told of it before.
+        // The newer incarnation may already be known from gossip or a link.
         let mut servers = servers();
         name(&mut servers, "a", 1, 0);
         servers.listed(&id("a"), 10);

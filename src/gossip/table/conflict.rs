@@ -1,4 +1,6 @@
-//! Other runs with the id of this server: an earlier one whose clock was ahead, or a process that uses the same id (pure).
+//! Resolves id conflicts: an earlier incarnation of this server whose clock was ahead, or another process that uses the same id (pure).
+//!
+//! Invariant: the local incarnation only increases.
 
 use std::net::SocketAddr;
 
@@ -9,18 +11,18 @@ use crate::base::event::MemberState;
 use crate::base::ids::{Incarnation, NodeId};
 use crate::gossip::member::Conflict;
 
-/// How long gossip may still mention an earlier run after another server has accepted this one.
+/// How long gossip may still list an earlier incarnation after another server has accepted this one.
 const NEW_MS: u64 = 5_000;
-/// How far the new incarnation is above the known one, at most. It is random, because an earlier run may have done the same, and not every
-/// server knows of that.
+/// The maximum step from the known incarnation to the new one. The step is random, because an earlier process may have done the same
+/// without every server knowing.
 const STEP_US: u64 = 1_000;
-/// A server that knows a newer incarnation of this one closes the link at once. So when a link has lasted for this long since the
-/// last notice of a newer incarnation, the newer one has ended.
+/// A server that knows a newer incarnation of this one closes the link immediately. So if a link established after the conflict was last
+/// seen lasts this long, the newer incarnation has terminated.
 const ACCEPTED_MS: u64 = 5_000;
 /// Without other servers, a conflict is over when no dial in either direction has confirmed it for this long.
 const UNCONFIRMED_MS: u64 = 60_000;
 
-/// This run of this server.
+/// The local instance.
 pub(crate) struct LocalNode {
     pub(super) id: NodeId,
     pub(super) incarnation: Incarnation,
@@ -43,7 +45,7 @@ impl MemberTable {
         self.conflict.as_ref()
     }
 
-    /// Notes a newer incarnation of this server's id. Returns whether this process has taken a higher one.
+    /// Records a newer incarnation of this server's id. Returns whether this process refuted it by adopting a higher one.
     pub(super) fn rival(&mut self, known: Incarnation, addr: Option<SocketAddr>, now: &Now<'_>) -> bool {
         let is_renumbered = self.refute(known, now);
         if !is_renumbered {
@@ -53,20 +55,20 @@ impl MemberTable {
         is_renumbered
     }
 
-    /// Ends a conflict if the other servers accept this one, and outnumbers an earlier run that gossip lists.
+    /// Clears a conflict if the other servers accept this one, and refutes an earlier process's higher incarnation in gossip.
     pub(super) fn check_rivals(&mut self, newest: Option<Incarnation>, links_ms: &[u64], now: &Now<'_>) {
         let is_accepted = |&up_ms: &u64| up_ms > self.own.conflict_seen_ms && now.ms >= up_ms + ACCEPTED_MS;
         if links_ms.iter().any(is_accepted) || now.ms >= self.own.conflict_seen_ms + UNCONFIRMED_MS {
-            // If the other process is still in gossip, the conflict is noted again at once.
+            // If the other process is still in gossip, the conflict is recorded again immediately.
             self.conflict = None;
         }
-        // Otherwise the others would take this run for an older one.
+        // Otherwise the other servers would consider this instance stale.
         if let Some(newest) = newest {
             self.refute(newest, now);
         }
     }
 
-    /// An incarnation of the own id is in use. It is a conflict if it is newer than this process.
+    /// Records that an incarnation of the local id is in use. It is a conflict if it is newer than this process.
     pub(super) fn own_run(&mut self, incarnation: Incarnation, addr: Option<SocketAddr>) {
         match &mut self.conflict {
             Some(known) if known.incarnation == incarnation => known.addr = known.addr.or(addr),
@@ -76,14 +78,14 @@ impl MemberTable {
         }
     }
 
-    /// If this process has just started, and `known` is the incarnation of a run that began in its future, the clock went back. Then this
-    /// process takes a higher incarnation, and meets the other servers with it. Returns whether it did.
+    /// If this process has just started and `known` lies in its future, the clock went back. The process then adopts a higher incarnation,
+    /// like a SWIM refutation, and restarts bootstrap. Returns whether it did.
     ///
-    /// A process that has started after this one is no reason, because its incarnation is not in the future. So two processes with the same
-    /// id do not outnumber each other in turns.
+    /// A process that started after this one does not trigger this, because its incarnation is not in the future. So two processes with the
+    /// same id do not refute each other in turns.
     fn refute(&mut self, known: Incarnation, now: &Now<'_>) -> bool {
         let is_new = self.own.accepted_ms.is_none_or(|accepted_ms| now.ms - accepted_ms < NEW_MS);
-        // Another process has run for at least 1 ms when this one hears of it.
+        // Another process has been running for at least 1 ms when this one learns of it.
         let is_future = known.0 > self.own.incarnation.0.saturating_add(now.ms.max(1) * 1000);
         if !is_new || !is_future || known.0 > u64::MAX - STEP_US || self.own.is_emitter {
             return false;

@@ -1,4 +1,4 @@
-//! Decides which addresses to dial, and when (pure).
+//! Schedules dials: per-address backoff, and a concurrency limit that adapts to load (pure).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,43 +10,43 @@ use crate::peers::LinkError;
 use crate::peers::tiebreak::Backoff;
 use crate::quic::tls::OTHER_PROTOCOL;
 
-/// The most addresses that are remembered. The one that was dialled longest ago is forgotten first.
+/// The maximum number of remembered addresses. The least recently dialled one is evicted first.
 const MAX_ADDRESSES: usize = 4096;
-/// The most dials at the same time.
+/// The maximum number of concurrent dials.
 const MAX_DIALS: usize = 64;
-/// The most young dials at the same time. A dial is young while it may still get a quick answer. If many servers start at once on a busy
-/// machine, more dials would only delay each other.
+/// The maximum number of concurrent young dials. A dial is young while it may still get a quick response. When many servers start at once
+/// on a busy machine, more dials would only delay each other.
 const MAX_YOUNG: usize = 8;
-/// How long a dial is young. Most servers answer within milliseconds, so after this time there is probably no server at the address.
+/// How long a dial is young. Most servers respond within milliseconds, so after this time there is probably no server at the address.
 const YOUNG_MS: u64 = 500;
 /// If a dial takes longer than this and succeeds, this machine or the other one is busy.
 const SLOW_MS: u64 = 500;
-/// If dials take longer than this and succeed, fewer are begun at a time. Servers on different continents take less.
+/// Successful dials slower than this reduce the concurrency limit. Intercontinental dials take less.
 const TOO_SLOW_MS: u64 = 1_000;
 /// How long after a slow dial the machines count as busy.
 const BUSY_MS: u64 = 5_000;
 /// How long a dial is young on a busy machine.
 const BUSY_YOUNG_MS: u64 = 3_000;
-/// How often [`MAX_YOUNG`] can be halved on a busy machine. When 100 servers start at once on two processors, eight dials of each would all
-/// take longer than their limit, and be repeated for ever.
+/// How many times [`MAX_YOUNG`] can be halved on a busy machine. When 100 servers start at once on two processors, eight dials each would
+/// all time out and be retried forever.
 const MAX_HALVINGS: u32 = 3;
 /// How long to wait before dialling an address again that led to this server itself.
 const OWN_PAUSE_MS: u64 = 30_000;
 /// After a link has lived for this long, its address may be dialled again at once.
 const USEFUL_MS: u64 = 5_000;
-/// How long an address is still dialled after the link to its server has ended. So both sides of a long network split find each other
-/// again, even if they have removed each other from their lists of members.
+/// How long an address is still dialled after its link has closed. This lets both sides of a long network partition find each other again,
+/// even after they have removed each other from their member lists.
 const REMEMBERED_MS: u64 = 24 * 3600 * 1000;
-/// How much longer than usual the pause between two dials of such an address is.
+/// The delay between dials of such an address, on top of the normal backoff.
 const REVISIT_MS: u64 = 15_000;
-/// The most addresses in the warning that this server is alone.
+/// The maximum number of addresses in the warning that this server is alone.
 const MAX_TRIED: usize = 8;
 
 /// All addresses that were dialled or linked, with the outcome.
 #[derive(Debug, Default)]
 pub(crate) struct Dialer {
     addresses: HashMap<SocketAddr, Address>,
-    /// How many dials are under way.
+    /// The number of dials in progress.
     pub(crate) dials: usize,
     /// When the last dial ended that took longer than [`SLOW_MS`] and succeeded.
     slow_ms: Option<u64>,
@@ -58,7 +58,7 @@ pub(crate) struct Dialer {
 #[derive(Debug, Default)]
 struct Address {
     backoff: Backoff,
-    /// When the dial began that is under way.
+    /// When the dial in progress began.
     dialled_ms: Option<u64>,
     /// The server that was last found at the address.
     reached: Option<NodeId>,
@@ -68,7 +68,7 @@ struct Address {
     down_ms: Option<u64>,
     /// Why the last dial failed. `None` if it succeeded.
     failed: Option<LinkError>,
-    /// When the first of the dials ended that have failed in a row.
+    /// When the current series of failed dials began.
     failing_ms: u64,
     /// Whether the seeds have ever listed the address.
     was_seed: bool,
@@ -76,11 +76,11 @@ struct Address {
     has_ended: bool,
 }
 
-/// What is known of an address without a link.
+/// The dial history of an address without a link.
 pub(crate) struct Vacancy<'a> {
     /// The server that was last linked there, and when that link ended.
     pub(crate) last: Option<(&'a NodeId, u64)>,
-    /// Why the last dial has failed, and since when dials fail.
+    /// Why the last dial failed, and since when dials have been failing.
     pub(crate) failed: Option<(&'a LinkError, u64)>,
     pub(crate) was_seed: bool,
     pub(crate) has_ended: bool,
@@ -120,8 +120,7 @@ impl Dialer {
         due.into_iter().map(|(.., addr)| addr).collect()
     }
 
-    /// Notes the outcome of a dial: the server that was there, or an error. Returns whether the error differs from the previous
-    /// one.
+    /// Records the outcome of a dial: the server that responded, or an error. Returns whether the error differs from the previous one.
     pub(crate) fn ended(
         &mut self,
         addr: SocketAddr,
@@ -142,7 +141,7 @@ impl Dialer {
                 self.slow_ms = Some(now_ms);
             }
         }
-        // The next dial waits until the link has proved useful.
+        // Back off even after a success, until the link has proved useful.
         address.backoff.failed(now_ms, jitter);
         match result {
             Ok(id) => {
@@ -160,7 +159,7 @@ impl Dialer {
                 }
                 let kind = std::mem::discriminant(&error);
                 let is_new = address.failed.as_ref().is_none_or(|last| std::mem::discriminant(last) != kind);
-                // To another machine, the system refuses only about one packet a second, so many dials of an empty port have no answer.
+                // The kernel sends only about one ICMP error per second to another machine, so many dials of a closed port get no response.
                 let is_silent = matches!(error, LinkError::Lost(_));
                 if !is_silent || address.failed != Some(LinkError::Deserted) {
                     address.failed = Some(error);
@@ -170,24 +169,24 @@ impl Dialer {
         }
     }
 
-    /// Whether even live servers take long to answer, for example because many start on one machine.
+    /// Whether even live servers respond slowly, for example because many are starting on one machine.
     pub(crate) fn is_busy(&self, now_ms: u64) -> bool {
         self.slow_ms.is_some_and(|slow_ms| now_ms.saturating_sub(slow_ms) < BUSY_MS)
     }
 
-    /// Notes that a link came up to the server that advertises this address.
+    /// Records that a link came up to the server that advertises this address.
     pub(crate) fn link_up(&mut self, addr: SocketAddr, id: &NodeId, now_ms: u64) {
         let address = self.at(addr);
         (address.up_ms, address.down_ms, address.reached) = (now_ms, None, Some(id.clone()));
         (address.failed, address.has_ended) = (None, false);
     }
 
-    /// Notes that the server at this address has crashed, or was leaving when its link ended.
+    /// Records that the server at this address has crashed, or was leaving when its link closed.
     pub(crate) fn server_ended(&mut self, addr: SocketAddr) {
         self.addresses.get_mut(&addr).into_iter().for_each(|address| address.has_ended = true);
     }
 
-    /// Notes the addresses that the seeds list now.
+    /// Records the addresses that the seeds currently list.
     pub(crate) fn seeds(&mut self, seeds: &[SocketAddr]) {
         for addr in seeds {
             self.addresses.get_mut(addr).into_iter().for_each(|address| address.was_seed = true);
@@ -206,8 +205,7 @@ impl Dialer {
             .collect()
     }
 
-    /// Notes that the link to this address has ended. The next dial may begin at once if the link was useful or lived for
-    /// [`USEFUL_MS`].
+    /// Records that the link to this address has closed. The backoff is reset if the link was useful or lived for [`USEFUL_MS`].
     pub(crate) fn link_down(&mut self, addr: SocketAddr, was_useful: bool, now_ms: u64) {
         let address = self.at(addr);
         address.down_ms = Some(now_ms);
@@ -216,20 +214,20 @@ impl Dialer {
         }
     }
 
-    /// A new server is at this address, so earlier failures say nothing about it. A dial from before it listened may not retry for seconds, so
-    /// another one can begin beside it.
+    /// Resets the backoff, because a new server is at this address and earlier failures are irrelevant. A dial started before it was
+    /// listening may not retransmit for seconds, so another may start in parallel.
     pub(crate) fn start_anew(&mut self, addr: SocketAddr) {
         if let Some(address) = self.addresses.get_mut(&addr) {
             (address.backoff, address.dialled_ms) = (Backoff::default(), None);
         }
     }
 
-    /// Forgets an address because its server has left on purpose.
+    /// Forgets an address because its server has left gracefully.
     pub(crate) fn left(&mut self, addr: SocketAddr) {
         self.addresses.remove(&addr);
     }
 
-    /// Addresses to dial again because a server was there until its link ended.
+    /// The addresses of lost links that are due for another dial.
     pub(crate) fn remembered(&self, now_ms: u64) -> Vec<SocketAddr> {
         let is_due = |address: &Address| {
             let away_ms = address.down_ms.map(|down_ms| now_ms.saturating_sub(down_ms));
@@ -254,7 +252,7 @@ impl Dialer {
         reason.filter(|_| seeds.iter().all(|seed| seed.answer == Answer::Addresses))
     }
 
-    /// Whether another server may be at the seeds and only be cut off: the DNS does not answer, or an address neither answers nor refuses
+    /// Whether a seed may hide a server that is merely partitioned: DNS does not respond, or an address neither responds nor rejects
     /// packets.
     pub(crate) fn is_silence(&self, seeds: &[Seed], own: SocketAddr) -> bool {
         let is_silent =
@@ -262,7 +260,7 @@ impl Dialer {
         seeds.iter().any(|seed| seed.answer == Answer::None || seed.addresses.iter().any(is_silent))
     }
 
-    /// Whether a dial of the address is under way.
+    /// Whether a dial of the address is in progress.
     pub(crate) fn is_dialled(&self, addr: &SocketAddr) -> bool {
         self.addresses.get(addr).is_some_and(|address| address.dialled_ms.is_some())
     }
@@ -272,7 +270,7 @@ impl Dialer {
         self.failed(addr) == Some(&LinkError::Own)
     }
 
-    /// Why the last dial of the address has failed. None if it succeeded.
+    /// Why the last dial of the address failed. `None` if it succeeded.
     pub(crate) fn failed(&self, addr: &SocketAddr) -> Option<&LinkError> {
         self.addresses.get(addr)?.failed.as_ref()
     }
@@ -282,7 +280,7 @@ impl Dialer {
         self.addresses.get(&addr)?.reached.as_ref()
     }
 
-    /// Lists the seeds that were tried in vain, with the reasons. `None` if they lead only to this server itself.
+    /// Lists the seeds that could not be reached, with the reasons. `None` if they lead only to this server itself.
     pub(crate) fn tried(&self, seeds: &[Seed], own: SocketAddr) -> Option<String> {
         let mut tried = Vec::new();
         for seed in seeds {
@@ -302,7 +300,7 @@ impl Dialer {
                 }
             }
             if seed.has_ignored && tried.len() > before {
-                tried.push(format!("{} (not at its IPv6 addresses: for these, listen on [::])", seed.source));
+                tried.push(format!("{} (IPv6 addresses skipped: listen on [::] to dial them)", seed.source));
             }
         }
         let more = tried.len().saturating_sub(MAX_TRIED);
@@ -392,7 +390,7 @@ mod tests {
     fn a_busy_machine_has_fewer_dials_at_a_time() {
         let (mut dialer, mut next) = (Dialer::default(), (1..=100).map(addr));
         let mut begun = Vec::new();
-        // Ends the dials that are under way, and returns how many begin then.
+        // Completes the dials in progress, and returns how many start next.
         let mut step = |now_ms| {
             for addr in begun.drain(..) {
                 dialer.ended(addr, Ok(NodeId::new("a").unwrap()), now_ms, 0.5);
@@ -502,7 +500,7 @@ mod tests {
         assert_eq!(dialer.failed(&addr(1)), None);
         let tried = dialer.tried(&seeds[2..3], addr(9)).unwrap();
         assert!(
-            tried.ends_with(", peers.:7 (not at its IPv6 addresses: for these, listen on [::])"),
+            tried.ends_with(", peers.:7 (IPv6 addresses skipped: listen on [::] to dial them)"),
             "{tried}"
         );
         let ports: Vec<u16> = (10..40).collect();

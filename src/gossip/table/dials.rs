@@ -1,4 +1,4 @@
-//! Decides which servers and seeds to dial, and takes the results (pure). The `Dialer` decides when an address has its turn.
+//! Decides which servers and seeds to dial, and processes the results (pure). The `Dialer` decides when each address is due.
 
 use std::cell::LazyCell;
 use std::collections::HashSet;
@@ -12,7 +12,7 @@ use crate::base::event::MemberState;
 use crate::base::ids::NodeId;
 use crate::peers::LinkError;
 
-/// How long a server waits for the dial of another one with a smaller id, before it dials itself.
+/// How long a server waits to be dialled by one with a smaller id before it dials itself.
 const YIELD_MS: u64 = 200;
 /// The same on a busy machine, where a dial takes long.
 const BUSY_YIELD_MS: u64 = 2_000;
@@ -27,7 +27,7 @@ impl MemberTable {
             servers.filter(|(id, _)| !(now.is_linked)(id)).map(|(_, addr)| addr).collect();
         if let Some((seeds, linked)) = seeds {
             self.dialer.seeds(&seeds);
-            // Another server can answer at the own address, if both were given the same one by mistake.
+            // Another server can respond at the local advertised address, if both were given the same one by mistake.
             let is_own =
                 |addr: &SocketAddr| *addr == now.addr && (!linked.is_empty() || self.dialer.is_own(addr));
             let is_reached = |addr: &SocketAddr| {
@@ -61,7 +61,7 @@ impl MemberTable {
                     self.name(run, meeting);
                 }
             }
-            // The server may be there, and answer later.
+            // The server may be there, and respond later.
             Err(LinkError::Duplicate | LinkError::Lost(_)) => {}
             Err(_) if is_renumbered => {}
             Err(_) => self.found(addr, None),
@@ -76,13 +76,12 @@ impl MemberTable {
         }
     }
 
-    /// The servers to dial, in the order of their ids. These are the servers in gossip without a link, whether they are members or not, and
-    /// those that this one still has to meet. Dead members are included until they are removed, so that the end of a network split is
-    /// noticed.
+    /// The servers to dial, sorted by id: the unlinked servers in gossip, members or not, and the servers that bootstrap still waits for.
+    /// Dead members are included until they are removed, so that a healed network partition is noticed.
     ///
-    /// The server with the smaller id dials first, and the other one does so after `yield_ms`. Left out are servers that are leaving, and
-    /// removed ones without a sign of life since. A server that is not live is also left out if another id has a link at the same address,
-    /// as when a pod address is used again: a dial would reach that other server.
+    /// The server with the smaller id dials first, and the other after `yield_ms`. Leaving servers are omitted, as are removed ones that
+    /// have shown no sign of life since. A server that is not live is also omitted if another id has a link at the same address, as when a
+    /// pod address is reused: a dial would reach that other server.
     pub(super) fn to_dial(&self, now_ms: u64, yield_ms: u64) -> Vec<(&NodeId, SocketAddr)> {
         let taken: LazyCell<HashSet<SocketAddr>, _> = LazyCell::new(|| {
             self.servers.values().filter(|it| it.link == LinkSignal::Up).map(|it| it.addr).collect()

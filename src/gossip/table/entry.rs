@@ -1,4 +1,4 @@
-//! What is known of one server, and the member that is listed for it (pure).
+//! One row of the member table: combines link state and the failure detector into a member state, and emits its changes as events (pure).
 
 use std::net::SocketAddr;
 
@@ -25,22 +25,22 @@ pub(super) enum LinkSignal {
 /// The last result of the failure detector for an incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Detector {
-    /// It has not called the server alive yet, or a new link has reset it.
+    /// It has not reported the server alive yet, or a new link has reset it.
     Never,
     Alive,
-    /// It called the server alive before, and does not any more.
+    /// It reported the server alive before, but no longer does.
     Gone,
 }
 
-/// How a server has ended.
+/// How a server terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum End {
-    /// Its process ended without a goodbye.
+    /// Its process terminated without a goodbye.
     Crash,
     Goodbye,
 }
 
-/// What is known of the newest incarnation of an id, and the member that is listed under the id.
+/// The state of an id's newest incarnation, and the member that is listed under the id.
 #[derive(Debug)]
 pub(super) struct MemberEntry {
     pub(super) incarnation: Incarnation,
@@ -48,18 +48,18 @@ pub(super) struct MemberEntry {
     /// Whether gossip lists the incarnation.
     pub(super) in_gossip: bool,
     pub(super) detector: Detector,
-    /// The heartbeat in gossip, and when it last grew or a link came up.
+    /// The gossip heartbeat, and when it last advanced or a link came up.
     pub(super) heartbeat: (u64, u64),
     pub(super) link: LinkSignal,
-    /// Whether the link is up, but nothing has come over it for longer than usual.
+    /// Whether the link is up, but has been silent for longer than usual.
     pub(super) quiet: bool,
     pub(super) leaving: bool,
     pub(super) facts: Facts,
     /// The incarnation was a member and was removed. It is dialled again only after a sign of life.
     pub(super) forgotten: bool,
-    /// Set when the server has ended. Gossip may still call it alive for a moment.
+    /// Set when the server has terminated. Gossip may briefly still report it alive.
     pub(super) end: Option<End>,
-    /// How far this server has met it. None if it does not have to.
+    /// Bootstrap progress with this server. `None` if it is not part of bootstrap.
     pub(super) meeting: Option<Bootstrap>,
     /// The listed member. It is an older incarnation while the newest one is unconfirmed.
     pub(super) member: Option<Member>,
@@ -96,7 +96,7 @@ impl MemberEntry {
     /// Does nothing if the link was not up, unless the server has ended.
     pub(super) fn link_down(&mut self, end: Option<End>, now_ms: u64) {
         if self.link == LinkSignal::Up {
-            // The server was there a moment ago, so it gets as much time as a new one.
+            // The server was reachable a moment ago, so its bootstrap timeout restarts.
             self.meeting.iter_mut().for_each(|meeting| meeting.since_ms = now_ms);
         } else if end.is_none() {
             return;
@@ -109,7 +109,7 @@ impl MemberEntry {
         }
     }
 
-    /// Notes whether the failure detector calls the server alive. While it `may_err`, only a yes counts.
+    /// Records the failure detector's verdict. While `may_err` is set, only an alive verdict counts.
     pub(super) fn detected(&mut self, alive: bool, may_err: bool) {
         if alive {
             self.detector = Detector::Alive;
@@ -118,7 +118,12 @@ impl MemberEntry {
         }
     }
 
-    /// The state of the newest incarnation if it is a member.
+    /// Computes the member state of the newest incarnation. This is where a server is declared dead, suspect or unreachable.
+    ///
+    /// A server with a link that is up is never dead. Without one, it is dead if the failure detector has stopped reporting it alive; a
+    /// crash or a goodbye forces that verdict at once. If the detector has not reported it alive yet, a lost link leaves it suspect until
+    /// `unheard_ms` has passed or its heartbeat has not advanced for `still_ms`. [`settle`](Self::settle) applies the result, and also
+    /// marks a superseded incarnation as dead.
     fn state(&self, now_ms: u64, still_ms: u64, config: &MembersConfig) -> MemberState {
         let state = match (self.link, self.detector) {
             (LinkSignal::Up, _) if self.quiet => MemberState::Suspect,
@@ -140,7 +145,7 @@ impl MemberEntry {
         if self.leaving && state != MemberState::Dead { MemberState::Leaving } else { state }
     }
 
-    /// Updates the listed member, and adds what has to be done to `out`.
+    /// Updates the listed member, and appends the resulting outputs to `out`.
     pub(super) fn settle(
         &mut self,
         id: &NodeId,
@@ -177,26 +182,26 @@ impl MemberEntry {
         let has_left = self.end.map_or(self.leaving, |end| end == End::Goodbye);
         let has_left = has_left && !superseded && state == MemberState::Dead;
         if has_left && !matches!(member.state, MemberState::Leaving | MemberState::Dead) {
-            // The server never announced that it leaves, so the goodbye stands for both events.
+            // The server never announced that it was leaving, so the goodbye produces both events.
             let state = MemberState::Leaving;
             out.push(Output::Event(Event::MemberState { id: id.clone(), incarnation, state }));
         }
         if std::mem::replace(&mut member.state, state) != state {
             member.since_ms = now_ms;
             if state != MemberState::Dead {
-                // The peer may have been given up while the member was dead.
+                // The peer may have been evicted while the member was dead.
                 out.push(Output::Expect(Instance { id: id.clone(), incarnation, addr }));
             }
             let means = match state {
                 MemberState::Dead => LinkState::Dead,
                 MemberState::Unreachable => LinkState::Unreachable,
-                // A suspect server may still answer in time.
+                // A suspect server may still respond in time.
                 _ => LinkState::Down,
             };
             out.push(Output::Mark(id.clone(), incarnation, means));
             out.push(Output::Event(Event::MemberState { id: id.clone(), incarnation, state }));
         }
-        // Only a member that left on purpose is removed at once.
+        // Only a member that left gracefully is removed immediately.
         let linger_ms = if has_left { 0 } else { config.dead_linger_ms.max(1) };
         if state == MemberState::Dead && now_ms.saturating_sub(member.since_ms) >= linger_ms {
             // The newer incarnation was never a member: it may still be dialled.
@@ -211,11 +216,11 @@ impl MemberEntry {
     }
 }
 
-/// How far this server has met another one, which a third one has named or a dial has found.
+/// Bootstrap progress with one server, which was learned from a member list or found by a dial.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bootstrap {
     pub(super) contact: BootstrapState,
-    /// Since when this server waits for the other one: since it was named, since the first dial, or since its link ended.
+    /// When the wait for the server began: when it was first listed, first dialled, or when its link closed.
     pub(super) since_ms: u64,
     /// Whether the other server will dial this one.
     pub(super) dials: bool,
@@ -227,19 +232,19 @@ pub(super) enum BootstrapState {
     Named,
     /// This server has dialled it, or has a link to it.
     Dialled,
-    /// The server has sent its list of members.
+    /// The server has sent its member list.
     Listed,
     /// The server is not at its address.
     Absent,
 }
 
 impl Bootstrap {
-    /// Whether the server still has to send its list.
+    /// Whether the server's member list is still outstanding.
     pub(super) fn is_waiting(&self) -> bool {
         matches!(self.contact, BootstrapState::Named | BootstrapState::Dialled)
     }
 
-    /// This server dials the other one, or has a link to it. The time for the answer begins with the first dial.
+    /// Records a dial or a link to the server. The response timeout starts with the first dial.
     pub(super) fn dialled(&mut self, now_ms: u64) {
         if self.contact == BootstrapState::Named {
             (self.contact, self.since_ms) = (BootstrapState::Dialled, now_ms);

@@ -1,6 +1,6 @@
-//! What this server knows of the others (pure).
+//! The member table: the state machine for membership and failure detection (pure).
 //!
-//! There is one [`MemberEntry`] for each id, and one function from an input to what has to be done: [`MemberTable::handle`].
+//! There is one [`MemberEntry`] per id. Invariant: every change goes through [`MemberTable::handle`], which maps an input to outputs.
 
 mod bootstrap;
 mod conflict;
@@ -29,7 +29,7 @@ use crate::peers::close::CloseCode;
 use crate::peers::peer::LinkState;
 use crate::quic::wire::MemberRecord;
 
-/// One run of a server, and the address that it advertises.
+/// One incarnation of a server, and its advertised address.
 #[derive(Clone)]
 pub(crate) struct Instance {
     pub(crate) id: NodeId,
@@ -37,56 +37,57 @@ pub(crate) struct Instance {
     pub(crate) addr: SocketAddr,
 }
 
-/// An input of the table. The list of members is updated by `Gossip`, `LinkUp`, `LinkDown`, `Retired` and `Tick`; others show with the next of these.
+/// An input to the table. `Gossip`, `LinkUp`, `LinkDown`, `Retired` and `Tick` update the member list; the effects of other inputs appear
+/// with the next of these.
 #[derive(Clone)]
 pub(crate) enum Input {
-    /// Everything that gossip knows. `is_waking` is true shortly after this process was paused, when the failure detector takes live servers
+    /// The full gossip state. `is_waking` is true shortly after this process has stalled, when the failure detector mistakes live servers
     /// for dead.
     Gossip { view: Vec<GossipEntry>, is_waking: bool },
-    /// The newest incarnation of the own id in gossip, and when each link came up. Comes before [`Gossip`](Self::Gossip), because
-    /// [`Output::BumpIncarnation`] gives up all peers.
+    /// The newest incarnation of the local id in gossip, and when each link came up. Precedes [`Gossip`](Self::Gossip), because
+    /// [`Output::BumpIncarnation`] evicts all peers.
     OwnRun { newest: Option<Incarnation>, links_ms: Vec<u64> },
     /// A link has come up.
     LinkUp(Instance),
-    /// A link has ended. If the server has left or crashed, it is dead at once, whatever gossip says.
+    /// A link has closed. If the server has left or crashed, it is dead immediately, regardless of gossip.
     LinkDown { run: Instance, error: LinkError, was_useful: bool, has_crashed: bool },
     /// The last link of a retired peer has ended.
     Retired(Instance),
     /// Only time has passed.
     Tick,
-    /// Whether nothing has come over a link for longer than usual. Ignored if the link is not up.
+    /// Whether a link has been silent for longer than usual. Ignored if the link is not up.
     Quiet(Instance, bool),
-    /// A server has sent its list of members.
+    /// A server has sent its member list.
     Members { by: NodeId, members: Vec<Instance> },
-    /// No server has to be met any more.
+    /// Bootstrap is complete.
     Met,
-    /// Dials may begin. If it is time to look at the seeds, these are their addresses, and the remote addresses of all links.
+    /// Dials may begin. If the seeds are due for a check, holds their addresses and the remote addresses of all links.
     MayDial(Option<(Vec<SocketAddr>, Vec<SocketAddr>)>),
     /// A dial has found a server, or has failed.
     Dialled { addr: SocketAddr, begun_ms: u64, result: Result<Instance, LinkError> },
-    /// A greeting or a refusal has named a newer incarnation of the own id.
+    /// A handshake or a refusal has revealed a newer incarnation of the local id.
     Rival(Incarnation, Option<SocketAddr>),
 }
 
 /// An action for the actor.
 pub(crate) enum Output {
-    /// Dial the address, and report the end with [`Input::Dialled`].
+    /// Dial the address, and report the result with [`Input::Dialled`].
     Dial(SocketAddr),
-    /// Count and log a failed dial. `is_new` if the previous dial of the address ended in another way.
+    /// Count and log a failed dial. `is_new` if the previous dial of the address had a different outcome.
     DialFailed { addr: SocketAddr, error: LinkError, is_new: bool },
-    /// Begin an exchange of gossip, which tells both servers what the other knows.
+    /// Start a gossip exchange, which synchronizes both servers.
     GossipTo(SocketAddr),
-    /// Make sure that the run has a peer, so that messages are queued for it.
+    /// Ensure that the instance has a peer, so that messages are queued for it.
     Expect(Instance),
     /// Set the state of the peer, unless it has a link.
     Mark(NodeId, Incarnation, LinkState),
-    /// End the peer, and close its link.
+    /// Retire the peer, and close its link.
     Retire(NodeId, Incarnation, CloseCode),
-    /// Take the `new` incarnation, because `known` is in use, and give up all peers.
+    /// Adopt the `new` incarnation, because `known` is in use, and evict all peers.
     BumpIncarnation { known: Incarnation, new: Incarnation },
-    /// Log the event of a member, and send it to the listeners.
+    /// Log a membership event, and send it to the subscribers.
     Event(Event),
-    /// Publish the list of members, which may have changed.
+    /// Publish the member list, which may have changed.
     Publish,
 }
 
@@ -98,12 +99,12 @@ pub(crate) struct Now<'a> {
     pub(crate) addr: SocketAddr,
     /// Whether a server has a link. This is ahead of [`Input::LinkUp`] and [`Input::LinkDown`], which wait in a mailbox.
     pub(crate) is_linked: &'a dyn Fn(&NodeId) -> bool,
-    /// The runs that have a peer.
+    /// The instances that have a peer.
     pub(crate) peers: &'a dyn Fn() -> Vec<Instance>,
     pub(crate) can_dial: &'a dyn Fn(&SocketAddr) -> bool,
 }
 
-/// What gossip says of one incarnation.
+/// The gossip state of one incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GossipEntry {
     pub id: NodeId,
@@ -112,9 +113,9 @@ pub(crate) struct GossipEntry {
     pub addr: SocketAddr,
     /// Whether the server had another address before.
     pub has_moved: bool,
-    /// Whether the failure detector says that the server is alive. It says so after a few messages.
+    /// Whether the failure detector reports the server alive, which takes a few messages.
     pub alive: bool,
-    /// Grows several times a second while the server runs, as fast as gossip brings the news.
+    /// Advances several times per second while the server runs, as fast as gossip propagates it.
     pub heartbeat: u64,
     /// Whether the server has announced that it is leaving.
     pub leaving: bool,
@@ -122,7 +123,7 @@ pub(crate) struct GossipEntry {
 }
 
 impl GossipEntry {
-    /// A member that another server has named. `None` if its id is invalid.
+    /// An entry from another server's member list. `None` if its id is invalid.
     pub(crate) fn told(MemberRecord { id, incarnation, addr }: MemberRecord) -> Option<Self> {
         let (id, incarnation) = (NodeId::new(id).ok()?, Incarnation(incarnation));
         let (has_moved, heartbeat, leaving, facts) = Default::default();
@@ -134,42 +135,42 @@ impl GossipEntry {
     }
 }
 
-/// The most servers that are taken from one list. Gossip finds the rest.
+/// The maximum number of servers taken from one member list. Gossip finds the rest.
 const MAX_NAMED: usize = 1024;
-/// The cluster is calm when no member has changed for this long.
+/// The cluster is stable when no member has changed for this long.
 const CALM_MS: u64 = 5_000;
 /// A cluster with this many other servers is large.
 const LARGE: usize = 10;
-/// The lower limit of [`MemberTable::still_ms`], which is four intervals of gossip.
+/// The lower bound of [`MemberTable::still_ms`], which is otherwise four gossip intervals.
 const STILL_MS: u64 = 4_000;
 
 /// The members, as this server sees them.
 ///
-/// While data comes over its link, a member is live. Otherwise two sources say whether it is gone: its link, and the failure detector of
-/// gossip. If one of them says so, the member is suspect. If both do, it is dead.
+/// A member is live while data arrives over its link. Otherwise two signals indicate failure: the link, and the gossip failure detector.
+/// With one signal, the member is suspect. With both, it is dead. [`MemberEntry::state`] implements these rules.
 ///
-/// * The link says so when it was up and has ended. A link that never came up has no say: then the detector alone decides.
-/// * The detector says so when it took the server for alive and does not any more, or no longer lists it. While the link
-///   works, it is not asked: servers gossip rarely in a calm cluster, and the detector then takes live ones for dead. A link that comes up
-///   resets the detector.
+/// * The link signals failure when it was up and has closed. If no link ever came up, the failure detector alone decides.
+/// * The failure detector signals failure when it stops reporting the server alive, or no longer lists it. It is ignored while the link
+///   works: servers gossip rarely in a stable cluster, and the detector then mistakes live servers for dead. A new link resets the
+///   detector.
 ///
-/// Only the newest known incarnation of an id counts. While it is known from gossip or lists only, and not confirmed by a link or
-/// the detector, the older one stays listed as dead.
+/// Only the newest known incarnation of an id counts. While it is known only from gossip or member lists, and not confirmed by a link or
+/// the failure detector, the older one stays listed as dead.
 ///
 /// [`handle`](Self::handle) makes every change. The other methods that the actor can call are getters.
 ///
-/// Memory: one entry for each id that gossip lists, that has a link, that is a member or that has to be met.
+/// Memory: one entry for each id that is in gossip, has a link, is a member, or takes part in bootstrap.
 pub(crate) struct MemberTable {
     own: LocalNode,
     config: MembersConfig,
-    /// A server whose link has ended is gone if its heartbeat has not grown in gossip for this long. The failure detector needs longer to
-    /// notice that after a calm time, because it is used to rare gossip.
+    /// A server whose link has closed counts as failed once its gossip heartbeat has not advanced for this long. The failure detector would
+    /// take longer after a stable period, because it has adapted to infrequent gossip.
     still_ms: u64,
     servers: BTreeMap<NodeId, MemberEntry>,
     /// Addresses have their own table, because a seed has no id.
     dialer: Dialer,
     conflict: Option<Conflict>,
-    /// The longest time that a server took to send its list of members.
+    /// The longest time that a server took to send its member list.
     slowest_ms: u64,
     rng: StdRng,
     /// The outputs of the current input.
@@ -177,7 +178,7 @@ pub(crate) struct MemberTable {
 }
 
 impl MemberTable {
-    /// An empty list. This server is never in the list itself.
+    /// Creates an empty table. It never contains this server itself.
     pub(crate) fn new(
         own: LocalNode,
         config: MembersConfig,
@@ -190,8 +191,8 @@ impl MemberTable {
         Self { own, config, still_ms, servers, dialer, conflict, slowest_ms, rng, out }
     }
 
-    /// Takes an input, and returns what has to be done, in this order. Events of members come in the order of the ids. A dead server stays
-    /// in the list, unless it has left on purpose.
+    /// Processes an input, and returns the outputs to execute, in order. Membership events are sorted by id. A dead server stays listed,
+    /// unless it left gracefully.
     pub(crate) fn handle(&mut self, input: Input, now: &Now<'_>) -> Vec<Output> {
         match input {
             Input::OwnRun { newest, links_ms } => self.check_rivals(newest, &links_ms, now),
@@ -213,12 +214,12 @@ impl MemberTable {
                 }
                 self.link_down(&run, end, now.ms);
                 if self.own.accepted_ms.is_none() && matches!(error, LinkError::Closed(_)) {
-                    // The other server dialled this one, and refused it. It names the reason, such as a higher incarnation of this server,
-                    // only when it is dialled.
+                    // The other server dialled this one, then refused it. It only gives the reason, such as a higher incarnation of this
+                    // server, when it is dialled.
                     self.must_meet(&run, (now.is_linked)(&run.id), now);
                 }
             }
-            // A link that ended because a newer run came is not reported in another way.
+            // This is the only notification for a link that closed because a newer incarnation appeared.
             Input::Retired(run) if (now.is_linked)(&run.id) => {}
             Input::Retired(run) => self.link_down(&run, None, now.ms),
             Input::Tick => self.settle(now.ms),
@@ -252,8 +253,8 @@ impl MemberTable {
         self.servers.get(id)?.member.as_ref()
     }
 
-    /// Whether all known servers are live members with a link, and have been for a while. False in a small cluster, where gossip and the
-    /// list cost little.
+    /// Whether the cluster is stable: all known servers are live, linked members, and have been for a while. Always false in a small
+    /// cluster, where gossip and the member list are cheap.
     pub(crate) fn are_calm(&self, now_ms: u64) -> bool {
         let is_calm = |member: &Member| {
             member.linked
@@ -266,7 +267,7 @@ impl MemberTable {
             })
     }
 
-    /// Whether the process of a server is known to have ended.
+    /// Whether a server's process is known to have terminated.
     pub(crate) fn has_ended(&self, id: &NodeId) -> bool {
         self.servers.get(id).is_some_and(|server| server.end.is_some())
     }
@@ -286,7 +287,7 @@ impl MemberTable {
         self.servers.get(id).filter(|server| server.incarnation == incarnation).map(|server| server.addr)
     }
 
-    /// The newest known incarnation of this id, confirmed or not. For the own id, that of this process.
+    /// The newest known incarnation of this id, confirmed or not. For the local id, this process's incarnation.
     pub(crate) fn newest(&self, id: &NodeId) -> Option<Incarnation> {
         if *id == self.own.id {
             return Some(self.own.incarnation);
@@ -298,7 +299,7 @@ impl MemberTable {
         &self.dialer
     }
 
-    /// Updates the list of members, and forgets the servers of which nothing is known any more.
+    /// Recomputes every member's state, and drops the entries that are no longer needed.
     fn settle(&mut self, now_ms: u64) {
         self.servers.retain(|id, server| {
             server.settle(id, now_ms, self.still_ms, &self.config, &mut self.out);
@@ -333,7 +334,7 @@ impl MemberTable {
         let mut newest: BTreeMap<&NodeId, &GossipEntry> = BTreeMap::new();
         for said in view {
             if said.id == self.own.id {
-                // Gossip lists an earlier run of this server for a while after its end. That is no conflict.
+                // Gossip lists an earlier incarnation of this server for a while after it has terminated. That is not a conflict.
                 if said.alive {
                     self.own_run(said.incarnation, Some(said.addr));
                 }
@@ -355,16 +356,16 @@ impl MemberTable {
         for said in newest.into_values() {
             if let Some(server) = self.server(&said.run(), now_ms) {
                 if !server.in_gossip && server.member.is_none() && server.link != LinkSignal::Up {
-                    // It may have been named long ago. The time to reach it begins now.
+                    // It may have appeared in a member list long ago. The time allowed to reach it starts now.
                     server.link = LinkSignal::Never { since_ms: now_ms };
                 }
                 server.in_gossip = true;
                 (server.leaving, server.facts) = (said.leaving, said.facts);
-                // While the link is up, gossip knows the address better only if it has changed since.
+                // While the link is up, the gossiped address only wins if the server has moved.
                 if server.link != LinkSignal::Up || said.has_moved {
                     server.addr = said.addr;
                 }
-                // A list for an emitter has no heartbeats.
+                // The member list sent to an emitter has no heartbeats.
                 if said.heartbeat == 0 || said.heartbeat > server.heartbeat.0 {
                     server.heartbeat = (said.heartbeat, now_ms);
                 }
@@ -391,7 +392,7 @@ impl MemberTable {
         now_ms: u64,
     ) -> Option<&mut MemberEntry> {
         let new = || MemberEntry::new(incarnation, addr, now_ms);
-        // Nobody dials an emitter, and the address may be a seed that has refused it for long.
+        // Emitters are never dialled, and the address may be a seed that is in backoff after a long series of refusals.
         if self.own.is_emitter && self.servers.get(id).is_none_or(|known| known.incarnation < incarnation) {
             self.dialer.start_anew(addr);
         }

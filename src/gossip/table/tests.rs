@@ -1,4 +1,4 @@
-//! Tests of single rules, then random histories that are compared with a model.
+//! Tests of individual rules, then random histories that are checked against a model.
 
 use std::collections::HashMap;
 
@@ -47,7 +47,7 @@ fn link_down(run: Instance, end: Option<End>) -> Input {
     Input::LinkDown { run, error, was_useful: true, has_crashed: end == Some(End::Crash) }
 }
 
-/// What has changed, as text.
+/// The events that an input causes, as text.
 fn take(servers: &mut MemberTable, input: Input, now_ms: u64) -> Vec<String> {
     let words = |event| match event {
         Event::MemberJoined { id, incarnation, addr } => {
@@ -109,7 +109,7 @@ fn who_is_quiet_is_suspected_until_it_is_heard_or_lost() {
     };
     hear(&mut servers, &[said("a", 1, 1, true)], 0);
     up(&mut servers, "a", 1, 1, 0);
-    assert_eq!(quiet(&mut servers, 2, true), 0, "another run");
+    assert_eq!(quiet(&mut servers, 2, true), 0, "another incarnation");
     assert_eq!((quiet(&mut servers, 1, true), state(&servers, "a")), (1, Some(Suspect)));
     assert_eq!(quiet(&mut servers, 1, true), 0, "known");
     // The detector changes nothing, because the link may work again.
@@ -203,7 +203,7 @@ fn the_dead_are_forgotten_and_may_come_back() {
     assert_eq!(tick(&mut servers, 100 + LINGER - 1), NOTHING);
     assert_eq!(tick(&mut servers, 100 + LINGER), ["a@1 left"]);
     assert_eq!(hear(&mut servers, &[said("a", 1, 1, false)], LINGER + 200), NOTHING);
-    assert!(dialled(&servers).is_empty(), "a mere rumour of one forgotten");
+    assert!(dialled(&servers).is_empty(), "a removed member that only gossip lists is not dialled");
     assert_eq!(hear(&mut servers, &[said("a", 1, 1, true)], LINGER + 300), ["a@1 joined at 1"]);
     assert_eq!(dialled(&servers), ["a@1"]);
 }
@@ -247,7 +247,7 @@ fn leaving_wins_until_dead() {
     assert_eq!(state(&servers, "a"), Some(Leaving));
     assert_eq!(down(&mut servers, "a", 1, 2), NOTHING);
     let changes = hear(&mut servers, &leaving(false), 3);
-    assert_eq!(changes, ["a@1 dead", "a@1 left"], "who left on purpose is not waited for");
+    assert_eq!(changes, ["a@1 dead", "a@1 left"], "a server that left gracefully is removed at once");
     assert!(dialled(&servers).is_empty());
 }
 
@@ -298,7 +298,7 @@ fn the_newest_incarnation_replaces_the_older_ones() {
     hear(&mut servers, &[with(7, said("a", 3, 4, true))], 4);
     let changes = hear(&mut servers, &[with(1, said("a", 4, 5, false)), said("a", 3, 4, true)], 5);
     assert_eq!(changes, ["a@3 dead"]);
-    assert_eq!(servers.get(&id("a")).unwrap().facts.clients, 7, "those of its own");
+    assert_eq!(servers.get(&id("a")).unwrap().facts.clients, 7, "it keeps its own counts");
     assert_eq!(dialled(&servers), ["a@4"]);
     assert_eq!(down(&mut servers, "a", 3, 6), NOTHING);
     assert_eq!(up(&mut servers, "a", 4, 5, 7), ["a@4 restarted at 5"]);
@@ -524,7 +524,7 @@ fn check(
 ) {
     let listed = servers.get(id);
     let dialled = servers.to_dial(now_ms, 0).into_iter().find(|(who, _)| *who == id);
-    // No event says the state of a new member.
+    // No event reports the state of a new member.
     let state = |member: &Member| list.get(id).and_then(|(_, state)| *state).unwrap_or(member.state);
     let told = listed.map(|member| (member.incarnation, state(member)));
     assert_eq!(listed.map(|member| (member.incarnation, member.state)), told, "{id} after part {which}");

@@ -1,6 +1,6 @@
-//! The servers to which this one should have a working link, and has none (pure).
+//! Lists the servers that should have a working link to this one but do not, for the cluster report (pure).
 //!
-//! The list of members forgets a silent server after a minute. A split can last longer, so the addresses of the dialer count, too.
+//! The member list drops a silent server after a minute. A network partition can last longer, so the dialer's addresses count too.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -13,24 +13,24 @@ use crate::gossip::discovery::Seed;
 use crate::gossip::table::dialer::Vacancy;
 use crate::peers::LinkError;
 
-/// How long a server that has fallen silent is expected back, if no seed lists its address. It may have been switched off for good.
+/// How long a silent server is expected back if no seed lists its address. It may have been shut down permanently.
 const EXPECTED_MS: u64 = 15 * 60_000;
-/// How long an address from the DNS may fail before it counts. The DNS can list that of a pod for 30 s after its end.
+/// How long an address from DNS may fail before it is reported. DNS can list a pod's address for 30 s after the pod has terminated.
 const STALE_SEED_MS: u64 = 45_000;
 
 /// Why a server has no working link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Absence {
-    /// The server is new, and its first link is being made.
+    /// The server is new, and its first link is being established.
     Connecting,
-    /// It has announced that it leaves.
+    /// It has announced that it is leaving.
     Leaving,
-    /// Its process has ended, or the seeds have dropped its address.
+    /// Its process has terminated, or the seeds no longer list its address.
     Ended,
     /// Nothing arrives over its link.
     Silent,
-    /// It may still run. Values of later versions are read as this one.
+    /// It may still be running. Unknown values from later versions deserialize as this variant.
     #[serde(other)]
     Down,
 }
@@ -43,7 +43,7 @@ pub(crate) struct Unlinked {
     pub(crate) absence: Absence,
     /// How long this has lasted.
     pub(crate) age_ms: u64,
-    /// Why the last dial has failed.
+    /// Why the last dial failed.
     pub(crate) error: Option<String>,
 }
 
@@ -95,7 +95,7 @@ impl MemberTable {
                     unlinked.push(entry(Some(id), *addr, Absence::Down, down_ms, Some(vacancy)));
                 }
                 (None, Some((LinkError::Duplicate, _))) => {}
-                // Perhaps an unused port of a range, whose refusal is filtered. The servers on that machine know better.
+                // Possibly an unused port in a range, whose ICMP error is filtered. The servers on that machine can judge better.
                 (None, Some((LinkError::Lost(_), _))) if is_reachable(addr.ip()) => {}
                 (None, Some((_, since_ms)))
                     if is_fixed(addr) || is_seed && now_ms >= since_ms + STALE_SEED_MS =>

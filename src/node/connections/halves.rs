@@ -1,4 +1,4 @@
-//! The two halves of a connection: reading ends when the server closes it, and writing when its client reads nothing.
+//! The two halves of a tracked connection. Reads return EOF once the server closes it, and writes fail once its client has stalled.
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -14,13 +14,13 @@ use super::Connections;
 use crate::engine::backlog::Backlog;
 use crate::engine::forwarding::Stream;
 
-/// The timeout consists of this many parts. A part does not count if this process was paused in it.
+/// The write timeout is measured in this many periods. A period in which this process stalled does not count.
 const PARTS: u32 = 4;
 
-/// A tracked connection. Reading from it ends when [`Connections`] closes it.
+/// A tracked connection. Reads return EOF once [`Connections`] closes it.
 pub type Connection<I> = Join<Reader<I>, Writer<I>>;
 
-/// Reading ends when the sender of `closing` is dropped.
+/// Reads return EOF once the sender of `closing` is dropped.
 pub(super) fn split<I: AsyncRead + AsyncWrite>(
     io: Either<I, Stream>,
     closing: oneshot::Receiver<()>,
@@ -43,7 +43,7 @@ pub(super) fn split<I: AsyncRead + AsyncWrite>(
 /// The reading half of a connection.
 #[derive(Debug)]
 pub struct Reader<I> {
-    /// A connection that was accepted here, or a stream from a server that passes requests on.
+    /// A locally accepted connection, or a stream forwarded by another server.
     io: ReadHalf<Either<I, Stream>>,
     /// `None` when the connection is closed.
     closing: Option<oneshot::Receiver<()>>,
@@ -72,27 +72,27 @@ impl<I: AsyncRead> AsyncRead for Reader<I> {
     }
 }
 
-/// The writing half of a connection. Writing fails when the client reads nothing for too long.
+/// The writing half of a connection. Writes fail when the client stalls, that is, reads nothing for the write timeout.
 ///
-/// A timer measures this, because no socket option works on every system and for connections with TLS.
+/// A timer measures this, because no socket option works on every platform and with TLS.
 #[derive(Debug)]
 pub struct Writer<I> {
     io: WriteHalf<Either<I, Stream>>,
-    /// While the client reads nothing: a timer for the current part of the timeout, and how many parts are over.
+    /// While the client is stalled: the timer for the current period of the timeout, and the number of elapsed periods.
     waiting: Option<(Pin<Box<Sleep>>, u32)>,
     /// Whether a call has failed.
     is_over: bool,
-    /// The session, if this connection is its WebSocket.
+    /// The session's backlog, if this connection is its WebSocket.
     backlog: Option<Arc<Backlog>>,
     number: u64,
     connections: Connections,
 }
 
 impl<I: AsyncWrite> Writer<I> {
-    /// Passes a call on to the connection. Fails when the client has read nothing for too long.
+    /// Delegates a call to the connection. Fails when the client has stalled for the write timeout.
     ///
-    /// After an error, calls succeed with the result `discarded`, and their bytes are thrown away. engineioxide goes on writing all
-    /// messages that wait for the client, and would otherwise keep them in memory.
+    /// After an error, calls succeed with the result `discarded` and drop their bytes. engineioxide keeps writing the client's whole
+    /// backlog, and would otherwise hold it in memory.
     fn call<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -135,7 +135,7 @@ impl<I: AsyncWrite> Writer<I> {
         Poll::Pending
     }
 
-    /// Credits written bytes to the backlog of the session. `start` is the beginning of what was to be written.
+    /// Credits written bytes to the session's backlog. `start` is the beginning of the buffer being written.
     fn credit(&mut self, start: &[u8], written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         match (&self.backlog, &written) {
             (Some(backlog), Poll::Ready(Ok(bytes))) => backlog.credit(*bytes),

@@ -1,4 +1,4 @@
-//! Accepts the connections of clients, and the detours from other servers.
+//! A listener that accepts client connections, and connections forwarded by other servers.
 
 use std::any::Any;
 use std::io;
@@ -14,8 +14,8 @@ use tokio_util::either::Either;
 use super::{Connection, Connections};
 use crate::engine::forwarding::Stream;
 
-/// When a connection has been idle for this time, the system asks whether the device of the client is still there, and then again and
-/// again. It ends the connection after some minutes without an answer.
+/// TCP keepalive: once a connection has been idle for this time, the operating system probes the client periodically. It closes the
+/// connection after a few minutes without a response.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
 
@@ -24,7 +24,7 @@ const KEEPALIVE: TcpKeepalive =
 pub struct Tracked<L> {
     /// `None` when it is closed.
     listener: Option<L>,
-    /// Connections that other servers pass on, with the addresses of the clients.
+    /// Connections forwarded by other servers, with the client addresses.
     detours: Option<mpsc::Receiver<(Stream, SocketAddr)>>,
     closed: watch::Receiver<bool>,
     is_displaced: Option<watch::Receiver<bool>>,
@@ -65,7 +65,7 @@ impl<L: Listener> Listener for Tracked<L> {
                 Some((io, addr)) = async { Some(listener.as_mut()?.accept().await) } => {
                     if let Some(tcp) = (&io as &dyn Any).downcast_ref::<TcpStream>() {
                         let socket = SockRef::from(tcp);
-                        // It may have settings of the user. Setting it fails if the connection has ended already.
+                        // Keep the user's own keepalive settings. The call fails if the connection is already closed.
                         if matches!(socket.keepalive(), Ok(false)) {
                             let _ = socket.set_tcp_keepalive(&KEEPALIVE);
                         }
@@ -74,7 +74,7 @@ impl<L: Listener> Listener for Tracked<L> {
                 }
                 Some((mut stream, client)) = async { detours.as_mut()?.recv().await } => {
                     stream.is_served = true;
-                    // If the listener has another type of address, its own address is used.
+                    // If the listener has a different address type, its local address is used.
                     let addr = (Box::new(client) as Box<dyn Any>).downcast::<L::Addr>();
                     if let Some(addr) = addr.map(|addr| *addr).ok().or_else(|| self.local_addr().ok()) {
                         return (self.connections.track(Either::Right(stream)), addr);

@@ -1,5 +1,5 @@
-//! Connections of clients for servers on axum, with or without Socket.IO. A connection ends when its client stops reading, and all
-//! connections can be closed in slices when the server leaves.
+//! Tracks client connections for axum servers, with or without Socket.IO. A connection is closed when its client stalls, and all
+//! connections can be drained in batches when the server leaves.
 //!
 //! ```no_run
 //! # async fn doc(node: roomcast::Node, app: axum::Router) -> std::io::Result<()> {
@@ -17,11 +17,11 @@
 //! # }
 //! ```
 //!
-//! A client that stops reading can keep its TCP connection open. Its Socket.IO server then waits for ever to write to it, and keeps
-//! all messages for it. Here such a connection ends after [20 s](Connections::write_timeout).
+//! A client that stops reading can keep its TCP connection open. Its Socket.IO server then waits forever to write to it, and retains its
+//! whole backlog. This module closes such a connection after [20 s](Connections::write_timeout).
 //!
-//! For the client, a connection that is closed here looks like a network error, so it reconnects by itself. The official Socket.IO
-//! client does so after a `transport close`, but not after a disconnection by the server (`io server disconnect`).
+//! To the client, a connection closed by this module looks like a network error, so it reconnects automatically. The official Socket.IO
+//! client reconnects after a `transport close`, but not after a server-side disconnect (`io server disconnect`).
 
 mod halves;
 mod listener;
@@ -47,11 +47,11 @@ use crate::engine::router::counters::Warning;
 use crate::node::Node;
 use crate::peers::peer::count;
 
-/// How long a client may read nothing. socketioxide waits as long for the answer to a ping.
+/// How long a client may stall. Equals socketioxide's ping timeout.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
-/// In a shorter time, the process could not tell a client that reads nothing from a pause of its own.
+/// With a shorter timeout, the process could not distinguish a stalled client from a stall of its own.
 const LEAST_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long [`Connections::close_in_slices`] waits for the disconnect handlers of the last clients, and how often it looks.
+/// How long [`Connections::close_in_slices`] waits for the last clients' disconnect handlers, and how often it polls.
 const HANDLERS_TIME: Duration = Duration::from_secs(1);
 const LOOK_PAUSE: Duration = Duration::from_millis(5);
 
@@ -64,9 +64,9 @@ pub struct Connections {
     write_timeout: Duration,
     /// For the metrics.
     router: Weak<Router>,
-    /// Receives the connections that other servers pass on.
+    /// The source of forwarded connections.
     detours: Weak<Forwarder>,
-    /// Has the backlogs of the clients, and says when this server is displaced.
+    /// Holds the client backlogs, and signals when a newer process displaces this server.
     engine: Weak<Engine>,
 }
 
@@ -75,7 +75,7 @@ pub struct Connections {
 struct Open {
     next: u64,
     closers: BTreeMap<u64, oneshot::Sender<()>>,
-    /// How many connections ended because their clients read nothing, since the last warning about them.
+    /// How many stalled connections were closed since the last warning.
     stuck: u64,
     warning: Warning,
 }
@@ -94,13 +94,13 @@ impl Default for Connections {
 }
 
 impl Connections {
-    /// Starts without connections. Clients that read nothing are in the log, but in no metric.
+    /// Creates an empty tracker. Stalled clients are logged, but not counted in any metric.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Starts without connections. Clients that read nothing are in the log, and in the metric `roomcast_stuck_clients_total` of
-    /// `node`. The connections also end if a newer process takes the id of `node`, and with [`any_server`](crate::any_server) at
+    /// Creates an empty tracker for `node`. Stalled clients are logged, and counted in its `roomcast_stuck_clients_total` metric.
+    /// Connections are also closed if a newer process takes the node's id and, with [`any_server`](crate::any_server), when backlogs reach
     /// [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
     pub fn of(node: &Node) -> Self {
         let (router, detours) = (&node.engine().router, node.detours());
@@ -112,26 +112,25 @@ impl Connections {
         }
     }
 
-    /// How long a client may read nothing of what is written to it. Then its connection ends, and the memory of its messages
-    /// becomes free. Default is 20 s, like the `ping_timeout` of socketioxide: change both together. At least 100 ms.
+    /// How long a client may stall, that is, read none of the pending data. Its connection is then closed, which frees its backlog. Default
+    /// is 20 s, like socketioxide's `ping_timeout`: change both together. The minimum is 100 ms.
     ///
-    /// The value applies to listeners that are made afterwards. A client that reads slowly keeps its connection.
+    /// The value applies to listeners created afterwards. A client that reads slowly keeps its connection.
     ///
-    /// It applies to every connection of the listener, not only to Socket.IO: a download also ends if its user pauses it for
-    /// longer. If the app has downloads, set a longer time, or serve them on a listener without `Connections`. Clients
-    /// that stop reading then use memory for longer.
+    /// It applies to every connection of the listener, not only to Socket.IO: a download is also aborted if its user pauses it for longer.
+    /// If the app serves downloads, raise the timeout or serve them on a listener without `Connections`. Stalled clients then hold memory
+    /// for longer.
     pub fn write_timeout(self, write_timeout: Duration) -> Self {
         Self { write_timeout: write_timeout.max(LEAST_TIMEOUT), ..self }
     }
 
-    /// A listener whose connections are tracked here. Cost: about 270 bytes for each connection.
+    /// Wraps a listener so that its connections are tracked. Cost: about 270 bytes per connection.
     ///
-    /// If the app uses `ConnectInfo`, add `.tap_io(|_| {})` of `axum::serve::ListenerExt`: axum knows the addresses of its own listeners
-    /// only.
+    /// If the app uses `ConnectInfo`, add `.tap_io(|_| {})` from `axum::serve::ListenerExt`: axum only knows the addresses of its own
+    /// listener types.
     ///
-    /// After [`of`](Self::of), the first listener in use also returns connections that other servers [pass on](crate::any_server).
-    /// For each of them, the `accept` of `listener` is cancelled and called again, so a listener with TLS should do its handshakes
-    /// in tasks.
+    /// With [`of`](Self::of), the first listener in use also yields the connections that other servers [forward](crate::any_server). Each
+    /// of them cancels and restarts the inner listener's `accept`, so a TLS listener should run its handshakes in separate tasks.
     pub fn listener<L: Listener>(&self, listener: L) -> Tracked<L> {
         Tracked::new(listener, self)
     }
@@ -141,15 +140,15 @@ impl Connections {
         self.open.lock().closers.len()
     }
 
-    /// Closes the listeners. Open connections stay, and the system refuses new ones. Requests for sessions of this server that come
-    /// through other servers are accepted until [`Node::drain`].
+    /// Closes the listeners. Open connections stay, and the operating system refuses new ones. Forwarded requests for this server's
+    /// sessions are accepted until [`Node::drain`].
     pub fn stop_accepting(&self) {
         self.closed.send_replace(true);
     }
 
     /// Closes up to `count` connections, the oldest first. Returns how many.
     ///
-    /// What was written to a connection is still sent. Messages that wait in a server above it are not.
+    /// Data already written to a connection is still sent. Messages still queued in the server above it are not.
     pub fn close(&self, count: usize) -> usize {
         let mut open = self.open.lock();
         let count = count.min(open.closers.len());
@@ -159,17 +158,19 @@ impl Connections {
         closers.len()
     }
 
-    /// Closes all connections in slices, as [`Config::drain`](crate::Config::drain) says. Connections that were opened meanwhile
-    /// are closed at the end. Then it waits until the disconnect handlers of the clients have ended, but for at most a second.
+    /// Drains all connections in batches, according to [`Config::drain`](crate::Config::drain). Connections opened in the meantime are
+    /// closed last. Then waits up to a second for the clients' disconnect handlers to finish.
     ///
-    /// With [`any_server`](crate::any_server), it first waits for up to a second until clients of other servers have changed to
-    /// their WebSockets.
+    /// With [`any_server`](crate::any_server), it first waits up to a second for clients of other servers to finish their WebSocket
+    /// upgrades.
+    #[doc(alias = "drain")]
+    #[doc(alias = "batch")]
     pub async fn close_in_slices(&self, node: &Node) {
         node.detours().upgrades.end().await;
         let mut slices = node.client_slices(self.count());
         while let Some(slice) = slices.next().await {
             let clients = self.close(slice);
-            tracing::info!(node = %node.id(), clients, left = self.count(), "closed a slice of clients");
+            tracing::info!(node = %node.id(), clients, left = self.count(), "closed a batch of clients");
         }
         self.close(usize::MAX);
         // A client that used long-polling stays in its rooms until a ping is due.
@@ -191,7 +192,7 @@ impl Connections {
         halves::split(io, closing, number, self)
     }
 
-    /// Closes a connection whose client reads nothing.
+    /// Closes a stalled client's connection.
     fn give_up(&self, number: u64) {
         let mut open = self.open.lock();
         // Dropping the closer wakes the reader, which then ends.
@@ -210,7 +211,7 @@ impl Connections {
                 node,
                 clients,
                 seconds,
-                "closed connections of clients that read nothing for too long"
+                "closed connections of stalled clients that read nothing for too long"
             );
         }
     }
@@ -274,7 +275,7 @@ mod tests {
             };
             tokio::join!(slow, async { far.write_all(b"!").await.unwrap() });
         }
-        // This process is paused for a minute, not the client.
+        // This process stalls for a minute, not the client.
         {
             let mut write = pin!(far.write_all(b"?"));
             assert!(timeout(WRITE_TIMEOUT / 2, &mut write).await.is_err());
@@ -285,7 +286,7 @@ mod tests {
         assert_eq!(far.write_all(b"more").await.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert!(since.elapsed() <= WRITE_TIMEOUT, "{:?}", since.elapsed());
 
-        assert_eq!(far.read(&mut [0; 8]).await.unwrap(), 0, "whoever reads hears of it");
+        assert_eq!(far.read(&mut [0; 8]).await.unwrap(), 0, "the reader sees EOF");
         far.write_all(b"what waits in a queue above").await.unwrap();
         assert_eq!(connections.count(), 0);
         assert_eq!(engine.router.counters.stuck_clients.load(Ordering::Relaxed), 1);

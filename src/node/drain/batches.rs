@@ -1,4 +1,4 @@
-//! Closes the clients of a server that leaves in slices, so that they do not all reconnect to the other servers at once.
+//! Schedules the batches in which a leaving server closes its clients, so that they do not all reconnect to the other servers at once.
 
 use std::time::Duration;
 
@@ -6,13 +6,15 @@ use tokio::time::sleep;
 
 use crate::node::config::DrainConfig;
 
-/// Says how many clients to close, and when: see [`Node::client_slices`](crate::Node::client_slices).
+/// A drain schedule: how many clients to close, and when. See [`Node::client_slices`](crate::Node::client_slices).
+#[doc(alias = "batch")]
+#[doc(alias = "drain")]
 #[derive(Debug)]
 pub struct ClientSlices {
     left: usize,
     size: usize,
     interval: Duration,
-    /// The time until the next slice.
+    /// The delay before the next batch.
     pause: Duration,
 }
 
@@ -24,8 +26,8 @@ impl ClientSlices {
         Self { left: clients, size, interval: config.interval, pause: Duration::ZERO }
     }
 
-    /// Waits until the next slice is due, and returns how many clients to close. `None` when all are closed. The first slice is due
-    /// at once. If the future is dropped, the next call waits for the whole interval again.
+    /// Waits until the next batch is due, and returns how many clients to close. `None` when all are closed. The first batch is due
+    /// immediately. If the future is dropped, the next call waits for the whole interval again.
     pub async fn next(&mut self) -> Option<usize> {
         if self.left == 0 {
             return None;
@@ -58,7 +60,7 @@ mod tests {
         let config = DrainConfig::default();
         assert_eq!(slices(&config, 0).await, [0; 0]);
         assert_eq!(slices(&config, 120).await, [50, 50, 20]);
-        // 75 slices every 200 ms fit into 15 s.
+        // 75 batches, one every 200 ms, fit into 15 s.
         assert_eq!(slices(&config, 15_000).await, [200; 75]);
         let none = DrainConfig { clients_per_slice: 0, interval: Duration::ZERO, ..config.clone() };
         assert_eq!(slices(&none, 3).await, [1, 1, 1], "without a pause there is time for all");

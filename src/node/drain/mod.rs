@@ -1,4 +1,6 @@
-//! How a server leaves without losing messages.
+//! Graceful shutdown: drains the peer queues before the links close.
+//!
+//! Invariant: a queued message is either received by its peer or reported as a gap.
 
 pub(crate) mod batches;
 
@@ -14,20 +16,20 @@ use crate::gossip::actor::Stage;
 use crate::peers::close::CloseCode;
 use crate::peers::peer::{LinkState, Peer};
 
-/// After a Socket.IO server has closed, its disconnect handlers have this time to emit.
+/// How long disconnect handlers may still emit after a Socket.IO server has closed.
 const LAST_WORDS_TIME: Duration = Duration::from_millis(100);
-/// How long it may take to close the links in order, when everything was received.
+/// The time allowed for closing the links gracefully once all messages are received.
 const CLOSING_TIME: Duration = Duration::from_millis(500);
 
 impl Node {
-    /// Leaves the cluster without losing messages. Announces it ([`leave`](Self::leave)), hands the replay log over to another server, waits until the other servers have received
-    /// everything (at most [`Config::drain_timeout`](crate::Config::drain_timeout)), and closes the links. Close your clients before.
-    /// Afterwards call [`stop`](Self::stop) or drop the server.
+    /// Leaves the cluster without losing messages. Announces the departure ([`leave`](Self::leave)), hands the replay log over to another
+    /// server, waits until the other servers have received all messages (at most [`Config::drain_timeout`](crate::Config::drain_timeout)),
+    /// and closes the links. Close your clients first. Afterwards, call [`stop`](Self::stop) or drop the server.
     ///
-    /// What a server has not received in this time is lost, and [reported](crate::Event::Gap).
+    /// Messages that a server has not received by then are lost, and [reported](crate::Event::Gap).
     pub async fn drain(&self) {
         self.leave();
-        // A second call waits for the first one. If the first one was cancelled, the second one goes on.
+        // A second call waits for the first, and takes over if the first was cancelled.
         let mut has_drained = self.inner.has_drained.lock().await;
         if *has_drained || *self.inner.stage.borrow() == Stage::Stopped {
             return;
@@ -36,10 +38,10 @@ impl Node {
         if let Some(closed) = closed {
             sleep_until(closed + LAST_WORDS_TIME).await;
         }
-        // Other servers stop passing on requests to this one. The clients of these requests connect again, to other servers.
+        // Other servers stop forwarding requests to this one. The affected clients reconnect to other servers.
         self.inner.detours.leave();
         let (engine, limit) = (&self.inner.engine, self.inner.config.drain_timeout);
-        // The other servers have to know which rooms have no clients here any more.
+        // The other servers must learn which rooms no longer have local clients.
         engine.router.rooms.flush();
         let deadline = Instant::now() + limit;
         #[cfg(feature = "events")]
@@ -49,21 +51,21 @@ impl Node {
                 |id: &_| members.iter().any(|it| it.id == *id && it.state == crate::MemberState::Leaving);
             engine.replay.hand_over(is_leaving, deadline - 2 * CLOSING_TIME.min(limit / 5)).await;
         }
-        // A dead server that this one has never reached got nothing and has no clients. But to an emitter, a server that only stands still
-        // seems dead, too.
+        // A dead server that was never reached has received nothing and has no clients. To an emitter, however, a stalled server looks dead
+        // too.
         let is_emitter = self.inner.gossip.is_none();
         let is_owed = |peer: &Arc<Peer>| is_emitter || peer.extensions().is_some() || !peer.is_dead();
         let owed = || -> Vec<(Seq, Arc<Peer>)> {
             engine.router.peers().into_iter().filter(is_owed).map(|peer| (peer.last(), peer)).collect()
         };
-        // Until the next stage, this server still restores lost links. It keeps some time to close the links in order.
+        // Until the next stage, this server still restores lost links. Some time is reserved for closing the links gracefully.
         let restored = deadline - CLOSING_TIME.min(limit / 5);
         for (last, peer) in owed() {
             let _ = timeout_at(restored, peer.confirmed(last)).await;
         }
         #[cfg(feature = "events")]
         if is_emitter {
-            // It may have heard of a new server only with these confirmations.
+            // The emitter may have learned of a new server only along with these acknowledgements.
             engine.replay.report_earlier();
             for (last, peer) in owed() {
                 let _ = timeout_at(restored, peer.confirmed(last)).await;
@@ -73,7 +75,7 @@ impl Node {
         let owed = owed();
         engine.router.rooms.routes.leave(&Pushes::new(&engine.router));
         let peers = engine.router.peers();
-        // A frame that another server has received and not applied yet would be lost with the link.
+        // A frame that a peer has received but not yet applied would be lost with the link.
         for peer in &peers {
             let applied = async {
                 tokio::select! {
@@ -84,11 +86,11 @@ impl Node {
             let _ = timeout_at(deadline, applied).await;
         }
         engine.leave();
-        // All have the same deadline, so waiting for one after the other takes no longer.
+        // All waits share one deadline, so waiting sequentially takes no longer.
         for peer in &peers {
             let _ = timeout_at(deadline, peer.unlinked()).await;
         }
-        // The goodbye acknowledges an emitter's last messages, which it would otherwise take for lost.
+        // The goodbye acknowledges an emitter's last messages, which it would otherwise report as lost.
         let closed = deadline.min(Instant::now() + CLOSING_TIME);
         for emitter in engine.directory.emitters() {
             let _ = timeout_at(closed, emitter.unlinked()).await;

@@ -1,4 +1,4 @@
-//! Makes one report of the answers to a survey (pure).
+//! Assembles the survey responses into one report (pure).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -9,20 +9,20 @@ use super::report::{BrokenLink, ClusterReport, ServerReport};
 use super::summary::{Linked, Phase};
 use crate::gossip::table::Absence;
 
-/// The answers to a survey. They include that of the asker, with its list of linked servers.
+/// The responses to a survey. They include the requester's own, with its list of linked servers.
 pub(super) struct Answers {
     pub(super) asker: String,
     pub(super) by_server: BTreeMap<String, Response>,
 }
 
 impl Answers {
-    /// The servers that have a working link to one that has answered, and that one itself.
+    /// The responding server itself, and the servers with a working link to it.
     fn linked<'a>(&'a self, response: &'a Response) -> &'a [Linked] {
         let of_asker = || self.by_server.get(&self.asker)?.summary.linked.as_deref();
         response.summary.linked.as_deref().or_else(of_asker).unwrap_or_default()
     }
 
-    /// The servers without an answer that are not `asked` through another one yet, each with a server that can relay.
+    /// The servers that have not responded and are not in `asked`, each paired with a server that can relay the query.
     pub(super) fn relays(&self, asked: &BTreeSet<String>) -> Vec<(String, String)> {
         let mut relays: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
         for (id, response) in
@@ -34,7 +34,7 @@ impl Answers {
                 }
             }
         }
-        // In turns, so that no single server relays for half of the cluster.
+        // Round-robin, so that no single server relays for half of the cluster.
         let choose = |(turn, (target, relays)): (usize, (&String, Vec<&String>))| {
             (target.clone(), relays[turn % relays.len()].clone())
         };
@@ -48,7 +48,7 @@ impl Answers {
             for linked in response.summary.linked.iter().flatten() {
                 all.entry(&linked.id).or_default().linked.get_or_insert(linked);
             }
-            // A server that drains has ended its links itself.
+            // A draining server has closed its links itself.
             for unlinked in
                 response.summary.unlinked.iter().filter(|_| response.summary.phase != Phase::Draining)
             {

@@ -1,4 +1,4 @@
-//! What the responses to a survey say about one server, and the state that follows from it (pure).
+//! Collects the survey's evidence about one server, and derives its state (pure).
 
 use super::report::BrokenLink;
 use super::summary::{Linked, Phase, Summary};
@@ -39,19 +39,19 @@ impl State {
         }
     }
 
-    /// Whether the server runs, and should be linked to all others that do.
+    /// Whether the server is running, and should be linked to all other running servers.
     pub(super) fn is_serving(self) -> bool {
         matches!(self, Self::Ready | Self::NotReady | Self::TooOld)
     }
 }
 
-/// All that the answers say about one server.
+/// Everything that the responses report about one server.
 #[derive(Default)]
 pub(super) struct Evidence<'a> {
     pub(super) response: Option<&'a Response>,
-    /// What a server with a working link to it says.
+    /// The report of a server with a working link to it.
     pub(super) linked: Option<&'a Linked>,
-    /// What the servers without one say.
+    /// The reports of the servers without one.
     pub(super) unlinked: Vec<&'a Unlinked>,
 }
 
@@ -62,7 +62,7 @@ impl Evidence<'_> {
             (Some(summary), _) => match summary.phase {
                 Phase::Leaving | Phase::Draining => State::Leaving,
                 _ if summary.not_ready.is_none() => State::Ready,
-                // An asker that has not met all others cannot speak for them.
+                // A requester that is still bootstrapping cannot speak for the other servers.
                 Phase::Starting if !is_asker && summary.metrics.uptime_ms < STARTING_MS => State::Starting,
                 Phase::Starting | Phase::Running => State::NotReady,
             },

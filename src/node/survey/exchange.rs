@@ -1,6 +1,6 @@
-//! Sends, relays and answers the messages of surveys.
+//! Sends, relays and responds to survey messages.
 //!
-//! Invariant: a message is relayed at most once, because only a message that comes from its author is passed on.
+//! Invariant: a message is relayed at most once, because only messages received directly from their origin are relayed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,29 +20,29 @@ use crate::node::Node;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::extensions::Extension;
 
-/// The most messages in each queue: arrived, waiting for the summary, waiting for a stream, and answers. Further ones are dropped and counted,
-/// and the report then lacks an answer. One survey of the largest cluster fits.
+/// The capacity of each queue: incoming messages, queries awaiting the summary, messages awaiting a stream, and responses. Further messages
+/// are dropped and counted, and the report then lacks a response. One survey of the largest cluster fits.
 const MAX_MESSAGES: usize = 1024;
-/// How long a summary serves all askers.
+/// How long a summary is cached for all requesters.
 const SUMMARY_TIME: Duration = Duration::from_millis(250);
 
 /// Sent as JSON.
 #[derive(Serialize, Deserialize)]
 struct Message {
-    /// The number of the survey at the asker.
+    /// The requester's survey number.
     survey: u64,
     from: String,
     to: String,
-    /// In a query: the [`digest`] of the asker.
+    /// In a query: the requester's [`digest`].
     digest: Option<u64>,
-    /// In an answer. A relay does not decode it.
+    /// In a response. A relay does not decode it.
     summary: Option<serde_json::Value>,
 }
 
 type Answer = (String, Response);
 
 pub(super) struct Exchange {
-    /// The number of the last survey of this server, and where its answers go.
+    /// The number of this server's latest survey, and the channel for its responses.
     number: AtomicU64,
     answers: Mutex<Option<mpsc::Sender<Answer>>>,
     /// One permit for each message that may wait for a stream.
@@ -56,7 +56,7 @@ impl Default for Exchange {
     }
 }
 
-/// A survey of this server that takes answers.
+/// A running survey started by this server.
 pub(super) struct Query<'a> {
     exchange: &'a Exchange,
     engine: &'a Arc<Engine>,
@@ -66,7 +66,7 @@ pub(super) struct Query<'a> {
 }
 
 impl Query<'_> {
-    /// Asks the server `to` over the link to `via`.
+    /// Queries the server `to` over the link to `via`.
     pub(super) fn ask(&self, to: &str, via: &str) {
         let (from, to) = (self.engine.router.id.to_string(), to.to_owned());
         let query = Message { survey: self.survey, from, to, digest: Some(self.digest), summary: None };
@@ -80,7 +80,7 @@ impl Query<'_> {
 }
 
 impl Exchange {
-    /// Begins a survey. Answers to earlier ones are ignored from now on.
+    /// Begins a survey. Responses to earlier surveys are ignored from now on.
     pub(super) fn begin<'a>(&'a self, engine: &'a Arc<Engine>, digest: u64) -> Query<'a> {
         let survey = self.number.fetch_add(1, Ordering::Relaxed) + 1;
         let (sender, answers) = mpsc::channel(MAX_MESSAGES);
@@ -104,7 +104,7 @@ impl Exchange {
         });
     }
 
-    /// Relays a message or takes an answer. Returns a query for this server.
+    /// Relays a message or delivers a response. Returns the message if it is a query for this server.
     fn receive(&self, engine: &Arc<Engine>, peer: &Peer, bytes: &[u8]) -> Option<Message> {
         let message: Message = serde_json::from_slice(bytes).inspect_err(|_| count_drop(engine)).ok()?;
         let is_direct = message.from == peer.id.as_str();
@@ -126,7 +126,7 @@ impl Exchange {
 }
 
 impl Node {
-    /// Takes part in the surveys of all servers, until this one stops.
+    /// Serves and relays surveys until this server stops.
     pub(in crate::node) fn serve_surveys(&self) {
         let (sender, mut arrived) = mpsc::channel::<(Arc<Peer>, Bytes)>(MAX_MESSAGES);
         let _ = self.engine().links.surveys.set(sender);
@@ -140,7 +140,7 @@ impl Node {
                 }
             }
         });
-        // A task of its own, because a summary can take a second.
+        // A separate task, because building a summary can take a second.
         let get_node = self.downgrade();
         self.run_until_stopped(async move {
             let mut last: Option<(Instant, Summary)> = None;

@@ -1,7 +1,7 @@
-//! Surveys: one server asks all others for their status, and makes a [`ClusterReport`] of the answers.
+//! Surveys: one server queries all others for their status, and assembles the responses into a [`ClusterReport`].
 //!
-//! The messages bypass the queues of links. So a server with a backlog can answer, and a survey never counts as a lost message. A server without a
-//! direct link is asked through one that has a link to it.
+//! Survey messages bypass the peer queues, so a server with a backlog can respond, and a survey never counts as a lost message. A server
+//! without a direct link is queried through a relay that has a link to it.
 
 mod assemble;
 mod evidence;
@@ -27,18 +27,19 @@ use super::Node;
 use super::start::wall_clock;
 use crate::base::tasks;
 
-/// How long a report is used again.
+/// How long a report is cached.
 const CACHE_TIME: Duration = Duration::from_secs(1);
-/// While a survey runs, further callers get the last report if it is younger than this. So they hold no connections of the status port.
+/// While a survey runs, further callers get the cached report if it is younger than this, so that they do not tie up status port
+/// connections.
 const STALE_TIME: Duration = Duration::from_secs(5);
-/// How long a server may take before it is asked through another one, too.
+/// How long to wait for a direct response before also querying through a relay.
 const DIRECT_TIME: Duration = Duration::from_millis(1_250);
-/// How long a survey waits for answers.
+/// How long a survey waits for responses.
 const SURVEY_TIME: Duration = Duration::from_millis(2_500);
-/// A problem of two reports that are less than this apart is taken for one problem.
+/// A problem that appears in two reports less than this far apart counts as ongoing.
 const CONTINUED_MS: u64 = 30_000;
 
-/// The state of the surveys of one server.
+/// One server's survey state.
 #[derive(Default)]
 pub(crate) struct Surveys {
     exchange: Exchange,
@@ -55,8 +56,8 @@ impl Surveys {
 }
 
 impl ClusterReport {
-    /// Asks all servers for their status. Takes one round trip, or up to 2.5 s while a server is silent. The result is used again for 1 s, so any
-    /// number of callers cause at most one survey a second. Cancel safe.
+    /// Queries all servers for their status. Takes one round trip, or up to 2.5 s while a server is unresponsive. The result is cached for
+    /// 1 s, so any number of callers cause at most one survey per second. Cancel safe.
     pub async fn collect(node: &Node) -> Arc<Self> {
         let surveys = &node.inner.surveys;
         loop {
@@ -65,7 +66,7 @@ impl ClusterReport {
                 return report;
             }
             if let Ok(running) = running {
-                // In a task, because callers that give up would otherwise begin one survey after the other.
+                // In a task, because cancelled callers would otherwise start one survey after another.
                 let node = node.clone();
                 tasks::spawn(async move {
                     node.renew_report().await;

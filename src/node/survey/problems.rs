@@ -1,4 +1,4 @@
-//! Finds the problems of a cluster in the answers to a survey, and words them (pure).
+//! Derives the cluster's problems from the survey responses, and formats their messages (pure).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -9,9 +9,9 @@ use super::summary::{Phase, Summary};
 
 /// A frame that has waited this long on a working link is a problem.
 const BACKLOG_MS: u64 = 5_000;
-/// So is memory for messages that is this full, in percent.
+/// Message memory usage at or above this percentage is a problem.
 const FULL_PERCENT: u64 = 80;
-/// The most names in a sentence.
+/// The maximum number of names in a message.
 const MAX_NAMES: usize = 5;
 
 type Servers<'a> = BTreeMap<&'a str, Server<'a>>;
@@ -61,7 +61,7 @@ pub(super) fn find(asker: &str, servers: &Servers<'_>, now_ms: u64) -> Vec<Probl
     found.problems
 }
 
-/// Gives a problem that goes on the beginning that it had `before`. Some beginnings are only known from watching.
+/// Carries each ongoing problem's start time over from `before`. Some start times are only known from earlier reports.
 pub(super) fn keep_beginnings(problems: &mut [Problem], before: &[Problem]) {
     for problem in problems {
         if let Some(same) = before.iter().find(|it| it.kind == problem.kind && it.servers == problem.servers)
@@ -73,7 +73,7 @@ pub(super) fn keep_beginnings(problems: &mut [Problem], before: &[Problem]) {
 
 fn unreachable(servers: &Servers<'_>, found: &mut Found) {
     let cut_off = in_state(servers, |state| state == State::Unreachable);
-    // The last server that lost its link to one of them marks the beginning for that one.
+    // A server became unreachable when the last link to it was lost.
     let age_ms = |id: &&str| servers[id].evidence.unlinked.iter().map(|it| it.age_ms).min();
     if let Some(age_ms) = cut_off.iter().filter_map(age_ms).max() {
         let here = in_state(servers, |state| state.is_serving() || state == State::Starting);
@@ -86,7 +86,7 @@ fn unreachable(servers: &Servers<'_>, found: &mut Found) {
     }
 }
 
-/// Each broken link is in one problem. The server with the most of them comes first, because it is the likely cause.
+/// Each broken link appears in one problem. The server with the most broken links comes first, because it is the likely cause.
 fn links_down(servers: &Servers<'_>, found: &mut Found) {
     let mut broken: BTreeMap<&str, BTreeMap<&str, u64>> = BTreeMap::new();
     for (id, server) in servers.iter().filter(|(_, server)| server.state.is_serving()) {
@@ -126,7 +126,7 @@ fn no_answer(servers: &Servers<'_>, found: &mut Found) {
     }
 }
 
-/// Seeds behind which another part of the cluster may be.
+/// Reports seeds that may lead to another partition of the cluster.
 fn seeds(answered: &[(&str, &Summary)], found: &mut Found) {
     let known: BTreeSet<SocketAddr> = answered.iter().map(|(_, summary)| summary.address).collect();
     let (mut ids, mut addresses, mut oldest) = (BTreeSet::new(), BTreeSet::new(), None);

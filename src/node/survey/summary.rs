@@ -1,4 +1,4 @@
-//! What one server says about itself in a survey.
+//! The summary: one server's own status, sent in response to a survey.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::gossip::table::Unlinked;
 use crate::node::Node;
 use crate::quic::wire::extensions::Extension;
 
-/// A part of this server that does not answer within this time counts as blocked.
+/// A component that does not respond within this time counts as blocked.
 const BLOCKED_TIME: Duration = Duration::from_secs(1);
 
 /// Sent as JSON, so later versions can add fields.
@@ -29,25 +29,25 @@ pub(super) struct Summary {
     pub(super) clients: u64,
     pub(super) rooms: u64,
     pub(super) metrics: ServerMetrics,
-    /// The frames that it has lost recently, and how many milliseconds ago that began.
+    /// The number of recently lost frames, and how many milliseconds ago the losses began.
     pub(super) losses: Option<(u64, u64)>,
     /// The same for dropped messages.
     pub(super) drops: Option<(u64, u64)>,
     /// The linked server with the oldest unacknowledged frame, and its age in milliseconds.
     pub(super) slowest: Option<(String, u64)>,
     pub(super) unlinked: Vec<Unlinked>,
-    /// The server itself, and those with a working link. Left out if they are the same as those of the asker, so that a survey of a healthy
-    /// cluster has a linear size.
+    /// The server itself, and the servers with a working link to it. Omitted if equal to the requester's list, so that a healthy cluster's
+    /// survey has linear size.
     pub(super) linked: Option<Vec<Linked>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Phase {
-    /// It has not met all other servers yet.
+    /// Bootstrap is not complete.
     Starting,
     Leaving,
-    /// It ends its links.
+    /// It is closing its links.
     Draining,
     #[serde(other)]
     Running,
@@ -68,13 +68,13 @@ pub(super) struct Linked {
     pub(super) rooms: u64,
 }
 
-/// A hash of the names of these servers, in any order.
+/// An order-independent hash of the server ids.
 pub(super) fn digest(linked: &[Linked]) -> u64 {
     linked.iter().map(|it| xxhash_rust::xxh3::xxh3_64(it.id.as_bytes())).fold(0, u64::wrapping_add)
 }
 
 impl Node {
-    /// This server, and then those with a working link.
+    /// This server, followed by the servers with a working link to it.
     pub(super) fn linked(&self) -> Vec<Linked> {
         let router = &self.engine().router;
         let (peers, now_ms) = (router.peers(), router.clock.now_ms());
@@ -93,7 +93,7 @@ impl Node {
             if member.id != router.id {
                 let peer =
                     peers.iter().find(|it| it.id == member.id && it.incarnation == member.incarnation)?;
-                // 0.1.0 does not say its version.
+                // 0.1.0 does not send its version.
                 linked.version = peer.extensions()?.version.clone().unwrap_or_else(|| "0.1.0".to_owned());
                 linked.can_answer = peer.knows(Extension::Survey);
                 linked.age_ms = peer.link().map_or(0, |link| now_ms.saturating_sub(link.since_ms));
