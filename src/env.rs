@@ -25,7 +25,7 @@ impl Node {
 const POD_UID_CHARS: usize = 6;
 
 /// Variables that are read elsewhere: by the Kubernetes component, the `chat` example, the npm package build, and the tests.
-const OTHERS: [&str; 7] = [
+const READ_ELSEWHERE: [&str; 7] = [
     "ROOMCAST_PEERS",
     "ROOMCAST_HTTP",
     "ROOMCAST_ADMIN",
@@ -156,7 +156,10 @@ fn unknown(name: &str, value: &str) -> Option<String> {
     // The documentation table lists every variable that roomcast reads.
     let words = include_str!("env.md").split(|c: char| !c.is_ascii_uppercase() && c != '_');
     let known = words.filter_map(|word| word.strip_prefix("ROOMCAST_"));
-    if OTHERS.contains(&name) || known.clone().any(|known| known == short) || is_of_kubernetes(name, value) {
+    if READ_ELSEWHERE.contains(&name)
+        || known.clone().any(|known| known == short)
+        || is_injected_by_kubernetes(name, value)
+    {
         return None;
     }
     let meant = closest(short, known).map(|meant| format!(": did you mean ROOMCAST_{meant}?"));
@@ -165,7 +168,7 @@ fn unknown(name: &str, value: &str) -> Option<String> {
 
 /// Whether Kubernetes injected the variable for a service whose name begins with `roomcast`, such as `ROOMCAST_SERVICE_HOST`,
 /// `ROOMCAST_SERVICE_PORT_GOSSIP`, `ROOMCAST_PORT=udp://10.0.0.1:7946` or `ROOMCAST_PORT_7946_UDP_ADDR`.
-fn is_of_kubernetes(name: &str, value: &str) -> bool {
+fn is_injected_by_kubernetes(name: &str, value: &str) -> bool {
     let has_number = |(_, end): (&str, &str)| end.starts_with(|c: char| c.is_ascii_digit());
     name.ends_with("_SERVICE_HOST")
         || name.contains("_SERVICE_PORT")
@@ -242,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_that_nothing_reads_is_named() {
+    fn an_unknown_variable_gets_a_warning_with_a_suggestion() {
         let ignored = |name: &str, value: &str| unknown(&format!("ROOMCAST_{name}"), value);
         for (name, meant) in [("SEED", "SEEDS"), ("SECRETS", "SECRET"), ("MEMORY", "MEMORY_BYTES")] {
             let expected = format!(
@@ -275,7 +278,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_wrong_in_the_environment_is_named() {
+    async fn errors_name_the_invalid_variable_or_value() {
         for (vars, part) in [
             (&[("ROOMCAST_ID", "a b")][..], "\"a b\""),
             (&[("ROOMCAST_CLUSTER", "my_chat")], "\"my_chat\""),

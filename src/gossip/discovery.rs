@@ -277,11 +277,11 @@ impl Discovery {
     /// Adds discovery addresses, replacing those from the previous call with the same `source`, which names their origin.
     pub(crate) fn add(&self, source: &str, addresses: Vec<SocketAddr>) {
         let mut seeds = self.seeds.lock();
-        let place = seeds.iter().position(|seed| seed.source == source).unwrap_or_else(|| {
+        let index = seeds.iter().position(|seed| seed.source == source).unwrap_or_else(|| {
             seeds.push(Seed::new(source.to_owned(), None, BTreeSet::new()));
             seeds.len() - 1
         });
-        seeds[place].take(Ok(addresses), &self.node, self.listen);
+        seeds[index].take(Ok(addresses), &self.node, self.listen);
     }
 
     /// Why this server cannot dial an address. `None` if it can.
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_name_that_fails_keeps_its_addresses_and_holds_up_nobody() {
+    async fn a_failing_name_keeps_its_addresses_and_does_not_block_other_seeds() {
         let flaky = VecDeque::from([Ok(vec![addr(2)]), Err("no such host"), Ok(vec![]), Ok(vec![addr(3)])]);
         let names = [("flaky", flaky), ("hung", VecDeque::new())];
         let discovery = discovery(&["flaky:1", "hung:1", "10.0.0.1:1"], names);
@@ -539,7 +539,7 @@ mod tests {
 
     /// The system falls back to its second name server after 5 s.
     #[tokio::test(start_paused = true)]
-    async fn a_slow_answer_counts() {
+    async fn a_slow_lookup_still_yields_its_addresses() {
         struct Slow;
 
         #[async_trait]
@@ -558,14 +558,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn of_a_name_with_very_many_addresses_the_first_are_taken() {
+    async fn addresses_per_name_are_limited() {
         let many = (1..=1_000).rev().map(addr).collect();
         let discovery = discovery(&["many:1"], [("many", VecDeque::from([Ok(many)]))]);
         assert_eq!(round(&discovery).await, (1..=256).map(addr).collect::<Vec<_>>());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_is_alone_when_every_answer_says_so() {
+    async fn a_node_is_alone_only_if_every_seed_resolves_to_no_other_address() {
         let answer = |answer| [("peers", VecDeque::from([answer]))];
         let none = discovery(&[], []);
         let itself = discovery(&["10.0.0.1:9", "peers:1"], answer(Ok(vec![addr(9)])));

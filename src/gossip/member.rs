@@ -42,9 +42,9 @@ impl Conflict {
     /// Explains the conflict and its remedy to an operator. `own` is this process's incarnation, and `id` the server id.
     pub fn reason(&self, id: &NodeId, own: Incarnation) -> String {
         let newer = self.incarnation;
-        let place = self.addr.map(|addr| format!(" at {addr}")).unwrap_or_default();
+        let location = self.addr.map(|addr| format!(" at {addr}")).unwrap_or_default();
         format!(
-            "another process uses the server id {id} and is newer (incarnation {newer}{place}, this one is {own}): the \
+            "another process uses the server id {id} and is newer (incarnation {newer}{location}, this one is {own}): the \
              cluster accepts the newer process; stop one of the two, or give each server its own id; once the other process has \
              terminated, this one rejoins automatically within two minutes"
         )

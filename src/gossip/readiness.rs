@@ -50,7 +50,7 @@ impl Readiness {
     /// The operator-facing explanation of [`Unlisted`](Self::Unlisted).
     pub(crate) const UNLISTED: &str = "the DNS does not list this pod yet, so other new pods may be missing too; it can serve a cached response for 30 s";
 
-    /// Returns the next readiness state. `has_met` is whether bootstrap is complete. `alone` is `Some` if this server has no link. A pod
+    /// Returns the next readiness state. `is_bootstrapped` is whether bootstrap is complete. `alone` is `Some` if this server has no link. A pod
     /// waits longer for a response.
     ///
     /// If all other servers refuse this one, it is misconfigured. It then does not become ready, because it would take clients that belong
@@ -58,7 +58,7 @@ impl Readiness {
     pub(crate) fn next(
         self,
         now_ms: u64,
-        has_met: bool,
+        is_bootstrapped: bool,
         is_emitter: bool,
         is_pod: bool,
         alone: Option<impl FnOnce() -> Alone>,
@@ -68,7 +68,7 @@ impl Readiness {
         }
         let silence_ms = if is_pod { POD_SILENCE_MS } else { SILENCE_MS };
         match alone.map(|alone| alone()) {
-            None if has_met => Self::Met,
+            None if is_bootstrapped => Self::Met,
             None => Self::Bootstrap,
             Some(Alone::Refused(reason)) => Self::Refused(reason),
             Some(_) if is_emitter => Self::Looking,
@@ -139,9 +139,10 @@ mod tests {
     }
 
     #[test]
-    fn a_server_with_a_link_is_ready_when_it_has_met_all() {
-        let decide =
-            |before: Readiness, has_met| before.next(10, has_met, false, false, None::<fn() -> Alone>);
+    fn a_linked_server_is_ready_when_bootstrap_is_complete() {
+        let decide = |before: Readiness, is_bootstrapped| {
+            before.next(10, is_bootstrapped, false, false, None::<fn() -> Alone>)
+        };
         assert_eq!(decide(Readiness::Looking, false), Readiness::Bootstrap);
         assert_eq!(decide(Readiness::Bootstrap, true), Readiness::Met);
         assert_eq!(decide(Readiness::Met, false), Readiness::Met, "this is final");

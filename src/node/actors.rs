@@ -10,7 +10,7 @@ use crate::gossip::actor::{Deps, Membership, Tried};
 use crate::rooms::actor::{Ping, RoomRegistry, Stop};
 
 /// An actor that does not respond within this time counts as stalled.
-pub(super) const ANSWER_TIME: Duration = Duration::from_secs(5);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Actors {
     pub(crate) membership: Addr<Membership>,
@@ -20,9 +20,9 @@ pub(crate) struct Actors {
 }
 
 impl Actors {
-    /// Starts the actors on a dedicated thread or, with `here`, in the calling thread's actix system.
-    pub(crate) async fn start(deps: Deps, here: bool) -> io::Result<Self> {
-        if here {
+    /// Starts the actors on a dedicated thread or, with `in_current_system`, in the calling thread's actix system.
+    pub(crate) async fn start(deps: Deps, in_current_system: bool) -> io::Result<Self> {
+        if in_current_system {
             return Ok(Self::launch(deps, None));
         }
         let (ready_tx, ready) = oneshot::channel();
@@ -48,13 +48,13 @@ impl Actors {
     pub(crate) fn ended(&self) -> Option<&'static str> {
         let actors =
             [("membership", self.membership.connected()), ("room registry", self.registry.connected())];
-        actors.into_iter().find(|(_, runs)| !runs).map(|(name, _)| name)
+        actors.into_iter().find(|(_, is_running)| !is_running).map(|(name, _)| name)
     }
 
     /// The name of an actor that does not respond to a ping, if any.
     pub(crate) async fn stuck(&self) -> Option<&'static str> {
-        let membership = tokio::time::timeout(ANSWER_TIME, self.membership.send(Ping));
-        let registry = tokio::time::timeout(ANSWER_TIME, self.registry.send(Ping));
+        let membership = tokio::time::timeout(RESPONSE_TIMEOUT, self.membership.send(Ping));
+        let registry = tokio::time::timeout(RESPONSE_TIMEOUT, self.registry.send(Ping));
         match tokio::join!(membership, registry) {
             (Ok(Ok(())), Ok(Ok(()))) => None,
             (Ok(Ok(())), _) => Some("room registry"),
@@ -64,7 +64,7 @@ impl Actors {
 
     /// The seeds that could not be reached, with the reasons.
     pub(crate) async fn tried(&self) -> Option<String> {
-        tokio::time::timeout(ANSWER_TIME, self.membership.send(Tried)).await.ok()?.ok()?
+        tokio::time::timeout(RESPONSE_TIMEOUT, self.membership.send(Tried)).await.ok()?.ok()?
     }
 
     #[cfg(test)]

@@ -68,7 +68,7 @@ mod tests {
     use crate::gossip::discovery::SystemResolver;
 
     #[test]
-    fn nobody_is_told_to_dial_an_unspecified_address() {
+    fn an_unspecified_address_is_never_advertised() {
         let listen: SocketAddr = "0.0.0.0:7946".parse().unwrap();
         assert_eq!(advertised(Some("10.1.2.3"), listen).unwrap(), "10.1.2.3:7946".parse().unwrap());
         assert_eq!(advertised(Some("udp://10.1.2.3:9"), listen).unwrap(), "10.1.2.3:9".parse().unwrap());
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn who_listens_on_one_family_is_not_dialled_on_the_other() {
+    fn an_ipv4_listener_cannot_advertise_an_ipv6_address() {
         let v4: SocketAddr = "0.0.0.0:7946".parse().unwrap();
         let v6: SocketAddr = "[::]:7946".parse().unwrap();
         for text in ["fd00::7", "[fd00::7]", "\"[fd00::7]:7946\""] {
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_without_seeds_warns_only_if_nobody_comes() {
+    async fn a_server_without_seeds_warns_only_if_it_stays_alone() {
         let node = crate::Node::builder().listen("127.0.0.1:0").start().await.unwrap();
         tokio::time::pause();
         let logged = async |has_secret, count, found: Option<SocketAddr>| {

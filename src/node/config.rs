@@ -14,7 +14,7 @@ pub use crate::peers::config::LinkConfig;
 pub use crate::quic::endpoint::QuicConfig;
 
 /// The maximum `event_buffer`, because tokio allocates a channel's whole capacity up front.
-const MOST_EVENTS: usize = 1 << 20;
+const MAX_EVENT_BUFFER: usize = 1 << 20;
 /// The maximum for timeouts. Applications use `Duration::MAX` for "no limit", but no clock can represent a deadline that far ahead.
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -104,11 +104,11 @@ impl Config {
         link.max_frame_bytes = link.max_frame_bytes.min(i32::MAX as usize);
         link.max_handshakes = link.max_handshakes.min(Semaphore::MAX_PERMITS);
         // A channel's capacity is at least 1.
-        *event_buffer = (*event_buffer).clamp(1, MOST_EVENTS);
+        *event_buffer = (*event_buffer).clamp(1, MAX_EVENT_BUFFER);
     }
 
     /// The name of a setting that makes every link impossible, if any.
-    pub(crate) fn keeps_alone(&self) -> Option<&'static str> {
+    pub(crate) fn link_blocking_setting(&self) -> Option<&'static str> {
         let Self { link, quic, .. } = self;
         if link.handshake_timeout.is_zero() {
             Some("link.handshake_timeout")
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     #[expect(deprecated, reason = "programs may still set `members`")]
-    fn times_of_members_are_set_in_either_way() {
+    fn deprecated_member_timeouts_override_the_membership_config() {
         let times = |config: &Config| {
             let MembersConfig { dead_linger_ms, unheard_ms, unreachable_ms } = config.members();
             [dead_linger_ms, unheard_ms, unreachable_ms]

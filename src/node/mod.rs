@@ -46,11 +46,11 @@ use crate::quic::endpoint::Endpoint;
 use crate::quic::tls::ClusterName;
 
 /// How long after startup a server holds back clients while it has found no other server.
-const LOOKING_TIME: Duration = Duration::from_millis(500);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a server that has found others holds back clients while bootstrap is incomplete.
-const MEETING_TIME: Duration = Duration::from_secs(10);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of [`Node::stop`]. The port is usually released within a few milliseconds after the other servers learn of the shutdown.
-const STOPPING_TIME: Duration = Duration::from_millis(1_500);
+const STOP_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A server in the cluster. Cheap to clone. It stops when the last clone is dropped.
 #[derive(Clone)]
@@ -63,7 +63,7 @@ pub(crate) struct Inner {
     config: Config,
     cluster: ClusterName,
     endpoint: Arc<Endpoint>,
-    detours: Arc<Forwarder>,
+    forwarder: Arc<Forwarder>,
     /// `None` for an emitter.
     pub(crate) gossip: Option<Arc<Gossip>>,
     pub(crate) actors: Actors,
@@ -217,7 +217,7 @@ impl Node {
     }
 
     /// Waits for bootstrap to complete, because this server's clients would miss messages from unlinked servers. Times out after
-    /// [`LOOKING_TIME`] if no other server is found, and after [`MEETING_TIME`] if some servers are missing.
+    /// [`DISCOVERY_TIMEOUT`] if no other server is found, and after [`BOOTSTRAP_TIMEOUT`] if some servers are missing.
     ///
     /// # Errors
     /// [`StartError::Refused`].
@@ -226,8 +226,8 @@ impl Node {
         let age = Duration::from_millis(self.engine().router.clock.now_ms());
         let found = progress
             .wait_for(|now| !matches!(now, Readiness::Looking | Readiness::Unlisted | Readiness::Refused(_)));
-        if timeout(LOOKING_TIME.saturating_sub(age), found).await.is_ok() {
-            let _ = timeout(MEETING_TIME, progress.wait_for(|now| *now != Readiness::Bootstrap)).await;
+        if timeout(DISCOVERY_TIMEOUT.saturating_sub(age), found).await.is_ok() {
+            let _ = timeout(BOOTSTRAP_TIMEOUT, progress.wait_for(|now| *now != Readiness::Bootstrap)).await;
         }
         self.refused()
     }
@@ -259,8 +259,8 @@ impl Node {
 
     /// Pings the Node.js event loop, and waits at most 5 s.
     pub(crate) async fn check_event_loop(&self) -> Result<(), String> {
-        if let Some(ask) = self.inner.event_loop.get()
-            && timeout(actors::ANSWER_TIME, ask()).await.is_err()
+        if let Some(ping) = self.inner.event_loop.get()
+            && timeout(actors::RESPONSE_TIMEOUT, ping()).await.is_err()
         {
             return Err("the event loop of Node.js does not answer: something is blocking it".to_owned());
         }
@@ -297,7 +297,7 @@ impl Node {
     /// Afterwards, another server can bind the port.
     pub async fn stop(&self) {
         self.inner.shut_down();
-        let _ = timeout(STOPPING_TIME, self.inner.endpoint.closed()).await;
+        let _ = timeout(STOP_TIMEOUT, self.inner.endpoint.closed()).await;
     }
 
     /// Whether this server is leaving or has left.
@@ -314,7 +314,7 @@ impl Node {
     }
 
     pub(crate) fn detours(&self) -> &Arc<Forwarder> {
-        &self.inner.detours
+        &self.inner.forwarder
     }
 
     pub(crate) fn engine(&self) -> &Arc<Engine> {
@@ -562,7 +562,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_the_others_do_not_let_in_is_told_so() {
+    async fn a_refused_server_reports_the_reason() {
         let start = async |secret: &str, seeds: Vec<String>| {
             let secret = ClusterSecret::parse(&secret.repeat(32)).unwrap();
             Node::builder().listen("127.0.0.1:0").seeds(seeds).secret(secret).start().await.unwrap()

@@ -25,7 +25,7 @@ use crate::engine::forwarding::Forwarder;
 use crate::engine::forwarding::session_id::SessionIds;
 use crate::engine::router::{Router, RouterConfig};
 use crate::gossip::actor::connect::accept_all;
-use crate::gossip::actor::{Deps, NamedMembers, Stage, own_member};
+use crate::gossip::actor::{Deps, MemberList, Stage, own_member};
 use crate::gossip::chitchat::{Gossip, GossipConfig, GossipSender};
 use crate::gossip::discovery::{Discovery, Seed};
 use crate::gossip::member::Member;
@@ -54,7 +54,7 @@ const CERTIFICATE_PAUSE: Duration = Duration::from_secs(10);
 struct Network {
     endpoint: Arc<Endpoint>,
     discovery: Arc<Discovery>,
-    card: LocalIdentity,
+    identity: LocalIdentity,
     /// See [`Deps::own_ip`].
     own_ip: Option<OwnIp>,
     local: SocketAddr,
@@ -62,14 +62,14 @@ struct Network {
 }
 
 /// Member lists received from other servers, each with its sender's id.
-type Named = mpsc::Receiver<(NodeId, Vec<MemberRecord>)>;
+type MemberLists = mpsc::Receiver<(NodeId, Vec<MemberRecord>)>;
 
 impl NodeBuilder {
     /// Starts a server or an emitter. An emitter has no gossip and accepts no connections. It learns the members from the servers.
     pub(crate) async fn start_as(mut self, is_emitter: bool) -> Result<Node, StartError> {
         self.config.limit();
         let has_seeds = self.has_seeds();
-        if let Some(setting) = self.config.keeps_alone().filter(|_| has_seeds) {
+        if let Some(setting) = self.config.link_blocking_setting().filter(|_| has_seeds) {
             return Err(StartError::Config(format!(
                 "`{setting}` is 0, which prevents all links to other servers"
             )));
@@ -79,26 +79,27 @@ impl NodeBuilder {
         #[cfg(feature = "events")]
         let ticket_keys = self.ticket_keys()?;
         let has_secret = self.secret.is_some() || self.pem.is_some();
-        let Network { endpoint, discovery, card, own_ip, local, random_seed } =
+        let Network { endpoint, discovery, identity, own_ip, local, random_seed } =
             self.network(is_emitter).await?;
-        let (engine, gossip, named) = self.engine(&card);
+        let (engine, gossip, member_lists) = self.engine(&identity);
         let _ = engine.links.load.set(CpuLoad::new(Arc::clone(&self.platform)));
         let config = self.config;
         engine.backlogs.limit.store(config.client_memory_bytes, std::sync::atomic::Ordering::Relaxed);
         if config.memory_bytes < 1 << 20 {
-            tracing::warn!(node = %card.id, bytes = config.memory_bytes, "the memory limit for messages to other servers is very low: see ROOMCAST_MEMORY_BYTES");
+            tracing::warn!(node = %identity.id, bytes = config.memory_bytes, "the memory limit for messages to other servers is very low: see ROOMCAST_MEMORY_BYTES");
         }
         let link = config.link.clone();
         let stage = watch::Sender::new(Stage::Running);
-        let (published, members) = watch::channel(Arc::new(vec![own_member(&engine, &card, Stage::Running)]));
-        let is_first = !is_emitter && discovery.only_own(|addr| [card.advertise, local].contains(addr));
-        let (told_progress, progress) =
+        let (published, members) =
+            watch::channel(Arc::new(vec![own_member(&engine, &identity, Stage::Running)]));
+        let is_first = !is_emitter && discovery.only_own(|addr| [identity.advertise, local].contains(addr));
+        let (progress_tx, progress) =
             watch::channel(if is_first { Readiness::Met } else { Readiness::Looking });
         let deps = Deps {
             engine: Arc::clone(&engine),
             gossip: gossip.clone(),
             endpoint: Arc::clone(&endpoint),
-            card: card.clone(),
+            identity: identity.clone(),
             own_ip,
             discovery: Arc::clone(&discovery),
             runtime: tokio::runtime::Handle::current(),
@@ -107,29 +108,37 @@ impl NodeBuilder {
             link: link.clone(),
             stage: stage.subscribe(),
             published,
-            progress: told_progress,
+            progress: progress_tx,
             random_seed,
             platform: self.platform,
         };
         let actors = Actors::start(deps, is_simulated).await?;
         #[cfg(feature = "events")]
         engine.replay.configure(config.missed.clone(), ticket_keys, is_emitter);
-        let (first, own) = (card.clone(), members.clone());
+        let (first, own) = (identity.clone(), members.clone());
         let now = move || {
             // The first member is this server.
             let own = &own.borrow()[0];
             LocalIdentity { advertise: own.addr, incarnation: own.incarnation, ..first.clone() }
         };
         let (router, ids) = (Arc::clone(&engine.router), SessionIds::new(session_keys));
-        let detours = Forwarder::new(router, Arc::clone(&endpoint), Box::new(now), ids);
-        let LocalIdentity { id, cluster, incarnation, advertise, .. } = card.clone();
-        let mut running =
-            vec![tasks::spawn(keep_certificates(Arc::clone(&endpoint), id.clone())), pass_on(named, &actors)];
+        let forwarder = Forwarder::new(router, Arc::clone(&endpoint), Box::new(now), ids);
+        let LocalIdentity { id, cluster, incarnation, advertise, .. } = identity.clone();
+        let mut running = vec![
+            tasks::spawn(keep_certificates(Arc::clone(&endpoint), id.clone())),
+            forward_member_lists(member_lists, &actors),
+        ];
         if let Some(gossip) = &gossip {
             let (gossip, engine, members) = (Arc::clone(gossip), Arc::clone(&engine), members.clone());
-            running.push(tasks::spawn(keep_gossiping(gossip, engine, config.gossip.clone(), card, members)));
-            let (detours, membership) = (Arc::clone(&detours), actors.membership.clone());
-            running.push(tasks::spawn(accept_all(detours, endpoint.quinn(), membership, link)));
+            running.push(tasks::spawn(keep_gossiping(
+                gossip,
+                engine,
+                config.gossip.clone(),
+                identity,
+                members,
+            )));
+            let (forwarder, membership) = (Arc::clone(&forwarder), actors.membership.clone());
+            running.push(tasks::spawn(accept_all(forwarder, endpoint.quinn(), membership, link)));
         }
         running.push(tasks::spawn(Arc::clone(&engine.presence).run_subscriber()));
         #[cfg(feature = "events")]
@@ -147,7 +156,7 @@ impl NodeBuilder {
             config,
             cluster,
             endpoint,
-            detours,
+            forwarder,
             gossip,
             actors,
             members,
@@ -186,7 +195,7 @@ impl NodeBuilder {
     async fn network(&mut self, is_emitter: bool) -> Result<Network, StartError> {
         let (mut seeds, cluster) = self.seeds_and_cluster()?;
         let started = wall_clock();
-        let identity = self.identity(&cluster, seeds.is_empty())?;
+        let tls_identity = self.identity(&cluster, seeds.is_empty())?;
         let (socket, random_seed, incarnation) = self.socket(started, is_emitter)?;
         let random = format!("{:08x}", random_seed >> 32);
         let id = match self.id.as_deref().map(plain) {
@@ -201,7 +210,7 @@ impl NodeBuilder {
             socket,
             self.platform.mtu(),
             self.config.quic.clone(),
-            identity,
+            tls_identity,
             !is_emitter,
             started,
         );
@@ -228,8 +237,8 @@ impl NodeBuilder {
             own_ip = Some(found);
         }
         let advertise = if is_emitter { local } else { advertised(self.advertise.as_deref(), own)? };
-        let card = LocalIdentity { cluster, id, incarnation, advertise, nonce: 0, is_emitter };
-        Ok(Network { endpoint, discovery, card, own_ip, local, random_seed })
+        let identity = LocalIdentity { cluster, id, incarnation, advertise, nonce: 0, is_emitter };
+        Ok(Network { endpoint, discovery, identity, own_ip, local, random_seed })
     }
 
     /// This server's certificate, and the certificate authorities that it trusts.
@@ -320,7 +329,7 @@ impl NodeBuilder {
     }
 
     /// Creates the engine, gossip (`None` for an emitter), and the channel for member lists.
-    fn engine(&mut self, card: &LocalIdentity) -> (Arc<Engine>, Option<Arc<Gossip>>, Named) {
+    fn engine(&mut self, identity: &LocalIdentity) -> (Arc<Engine>, Option<Arc<Gossip>>, MemberLists) {
         let (config, link) = (&self.config, &self.config.link);
         let limits =
             FrameLimits { max_frame_bytes: link.max_frame_bytes, max_room_bytes: link.max_room_bytes };
@@ -330,20 +339,20 @@ impl NodeBuilder {
             max_rooms_per_peer: config.max_rooms_per_peer,
             event_buffer: config.event_buffer,
         };
-        let router = Router::new(card.id.clone(), card.incarnation, router);
+        let router = Router::new(identity.id.clone(), identity.incarnation, router);
         if let Some(tracer) = self.tracer.take() {
             let _ = router.tracer.set(tracer);
         }
         let engine =
             Engine::new(Arc::clone(&router), config.requests.clone(), link.clone(), config.max_namespaces);
-        let (told, named) = mpsc::channel(LISTS_QUEUE);
-        let _ = engine.directory.received.set(told);
-        let gossip = (!card.is_emitter).then(|| {
+        let (member_lists_tx, member_lists) = mpsc::channel(LISTS_QUEUE);
+        let _ = engine.directory.received.set(member_lists_tx);
+        let gossip = (!identity.is_emitter).then(|| {
             let (arrived_tx, arrived) = mpsc::channel(GOSSIP_QUEUE);
             let _ = engine.links.gossip.set(arrived_tx);
             Gossip::new(Box::new(Links(router)), arrived)
         });
-        (engine, gossip, named)
+        (engine, gossip, member_lists)
     }
 }
 
@@ -352,11 +361,11 @@ fn unusable(error: anyhow::Error) -> StartError {
 }
 
 /// Forwards received member lists to `Membership`.
-fn pass_on(mut named: Named, actors: &Actors) -> JoinHandle<()> {
+fn forward_member_lists(mut member_lists: MemberLists, actors: &Actors) -> JoinHandle<()> {
     let membership = actors.membership.clone();
     tasks::spawn(async move {
-        while let Some((by, members)) = named.recv().await {
-            let _ = membership.send(NamedMembers { by, members }).await;
+        while let Some((by, members)) = member_lists.recv().await {
+            let _ = membership.send(MemberList { by, members }).await;
         }
     })
 }
@@ -410,16 +419,16 @@ async fn keep_gossiping(
     gossip: Arc<Gossip>,
     #[cfg_attr(not(feature = "events"), expect(unused_variables))] engine: Arc<Engine>,
     config: GossipConfig,
-    mut card: LocalIdentity,
+    mut identity: LocalIdentity,
     mut members: watch::Receiver<Arc<Vec<Member>>>,
 ) {
     loop {
         let incarnation = members.borrow()[0].incarnation;
-        card.incarnation = incarnation;
+        identity.incarnation = incarnation;
         #[cfg(feature = "events")]
-        engine.replay.renew_origin(crate::base::ids::InstanceId::new(&card.id, incarnation));
+        engine.replay.renew_origin(crate::base::ids::InstanceId::new(&identity.id, incarnation));
         tokio::select! {
-            () = Arc::clone(&gossip).run(config.clone(), card.clone()) => {}
+            () = Arc::clone(&gossip).run(config.clone(), identity.clone()) => {}
             Ok(_) = members.wait_for(|members| members[0].incarnation != incarnation) => {}
         }
     }
@@ -437,7 +446,7 @@ mod tests {
     use crate::peers::link::LinkHost;
 
     #[tokio::test]
-    async fn what_keeps_the_port_closed_is_named() {
+    async fn a_bind_error_names_the_address() {
         let taken = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let _holder = std::net::UdpSocket::bind(taken).unwrap();
         // TEST-NET-1 (RFC 5737) belongs to nobody.
@@ -486,19 +495,19 @@ mod tests {
         let a = builder("a").start().await.unwrap();
         let b = builder("b").seeds([a.local_addr()]).start().await.unwrap();
         b.until(|| b.members().len() == 2 && b.is_ready()).await;
-        let (tell, mut told) = mpsc::unbounded_channel();
+        let (sizes_tx, mut sizes) = mpsc::unbounded_channel();
         let chat = |node: &Node| node.namespace("/chat").unwrap();
-        let _client = chat(&a).connect(move |message: bytes::Bytes| _ = tell.send(message.len()));
+        let _client = chat(&a).connect(move |message: bytes::Bytes| _ = sizes_tx.send(message.len()));
         chat(&b).all().emit("hello").unwrap();
-        assert_eq!(told.recv().await, Some(5));
+        assert_eq!(sizes.recv().await, Some(5));
         // Too large for a datagram.
         chat(&b).all().volatile().emit(vec![0; 100_000]).unwrap();
-        assert_eq!(told.recv().await, Some(100_000));
+        assert_eq!(sizes.recv().await, Some(100_000));
         b.drain().await;
     }
 
     #[tokio::test]
-    async fn a_setting_that_lets_no_server_link_is_named() {
+    async fn a_setting_that_prevents_all_links_is_rejected() {
         let zeros: [fn(&mut Config); 2] =
             [|config| config.link.handshake_timeout = Duration::ZERO, |config| config.quic.window_bytes = 0];
         for set in zeros {
@@ -549,7 +558,7 @@ mod tests {
 
     /// Otherwise an emitter would wait for 10 s.
     #[tokio::test]
-    async fn a_server_alone_tells_emitters_that_it_is_there() {
+    async fn a_lone_server_sends_its_member_list_to_emitters() {
         let node =
             NodeBuilder::new().listen("127.0.0.1:0".parse::<SocketAddr>().unwrap()).start().await.unwrap();
         assert!(node.engine().members(true, &mut 0).is_some());

@@ -32,20 +32,20 @@ const PROBE_AFTER: Duration = Duration::from_millis(200);
 pub(super) async fn dial(
     endpoint: &quinn::Endpoint,
     addr: SocketAddr,
-    card: &LocalIdentity,
+    identity: &LocalIdentity,
     router: &Router,
     limit: Duration,
     membership: &Addr<Membership>,
 ) -> Result<Instance, LinkError> {
-    let connecting = endpoint.connect(addr, &card.cluster.server_name());
-    let greeting = handshake::greet(connecting, card, router.config.limits, false);
-    let greeted = tokio::time::timeout(limit, greeting).await;
-    let greeted =
-        greeted.map_err(|_| LinkError::Lost(format!("no answer within {} s", limit.as_secs())))??;
-    let LocalIdentity { id, incarnation, advertise, .. } = greeted.theirs.clone();
-    let refuse = |error: &LinkError| CloseCode::Refused.close(&greeted.conn, &error.to_string());
-    let peer = ask(membership, &greeted).await.inspect_err(refuse)?;
-    let _ = peer.send(NewLink(greeted)).await;
+    let connecting = endpoint.connect(addr, &identity.cluster.server_name());
+    let greeting = handshake::greet(connecting, identity, router.config.limits, false);
+    let established = tokio::time::timeout(limit, greeting).await;
+    let established =
+        established.map_err(|_| LinkError::Lost(format!("no answer within {} s", limit.as_secs())))??;
+    let LocalIdentity { id, incarnation, advertise, .. } = established.theirs.clone();
+    let refuse = |error: &LinkError| CloseCode::Refused.close(&established.conn, &error.to_string());
+    let peer = offer(membership, &established).await.inspect_err(refuse)?;
+    let _ = peer.send(NewLink(established)).await;
     Ok(Instance { id, incarnation, addr: advertise })
 }
 
@@ -70,13 +70,16 @@ pub(super) async fn dial_and_probe(
     })
 }
 
-async fn ask(membership: &Addr<Membership>, greeted: &Established) -> Result<Addr<PeerActor>, LinkError> {
-    membership.send(Offer(greeted.theirs.clone())).await.unwrap_or(Err(LinkError::Stopping))
+async fn offer(
+    membership: &Addr<Membership>,
+    established: &Established,
+) -> Result<Addr<PeerActor>, LinkError> {
+    membership.send(Offer(established.theirs.clone())).await.unwrap_or(Err(LinkError::Stopping))
 }
 
 /// Accepts connections until the endpoint is closed.
 pub(crate) async fn accept_all(
-    detours: Arc<Forwarder>,
+    forwarder: Arc<Forwarder>,
     endpoint: quinn::Endpoint,
     membership: Addr<Membership>,
     config: LinkConfig,
@@ -91,20 +94,21 @@ pub(crate) async fn accept_all(
             continue;
         }
         let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
-            count(&detours.router.counters.rejected, 1);
+            count(&forwarder.router.counters.rejected, 1);
             incoming.refuse();
             continue;
         };
-        let (detours, membership) = (Arc::clone(&detours), membership.clone());
+        let (forwarder, membership) = (Arc::clone(&forwarder), membership.clone());
         tasks::spawn(async move {
-            let (router, remote, card) = (&detours.router, incoming.remote_address(), (detours.card)());
+            let (router, remote, identity) =
+                (&forwarder.router, incoming.remote_address(), (forwarder.card)());
             let deadline = Instant::now() + handshake_timeout;
-            let accepted = accept(incoming, router, &card, &membership, deadline);
+            let accepted = accept(incoming, router, &identity, &membership, deadline);
             let outcome = tokio::time::timeout_at(deadline + REFUSAL, accepted).await;
             drop(slot);
             let error = match outcome {
                 Ok(Ok(None)) => return,
-                Ok(Ok(Some(greeted))) => return detours.accept(greeted).await,
+                Ok(Ok(Some(established))) => return forwarder.accept(established).await,
                 Ok(Err(error)) => error,
                 Err(_) => LinkError::Lost("the handshake took too long".into()),
             };
@@ -122,22 +126,22 @@ pub(crate) async fn accept_all(
 async fn accept(
     incoming: quinn::Incoming,
     router: &Router,
-    card: &LocalIdentity,
+    identity: &LocalIdentity,
     membership: &Addr<Membership>,
     deadline: Instant,
 ) -> Result<Option<Established>, LinkError> {
-    let mut greeted = handshake::accept(incoming, card, router.config.limits, deadline).await?;
-    if greeted.extensions.is_for_forwarding {
-        return Ok(Some(greeted));
+    let mut established = handshake::accept(incoming, identity, router.config.limits, deadline).await?;
+    if established.extensions.is_for_forwarding {
+        return Ok(Some(established));
     }
-    match ask(membership, &greeted).await {
+    match offer(membership, &established).await {
         Ok(peer) => {
-            greeted.welcome(card).await?;
-            let _ = peer.send(NewLink(greeted)).await;
+            established.welcome(identity).await?;
+            let _ = peer.send(NewLink(established)).await;
             Ok(None)
         }
         Err(error) => {
-            greeted.refuse(&error).await;
+            established.refuse(&error).await;
             Err(error)
         }
     }

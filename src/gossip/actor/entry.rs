@@ -28,7 +28,7 @@ pub(super) struct Entry {
     /// When the server last had a link or was a member.
     pub(super) needed_ms: u64,
     unanswered: Unanswered,
-    /// Whether [`knock`] has closed the link.
+    /// Whether [`probe_port`] has closed the link.
     has_crashed: Arc<AtomicBool>,
     /// Whether a firewall rejects port probes although the server is running.
     is_firewalled: bool,
@@ -63,7 +63,7 @@ impl Entry {
         Self { actor, peer, needed_ms: now_ms, unanswered, has_crashed, is_firewalled }
     }
 
-    pub(super) fn run(&self) -> Instance {
+    pub(super) fn instance(&self) -> Instance {
         Instance { id: self.peer.id.clone(), incarnation: self.peer.incarnation, addr: self.peer.advertise }
     }
 
@@ -84,7 +84,7 @@ impl Entry {
         }
     }
 
-    /// Starts [`knock`] if the server does not respond. Call on every tick.
+    /// Starts [`probe_port`] if the server does not respond. Call on every tick.
     pub(super) fn check(&mut self, now_ms: u64, runtime: &Handle, platform: &Arc<dyn Platform>) {
         // An idle link is only checked when a heartbeat is overdue: with many servers, reading QUIC statistics takes noticeable time.
         let Some(link) = self.peer.link().filter(|_| self.peer.is_quiet(now_ms, 0)) else {
@@ -102,7 +102,7 @@ impl Entry {
             tasks::spawn_on(runtime, async move {
                 // The remote system rejects only one packet per second, and that must be the probe rather than a message or gossip.
                 link.pause(true);
-                knock(&*platform, addr, &link, &has_crashed).await;
+                probe_port(&*platform, addr, &link, &has_crashed).await;
                 link.pause(false);
                 peer.wake.notify_one();
             });
@@ -112,7 +112,7 @@ impl Entry {
 
 /// Probes the port of an unresponsive link, and closes the link if the peer's process has terminated. Otherwise only the silence timeout
 /// would detect the crash, which takes seconds.
-async fn knock(platform: &dyn Platform, addr: SocketAddr, link: &Link, has_crashed: &AtomicBool) {
+async fn probe_port(platform: &dyn Platform, addr: SocketAddr, link: &Link, has_crashed: &AtomicBool) {
     let (_, received) = link.packets();
     if is_refused(platform, addr, || link.packets().1 != received || link.is_closed()).await {
         has_crashed.store(true, Ordering::Release);
@@ -125,15 +125,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_knocks_once_when_packets_are_unanswered_or_a_heartbeat_is_missing() {
-        let knocks = |ticks: [(u64, u64); 4], lacks_heartbeat| {
+    fn the_port_is_probed_once_when_packets_are_unanswered_or_a_heartbeat_is_missing() {
+        let probes = |ticks: [(u64, u64); 4], lacks_heartbeat| {
             let mut unanswered = Unanswered::default();
             ticks.map(|packets| unanswered.tick(packets, lacks_heartbeat))
         };
         let once = [false, false, true, false];
-        assert_eq!(knocks([(1, 1), (2, 1), (3, 1), (4, 1)], false), once);
-        assert_eq!(knocks([(1, 1); 4], true), once, "QUIC repeats nothing in time");
-        assert_eq!(knocks([(1, 1); 4], false), [false; 4], "QUIC has acknowledged all");
-        assert_eq!(knocks([(1, 1), (2, 1), (3, 2), (4, 2)], true), [false; 4], "the server answers");
+        assert_eq!(probes([(1, 1), (2, 1), (3, 1), (4, 1)], false), once);
+        assert_eq!(probes([(1, 1); 4], true), once, "QUIC repeats nothing in time");
+        assert_eq!(probes([(1, 1); 4], false), [false; 4], "QUIC has acknowledged all");
+        assert_eq!(probes([(1, 1), (2, 1), (3, 2), (4, 2)], true), [false; 4], "the server answers");
     }
 }

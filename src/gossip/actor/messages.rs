@@ -4,7 +4,7 @@ use actix::{Addr, AsyncContext, Context, Handler, Message};
 
 use super::entry::Entry;
 use super::peers::end_forwarding;
-use super::{Membership, NEWS, Stage};
+use super::{GOSSIP_READ_DELAY, Membership, Stage};
 use crate::base::event::Event;
 use crate::base::ids::{NodeId, PeerSlot};
 use crate::gossip::readiness::Readiness;
@@ -29,14 +29,14 @@ impl Message for Offer {
 impl Handler<Offer> for Membership {
     type Result = Result<Addr<PeerActor>, LinkError>;
 
-    fn handle(&mut self, Offer(card): Offer, ctx: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, Offer(identity): Offer, ctx: &mut Self::Context) -> Self::Result {
         if self.stage() >= Stage::Draining {
             return Err(LinkError::Stopping);
         }
-        let LocalIdentity { id, incarnation, advertise: addr, is_emitter, .. } = card;
-        let run = Instance { id: id.clone(), incarnation, addr };
+        let LocalIdentity { id, incarnation, advertise: addr, is_emitter, .. } = identity;
+        let instance = Instance { id: id.clone(), incarnation, addr };
         if is_emitter {
-            return self.peers.admit_emitter(run, self.deps.link.max_emitters, ctx);
+            return self.peers.admit_emitter(instance, self.deps.link.max_emitters, ctx);
         }
         let peer = self.peers.servers.get(&id).map(|entry| entry.peer.incarnation);
         if let Some(known) = self.servers.newest(&id).max(peer).filter(|known| incarnation < *known) {
@@ -45,10 +45,10 @@ impl Handler<Offer> for Membership {
             return Err(LinkError::Stale { id, got: incarnation, known });
         }
         if id == self.router().id {
-            self.apply(Input::Rival(incarnation, Some(addr)), ctx);
+            self.apply(Input::IdConflict(incarnation, Some(addr)), ctx);
             return Err(LinkError::Taken(id));
         }
-        self.peers.expect(&run, ctx);
+        self.peers.expect(&instance, ctx);
         // Even before the server is a member: the next server that connects must find it in the member list.
         self.set_directory();
         self.peers.servers.get(&id).map(|entry| entry.actor.clone()).ok_or(LinkError::Stopping)
@@ -59,47 +59,50 @@ impl Handler<LinkChange> for Membership {
     type Result = ();
 
     fn handle(&mut self, LinkChange { peer, change }: LinkChange, ctx: &mut Self::Context) {
-        let run = Instance { id: peer.id.clone(), incarnation: peer.incarnation, addr: self.addr(&peer) };
+        let instance =
+            Instance { id: peer.id.clone(), incarnation: peer.incarnation, addr: self.addr(&peer) };
         match change {
             Change::Down(Ended { error: LinkError::Left, .. }) if peer.slot == PeerSlot::EMITTER => {
-                self.peers.retire(&run.id, run.incarnation, CloseCode::Left);
+                self.peers.retire(&instance.id, instance.incarnation, CloseCode::Left);
             }
             _ if peer.slot == PeerSlot::EMITTER => {}
-            Change::Up => self.link_up(run, ctx),
+            Change::Up => self.link_up(instance, ctx),
             Change::Down(Ended { mut error, was_useful }) => {
-                let entry = self.peers.servers.get(&run.id);
-                let has_crashed = entry.is_some_and(|entry| entry.has_crashed(run.incarnation));
+                let entry = self.peers.servers.get(&instance.id);
+                let has_crashed = entry.is_some_and(|entry| entry.has_crashed(instance.incarnation));
                 if has_crashed {
                     error = LinkError::Lost("the process of the other server has ended".into());
                     end_forwarding(peer, CloseCode::Stale);
                 }
-                tracing::info!(node = %self.router().id, peer = %run.id, reason = %error, "link down");
+                tracing::info!(node = %self.router().id, peer = %instance.id, reason = %error, "link down");
                 match error {
                     LinkError::Violation(_) => count(&self.router().counters.violations, 1),
-                    LinkError::Replaced { newer } => self.apply(Input::Rival(newer, None), ctx),
+                    LinkError::Replaced { newer } => self.apply(Input::IdConflict(newer, None), ctx),
                     _ => {}
                 }
-                self.router().event(Event::LinkDown { peer: run.id.clone(), reason: error.to_string() });
-                self.apply(Input::LinkDown { run, error, was_useful, has_crashed }, ctx);
+                self.router().event(Event::LinkDown { peer: instance.id.clone(), reason: error.to_string() });
+                self.apply(Input::LinkDown { instance, error, was_useful, has_crashed }, ctx);
                 self.dial(ctx);
             }
             Change::ShutdownGuard => {
                 self.router().remove_peer(&peer);
-                self.apply(Input::Retired(run), ctx);
+                self.apply(Input::Retired(instance), ctx);
             }
         }
     }
 }
 
 impl Membership {
-    fn link_up(&mut self, run: Instance, ctx: &mut Context<Self>) {
-        let (node, &Instance { ref id, incarnation, addr }) = (&self.deps.card.id, &run);
+    fn link_up(&mut self, instance: Instance, ctx: &mut Context<Self>) {
+        let (node, &Instance { ref id, incarnation, addr }) = (&self.deps.identity.id, &instance);
         self.peers.servers.get_mut(id).into_iter().for_each(|entry| entry.link_up(incarnation));
         if self.servers.get(id).is_some_and(|member| member.linked && member.incarnation == incarnation) {
             tracing::debug!(%node, peer = %id, "a new connection replaced the link");
         } else {
             tracing::info!(%node, peer = %id, %addr, "link up");
-            if addr == self.deps.card.advertise && !(addr.ip().is_loopback() && self.deps.own_ip.is_some()) {
+            if addr == self.deps.identity.advertise
+                && !(addr.ip().is_loopback() && self.deps.own_ip.is_some())
+            {
                 tracing::warn!(%node, peer = %id, %addr,
                     "another server advertises the address of this one, so some servers cannot reach each other: \
                      give each its own address as ROOMCAST_ADVERTISE or with `advertise`");
@@ -107,34 +110,37 @@ impl Membership {
         }
         if self.exchanges.is_none() {
             self.exchanges = Some(0);
-            ctx.run_later(NEWS, Self::look);
+            ctx.run_later(GOSSIP_READ_DELAY, Self::poll_gossip);
         }
-        self.apply(Input::LinkUp(run.clone()), ctx);
-        self.router().event(Event::LinkUp { peer: run.id, incarnation });
+        self.apply(Input::LinkUp(instance.clone()), ctx);
+        self.router().event(Event::LinkUp { peer: instance.id, incarnation });
     }
 }
 
 /// The member list that another server sends when its link comes up. An emitter receives it again after each change.
-pub(crate) struct NamedMembers {
+pub(crate) struct MemberList {
     pub(crate) by: NodeId,
     pub(crate) members: Vec<MemberRecord>,
 }
 
-impl Message for NamedMembers {
+impl Message for MemberList {
     type Result = ();
 }
 
-impl Handler<NamedMembers> for Membership {
+impl Handler<MemberList> for Membership {
     type Result = ();
 
-    fn handle(&mut self, NamedMembers { by, members }: NamedMembers, ctx: &mut Self::Context) {
-        let members = members.into_iter().filter_map(GossipEntry::told);
-        if self.deps.card.is_emitter {
+    fn handle(&mut self, MemberList { by, members }: MemberList, ctx: &mut Self::Context) {
+        let members = members.into_iter().filter_map(GossipEntry::from_record);
+        if self.deps.identity.is_emitter {
             self.take(Some(members.collect()), ctx);
             // Every server of the list has a peer now, with or without a link.
             self.deps.progress.send_replace(Readiness::Met);
         } else if self.peers.servers.contains_key(&by) {
-            self.apply(Input::Members { by, members: members.map(|said| said.run()).collect() }, ctx);
+            self.apply(
+                Input::Members { by, members: members.map(|gossiped| gossiped.instance()).collect() },
+                ctx,
+            );
             self.check_ready(ctx);
             self.dial(ctx);
         }
@@ -152,7 +158,7 @@ impl Handler<Tried> for Membership {
     type Result = Option<String>;
 
     fn handle(&mut self, _: Tried, _: &mut Self::Context) -> Self::Result {
-        self.servers.dialer().tried(&self.deps.discovery.seeds(), self.deps.card.advertise)
+        self.servers.dialer().tried(&self.deps.discovery.seeds(), self.deps.identity.advertise)
     }
 }
 
@@ -170,7 +176,7 @@ impl Handler<ListUnlinked> for Membership {
         let is_linked = |id: &NodeId| self.peers.servers.get(id).is_some_and(Entry::is_linked);
         self.servers.unlinked(
             &self.deps.discovery.seeds(),
-            self.deps.card.advertise,
+            self.deps.identity.advertise,
             &is_linked,
             self.now_ms(),
         )

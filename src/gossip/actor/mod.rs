@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use self::entry::Entry;
 #[cfg(feature = "status")]
 pub(crate) use self::messages::ListUnlinked;
-pub(crate) use self::messages::{NamedMembers, Offer, Tried};
+pub(crate) use self::messages::{MemberList, Offer, Tried};
 use self::peers::Peers;
 use self::ready::ALONE_MS;
 use crate::base::event::{Event, MemberState};
@@ -45,8 +45,8 @@ use crate::quic::wire::MemberRecord;
 const TICK: Duration = Duration::from_millis(200);
 /// How long after startup, and after the first of several new links, the actor reads gossip. The first messages have usually arrived by
 /// then.
-const NEWS: Duration = Duration::from_millis(20);
-/// How many gossip exchanges this server starts for new links within [`NEWS`]. When many servers start at once, these few suffice to spread
+const GOSSIP_READ_DELAY: Duration = Duration::from_millis(20);
+/// How many gossip exchanges this server starts for new links within [`GOSSIP_READ_DELAY`]. When many servers start at once, these few suffice to spread
 /// the full membership.
 const EXCHANGES: usize = 3;
 
@@ -56,7 +56,7 @@ pub(crate) struct Deps {
     /// `None` for an emitter.
     pub(crate) gossip: Option<Arc<Gossip>>,
     pub(crate) endpoint: Arc<Endpoint>,
-    pub(crate) card: LocalIdentity,
+    pub(crate) identity: LocalIdentity,
     /// `None` if the advertised address is configured.
     pub(crate) own_ip: Option<OwnIp>,
     pub(crate) discovery: Arc<Discovery>,
@@ -81,7 +81,7 @@ pub(crate) struct Membership {
     /// Which of the internal server rooms this server is in: see [`update_rooms`](Self::update_rooms).
     in_rooms: [bool; 2],
     /// How many gossip exchanges this server has started since the first of several new links came up. `None` once it has read gossip,
-    /// which happens within [`NEWS`].
+    /// which happens within [`GOSSIP_READ_DELAY`].
     exchanges: Option<usize>,
 }
 
@@ -98,7 +98,8 @@ pub(crate) enum Stage {
 
 impl Membership {
     pub(crate) fn new(deps: Deps) -> Self {
-        let own = LocalNode::new(deps.card.id.clone(), deps.card.incarnation, deps.card.is_emitter);
+        let own =
+            LocalNode::new(deps.identity.id.clone(), deps.identity.incarnation, deps.identity.is_emitter);
         let interval_ms = u64::try_from(deps.gossip_interval.as_millis()).unwrap_or(u64::MAX);
         let servers = MemberTable::new(own, deps.config.clone(), interval_ms, deps.random_seed);
         let peers = Peers::new(&deps);
@@ -124,9 +125,9 @@ impl Membership {
     fn apply(&mut self, input: Input, ctx: &mut Context<Self>) {
         let now = Now {
             ms: self.now_ms(),
-            addr: self.deps.card.advertise,
+            addr: self.deps.identity.advertise,
             is_linked: &|id| self.peers.servers.get(id).is_some_and(Entry::is_linked),
-            peers: &|| self.peers.servers.values().map(Entry::run).collect(),
+            peers: &|| self.peers.servers.values().map(Entry::instance).collect(),
             can_dial: &|addr| self.deps.discovery.why_not_dialled(addr).is_none(),
         };
         for output in self.servers.handle(input, &now) {
@@ -134,10 +135,10 @@ impl Membership {
                 Output::Dial(addr) => self.spawn_dial(addr, ctx),
                 Output::DialFailed { addr, error, is_new } => self.dial_failed(addr, &error, is_new),
                 Output::GossipTo(addr) => self.exchange(addr),
-                Output::Expect(run) => self.peers.expect(&run, ctx),
+                Output::Expect(instance) => self.peers.expect(&instance, ctx),
                 Output::Mark(id, incarnation, state) => self.peers.mark(&id, incarnation, state),
                 Output::Retire(id, incarnation, code) => self.peers.retire(&id, incarnation, code),
-                Output::BumpIncarnation { known, new } => self.renumber(known, new),
+                Output::BumpIncarnation { known, new } => self.bump_incarnation(known, new),
                 Output::Event(event) => self.announce(event),
                 Output::Publish => self.publish(),
             }
@@ -146,21 +147,21 @@ impl Membership {
 
     fn spawn_dial(&mut self, addr: SocketAddr, ctx: &mut Context<Self>) {
         tracing::debug!(node = %self.router().id, %addr, "dialling");
-        self.deps.card.nonce += 1;
-        let (router, endpoint, card) =
-            (Arc::clone(self.router()), self.deps.endpoint.quinn(), self.deps.card.clone());
+        self.deps.identity.nonce += 1;
+        let (router, endpoint, identity) =
+            (Arc::clone(self.router()), self.deps.endpoint.quinn(), self.deps.identity.clone());
         let (limit, membership) = (self.deps.link.handshake_timeout, ctx.address());
         let (platform, begun_ms) = (Arc::clone(&self.deps.platform), self.now_ms());
         let dialling = self.deps.runtime.spawn(async move {
-            let dial = dial(&endpoint, addr, &card, &router, limit, &membership);
+            let dial = dial(&endpoint, addr, &identity, &router, limit, &membership);
             dial_and_probe(dial, &*platform, addr).await
         });
         ctx.spawn(dialling.into_actor(self).map(move |result, own, ctx| {
             let result = result.unwrap_or_else(|error| Err(LinkError::Lost(error.to_string())));
-            let before = own.deps.card.incarnation;
+            let before = own.deps.identity.incarnation;
             own.apply(Input::Dialled { addr, begun_ms, result }, ctx);
             // With a new incarnation, this server is alone only until it has dialled again.
-            if own.deps.card.incarnation == before {
+            if own.deps.identity.incarnation == before {
                 own.check_ready(ctx);
             }
             own.dial(ctx);
@@ -186,12 +187,12 @@ impl Membership {
         }
     }
 
-    fn renumber(&mut self, known: Incarnation, new: Incarnation) {
-        let old = std::mem::replace(&mut self.deps.card.incarnation, new);
-        tracing::warn!(node = %self.deps.card.id, %old, %known, %new,
+    fn bump_incarnation(&mut self, known: Incarnation, new: Incarnation) {
+        let old = std::mem::replace(&mut self.deps.identity.incarnation, new);
+        tracing::warn!(node = %self.deps.identity.id, %old, %known, %new,
             "the clock went back since this server last started, or another process uses its id: adopting a higher incarnation");
         self.publish();
-        self.peers.give_up_all();
+        self.peers.evict_all();
     }
 
     /// Logs a membership event, and sends it to the subscribers.
@@ -226,7 +227,7 @@ impl Membership {
     /// Publishes the members, this server first. A conflict that began, changed or ended is logged once.
     fn publish(&self) {
         let router = self.router();
-        let mut own = own_member(&self.deps.engine, &self.deps.card, self.stage());
+        let mut own = own_member(&self.deps.engine, &self.deps.identity, self.stage());
         own.conflict = self.servers.conflict().cloned();
         let members: Vec<Member> = std::iter::once(own).chain(self.servers.iter().cloned()).collect();
         let before = self.deps.published.borrow().clone();
@@ -253,7 +254,7 @@ impl Membership {
 
     /// Updates the member list that is sent to emitters, and to each server when its link comes up.
     fn set_directory(&self) {
-        let card = &self.deps.card;
+        let identity = &self.deps.identity;
         let record = |id: &NodeId, Incarnation(incarnation), addr| MemberRecord {
             id: id.as_str().into(),
             incarnation,
@@ -263,7 +264,7 @@ impl Membership {
         let is_dead = |entry: &&Entry| entry.peer.state() == LinkState::Dead;
         let (dead, live): (Vec<_>, Vec<_>) = self.peers.servers.values().partition(is_dead);
         let mut members: Vec<_> = live.into_iter().map(known).collect();
-        members.push(record(&card.id, card.incarnation, card.advertise));
+        members.push(record(&identity.id, identity.incarnation, identity.advertise));
         // A server that is merely partitioned or stalled looks dead too.
         let away = dead.into_iter().filter(|entry| !entry.has_crashed(entry.peer.incarnation));
         self.deps.engine.directory.set(members, away.map(known).collect());
@@ -278,12 +279,12 @@ impl Membership {
 }
 
 /// This server's entry in its own member list.
-pub(crate) fn own_member(engine: &Engine, card: &LocalIdentity, stage: Stage) -> Member {
+pub(crate) fn own_member(engine: &Engine, identity: &LocalIdentity, stage: Stage) -> Member {
     let router = &engine.router;
     Member {
         id: router.id.clone(),
-        incarnation: card.incarnation,
-        addr: card.advertise,
+        incarnation: identity.incarnation,
+        addr: identity.advertise,
         state: if stage == Stage::Running { MemberState::Live } else { MemberState::Leaving },
         linked: true,
         since_ms: 0,
@@ -301,6 +302,6 @@ impl Actor for Membership {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.tick(ctx);
-        ctx.run_later(NEWS, Self::look);
+        ctx.run_later(GOSSIP_READ_DELAY, Self::poll_gossip);
     }
 }

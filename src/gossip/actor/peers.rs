@@ -23,7 +23,7 @@ use crate::peers::close::CloseCode;
 use crate::peers::peer::{LinkState, Memory, Peer};
 
 /// The maximum number of evicted peers remembered. Each crashed pod adds one, and most never return. The oldest is forgotten first.
-const MAX_GIVEN_UP: usize = 1024;
+const MAX_EVICTED: usize = 1024;
 
 pub(super) struct Peers {
     engine: Arc<Engine>,
@@ -32,11 +32,11 @@ pub(super) struct Peers {
     pub(super) servers: HashMap<NodeId, Entry>,
     pub(super) emitters: HashMap<(NodeId, Incarnation), Entry>,
     /// The retained state of evicted peers. If such a server reconnects, both sides report how many messages it missed.
-    given_up: VecDeque<GivenUp>,
+    evicted: VecDeque<Evicted>,
 }
 
 /// The retained state of an evicted instance.
-struct GivenUp {
+struct Evicted {
     id: NodeId,
     incarnation: Incarnation,
     /// The count of non-volatile broadcasts at the time of eviction.
@@ -59,8 +59,8 @@ pub(super) fn end_forwarding(peer: Arc<Peer>, code: CloseCode) {
 impl Peers {
     pub(super) fn new(deps: &Deps) -> Self {
         let (engine, runtime) = (Arc::clone(&deps.engine), deps.runtime.clone());
-        let (servers, emitters, given_up) = Default::default();
-        Self { engine, runtime, rng: StdRng::seed_from_u64(!deps.random_seed), servers, emitters, given_up }
+        let (servers, emitters, evicted) = Default::default();
+        Self { engine, runtime, rng: StdRng::seed_from_u64(!deps.random_seed), servers, emitters, evicted }
     }
 
     pub(super) fn is_alone(&self) -> bool {
@@ -68,21 +68,22 @@ impl Peers {
     }
 
     /// Ensures that a server has a peer. From then on, messages are queued for it, with or without a link.
-    pub(super) fn expect(&mut self, run: &Instance, ctx: &mut Context<Membership>) {
+    pub(super) fn expect(&mut self, instance: &Instance, ctx: &mut Context<Membership>) {
         // An actor that has panicked is replaced.
-        let is_current = |entry: &Entry| entry.peer.incarnation >= run.incarnation && entry.actor.connected();
-        if self.servers.get(&run.id).is_some_and(is_current) {
+        let is_current =
+            |entry: &Entry| entry.peer.incarnation >= instance.incarnation && entry.actor.connected();
+        if self.servers.get(&instance.id).is_some_and(is_current) {
             return;
         }
-        if let Some(old) = self.servers.remove(&run.id) {
+        if let Some(old) = self.servers.remove(&instance.id) {
             let peer = Arc::clone(&old.peer);
-            self.give_up(old);
-            if peer.incarnation < run.incarnation {
+            self.evict(old);
+            if peer.incarnation < instance.incarnation {
                 self.engine.peer_ended(&peer);
             }
         }
-        let entry = self.start(run, ctx);
-        self.servers.insert(run.id.clone(), entry);
+        let entry = self.start(instance, ctx);
+        self.servers.insert(instance.id.clone(), entry);
     }
 
     /// Sets the state of a peer, unless it has a link.
@@ -104,11 +105,11 @@ impl Peers {
     /// Returns the peer actor for an emitter that has sent its handshake.
     pub(super) fn admit_emitter(
         &mut self,
-        run: Instance,
+        instance: Instance,
         limit: usize,
         ctx: &mut Context<Membership>,
     ) -> Result<Addr<PeerActor>, LinkError> {
-        let key = (run.id.clone(), run.incarnation);
+        let key = (instance.id.clone(), instance.incarnation);
         if let Some(entry) = self.emitters.get(&key) {
             return Ok(entry.actor.clone());
         }
@@ -116,7 +117,7 @@ impl Peers {
             return Err(LinkError::TooManyEmitters { limit });
         }
         let epoch = self.rng.random::<u64>() | 1;
-        let peer = Peer::new(run.id, run.incarnation, PeerSlot::EMITTER, run.addr, epoch);
+        let peer = Peer::new(instance.id, instance.incarnation, PeerSlot::EMITTER, instance.addr, epoch);
         let entry = self.entry(Arc::new(peer), ctx);
         self.engine.directory.add_emitter(&entry.peer);
         Ok(self.emitters.entry(key).or_insert(entry).actor.clone())
@@ -128,27 +129,27 @@ impl Peers {
         let entry =
             if is_peer { self.servers.remove(id) } else { self.emitters.remove(&(id.clone(), incarnation)) };
         match entry {
-            Some(entry) if is_peer && code == CloseCode::Stale => self.give_up(entry),
+            Some(entry) if is_peer && code == CloseCode::Stale => self.evict(entry),
             Some(entry) => _ = self.close(entry, code),
             None => {}
         }
     }
 
-    pub(super) fn give_up_all(&mut self) {
-        std::mem::take(&mut self.servers).into_values().for_each(|entry| self.give_up(entry));
+    pub(super) fn evict_all(&mut self) {
+        std::mem::take(&mut self.servers).into_values().for_each(|entry| self.evict(entry));
     }
 
     /// Evicts the peer of a server that may reconnect.
-    fn give_up(&mut self, entry: Entry) {
+    fn evict(&mut self, entry: Entry) {
         let peer = Arc::clone(&entry.peer);
         let waited = self.close(entry, CloseCode::Stale);
         if let Some(memory) = peer.take_memory() {
             let (id, incarnation, broadcasts) = (peer.id.clone(), peer.incarnation, self.broadcasts());
-            self.given_up.retain(|before| before.id != id);
-            if self.given_up.len() >= MAX_GIVEN_UP {
-                self.given_up.pop_front();
+            self.evicted.retain(|before| before.id != id);
+            if self.evicted.len() >= MAX_EVICTED {
+                self.evicted.pop_front();
             }
-            self.given_up.push_back(GivenUp { id, incarnation, broadcasts, waited, memory });
+            self.evicted.push_back(Evicted { id, incarnation, broadcasts, waited, memory });
         }
     }
 
@@ -174,16 +175,16 @@ impl Peers {
         ctx: &mut Context<Membership>,
     ) -> Entry {
         let now = self.broadcasts();
-        let place = self.given_up.iter().position(|before| before.id == *id);
-        let mut given_up = place.and_then(|place| self.given_up.remove(place));
-        given_up.take_if(|before| before.incarnation != incarnation);
+        let index = self.evicted.iter().position(|before| before.id == *id);
+        let mut evicted = index.and_then(|index| self.evicted.remove(index));
+        evicted.take_if(|before| before.incarnation != incarnation);
         // An upper bound, because it is unknown how many of the broadcasts targeted that server's rooms.
         let missed =
-            given_up.as_mut().map(|before| before.memory.miss(now - before.broadcasts, before.waited));
+            evicted.as_mut().map(|before| before.memory.miss(now - before.broadcasts, before.waited));
         let epoch = self.rng.random::<u64>() | 1;
         let peer = self.engine.router.add_peer(|slot| {
             let peer = Peer::new(id.clone(), incarnation, slot, addr, epoch);
-            if let Some(before) = given_up { peer.with_memory(before.memory) } else { peer }
+            if let Some(before) = evicted { peer.with_memory(before.memory) } else { peer }
         });
         if let Some(missed) = missed {
             // Broadcasts that were emitted before the peer was in the route table are lost, too.

@@ -20,12 +20,12 @@ impl Membership {
     pub(super) fn check_ready(&mut self, ctx: &mut Context<Self>) {
         let (now_ms, is_alone) = (self.now_ms(), self.peers.is_alone());
         let (servers, dialer, deps) = (&self.servers, self.servers.dialer(), &self.deps);
-        let own = deps.card.advertise;
+        let own = deps.identity.advertise;
         let alone = || {
             let seeds = deps.discovery.seeds();
             let is_unlisted = deps.discovery.is_behind(own.ip());
             let strangers = dialer.strangers(&seeds, own).map(LinkError::to_string);
-            match strangers.or_else(|| deps.hidden()) {
+            match strangers.or_else(|| deps.loopback_error()) {
                 // The addresses in a stale DNS response may be silent by now, or belong to pods of another cluster.
                 _ if is_unlisted && deps.discovery.has_answers() && now_ms < UNLISTED_MS => Alone::Unlisted,
                 Some(reason) => Alone::Refused(reason),
@@ -38,12 +38,18 @@ impl Membership {
             }
         };
         let is_reaching = dialer.dials > 0 && now_ms < REACHING_MS;
-        let has_met = !is_alone && !is_reaching && servers.has_met(now_ms, dialer.is_busy(now_ms));
-        let (before, card) = (deps.progress.borrow().clone(), &deps.card);
+        let is_bootstrapped =
+            !is_alone && !is_reaching && servers.is_bootstrapped(now_ms, dialer.is_busy(now_ms));
+        let (before, identity) = (deps.progress.borrow().clone(), &deps.identity);
         let is_pod = deps.discovery.lists_own;
-        let progress =
-            before.clone().next(now_ms, has_met, card.is_emitter, is_pod, is_alone.then_some(alone));
-        let node = &card.id;
+        let progress = before.clone().next(
+            now_ms,
+            is_bootstrapped,
+            identity.is_emitter,
+            is_pod,
+            is_alone.then_some(alone),
+        );
+        let node = &identity.id;
         if progress != before {
             match (&before, &progress) {
                 (_, Readiness::Refused(reason)) => tracing::error!(%node, reason, "cannot join the cluster"),
@@ -58,8 +64,8 @@ impl Membership {
             }
             self.deps.progress.send_replace(progress);
         }
-        if has_met {
-            self.apply(Input::Met, ctx);
+        if is_bootstrapped {
+            self.apply(Input::Bootstrapped, ctx);
         }
         self.warn_if_alone(now_ms);
     }
@@ -67,11 +73,14 @@ impl Membership {
     /// Queues messages for servers that others have listed but that have not responded. They may be partitioned only briefly, and their
     /// clients must not miss what this new server's clients emit meanwhile.
     fn await_absent(&mut self, ctx: &mut Context<Self>) {
-        for run in self.servers.named() {
-            if !self.peers.servers.contains_key(&run.id) {
-                self.peers.expect(&run, ctx);
+        for instance in self.servers.named() {
+            if !self.peers.servers.contains_key(&instance.id) {
+                self.peers.expect(&instance, ctx);
                 // Requests do not wait for it.
-                self.peers.servers.get(&run.id).inspect(|entry| _ = entry.peer.without_link(LinkState::Dead));
+                self.peers
+                    .servers
+                    .get(&instance.id)
+                    .inspect(|entry| _ = entry.peer.without_link(LinkState::Dead));
             }
         }
     }
@@ -79,7 +88,7 @@ impl Membership {
     /// Logs a warning, repeated periodically, while this server has seeds but is still alone.
     fn warn_if_alone(&mut self, now_ms: u64) {
         let progress = self.deps.progress.borrow().clone();
-        let own = self.deps.card.advertise;
+        let own = self.deps.identity.advertise;
         let waits_for_dns = progress == Readiness::Unlisted
             || progress == Readiness::Looking && self.deps.discovery.is_behind(own.ip());
         if !self.peers.is_alone() && self.deps.discovery.lists_own {
@@ -106,8 +115,9 @@ impl Membership {
 
 impl Deps {
     /// If a seed is on another machine and this server advertises a loopback address, explains that others cannot dial it.
-    fn hidden(&self) -> Option<String> {
-        let own = Some(self.card.advertise).filter(|own| own.ip().is_loopback() && self.own_ip.is_none())?;
+    fn loopback_error(&self) -> Option<String> {
+        let own =
+            Some(self.identity.advertise).filter(|own| own.ip().is_loopback() && self.own_ip.is_none())?;
         let seeds = self.discovery.addresses().into_iter();
         // If the seed is on this machine, both ends have the same address.
         let is_elsewhere =

@@ -25,11 +25,11 @@ const FACTS_TICKS: u64 = 25;
 /// Ticks between checks of the local address. It is checked on every tick while this server is alone.
 const ADDR_TICKS: u64 = 5;
 /// Ticks between gossip polls while the cluster is stable. As soon as a link falls silent, the cluster is no longer stable.
-const CALM_TICKS: u64 = 10;
+const STABLE_TICKS: u64 = 10;
 /// A server is suspect when its link has been silent for this long: see [`Peer::is_quiet`](crate::peers::peer::Peer::is_quiet).
-const QUIET_MS: u64 = 1_800;
+const SILENT_MS: u64 = 1_800;
 /// How long a client takes to reconnect elsewhere after its server has terminated. The official client waits up to 1.5 s.
-const CLIENTS_BACK_MS: u64 = 1_500;
+const RECONNECT_MS: u64 = 1_500;
 /// Two internal rooms whose members are servers: servers with clients, and servers without connection state recovery. All other rooms in
 /// the server namespace are named after a Socket.IO server, whose id is longer.
 const ROOMS: [&str; 2] = ["clients", "no-recovery"];
@@ -44,24 +44,24 @@ impl Membership {
         self.follow_addr();
         let now_ms = self.now_ms();
         let [with_clients, without_recovery] = self.update_rooms();
-        let mut quiet = Vec::new();
+        let mut silent = Vec::new();
         // A silent server stays suspect when its link closes. Otherwise it would briefly be live before it is dead.
         for entry in self.peers.servers.values_mut().filter(|entry| entry.is_linked()) {
-            quiet.push(Input::Quiet(entry.run(), entry.peer.is_quiet(now_ms, QUIET_MS)));
+            silent.push(Input::Silent(entry.instance(), entry.peer.is_quiet(now_ms, SILENT_MS)));
             let knows = entry.peer.knows(Extension::LostCount);
             let has = |servers: &PeerSet| servers.contains(entry.peer.slot);
             entry.peer.set_clients(!knows || has(&with_clients), knows && !has(&without_recovery));
             entry.check(now_ms, &self.deps.runtime, &self.deps.platform);
         }
-        quiet.into_iter().for_each(|input| self.apply(input, ctx));
+        silent.into_iter().for_each(|input| self.apply(input, ctx));
         // A bootstrapping server must learn of the others quickly, even if the members that it knows are stable.
-        let has_met = *self.deps.progress.borrow() == Readiness::Met;
-        let is_calm = has_met && self.stage() == Stage::Running && self.servers.are_calm(now_ms);
+        let is_bootstrapped = *self.deps.progress.borrow() == Readiness::Met;
+        let is_stable = is_bootstrapped && self.stage() == Stage::Running && self.servers.is_stable(now_ms);
         if let Some(gossip) = &self.deps.gossip {
             if self.stage() != Stage::Running || self.ticks.is_multiple_of(FACTS_TICKS) {
-                self.tell_facts(gossip);
+                self.publish_facts(gossip);
             }
-            gossip.set_calm(is_calm);
+            gossip.set_stable(is_stable);
             if self.ticks.is_multiple_of(SEED_TICKS) {
                 // The first gossip message to these servers, or its response, was lost.
                 self.servers.unheard().for_each(|addr| gossip.contact(addr));
@@ -75,13 +75,13 @@ impl Membership {
         self.router().log_lost(now_ms, |id| self.why_no_link(id));
         let lookup_ticks = if self.peers.is_alone() { LOOKUP_TICKS_ALONE } else { LOOKUP_TICKS };
         if self.ticks.is_multiple_of(lookup_ticks) {
-            let unlisted = self.peers.is_alone().then(|| self.deps.card.advertise.ip());
+            let unlisted = self.peers.is_alone().then(|| self.deps.identity.advertise.ip());
             self.deps.discovery.look_up(&self.deps.runtime, unlisted);
         }
         self.router().counters.samples.lock().add(self.router().counters.sample(now_ms));
         self.router().counters.emitters.store(self.peers.emitters.len() as u64, Ordering::Relaxed);
-        if !is_calm || self.ticks.is_multiple_of(CALM_TICKS) {
-            self.look(ctx);
+        if !is_stable || self.ticks.is_multiple_of(STABLE_TICKS) {
+            self.poll_gossip(ctx);
         }
         self.ticks += 1;
         ctx.run_later(self.router().clock.until_tick(TICK), Self::tick);
@@ -90,15 +90,15 @@ impl Membership {
     /// Detects a change of this machine's address, for example after a start without a network.
     fn follow_addr(&mut self) {
         let is_due = self.peers.is_alone() || self.ticks.is_multiple_of(ADDR_TICKS);
-        let Deps { card, discovery, own_ip, .. } = &mut self.deps;
+        let Deps { identity, discovery, own_ip, .. } = &mut self.deps;
         let Some(own_ip) = own_ip.as_mut().filter(|_| is_due) else { return };
         if !own_ip.follow(discovery.addresses()) {
             return;
         }
-        let old = card.advertise;
-        card.advertise.set_ip(own_ip.ip);
-        tracing::info!(node = %card.id, %old, new = %card.advertise, "the address of this server has changed");
-        self.deps.gossip.iter().for_each(|gossip| self.tell_facts(gossip));
+        let old = identity.advertise;
+        identity.advertise.set_ip(own_ip.ip);
+        tracing::info!(node = %identity.id, %old, new = %identity.advertise, "the address of this server has changed");
+        self.deps.gossip.iter().for_each(|gossip| self.publish_facts(gossip));
         self.publish();
     }
 
@@ -119,13 +119,13 @@ impl Membership {
         })
     }
 
-    fn tell_facts(&self, gossip: &Gossip) {
+    fn publish_facts(&self, gossip: &Gossip) {
         let is_leaving = self.stage() != Stage::Running;
-        gossip.tell(own_facts(&self.deps.engine), is_leaving, self.deps.card.advertise);
+        gossip.publish_state(own_facts(&self.deps.engine), is_leaving, self.deps.identity.advertise);
     }
 
     /// Reads the gossip state, dials the servers that are due, and updates readiness.
-    pub(super) fn look(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn poll_gossip(&mut self, ctx: &mut Context<Self>) {
         self.exchanges = None;
         let view = self.deps.gossip.as_ref().and_then(|gossip| gossip.view());
         self.take(view, ctx);
@@ -139,9 +139,12 @@ impl Membership {
             let waking = self.deps.gossip_interval.saturating_mul(WAKING_INTERVALS);
             let is_waking = since_pause.is_some_and(|since_pause| since_pause < waking);
             let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());
-            let own = view.iter().filter(|said| said.id == self.deps.card.id);
-            let newest = own.map(|said| said.incarnation).max();
-            self.apply(Input::OwnRun { newest, links_ms: links.map(|link| link.since_ms).collect() }, ctx);
+            let own = view.iter().filter(|gossiped| gossiped.id == self.deps.identity.id);
+            let newest = own.map(|gossiped| gossiped.incarnation).max();
+            self.apply(
+                Input::LocalIncarnation { newest, links_ms: links.map(|link| link.since_ms).collect() },
+                ctx,
+            );
             Input::Gossip { view, is_waking }
         });
         self.apply(input, ctx);
@@ -153,8 +156,8 @@ impl Membership {
         if self.stage() >= Stage::Draining {
             return;
         }
-        let looks_over = self.peers.is_alone() || self.ticks.is_multiple_of(SEED_TICKS);
-        let seeds = (looks_over && self.stage() == Stage::Running).then(|| {
+        let checks_seeds = self.peers.is_alone() || self.ticks.is_multiple_of(SEED_TICKS);
+        let seeds = (checks_seeds && self.stage() == Stage::Running).then(|| {
             let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());
             (self.deps.discovery.addresses(), links.map(|link| link.remote()).collect())
         });
@@ -168,11 +171,11 @@ impl Membership {
         for entry in self.peers.servers.values_mut().chain(self.peers.emitters.values_mut()) {
             let peer = &entry.peer;
             if !entry.is_linked() {
-                let back_ms = peer.heard_ms() + CLIENTS_BACK_MS;
+                let back_ms = peer.heard_ms() + RECONNECT_MS;
                 if entry.has_crashed(peer.incarnation) && now_ms >= back_ms {
                     peer.ended(back_ms);
                 }
-                if entry.has_crashed(peer.incarnation) || self.servers.has_run_ended(&entry.run()) {
+                if entry.has_crashed(peer.incarnation) || self.servers.has_instance_ended(&entry.instance()) {
                     self.deps.engine.peer_ended(peer);
                 }
                 // The cluster accepts nothing more from a displaced process, which may be killed soon, so its losses are reported

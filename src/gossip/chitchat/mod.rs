@@ -63,42 +63,42 @@ pub(crate) type Incoming = mpsc::Receiver<(SocketAddr, Bytes)>;
 
 /// One server's gossip instance.
 pub(crate) struct Gossip {
-    carrier: Box<dyn GossipSender>,
+    sender: Box<dyn GossipSender>,
     incoming: tokio::sync::Mutex<Incoming>,
     /// Empty while chitchat is not running.
     chitchat: Mutex<Weak<ChitchatHandle>>,
     /// How many incarnations each message lists, this one included.
     incarnations: AtomicUsize,
-    /// See [`set_calm`](Self::set_calm).
-    is_calm: AtomicBool,
+    /// See [`set_stable`](Self::set_stable).
+    is_stable: AtomicBool,
     /// Servers whose address has changed: the address that chitchat knows, and the current one. Several may share an initial address, for
     /// example if they started before the network was up.
     moved: Mutex<Vec<(SocketAddr, SocketAddr)>>,
 }
 
 impl Gossip {
-    pub(crate) fn new(carrier: Box<dyn GossipSender>, incoming: Incoming) -> Arc<Self> {
+    pub(crate) fn new(sender: Box<dyn GossipSender>, incoming: Incoming) -> Arc<Self> {
         Arc::new(Self {
-            carrier,
+            sender,
             incoming: tokio::sync::Mutex::new(incoming),
             chitchat: Mutex::default(),
             incarnations: AtomicUsize::new(0),
-            is_calm: AtomicBool::new(false),
+            is_stable: AtomicBool::new(false),
             moved: Mutex::default(),
         })
     }
 
-    /// Runs gossip for the server that `card` identifies, until the future is dropped. Sends nothing until [`contact`](Self::contact) is
+    /// Runs gossip for the server that `identity` identifies, until the future is dropped. Sends nothing until [`contact`](Self::contact) is
     /// called or a message arrives.
     ///
     /// A server that holds the cluster secret can make chitchat panic. chitchat is then restarted, and takes about a second to see that the
     /// other servers are alive. Members with a working link stay live meanwhile.
-    pub(crate) async fn run(self: Arc<Self>, config: GossipConfig, card: LocalIdentity) {
+    pub(crate) async fn run(self: Arc<Self>, config: GossipConfig, identity: LocalIdentity) {
         let mut before = None;
         loop {
-            let ended = self.run_once(&config, &card, &mut before).await;
+            let ended = self.run_once(&config, &identity, &mut before).await;
             let error = ended.err().map_or_else(|| "it stopped".to_owned(), |error| error.to_string());
-            tracing::error!(node = %card.id, error, "gossip terminated unexpectedly: restarting it");
+            tracing::error!(node = %identity.id, error, "gossip terminated unexpectedly: restarting it");
             tokio::time::sleep(RESTART_DELAY).await;
         }
     }
@@ -107,15 +107,15 @@ impl Gossip {
     async fn run_once(
         self: &Arc<Self>,
         config: &GossipConfig,
-        card: &LocalIdentity,
+        identity: &LocalIdentity,
         before: &mut Option<(Heartbeat, u64)>,
     ) -> anyhow::Result<()> {
         let interval = config.interval.max(Duration::from_millis(10));
         let config = ChitchatConfig {
-            chitchat_id: ChitchatId::new(card.id.as_str(), card.incarnation.0, card.advertise),
-            cluster_id: card.cluster.to_string(),
+            chitchat_id: ChitchatId::new(identity.id.as_str(), identity.incarnation.0, identity.advertise),
+            cluster_id: identity.cluster.to_string(),
             gossip_interval: interval,
-            listen_addr: card.advertise,
+            listen_addr: identity.advertise,
             // `Discovery` finds the seeds: chitchat would look names up once a minute, and does not know which dials failed.
             seed_nodes: Vec::new(),
             failure_detector_config: FailureDetectorConfig {
@@ -159,8 +159,8 @@ impl Gossip {
         let mut all_moved = self.moved.lock();
         all_moved.clear();
         let line = |(incarnation, state): (&ChitchatId, &chitchat::NodeState)| {
-            let mut said = state.get(KEY).unwrap_or_default().split(' ');
-            let mut number = || said.next().and_then(|number| number.parse().ok()).unwrap_or(0);
+            let mut fields = state.get(KEY).unwrap_or_default().split(' ');
+            let mut number = || fields.next().and_then(|number| number.parse().ok()).unwrap_or(0);
             let moved = state.get(MOVED).and_then(|addr| addr.parse().ok());
             all_moved.extend(moved.map(|addr| (incarnation.gossip_advertise_addr, addr)));
             Some(GossipEntry {
@@ -171,7 +171,7 @@ impl Gossip {
                 alive: live.contains(incarnation),
                 heartbeat: state.heartbeat().into(),
                 facts: Facts { clients: number(), rooms: number() },
-                leaving: said.next().is_some(),
+                leaving: fields.next().is_some(),
             })
         };
         Some(others.filter_map(line).collect())
@@ -179,7 +179,7 @@ impl Gossip {
 
     /// Sends gossip to an address now.
     pub(crate) fn contact(&self, addr: SocketAddr) {
-        self.set_calm(false);
+        self.set_stable(false);
         if let Some(chitchat) = self.handle() {
             // Fails only while chitchat restarts.
             let _ = chitchat.gossip(addr);
@@ -187,7 +187,7 @@ impl Gossip {
     }
 
     /// Publishes this server's statistics and address, and whether it is leaving. Does nothing while chitchat is busy or restarting.
-    pub(crate) fn tell(&self, facts: Facts, is_leaving: bool, addr: SocketAddr) {
+    pub(crate) fn publish_state(&self, facts: Facts, is_leaving: bool, addr: SocketAddr) {
         let Some(chitchat) = self.handle() else { return };
         let Ok(mut chitchat) = chitchat.chitchat().try_lock_owned() else { return };
         let text = format!("{} {}{}", facts.clients, facts.rooms, if is_leaving { " leaving" } else { "" });
@@ -195,7 +195,9 @@ impl Gossip {
         let state = chitchat.self_node_state();
         for (key, text, is_needed) in [(KEY, text, true), (MOVED, addr.to_string(), has_moved)] {
             // A faulty server may have raised the version of this server's state, and `set` would overflow.
-            if state.max_version() <= MAX_COUNT && state.get(key).map_or(is_needed, |told| told != text) {
+            if state.max_version() <= MAX_COUNT
+                && state.get(key).map_or(is_needed, |published| published != text)
+            {
                 state.set(key, text);
             }
         }
@@ -203,8 +205,8 @@ impl Gossip {
 
     /// Sets whether the cluster is stable: all members have links, and none has changed for a while. Gossip then carries no updates, so
     /// this server gossips less often.
-    pub(crate) fn set_calm(&self, is_calm: bool) {
-        self.is_calm.store(is_calm, Ordering::Relaxed);
+    pub(crate) fn set_stable(&self, is_stable: bool) {
+        self.is_stable.store(is_stable, Ordering::Relaxed);
     }
 
     /// How many incarnations each gossip message lists, this one included.

@@ -79,7 +79,7 @@ impl Net {
         self.queues.lock().insert(addr(port), sender);
         let gossip = Gossip::new(Box::new(Port(self.clone(), addr(port))), incoming);
         let (cluster, incarnation) = (ClusterName::new("test").unwrap(), Incarnation(incarnation));
-        let card = LocalIdentity {
+        let identity = LocalIdentity {
             cluster,
             id: name(port),
             incarnation,
@@ -87,7 +87,7 @@ impl Net {
             nonce: 0,
             is_emitter: false,
         };
-        let task = tokio::spawn(Arc::clone(&gossip).run(GossipConfig::default(), card));
+        let task = tokio::spawn(Arc::clone(&gossip).run(GossipConfig::default(), identity));
         until(|| gossip.handle().is_some()).await;
         Server(gossip, task)
     }
@@ -139,14 +139,14 @@ async fn nodes_find_each_other_through_one_contact() {
     assert_eq!(view.iter().map(|member| member.addr.port()).collect::<Vec<_>>(), [1, 2, 3, 4]);
     assert_eq!(nodes[4].incarnations(), 5);
     let facts = Facts { clients: 7, rooms: 3 };
-    nodes[2].tell(facts, false, addr(3));
+    nodes[2].publish_state(facts, false, addr(3));
     until(|| nodes[4].find(3).is_some_and(|member| member.facts == facts && !member.leaving)).await;
     assert!(!nodes[4].find(3).unwrap().has_moved);
-    nodes[2].tell(facts, true, addr(3));
+    nodes[2].publish_state(facts, true, addr(3));
     until(|| nodes[4].find(3).is_some_and(|member| member.facts == facts && member.leaving)).await;
     // Back to the first one, too.
     for port in [9, 3] {
-        nodes[2].tell(facts, true, addr(port));
+        nodes[2].publish_state(facts, true, addr(port));
         until(|| nodes[4].find(3).is_some_and(|member| member.addr == addr(port) && member.has_moved)).await;
     }
 }
@@ -157,7 +157,7 @@ async fn servers_that_had_the_same_address_at_first_do_not_depend_on_one_of_them
     let (net, mut nodes) = (Arc::<Net>::default(), Vec::new());
     for port in 1..=6 {
         let node = net.start_moved(port, 1, SocketAddr::from(([127, 0, 0, 1], 7946))).await;
-        node.tell(Facts::default(), false, addr(port));
+        node.publish_state(Facts::default(), false, addr(port));
         node.contact(addr(1));
         nodes.push(node);
     }
@@ -224,7 +224,7 @@ async fn an_update_of_three_hundred_pods_fits_into_the_digest() {
 }
 
 /// The first four bytes of a message: magic, version and kind.
-fn head(kind: u8) -> Vec<u8> {
+fn header(kind: u8) -> Vec<u8> {
     vec![0x53, 0xb0, 0, kind]
 }
 
@@ -242,21 +242,21 @@ fn digest(first: u64, count: u16) -> Vec<u8> {
 }
 
 fn syn(digest: Vec<u8>) -> Vec<u8> {
-    let mut bytes = [head(0), digest].concat();
+    let mut bytes = [header(0), digest].concat();
     "test".serialize(&mut bytes);
     bytes
 }
 
 #[tokio::test(start_paused = true)]
-async fn junk_and_floods_are_counted_and_nothing_else() {
+async fn malformed_and_oversized_digests_are_counted_and_ignored() {
     let net = Arc::<Net>::default();
     let nodes = net.cluster(2).await;
     for junk in [
         Vec::new(),
         b"junk".to_vec(),
-        head(0),
-        [head(2), vec![9]].concat(),
-        [head(2), vec![1, 4, 0]].concat(),
+        header(0),
+        [header(2), vec![9]].concat(),
+        [header(2), vec![1, 4, 0]].concat(),
     ] {
         net.inject(1, junk);
     }
@@ -285,7 +285,7 @@ fn poison(about: &ChitchatId) -> Vec<u8> {
     0u8.serialize(&mut ops);
     ops.push(2);
     1u64.serialize(&mut ops);
-    let mut bytes = [head(2), vec![2]].concat();
+    let mut bytes = [header(2), vec![2]].concat();
     (ops.len() as u16).serialize(&mut bytes);
     [bytes, ops, vec![0]].concat()
 }
@@ -300,7 +300,7 @@ async fn gossip_starts_again_when_chitchat_panics() {
     until(|| nodes[0].handle().is_some()).await;
     let back = Instant::now();
     until(|| nodes[0].alive() == 2).await;
-    nodes[0].tell(Facts::default(), true, addr(1));
+    nodes[0].publish_state(Facts::default(), true, addr(1));
     for node in &nodes[1..] {
         until(|| node.find(1).is_some_and(|member| member.alive && member.leaving)).await;
     }
@@ -311,7 +311,7 @@ async fn gossip_starts_again_when_chitchat_panics() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_unpacks_to_too_much_is_ignored() {
+async fn a_message_over_the_decompression_limit_is_ignored() {
     let net = Arc::<Net>::default();
     let _node = net.start(1, 1).await;
     net.inject(1, vec![0; 100 << 20]);
@@ -319,7 +319,7 @@ async fn a_message_that_unpacks_to_too_much_is_ignored() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn names_that_are_none_of_ours_are_left_out() {
+async fn entries_with_an_invalid_id_or_address_are_omitted() {
     let net = Arc::<Net>::default();
     let node = net.start(1, 1).await;
     let mut bytes = Vec::new();
@@ -336,7 +336,7 @@ async fn names_that_are_none_of_ours_are_left_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropping_it_ends_it() {
+async fn dropping_the_task_stops_gossip() {
     let net = Arc::<Net>::default();
     let nodes = net.cluster(2).await;
     let gossip = Arc::downgrade(&nodes[0].0);

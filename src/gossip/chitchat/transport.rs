@@ -20,7 +20,7 @@ const MAX_DIGEST_BYTES: usize = 60_000;
 
 /// While the cluster is stable, this server starts only one in this many exchanges. Otherwise gossip takes a sixth of an idle server's CPU
 /// time in a cluster of 60 (`bench start`).
-const CALM_PART: usize = 3;
+const STABLE_DIVISOR: usize = 3;
 
 /// zstd's fastest level. Messages are compressed because they name every server, which is most of the traffic of a large idle
 /// cluster.
@@ -45,9 +45,9 @@ impl Transport for LinkTransport {
         Ok(Box::new(LinkSocket {
             gossip: Arc::clone(&self.0),
             begun: 0,
-            packer: Compressor::new(LEVEL)?,
-            unpacker: Decompressor::new()?,
-            unpacked: Vec::with_capacity(MAX_MESSAGE_BYTES),
+            compressor: Compressor::new(LEVEL)?,
+            decompressor: Decompressor::new()?,
+            decompressed: Vec::with_capacity(MAX_MESSAGE_BYTES),
         }))
     }
 }
@@ -56,10 +56,10 @@ struct LinkSocket {
     gossip: Arc<Gossip>,
     /// How many exchanges chitchat has begun.
     begun: usize,
-    packer: Compressor<'static>,
-    unpacker: Decompressor<'static>,
+    compressor: Compressor<'static>,
+    decompressor: Decompressor<'static>,
     /// The last incoming message, decompressed.
-    unpacked: Vec<u8>,
+    decompressed: Vec<u8>,
 }
 
 #[async_trait]
@@ -67,19 +67,19 @@ impl Socket for LinkSocket {
     async fn send(&mut self, mut to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         if matches!(message, ChitchatMessage::Syn { .. }) {
             self.begun += 1;
-            if self.gossip.is_calm.load(Ordering::Relaxed) && !self.begun.is_multiple_of(CALM_PART) {
+            if self.gossip.is_stable.load(Ordering::Relaxed) && !self.begun.is_multiple_of(STABLE_DIVISOR) {
                 return Ok(());
             }
             let all_moved = self.gossip.moved.lock();
             let moved: Vec<_> = all_moved.iter().filter(|(first, _)| *first == to).collect();
             if !moved.is_empty() {
-                // Round-robin. While the cluster is stable, `begun` is a multiple of `CALM_PART` here.
-                to = moved[self.begun / CALM_PART % moved.len()].1;
+                // Round-robin. While the cluster is stable, `begun` is a multiple of `STABLE_DIVISOR` here.
+                to = moved[self.begun / STABLE_DIVISOR % moved.len()].1;
             }
         }
         let mut bytes = Vec::with_capacity(message.serialized_len());
         message.serialize(&mut bytes);
-        self.gossip.carrier.send(to, self.packer.compress(&bytes)?.into());
+        self.gossip.sender.send(to, self.compressor.compress(&bytes)?.into());
         Ok(())
     }
 
@@ -89,12 +89,14 @@ impl Socket for LinkSocket {
             let next = self.gossip.incoming.lock().await.recv().await;
             // The links are gone, so this server is stopping.
             let Some((from, bytes)) = next else { return std::future::pending().await };
-            let is_unpacked = self.unpacker.decompress_to_buffer(&bytes, &mut self.unpacked).is_ok();
-            let message = is_unpacked.then(|| read(&self.unpacked, |ids| self.gossip.has_room_for(ids)));
+            let is_decompressed =
+                self.decompressor.decompress_to_buffer(&bytes, &mut self.decompressed).is_ok();
+            let message =
+                is_decompressed.then(|| read(&self.decompressed, |ids| self.gossip.has_room_for(ids)));
             if let Some(message) = message.flatten() {
                 return Ok((from, message));
             }
-            self.gossip.carrier.ignored();
+            self.gossip.sender.ignored();
             tracing::debug!(peer = %from, bytes = bytes.len(), "ignored a gossip message");
         }
     }
@@ -118,7 +120,7 @@ pub(crate) fn read(
     message: &[u8],
     has_room_for: impl FnOnce(&[ChitchatId]) -> bool,
 ) -> Option<ChitchatMessage> {
-    let ids = vet(message)?;
+    let ids = validate(message)?;
     if has_room_for(&ids) { ChitchatMessage::deserialize(&mut &*message).ok() } else { None }
 }
 
@@ -127,20 +129,20 @@ pub(crate) fn read(
 ///
 /// The format is that of chitchat 0.11, version 0. The header has 2 bytes of magic, 1 of version and 1 of kind. Depending on the kind, a
 /// digest, the cluster name and a delta follow.
-fn vet(message: &[u8]) -> Option<Vec<ChitchatId>> {
-    let (head, mut rest) = message.split_at_checked(4)?;
+fn validate(message: &[u8]) -> Option<Vec<ChitchatId>> {
+    let (header, mut rest) = message.split_at_checked(4)?;
     let rest = &mut rest;
-    let ids = if head[3] < 2 { vet_digest(rest)? } else { Vec::new() };
-    match head[3] {
+    let ids = if header[3] < 2 { validate_digest(rest)? } else { Vec::new() };
+    match header[3] {
         0 => drop(String::deserialize(rest).ok()?),
-        1 | 2 => vet_delta(rest)?,
+        1 | 2 => validate_delta(rest)?,
         3 => {}
         _ => return None,
     }
     rest.is_empty().then_some(ids)
 }
 
-fn vet_digest(rest: &mut &[u8]) -> Option<Vec<ChitchatId>> {
+fn validate_digest(rest: &mut &[u8]) -> Option<Vec<ChitchatId>> {
     let nodes = u16::deserialize(rest).ok()?;
     let mut ids = Vec::new();
     for _ in 0..nodes {
@@ -159,7 +161,7 @@ fn vet_digest(rest: &mut &[u8]) -> Option<Vec<ChitchatId>> {
 
 /// Skips the blocks of a delta. A block starts with a tag: 0 ends the delta, 1 is a compressed block, 2 a plain one. After tags 1
 /// and 2 comes the length.
-fn vet_delta(rest: &mut &[u8]) -> Option<()> {
+fn validate_delta(rest: &mut &[u8]) -> Option<()> {
     let mut compressed = 0;
     loop {
         match u8::deserialize(rest).ok()? {
@@ -200,32 +202,32 @@ mod tests {
     }
 
     #[test]
-    fn what_chitchat_writes_is_let_in() {
+    fn valid_chitchat_messages_pass_validation() {
         let message = syn(&["a", "b"], 3);
         assert!(ChitchatMessage::deserialize(&mut &message[..]).is_ok());
-        assert_eq!(vet(&message), Some(vec![id("a"), id("b")]));
+        assert_eq!(validate(&message), Some(vec![id("a"), id("b")]));
         let mut bad_cluster = Vec::new();
         ChitchatMessage::BadCluster.serialize(&mut bad_cluster);
-        assert_eq!(vet(&bad_cluster), Some(Vec::new()));
+        assert_eq!(validate(&bad_cluster), Some(Vec::new()));
     }
 
     #[test]
-    fn what_would_harm_is_not() {
-        assert_eq!(vet(&syn(&["a"], u64::MAX)), None, "a heartbeat that nobody can have");
-        assert_eq!(vet(&[syn(&["a"], 1), vec![0]].concat()), None, "trailing bytes");
-        assert_eq!(vet(b"\x53\xb0\x00"), None);
+    fn malformed_or_excessive_messages_fail_validation() {
+        assert_eq!(validate(&syn(&["a"], u64::MAX)), None, "a heartbeat that nobody can have");
+        assert_eq!(validate(&[syn(&["a"], 1), vec![0]].concat()), None, "trailing bytes");
+        assert_eq!(validate(b"\x53\xb0\x00"), None);
         let bomb = |blocks: usize| {
             let mut bytes = vec![0x53, 0xb0, 0, 2];
             bytes.extend([1, 1, 0, 0].repeat(blocks));
             bytes.push(0);
             bytes
         };
-        assert!(vet(&bomb(MAX_COMPRESSED_BLOCKS)).is_some());
-        assert_eq!(vet(&bomb(MAX_COMPRESSED_BLOCKS + 1)), None);
+        assert!(validate(&bomb(MAX_COMPRESSED_BLOCKS)).is_some());
+        assert_eq!(validate(&bomb(MAX_COMPRESSED_BLOCKS + 1)), None);
     }
 
     #[test]
-    fn no_bytes_make_the_look_or_the_decoder_panic() {
+    fn validation_and_decoding_never_panic() {
         cases(256, |random| {
             let mut bytes = if random.arbitrary()? {
                 syn(&["a", "node-b"], 9)
@@ -234,11 +236,11 @@ mod tests {
                 [&[0x53, 0xb0, 0, kind], random.bytes(len)?].concat()
             };
             for _ in 0..random.int_in_range(0..=7)? {
-                if let Some(place) = bytes.get_mut(random.int_in_range(0..=199)?) {
-                    *place = random.arbitrary()?;
+                if let Some(byte) = bytes.get_mut(random.int_in_range(0..=199)?) {
+                    *byte = random.arbitrary()?;
                 }
             }
-            if vet(&bytes).is_some() && bytes[3] == 0 && bytes.starts_with(&[0x53, 0xb0, 0]) {
+            if validate(&bytes).is_some() && bytes[3] == 0 && bytes.starts_with(&[0x53, 0xb0, 0]) {
                 assert!(ChitchatMessage::deserialize(&mut &bytes[..]).is_ok());
             }
             let _ = ChitchatMessage::deserialize(&mut &bytes[..]);

@@ -46,17 +46,22 @@ impl MemberTable {
     }
 
     /// Records a newer incarnation of this server's id. Returns whether this process refuted it by adopting a higher one.
-    pub(super) fn rival(&mut self, known: Incarnation, addr: Option<SocketAddr>, now: &Now<'_>) -> bool {
-        let is_renumbered = self.refute(known, now);
-        if !is_renumbered {
+    pub(super) fn handle_conflict(
+        &mut self,
+        known: Incarnation,
+        addr: Option<SocketAddr>,
+        now: &Now<'_>,
+    ) -> bool {
+        let is_refuted = self.refute(known, now);
+        if !is_refuted {
             self.own.conflict_seen_ms = now.ms;
-            self.own_run(known, addr);
+            self.record_local_incarnation(known, addr);
         }
-        is_renumbered
+        is_refuted
     }
 
     /// Clears a conflict if the other servers accept this one, and refutes an earlier process's higher incarnation in gossip.
-    pub(super) fn check_rivals(&mut self, newest: Option<Incarnation>, links_ms: &[u64], now: &Now<'_>) {
+    pub(super) fn check_conflict(&mut self, newest: Option<Incarnation>, links_ms: &[u64], now: &Now<'_>) {
         let is_accepted = |&up_ms: &u64| up_ms > self.own.conflict_seen_ms && now.ms >= up_ms + ACCEPTED_MS;
         if links_ms.iter().any(is_accepted) || now.ms >= self.own.conflict_seen_ms + UNCONFIRMED_MS {
             // If the other process is still in gossip, the conflict is recorded again immediately.
@@ -69,7 +74,7 @@ impl MemberTable {
     }
 
     /// Records that an incarnation of the local id is in use. It is a conflict if it is newer than this process.
-    pub(super) fn own_run(&mut self, incarnation: Incarnation, addr: Option<SocketAddr>) {
+    pub(super) fn record_local_incarnation(&mut self, incarnation: Incarnation, addr: Option<SocketAddr>) {
         match &mut self.conflict {
             Some(known) if known.incarnation == incarnation => known.addr = known.addr.or(addr),
             Some(known) if known.incarnation > incarnation => {}
@@ -92,12 +97,14 @@ impl MemberTable {
         }
         let new = Incarnation(known.0 + self.rng.random_range(1..=STEP_US));
         (self.own.incarnation, self.conflict) = (new, None);
-        self.end_meeting();
+        self.end_bootstrap();
         let mut peers = (now.peers)();
-        peers.iter().for_each(|run| self.must_meet(run, false, now));
+        peers.iter().for_each(|instance| self.add_to_bootstrap(instance, false, now));
         self.out.push(Output::BumpIncarnation { known, new });
         // Members get new queues at once. Otherwise they would miss the broadcasts until their next link.
-        peers.retain(|run| self.get(&run.id).is_some_and(|member| member.state != MemberState::Dead));
+        peers.retain(|instance| {
+            self.get(&instance.id).is_some_and(|member| member.state != MemberState::Dead)
+        });
         self.out.extend(peers.into_iter().map(Output::Expect));
         true
     }
@@ -107,7 +114,7 @@ impl MemberTable {
 mod tests {
     use super::*;
     use crate::gossip::table::Input;
-    use crate::gossip::table::tests::{at, run, servers, up};
+    use crate::gossip::table::tests::{at, instance, servers, up};
 
     #[test]
     fn a_conflict_without_witnesses_ends_when_the_other_process_stays_silent() {
@@ -119,21 +126,21 @@ mod tests {
             );
             servers.conflict().is_some()
         };
-        let look = || Input::OwnRun { newest: None, links_ms: Vec::new() };
-        assert!(has_conflict_after(Input::Rival(Incarnation(6), None), 1_000));
-        assert!(has_conflict_after(look(), 999 + UNCONFIRMED_MS));
-        assert!(!has_conflict_after(look(), 1_000 + UNCONFIRMED_MS));
+        let check = || Input::LocalIncarnation { newest: None, links_ms: Vec::new() };
+        assert!(has_conflict_after(Input::IdConflict(Incarnation(6), None), 1_000));
+        assert!(has_conflict_after(check(), 999 + UNCONFIRMED_MS));
+        assert!(!has_conflict_after(check(), 1_000 + UNCONFIRMED_MS));
     }
 
     #[test]
     fn members_have_a_queue_again_right_after_a_new_incarnation() {
         let mut servers = servers();
         up(&mut servers, "a", 1, 1, 0);
-        let peers = || vec![run("a", 1, 1), run("unlisted", 1, 2)];
+        let peers = || vec![instance("a", 1, 1), instance("unlisted", 1, 2)];
         let now = Now { ms: 1, addr: at(0), is_linked: &|_| true, peers: &peers, can_dial: &|_| true };
-        let outputs = servers.handle(Input::Rival(Incarnation(1_000_000), None), &now);
+        let outputs = servers.handle(Input::IdConflict(Incarnation(1_000_000), None), &now);
         assert!(
-            matches!(&outputs[..], [Output::BumpIncarnation { .. }, Output::Expect(run)] if run.id.as_str() == "a")
+            matches!(&outputs[..], [Output::BumpIncarnation { .. }, Output::Expect(instance)] if instance.id.as_str() == "a")
         );
     }
 }

@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn everyone_has_a_turn_however_many_are_dead() {
+    fn dead_addresses_do_not_starve_other_dials() {
         let (mut dialer, mut dialled, mut now_ms) = (Dialer::default(), Vec::new(), 0);
         let mut under_way = VecDeque::new();
         loop {
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn only_when_all_are_strangers_are_there_only_strangers() {
+    fn a_refusal_is_reported_only_if_every_seed_refuses() {
         let mut dialer = Dialer::default();
         let mut seeds = vec![seed("10.0.0.1:1", &[1, 9], None), seed("10.0.0.1:2", &[2], None)];
         let mut found = |port, error, seeds: &[Seed]| {
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_not_absence() {
+    fn an_unresponsive_seed_is_distinguished_from_a_closed_port() {
         let mut dialer = Dialer::default();
         let mut seeds = vec![seed("10.0.0.1:1", &[1], None), seed("peers.:7", &[2, 9], None)];
         seeds[1].answer = Answer::Addresses;
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_tried_names_seeds_and_reasons() {
+    fn failed_seeds_are_listed_with_their_reasons() {
         let mut dialer = Dialer::default();
         dialer.at(addr(1)).failed = Some(LinkError::Lost("no answer within 5 s".into()));
         dialer.at(addr(2)).failed = Some(LinkError::Own);

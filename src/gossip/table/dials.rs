@@ -50,25 +50,25 @@ impl MemberTable {
         result: Result<Instance, LinkError>,
         now: &Now<'_>,
     ) {
-        let is_renumbered =
-            matches!(result, Err(LinkError::Replaced { newer }) if self.rival(newer, None, now));
+        let is_refuted =
+            matches!(result, Err(LinkError::Replaced { newer }) if self.handle_conflict(newer, None, now));
         match &result {
-            Ok(run) => {
-                self.found(addr, Some(&run.id));
+            Ok(instance) => {
+                self.found(addr, Some(&instance.id));
                 if !self.own.is_emitter {
-                    let meeting =
+                    let bootstrap =
                         Bootstrap { contact: BootstrapState::Dialled, since_ms: begun_ms, dials: false };
-                    self.name(run, meeting);
+                    self.name(instance, bootstrap);
                 }
             }
             // The server may be there, and respond later.
             Err(LinkError::Duplicate | LinkError::Lost(_)) => {}
-            Err(_) if is_renumbered => {}
+            Err(_) if is_refuted => {}
             Err(_) => self.found(addr, None),
         }
         let error = result.as_ref().err().cloned();
-        let is_new = self.dialer.ended(addr, result.map(|run| run.id), now.ms, self.rng.random());
-        if is_renumbered {
+        let is_new = self.dialer.ended(addr, result.map(|instance| instance.id), now.ms, self.rng.random());
+        if is_refuted {
             // The address may be dialled again at once.
             self.dialer.left(addr);
         } else if let Some(error) = error {
@@ -88,8 +88,8 @@ impl MemberTable {
         });
         let is_wanted = |(id, server): &(&NodeId, &MemberEntry)| {
             let waits = |since_ms: u64| now_ms.saturating_sub(since_ms) < yield_ms;
-            let is_due = |meeting: Bootstrap| !meeting.dials || !waits(meeting.since_ms);
-            if server.meeting.is_some_and(|meeting| meeting.is_waiting() && is_due(meeting)) {
+            let is_due = |bootstrap: Bootstrap| !bootstrap.dials || !waits(bootstrap.since_ms);
+            if server.bootstrap.is_some_and(|bootstrap| bootstrap.is_waiting() && is_due(bootstrap)) {
                 return true;
             }
             let (LinkSignal::Never { since_ms } | LinkSignal::Lost { at_ms: since_ms }) = server.link else {

@@ -52,7 +52,7 @@ pub(super) struct MemberEntry {
     pub(super) heartbeat: (u64, u64),
     pub(super) link: LinkSignal,
     /// Whether the link is up, but has been silent for longer than usual.
-    pub(super) quiet: bool,
+    pub(super) silent: bool,
     pub(super) leaving: bool,
     pub(super) facts: Facts,
     /// The incarnation was a member and was removed. It is dialled again only after a sign of life.
@@ -60,7 +60,7 @@ pub(super) struct MemberEntry {
     /// Set when the server has terminated. Gossip may briefly still report it alive.
     pub(super) end: Option<End>,
     /// Bootstrap progress with this server. `None` if it is not part of bootstrap.
-    pub(super) meeting: Option<Bootstrap>,
+    pub(super) bootstrap: Option<Bootstrap>,
     /// The listed member. It is an older incarnation while the newest one is unconfirmed.
     pub(super) member: Option<Member>,
 }
@@ -75,29 +75,29 @@ impl MemberEntry {
             detector: Detector::Never,
             heartbeat: (0, now_ms),
             link: LinkSignal::Never { since_ms: now_ms },
-            quiet: false,
+            silent: false,
             leaving: false,
             forgotten: false,
             end: None,
-            meeting: None,
+            bootstrap: None,
             member: None,
         }
     }
 
     pub(super) fn link_up(&mut self, addr: SocketAddr, now_ms: u64) {
-        (self.addr, self.link, self.quiet, self.end) = (addr, LinkSignal::Up, false, None);
+        (self.addr, self.link, self.silent, self.end) = (addr, LinkSignal::Up, false, None);
         self.heartbeat.1 = now_ms;
         if self.detector == Detector::Gone {
             self.detector = Detector::Never;
         }
-        self.meeting.iter_mut().for_each(|meeting| meeting.dialled(now_ms));
+        self.bootstrap.iter_mut().for_each(|bootstrap| bootstrap.dialled(now_ms));
     }
 
     /// Does nothing if the link was not up, unless the server has ended.
     pub(super) fn link_down(&mut self, end: Option<End>, now_ms: u64) {
         if self.link == LinkSignal::Up {
             // The server was reachable a moment ago, so its bootstrap timeout restarts.
-            self.meeting.iter_mut().for_each(|meeting| meeting.since_ms = now_ms);
+            self.bootstrap.iter_mut().for_each(|bootstrap| bootstrap.since_ms = now_ms);
         } else if end.is_none() {
             return;
         }
@@ -122,11 +122,11 @@ impl MemberEntry {
     ///
     /// A server with a link that is up is never dead. Without one, it is dead if the failure detector has stopped reporting it alive; a
     /// crash or a goodbye forces that verdict at once. If the detector has not reported it alive yet, a lost link leaves it suspect until
-    /// `unheard_ms` has passed or its heartbeat has not advanced for `still_ms`. [`settle`](Self::settle) applies the result, and also
+    /// `unheard_ms` has passed or its heartbeat has not advanced for `stall_ms`. [`settle`](Self::settle) applies the result, and also
     /// marks a superseded incarnation as dead.
-    fn state(&self, now_ms: u64, still_ms: u64, config: &MembersConfig) -> MemberState {
+    fn state(&self, now_ms: u64, stall_ms: u64, config: &MembersConfig) -> MemberState {
         let state = match (self.link, self.detector) {
-            (LinkSignal::Up, _) if self.quiet => MemberState::Suspect,
+            (LinkSignal::Up, _) if self.silent => MemberState::Suspect,
             (LinkSignal::Never { since_ms: at_ms } | LinkSignal::Lost { at_ms }, Detector::Alive)
                 if now_ms.saturating_sub(at_ms) >= config.unreachable_ms =>
             {
@@ -136,7 +136,7 @@ impl MemberEntry {
             (LinkSignal::Up, _) | (LinkSignal::Never { .. }, Detector::Alive) => MemberState::Live,
             (LinkSignal::Lost { at_ms }, Detector::Never)
                 if now_ms.saturating_sub(at_ms) < config.unheard_ms
-                    && (self.heartbeat.0 == 0 || now_ms.saturating_sub(self.heartbeat.1) < still_ms) =>
+                    && (self.heartbeat.0 == 0 || now_ms.saturating_sub(self.heartbeat.1) < stall_ms) =>
             {
                 MemberState::Suspect
             }
@@ -150,13 +150,13 @@ impl MemberEntry {
         &mut self,
         id: &NodeId,
         now_ms: u64,
-        still_ms: u64,
+        stall_ms: u64,
         config: &MembersConfig,
         out: &mut Vec<Output>,
     ) {
         let (id, incarnation, addr) = (id.clone(), self.incarnation, self.addr);
         let (linked, facts, state) =
-            (self.link == LinkSignal::Up, self.facts, self.state(now_ms, still_ms, config));
+            (self.link == LinkSignal::Up, self.facts, self.state(now_ms, stall_ms, config));
         let superseded = self.member.as_ref().is_some_and(|member| member.incarnation < incarnation);
         if (self.member.is_none() || superseded) && (linked || self.detector == Detector::Alive) {
             let (since_ms, conflict) = (now_ms, None);
@@ -192,13 +192,13 @@ impl MemberEntry {
                 // The peer may have been evicted while the member was dead.
                 out.push(Output::Expect(Instance { id: id.clone(), incarnation, addr }));
             }
-            let means = match state {
+            let link_state = match state {
                 MemberState::Dead => LinkState::Dead,
                 MemberState::Unreachable => LinkState::Unreachable,
                 // A suspect server may still respond in time.
                 _ => LinkState::Down,
             };
-            out.push(Output::Mark(id.clone(), incarnation, means));
+            out.push(Output::Mark(id.clone(), incarnation, link_state));
             out.push(Output::Event(Event::MemberState { id: id.clone(), incarnation, state }));
         }
         // Only a member that left gracefully is removed immediately.

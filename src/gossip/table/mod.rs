@@ -46,27 +46,27 @@ pub(crate) enum Input {
     Gossip { view: Vec<GossipEntry>, is_waking: bool },
     /// The newest incarnation of the local id in gossip, and when each link came up. Precedes [`Gossip`](Self::Gossip), because
     /// [`Output::BumpIncarnation`] evicts all peers.
-    OwnRun { newest: Option<Incarnation>, links_ms: Vec<u64> },
+    LocalIncarnation { newest: Option<Incarnation>, links_ms: Vec<u64> },
     /// A link has come up.
     LinkUp(Instance),
     /// A link has closed. If the server has left or crashed, it is dead immediately, regardless of gossip.
-    LinkDown { run: Instance, error: LinkError, was_useful: bool, has_crashed: bool },
+    LinkDown { instance: Instance, error: LinkError, was_useful: bool, has_crashed: bool },
     /// The last link of a retired peer has ended.
     Retired(Instance),
     /// Only time has passed.
     Tick,
     /// Whether a link has been silent for longer than usual. Ignored if the link is not up.
-    Quiet(Instance, bool),
+    Silent(Instance, bool),
     /// A server has sent its member list.
     Members { by: NodeId, members: Vec<Instance> },
     /// Bootstrap is complete.
-    Met,
+    Bootstrapped,
     /// Dials may begin. If the seeds are due for a check, holds their addresses and the remote addresses of all links.
     MayDial(Option<(Vec<SocketAddr>, Vec<SocketAddr>)>),
     /// A dial has found a server, or has failed.
     Dialled { addr: SocketAddr, begun_ms: u64, result: Result<Instance, LinkError> },
     /// A handshake or a refusal has revealed a newer incarnation of the local id.
-    Rival(Incarnation, Option<SocketAddr>),
+    IdConflict(Incarnation, Option<SocketAddr>),
 }
 
 /// An action for the actor.
@@ -124,25 +124,25 @@ pub(crate) struct GossipEntry {
 
 impl GossipEntry {
     /// An entry from another server's member list. `None` if its id is invalid.
-    pub(crate) fn told(MemberRecord { id, incarnation, addr }: MemberRecord) -> Option<Self> {
+    pub(crate) fn from_record(MemberRecord { id, incarnation, addr }: MemberRecord) -> Option<Self> {
         let (id, incarnation) = (NodeId::new(id).ok()?, Incarnation(incarnation));
         let (has_moved, heartbeat, leaving, facts) = Default::default();
         Some(Self { id, incarnation, addr, has_moved, alive: true, heartbeat, leaving, facts })
     }
 
-    pub(crate) fn run(&self) -> Instance {
+    pub(crate) fn instance(&self) -> Instance {
         Instance { id: self.id.clone(), incarnation: self.incarnation, addr: self.addr }
     }
 }
 
 /// The maximum number of servers taken from one member list. Gossip finds the rest.
-const MAX_NAMED: usize = 1024;
+const MAX_LISTED: usize = 1024;
 /// The cluster is stable when no member has changed for this long.
-const CALM_MS: u64 = 5_000;
+const STABLE_MS: u64 = 5_000;
 /// A cluster with this many other servers is large.
 const LARGE: usize = 10;
-/// The lower bound of [`MemberTable::still_ms`], which is otherwise four gossip intervals.
-const STILL_MS: u64 = 4_000;
+/// The lower bound of [`MemberTable::stall_ms`], which is otherwise four gossip intervals.
+const STALL_MS: u64 = 4_000;
 
 /// The members, as this server sees them.
 ///
@@ -165,7 +165,7 @@ pub(crate) struct MemberTable {
     config: MembersConfig,
     /// A server whose link has closed counts as failed once its gossip heartbeat has not advanced for this long. The failure detector would
     /// take longer after a stable period, because it has adapted to infrequent gossip.
-    still_ms: u64,
+    stall_ms: u64,
     servers: BTreeMap<NodeId, MemberEntry>,
     /// Addresses have their own table, because a seed has no id.
     dialer: Dialer,
@@ -186,59 +186,59 @@ impl MemberTable {
         random_seed: u64,
     ) -> Self {
         let (servers, dialer, conflict, slowest_ms, out) = Default::default();
-        let still_ms = STILL_MS.max(gossip_interval_ms.saturating_mul(4));
+        let stall_ms = STALL_MS.max(gossip_interval_ms.saturating_mul(4));
         let rng = StdRng::seed_from_u64(random_seed);
-        Self { own, config, still_ms, servers, dialer, conflict, slowest_ms, rng, out }
+        Self { own, config, stall_ms, servers, dialer, conflict, slowest_ms, rng, out }
     }
 
     /// Processes an input, and returns the outputs to execute, in order. Membership events are sorted by id. A dead server stays listed,
     /// unless it left gracefully.
     pub(crate) fn handle(&mut self, input: Input, now: &Now<'_>) -> Vec<Output> {
         match input {
-            Input::OwnRun { newest, links_ms } => self.check_rivals(newest, &links_ms, now),
+            Input::LocalIncarnation { newest, links_ms } => self.check_conflict(newest, &links_ms, now),
             Input::Gossip { view, is_waking } => {
                 self.gossip(&view, is_waking, now.ms);
                 self.settle(now.ms);
             }
-            Input::LinkUp(run) => self.link_up(&run, now.ms),
-            Input::LinkDown { run, error, was_useful, has_crashed } => {
-                self.dialer.link_down(run.addr, was_useful, now.ms);
-                if has_crashed || self.known(&run).is_some_and(|server| server.leaving) {
-                    self.dialer.server_ended(run.addr);
+            Input::LinkUp(instance) => self.link_up(&instance, now.ms),
+            Input::LinkDown { instance, error, was_useful, has_crashed } => {
+                self.dialer.link_down(instance.addr, was_useful, now.ms);
+                if has_crashed || self.known(&instance).is_some_and(|server| server.leaving) {
+                    self.dialer.server_ended(instance.addr);
                 }
                 let mut end = has_crashed.then_some(End::Crash);
                 if error == LinkError::Left {
                     end = Some(End::Goodbye);
-                    self.dialer.left(run.addr);
-                    self.out.push(Output::Retire(run.id.clone(), run.incarnation, CloseCode::Left));
+                    self.dialer.left(instance.addr);
+                    self.out.push(Output::Retire(instance.id.clone(), instance.incarnation, CloseCode::Left));
                 }
-                self.link_down(&run, end, now.ms);
+                self.link_down(&instance, end, now.ms);
                 if self.own.accepted_ms.is_none() && matches!(error, LinkError::Closed(_)) {
                     // The other server dialled this one, then refused it. It only gives the reason, such as a higher incarnation of this
                     // server, when it is dialled.
-                    self.must_meet(&run, (now.is_linked)(&run.id), now);
+                    self.add_to_bootstrap(&instance, (now.is_linked)(&instance.id), now);
                 }
             }
             // This is the only notification for a link that closed because a newer incarnation appeared.
-            Input::Retired(run) if (now.is_linked)(&run.id) => {}
-            Input::Retired(run) => self.link_down(&run, None, now.ms),
+            Input::Retired(instance) if (now.is_linked)(&instance.id) => {}
+            Input::Retired(instance) => self.link_down(&instance, None, now.ms),
             Input::Tick => self.settle(now.ms),
-            Input::Quiet(run, quiet) => {
-                if let Some(server) = self.known(&run).filter(|it| it.link == LinkSignal::Up) {
-                    server.quiet = quiet;
+            Input::Silent(instance, silent) => {
+                if let Some(server) = self.known(&instance).filter(|it| it.link == LinkSignal::Up) {
+                    server.silent = silent;
                 }
             }
             Input::Members { by, members } => {
                 self.own.accepted_ms.get_or_insert(now.ms);
-                for run in members.iter().take(MAX_NAMED) {
-                    self.must_meet(run, (now.is_linked)(&run.id), now);
+                for instance in members.iter().take(MAX_LISTED) {
+                    self.add_to_bootstrap(instance, (now.is_linked)(&instance.id), now);
                 }
                 self.listed(&by, now.ms);
             }
-            Input::Met => self.end_meeting(),
+            Input::Bootstrapped => self.end_bootstrap(),
             Input::MayDial(seeds) => self.begin_dials(seeds, now),
             Input::Dialled { addr, begun_ms, result } => self.end_dial(addr, begun_ms, result, now),
-            Input::Rival(incarnation, addr) => _ = self.rival(incarnation, addr, now),
+            Input::IdConflict(incarnation, addr) => _ = self.handle_conflict(incarnation, addr, now),
         }
         std::mem::take(&mut self.out)
     }
@@ -255,15 +255,15 @@ impl MemberTable {
 
     /// Whether the cluster is stable: all known servers are live, linked members, and have been for a while. Always false in a small
     /// cluster, where gossip and the member list are cheap.
-    pub(crate) fn are_calm(&self, now_ms: u64) -> bool {
-        let is_calm = |member: &Member| {
+    pub(crate) fn is_stable(&self, now_ms: u64) -> bool {
+        let is_stable = |member: &Member| {
             member.linked
                 && member.state == MemberState::Live
-                && now_ms.saturating_sub(member.since_ms) >= CALM_MS
+                && now_ms.saturating_sub(member.since_ms) >= STABLE_MS
         };
         self.servers.len() >= LARGE
             && self.servers.values().all(|server| {
-                server.in_gossip && !server.quiet && server.member.as_ref().is_some_and(is_calm)
+                server.in_gossip && !server.silent && server.member.as_ref().is_some_and(is_stable)
             })
     }
 
@@ -273,8 +273,8 @@ impl MemberTable {
     }
 
     /// The same for one incarnation.
-    pub(crate) fn has_run_ended(&self, run: &Instance) -> bool {
-        self.addr(&run.id, run.incarnation).is_some() && self.has_ended(&run.id)
+    pub(crate) fn has_instance_ended(&self, instance: &Instance) -> bool {
+        self.addr(&instance.id, instance.incarnation).is_some() && self.has_ended(&instance.id)
     }
 
     /// The addresses of servers that have a link and are not in gossip yet.
@@ -302,29 +302,29 @@ impl MemberTable {
     /// Recomputes every member's state, and drops the entries that are no longer needed.
     fn settle(&mut self, now_ms: u64) {
         self.servers.retain(|id, server| {
-            server.settle(id, now_ms, self.still_ms, &self.config, &mut self.out);
-            let is_known = server.in_gossip || server.meeting.is_some();
+            server.settle(id, now_ms, self.stall_ms, &self.config, &mut self.out);
+            let is_known = server.in_gossip || server.bootstrap.is_some();
             is_known || server.link == LinkSignal::Up || server.member.is_some()
         });
         self.out.push(Output::Publish);
     }
 
-    fn link_up(&mut self, run @ &Instance { ref id, incarnation, addr }: &Instance, now_ms: u64) {
+    fn link_up(&mut self, instance @ &Instance { ref id, incarnation, addr }: &Instance, now_ms: u64) {
         let is_heard = |server: &mut MemberEntry| server.in_gossip && server.detector != Detector::Gone;
-        if self.own.id < *id && !self.known(run).is_some_and(is_heard) {
+        if self.own.id < *id && !self.known(instance).is_some_and(is_heard) {
             self.out.push(Output::GossipTo(addr));
         }
         self.dialer.link_up(addr, id, now_ms);
         if *id == self.own.id {
-            self.own_run(incarnation, Some(addr));
-        } else if let Some(server) = self.server(run, now_ms) {
+            self.record_local_incarnation(incarnation, Some(addr));
+        } else if let Some(server) = self.server(instance, now_ms) {
             server.link_up(addr, now_ms);
         }
         self.settle(now_ms);
     }
 
-    fn link_down(&mut self, run: &Instance, end: Option<End>, now_ms: u64) {
-        if let Some(server) = self.known(run) {
+    fn link_down(&mut self, instance: &Instance, end: Option<End>, now_ms: u64) {
+        if let Some(server) = self.known(instance) {
             server.link_down(end, now_ms);
         }
         self.settle(now_ms);
@@ -332,48 +332,48 @@ impl MemberTable {
 
     fn gossip(&mut self, view: &[GossipEntry], is_waking: bool, now_ms: u64) {
         let mut newest: BTreeMap<&NodeId, &GossipEntry> = BTreeMap::new();
-        for said in view {
-            if said.id == self.own.id {
+        for gossiped in view {
+            if gossiped.id == self.own.id {
                 // Gossip lists an earlier incarnation of this server for a while after it has terminated. That is not a conflict.
-                if said.alive {
-                    self.own_run(said.incarnation, Some(said.addr));
+                if gossiped.alive {
+                    self.record_local_incarnation(gossiped.incarnation, Some(gossiped.addr));
                 }
                 continue;
             }
-            let current = self.servers.get(&said.id).map(|server| server.addr);
-            let slot = newest.entry(&said.id).or_insert(said);
-            if rank(said, current) > rank(slot, current) {
-                *slot = said;
+            let current = self.servers.get(&gossiped.id).map(|server| server.addr);
+            let slot = newest.entry(&gossiped.id).or_insert(gossiped);
+            if rank(gossiped, current) > rank(slot, current) {
+                *slot = gossiped;
             }
         }
-        let still_ms = self.still_ms;
+        let stall_ms = self.stall_ms;
         for (id, server) in &mut self.servers {
-            if newest.get(id).is_none_or(|said| said.incarnation < server.incarnation) {
+            if newest.get(id).is_none_or(|gossiped| gossiped.incarnation < server.incarnation) {
                 server.in_gossip = false;
                 server.detected(false, is_waking);
             }
         }
-        for said in newest.into_values() {
-            if let Some(server) = self.server(&said.run(), now_ms) {
+        for gossiped in newest.into_values() {
+            if let Some(server) = self.server(&gossiped.instance(), now_ms) {
                 if !server.in_gossip && server.member.is_none() && server.link != LinkSignal::Up {
                     // It may have appeared in a member list long ago. The time allowed to reach it starts now.
                     server.link = LinkSignal::Never { since_ms: now_ms };
                 }
                 server.in_gossip = true;
-                (server.leaving, server.facts) = (said.leaving, said.facts);
+                (server.leaving, server.facts) = (gossiped.leaving, gossiped.facts);
                 // While the link is up, the gossiped address only wins if the server has moved.
-                if server.link != LinkSignal::Up || said.has_moved {
-                    server.addr = said.addr;
+                if server.link != LinkSignal::Up || gossiped.has_moved {
+                    server.addr = gossiped.addr;
                 }
                 // The member list sent to an emitter has no heartbeats.
-                if said.heartbeat == 0 || said.heartbeat > server.heartbeat.0 {
-                    server.heartbeat = (said.heartbeat, now_ms);
+                if gossiped.heartbeat == 0 || gossiped.heartbeat > server.heartbeat.0 {
+                    server.heartbeat = (gossiped.heartbeat, now_ms);
                 }
-                let is_still = matches!(server.link, LinkSignal::Lost { .. })
-                    && now_ms.saturating_sub(server.heartbeat.1) >= still_ms;
-                let link_works = server.link == LinkSignal::Up && !server.quiet;
+                let is_stalled = matches!(server.link, LinkSignal::Lost { .. })
+                    && now_ms.saturating_sub(server.heartbeat.1) >= stall_ms;
+                let link_works = server.link == LinkSignal::Up && !server.silent;
                 server.detected(
-                    said.alive && !is_still && server.end.is_none(),
+                    gossiped.alive && !is_stalled && server.end.is_none(),
                     link_works || is_waking && server.end.is_none(),
                 );
             }
@@ -381,8 +381,8 @@ impl MemberTable {
     }
 
     /// The entry of this incarnation, if it is the newest known one.
-    fn known(&mut self, run: &Instance) -> Option<&mut MemberEntry> {
-        self.servers.get_mut(&run.id).filter(|server| server.incarnation == run.incarnation)
+    fn known(&mut self, instance: &Instance) -> Option<&mut MemberEntry> {
+        self.servers.get_mut(&instance.id).filter(|server| server.incarnation == instance.incarnation)
     }
 
     /// The entry of this incarnation, which is created if it is new. `None` if a newer incarnation is known.
@@ -399,7 +399,7 @@ impl MemberTable {
         let server = self.servers.entry(id.clone()).or_insert_with(new);
         if incarnation > server.incarnation {
             // The old member stays listed until `settle`.
-            *server = MemberEntry { member: server.member.take(), meeting: server.meeting, ..new() };
+            *server = MemberEntry { member: server.member.take(), bootstrap: server.bootstrap, ..new() };
         }
         Some(server).filter(|server| server.incarnation == incarnation)
     }
@@ -407,8 +407,8 @@ impl MemberTable {
 
 /// Orders the entries that gossip has for one id. The highest one is used, whatever their order in gossip. A newer incarnation ranks
 /// higher. If an incarnation has several addresses, a live one ranks highest, then the address in use, then the lowest address.
-fn rank(said: &GossipEntry, current: Option<SocketAddr>) -> impl Ord {
-    (said.incarnation, said.alive, Some(said.addr) == current, std::cmp::Reverse(said.addr))
+fn rank(gossiped: &GossipEntry, current: Option<SocketAddr>) -> impl Ord {
+    (gossiped.incarnation, gossiped.alive, Some(gossiped.addr) == current, std::cmp::Reverse(gossiped.addr))
 }
 
 pub(crate) mod dialer;

@@ -22,13 +22,13 @@ pub(super) fn servers() -> MemberTable {
     MemberTable::new(LocalNode::new(id("me"), Incarnation(5), false), MembersConfig::default(), 0, 0)
 }
 
-pub(super) fn run(name: &str, incarnation: u64, port: u16) -> Instance {
-    said(name, incarnation, port, true).run()
+pub(super) fn instance(name: &str, incarnation: u64, port: u16) -> Instance {
+    gossiped(name, incarnation, port, true).instance()
 }
 
-pub(super) fn said(name: &str, incarnation: u64, port: u16, alive: bool) -> GossipEntry {
+pub(super) fn gossiped(name: &str, incarnation: u64, port: u16, alive: bool) -> GossipEntry {
     let record = MemberRecord { id: name.into(), incarnation, addr: at(port) };
-    GossipEntry { alive, ..GossipEntry::told(record).unwrap() }
+    GossipEntry { alive, ..GossipEntry::from_record(record).unwrap() }
 }
 
 /// The events that an input causes.
@@ -42,14 +42,14 @@ fn gossip(view: Vec<GossipEntry>) -> Input {
     Input::Gossip { view, is_waking: false }
 }
 
-fn link_down(run: Instance, end: Option<End>) -> Input {
+fn link_down(instance: Instance, end: Option<End>) -> Input {
     let error = if end == Some(End::Goodbye) { LinkError::Left } else { LinkError::Lost(String::new()) };
-    Input::LinkDown { run, error, was_useful: true, has_crashed: end == Some(End::Crash) }
+    Input::LinkDown { instance, error, was_useful: true, has_crashed: end == Some(End::Crash) }
 }
 
 /// The events that an input causes, as text.
 fn take(servers: &mut MemberTable, input: Input, now_ms: u64) -> Vec<String> {
-    let words = |event| match event {
+    let describe = |event| match event {
         Event::MemberJoined { id, incarnation, addr } => {
             format!("{id}@{incarnation} joined at {}", addr.port())
         }
@@ -60,10 +60,10 @@ fn take(servers: &mut MemberTable, input: Input, now_ms: u64) -> Vec<String> {
         Event::MemberLeft { id, incarnation } => format!("{id}@{incarnation} left"),
         other => panic!("{other:?}"),
     };
-    events(servers, input, now_ms).into_iter().map(words).collect()
+    events(servers, input, now_ms).into_iter().map(describe).collect()
 }
 
-pub(super) fn hear(servers: &mut MemberTable, view: &[GossipEntry], now_ms: u64) -> Vec<String> {
+pub(super) fn apply_gossip(servers: &mut MemberTable, view: &[GossipEntry], now_ms: u64) -> Vec<String> {
     take(servers, gossip(view.to_vec()), now_ms)
 }
 
@@ -74,15 +74,15 @@ pub(super) fn up(
     port: u16,
     now_ms: u64,
 ) -> Vec<String> {
-    take(servers, Input::LinkUp(run(name, incarnation, port)), now_ms)
+    take(servers, Input::LinkUp(instance(name, incarnation, port)), now_ms)
 }
 
 pub(super) fn down(servers: &mut MemberTable, name: &str, incarnation: u64, now_ms: u64) -> Vec<String> {
-    take(servers, link_down(run(name, incarnation, 1), None), now_ms)
+    take(servers, link_down(instance(name, incarnation, 1), None), now_ms)
 }
 
 fn end(servers: &mut MemberTable, end: End, now_ms: u64) -> Vec<String> {
-    take(servers, link_down(run("a", 1, 1), Some(end)), now_ms)
+    take(servers, link_down(instance("a", 1, 1), Some(end)), now_ms)
 }
 
 fn tick(servers: &mut MemberTable, now_ms: u64) -> Vec<String> {
@@ -101,95 +101,102 @@ fn dialled(servers: &MemberTable) -> Vec<String> {
 }
 
 #[test]
-fn who_is_quiet_is_suspected_until_it_is_heard_or_lost() {
+fn a_silent_link_makes_a_member_suspect_until_data_arrives() {
     let mut servers = servers();
-    let quiet = |servers: &mut MemberTable, incarnation, quiet| {
-        take(servers, Input::Quiet(run("a", incarnation, 1), quiet), 10);
+    let silent = |servers: &mut MemberTable, incarnation, silent| {
+        take(servers, Input::Silent(instance("a", incarnation, 1), silent), 10);
         tick(servers, 10).len()
     };
-    hear(&mut servers, &[said("a", 1, 1, true)], 0);
+    apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 0);
     up(&mut servers, "a", 1, 1, 0);
-    assert_eq!(quiet(&mut servers, 2, true), 0, "another incarnation");
-    assert_eq!((quiet(&mut servers, 1, true), state(&servers, "a")), (1, Some(Suspect)));
-    assert_eq!(quiet(&mut servers, 1, true), 0, "known");
+    assert_eq!(silent(&mut servers, 2, true), 0, "another incarnation");
+    assert_eq!((silent(&mut servers, 1, true), state(&servers, "a")), (1, Some(Suspect)));
+    assert_eq!(silent(&mut servers, 1, true), 0, "known");
     // The detector changes nothing, because the link may work again.
-    hear(&mut servers, &[said("a", 1, 1, false)], 20);
+    apply_gossip(&mut servers, &[gossiped("a", 1, 1, false)], 20);
     assert_eq!(state(&servers, "a"), Some(Suspect));
-    assert_eq!((quiet(&mut servers, 1, false), state(&servers, "a")), (1, Some(Live)));
-    hear(&mut servers, &[said("a", 1, 1, true)], 30);
-    quiet(&mut servers, 1, true);
+    assert_eq!((silent(&mut servers, 1, false), state(&servers, "a")), (1, Some(Live)));
+    apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 30);
+    silent(&mut servers, 1, true);
     down(&mut servers, "a", 1, 40);
-    assert_eq!((quiet(&mut servers, 1, false), state(&servers, "a")), (0, Some(Suspect)), "it has no link");
+    assert_eq!((silent(&mut servers, 1, false), state(&servers, "a")), (0, Some(Suspect)), "it has no link");
     up(&mut servers, "a", 1, 1, 50);
     assert_eq!(state(&servers, "a"), Some(Live), "a new link is not quiet");
 }
 
 #[test]
-fn a_rumour_is_a_candidate_and_a_link_makes_it_a_member() {
+fn an_unconfirmed_gossip_entry_is_dialled_and_a_link_makes_it_a_member() {
     let mut servers = servers();
-    assert_eq!(hear(&mut servers, &[said("a", 1, 1, false)], 0), NOTHING);
+    assert_eq!(apply_gossip(&mut servers, &[gossiped("a", 1, 1, false)], 0), NOTHING);
     assert_eq!((servers.iter().count(), dialled(&servers)), (0, vec!["a@1".to_owned()]));
     assert_eq!(up(&mut servers, "a", 1, 1, 10), ["a@1 joined at 1"]);
     let member = servers.get(&id("a")).unwrap();
     assert_eq!((member.state, member.linked, member.since_ms), (Live, true, 10));
     assert!(dialled(&servers).is_empty());
     // The detector has too few samples, which does not mean that the server is gone.
-    assert_eq!(hear(&mut servers, &[said("a", 1, 1, false)], 20), NOTHING);
-    assert_eq!(hear(&mut servers, &[], 30), NOTHING);
+    assert_eq!(apply_gossip(&mut servers, &[gossiped("a", 1, 1, false)], 20), NOTHING);
+    assert_eq!(apply_gossip(&mut servers, &[], 30), NOTHING);
     // An unconfirmed incarnation leaves nothing behind.
-    hear(&mut servers, &[said("b", 1, 2, false)], 40);
-    hear(&mut servers, &[], 50);
+    apply_gossip(&mut servers, &[gossiped("b", 1, 2, false)], 40);
+    apply_gossip(&mut servers, &[], 50);
     assert!(dialled(&servers).is_empty());
 }
 
 #[test]
-fn one_suspects_and_two_evict() {
+fn a_server_is_declared_dead_when_both_link_and_failure_detector_fail() {
     let mut servers = servers();
-    hear(&mut servers, &[said("a", 1, 1, true)], 0);
+    apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 0);
     assert_eq!(state(&servers, "a"), Some(Live));
     up(&mut servers, "a", 1, 1, 1);
-    assert_eq!(hear(&mut servers, &[said("a", 1, 1, false)], 2), NOTHING, "its link works");
-    assert_eq!(hear(&mut servers, &[], 3), NOTHING);
-    hear(&mut servers, &[said("a", 1, 1, true)], 3);
+    assert_eq!(apply_gossip(&mut servers, &[gossiped("a", 1, 1, false)], 2), NOTHING, "its link works");
+    assert_eq!(apply_gossip(&mut servers, &[], 3), NOTHING);
+    apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 3);
     assert_eq!(state(&servers, "a"), Some(Live));
     down(&mut servers, "a", 1, 4);
     assert_eq!(state(&servers, "a"), Some(Suspect));
-    hear(&mut servers, &[said("a", 1, 1, false)], 5);
+    apply_gossip(&mut servers, &[gossiped("a", 1, 1, false)], 5);
     assert_eq!((state(&servers, "a"), dialled(&servers)), (Some(Dead), vec!["a@1".to_owned()]));
     // The link counts while the detector collects new samples.
     up(&mut servers, "a", 1, 1, 6);
-    hear(&mut servers, &[said("a", 1, 1, false)], 7);
+    apply_gossip(&mut servers, &[gossiped("a", 1, 1, false)], 7);
     assert_eq!(state(&servers, "a"), Some(Live));
 }
 
 #[test]
-fn a_server_without_a_link_whose_heartbeat_stands_still_is_gone() {
+fn an_unlinked_server_whose_heartbeat_stalls_is_declared_dead() {
     let mut servers = servers();
-    let beat = |servers: &mut MemberTable, heartbeat, now_ms| {
-        hear(servers, &[GossipEntry { heartbeat, ..said("a", 1, 1, true) }], now_ms);
+    let gossip_heartbeat = |servers: &mut MemberTable, heartbeat, now_ms| {
+        apply_gossip(servers, &[GossipEntry { heartbeat, ..gossiped("a", 1, 1, true) }], now_ms);
         state(servers, "a").unwrap()
     };
     up(&mut servers, "a", 1, 1, 0);
-    assert_eq!([beat(&mut servers, 1, 0), beat(&mut servers, 1, 20_000)], [Live, Live], "its link works");
-    beat(&mut servers, 2, 21_000);
+    assert_eq!(
+        [gossip_heartbeat(&mut servers, 1, 0), gossip_heartbeat(&mut servers, 1, 20_000)],
+        [Live, Live],
+        "its link works"
+    );
+    gossip_heartbeat(&mut servers, 2, 21_000);
     down(&mut servers, "a", 1, 23_000);
-    assert_eq!([beat(&mut servers, 2, 24_999), beat(&mut servers, 2, 25_000)], [Suspect, Dead]);
-    assert_eq!(beat(&mut servers, 3, 26_000), Unreachable);
+    assert_eq!(
+        [gossip_heartbeat(&mut servers, 2, 24_999), gossip_heartbeat(&mut servers, 2, 25_000)],
+        [Suspect, Dead]
+    );
+    assert_eq!(gossip_heartbeat(&mut servers, 3, 26_000), Unreachable);
     up(&mut servers, "a", 1, 1, 40_000);
     down(&mut servers, "a", 1, 40_001);
-    assert_eq!(beat(&mut servers, 3, 40_002), Suspect, "gossip has had no time yet");
+    assert_eq!(gossip_heartbeat(&mut servers, 3, 40_002), Suspect, "gossip has had no time yet");
 }
 
 #[test]
 fn a_server_that_dies_right_after_its_start_is_gone_as_soon_as_any_other() {
     let mut servers = servers();
     up(&mut servers, "a", 1, 1, 0);
-    let first = [GossipEntry { heartbeat: 5, ..said("a", 1, 1, false) }];
-    hear(&mut servers, &first, 100);
+    let first = [GossipEntry { heartbeat: 5, ..gossiped("a", 1, 1, false) }];
+    apply_gossip(&mut servers, &first, 100);
     down(&mut servers, "a", 1, 3_000);
-    hear(&mut servers, &first, 4_099);
+    apply_gossip(&mut servers, &first, 4_099);
     assert_eq!(state(&servers, "a"), Some(Suspect));
-    hear(&mut servers, &first, 4_100);
+    apply_gossip(&mut servers, &first, 4_100);
     assert_eq!(state(&servers, "a"), Some(Dead));
 }
 
@@ -197,14 +204,14 @@ fn a_server_that_dies_right_after_its_start_is_gone_as_soon_as_any_other() {
 fn the_dead_are_forgotten_and_may_come_back() {
     let mut servers = servers();
     up(&mut servers, "a", 1, 1, 0);
-    hear(&mut servers, &[said("a", 1, 1, true)], 0);
+    apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 0);
     down(&mut servers, "a", 1, 100);
-    hear(&mut servers, &[said("a", 1, 1, false)], 100);
+    apply_gossip(&mut servers, &[gossiped("a", 1, 1, false)], 100);
     assert_eq!(tick(&mut servers, 100 + LINGER - 1), NOTHING);
     assert_eq!(tick(&mut servers, 100 + LINGER), ["a@1 left"]);
-    assert_eq!(hear(&mut servers, &[said("a", 1, 1, false)], LINGER + 200), NOTHING);
+    assert_eq!(apply_gossip(&mut servers, &[gossiped("a", 1, 1, false)], LINGER + 200), NOTHING);
     assert!(dialled(&servers).is_empty(), "a removed member that only gossip lists is not dialled");
-    assert_eq!(hear(&mut servers, &[said("a", 1, 1, true)], LINGER + 300), ["a@1 joined at 1"]);
+    assert_eq!(apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], LINGER + 300), ["a@1 joined at 1"]);
     assert_eq!(dialled(&servers), ["a@1"]);
 }
 
@@ -224,7 +231,7 @@ fn a_member_that_only_ever_had_a_link_does_not_stay_suspect() {
 #[test]
 fn a_member_that_only_gossip_reaches_is_unreachable() {
     let mut servers = servers();
-    hear(&mut servers, &[said("a", 1, 1, true)], 0);
+    apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 0);
     tick(&mut servers, 2_999);
     assert_eq!(state(&servers, "a"), Some(Live), "it is being dialled");
     tick(&mut servers, 3_000);
@@ -239,14 +246,14 @@ fn a_member_that_only_gossip_reaches_is_unreachable() {
 }
 
 #[test]
-fn leaving_wins_until_dead() {
+fn a_leaving_member_stays_leaving_until_it_is_dead() {
     let mut servers = servers();
     up(&mut servers, "a", 1, 1, 0);
-    let leaving = |alive| [GossipEntry { leaving: true, ..said("a", 1, 1, alive) }];
-    hear(&mut servers, &leaving(true), 1);
+    let leaving = |alive| [GossipEntry { leaving: true, ..gossiped("a", 1, 1, alive) }];
+    apply_gossip(&mut servers, &leaving(true), 1);
     assert_eq!(state(&servers, "a"), Some(Leaving));
     assert_eq!(down(&mut servers, "a", 1, 2), NOTHING);
-    let changes = hear(&mut servers, &leaving(false), 3);
+    let changes = apply_gossip(&mut servers, &leaving(false), 3);
     assert_eq!(changes, ["a@1 dead", "a@1 left"], "a server that left gracefully is removed at once");
     assert!(dialled(&servers).is_empty());
 }
@@ -255,9 +262,9 @@ fn leaving_wins_until_dead() {
 fn a_goodbye_counts_at_once_whatever_gossip_says() {
     let mut servers = servers();
     up(&mut servers, "a", 1, 1, 0);
-    hear(&mut servers, &[said("a", 1, 1, true)], 1);
+    apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 1);
     assert_eq!(end(&mut servers, End::Goodbye, 2), ["a@1 leaving", "a@1 dead", "a@1 left"]);
-    assert_eq!(hear(&mut servers, &[said("a", 1, 1, true)], 3), NOTHING, "the detector is late");
+    assert_eq!(apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 3), NOTHING, "the detector is late");
     assert!(dialled(&servers).is_empty());
     assert_eq!(up(&mut servers, "a", 2, 1, 4), ["a@2 joined at 1"]);
 }
@@ -266,8 +273,8 @@ fn a_goodbye_counts_at_once_whatever_gossip_says() {
 fn a_server_that_is_killed_while_it_leaves_is_dead() {
     let mut servers = servers();
     up(&mut servers, "a", 1, 1, 0);
-    let leaves = GossipEntry { leaving: true, ..said("a", 1, 1, true) };
-    assert_eq!(hear(&mut servers, &[leaves], 1), ["a@1 leaving"]);
+    let leaves = GossipEntry { leaving: true, ..gossiped("a", 1, 1, true) };
+    assert_eq!(apply_gossip(&mut servers, &[leaves], 1), ["a@1 leaving"]);
     assert_eq!(end(&mut servers, End::Crash, 2), ["a@1 dead"]);
 }
 
@@ -275,9 +282,9 @@ fn a_server_that_is_killed_while_it_leaves_is_dead() {
 fn a_server_whose_process_has_ended_is_dead_until_its_link_is_back() {
     let mut servers = servers();
     up(&mut servers, "a", 1, 1, 0);
-    hear(&mut servers, &[said("a", 1, 1, true)], 1);
+    apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 1);
     assert_eq!(end(&mut servers, End::Crash, 2), ["a@1 dead"]);
-    assert_eq!(hear(&mut servers, &[said("a", 1, 1, true)], 3), NOTHING, "the detector is late");
+    assert_eq!(apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 3), NOTHING, "the detector is late");
     assert_eq!(dialled(&servers), ["a@1"]);
     assert_eq!(up(&mut servers, "a", 1, 1, 4), ["a@1 live"]);
 }
@@ -287,16 +294,20 @@ fn the_newest_incarnation_replaces_the_older_ones() {
     let mut servers = servers();
     up(&mut servers, "a", 2, 1, 0);
     assert_eq!(up(&mut servers, "a", 1, 9, 1), NOTHING);
-    assert_eq!(hear(&mut servers, &[said("a", 1, 9, true), said("a", 2, 1, true)], 1), NOTHING);
+    assert_eq!(
+        apply_gossip(&mut servers, &[gossiped("a", 1, 9, true), gossiped("a", 2, 1, true)], 1),
+        NOTHING
+    );
     assert_eq!(servers.newest(&id("a")), Some(Incarnation(2)));
     assert_eq!(up(&mut servers, "a", 3, 4, 2), ["a@3 restarted at 4"]);
     assert_eq!(down(&mut servers, "a", 2, 3), NOTHING, "the old link ends later");
-    assert_eq!(hear(&mut servers, &[said("a", 2, 1, true)], 4), NOTHING, "gossip is behind");
+    assert_eq!(apply_gossip(&mut servers, &[gossiped("a", 2, 1, true)], 4), NOTHING, "gossip is behind");
 
     // The new incarnation is unconfirmed: the old one is dead at once, and the new one is not listed yet.
-    let with = |clients, said| GossipEntry { facts: Facts { clients, rooms: 1 }, ..said };
-    hear(&mut servers, &[with(7, said("a", 3, 4, true))], 4);
-    let changes = hear(&mut servers, &[with(1, said("a", 4, 5, false)), said("a", 3, 4, true)], 5);
+    let with = |clients, gossiped| GossipEntry { facts: Facts { clients, rooms: 1 }, ..gossiped };
+    apply_gossip(&mut servers, &[with(7, gossiped("a", 3, 4, true))], 4);
+    let changes =
+        apply_gossip(&mut servers, &[with(1, gossiped("a", 4, 5, false)), gossiped("a", 3, 4, true)], 5);
     assert_eq!(changes, ["a@3 dead"]);
     assert_eq!(servers.get(&id("a")).unwrap().facts.clients, 7, "it keeps its own counts");
     assert_eq!(dialled(&servers), ["a@4"]);
@@ -307,26 +318,30 @@ fn the_newest_incarnation_replaces_the_older_ones() {
 #[test]
 fn addresses_move_with_gossip_unless_a_link_knows_better() {
     let mut servers = servers();
-    hear(&mut servers, &[said("a", 1, 1, true)], 0);
-    hear(&mut servers, &[said("a", 1, 2, true)], 1);
+    apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 0);
+    apply_gossip(&mut servers, &[gossiped("a", 1, 2, true)], 1);
     assert_eq!(servers.get(&id("a")).unwrap().addr, at(2));
     up(&mut servers, "a", 1, 3, 2);
-    assert_eq!(hear(&mut servers, &[said("a", 1, 2, true)], 3), NOTHING);
+    assert_eq!(apply_gossip(&mut servers, &[gossiped("a", 1, 2, true)], 3), NOTHING);
     // An incarnation with two addresses keeps the one in use, in whatever order they come.
     down(&mut servers, "a", 1, 4);
     assert_eq!(
-        hear(&mut servers, &[said("a", 1, 2, true), said("a", 1, 3, true), said("a", 1, 1, true)], 5),
+        apply_gossip(
+            &mut servers,
+            &[gossiped("a", 1, 2, true), gossiped("a", 1, 3, true), gossiped("a", 1, 1, true)],
+            5
+        ),
         NOTHING
     );
     up(&mut servers, "a", 1, 3, 6);
-    hear(&mut servers, &[GossipEntry { has_moved: true, ..said("a", 1, 7, true) }], 7);
+    apply_gossip(&mut servers, &[GossipEntry { has_moved: true, ..gossiped("a", 1, 7, true) }], 7);
     assert_eq!(servers.get(&id("a")).unwrap().addr, at(7), "it says that it has moved");
 }
 
 #[test]
-fn a_reused_address_is_no_longer_dialled_for_the_one_who_had_it() {
+fn a_reused_address_is_not_dialled_for_its_previous_server() {
     let mut servers = servers();
-    hear(&mut servers, &[said("a", 1, 1, true), said("c", 1, 3, true)], 0);
+    apply_gossip(&mut servers, &[gossiped("a", 1, 1, true), gossiped("c", 1, 3, true)], 0);
     up(&mut servers, "a", 1, 1, 0);
     down(&mut servers, "a", 1, 1);
     assert_eq!(dialled(&servers), ["a@1", "c@1"]);
@@ -335,14 +350,14 @@ fn a_reused_address_is_no_longer_dialled_for_the_one_who_had_it() {
 }
 
 #[test]
-fn another_process_under_our_name_is_told() {
+fn a_newer_process_with_the_local_id_is_reported_as_a_conflict() {
     let mut servers = servers();
-    hear(&mut servers, &[said("me", 4, 1, true), said("me", 5, 1, true)], 0);
+    apply_gossip(&mut servers, &[gossiped("me", 4, 1, true), gossiped("me", 5, 1, true)], 0);
     assert_eq!(servers.conflict.as_ref(), None);
-    hear(&mut servers, &[said("me", 9, 1, false)], 0);
+    apply_gossip(&mut servers, &[gossiped("me", 9, 1, false)], 0);
     assert_eq!(servers.conflict.as_ref(), None, "it has ended, or does not live yet");
-    servers.own_run(Incarnation(7), None);
-    hear(&mut servers, &[said("me", 7, 1, true)], 0);
+    servers.record_local_incarnation(Incarnation(7), None);
+    apply_gossip(&mut servers, &[gossiped("me", 7, 1, true)], 0);
     assert_eq!(up(&mut servers, "me", 6, 2, 0), NOTHING);
     let conflict = servers.conflict.as_ref().unwrap();
     assert_eq!(*conflict, Conflict { incarnation: Incarnation(7), addr: Some(at(1)) });
@@ -355,11 +370,11 @@ fn another_process_under_our_name_is_told() {
 }
 
 #[test]
-fn the_newest_run_of_an_id_is_known_though_it_is_a_rumour() {
+fn an_unconfirmed_incarnation_counts_as_the_newest() {
     let mut servers = servers();
     up(&mut servers, "a", 3, 1, 0);
     assert_eq!(servers.newest(&id("a")), Some(Incarnation(3)));
-    hear(&mut servers, &[said("a", 8, 2, false)], 1);
+    apply_gossip(&mut servers, &[gossiped("a", 8, 2, false)], 1);
     assert_eq!((servers.newest(&id("a")), state(&servers, "a")), (Some(Incarnation(8)), Some(Dead)));
     assert_eq!((servers.newest(&id("me")), servers.newest(&id("b"))), (Some(Incarnation(5)), None));
 }
@@ -374,14 +389,14 @@ struct Model {
 
 impl Model {
     fn newest(&self, id: &NodeId) -> Option<Incarnation> {
-        let runs = |step: &Input| match step {
+        let incarnation_in = |step: &Input| match step {
             Input::Gossip { view, .. } => {
-                view.iter().filter(|said| said.id == *id).map(|said| said.incarnation).max()
+                view.iter().filter(|gossiped| gossiped.id == *id).map(|gossiped| gossiped.incarnation).max()
             }
-            Input::LinkUp(run) if run.id == *id => Some(run.incarnation),
+            Input::LinkUp(instance) if instance.id == *id => Some(instance.incarnation),
             _ => None,
         };
-        self.history.iter().filter_map(|(_, step)| runs(step)).max()
+        self.history.iter().filter_map(|(_, step)| incarnation_in(step)).max()
     }
 
     /// (linked, state by the evidence, known to gossip)
@@ -395,19 +410,23 @@ impl Model {
             }
             match step {
                 Input::Gossip { view, .. } => {
-                    let lines: Vec<_> =
-                        view.iter().filter(|said| said.id == *id && said.incarnation == newest).collect();
+                    let lines: Vec<_> = view
+                        .iter()
+                        .filter(|gossiped| gossiped.id == *id && gossiped.incarnation == newest)
+                        .collect();
                     known = !lines.is_empty();
                     let is_linked = ever_up && lost_ms.is_none();
-                    alive = lines.iter().any(|said| said.alive) || (is_linked && known && alive);
+                    alive = lines.iter().any(|gossiped| gossiped.alive) || (is_linked && known && alive);
                     ever_alive |= alive;
-                    leaving = if known { lines.iter().any(|said| said.leaving) } else { leaving };
+                    leaving = if known { lines.iter().any(|gossiped| gossiped.leaving) } else { leaving };
                 }
-                Input::LinkUp(run) if run.id == *id && run.incarnation == newest => {
+                Input::LinkUp(instance) if instance.id == *id && instance.incarnation == newest => {
                     (ever_up, lost_ms) = (true, None);
                     ever_alive = alive;
                 }
-                Input::LinkDown { run, .. } if run.id == *id && run.incarnation == newest && ever_up => {
+                Input::LinkDown { instance, .. }
+                    if instance.id == *id && instance.incarnation == newest && ever_up =>
+                {
                     lost_ms = lost_ms.or(Some(*when));
                 }
                 _ => {}
@@ -453,22 +472,23 @@ fn apply(list: &mut HashMap<NodeId, (Incarnation, Option<MemberState>)>, changes
 }
 
 fn random_step(random: &mut Unstructured<'_>) -> Result<Input> {
-    let said = |random: &mut Unstructured<'_>| {
+    let gossiped = |random: &mut Unstructured<'_>| {
         let name = random.choose(&["a", "a", "a", "a", "b", "b", "b", "c", "c", "me"])?;
-        let said = said(name, random.int_in_range(1..=3)?, random.int_in_range(1..=4)?, random.arbitrary()?);
-        Ok(GossipEntry { leaving: random.ratio(1, 10)?, ..said })
+        let gossiped =
+            gossiped(name, random.int_in_range(1..=3)?, random.int_in_range(1..=4)?, random.arbitrary()?);
+        Ok(GossipEntry { leaving: random.ratio(1, 10)?, ..gossiped })
     };
     Ok(match random.int_in_range(0..=9)? {
         0..3 => {
             let mut view =
-                (0..random.int_in_range(0..=5)?).map(|_| said(random)).collect::<Result<Vec<_>>>()?;
+                (0..random.int_in_range(0..=5)?).map(|_| gossiped(random)).collect::<Result<Vec<_>>>()?;
             // One entry for each incarnation, because the model does not choose between several.
             view.sort_by(|x, y| (&x.id, x.incarnation).cmp(&(&y.id, y.incarnation)));
             view.dedup_by(|x, y| x.id == y.id && x.incarnation == y.incarnation);
             gossip(view)
         }
-        3..6 => Input::LinkUp(said(random)?.run()),
-        6..8 => link_down(said(random)?.run(), None),
+        3..6 => Input::LinkUp(gossiped(random)?.instance()),
+        6..8 => link_down(gossiped(random)?.instance(), None),
         _ => Input::Tick,
     })
 }
@@ -523,12 +543,12 @@ fn check(
     which: usize,
 ) {
     let listed = servers.get(id);
-    let dialled = servers.to_dial(now_ms, 0).into_iter().find(|(who, _)| *who == id);
+    let dialled = servers.to_dial(now_ms, 0).into_iter().find(|(candidate, _)| *candidate == id);
     // No event reports the state of a new member.
     let state = |member: &Member| list.get(id).and_then(|(_, state)| *state).unwrap_or(member.state);
-    let told = listed.map(|member| (member.incarnation, state(member)));
-    assert_eq!(listed.map(|member| (member.incarnation, member.state)), told, "{id} after part {which}");
-    assert_eq!(listed.map(|member| member.incarnation), list.get(id).map(|(run, _)| *run));
+    let reported = listed.map(|member| (member.incarnation, state(member)));
+    assert_eq!(listed.map(|member| (member.incarnation, member.state)), reported, "{id} after part {which}");
+    assert_eq!(listed.map(|member| member.incarnation), list.get(id).map(|(instance, _)| *instance));
     let Some((linked, state, known)) = model.read(id, now_ms) else {
         assert!(listed.is_none() && dialled.is_none());
         return;

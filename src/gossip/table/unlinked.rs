@@ -76,8 +76,10 @@ impl MemberTable {
         let mut unlinked = Vec::new();
         for (id, server) in self.servers.iter().filter(|(_, server)| server.member.is_some()) {
             let vacancy = vacancies.remove(&server.addr);
-            let is_replaced =
-                self.dialer.reached(server.addr).is_some_and(|there| there != id && is_linked(there));
+            let is_replaced = self
+                .dialer
+                .reached(server.addr)
+                .is_some_and(|occupant| occupant != id && is_linked(occupant));
             let has_ended = is_replaced || vacancy.as_ref().is_some_and(|it| has_ended(&server.addr, it));
             if let Some((absence, since_ms)) = self.absence(server, has_ended, now_ms) {
                 unlinked.push(entry(Some(id), server.addr, absence, since_ms, vacancy.as_ref()));

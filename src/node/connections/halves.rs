@@ -127,7 +127,7 @@ impl<I: AsyncWrite> Writer<I> {
             }
             if *parts == PARTS {
                 self.is_over = true;
-                self.connections.give_up(self.number);
+                self.connections.close_stalled(self.number);
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
             timer.as_mut().reset(Instant::now() + part);

@@ -50,10 +50,10 @@ use crate::peers::peer::count;
 /// How long a client may stall. Equals socketioxide's ping timeout.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// With a shorter timeout, the process could not distinguish a stalled client from a stall of its own.
-const LEAST_TIMEOUT: Duration = Duration::from_millis(100);
+const MIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long [`Connections::close_in_slices`] waits for the last clients' disconnect handlers, and how often it polls.
 const HANDLERS_TIME: Duration = Duration::from_secs(1);
-const LOOK_PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The open connections of one or several listeners. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -121,7 +121,7 @@ impl Connections {
     /// If the app serves downloads, raise the timeout or serve them on a listener without `Connections`. Stalled clients then hold memory
     /// for longer.
     pub fn write_timeout(self, write_timeout: Duration) -> Self {
-        Self { write_timeout: write_timeout.max(LEAST_TIMEOUT), ..self }
+        Self { write_timeout: write_timeout.max(MIN_TIMEOUT), ..self }
     }
 
     /// Wraps a listener so that its connections are tracked. Cost: about 270 bytes per connection.
@@ -176,7 +176,7 @@ impl Connections {
         // A client that used long-polling stays in its rooms until a ping is due.
         let gone = async {
             while node.engine().clients() > 0 {
-                sleep(LOOK_PAUSE).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         let _ = timeout(HANDLERS_TIME, gone).await;
@@ -193,7 +193,7 @@ impl Connections {
     }
 
     /// Closes a stalled client's connection.
-    fn give_up(&self, number: u64) {
+    fn close_stalled(&self, number: u64) {
         let mut open = self.open.lock();
         // Dropping the closer wakes the reader, which then ends.
         open.closers.remove(&number);
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn connections_end_when_they_are_closed_here_the_oldest_first() {
+    async fn close_ends_the_oldest_connections_first() {
         let connections = Connections::new();
         let mut listener = connections.listener(TcpListener::bind("127.0.0.1:0").await.unwrap());
         let addr = listener.local_addr().unwrap();
@@ -250,9 +250,9 @@ mod tests {
         assert_eq!(far[2].read_u8().await.unwrap(), b'b', "the others go on");
         drop(far);
         assert_eq!((connections.count(), connections.close(usize::MAX)), (0, 0));
-        let mut said = String::new();
-        near[1].read_to_string(&mut said).await.unwrap();
-        assert_eq!(said, "last words");
+        let mut received = String::new();
+        near[1].read_to_string(&mut received).await.unwrap();
+        assert_eq!(received, "last words");
 
         connections.stop_accepting();
         assert!(timeout(Duration::from_millis(50), listener.accept()).await.is_err());
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_takes_nothing_is_let_go() {
+    async fn a_stalled_client_is_disconnected_after_the_write_timeout() {
         let engine = crate::engine::tests::server("a", 100, 100);
         let connections = Connections { router: Arc::downgrade(&engine.router), ..Connections::new() };
         let (mut near, far) = duplex(4);

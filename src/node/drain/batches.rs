@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn clients_go_in_slices_that_grow_with_their_number() {
+    async fn batches_grow_with_the_number_of_clients() {
         let config = DrainConfig::default();
         assert_eq!(slices(&config, 0).await, [0; 0]);
         assert_eq!(slices(&config, 120).await, [50, 50, 20]);

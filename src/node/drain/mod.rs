@@ -17,7 +17,7 @@ use crate::peers::close::CloseCode;
 use crate::peers::peer::{LinkState, Peer};
 
 /// How long disconnect handlers may still emit after a Socket.IO server has closed.
-const LAST_WORDS_TIME: Duration = Duration::from_millis(100);
+const DISCONNECT_GRACE: Duration = Duration::from_millis(100);
 /// The time allowed for closing the links gracefully once all messages are received.
 const CLOSING_TIME: Duration = Duration::from_millis(500);
 
@@ -36,10 +36,10 @@ impl Node {
         }
         let closed = *self.inner.engine.adapters.closed.lock();
         if let Some(closed) = closed {
-            sleep_until(closed + LAST_WORDS_TIME).await;
+            sleep_until(closed + DISCONNECT_GRACE).await;
         }
         // Other servers stop forwarding requests to this one. The affected clients reconnect to other servers.
-        self.inner.detours.leave();
+        self.inner.forwarder.leave();
         let (engine, limit) = (&self.inner.engine, self.inner.config.drain_timeout);
         // The other servers must learn which rooms no longer have local clients.
         engine.router.rooms.flush();
@@ -54,25 +54,25 @@ impl Node {
         // A dead server that was never reached has received nothing and has no clients. To an emitter, however, a stalled server looks dead
         // too.
         let is_emitter = self.inner.gossip.is_none();
-        let is_owed = |peer: &Arc<Peer>| is_emitter || peer.extensions().is_some() || !peer.is_dead();
-        let owed = || -> Vec<(Seq, Arc<Peer>)> {
-            engine.router.peers().into_iter().filter(is_owed).map(|peer| (peer.last(), peer)).collect()
+        let needs_ack = |peer: &Arc<Peer>| is_emitter || peer.extensions().is_some() || !peer.is_dead();
+        let awaited = || -> Vec<(Seq, Arc<Peer>)> {
+            engine.router.peers().into_iter().filter(needs_ack).map(|peer| (peer.last(), peer)).collect()
         };
         // Until the next stage, this server still restores lost links. Some time is reserved for closing the links gracefully.
         let restored = deadline - CLOSING_TIME.min(limit / 5);
-        for (last, peer) in owed() {
+        for (last, peer) in awaited() {
             let _ = timeout_at(restored, peer.confirmed(last)).await;
         }
         #[cfg(feature = "events")]
         if is_emitter {
             // The emitter may have learned of a new server only along with these acknowledgements.
             engine.replay.report_earlier();
-            for (last, peer) in owed() {
+            for (last, peer) in awaited() {
                 let _ = timeout_at(restored, peer.confirmed(last)).await;
             }
         }
         self.inner.enter(Stage::Draining);
-        let owed = owed();
+        let awaited = awaited();
         engine.router.rooms.routes.leave(&Pushes::new(&engine.router));
         let peers = engine.router.peers();
         // A frame that a peer has received but not yet applied would be lost with the link.
@@ -96,7 +96,7 @@ impl Node {
             let _ = timeout_at(closed, emitter.unlinked()).await;
         }
         let lacks_frames = |peer: &Arc<Peer>| {
-            owed.iter().any(|(last, other)| Arc::ptr_eq(peer, other) && !peer.has_confirmed(*last))
+            awaited.iter().any(|(last, other)| Arc::ptr_eq(peer, other) && !peer.has_confirmed(*last))
         };
         let is_late = |peer: &&Arc<Peer>| {
             peer.state() != LinkState::Gone && (peer.link().is_some() || lacks_frames(peer))

@@ -10,26 +10,26 @@ use super::summary::{Linked, Phase};
 use crate::gossip::table::Absence;
 
 /// The responses to a survey. They include the requester's own, with its list of linked servers.
-pub(super) struct Answers {
-    pub(super) asker: String,
+pub(super) struct Responses {
+    pub(super) requester: String,
     pub(super) by_server: BTreeMap<String, Response>,
 }
 
-impl Answers {
+impl Responses {
     /// The responding server itself, and the servers with a working link to it.
     fn linked<'a>(&'a self, response: &'a Response) -> &'a [Linked] {
-        let of_asker = || self.by_server.get(&self.asker)?.summary.linked.as_deref();
-        response.summary.linked.as_deref().or_else(of_asker).unwrap_or_default()
+        let requester_list = || self.by_server.get(&self.requester)?.summary.linked.as_deref();
+        response.summary.linked.as_deref().or_else(requester_list).unwrap_or_default()
     }
 
-    /// The servers that have not responded and are not in `asked`, each paired with a server that can relay the query.
-    pub(super) fn relays(&self, asked: &BTreeSet<String>) -> Vec<(String, String)> {
+    /// The servers that have not responded and are not in `queried`, each paired with a server that can relay the query.
+    pub(super) fn relays(&self, queried: &BTreeSet<String>) -> Vec<(String, String)> {
         let mut relays: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
         for (id, response) in
-            self.by_server.iter().filter(|(id, it)| **id != self.asker && it.relayed_by.is_none())
+            self.by_server.iter().filter(|(id, it)| **id != self.requester && it.relayed_by.is_none())
         {
             for linked in self.linked(response).iter().filter(|linked| linked.can_answer) {
-                if !self.by_server.contains_key(&linked.id) && !asked.contains(&linked.id) {
+                if !self.by_server.contains_key(&linked.id) && !queried.contains(&linked.id) {
                     relays.entry(&linked.id).or_default().push(id);
                 }
             }
@@ -59,8 +59,10 @@ impl Answers {
         }
         let mut servers = BTreeMap::new();
         for (id, evidence) in all {
-            servers
-                .insert(id, Server { state: evidence.state(id == self.asker), evidence, links: Vec::new() });
+            servers.insert(
+                id,
+                Server { state: evidence.state(id == self.requester), evidence, links: Vec::new() },
+            );
         }
         servers
     }
@@ -103,14 +105,14 @@ impl Answers {
     }
 }
 
-pub(super) fn assemble(cluster: &str, answers: &Answers, now_ms: u64) -> ClusterReport {
-    let mut servers = answers.servers();
-    let links: Vec<_> = servers.values().map(|it| answers.broken_links(it, &servers, now_ms)).collect();
+pub(super) fn assemble(cluster: &str, responses: &Responses, now_ms: u64) -> ClusterReport {
+    let mut servers = responses.servers();
+    let links: Vec<_> = servers.values().map(|it| responses.broken_links(it, &servers, now_ms)).collect();
     servers.values_mut().zip(links).for_each(|(server, links)| server.links = links);
-    let problems = problems::find(&answers.asker, &servers, now_ms);
+    let problems = problems::find(&responses.requester, &servers, now_ms);
     ClusterReport {
         cluster: cluster.to_owned(),
-        node: answers.asker.clone(),
+        node: responses.requester.clone(),
         time_unix_ms: now_ms,
         healthy: problems.is_empty(),
         problems,

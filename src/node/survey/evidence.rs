@@ -56,14 +56,16 @@ pub(super) struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    pub(super) fn state(&self, is_asker: bool) -> State {
+    pub(super) fn state(&self, is_requester: bool) -> State {
         let any = |absence| self.unlinked.iter().any(|it| it.absence == absence);
         match (self.response.map(|response| &response.summary), self.linked) {
             (Some(summary), _) => match summary.phase {
                 Phase::Leaving | Phase::Draining => State::Leaving,
                 _ if summary.not_ready.is_none() => State::Ready,
                 // A requester that is still bootstrapping cannot speak for the other servers.
-                Phase::Starting if !is_asker && summary.metrics.uptime_ms < STARTING_MS => State::Starting,
+                Phase::Starting if !is_requester && summary.metrics.uptime_ms < STARTING_MS => {
+                    State::Starting
+                }
                 Phase::Starting | Phase::Running => State::NotReady,
             },
             (None, Some(linked)) if linked.is_leaving => State::Leaving,

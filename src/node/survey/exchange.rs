@@ -39,20 +39,20 @@ struct Message {
     summary: Option<serde_json::Value>,
 }
 
-type Answer = (String, Response);
+type ServerResponse = (String, Response);
 
 pub(super) struct Exchange {
     /// The number of this server's latest survey, and the channel for its responses.
     number: AtomicU64,
-    answers: Mutex<Option<mpsc::Sender<Answer>>>,
+    responses: Mutex<Option<mpsc::Sender<ServerResponse>>>,
     /// One permit for each message that may wait for a stream.
     sending: Arc<Semaphore>,
 }
 
 impl Default for Exchange {
     fn default() -> Self {
-        let (number, answers) = Default::default();
-        Self { number, answers, sending: Arc::new(Semaphore::new(MAX_MESSAGES)) }
+        let (number, responses) = Default::default();
+        Self { number, responses, sending: Arc::new(Semaphore::new(MAX_MESSAGES)) }
     }
 }
 
@@ -62,20 +62,20 @@ pub(super) struct Query<'a> {
     engine: &'a Arc<Engine>,
     survey: u64,
     digest: u64,
-    answers: mpsc::Receiver<Answer>,
+    responses: mpsc::Receiver<ServerResponse>,
 }
 
 impl Query<'_> {
     /// Queries the server `to` over the link to `via`.
-    pub(super) fn ask(&self, to: &str, via: &str) {
+    pub(super) fn send(&self, to: &str, via: &str) {
         let (from, to) = (self.engine.router.id.to_string(), to.to_owned());
         let query = Message { survey: self.survey, from, to, digest: Some(self.digest), summary: None };
         self.exchange.send(self.engine, linked_peer(self.engine, via), &query);
     }
 
     /// Cancel safe.
-    pub(super) async fn next(&mut self) -> Option<Answer> {
-        self.answers.recv().await
+    pub(super) async fn next(&mut self) -> Option<ServerResponse> {
+        self.responses.recv().await
     }
 }
 
@@ -83,9 +83,9 @@ impl Exchange {
     /// Begins a survey. Responses to earlier surveys are ignored from now on.
     pub(super) fn begin<'a>(&'a self, engine: &'a Arc<Engine>, digest: u64) -> Query<'a> {
         let survey = self.number.fetch_add(1, Ordering::Relaxed) + 1;
-        let (sender, answers) = mpsc::channel(MAX_MESSAGES);
-        *self.answers.lock() = Some(sender);
-        Query { exchange: self, engine, survey, digest, answers }
+        let (sender, responses) = mpsc::channel(MAX_MESSAGES);
+        *self.responses.lock() = Some(sender);
+        Query { exchange: self, engine, survey, digest, responses }
     }
 
     fn send(&self, engine: &Arc<Engine>, peer: Option<Arc<Peer>>, message: &Message) {
@@ -113,11 +113,11 @@ impl Exchange {
             return None;
         }
         let Some(summary) = message.summary else { return Some(message) };
-        let answers = self.answers.lock().clone().filter(|answers| !answers.is_closed())?;
+        let responses = self.responses.lock().clone().filter(|responses| !responses.is_closed())?;
         if message.survey == self.number.load(Ordering::Relaxed) {
             let relayed_by = (!is_direct).then(|| peer.id.to_string());
-            let answer = serde_json::from_value(summary).map(|summary| Response { summary, relayed_by });
-            if !answer.is_ok_and(|answer| answers.try_send((message.from, answer)).is_ok()) {
+            let response = serde_json::from_value(summary).map(|summary| Response { summary, relayed_by });
+            if !response.is_ok_and(|response| responses.try_send((message.from, response)).is_ok()) {
                 count_drop(engine);
             }
         }
@@ -152,14 +152,14 @@ impl Node {
                         (Instant::now(), summary)
                     }
                 };
-                node.inner.surveys.exchange.send(node.engine(), Some(peer), &answer(query, summary.clone()));
+                node.inner.surveys.exchange.send(node.engine(), Some(peer), &respond(query, summary.clone()));
                 last = Some((at, summary));
             }
         });
     }
 }
 
-fn answer(query: Message, mut summary: Summary) -> Message {
+fn respond(query: Message, mut summary: Summary) -> Message {
     summary.linked.take_if(|linked| Some(digest(linked)) == query.digest);
     let summary = Some(serde_json::to_value(summary).unwrap_or_default());
     Message { survey: query.survey, from: query.to, to: query.from, digest: None, summary }
@@ -197,7 +197,7 @@ mod tests {
 
         // No task runs meanwhile, so all of them wait for a stream.
         let query = b.inner.surveys.exchange.begin(b.engine(), 0);
-        (0..MAX_MESSAGES + 5).for_each(|_| query.ask("a", "a"));
+        (0..MAX_MESSAGES + 5).for_each(|_| query.send("a", "a"));
         assert_eq!(drops(&b), 5);
         while !ClusterReport::collect(&b).await.healthy {
             tokio::time::sleep(Duration::from_millis(50)).await;

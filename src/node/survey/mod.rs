@@ -18,7 +18,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use self::assemble::{Answers, assemble};
+use self::assemble::{Responses, assemble};
 use self::evidence::Response;
 use self::exchange::Exchange;
 pub use self::report::{BrokenLink, ClusterReport, Problem, ServerMetrics, ServerReport};
@@ -80,17 +80,17 @@ impl ClusterReport {
 
 impl Node {
     async fn renew_report(&self) {
-        let answers = self.survey().await;
+        let responses = self.survey().await;
         let now_ms = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        let mut report = assemble(self.cluster(), &answers, now_ms);
+        let mut report = assemble(self.cluster(), &responses, now_ms);
         let mut last = self.inner.surveys.last.lock();
         if let Some((_, before)) = last.as_ref().filter(|(_, it)| now_ms < it.time_unix_ms + CONTINUED_MS) {
-            problems::keep_beginnings(&mut report.problems, &before.problems);
+            problems::keep_start_times(&mut report.problems, &before.problems);
         }
         *last = Some((Instant::now(), Arc::new(report)));
     }
 
-    async fn survey(&self) -> Answers {
+    async fn survey(&self) -> Responses {
         let router = &self.engine().router;
         let sleep = |time| Arc::clone(&router.clock.active).sleep(time);
         let (mut direct_time, mut survey_time) = (pin!(sleep(DIRECT_TIME)), pin!(sleep(SURVEY_TIME)));
@@ -98,31 +98,31 @@ impl Node {
         let mut query = self.inner.surveys.exchange.begin(self.engine(), summary::digest(&linked));
         let mut direct: BTreeSet<String> =
             linked.iter().skip(1).filter(|it| it.can_answer).map(|it| it.id.clone()).collect();
-        direct.iter().for_each(|id| query.ask(id, id));
+        direct.iter().for_each(|id| query.send(id, id));
         let own = Summary { linked: Some(linked), ..self.summary().await };
         let own = Response { summary: own, relayed_by: None };
-        let mut answers = Answers { asker: self.id().to_string(), by_server: BTreeMap::new() };
-        answers.by_server.insert(answers.asker.clone(), own);
+        let mut responses = Responses { requester: self.id().to_string(), by_server: BTreeMap::new() };
+        responses.by_server.insert(responses.requester.clone(), own);
         let (mut relayed, mut is_late) = (BTreeSet::new(), false);
         loop {
             if is_late || direct.is_empty() {
-                for (target, relay) in answers.relays(&relayed) {
-                    query.ask(&target, &relay);
+                for (target, relay) in responses.relays(&relayed) {
+                    query.send(&target, &relay);
                     relayed.insert(target);
                 }
             }
-            if direct.iter().chain(&relayed).all(|id| answers.by_server.contains_key(id)) {
-                return answers;
+            if direct.iter().chain(&relayed).all(|id| responses.by_server.contains_key(id)) {
+                return responses;
             }
             tokio::select! {
                 biased;
                 Some((id, response)) = query.next() => {
                     if direct.remove(&id) || relayed.contains(&id) {
-                        answers.by_server.entry(id).or_insert(response);
+                        responses.by_server.entry(id).or_insert(response);
                     }
                 }
                 () = &mut direct_time, if !is_late => is_late = true,
-                () = &mut survey_time => return answers,
+                () = &mut survey_time => return responses,
             }
         }
     }

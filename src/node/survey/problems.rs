@@ -34,35 +34,35 @@ impl Found {
 }
 
 /// The problems, the most serious first. Their number is at most linear in the number of servers.
-pub(super) fn find(asker: &str, servers: &Servers<'_>, now_ms: u64) -> Vec<Problem> {
+pub(super) fn find(requester: &str, servers: &Servers<'_>, now_ms: u64) -> Vec<Problem> {
     let mut found = Found { now_ms, problems: Vec::new() };
-    let answered: Vec<(&str, &Summary)> =
+    let responders: Vec<(&str, &Summary)> =
         servers.iter().filter_map(|(id, it)| Some((*id, &it.evidence.response?.summary))).collect();
-    if answered.iter().any(|(id, summary)| *id == asker && summary.phase == Phase::Draining) {
+    if responders.iter().any(|(id, summary)| *id == requester && summary.phase == Phase::Draining) {
         found.add(
             "not_ready",
-            &[asker],
+            &[requester],
             0,
-            format!("{asker} is shutting down and cannot see the cluster: ask another server"),
+            format!("{requester} is shutting down and cannot see the cluster: ask another server"),
         );
         return found.problems;
     }
     unreachable(servers, &mut found);
     links_down(servers, &mut found);
     no_answer(servers, &mut found);
-    seeds(&answered, &mut found);
-    for (id, summary) in answered.iter().filter(|(id, _)| servers[id].state == State::NotReady) {
+    seeds(&responders, &mut found);
+    for (id, summary) in responders.iter().filter(|(id, _)| servers[id].state == State::NotReady) {
         if let Some((why, age_ms)) = &summary.not_ready {
             found.add("not_ready", &[id], *age_ms, format!("{id} is not ready: {why}"));
         }
     }
-    losses(&answered, &mut found);
-    backlogs(&answered, &mut found);
+    losses(&responders, &mut found);
+    backlogs(&responders, &mut found);
     found.problems
 }
 
 /// Carries each ongoing problem's start time over from `before`. Some start times are only known from earlier reports.
-pub(super) fn keep_beginnings(problems: &mut [Problem], before: &[Problem]) {
+pub(super) fn keep_start_times(problems: &mut [Problem], before: &[Problem]) {
     for problem in problems {
         if let Some(same) = before.iter().find(|it| it.kind == problem.kind && it.servers == problem.servers)
         {
@@ -76,8 +76,8 @@ fn unreachable(servers: &Servers<'_>, found: &mut Found) {
     // A server became unreachable when the last link to it was lost.
     let age_ms = |id: &&str| servers[id].evidence.unlinked.iter().map(|it| it.age_ms).min();
     if let Some(age_ms) = cut_off.iter().filter_map(age_ms).max() {
-        let here = in_state(servers, |state| state.is_serving() || state == State::Starting);
-        let from = if here.is_empty() { String::new() } else { format!(" from {}", list(&here)) };
+        let reachable = in_state(servers, |state| state.is_serving() || state == State::Starting);
+        let from = if reachable.is_empty() { String::new() } else { format!(" from {}", list(&reachable)) };
         let message = format!(
             "{} cannot be reached{from}: the network is split, or a process is stalled, or a machine has failed",
             list(&cut_off)
@@ -127,10 +127,10 @@ fn no_answer(servers: &Servers<'_>, found: &mut Found) {
 }
 
 /// Reports seeds that may lead to another partition of the cluster.
-fn seeds(answered: &[(&str, &Summary)], found: &mut Found) {
-    let known: BTreeSet<SocketAddr> = answered.iter().map(|(_, summary)| summary.address).collect();
+fn seeds(responders: &[(&str, &Summary)], found: &mut Found) {
+    let known: BTreeSet<SocketAddr> = responders.iter().map(|(_, summary)| summary.address).collect();
     let (mut ids, mut addresses, mut oldest) = (BTreeSet::new(), BTreeSet::new(), None);
-    for (id, summary) in answered {
+    for (id, summary) in responders {
         let is_named = |address| summary.unlinked.iter().any(|it| it.address == address && it.id.is_some());
         for seed in summary.unlinked.iter().filter(|it| !known.contains(&it.address) && !is_named(it.address))
         {
@@ -150,10 +150,10 @@ fn seeds(answered: &[(&str, &Summary)], found: &mut Found) {
     }
 }
 
-fn losses(answered: &[(&str, &Summary)], found: &mut Found) {
+fn losses(responders: &[(&str, &Summary)], found: &mut Found) {
     let affected = |series: fn(&Summary) -> Option<(u64, u64)>| {
         let (ids, ages): (Vec<&str>, Vec<u64>) =
-            answered.iter().filter_map(|(id, summary)| Some((*id, series(summary)?.1))).unzip();
+            responders.iter().filter_map(|(id, summary)| Some((*id, series(summary)?.1))).unzip();
         Some((ages.into_iter().max()?, ids))
     };
     if let Some((age_ms, ids)) = affected(|summary| summary.losses) {
@@ -173,9 +173,9 @@ fn losses(answered: &[(&str, &Summary)], found: &mut Found) {
     }
 }
 
-fn backlogs(answered: &[(&str, &Summary)], found: &mut Found) {
+fn backlogs(responders: &[(&str, &Summary)], found: &mut Found) {
     let mut senders: BTreeMap<&str, (Vec<&str>, u64)> = BTreeMap::new();
-    for (id, summary) in answered {
+    for (id, summary) in responders {
         if let Some((peer, age_ms)) = summary.slowest.as_ref().filter(|(_, age_ms)| *age_ms >= BACKLOG_MS) {
             let (ids, oldest_ms) = senders.entry(peer).or_insert_with(|| (vec![peer], 0));
             ids.push(id);
@@ -186,7 +186,7 @@ fn backlogs(answered: &[(&str, &Summary)], found: &mut Found) {
         let message = format!("{peer} is {} s behind the messages of {}", age_ms / 1000, list(&ids[1..]));
         found.add("backlog", &ids, age_ms, message);
     }
-    for (id, Summary { metrics, .. }) in answered {
+    for (id, Summary { metrics, .. }) in responders {
         let percent = metrics.memory_bytes.saturating_mul(100) / metrics.memory_limit_bytes.max(1);
         if percent >= FULL_PERCENT {
             let message = format!(
