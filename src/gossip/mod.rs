@@ -2,7 +2,6 @@
 //!
 //! Invariant: only the pure state machine in `table` changes a member's state. `actor` performs the I/O.
 
-#[expect(clippy::module_inception, reason = "the actor has the name of what it does")]
 pub(crate) mod actor;
 pub(crate) mod chitchat;
 pub(crate) mod discovery;
