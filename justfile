@@ -44,8 +44,9 @@ test:
     cargo test --workspace
 
 # From server to server, beside raw QUIC, Redis, NATS and Zenoh; `--quick`, `--systems a,b`.
-bench-peers *OPTIONS:
-    cargo bench -p roomcast-testing --bench peers -- {{OPTIONS}}
+bench-server-to-server *OPTIONS:
+    cargo bench -p roomcast-testing --bench server_to_server -- {{OPTIONS}}
+alias bench-peers := bench-server-to-server
 
 # From WebSocket client to WebSocket client over several servers, beside socketioxide-redis; `--quick`, `--case TEXT`.
 bench-clients *OPTIONS:
@@ -65,8 +66,8 @@ bench-presence *OPTIONS:
     cargo bench -p roomcast-testing --bench presence -- {{OPTIONS}}
 
 # What the benches beside others build has no warnings and passes its tests; not in CI, as it compiles Zenoh.
-check-peers:
-    cd cluster-tests/peers && cargo fmt --check && cargo clippy --all-targets -- -D warnings && cargo test
+check-bench-worker:
+    cd cluster-tests/bench-worker && cargo fmt --check && cargo clippy --all-targets -- -D warnings && cargo test
 
 # Three servers in one process, with a chat page on each.
 chat:

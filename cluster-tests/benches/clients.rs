@@ -2,7 +2,7 @@
 //! and with socketioxide-redis. To measure what they cost, also with roomcast where servers keep messages for clients that come back, where
 //! each request arrives at another server than that of its session, and where it only goes through a process that copies all data.
 //!
-//! Each server is a process, and all clients are one (`cluster-tests/peers`).
+//! Each server is a process, and all clients are one (`cluster-tests/bench-worker`).
 
 mod common;
 mod servers;

@@ -1,4 +1,4 @@
-//! What the benches `peers`, `clients` and `many_clients` share: rounds that take turns, a table of medians, and the programs that they start.
+//! What the benches `server_to_server`, `clients` and `many_clients` share: rounds that take turns, a table of medians, and the programs that they start.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
@@ -7,11 +7,11 @@ use std::process::{Child, Command, Stdio};
 pub(crate) type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 const HELP: &str = "\
-cargo bench -p roomcast-testing --bench peers|clients|many_clients -- [options]
+cargo bench -p roomcast-testing --bench server_to_server|clients|many_clients -- [options]
 
   --systems a,b  only these, as in the table
   --case TEXT    only cases with this in their name, as in the table
-  --baseline F   also roomcast in the worker F: a copy of target/peers/release/peers-worker of another commit
+  --baseline F   also roomcast in the worker F: a copy of target/bench-worker/release/bench-worker of another commit
   --clients a,b  clients per server in many_clients; default is 5000
   --rounds N     how often each is measured; default is 3
   --quick        one short round: to see that it works, not to compare";
@@ -91,15 +91,16 @@ impl Comparison {
 /// Builds the worker in a directory of its own below that of this program. In the same one, the two builds would replace each other.
 fn build<'a>(features: impl Iterator<Item = &'a str>) -> Outcome<std::path::PathBuf> {
     let program = std::env::current_exe()?;
-    let target = program.ancestors().nth(3).ok_or("this program is in no target directory")?.join("peers");
+    let target =
+        program.ancestors().nth(3).ok_or("this program is in no target directory")?.join("bench-worker");
     let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
         .args(["build", "--release", "--locked", "--manifest-path"])
-        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/peers/Cargo.toml"))
+        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/bench-worker/Cargo.toml"))
         .args(["--features", &features.collect::<Vec<_>>().join(",")])
         .arg("--target-dir")
         .arg(&target)
         .status()?;
-    let worker = target.join("release/peers-worker");
+    let worker = target.join("release/bench-worker");
     if status.success() { Ok(worker) } else { Err("the worker was not built".into()) }
 }
 

@@ -1,4 +1,4 @@
-//! The network of the bench `peers`: three hosts on a bridge with an MTU of 1,500 bytes, or else loopback.
+//! The network of the bench `server_to_server`: three hosts on a bridge with an MTU of 1,500 bytes, or else loopback.
 //!
 //! Loopback takes packets of 64 KiB, which no cluster has, and which favour QUIC.
 

@@ -49,7 +49,7 @@ impl AdapterTable {
 
     /// The adapters of a namespace, except the one with this id.
     pub(super) fn except(&self, path: &str, id: u64) -> SmallVec<[Arc<dyn Adapter>; 1]> {
-        // For the usual single adapter, pushing takes three quarters of the instructions of `collect` (callgrind with `peers-worker`).
+        // For the usual single adapter, pushing takes three quarters of the instructions of `collect` (callgrind with `bench-worker`).
         let mut adapters = SmallVec::new();
         for (other, adapter) in self.namespaces.read().adapters.get(path).into_iter().flatten() {
             if *other != id

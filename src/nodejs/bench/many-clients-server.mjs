@@ -1,4 +1,4 @@
-// A server of `just bench-many-clients`, with the arguments and events of its Rust twin, `cluster-tests/peers/src/serve.rs`. `address` is that
+// A server of `just bench-many-clients`, with the arguments and events of its Rust twin, `cluster-tests/bench-worker/src/serve.rs`. `address` is that
 // of Redis, or where the first server of roomcast listens.
 
 import { once } from "node:events";

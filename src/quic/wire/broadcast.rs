@@ -1,5 +1,5 @@
 //! A hand-written codec for broadcast headers, which produces the same bytes as bincode. It raises the throughput of small messages by a
-//! factor of about 1.15 (`cargo bench -p roomcast-testing --bench peers -- --systems roomcast --case 256`, with and without).
+//! factor of about 1.15 (`cargo bench -p roomcast-testing --bench server_to_server -- --systems roomcast --case 256`, with and without).
 
 use super::{BroadcastHeader, MAX_ROOMS, PayloadKind};
 use crate::base::trace::TraceContext;

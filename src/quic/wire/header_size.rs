@@ -19,7 +19,7 @@ pub(crate) struct Length {
 }
 
 /// An upper bound for the size of a short header that names one room and nothing else, as most messages have. Without this fast path around
-/// [`measure`], an emit takes 6 % more instructions (callgrind with `peers-worker`, 256 bytes).
+/// [`measure`], an emit takes 6 % more instructions (callgrind with `bench-worker`, 256 bytes).
 #[inline]
 pub(crate) fn short_bytes(to: &BroadcastHeader<'_>, limits: &FrameLimits) -> Option<usize> {
     let ([room], [], []) = (&to.rooms[..], &to.except[..], &to.attachments[..]) else { return None };

@@ -162,7 +162,7 @@ pub(crate) fn decode_header(frame: &[u8]) -> Result<(Header<'_>, usize), FrameEr
 }
 
 /// As [`decode_header`], but decodes a broadcast in place if `header` is an empty broadcast header. Copying the fields costs a twentieth of
-/// the CPU time of a server that receives small messages (a profile of `cargo bench -p roomcast-testing --bench peers -- --systems roomcast
+/// the CPU time of a server that receives small messages (a profile of `cargo bench -p roomcast-testing --bench server_to_server -- --systems roomcast
 /// --case 256`).
 #[inline]
 pub(crate) fn read_header<'a>(frame: &'a [u8], header: &mut Header<'a>) -> Result<usize, FrameError> {

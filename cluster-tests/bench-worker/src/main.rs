@@ -1,8 +1,8 @@
-//! The processes of the benches `peers`, `clients` and `many_clients`, which build and start this.
+//! The processes of the benches `server_to_server`, `clients` and `many_clients`, which build and start this.
 //!
-//! `peers-worker emit SYSTEM ADDRESS BYTES SECONDS` sends messages to `peers-worker receive SYSTEM ADDRESS`. `ADDRESS` is the
-//! broker, or where the emitter listens. `peers-worker serve SYSTEM NAME ADDRESS` is a Socket.IO server, and
-//! `peers-worker clients PLAN` or `many-clients PLAN` all clients of some. `peers-worker relay SERVER` stands between clients and a
+//! `bench-worker emit SYSTEM ADDRESS BYTES SECONDS` sends messages to `bench-worker receive SYSTEM ADDRESS`. `ADDRESS` is the
+//! broker, or where the emitter listens. `bench-worker serve SYSTEM NAME ADDRESS` is a Socket.IO server, and
+//! `bench-worker clients PLAN` or `many-clients PLAN` all clients of some. `bench-worker relay SERVER` stands between clients and a
 //! server. Results are printed as lines: name, tab, value.
 
 #[cfg(feature = "clients")]
@@ -11,11 +11,11 @@ mod clients;
 mod many_clients;
 mod measure;
 mod message;
-mod peers;
 #[cfg(feature = "clients")]
 mod relay;
 #[cfg(feature = "clients")]
 mod serve;
+mod server_to_server;
 mod wires;
 
 use std::time::Duration;
@@ -33,7 +33,7 @@ fn main() {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     if let Err(error) = run(&words) {
-        eprintln!("peers-worker {}: {error}", words.join(" "));
+        eprintln!("bench-worker {}: {error}", words.join(" "));
         std::process::exit(1);
     }
     // What a system has running in the background has no say in how this ends.
@@ -57,7 +57,7 @@ fn run(words: &[&str]) -> Outcome<()> {
     runtime.block_on(async {
         match words {
             [role @ ("emit" | "receive"), system, address, plan @ ..] => {
-                peers::run(role, system, address.parse()?, plan).await
+                server_to_server::run(role, system, address.parse()?, plan).await
             }
             #[cfg(feature = "clients")]
             ["serve", system, name, address] => serve::run(system, name, address.parse()?).await,

@@ -1,6 +1,6 @@
-//! `cargo bench -p roomcast-testing --bench peers`: messages from server to server, with roomcast and with others.
+//! `cargo bench -p roomcast-testing --bench server_to_server`: messages from server to server, with roomcast and with others.
 //!
-//! Each system has two processes, one that emits and one that receives, with the same loop around it (`cluster-tests/peers`).
+//! Each system has two processes, one that emits and one that receives, with the same loop around it (`cluster-tests/bench-worker`).
 //! With `ROOMCAST_LOOPBACK=1` they run on loopback, also where a [`network`] can be made.
 
 mod common;
