@@ -1,5 +1,5 @@
-//! All decoders for bytes from the network, for fuzzing. A decoder must not panic on any bytes, and must not use much more memory
-//! than they have. `just fuzz` looks for new inputs, and the test below changes real messages.
+//! Fuzzing entry point for all decoders of network input. A decoder must not panic on any input, and must not use much more memory than
+//! the input's size. `just fuzz` searches for new inputs, and the test below mutates real messages.
 
 use std::net::SocketAddr;
 
@@ -17,7 +17,7 @@ use crate::quic::wire::{
 
 const LIMITS: FrameLimits = FrameLimits { max_frame_bytes: 16 * 1024, max_room_bytes: 64 };
 
-/// The decoders for messages of servers that have the secret, and of Redis emitters.
+/// The decoders for messages from authenticated servers and from Redis emitters.
 const DECODERS: &[fn(&[u8])] = &[
     frame,
     hello,
@@ -36,7 +36,7 @@ pub fn run(bytes: &[u8]) {
     }
 }
 
-/// A frame, without its length.
+/// A frame, without its length prefix.
 fn frame(bytes: &[u8]) {
     let _ = wire::frame_len(bytes, &LIMITS);
     let Ok((header, used)) = decode_header(bytes) else { return };
@@ -74,7 +74,7 @@ fn hello(bytes: &[u8]) {
     }
 }
 
-/// The answer to each kind of request.
+/// The response to each kind of request.
 fn answer(bytes: &[u8]) {
     let list = |len: usize| assert!(len <= bytes.len());
     let _ = decode_body::<Vec<SocketRecord>>(bytes).map(|records| list(records.len()));
@@ -88,7 +88,7 @@ fn answer(bytes: &[u8]) {
     crate::adapters::socketioxide::fuzz::acknowledgement(&Bytes::copy_from_slice(bytes));
 }
 
-/// The requests and responses of replay, and the handshake of a page.
+/// Replay requests and responses, and a client's replay handshake.
 #[cfg(feature = "events")]
 fn replay(bytes: &[u8]) {
     crate::engine::replay::decode(bytes);
@@ -110,7 +110,7 @@ mod tests {
     };
     use crate::tests::cases;
 
-    /// Real messages, each after the number of its decoder.
+    /// Real messages, each prefixed with the index of its decoder.
     fn messages() -> Vec<Vec<u8>> {
         let to = BroadcastHeader {
             ns: "/chat",
@@ -148,7 +148,7 @@ mod tests {
         };
         let records = vec![RoomRecord { room: "lobby".into(), members: 4 }; 3];
         let change = RoomChange { watch: 3, left: vec!["a".into()], ..RoomChange::default() };
-        // The fields of a message in the log: offset, stamp, rooms, except, sender, kind, attachments and payload.
+        // The fields of a replay log entry: offset, stamp, rooms, except, sender, kind, attachments and payload.
         let payload = bytes::Bytes::from_static(b"[1]ab");
         let message = (
             InstanceId([7; 6]),
@@ -167,7 +167,7 @@ mod tests {
             frame(1, &Header::Hello(hello)),
             [&[2], &encode_body(&records).unwrap()[..]].concat(),
             [&[2], &encode_body(&vec![change]).unwrap()[..]].concat(),
-            // The fourth kind of part of a response, with the age of the message.
+            // The fourth variant of a response part, with the message's age.
             [&[4], &encode_body(&vec![(3_u32, message, 9_u32)]).unwrap()[..]].concat(),
             b"\x05*3\r\n$7\r\nPUBLISH\r\n$12\r\nsocket.io#/#\r\n$4\r\n\x93\x01\x80\x80\r\n".to_vec(),
             // A gossip message without a digest.

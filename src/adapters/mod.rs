@@ -1,4 +1,4 @@
-//! The adapters in Rust, which serve the clients of a namespace. The one for Node.js is in `bridge`.
+//! The Rust adapters, which serve the clients of a namespace. The Node.js adapter is in `bridge`.
 
 pub(crate) mod native;
 #[cfg(feature = "socketioxide")]

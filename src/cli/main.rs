@@ -1,4 +1,4 @@
-//! The program `roomcast`.
+//! The `roomcast` binary.
 
 use std::process::ExitCode;
 

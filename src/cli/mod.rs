@@ -1,4 +1,4 @@
-//! The command line `roomcast`, for the program of this name and for the npm package.
+//! The `roomcast` command line, shared by the binary and the npm package.
 
 mod status;
 mod table;
@@ -28,23 +28,24 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum CliCommand {
-    /// Print a new secret for a cluster
+    /// Generate and print a new cluster secret
     Keygen,
-    /// Show all servers of the cluster, and its problems
+    /// Show the cluster's servers and problems
     Status {
-        /// Where the status endpoint of any server listens, also as the URL of the dashboard [default: ROOMCAST_STATUS, or 127.0.0.1:9001]
+        /// The status address or dashboard URL of any server [default: ROOMCAST_STATUS, or 127.0.0.1:9001]
         addr: Option<String>,
-        /// Exit with 1 unless the cluster is healthy
+        /// Exit with status 1 unless the cluster is healthy
         #[arg(long)]
         check: bool,
-        /// Print the answer of /cluster
+        /// Print the JSON response of /cluster
         #[arg(long)]
         json: bool,
     },
-    /// Print the events of a room from all servers, until interrupted
+    /// Print a room's events from all servers, until interrupted
     Watch {
+        /// The room to watch
         room: String,
-        /// The namespace of the room
+        /// The room's namespace
         #[arg(long, default_value = "/", value_name = "PATH")]
         namespace: String,
         #[command(flatten)]
@@ -54,23 +55,23 @@ enum CliCommand {
     Cluster(ClusterCommand),
 }
 
-/// A command for the cluster, sent with an emitter.
+/// A cluster command, sent through an emitter.
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
     /// Emit an event to clients
     Emit {
-        /// The name of the event
+        /// The event name
         event: String,
-        /// The arguments of the event, as JSON: text needs quotes of its own, '"hello"'
+        /// The event arguments, each as JSON; a string needs its own quotes: '"hello"'
         #[arg(value_parser = json)]
         args: Vec<String>,
-        /// Drop the event for servers that cannot get it at once
+        /// Drop the event for servers that cannot receive it immediately
         #[arg(long)]
         volatile: bool,
-        /// Encode the event for servers with the MessagePack parser
+        /// Encode the event for servers that use the MessagePack parser
         #[arg(long)]
         msgpack: bool,
-        /// Emit the event to the servers themselves, not to clients
+        /// Emit the event to the servers instead of their clients
         #[arg(long, conflicts_with_all = ["room", "except", "volatile", "msgpack"])]
         servers: bool,
         #[command(flatten)]
@@ -78,12 +79,14 @@ enum ClusterCommand {
     },
     /// Make clients join a room
     Join {
+        /// The room to join
         name: String,
         #[command(flatten)]
         target: Target,
     },
     /// Make clients leave a room
     Leave {
+        /// The room to leave
         name: String,
         #[command(flatten)]
         target: Target,
@@ -93,7 +96,7 @@ enum ClusterCommand {
         /// Disconnect all clients; required without --room
         #[arg(long, required_unless_present = "room", conflicts_with = "room")]
         all: bool,
-        /// Disconnect them from all namespaces
+        /// Disconnect the clients from all namespaces
         #[arg(long)]
         close: bool,
         #[command(flatten)]
@@ -114,13 +117,13 @@ enum ClusterCommand {
 /// How to reach the cluster.
 #[derive(Debug, Args)]
 struct Cluster {
-    /// The address of a server, or a name that resolves to servers; can be repeated [default: ROOMCAST_SEEDS]
+    /// A server address, or a DNS name that resolves to servers; can be repeated [default: ROOMCAST_SEEDS]
     #[arg(long, value_name = "HOST:PORT", value_parser = |seeds: &str| checked(seeds, Node::builder().seeds([seeds])))]
     seed: Vec<String>,
-    /// The name of the cluster [default: ROOMCAST_CLUSTER, or else roomcast]
+    /// The cluster name [default: ROOMCAST_CLUSTER, or else roomcast]
     #[arg(long, value_parser = |name: &str| checked(name, Node::builder().cluster(name)))]
     cluster: Option<String>,
-    /// A file with the secret of the cluster [default: ROOMCAST_SECRET, ROOMCAST_SECRET_FILE, or the certificates of a server]
+    /// A file containing the cluster secret [default: ROOMCAST_SECRET, ROOMCAST_SECRET_FILE, or a server's certificates]
     #[arg(long, value_name = "FILE", value_parser = PathBufValueParser::new().try_map(ClusterSecret::from_file))]
     secret_file: Option<ClusterSecret>,
 }
@@ -130,30 +133,30 @@ struct Cluster {
 struct Target {
     #[command(flatten)]
     cluster: Cluster,
-    /// The namespace of the clients
+    /// The clients' namespace
     #[arg(long, default_value = "/", value_name = "PATH")]
     namespace: String,
-    /// Only clients in this room; can be repeated
+    /// Select only the clients in this room; can be repeated
     #[arg(long)]
     room: Vec<String>,
-    /// Leave out the clients in this room; can be repeated
+    /// Exclude the clients in this room; can be repeated
     #[arg(long, value_name = "ROOM")]
     except: Vec<String>,
 }
 
-/// Runs the command line until it ends. The first argument is the name of the program. Returns the exit code.
+/// Runs the command line to completion and returns the exit code. The first argument is the program name.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> u8 {
     let command = match Cli::try_parse_from(args) {
         Ok(cli) => cli.command,
         Err(error) => {
-            // Help goes to the standard output, and is no error. Nobody has to read it.
+            // Help goes to stdout and is not an error. A failure to print it is ignored.
             let _ = error.print();
             return u8::try_from(error.exit_code()).unwrap_or(2);
         }
     };
     let done = Runtime::new().map_err(Into::into).and_then(|runtime| {
         let done = runtime.block_on(carry_out(command));
-        // Does not wait for the DNS.
+        // Does not wait for pending DNS lookups.
         runtime.shutdown_background();
         done
     });
@@ -161,7 +164,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> u8 {
         Ok(missing) if missing.is_empty() => 0,
         Ok(missing) => {
             let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
-            eprintln!("roomcast: the answers of some servers are missing: {}", missing.join(", "));
+            eprintln!("roomcast: some servers' responses are missing: {}", missing.join(", "));
             1
         }
         Err(error) => {
@@ -171,7 +174,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> u8 {
     }
 }
 
-/// Runs a command. Returns the servers whose answers are missing in the output.
+/// Runs a command. Returns the servers whose responses are missing from the output.
 async fn carry_out(command: CliCommand) -> Result<Vec<Missing>, Box<dyn Error>> {
     match command {
         CliCommand::Keygen => print(io::stdout(), &format!("{}\n", ClusterSecret::generate()?.to_text()))?,
@@ -184,7 +187,7 @@ async fn carry_out(command: CliCommand) -> Result<Vec<Missing>, Box<dyn Error>> 
     Ok(Vec::new())
 }
 
-/// Escapes control characters, and those that reorder or break a line, so that a text cannot act on the terminal.
+/// Escapes control characters, bidirectional marks and line separators, so that the text cannot manipulate the terminal.
 fn escape(text: &str) -> String {
     let is_special = |c: char| {
         c.is_control()
@@ -193,7 +196,7 @@ fn escape(text: &str) -> String {
     text.chars().map(|c| if is_special(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() }).collect()
 }
 
-/// Writes a text. It is no error if nobody reads all of it, as with `| head`.
+/// Writes `text`. A broken pipe, as with `| head`, is not an error.
 fn print(mut to: impl Write, text: &str) -> io::Result<()> {
     match to.write_all(text.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -201,15 +204,15 @@ fn print(mut to: impl Write, text: &str) -> io::Result<()> {
     }
 }
 
-/// Returns a text if it is one JSON value.
+/// Returns `text` if it is a single JSON value.
 fn json(text: &str) -> Result<String, String> {
     let parsed = serde_json::from_str::<serde::de::IgnoredAny>(text);
     parsed
         .map(|_| text.to_owned())
-        .map_err(|error| format!("{error}: text needs quotes of its own, '\"hello\"'"))
+        .map_err(|error| format!("{error}: a string needs its own quotes, '\"hello\"'"))
 }
 
-/// Returns a text if a builder with it can be used. Otherwise `clap` shows the error, and the flag.
+/// Returns `text` if the builder that was configured with it is valid. Otherwise `clap` prints the error with the flag's name.
 fn checked(text: &str, builder: NodeBuilder) -> Result<String, StartError> {
     builder.check().map(|()| text.to_owned())
 }
@@ -227,7 +230,7 @@ impl ClusterCommand {
         | Self::Sockets { target }
         | Self::Rooms { target }) = self;
         let emitter = target.cluster.connect().await?;
-        // A script may pass a variable that is not set.
+        // A script may pass an unset variable.
         let namespace = if target.namespace.is_empty() { "/" } else { &target.namespace };
         let missing = match self.action()? {
             Some(action) => {
@@ -243,7 +246,7 @@ impl ClusterCommand {
         Ok(missing)
     }
 
-    /// None if the command only lists something.
+    /// `None` for the listing commands.
     fn action(&self) -> Result<Option<Action>, String> {
         let event = |name, args: &[String]| Event::from_json(name, args.iter().map(String::as_str));
         Ok(Some(match self {
@@ -265,7 +268,7 @@ impl ClusterCommand {
         match self {
             Self::Sockets { .. } => {
                 let sockets = clients.sockets().await?;
-                // Clients choose the names of rooms, so control characters are escaped for the terminal.
+                // Clients choose room names, so control characters are escaped for the terminal.
                 let lines = sockets.iter().map(|of| format!("{} {} {:?}\n", of.node, of.id, of.rooms));
                 print(io::stdout(), &lines.collect::<String>())?;
                 Ok(sockets.missing)
@@ -281,10 +284,10 @@ impl ClusterCommand {
 }
 
 impl Cluster {
-    /// Connects with the settings of the environment, as a server would, unless an option replaces them.
+    /// Connects with the settings from the environment, as a server would, unless a flag overrides them.
     async fn connect(&self) -> Result<Emitter, Box<dyn Error>> {
         NodeBuilder::unknown_variables().iter().for_each(|unknown| eprintln!("roomcast: {unknown}"));
-        // The file counts first, as it always has on the command line.
+        // On the command line the secret file takes precedence, for backward compatibility.
         let has_file = std::env::var_os("ROOMCAST_SECRET_FILE").is_some_and(|file| !file.is_empty());
         let mut replaced = if has_file { vec!["ROOMCAST_SECRET"] } else { Vec::new() };
         if !self.seed.is_empty() {
@@ -321,7 +324,7 @@ mod tests {
     #[test]
     fn text_without_quotes_is_an_error_that_says_so() {
         assert_eq!(json("7"), Ok("7".into()));
-        assert!(json("hello").unwrap_err().ends_with("text needs quotes of its own, '\"hello\"'"));
+        assert!(json("hello").unwrap_err().ends_with("a string needs its own quotes, '\"hello\"'"));
     }
 
     #[test]

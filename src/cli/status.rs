@@ -1,4 +1,4 @@
-//! `roomcast status`: asks the status endpoint of a server.
+//! `roomcast status`: queries a server's status endpoint.
 
 use std::error::Error;
 use std::io;
@@ -19,9 +19,9 @@ use super::{escape, print};
 use crate::base::parse::own_addresses;
 use crate::status::{ClusterReport, Report};
 
-/// How long to wait for an answer of a server.
+/// How long to wait for a server's response.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
-/// The largest answer, in bytes.
+/// The maximum response size, in bytes.
 const MAX_BYTES: usize = 256 << 20;
 
 /// With `check`, a cluster that is not known to be healthy is an error.
@@ -30,7 +30,7 @@ pub(super) async fn run(addr: Option<String>, check: bool, json: bool) -> Result
     let url = status_url(&addr.unwrap_or_else(|| status_of(&set)))?;
     let own = fetch::<Report>(&url, "status").await?;
     let (own, _) =
-        own.ok_or_else(|| format!("{url}/status is not the status of a server: it is not found"))?;
+        own.ok_or_else(|| format!("{url}/status is not a roomcast status endpoint: 404 Not Found"))?;
     let cluster = fetch::<ClusterReport>(&url, "cluster").await?;
     if let (Some((_, answer)), true) = (&cluster, json) {
         print(io::stdout(), &format!("{}\n", escape(String::from_utf8_lossy(answer).trim_end())))?;
@@ -40,7 +40,7 @@ pub(super) async fn run(addr: Option<String>, check: bool, json: bool) -> Result
     }
     match cluster {
         None if check || json => {
-            Err(format!("the server at {url} is too old to answer for the cluster: ask another one").into())
+            Err(format!("the server at {url} is too old to answer for the cluster: query another one").into())
         }
         Some((cluster, _)) if check && !cluster.healthy => Err("the cluster is not healthy".into()),
         _ => Ok(()),
@@ -50,17 +50,17 @@ pub(super) async fn run(addr: Option<String>, check: bool, json: bool) -> Result
 /// Returns the decoded response and its raw body, or `None` for status 404.
 async fn fetch<T: DeserializeOwned>(url: &str, path: &str) -> Result<Option<(T, Bytes)>, Box<dyn Error>> {
     let url = format!("{url}/{path}");
-    let late = |_| Err(format!("no answer within {STATUS_TIMEOUT:?}").into());
+    let late = |_| Err(format!("no response within {STATUS_TIMEOUT:?}").into());
     let answer = timeout(STATUS_TIMEOUT, get(&url)).await.unwrap_or_else(late);
     let answer = answer
         .map_err(|error| format!("{url} does not answer: {error}. Is ROOMCAST_STATUS set on that server?"))?;
     let Some(answer) = answer else { return Ok(None) };
     let decoded = serde_json::from_slice(&answer)
-        .map_err(|error| format!("{url} is not the status of a server: {error}"))?;
+        .map_err(|error| format!("{url} is not a roomcast status endpoint: {error}"))?;
     Ok(Some((decoded, answer)))
 }
 
-/// The address to ask where a server listens on the addresses `set`, or by default.
+/// The address to query, given `set`, the value of `ROOMCAST_STATUS`. Falls back to the default address.
 fn status_of(set: &str) -> String {
     let Some(mut addr) = own_addresses(set).first().copied() else { return "127.0.0.1:9001".into() };
     if addr.ip().is_unspecified() {
@@ -69,11 +69,11 @@ fn status_of(set: &str) -> String {
     addr.to_string()
 }
 
-/// The URL of the status endpoint at an address, or at the URL of the dashboard.
+/// The base URL of the status endpoint, from an address or a dashboard URL.
 fn status_url(addr: &str) -> Result<String, String> {
     if addr.starts_with("https:") {
         return Err(format!(
-            "{addr} has TLS, which this command cannot use: give the address of the server itself"
+            "{addr} uses TLS, which this command does not support: pass the server's own address"
         ));
     }
     let addr = addr
@@ -82,7 +82,7 @@ fn status_url(addr: &str) -> Result<String, String> {
         .trim_end_matches('/')
         .trim_end_matches("/status")
         .trim_end_matches("/cluster");
-    // The system would take a number alone for an IPv4 address.
+    // The resolver would treat a bare number as an IPv4 address.
     let port = addr.strip_prefix(':').unwrap_or(addr);
     let host = if port.parse::<u16>().is_ok() { format!("127.0.0.1:{port}") } else { addr.to_owned() };
     Ok(format!("http://{host}"))
@@ -91,7 +91,7 @@ fn status_url(addr: &str) -> Result<String, String> {
 /// Returns the body of a GET response, or `None` for status 404.
 async fn get(url: &str) -> Result<Option<Bytes>, Box<dyn Error>> {
     let url: Uri = url.parse()?;
-    let host = url.authority().ok_or("no address is given")?.as_str();
+    let host = url.authority().ok_or("the URL has no host")?.as_str();
     let addr = if url.port().is_some() { host.to_owned() } else { format!("{host}:80") };
     let (mut sender, connection) = http1::handshake(TokioIo::new(TcpStream::connect(addr).await?)).await?;
     let request = Request::get(url.path()).header(HOST, host).body(Body::empty())?;
@@ -100,7 +100,7 @@ async fn get(url: &str) -> Result<Option<Bytes>, Box<dyn Error>> {
         let is_found = answer.status() != StatusCode::NOT_FOUND;
         Ok(Some(to_bytes(Body::new(answer.into_body()), MAX_BYTES).await?).filter(|_| is_found))
     };
-    // The connection ends after the answer, because `sender` is dropped.
+    // The connection closes after the response, because `sender` is dropped.
     tokio::join!(answer, connection).0
 }
 
@@ -116,7 +116,7 @@ mod tests {
         {
             assert_eq!(status_url(addr).unwrap(), "http://127.0.0.1:9001");
         }
-        assert!(status_url("https://127.0.0.1:9001").unwrap_err().contains("has TLS"));
+        assert!(status_url("https://127.0.0.1:9001").unwrap_err().contains("uses TLS"));
         let set = ["", "0.0.0.0:9101", "127.0.0.1:9101-9108"].map(status_of);
         assert_eq!(set, ["127.0.0.1:9001", "127.0.0.1:9101", "127.0.0.1:9101"]);
     }

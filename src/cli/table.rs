@@ -1,4 +1,4 @@
-//! The status as tables for the terminal (pure).
+//! Formats status reports as tables for the terminal (pure).
 
 use super::escape;
 use crate::status::{ClusterReport, LinkReport, Report, ServerMetrics, ServerReport};
@@ -16,12 +16,12 @@ const COLUMNS: [&str; 11] = [
     "MEMORY",
     "NO LINK TO",
 ];
-/// The columns that are aligned to the right.
+/// The right-aligned columns.
 const NUMBERS: std::ops::Range<usize> = 3..10;
-/// The most names in a cell.
+/// The maximum number of server names in a cell.
 const MAX_NAMES: usize = 3;
 
-/// The servers as one of them sees them, and its links to them. Scripts may count on this format.
+/// One server's view of the members, and its links to them. Scripts may depend on this format.
 pub(super) fn own_table(report: &Report) -> String {
     let ready = report.why_not_ready.as_ref().map_or("ready".to_owned(), |why| format!("not ready: {why}"));
     let mut text =
@@ -61,7 +61,7 @@ pub(super) fn own_table(report: &Report) -> String {
     text
 }
 
-/// What each server reports, and the problems.
+/// Each server's own report, and the cluster's problems.
 pub(super) fn cluster_table(cluster: &ClusterReport) -> String {
     let rows: Vec<_> =
         std::iter::once(COLUMNS.map(str::to_owned)).chain(cluster.servers.iter().map(cells)).collect();
@@ -117,7 +117,7 @@ mod tests {
             let text = own_table(&serde_json::from_str(status).unwrap());
             text.lines().skip(3).map(|line| line.split("  ").last().unwrap().to_owned()).collect::<Vec<_>>()
         };
-        // What a server of the first release has answered.
+        // A recorded response from a server of the first release.
         let released = include_str!("../tests/status.json");
         assert_eq!(versions(released), ["0.1.0", "-"]);
         let newer = released

@@ -1,4 +1,4 @@
-//! `roomcast watch`: prints the events of a room.
+//! `roomcast watch`: prints a room's events.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -12,18 +12,19 @@ use crate::engine::tap::TappedEvent;
 use crate::engine::tap::subscriber::{Tapped, subscribe};
 use crate::quic::wire::PayloadKind;
 
-/// The most events that wait for the terminal. Then the servers wait, and leave events out at their own limit.
+/// The maximum number of events queued for the terminal. Beyond it, backpressure reaches the servers, which drop events at their own
+/// limit.
 const MAX_WAITING: usize = 256;
 
-/// Runs until nobody reads the output any more. Notes about servers go to the standard error.
+/// Runs until stdout is closed. Notices about servers go to stderr.
 pub(super) async fn run(emitter: &Emitter, namespace: &str, room: &str) -> Result<(), Box<dyn Error>> {
-    // A script may pass a variable that is not set.
+    // A script may pass an unset variable.
     let path = format!("/{}", namespace.strip_prefix('/').unwrap_or(namespace));
     NamespaceId::new(&path).map_err(|error| format!("--namespace: {error}"))?;
     let engine = emitter.node.engine();
     engine.router.check_room(room)?;
     let (sender, mut receiver) = mpsc::channel(MAX_WAITING);
-    // A terminal can block.
+    // Writing to a terminal can block.
     let printing = tokio::task::spawn_blocking(move || {
         while let Some((server, tapped)) = receiver.blocking_recv() {
             show(&server, &tapped)?;
@@ -55,7 +56,7 @@ fn show(server: &NodeId, tapped: &Tapped) -> io::Result<()> {
         }
         Tapped::Opened => format!("watching {server}"),
         Tapped::LeftOut(count) => {
-            format!("{count} events of {server} are left out: they came faster than they were printed")
+            format!("{count} events of {server} are left out: they arrived faster than they could be printed")
         }
         Tapped::Closed(reason) => format!("not watching {server}: {reason}"),
         Tapped::TooOld => format!("not watching {server}: its version is too old"),
@@ -63,7 +64,7 @@ fn show(server: &NodeId, tapped: &Tapped) -> io::Result<()> {
     writeln!(io::stderr(), "roomcast: {note}")
 }
 
-/// The sender and the event.
+/// Formats the sender and the event as one line.
 fn line(server: &NodeId, event: &TappedEvent) -> String {
     let decoded =
         (event.kind == PayloadKind::SocketIoBytes).then(|| rmpv::decode::read_value(&mut &event.start[..]));

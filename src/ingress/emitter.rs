@@ -1,4 +1,4 @@
-//! The emitter: publishes from a process that is no server.
+//! The emitter, which publishes from a process that is not a server. It links to every server without becoming a cluster member.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::node::{Node, NodeBuilder};
 use crate::peers::peer::LinkState;
 use crate::quic::tls::ClusterSecret;
 
-/// How long [`Emitter::connect`] looks for the servers.
+/// How long [`Emitter::connect`] tries to reach the servers.
 const CONNECT_TIME: Duration = Duration::from_secs(10);
-/// The error without seeds, which would otherwise come after [`CONNECT_TIME`].
+/// The error for missing seeds, returned immediately instead of after [`CONNECT_TIME`].
 const NO_SEEDS: &str = "an emitter needs the address of a server, like 10.0.0.7:7946: give it as ROOMCAST_SEEDS, with `seeds`, or with \
                         `--seed` on the command line";
 
-/// Publishes from a process that is no server: a job, a cron script, or an API without clients of its own.
+/// Publishes from a process that is not a server: a job, a cron script, or an API without clients of its own.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -34,44 +34,44 @@ const NO_SEEDS: &str = "an emitter needs the address of a server, like 10.0.0.7:
 /// # }
 /// ```
 ///
-/// An emitter links to every server of the cluster, and sends each message to all of them. To learn the rooms of every server would
-/// cost more than most emitters send. It is no member of the cluster, accepts no connections, and needs no port that others can reach.
+/// An emitter links to every server of the cluster and sends each message to all of them, because learning every server's rooms would
+/// cost more traffic than most emitters send. It is not a cluster member, accepts no connections, and needs no inbound port.
 ///
-/// Each server gets the messages of an emitter once, and in order. Nothing is lost when a link breaks for a short time.
-/// [`flush`](Self::flush) and [`Event::Gap`](crate::Event::Gap) report lost messages.
+/// Each server receives an emitter's messages once and in order. Nothing is lost during a short link outage. [`flush`](Self::flush) and
+/// [`Event::Gap`](crate::Event::Gap) report lost messages.
 ///
-/// Cheap to clone. Dropping the last clone closes the links at once, so call [`close`](Self::close) first.
+/// Cheap to clone. Dropping the last clone closes the links immediately, so call [`close`](Self::close) first.
 #[derive(Clone, Debug)]
 pub struct Emitter {
     pub(crate) node: Node,
 }
 
-/// Why an emitter did not connect. Nothing is left running.
+/// Why an emitter failed to connect. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
-    /// A setting cannot be used, or the system refuses a socket.
+    /// A setting is invalid, or a socket cannot be opened.
     #[error(transparent)]
     Start(#[from] StartError),
     /// No server accepted the emitter in time.
     #[error("no server answered within {} s: {reason}", CONNECT_TIME.as_secs())]
     Unreachable {
-        /// The last errors of the seeds.
+        /// The last error for each seed.
         reason: String,
     },
 }
 
-/// Messages that some servers did not get, or may not have got. They are not sent again.
+/// Messages that some servers did not receive, or may not have received. They are not retransmitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[error("{frames} messages for other servers were lost")]
 pub struct Lost {
-    /// How many messages. A message that two servers did not get counts twice.
+    /// The number of messages. A message that two servers missed counts twice.
     pub frames: u64,
 }
 
 impl Emitter {
-    /// Connects to the cluster `roomcast`. For other settings use [`NodeBuilder::connect`].
+    /// Connects to the cluster named `roomcast`. For other settings, use [`NodeBuilder::connect`].
     pub async fn connect<S: ToString>(
         seeds: impl IntoIterator<Item = S>,
         secret: ClusterSecret,
@@ -79,7 +79,7 @@ impl Emitter {
         Node::builder().seeds(seeds).secret(secret).connect().await
     }
 
-    /// A namespace of the cluster, to emit to its clients, move them between rooms, or ask about them.
+    /// Opens a namespace, to emit to its clients, move them between rooms, or query them.
     ///
     /// # Errors
     /// [`IdError`] when the path is empty, too long or begins with `!`.
@@ -87,8 +87,9 @@ impl Emitter {
         self.node.namespace(path)
     }
 
-    /// Gives the events of this emitter offsets, so that servers with [`keep_missed`](crate::adapters::socketioxide::RoomcastAdapterCtr::keep_missed)
-    /// replay them. Without it, a client that misses one is told that its replay is incomplete.
+    /// Adds offsets to this emitter's events, so that servers with
+    /// [`keep_missed`](crate::adapters::socketioxide::RoomcastAdapterCtr::keep_missed) can replay them. Without this, a client that
+    /// misses one is notified that its replay is incomplete.
     #[doc(alias = "replay")]
     pub fn keep_missed(self) -> Self {
         // An emitter issues no tickets, so it needs no key.
@@ -96,12 +97,12 @@ impl Emitter {
         self
     }
 
-    /// The events from the moment of the call: links, lost messages, members.
+    /// Subscribes to events about links, lost messages and members, from now on.
     pub fn events(&self) -> Events {
         self.node.events()
     }
 
-    /// Waits until every server has received everything that was emitted before. Cancel safe.
+    /// Waits until every server has received all previously emitted messages. Cancel safe.
     ///
     /// # Errors
     /// [`Lost`] if any message was lost since the emitter connected.
@@ -112,7 +113,7 @@ impl Emitter {
         self.lost()
     }
 
-    /// Waits until everything is sent, at most for [`Config::drain_timeout`](crate::Config::drain_timeout), and closes the links.
+    /// Drains the queues for at most [`Config::drain_timeout`](crate::Config::drain_timeout), then closes the links.
     ///
     /// # Errors
     /// [`Lost`] if any message was lost since the emitter connected.
@@ -125,7 +126,7 @@ impl Emitter {
     /// Waits until every server is linked.
     pub(crate) async fn linked(&self) -> Result<(), ConnectError> {
         let peers = || self.node.engine().router.peers();
-        // A server has sent the list of all servers, and each of them has a link or seems to be dead.
+        // A server has sent the member list, and every member is linked or presumed dead.
         let is_linked = || {
             self.node.progress() == Readiness::Met
                 && self.node.members().len() > 1
@@ -153,7 +154,7 @@ impl NodeBuilder {
     /// Connects to the cluster as an [`Emitter`] instead of a server. Waits until every server is linked.
     ///
     /// # Errors
-    /// [`ConnectError`], at once if there are no seeds.
+    /// [`ConnectError`], immediately if there are no seeds.
     pub async fn connect(self) -> Result<Emitter, ConnectError> {
         if !self.has_seeds() {
             return Err(StartError::Config(NO_SEEDS.into()).into());

@@ -1,5 +1,5 @@
-//! `POST /emit`: programs in any language send events to clients of the whole cluster, move these clients between rooms, or
-//! disconnect them.
+//! `POST /emit`, which lets programs in any language send events to clients across the cluster, move them between rooms, or disconnect
+//! them. Every request needs the emit token.
 
 use axum::Json;
 use axum::body::to_bytes;
@@ -15,10 +15,10 @@ use crate::ingress::command::{Action, Command, Event, is_token, met};
 use crate::node::Node;
 use crate::quic::wire::events::SocketIoParser;
 
-/// The longest body, in bytes. The limit on frames also applies.
+/// The maximum body size, in bytes. The frame size limit also applies.
 const MAX_BODY_BYTES: usize = 1 << 20;
 
-/// The body of a request. An unknown field is an error, because a misspelt `except` would reach more clients than intended.
+/// The request body. Unknown fields are rejected, because a misspelt `except` would reach more clients than intended.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct Body<'a> {
@@ -52,10 +52,10 @@ pub(crate) async fn emit(
     request: Request,
 ) -> Result<Json<serde_json::Value>, (StatusCode, String)> {
     let Some(token) = &node.inner.emit_token else {
-        let reason = "emitting over HTTP is off: set ROOMCAST_EMIT_TOKEN for this server";
+        let reason = "emitting over HTTP is disabled: set ROOMCAST_EMIT_TOKEN for this server";
         return Err((StatusCode::NOT_FOUND, reason.to_owned()));
     };
-    // Checked before the body is read, so that strangers cannot fill the memory.
+    // Checked before the body is read, so that unauthenticated callers cannot exhaust memory.
     if !has_token(request.headers(), token) {
         let reason = "the token is missing or wrong: send the header `Authorization: Bearer TOKEN`";
         return Err((StatusCode::UNAUTHORIZED, reason.to_owned()));
@@ -64,9 +64,9 @@ pub(crate) async fn emit(
     let limit = MAX_BODY_BYTES.min(node.config().link.max_frame_bytes);
     let body = to_bytes(request.into_body(), limit).await;
     let body =
-        body.map_err(|_| (StatusCode::PAYLOAD_TOO_LARGE, format!("the body has more than {limit} bytes")))?;
+        body.map_err(|_| (StatusCode::PAYLOAD_TOO_LARGE, format!("the body exceeds {limit} bytes")))?;
     let body: Result<Body<'_>, _> = serde_json::from_slice(&body);
-    let order = body.map_err(|error| format!("unusable JSON: {error}")).and_then(|body| body.order(&node));
+    let order = body.map_err(|error| format!("invalid JSON: {error}")).and_then(|body| body.order(&node));
     let receipt = order.and_then(|order| {
         let namespace = node.namespace(order.path()).map_err(|error| error.to_string())?;
         order.carry_out(&namespace).map_err(|error| error.to_string())
@@ -76,7 +76,7 @@ pub(crate) async fn emit(
     Ok(Json(json!({ "servers": queued + 1, "missing": missing })))
 }
 
-/// Programs may send the token with the quotes of their settings.
+/// Accepts a quoted token, because programs may copy the quotes from their configuration.
 fn has_token(headers: &HeaderMap, token: &str) -> bool {
     let given = headers.get(header::AUTHORIZATION).and_then(|value| str::from_utf8(value.as_bytes()).ok());
     let given = given.and_then(|given| given.strip_prefix("Bearer ")).map(plain);
@@ -86,7 +86,7 @@ fn has_token(headers: &HeaderMap, token: &str) -> bool {
 impl Body<'_> {
     fn order(self, node: &Node) -> Result<Command, String> {
         if self.rooms.as_ref().is_some_and(Vec::is_empty) {
-            return Err("`rooms` is empty: name a room, or leave the field out to mean all clients".into());
+            return Err("`rooms` is empty: name a room, or omit the field to select all clients".into());
         }
         let args = match (self.data, self.args) {
             (Some(_), Some(_)) => {
@@ -107,7 +107,7 @@ impl Body<'_> {
                 Action::ServerEvent(event(name)?)
             }
             (None, Some(_), None, None, false) => {
-                return Err("`serverEvent` is for servers, which are in no rooms".into());
+                return Err("`serverEvent` cannot be combined with `rooms` or `except`".into());
             }
             (None, None, Some(rooms), None, false) => Action::Join { rooms, values: None },
             (None, None, None, Some(rooms), false) => Action::Leave(rooms),
@@ -118,10 +118,10 @@ impl Body<'_> {
             }
         };
         if (args.is_some() || self.volatile) && !is_event {
-            return Err("`data`, `args` and `volatile` are for events".into());
+            return Err("`data`, `args` and `volatile` require an event".into());
         }
         if self.close && !self.disconnect {
-            return Err("`close` is for `disconnect`".into());
+            return Err("`close` requires `disconnect`".into());
         }
         Ok(Command { namespace: self.namespace, rooms: self.rooms, except: self.except, action })
     }
@@ -131,8 +131,8 @@ fn main_namespace() -> String {
     "/".to_owned()
 }
 
-/// Reads a field that must have a value if it is present. So `null` for `rooms` is an error and does not mean all clients, and
-/// `null` for `data` is a value.
+/// Deserializes an optional field without treating `null` as absent. So `null` for `rooms` is an error and does not select all clients,
+/// and `null` for `data` is a value.
 fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     T::deserialize(deserializer).map(Some)
 }

@@ -1,5 +1,5 @@
-//! The connections of the status port. Probes are answered even when other connections fill the port, or when the process has as
-//! many open files as it may. Otherwise a server that still serves its clients would be restarted.
+//! The accept loop of the status port. Probes are served even when other connections fill the port, or when the process has run out of
+//! file descriptors. Otherwise a server that still serves its clients would be restarted.
 
 use std::io;
 use std::time::Duration;
@@ -16,14 +16,13 @@ use tokio::time::{sleep, timeout};
 use crate::base::tcp_port::{Connections, GRACE, Proof};
 use crate::node::files::spare_file;
 
-/// The most connections at the same time. For another one, the oldest connection without a request is closed. If all have a
-/// request, the new one waits.
+/// The connection limit. At the limit, the oldest connection without a request is evicted. If all have a request, the new one waits.
 const MAX_CONNECTIONS: usize = 64;
-/// How long a connection may last, from its start to the end of the answer.
+/// The deadline for a connection, from its start to the end of the response.
 const CONNECTION_TIME: Duration = Duration::from_secs(10);
-/// The largest head of a request, in bytes.
+/// The maximum size of the request headers, in bytes.
 const MAX_HEAD_BYTES: usize = 16 * 1024;
-/// How many spare files are kept open. They are closed to make room for connections when the process cannot open more files.
+/// The number of spare file descriptors. They are closed to make room for connections when the process runs out of descriptors.
 const SPARE_FILES: usize = 16;
 
 /// Serves connections until `router` returns `None`.
@@ -56,18 +55,18 @@ async fn accept_into(
                     connections.spawn(|proof| serve(stream, router, proof));
                 }
                 Err(error) if is_of_one_connection(&error) => {}
-                // The spare file is closed, so the next attempt can succeed.
+                // Closing a spare descriptor lets the next attempt succeed.
                 Err(_) if spares.pop().is_some() => {}
                 Err(_) => connections.make_room().await,
             },
-            // Connections of clients may take the file that has become free, so the spares are refilled at once.
+            // Client connections may take the freed descriptor, so the spares are refilled immediately.
             Some(()) = connections.end_of_one() => refill(&mut spares),
             () = sleep(GRACE), if spares.len() < SPARE_FILES => refill(&mut spares),
         }
     }
 }
 
-/// Whether only this connection has failed, because the other side closed it before it was accepted.
+/// Whether the error affects only this connection, because the remote side closed it before it was accepted.
 fn is_of_one_connection(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
@@ -80,7 +79,7 @@ async fn serve(stream: TcpStream, router: Router, proof: Proof) {
         service.call(request)
     });
     let mut server = http1::Builder::new();
-    // With one request for each connection, one deadline covers everything that the other side does slowly.
+    // With one request per connection, a single deadline covers every kind of slow client.
     server.keep_alive(false).half_close(true).max_buf_size(MAX_HEAD_BYTES);
     let _ = timeout(CONNECTION_TIME, server.serve_connection(TokioIo::new(stream), service)).await;
 }

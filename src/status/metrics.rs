@@ -1,7 +1,7 @@
-//! The metrics in the text format of Prometheus.
+//! Renders the metrics in the Prometheus text format.
 //!
-//! Names end with their unit, and with `_total` for counters. Labels have few values: servers, seeds and fixed words, never a room
-//! or a namespace. Metrics with the label `peer` start again from 0 when that server restarts, and end when it has gone.
+//! Names end with their unit, and with `_total` for counters. Labels have low cardinality: servers, seeds and fixed words, never a room
+//! or a namespace. Metrics with the `peer` label reset to 0 when that server restarts, and disappear when it has left.
 
 use std::fmt::Write;
 
@@ -14,40 +14,45 @@ type Plain<R> = (&'static str, &'static str, fn(&R) -> f64);
 
 #[rustfmt::skip]
 const SERVER: &[Plain<Report>] = &[
-    ("start_time_seconds", "When the server started, since the Unix epoch", |r| seconds(r.started_unix_ms)),
-    ("ready", "1 while clients may be sent to the server", |r| flag(r.why_not_ready.is_none())),
-    ("draining", "1 from the moment in which the server leaves", |r| flag(r.draining)),
-    ("conflict", "1 while a newer process uses the name of this server", |r| flag(r.conflict)),
-    ("certificate_expiry_timestamp_seconds", "When the certificate ends, since the Unix epoch", |r| seconds(r.certificate_expires_unix_ms)),
-    ("clients", "Clients of this server", |r| r.own().map_or(0.0, |own| own.clients as f64)),
+    ("start_time_seconds", "Start time of the server, in seconds since the Unix epoch", |r| seconds(r.started_unix_ms)),
+    ("ready", "1 while the server is ready for clients", |r| flag(r.why_not_ready.is_none())),
+    ("draining", "1 once the server has started to drain", |r| flag(r.draining)),
+    ("conflict", "1 while a newer process uses this server's id", |r| flag(r.conflict)),
+    ("certificate_expiry_timestamp_seconds", "Expiry time of the certificate, in seconds since the Unix epoch", |r| seconds(r.certificate_expires_unix_ms)),
+    ("clients", "Clients connected to this server", |r| r.own().map_or(0.0, |own| own.clients as f64)),
     ("rooms", "Rooms that have clients on this server", |r| r.own().map_or(0.0, |own| own.rooms as f64)),
-    ("emitters", "Emitters that are linked to this server", |r| r.emitters as f64),
-    ("outbox_limit_bytes", "The most memory that messages for other servers may take together", |r| r.memory.limit as f64),
-    ("outbox_memory_bytes", "The memory that messages for other servers take, each counted once", |r| r.memory.used as f64),
-    ("recent_bytes", "The part of this memory that is kept for clients whose join is still on its way", |r| r.memory.recent as f64),
+    ("emitters", "Emitters linked to this server", |r| r.emitters as f64),
+    ("outbox_limit_bytes", "Memory limit for all messages queued for other servers", |r| r.memory.limit as f64),
+    ("outbox_memory_bytes", "Memory used by messages queued for other servers, each counted once", |r| r.memory.used as f64),
+    ("recent_bytes", "Part of outbox_memory_bytes in the late-join buffer, which holds recent broadcasts for clients whose join is still propagating", |r| r.memory.recent as f64),
     ("missed_bytes", "Bytes held in the replay log", |r| r.memory.missed as f64),
-    ("client_backlog_bytes", "Bytes of messages that wait for slow clients, each counted once", |r| r.memory.clients as f64),
-    ("client_backlog_limit_bytes", "The limit of this backlog, at which the slowest client is disconnected", |r| r.memory.clients_limit as f64),
-    ("gossip_digest_nodes", "Incarnations of servers that each gossip message lists", |r| r.gossip_nodes as f64),
+    ("client_backlog_bytes", "Backlog of messages queued for slow clients, each counted once", |r| r.memory.clients as f64),
+    ("client_backlog_limit_bytes", "Limit of the client backlog, at which the slowest client is disconnected", |r| r.memory.clients_limit as f64),
+    ("gossip_digest_nodes", "Server incarnations listed in each gossip digest", |r| r.gossip_nodes as f64),
 ];
 
 #[rustfmt::skip]
 const LINK: &[Plain<LinkReport>] = &[
-    ("links_total", "Links to a server since its start", |l| l.links as f64),
-    ("peer_rooms", "Rooms of a server that are known here, plus one for each of its namespaces", |l| l.rooms as f64),
-    ("outbox_frames", "Frames for a server that are not sent or not acknowledged yet", |l| l.queue_frames as f64),
-    ("outbox_bytes", "The bytes of these frames", |l| l.queue_bytes as f64),
-    ("outbox_oldest_seconds", "The age of the oldest of these frames", |l| seconds(l.queue_age_ms)),
-    ("duplicate_frames_total", "Frames that came a second time after a broken link, and were ignored", |l| l.duplicates as f64),
-    ("unordered_total", "Times that messages stopped waiting for older ones to a new room, so that a client may have got them out of order", |l| l.unordered as f64),
+    ("links_total", "Links established to a peer since that peer started", |l| l.links as f64),
+    ("peer_rooms", "Known rooms of a peer, plus one for each of its namespaces", |l| l.rooms as f64),
+    ("outbox_frames", "Frames queued for a peer that are unsent or unacknowledged", |l| l.queue_frames as f64),
+    ("outbox_bytes", "Bytes queued for a peer that are unsent or unacknowledged", |l| l.queue_bytes as f64),
+    ("outbox_oldest_seconds", "Age of the oldest unsent or unacknowledged frame for a peer", |l| seconds(l.queue_age_ms)),
+    ("duplicate_frames_total", "Retransmitted frames that were ignored as duplicates after a link failure", |l| l.duplicates as f64),
+    ("unordered_total", "Times that the reorder buffer stopped waiting for older messages to a newly joined room, so that a client may have received them out of order", |l| l.unordered as f64),
 ];
 
 /// The metrics of a server.
 pub(super) fn text(report: &Report, is_live: bool) -> String {
     let mut page = Page(String::new());
     let build = [&*report.version, &report.cluster, &report.node];
-    page.add("build_info", "1; the labels say what runs", ["version", "cluster", "node"], [(build, 1.0)]);
-    page.add("live", "1 while the server is alive, as /livez says", [], [([], flag(is_live))]);
+    page.add(
+        "build_info",
+        "Always 1; the labels identify the version, cluster and node",
+        ["version", "cluster", "node"],
+        [(build, 1.0)],
+    );
+    page.add("live", "1 while the server is alive, as reported by /livez", [], [([], flag(is_live))]);
     for (name, help, value) in SERVER {
         page.add(name, help, [], [([], value(report))]);
     }
@@ -65,7 +70,7 @@ pub(super) fn text(report: &Report, is_live: bool) -> String {
 struct Page(String);
 
 impl Page {
-    /// Adds the metric `roomcast_NAME`: a line for each value, with the values of its labels.
+    /// Adds the metric `roomcast_NAME`, with one sample line for each set of label values.
     fn add<'r, const N: usize>(
         &mut self,
         name: &str,
@@ -89,29 +94,29 @@ impl Page {
         let states = MemberState::ALL
             .map(MemberState::name)
             .map(|state| ([state], members.iter().filter(|member| member.state == state).count() as f64));
-        self.add("members", "Servers of the cluster, this one included", ["state"], states);
+        self.add("members", "Cluster members by state, including this server", ["state"], states);
         let changes = report.member_changes.iter().map(|(change, count)| ([&**change], *count as f64));
         self.add(
             "member_changes_total",
-            "Changes in the list of servers; one that ends in order is never dead",
+            "Membership changes; a server that shuts down gracefully is never counted as dead",
             ["change"],
             changes,
         );
         let addresses = seeds.iter().map(|seed| ([&*seed.source], seed.addresses.len() as f64));
         self.add(
             "discovery_addresses",
-            "Addresses that the last successful lookup of a seed gave",
+            "Addresses returned by the last successful lookup of a seed",
             ["source"],
             addresses,
         );
         let failing = seeds.iter().map(|seed| ([&*seed.source], flag(seed.last_error.is_some())));
         self.add("discovery_failing", "1 while the lookup of a seed fails", ["source"], failing);
         let changes = [(["up"], report.counter("links_up")), (["down"], report.counter("links_down"))];
-        self.add("link_changes_total", "Links that came up, and links that ended", ["change"], changes);
+        self.add("link_changes_total", "Links that came up or went down", ["change"], changes);
         let lost = [(["sent"], report.counter("lost_sent")), (["received"], report.counter("lost_received"))];
         self.add(
             "gap_frames_total",
-            "Messages that clients missed on the way to and from other servers",
+            "Messages lost in transit to or from other servers, which clients missed",
             ["direction"],
             lost,
         );
@@ -127,7 +132,7 @@ impl Page {
             [(["asked"], report.requests_asked as f64), (["answering"], report.requests_answering as f64)];
         self.add(
             "requests_pending",
-            "Requests that wait for answers: of this server, or of others",
+            "Pending requests, sent by this server (asked) or by other servers (answering)",
             ["side"],
             pending,
         );
@@ -137,27 +142,47 @@ impl Page {
         let states = links.iter().flat_map(|link| {
             ["down", "syncing", "up"].map(|state| ([&*link.peer, state], flag(link.state == state)))
         });
-        self.add("link_state", "1 for the state of the link to a server", ["peer", "state"], states);
+        self.add("link_state", "1 for the current state of the link to a peer", ["peer", "state"], states);
         let round_trips =
             links.iter().filter_map(|link| Some(([&*link.peer], link.round_trip_us? as f64 / 1e6)));
-        self.add("link_round_trip_seconds", "Smoothed round trip of the link", ["peer"], round_trips);
+        self.add(
+            "link_round_trip_seconds",
+            "Smoothed round-trip time of the link to a peer",
+            ["peer"],
+            round_trips,
+        );
         let drops = links
             .iter()
             .flat_map(|link| link.drops.iter().map(|(reason, count)| ([&*link.peer, reason], *count as f64)));
-        self.add("peer_drops_total", "Messages that were not queued for a server: too large, volatile while the link was full, or the server had gone", ["peer", "reason"], drops);
+        self.add("peer_drops_total", "Messages not queued for a peer: too large, volatile while the link was congested, or the peer had gone", ["peer", "reason"], drops);
         let by_type = ["peer", "direction", "type"];
-        self.add("frames_total", "Frames by type", by_type, traffic(links, |t| t.frames));
-        self.add("frame_bytes_total", "Bytes of these frames", by_type, traffic(links, |t| t.bytes));
+        self.add(
+            "frames_total",
+            "Frames exchanged with a peer, by direction and type",
+            by_type,
+            traffic(links, |t| t.frames),
+        );
+        self.add(
+            "frame_bytes_total",
+            "Frame bytes exchanged with a peer, by direction and type",
+            by_type,
+            traffic(links, |t| t.bytes),
+        );
         let both = ["peer", "direction"];
         let volatile = directions(links, |link| [link.volatile_sent, link.volatile_received]);
         self.add(
             "volatile_frames_total",
-            "Volatile messages, which are not part of frames_total",
+            "Volatile messages exchanged with a peer; not included in frames_total",
             both,
             volatile,
         );
         let lost = directions(links, |link| [link.lost_sent, link.lost_received]);
-        self.add("peer_gap_frames_total", "The same for each server", both, lost);
+        self.add(
+            "peer_gap_frames_total",
+            "Messages lost in transit to or from a peer, which clients missed",
+            both,
+            lost,
+        );
     }
 }
 

@@ -1,15 +1,15 @@
-//! The status of a server over HTTP, for its operators. It shows no secrets, and only `/emit` changes anything.
+//! A server's HTTP status endpoint for operators: dashboard, metrics and probes. It exposes no secrets, and only `/emit` changes state.
 //!
-//! | path | answer |
+//! | path | response |
 //! |---|---|
-//! | `/` | a page that shows the whole cluster |
+//! | `/` | a dashboard for the whole cluster |
 //! | `/cluster` | the status of all servers and their problems, as JSON: a [`ClusterReport`] |
 //! | `/status` | this server and its links in detail, as JSON: a [`Report`] |
-//! | `/metrics` | counts and sizes for Prometheus |
+//! | `/metrics` | Prometheus metrics |
 //! | `/startupz` | 200 once the server listens |
-//! | `/livez` | 200 while the server is alive; otherwise 503 and the reason. Then restart the process |
-//! | `/readyz` | 200 while clients may be sent to the server; otherwise 503 and the reason |
-//! | `POST /emit` | sends an event to clients of the cluster; off without [`NodeBuilder::emit_token`](crate::NodeBuilder::emit_token) |
+//! | `/livez` | 200 while the server is alive; otherwise 503 and the reason, and the process should be restarted |
+//! | `/readyz` | 200 while the server is ready for clients; otherwise 503 and the reason |
+//! | `POST /emit` | sends an event to clients of the cluster; disabled without [`NodeBuilder::emit_token`](crate::NodeBuilder::emit_token) |
 //!
 //! ```no_run
 //! # async fn doc(node: roomcast::Node) -> std::io::Result<()> {
@@ -70,7 +70,7 @@ pub struct StatusServer {
 }
 
 impl StatusServer {
-    /// The address of the endpoint, with the real port.
+    /// The bound address of the endpoint, with the actual port.
     pub fn local_addr(&self) -> SocketAddr {
         self.addr
     }
@@ -82,19 +82,19 @@ impl Drop for StatusServer {
     }
 }
 
-/// Serves the status of a server on an address of its own, until the result is dropped.
+/// Serves a server's status on a dedicated address, until the returned value is dropped.
 ///
-/// Everyone who can reach the address can read the names, addresses and numbers of all servers, so keep it to loopback or to a
-/// private network. At most 64 connections are served at a time, each for at most 10 s. The endpoint also answers when clients have
-/// taken all files that the process may open.
+/// Anyone who can reach the address can read the ids, addresses and statistics of all servers, so bind it to loopback or to a private
+/// network. At most 64 connections are served at a time, each for at most 10 s. The endpoint keeps responding when clients have used up
+/// the process's file descriptors.
 ///
 /// # Errors
-/// Any error of binding the address.
+/// Any error from binding the address.
 pub async fn serve(node: &Node, addr: impl ToSocketAddrs) -> io::Result<StatusServer> {
     serve_on(node, TcpListener::bind(addr).await?)
 }
 
-/// As [`serve`], on a listener that is already bound. Must be called in a tokio runtime.
+/// Like [`serve`], on a listener that is already bound. Must be called within a tokio runtime.
 ///
 /// # Errors
 /// Fails if the listener has no address.
@@ -105,7 +105,7 @@ pub fn serve_on(node: &Node, listener: TcpListener) -> io::Result<StatusServer> 
     Ok(StatusServer { addr, task: tasks::spawn(accept(listener, move || Some(router.clone()))) })
 }
 
-/// As [`serve`], until the server stops. It does not keep the server running.
+/// Like [`serve`], until the server stops. Does not keep the server running.
 pub(crate) fn serve_until_stopped(node: &Node, addr: &str) -> io::Result<()> {
     let listener = bind(addr.strip_prefix("http://").unwrap_or(addr))?;
     tracing::info!(node = %node.id(), addr = %listener.local_addr()?, "the status endpoint listens");
@@ -114,10 +114,10 @@ pub(crate) fn serve_until_stopped(node: &Node, addr: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// The routes of the status endpoint, to mount in an HTTP server of your own. That server then limits the connections. The router
-/// holds a clone of `node`.
+/// The routes of the status endpoint, for mounting in your own HTTP server, which is then responsible for limiting connections. The
+/// router holds a clone of `node`.
 pub fn router(node: &Node) -> Router {
-    // The health checks of HAProxy send OPTIONS by default.
+    // HAProxy's health checks send OPTIONS by default.
     const PROBE: MethodFilter = MethodFilter::GET.or(MethodFilter::OPTIONS);
     let router = Router::new()
         .route("/", get(page))
@@ -156,8 +156,8 @@ async fn metrics(State(node): State<Node>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
 }
 
-/// The page. Its security policy allows only its own script, and requests to this server only.
-#[expect(clippy::disallowed_methods, reason = "nobody may guess the nonce")]
+/// The dashboard. Its content security policy allows only its own script, and only requests to this server.
+#[expect(clippy::disallowed_methods, reason = "the nonce must be unpredictable")]
 async fn page() -> impl IntoResponse {
     let nonce = format!("{:032x}", rand::random::<u128>());
     let policy = format!(

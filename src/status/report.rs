@@ -1,4 +1,4 @@
-//! The status of a server as data.
+//! A server's status as serializable data, the source of both `/status` and `/metrics`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,48 +17,48 @@ use crate::node::Node;
 use crate::peers::peer::{LinkState, Peer, counters};
 use crate::quic::wire::Kind;
 
-/// The status of a server, and the cluster as that server sees it. This is the answer to `GET /status`.
+/// A server's status and its view of the cluster: the response to `GET /status`.
 ///
-/// Each time is in the unit that its name ends with. Fields may be added at any time.
+/// Time fields end with their unit. Fields may be added at any time.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Report {
-    /// The name of the cluster.
+    /// The cluster name.
     pub cluster: String,
-    /// The name of this server.
+    /// The id of this server.
     pub node: String,
-    /// The version of roomcast.
+    /// The roomcast version.
     pub version: String,
     /// When this server started, in milliseconds since the Unix epoch.
     pub started_unix_ms: u64,
-    /// When the certificate of this server expires. It is renewed long before.
+    /// When this server's certificate expires. It is renewed well in advance.
     pub certificate_expires_unix_ms: u64,
-    /// Why no clients should be sent to this server. `None` when it is ready.
+    /// Why this server is not ready for clients. `None` when it is ready.
     pub why_not_ready: Option<String>,
     /// Whether this server is leaving the cluster, or has left it.
     pub draining: bool,
-    /// Whether a newer process uses the name of this server, so that the cluster accepts only that one.
+    /// Whether a newer process uses this server's id, so that the cluster accepts only that process.
     pub conflict: bool,
-    /// The servers of the cluster, this one included, ordered by name.
+    /// The cluster members, including this server, sorted by id.
     pub members: Vec<MemberReport>,
-    /// What this server keeps for each other server, ordered by name.
+    /// The link and queue state for each peer, sorted by id.
     pub links: Vec<LinkReport>,
-    /// The emitters that are linked to this server.
+    /// The number of emitters linked to this server.
     pub emitters: u64,
     /// The state of each seed.
     pub seeds: Vec<SeedReport>,
-    /// The memory of messages for other servers.
+    /// The memory used by queued and retained messages.
     pub memory: MemoryReport,
-    /// Requests of this server that wait for answers.
+    /// Requests from this server that are awaiting responses.
     pub requests_asked: u64,
-    /// Requests of other servers that this one is answering.
+    /// Requests from other servers that this server is serving.
     pub requests_answering: u64,
-    /// How many incarnations of servers each gossip message lists. Gossip fails at about 600.
+    /// The number of server incarnations in each gossip digest. Gossip fails at about 600.
     pub gossip_nodes: u64,
-    /// Counts since the start: `links_up`, `links_down`, `lost_sent` and `lost_received` (frames), and `NAME` for each metric
-    /// `roomcast_NAME_total` without labels.
+    /// Counters since startup: `links_up`, `links_down`, `lost_sent` and `lost_received` (frames), and `NAME` for each unlabelled metric
+    /// `roomcast_NAME_total`.
     pub counters: BTreeMap<String, u64>,
-    /// Changes of members since the start: `joined`, `restarted`, `left`, and the states that members changed to.
+    /// Membership changes since startup: `joined`, `restarted`, `left`, and the states that members changed to.
     pub member_changes: BTreeMap<String, u64>,
 }
 
@@ -66,9 +66,9 @@ pub struct Report {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MemberReport {
-    /// The name of the server.
+    /// The server's id.
     pub id: String,
-    /// Which run of the server this is. A restart under the same name has a higher number.
+    /// The server's incarnation. A restart under the same id has a higher number.
     pub incarnation: u64,
     /// The UDP address at which other servers dial it.
     pub address: String,
@@ -76,56 +76,56 @@ pub struct MemberReport {
     pub state: String,
     /// How long the server has been in this state.
     pub since_ms_ago: u64,
-    /// The clients of the server. Other servers update this number and the next one every few seconds.
+    /// The server's client count. Other servers refresh this and `rooms` every few seconds.
     pub clients: u64,
-    /// The rooms that have clients on the server.
+    /// The number of rooms that have clients on the server.
     pub rooms: u64,
 }
 
-/// The link to another server, and what is queued for that server.
+/// The link to a peer, and the queue for that peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LinkReport {
-    /// The name of the other server.
+    /// The peer's id.
     pub peer: String,
-    /// Which run of the other server this is. All counts start again from 0 with a new run.
+    /// The peer's incarnation. All counters reset to 0 with a new incarnation.
     pub incarnation: u64,
-    /// The version of roomcast on the other server. `None` before the first link.
+    /// The peer's roomcast version. `None` before the first link.
     #[serde(default)]
     pub version: Option<String>,
     /// `down`, `syncing` (its rooms are not known yet, so it gets every broadcast) or `up`.
     pub state: String,
-    /// The smoothed round trip time. `None` without a link.
+    /// The smoothed round-trip time. `None` without a link.
     pub round_trip_us: Option<u64>,
     /// How long the link has been up. `None` without a link.
     pub uptime_ms: Option<u64>,
-    /// How many links to this run there have been.
+    /// The number of links established to this incarnation.
     pub links: u64,
-    /// The rooms of the other server that are known here, plus one for each of its namespaces and Socket.IO servers.
+    /// The number of known rooms of the peer, plus one for each of its namespaces and Socket.IO servers.
     pub rooms: u64,
-    /// Frames that are not sent or not acknowledged yet.
+    /// Queued frames that are unsent or unacknowledged.
     pub queue_frames: u64,
-    /// The bytes of these frames.
+    /// The size of the queued frames, in bytes.
     pub queue_bytes: u64,
-    /// The age of the oldest of these frames.
+    /// The age of the oldest queued frame.
     pub queue_age_ms: u64,
-    /// Frames for the other server by type, for example `broadcast`, counted when they are queued.
+    /// Frames for the peer by type, for example `broadcast`, counted when they are queued.
     pub sent: BTreeMap<String, Traffic>,
-    /// New frames from the other server by type.
+    /// Frames from the peer by type, without duplicates.
     pub received: BTreeMap<String, Traffic>,
     /// Volatile messages that were handed to the link.
     pub volatile_sent: u64,
-    /// Volatile messages from the other server.
+    /// Volatile messages from the peer.
     pub volatile_received: u64,
-    /// Frames that came a second time after a broken link, and were ignored.
+    /// Retransmitted frames that were ignored as duplicates after a link failure.
     pub duplicates: u64,
-    /// How often messages of the other server stopped waiting for older ones to a room that a client had just joined. The client may have
-    /// got them out of order.
+    /// How often the reorder buffer stopped waiting for the peer's older messages to a room that a client had just joined. The client may
+    /// have received them out of order.
     #[serde(default)]
     pub unordered: u64,
-    /// Frames for the other server that were lost.
+    /// Frames for the peer that were lost.
     pub lost_sent: u64,
-    /// Frames from the other server that were lost.
+    /// Frames from the peer that were lost.
     pub lost_received: u64,
     /// Messages that were not queued, by reason: `too_large`, `not_writable` (volatile messages) or `peer_gone`.
     pub drops: BTreeMap<String, u64>,
@@ -135,9 +135,9 @@ pub struct LinkReport {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Traffic {
-    /// How many frames.
+    /// The number of frames.
     pub frames: u64,
-    /// The bytes of these frames.
+    /// Their total size, in bytes.
     pub bytes: u64,
 }
 
@@ -149,24 +149,25 @@ pub struct SeedReport {
     pub source: String,
     /// Why the last lookup failed. `None` if it succeeded.
     pub last_error: Option<String>,
-    /// The addresses that the last successful lookup gave.
+    /// The addresses returned by the last successful lookup.
     pub addresses: Vec<String>,
 }
 
-/// The memory of messages for other servers, in bytes.
+/// The memory used by queued and retained messages, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MemoryReport {
-    /// The memory of all these messages, each counted once.
+    /// The memory of messages for other servers, each counted once.
     pub used: u64,
     /// The upper limit of `used`: [`Config::memory_bytes`](crate::Config::memory_bytes).
     pub limit: u64,
-    /// The part that is kept for clients whose join is still on its way.
+    /// The part of `used` in the late-join buffer, which holds recent broadcasts for clients whose join is still propagating.
     pub recent: u64,
-    /// The memory of messages for clients that come back: [`Config::missed`](crate::Config). It does not count for `used`.
+    /// The replay log: see [`Config::missed`](crate::Config::missed). Not included in `used`.
+    #[doc(alias = "replay")]
     #[serde(default)]
     pub missed: u64,
-    /// The memory of messages that wait for slow clients. It does not count for `used`.
+    /// The backlog of messages queued for slow clients. Not included in `used`.
     #[serde(default)]
     pub clients: u64,
     /// The upper limit of `clients`: [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
@@ -179,32 +180,32 @@ type Counter = (&'static str, &'static str, fn(&Counters) -> u64);
 
 #[rustfmt::skip]
 pub(super) const COUNTERS: &[Counter] = &[
-    ("emits", "Broadcasts of this server", |c| get(&c.ordinary) + get(&c.volatile)),
-    ("delivered", "Messages of other servers that were delivered to clients here", |c| get(&c.delivered)),
-    ("client_drops", "Messages that clients here did not get, because their buffers were full or Node.js was too slow", |c| get(&c.client_drops)),
-    ("stuck_clients", "Connections that were closed because the client did not read what was sent to it", |c| get(&c.stuck_clients)),
-    ("slow_clients", "Clients that were disconnected because the backlog of all clients exceeded its limit", |c| get(&c.slow_clients)),
-    ("redis_orders", "Messages of emitters for Redis that were passed to the cluster", |c| get(&c.orders)),
-    ("redis_orders_refused", "Messages of emitters for Redis that no client got, because they could not be read, were too large, or a server was not ready", |c| get(&c.orders_refused)),
-    ("redis_overflows", "Connections that found the port for Redis emitters full: one without the token was closed, or the new one was refused", |c| get(&c.redis_overflows)),
-    ("detours", "Requests of clients that were passed on to the server that has their session; a WebSocket counts once", |c| get(&c.detours)),
-    ("detours_failed", "Requests of clients that could not be passed on, because their server is gone or the limit is reached", |c| get(&c.detours_failed)),
-    ("no_namespace", "Messages of other servers for a namespace that this server does not have", |c| get(&c.no_namespace)),
-    ("drops", "Messages that clients of other servers did not get, because they were too large for these servers", |c| get(&c.drops)),
-    ("requests_timed_out", "Requests that some server did not answer in time", |c| get(&c.requests_timed_out)),
-    ("requests_rejected", "Requests of other servers that were rejected because of the limit", |c| get(&c.requests_rejected)),
-    ("watches_refused", "Rooms that could not be watched for their clients, because too many are watched", |c| get(&c.watches_refused)),
-    ("clients_left_out", "Clients that were left out of the list of a watched room, because it was full", |c| get(&c.clients_left_out)),
+    ("emits", "Broadcasts emitted by this server", |c| get(&c.ordinary) + get(&c.volatile)),
+    ("delivered", "Messages from other servers delivered to local clients", |c| get(&c.delivered)),
+    ("client_drops", "Messages dropped for local clients because their buffers were full or Node.js was too slow", |c| get(&c.client_drops)),
+    ("stuck_clients", "Connections closed because the client stopped reading", |c| get(&c.stuck_clients)),
+    ("slow_clients", "Clients disconnected because the total client backlog exceeded its limit", |c| get(&c.slow_clients)),
+    ("redis_orders", "Commands from Redis emitters that were sent to the cluster", |c| get(&c.orders)),
+    ("redis_orders_refused", "Commands from Redis emitters that were refused because they were invalid or too large, or the server was not ready", |c| get(&c.orders_refused)),
+    ("redis_overflows", "Connections that arrived while the Redis port was full: an unauthenticated one was evicted, or the new one was refused", |c| get(&c.redis_overflows)),
+    ("detours", "Client requests forwarded to the server that owns their session; a WebSocket counts once", |c| get(&c.detours)),
+    ("detours_failed", "Client requests that could not be forwarded because their server was gone or the forwarding limit was reached", |c| get(&c.detours_failed)),
+    ("no_namespace", "Messages from other servers for a namespace that this server does not have", |c| get(&c.no_namespace)),
+    ("drops", "Messages dropped because they were too large for the receiving server", |c| get(&c.drops)),
+    ("requests_timed_out", "Requests to which at least one server did not respond in time", |c| get(&c.requests_timed_out)),
+    ("requests_rejected", "Requests from other servers rejected because a limit was reached", |c| get(&c.requests_rejected)),
+    ("watches_refused", "Presence watches refused because too many rooms were watched", |c| get(&c.watches_refused)),
+    ("clients_left_out", "Clients omitted from a room's presence list because the list was full", |c| get(&c.clients_left_out)),
     ("replay_malformed", "Clients whose handshake had a malformed `roomcast` field", |c| get(&c.replay_malformed)),
-    ("dials_failed", "Dials that did not end in a link", |c| get(&c.dials_failed)),
+    ("dials_failed", "Outgoing connection attempts that did not establish a link", |c| get(&c.dials_failed)),
     ("connections_rejected", "Incoming connections that were rejected", |c| get(&c.rejected)),
-    ("violations", "Links that ended because the other side broke the protocol", |c| get(&c.violations)),
-    ("gossip_drops", "Gossip messages that were dropped because too many were waiting", |c| get(&c.gossip_drops)),
-    ("survey_drops", "Messages for `/cluster` that were dropped at a limit, or could not be read or sent", |c| get(&c.survey_drops)),
+    ("violations", "Links closed because of a protocol violation by the peer", |c| get(&c.violations)),
+    ("gossip_drops", "Gossip messages dropped because the queue was full", |c| get(&c.gossip_drops)),
+    ("survey_drops", "Messages for `/cluster` that were dropped at a limit, or could not be decoded or sent", |c| get(&c.survey_drops)),
 ];
 
 impl Report {
-    /// The current status of `node`. Its parts are read one after the other, so the numbers may not fit together exactly.
+    /// The current status of `node`. This is not an atomic snapshot, so the numbers may be slightly inconsistent.
     pub fn collect(node: &Node) -> Self {
         let router = &*node.engine().router;
         let (members, counters) = (node.members(), &router.counters);
@@ -226,7 +227,7 @@ impl Report {
             cluster: node.cluster().to_owned(),
             node: router.id.to_string(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            // An incarnation is the time of the start in microseconds.
+            // An incarnation is the start time in microseconds.
             started_unix_ms: router.incarnation.0 / 1000,
             certificate_expires_unix_ms: node.certificate_expires_unix_ms(),
             why_not_ready: node.why_not_ready(),
@@ -263,7 +264,7 @@ impl Report {
         self.counters.get(name).map_or(0.0, |count| *count as f64)
     }
 
-    /// This server among the members.
+    /// This server's entry in `members`.
     pub(super) fn own(&self) -> Option<&MemberReport> {
         self.members.iter().find(|member| member.id == self.node)
     }
@@ -273,7 +274,7 @@ fn member_reports(members: &[Member], engine: &Engine) -> Vec<MemberReport> {
     let router = &engine.router;
     let now_ms = router.clock.now_ms();
     let report = |member: &Member| {
-        // The facts of this server in the list are a moment old.
+        // This server's own statistics in the member list are slightly stale.
         let facts = if member.id == router.id { own_facts(engine) } else { member.facts };
         MemberReport {
             id: member.id.to_string(),
@@ -292,7 +293,7 @@ fn member_reports(members: &[Member], engine: &Engine) -> Vec<MemberReport> {
 
 fn link_reports(router: &Router) -> Vec<LinkReport> {
     let mut peers = router.peers();
-    // After a restart, the peer of the previous run is kept for a moment.
+    // After a restart, the peer of the previous incarnation lingers briefly.
     peers.sort_by(|a, b| (&a.id, Reverse(a.incarnation)).cmp(&(&b.id, Reverse(b.incarnation))));
     peers.dedup_by(|a, b| a.id == b.id);
     peers.iter().map(|peer| LinkReport::new(peer, router)).collect()
@@ -313,7 +314,7 @@ impl LinkReport {
         Self {
             peer: peer.id.to_string(),
             incarnation: peer.incarnation.0,
-            // 0.1.0 does not say it.
+            // 0.1.0 does not send its version.
             version: peer.extensions().map(|told| told.version.clone().unwrap_or_else(|| "0.1.0".to_owned())),
             state: state.to_owned(),
             round_trip_us: link.as_ref().map(|link| link.round_trip().as_micros() as u64),

@@ -21,7 +21,7 @@ async fn start(id: &str, seed: Option<&Node>) -> (Node, StatusServer) {
     (node, server)
 }
 
-/// The lower-case head of an answer, and its body.
+/// The lower-cased headers and the body of a response.
 async fn get(addr: SocketAddr, path: &str) -> (String, String) {
     ask(addr, &format!("GET {path}")).await
 }
@@ -59,7 +59,7 @@ async fn a_server_tells_of_itself_and_of_the_others() {
     let clients: Vec<_> = (0..3).map(|_| there.connect(|_| ())).collect();
     clients.iter().for_each(|client| client.join("lobby").unwrap());
 
-    // A server knows its own clients and rooms at once, and the numbers of other servers by gossip.
+    // A server knows its own clients and rooms immediately, and learns the counts of other servers through gossip.
     let own = report(&b_status, |report| report.links.iter().any(|link| link.state == "up")).await;
     for report in
         [own, report(&a_status, |report| report.members.iter().any(|member| member.clients > 0)).await]
@@ -95,7 +95,7 @@ async fn probes_follow_the_server() {
     let (node, server) = start("a", None).await;
     timeout(DEADLINE, node.ready()).await.unwrap();
     let (head, _) = ask(server.addr, "OPTIONS /readyz").await;
-    assert!(head.starts_with("http/1.0 200"), "as HAProxy asks: {head}");
+    assert!(head.starts_with("http/1.0 200"), "HAProxy's health check: {head}");
     for path in ["/startupz", "/livez", "/readyz"] {
         assert_eq!(get(server.addr, path).await.1, "ok", "{path}");
     }
@@ -146,7 +146,7 @@ async fn connections_without_a_request_make_room_for_others() {
     }
     assert_eq!(get(addr, "/").await.1, "ok");
     assert_eq!(silent[0].read(&mut [0]).await.unwrap(), 0, "the oldest is closed");
-    // The first connection of all has a request, so it was not closed.
+    // The very first connection has a request, so it was not evicted.
     answer.notify_one();
     assert_eq!(slow.await.unwrap().1, "slow");
     server.abort();
@@ -171,7 +171,7 @@ async fn alerts_and_dashboard_use_metrics_that_exist() {
     node.stop().await;
 }
 
-/// The answer of `POST /emit` to a body that is sent with the token.
+/// Sends `body` to `POST /emit` with the token, and returns the response.
 #[cfg(feature = "socketioxide")]
 async fn post(node: &Node, token: &str, body: impl Into<axum::body::Body>) -> (u16, String) {
     let request = axum::http::Request::post("/emit").header("authorization", format!("Bearer {token}"));
@@ -199,7 +199,7 @@ async fn a_token_lets_other_programs_change_clients() {
     assert_eq!(post(&node, "open sesame", order).await, done);
     assert_eq!((count("vip").await, count("lobby").await), (1, 2));
     let order = r#"{"namespace": "/chat", "leave": ["lobby"]}"#;
-    // With the quotes of a file for `docker --env-file`.
+    // The token is quoted, as in a `docker --env-file` file.
     assert_eq!(post(&node, "\"open sesame\"", order).await, done);
     assert_eq!((count("vip").await, count("lobby").await), (1, 0));
     let order = r#"{"namespace": "/chat", "rooms": ["vip"], "disconnect": true}"#;
@@ -235,16 +235,16 @@ async fn what_cannot_be_emitted_is_told() {
         assert!(status == 401 && reason.contains("Authorization: Bearer"), "{token:?}: {status} {reason}");
     }
     for (body, part) in [
-        ("", "unusable JSON"),
+        ("", "invalid JSON"),
         (r#"{"event": "x", "room": "lobby"}"#, "unknown field `room`"),
         (r#"{"event": "x", "rooms": null}"#, "invalid type: null"),
         (r#"{"event": "x", "rooms": []}"#, "`rooms` is empty"),
         (r#"{"rooms": ["lobby"]}"#, "expected one of"),
         (r#"{"event": "x", "join": ["lobby"]}"#, "expected one of"),
-        (r#"{"data": null, "disconnect": true}"#, "`data`, `args` and `volatile` are for events"),
+        (r#"{"data": null, "disconnect": true}"#, "`data`, `args` and `volatile` require an event"),
         (r#"{"event": "x", "data": 1, "args": [1]}"#, "not both"),
-        (r#"{"serverEvent": "x", "rooms": ["lobby"]}"#, "for servers, which are in no rooms"),
-        (r#"{"join": ["lobby"], "close": true}"#, "`close` is for `disconnect`"),
+        (r#"{"serverEvent": "x", "rooms": ["lobby"]}"#, "cannot be combined with `rooms`"),
+        (r#"{"join": ["lobby"], "close": true}"#, "`close` requires `disconnect`"),
         (r#"{"event": "x", "namespace": ""}"#, "namespace"),
     ] {
         let (status, reason) = post(&node, "open sesame", body).await;
@@ -253,7 +253,7 @@ async fn what_cannot_be_emitted_is_told() {
     let (status, reason) = post(&node, "open sesame", vec![b' '; (1 << 20) + 1]).await;
     assert!(status == 413 && reason.contains("1048576 bytes"), "{status} {reason}");
 
-    // It looks for others first.
+    // A server that is still bootstrapping is not ready.
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let secret = crate::ClusterSecret::generate().unwrap();
     let builder = Node::builder().listen("127.0.0.1:0").secret(secret).seeds([silent]);

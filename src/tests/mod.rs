@@ -1,5 +1,5 @@
-//! Checks three rules for the source code: a module uses only modules of lower layers, imports have no cycles, and a file whose documentation says "(pure)" uses no
-//! clocks, sockets or tasks. Also runs tests with random input.
+//! Checks three source code rules: a module uses only modules of lower layers, imports have no cycles, and a file whose documentation
+//! says "(pure)" uses no clocks, sockets or tasks. Also provides the driver for randomized tests.
 
 #[cfg(feature = "socketioxide")]
 mod recorded;
@@ -25,7 +25,7 @@ pub(crate) fn cases(count: u32, mut test: impl FnMut(&mut Unstructured<'_>) -> R
     }
 }
 
-/// The layers of modules, the lowest first. Modules of the same layer do not use each other.
+/// The module layers, lowest first. Modules of the same layer do not use each other.
 const LAYERS: &[&[&str]] = &[
     &["base"],
     &["quic"],
@@ -41,7 +41,7 @@ const LAYERS: &[&[&str]] = &[
     &["lib", "fuzz", "nodejs"],
 ];
 
-/// Text that must not occur in the code of a pure file, because it stands for clocks, sockets, tasks or files.
+/// Text that must not occur in the code of a pure file, because it indicates clocks, sockets, tasks or file access.
 const IMPURE: &[&str] = &[
     "Instant::now",
     "SystemTime::now",
@@ -136,7 +136,7 @@ fn imports(module: &[String], text: &str) -> Vec<Vec<String>> {
     imports
 }
 
-/// A `mod.rs` and the files beside it may use each other. An import of what it re-exports counts for the file that defines the item.
+/// A `mod.rs` and the files beside it may use each other. An import of a re-export counts as an import of the file that defines the item.
 #[test]
 fn the_modules_of_a_folder_have_no_import_cycle() {
     let modules: BTreeMap<_, _> = files()
@@ -159,7 +159,7 @@ fn the_modules_of_a_folder_have_no_import_cycle() {
         }
     }
     assert!(edges.len() > 200, "only {} imports were found", edges.len());
-    // Removes the imports of modules that import nothing, until only cycles and their users are left.
+    // Repeatedly removes edges to modules that import nothing, until only cycles and their importers remain.
     while let Some(edge) = edges.iter().find(|(_, to)| edges.iter().all(|(from, _)| from != to)).cloned() {
         edges.remove(&edge);
     }

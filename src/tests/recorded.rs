@@ -1,11 +1,10 @@
-//! Compares the bytes on the wire with those of the released version. The current code must decode the recorded bytes, and must encode
-//! the same bytes again.
+//! Wire compatibility with the released version: the current code must decode the recorded bytes, and must encode the same bytes again.
 //!
-//! `recorded.txt` has one line for each kind of frame, answer and gossip message, with its name and its bytes in hexadecimal. For each kind
-//! of stream it has the first byte, which the tests of links use. Lines are never changed. New messages get new lines when they are
+//! `recorded.txt` has one line for each kind of frame, response and gossip message, with its name and its bytes in hexadecimal. It also
+//! has the first byte of each kind of stream, which the link tests use. Lines are never changed. New messages get new lines when they are
 //! released.
 //!
-//! The JSON messages between servers in Node.js are recorded in `src/nodejs/tests/released/messages.json`.
+//! The JSON messages between Node.js servers are recorded in `src/nodejs/tests/released/messages.json`.
 
 use std::fmt::Write;
 
@@ -106,7 +105,7 @@ fn frames() -> Vec<(String, Header<'static>, Vec<u8>)> {
     frames
 }
 
-/// The bytes of each kind of answer.
+/// The bytes of each kind of response.
 fn answers() -> Vec<(&'static str, Vec<u8>)> {
     let sid: Sid = "AAAAAAAAAAAAAAHs".parse().unwrap();
     let ack = |ack| encode_ack((sid, ack)).unwrap();
@@ -210,7 +209,7 @@ fn the_released_gossip_is_read_and_made_again() {
         .collect();
     assert_eq!(messages.len(), 4);
     for message in messages {
-        let read = read_gossip(&message, |_| true).expect("it is one of chitchat's");
+        let read = read_gossip(&message, |_| true).expect("a valid chitchat message");
         assert_eq!(read.serialize_to_vec(), message);
     }
 }

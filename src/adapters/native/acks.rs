@@ -1,4 +1,5 @@
-//! Acknowledgements: how a client gives one, and how the sender of a message collects them.
+//! Acknowledgements in the native API: how a client sends one, and how the emitter collects them. Each selected client yields one result,
+//! unless its server is reported as missing.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -19,31 +20,31 @@ use crate::engine::{Missing, Reply, ResponseStream};
 pub use crate::quic::wire::AckError;
 use crate::quic::wire::{Acknowledged, RESPONSE_BYTES};
 
-/// The most bytes of an answer beside the acknowledgement itself.
+/// The maximum size of a response, excluding the acknowledgement itself, in bytes.
 const ANSWER_HEAD_BYTES: usize = 64;
 
 /// The acknowledgement of one client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClientAck {
-    /// The server of the client.
+    /// The client's server.
     pub node: NodeId,
-    /// The number of the client on that server.
+    /// The client's id on that server.
     pub client: ClientId,
     /// The acknowledgement, or the reason why there is none.
     pub result: Result<Bytes, AckError>,
 }
 
-/// The acknowledgements of a message, as they come. There is one [`ClientAck`] for each selected client, except for clients on
+/// The acknowledgements of a message, in arrival order. There is one [`ClientAck`] for each selected client, except for clients on
 /// servers that are [`missing`](Self::missing).
 ///
-/// It ends when each server has sent the acknowledgements of all its clients, when their time is over, or when the server has left.
-/// A server sends further acknowledgements only as they are read here, so the memory is limited. If they are not read in time, some
-/// may be lost, and the server is missing. Dropping this value gives up, and nothing is kept.
-#[must_use = "acknowledgements that nobody waits for are given up at once"]
+/// The stream ends when every server has sent all its acknowledgements, has timed out or has left. Flow control bounds the memory: a
+/// server sends further acknowledgements only as they are read here. If they are not read in time, some may be lost, and the server is
+/// reported as missing. Dropping this value cancels the request and frees its state.
+#[must_use = "dropping `Acks` discards the acknowledgements"]
 pub struct Acks {
     asked: ResponseStream,
-    /// Acknowledgements that have arrived together and are not returned yet.
+    /// Acknowledgements that arrived in one batch and have not been returned yet.
     came: VecDeque<ClientAck>,
 }
 
@@ -57,7 +58,7 @@ impl Acks {
         poll_fn(|cx| self.poll_next(cx)).await
     }
 
-    /// As [`next`](Self::next), to implement a stream.
+    /// The polling form of [`next`](Self::next), for implementing a stream.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<ClientAck>> {
         loop {
             if let Some(ack) = self.came.pop_front() {
@@ -88,7 +89,7 @@ impl fmt::Debug for Acks {
     }
 }
 
-/// Sends the acknowledgement of a client for a message, now or later, on any thread. Dropping it tells the sender that there is
+/// Sends a client's acknowledgement of a message, now or later, from any thread. Dropping it notifies the message's sender that there is
 /// none.
 #[derive(Debug)]
 pub struct AckSender {
@@ -96,7 +97,7 @@ pub struct AckSender {
     to: Option<mpsc::UnboundedSender<Ack>>,
 }
 
-/// The client, and its acknowledgement if it gave one.
+/// A client and its acknowledgement, if it sent one.
 pub(super) type Ack = (ClientId, Option<Bytes>);
 
 impl AckSender {
@@ -104,7 +105,7 @@ impl AckSender {
         Self { client, to: Some(to.clone()) }
     }
 
-    /// Sends the acknowledgement. Never waits. It is ignored if the sender of the message does not wait any more.
+    /// Sends the acknowledgement. Never waits. It is discarded if the message's sender is no longer waiting.
     pub fn send(mut self, answer: impl Into<Bytes>) {
         self.give(Some(answer.into()));
     }
@@ -116,7 +117,7 @@ impl AckSender {
 
     fn give(&mut self, answer: Option<Bytes>) {
         if let Some(to) = self.to.take() {
-            // Fails if nobody waits any more.
+            // Fails if the requester is no longer waiting.
             let _ = to.send((self.client, answer));
         }
     }
@@ -141,7 +142,7 @@ impl<F: Fn(Bytes, AckSender) + Send + Sync + 'static> Sink for WithAck<F> {
     }
 }
 
-/// Sends the acknowledgements of the clients on this server to the server that asked, until all have come or their time is over.
+/// Streams the acknowledgements of local clients to the requester, until all have arrived or the timeout expires.
 pub(super) async fn collect(
     mut acks: mpsc::UnboundedReceiver<Ack>,
     mut waiting: HashSet<ClientId>,

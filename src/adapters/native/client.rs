@@ -1,4 +1,4 @@
-//! A client that is connected to a namespace on this server.
+//! A local client of the native API and its room memberships. Lock order: a client's rooms first, then the namespace's `locals`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::base::ids::IdError;
 use crate::engine::DataError;
 use crate::quic::wire::SocketRecord;
 
-/// The number of a client. It is unique in the namespace on one server while the namespace is open, but not in the cluster.
+/// The id of a client. It is unique within a namespace on one server while the namespace is open, but not across the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub(super) u64);
 
@@ -25,10 +25,10 @@ impl fmt::Display for ClientId {
 
 /// A client that is connected to a namespace on this server. Dropping it disconnects the client.
 ///
-/// [`Selection::disconnect`] can also disconnect it, on any server. Then [`Sink::disconnected`] is called, and this handle has no
-/// effect any more.
+/// [`Selection::disconnect`] can also disconnect it, from any server. [`Sink::disconnected`] is then called, and this handle no longer
+/// has any effect.
 ///
-/// A sink that owns its own client keeps it connected for ever, so give it a `Weak` reference.
+/// A sink that owns its own client keeps it connected forever, so give it a `Weak` reference.
 pub struct Client {
     inner: Arc<Inner>,
     entry: Arc<Entry>,
@@ -37,19 +37,19 @@ pub struct Client {
 /// The state of a client, shared by its handle and its rooms.
 pub(super) struct Entry<S: ?Sized = dyn Sink> {
     pub(super) id: ClientId,
-    /// When the client connected, on the clock of this server.
+    /// When the client connected, on this server's clock.
     pub(super) since_us: u64,
-    /// The rooms of the client, with the time of each join. `None` if it is disconnected. Then it joins no more rooms. If [`Inner::locals`]
-    /// is locked too, this is locked first.
+    /// The client's rooms, with the time of each join. `None` once it is disconnected, which prevents further joins. Lock this before
+    /// [`Inner::locals`].
     pub(super) rooms: Mutex<Option<HashMap<Arc<str>, u64>>>,
     /// The value of [`Client::set_data`].
     pub(super) data: Mutex<Bytes>,
-    /// Code of the user, which is never called while a lock is held.
+    /// User code, which is never called while a lock is held.
     pub(super) sink: S,
 }
 
-/// The clients of a room or a namespace. A message is delivered with a clone of the `Arc` and without a lock. If the clients change
-/// meanwhile, the map is copied; otherwise it is changed in place.
+/// The clients of a room or namespace, as a copy-on-write map. Delivery works on a clone of the `Arc`, without a lock. A change during a
+/// delivery copies the map; any other change is made in place.
 pub(super) type ClientSet = Arc<HashMap<ClientId, Arc<Entry>>>;
 
 impl Client {
@@ -67,7 +67,7 @@ impl Client {
         Self { inner, entry }
     }
 
-    /// The number of this client.
+    /// The id of this client.
     pub fn id(&self) -> ClientId {
         self.entry.id
     }
@@ -77,16 +77,16 @@ impl Client {
         Namespace { inner: Arc::clone(&self.inner) }
     }
 
-    /// Whether the client is connected. A disconnected client cannot connect again: connect a new one.
+    /// Whether the client is connected. A disconnected client cannot reconnect: connect a new one.
     pub fn is_connected(&self) -> bool {
         self.entry.rooms.lock().is_some()
     }
 
-    /// Joins a room. From now on the client gets the messages to the room, also those of other servers. Does nothing if the client is
-    /// in the room already, or is not connected any more.
+    /// Joins a room. From now on the client receives the room's messages, including those from other servers. Does nothing if the client
+    /// is already in the room or is disconnected.
     ///
     /// # Errors
-    /// [`IdError::Room`] if the name is longer than [`crate::node::config::LinkConfig::max_room_bytes`].
+    /// [`IdError::Room`] if the name is longer than [`LinkConfig::max_room_bytes`](crate::config::LinkConfig::max_room_bytes).
     pub fn join(&self, room: impl AsRef<str>) -> Result<(), IdError> {
         self.inner.join(&self.entry, room.as_ref(), None)
     }
@@ -96,7 +96,7 @@ impl Client {
         self.inner.leave(&self.entry, room.as_ref());
     }
 
-    /// Leaves every room. The client stays connected and gets messages for all clients.
+    /// Leaves every room. The client stays connected and still receives namespace-wide broadcasts.
     pub fn leave_all(&self) {
         let mut rooms = self.entry.rooms.lock();
         rooms.iter_mut().flat_map(HashMap::drain).for_each(|(room, _)| self.inner.left(&self.entry, &room));
@@ -107,34 +107,34 @@ impl Client {
         self.entry.rooms.lock().iter().flat_map(HashMap::keys).cloned().collect()
     }
 
-    /// Sets a small value, for example a user id, which [`Selection::sockets`] returns with this client on any server. It replaces
-    /// the previous value, and is copied.
+    /// Attaches a small value, for example a user id, which [`Selection::sockets`] returns with this client on any server. The value is
+    /// copied and replaces the previous one.
     ///
     /// # Errors
-    /// [`DataError`] if it is longer than [`crate::node::config::RequestsConfig::max_data_bytes`]. The old value stays.
+    /// [`DataError`] if it is longer than [`max_data_bytes`](crate::config::RequestsConfig::max_data_bytes). The previous value is kept.
     pub fn set_data(&self, data: impl Into<Bytes>) -> Result<(), DataError> {
         let data = self.inner.engine().client_data(&data.into())?;
-        // Locked, so that the client cannot join a room with the old value.
+        // Held so that the client cannot join a room with the old value.
         let rooms = self.entry.rooms.lock();
         *self.entry.data.lock() = data;
-        // Locked for writing, so that nobody lists the client with the old value at the same time.
+        // The write lock keeps a concurrent snapshot from listing the client with the old value.
         let _locals = self.inner.locals.write();
         let here = |room: &Arc<str>| self.inner.handle.upsert_presence(room, || self.entry.plain_record());
         rooms.iter().flat_map(HashMap::keys).for_each(here);
         Ok(())
     }
 
-    /// The value of [`set_data`](Self::set_data). Empty at first.
+    /// The value set by [`set_data`](Self::set_data). Initially empty.
     pub fn data(&self) -> Bytes {
         self.entry.data.lock().clone()
     }
 
-    /// Selects the other clients in some rooms: as [`Namespace::to`], without this client.
+    /// Like [`Namespace::to`], but excludes this client.
     pub fn to<'a>(&'a self, rooms: impl Rooms<'a>) -> Selection<'a> {
         Selection::to(&self.inner, Some(self.entry.id), rooms)
     }
 
-    /// Selects all other clients: as [`Namespace::all`], without this client.
+    /// Like [`Namespace::all`], but excludes this client.
     pub fn all(&self) -> Selection<'_> {
         Selection::all(&self.inner, Some(self.entry.id))
     }
@@ -147,7 +147,7 @@ impl Inner {
         let Some(rooms) = joined.as_mut() else { return Ok(()) };
         let joined_us = since_us.unwrap_or_else(|| self.router().clock.now_us());
         if let Some(first_us) = rooms.get_mut(room) {
-            // Two servers may order the same, and the later command may arrive first.
+            // Two servers may send the same join command, and the later one may arrive first.
             *first_us = joined_us.min(*first_us);
             return Ok(());
         }
@@ -155,7 +155,7 @@ impl Inner {
         let name = locals.rooms.get_key_value(room).map_or_else(|| room.into(), |(name, _)| Arc::clone(name));
         let members = locals.rooms.entry(Arc::clone(&name)).or_default();
         Arc::make_mut(members).insert(client.id, Arc::clone(client));
-        // The lock is still held, so that room events have the order of the changes.
+        // The lock is still held, so that room events are emitted in the order of the changes.
         self.handle.joined(&name, members.len() == 1, since_us, Some(&|| client.plain_record()));
         drop(locals);
         rooms.insert(name, joined_us);
@@ -169,8 +169,8 @@ impl Inner {
         }
     }
 
-    /// Called while the rooms of the client are locked, so that it cannot mix with a join of the same room on another thread. Each call locks
-    /// `locals` anew, so that no emit has to wait until a client has left many rooms.
+    /// Called with the client's rooms locked, so that it cannot interleave with a join of the same room on another thread. `locals` is
+    /// locked per call, so that an emit does not wait while a client leaves many rooms.
     fn left(&self, client: &Entry, room: &Arc<str>) {
         let mut locals = self.locals.write();
         let Some(members) = locals.rooms.get_mut(room) else { return };
@@ -182,8 +182,8 @@ impl Inner {
         self.handle.left(room, is_last, Some(&|| client.name()));
     }
 
-    /// Leaves every room and the namespace. Returns whether the client was connected. The caller keeps the client until no lock is
-    /// held, because dropping its sink may call this API.
+    /// Leaves every room and the namespace. Returns whether the client was connected. The caller must keep the client alive until all
+    /// locks are released, because dropping its sink may re-enter this API.
     pub(super) fn disconnect(&self, client: &Entry) -> bool {
         let mut joined = client.rooms.lock();
         let Some(rooms) = joined.take() else { return false };
@@ -198,7 +198,8 @@ impl Inner {
 }
 
 impl Entry {
-    /// Whether the client was connected, and in one of the rooms if there are any, at `before_us`. Joins up to `grace_us` later count, too.
+    /// Whether at `before_us` the client was connected and, unless `rooms` is empty, in one of them. Joins up to `grace_us` later also
+    /// count.
     pub(super) fn was_there(&self, rooms: &[&str], before_us: u64, grace_us: u64) -> bool {
         let has_joined = |joined: &HashMap<_, _>| {
             rooms.iter().any(|room| joined.get(*room).is_some_and(|at_us| *at_us <= before_us + grace_us))
@@ -206,12 +207,12 @@ impl Entry {
         self.since_us <= before_us && (rooms.is_empty() || self.rooms.lock().as_ref().is_some_and(has_joined))
     }
 
-    /// The number of the client, as room events show it.
+    /// The client id as it appears in room events.
     fn name(&self) -> Arc<str> {
         self.id.0.to_string().into()
     }
 
-    /// The client without its rooms.
+    /// The client's record, without its rooms.
     pub(super) fn plain_record(&self) -> SocketRecord {
         SocketRecord {
             id: self.id.to_string(),

@@ -1,4 +1,5 @@
-//! The native API: rooms for any server, for example one with its own WebSocket handlers. Messages are bytes.
+//! The native API: namespaces, rooms and clients for any server, for example one with its own WebSocket handlers. Messages are opaque
+//! bytes, and no lock is held while a sink runs.
 
 mod acks;
 mod client;
@@ -47,31 +48,31 @@ pub use servers::{ServerEvent, Servers};
 /// Any `Fn(Bytes) + Send + Sync + 'static` is a sink that acknowledges nothing. [`connect_with_ack`](Namespace::connect_with_ack)
 /// takes a closure that acknowledges.
 pub trait Sink: Send + Sync + 'static {
-    /// Receives a message. Called on the task that emits or that reads a link, so it must not block or wait: put the message into a
-    /// queue (`try_send`) and return. It may call this API, because no lock is held.
+    /// Receives a message. Called on the emitting task or on a link's reader task, so it must not block: push the message into a queue
+    /// (`try_send`) and return. It may call back into this API, because no lock is held.
     ///
-    /// Messages of one sender come in the order in which they were sent. A message may still arrive just after the client has left
-    /// or was dropped.
+    /// Messages from one sender arrive in the order in which they were sent. A message may still arrive just after the client has left or
+    /// was dropped.
     ///
-    /// A message from another server shares the buffer of the link (64 KiB, or the size of the message). Copy it to keep it for
+    /// A message from another server shares the link's receive buffer (64 KiB, or the size of the message). Copy it before keeping it for
     /// long.
     ///
     /// # Panics
-    /// A panic is caught and logged as an error. This client loses the message, and everything else goes on. With `panic = "abort"`
-    /// it ends the process.
+    /// A panic is caught and logged as an error. This client loses the message, and nothing else is affected. With `panic = "abort"` it
+    /// ends the process.
     fn deliver(&self, message: Bytes);
 
-    /// Receives a message whose sender waits for an acknowledgement. Send the acknowledgement with [`AckSender::send`], now or
-    /// later. Everything else is as for [`deliver`](Self::deliver). By default this delivers the message and drops `ack`, which
-    /// tells the sender that there is no acknowledgement.
+    /// Receives a message whose sender expects an acknowledgement. Send it with [`AckSender::send`], now or later. Otherwise the same as
+    /// [`deliver`](Self::deliver). The default implementation delivers the message and drops `ack`, which notifies the sender that there
+    /// is no acknowledgement.
     fn deliver_with_ack(&self, message: Bytes, ack: AckSender) {
         self.deliver(message);
         drop(ack);
     }
 
-    /// The client was disconnected by [`Selection::disconnect`], on this server or another one. It gets no more messages, except
-    /// those that are being delivered. Not called when the [`Client`] is dropped. Must not block or wait, like
-    /// [`deliver`](Self::deliver). By default this does nothing.
+    /// Called when [`Selection::disconnect`] has disconnected the client, from this server or another one. Apart from deliveries in
+    /// progress, it receives no further messages. Not called when the [`Client`] is dropped. Like [`deliver`](Self::deliver), it must not
+    /// block. The default implementation does nothing.
     fn disconnected(&self) {}
 }
 
@@ -81,17 +82,17 @@ impl<F: Fn(Bytes) + Send + Sync + 'static> Sink for F {
     }
 }
 
-/// A namespace on this server. Cheap to clone. All handles with the same path are the same namespace.
+/// A namespace on this server. Cheap to clone. All handles with the same path refer to the same namespace.
 ///
-/// Other servers know the namespace while a handle or a [`Client`] exists. This server gets only broadcasts for rooms that have
-/// clients here.
+/// The namespace is advertised to other servers while a handle or a [`Client`] exists. This server receives broadcasts only for rooms
+/// that have local clients.
 #[derive(Clone)]
 pub struct Namespace {
     inner: Arc<Inner>,
 }
 
 impl Namespace {
-    /// Opens a namespace, or returns the open one.
+    /// Opens a namespace, or returns it if it is already open.
     pub(crate) fn open(engine: &Arc<Engine>, path: &str) -> Result<Self, IdError> {
         let ns = ids::NamespaceId::of_user(path)?;
         let _opening = engine.adapters.opening.lock();
@@ -108,7 +109,7 @@ impl Namespace {
         Ok(Self { inner })
     }
 
-    /// The limit for a message of this server.
+    /// This server's message size limit.
     #[cfg(all(feature = "events", feature = "status"))]
     pub(crate) fn max_message_bytes(&self) -> usize {
         self.inner.router().max_message_bytes
@@ -119,15 +120,15 @@ impl Namespace {
         self.inner.ns().path()
     }
 
-    /// Connects a client. From now on `sink` gets the messages for all clients, and for the rooms that the client joins. Dropping
-    /// the [`Client`] disconnects it.
+    /// Connects a client. From now on `sink` receives namespace-wide broadcasts, and messages to the rooms that the client joins.
+    /// Dropping the [`Client`] disconnects it.
     #[must_use = "a client that is dropped is disconnected at once"]
     pub fn connect(&self, sink: impl Sink) -> Client {
         Client::connect(Arc::clone(&self.inner), sink)
     }
 
-    /// As [`connect`](Self::connect), with a closure that acknowledges messages. It can do so later by keeping the [`AckSender`].
-    /// If the sender of a message waits for no acknowledgement, [`AckSender::is_wanted`] is false.
+    /// Like [`connect`](Self::connect), with a closure that acknowledges messages. It can acknowledge later by keeping the [`AckSender`].
+    /// [`AckSender::is_wanted`] is false if the sender expects no acknowledgement.
     ///
     /// ```no_run
     /// # fn doc(chat: &roomcast::Namespace) {
@@ -139,19 +140,19 @@ impl Namespace {
         Client::connect(Arc::clone(&self.inner), WithAck(sink))
     }
 
-    /// Selects all clients of the namespace, in the whole cluster.
+    /// Selects all clients of the namespace, across the cluster.
     pub fn all(&self) -> Selection<'_> {
         Selection::all(&self.inner, None)
     }
 
-    /// Selects the clients in some rooms, in the whole cluster. A client in several of these rooms gets a message once. An empty
-    /// list of rooms selects nobody.
+    /// Selects the clients in these rooms, across the cluster. A client in several of them receives a message once. An empty list selects
+    /// no clients.
     pub fn to<'a>(&'a self, rooms: impl Rooms<'a>) -> Selection<'a> {
         Selection::to(&self.inner, None, rooms)
     }
 
-    /// Selects one client, on any server. Only that server gets messages, commands and requests. If it is no member of the cluster,
-    /// the receipt names it as dropped, or the answers name it as missing. If it has no such client, nothing happens.
+    /// Selects one client, on any server. Messages, commands and requests go to that server only. If it is not a cluster member, it is
+    /// listed as dropped in the receipt, or as missing in the result. If it has no such client, nothing happens.
     ///
     /// ```no_run
     /// # async fn doc(chat: roomcast::Namespace) -> Result<(), Box<dyn std::error::Error>> {
@@ -174,7 +175,7 @@ impl Node {
     /// Opens a namespace of the native API, to connect clients and emit bytes.
     ///
     /// # Errors
-    /// [`IdError`] if the path is empty, too long or begins with `!`, or if this server has as many namespaces as it may have.
+    /// [`IdError`] if the path is empty, too long or begins with `!`, or if this server has reached its namespace limit.
     pub fn namespace(&self, path: impl AsRef<str>) -> Result<Namespace, IdError> {
         Namespace::open(self.engine(), path.as_ref())
     }
@@ -189,8 +190,8 @@ impl fmt::Debug for Namespace {
 /// A namespace on this server, shared by its handles and clients.
 pub(crate) struct Inner {
     handle: AdapterHandle,
-    /// The clients of the namespace. Locked for writing while the other servers are told about a change of rooms, so that the
-    /// changes of two threads stay in order. No sink is called while it is locked.
+    /// The namespace's clients. The write lock is held while a room change is published to the other servers, so that changes from two
+    /// threads stay in order. No sink is called under this lock.
     locals: RwLock<Locals>,
     next_id: AtomicU64,
 }
@@ -211,7 +212,7 @@ impl Inner {
         &self.handle.ns
     }
 
-    /// Calls `action` for each selected client on this server. No lock is held meanwhile.
+    /// Calls `action` for each selected local client, with no lock held.
     fn each(&self, filter: &Filter<'_>, mut action: impl FnMut(&Arc<Entry>)) {
         let mut action = |client: &Arc<Entry>| {
             if filter.late_us.is_none_or(|late_us| client.was_there(filter.rooms, late_us, filter.grace_us)) {
@@ -219,7 +220,7 @@ impl Inner {
             }
         };
         if let ([room], [], None) = (filter.rooms, filter.except, filter.only) {
-            // The usual message is to one room. The lock is released before its clients get it.
+            // Fast path for the common case of a single room. The lock is released before delivery.
             let members = self.locals.read().rooms.get(*room).cloned();
             let others = members
                 .iter()
@@ -248,7 +249,7 @@ impl Inner {
             };
             (chosen, crowds(filter.except))
         };
-        // A client in several rooms is selected once. With few rooms, looking it up in the other rooms is faster than a set of all clients.
+        // Deduplicate clients that are in several rooms. With few rooms, a lookup in the other rooms is faster than building a set.
         let has_many = chosen.len() + left_out.len() > 4;
         let mut seen: Option<HashSet<ClientId>> =
             has_many.then(|| left_out.iter().flat_map(|members| members.keys().copied()).collect());
@@ -267,7 +268,7 @@ impl Inner {
     }
 }
 
-/// The clients of one namespace on this server, and its rooms. A room exists while it has clients.
+/// The local clients and rooms of one namespace. A room exists while it has clients.
 #[derive(Default)]
 struct Locals {
     everyone: ClientSet,
@@ -280,13 +281,13 @@ struct Filter<'a> {
     /// Empty for all clients.
     rooms: &'a [&'a str],
     except: &'a [&'a str],
-    /// This client is left out.
+    /// This client is excluded.
     sender: Option<ClientId>,
     /// Only this client is selected.
     only: Option<ClientId>,
-    /// Clients that connected or joined the rooms after this time are left out.
+    /// Clients that connected or joined the rooms after this time are excluded.
     late_us: Option<u64>,
-    /// Joins up to this much later than `late_us` count as earlier ones.
+    /// Joins up to this long after `late_us` still count.
     grace_us: u64,
 }
 

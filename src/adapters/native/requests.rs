@@ -1,4 +1,5 @@
-//! Requests to the cluster about selected clients: which ones there are, on which servers, and in which rooms.
+//! Cluster-wide requests about selected clients: their identities, servers and rooms. A result lists every server that did not respond in
+//! full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -15,41 +16,42 @@ use crate::engine::presence::SocketInfo;
 use crate::engine::{Engine, Missing, OutgoingRequest, ResponseStream, TooManyRequests};
 use crate::quic::wire::{Op, RoomRecord, SocketRecord, decode_body};
 
-/// Why a request was not sent. It had no effect, and nothing is kept.
+/// Why a request was not sent. It had no effect and left no state behind.
+#[doc(alias = "RequestError")]
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AskError {
     /// The selection or the message is invalid. Nothing was sent.
     #[error(transparent)]
     Selection(#[from] EmitError),
-    /// Too many requests wait for answers ([`crate::node::config::RequestsConfig::max_requests`]). Nothing was sent.
+    /// Too many requests are pending ([`max_requests`](crate::config::RequestsConfig::max_requests)). Nothing was sent.
     #[error(transparent)]
     TooManyRequests(#[from] TooManyRequests),
-    /// This server watches as many rooms as it may, or as many with names over
-    /// [`max_room_bytes`](crate::node::config::LinkConfig::max_room_bytes). The other watches go on.
+    /// This server has reached its limit on watched rooms, or on watched room names longer than
+    /// [`max_room_bytes`](crate::config::LinkConfig::max_room_bytes). Existing watches continue.
     #[error("too many rooms are watched: the limit is {limit} rooms, and 4 MiB of long names")]
     TooManyWatches {
-        /// The most rooms.
+        /// The maximum number of watched rooms.
         limit: usize,
     },
-    /// The call was made outside of a tokio runtime, which is needed for the timeout. Nothing was sent.
-    #[error("requests need a tokio runtime: call this in one")]
+    /// The call was made outside a tokio runtime, which the timeout requires. Nothing was sent.
+    #[error("requests must be made from within a tokio runtime")]
     NoRuntime,
 }
 
-/// A result that several servers contributed to. It derefs to the value. If [`missing`](Self::missing) is not empty, the answers of
-/// these servers are missing or incomplete.
+/// The merged responses of several servers. Derefs to the value, which is partial if [`missing`](Self::missing) is not empty.
+#[doc(alias = "responses", alias = "scatter-gather")]
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Gathered<T> {
-    /// The answers of all servers, put together.
+    /// The merged responses.
     pub value: T,
-    /// The servers whose answers are missing or incomplete, with the reason.
+    /// The servers whose responses are missing or incomplete, with the reason.
     pub missing: Vec<Missing>,
 }
 
 impl<T> Gathered<T> {
-    /// Whether every server has sent its whole answer.
+    /// Whether every server has sent its complete response.
     pub fn is_complete(&self) -> bool {
         self.missing.is_empty()
     }
@@ -64,24 +66,24 @@ impl<T> Deref for Gathered<T> {
 }
 
 impl SocketInfo {
-    /// The number of the client for [`Namespace::client`]. `None` for a Socket.IO socket.
+    /// The client id for [`Namespace::client`]. `None` for a Socket.IO socket.
     pub fn client(&self) -> Option<ClientId> {
         if self.server.is_some() { None } else { self.id.parse().ok().map(ClientId) }
     }
 }
 
 impl Selection<'_> {
-    /// How long [`rooms`](Self::rooms), [`sockets`](Self::sockets) and [`count`](Self::count) wait for other servers. Default is
-    /// [`crate::node::config::RequestsConfig::timeout`]. They do not wait for servers that have left or are dead.
+    /// How long [`rooms`](Self::rooms), [`sockets`](Self::sockets) and [`count`](Self::count) wait for other servers. Defaults to
+    /// [`RequestsConfig::timeout`](crate::config::RequestsConfig::timeout). They do not wait for servers that have left or are dead.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
     }
 
-    /// Sends a message to the selected clients, which acknowledge it. Each client has `timeout` to do so, measured on its server.
-    /// This method never waits: the acknowledgements come out of [`Acks`].
+    /// Sends a message to the selected clients and requests an acknowledgement from each. `timeout` applies per client and is measured on
+    /// the client's server. Never waits: the acknowledgements are read from [`Acks`].
     ///
-    /// As with [`emit`](Self::emit), Socket.IO sockets do not get the message. It is never volatile.
+    /// As with [`emit`](Self::emit), Socket.IO sockets do not receive the message. It is never volatile.
     ///
     /// ```no_run
     /// # async fn doc(chat: roomcast::Namespace) -> Result<(), Box<dyn std::error::Error>> {
@@ -93,7 +95,7 @@ impl Selection<'_> {
     ///     }
     /// }
     /// for missing in acks.missing() {
-    ///     println!("not heard of {missing}");
+    ///     println!("no response from {missing}");
     /// }
     /// # Ok(())
     /// # }
@@ -103,7 +105,7 @@ impl Selection<'_> {
         self.ask(Op::Deliver, timeout, &message.into()).map(Acks::new)
     }
 
-    /// The sorted names of all rooms that the selected clients are in, also of rooms that were not selected.
+    /// The sorted names of all rooms that the selected clients are in, including rooms outside the selection.
     pub async fn rooms(self) -> Result<Gathered<Vec<String>>, AskError> {
         let mut names = BTreeSet::new();
         let missing = self.gather(Op::Rooms, |_, part: Vec<String>| names.extend(part)).await?;
@@ -120,14 +122,14 @@ impl Selection<'_> {
         Ok(Gathered { value, missing })
     }
 
-    /// The number of selected clients and Socket.IO sockets. Each server sends one small answer, however many there are.
+    /// The number of selected clients and Socket.IO sockets. Each server sends one small response, regardless of its client count.
     pub async fn count(self) -> Result<Gathered<u64>, AskError> {
         let mut value = 0u64;
         let missing = self.gather(Op::Count, |_, here: u64| value = value.saturating_add(here)).await?;
         Ok(Gathered { value, missing })
     }
 
-    /// Sends a request, and passes each part of the answers to `take`.
+    /// Sends a request and passes each response part to `take`.
     async fn gather<T>(self, op: Op, mut take: impl FnMut(&NodeId, T)) -> Result<Vec<Missing>, AskError>
     where
         T: for<'de> Deserialize<'de>,
@@ -149,14 +151,14 @@ pub(super) fn ask(
     timeout: Duration,
     message: &Bytes,
 ) -> Result<ResponseStream, AskError> {
-    // Needed for the timeout, and for the tasks that answer on this server.
+    // Required for the timeout, and for the tasks that respond on this server.
     Handle::try_current().map_err(|_| AskError::NoRuntime)?;
     engine.rpc.check(&ask, message.len()).map_err(EmitError::from)?;
     Ok(engine.rpc.request(ask, Some(timeout), message)?)
 }
 
 impl Namespace {
-    /// Every room of the namespace in the cluster with its number of clients, sorted by name.
+    /// All rooms of the namespace across the cluster, with their client counts, sorted by name.
     pub async fn rooms(&self) -> Result<Gathered<Vec<(String, u64)>>, AskError> {
         let mut sizes = BTreeMap::<String, u64>::new();
         let take = |_: &NodeId, part: Vec<RoomRecord>| {

@@ -1,4 +1,5 @@
-//! Selects clients of the cluster, and sends messages and commands to them.
+//! Selects clients across the cluster and sends messages and commands to them. An operation is validated first, so one that fails has no
+//! effect on any server.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -12,28 +13,28 @@ use crate::engine::router::{Receipt, VOLATILE};
 use crate::engine::{CLOSE, OutgoingRequest, Targets, everyone};
 use crate::quic::wire::{BroadcastHeader, FrameError, Names, Op, PayloadKind};
 
-/// The bit for "all but one" in the flags of a frame: the socket in the head is left out. Without this bit, that socket is the only
-/// one selected.
+/// The frame flag for "all but one": the socket in the header is excluded. Without this flag, that socket is the only one selected.
 pub(super) const BROADCAST: u8 = 0x02;
 
 /// Why a message, command or request about clients was not sent. It had no effect on any server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EmitError {
-    /// The name of a room cannot be used. Nothing was sent.
+    /// A room name is invalid. Nothing was sent.
     #[error(transparent)]
     Id(#[from] IdError),
-    /// There are more rooms than a frame can name. Nothing was sent.
+    /// The selection has more rooms than a frame can hold. Nothing was sent.
     #[error("{got} rooms are named: the limit is {limit}")]
     TooManyRooms {
         /// The number of rooms.
         got: usize,
-        /// The limit, for the selected rooms and for the excepted rooms: 65,536.
+        /// The limit, which applies to the selected and to the excepted rooms: 65,536.
         limit: usize,
     },
-    /// The data cannot be encoded, or the name of the event is reserved, such as `disconnect`. Nothing was sent.
+    /// The data cannot be encoded, or the event name is reserved, such as `disconnect`. Nothing was sent.
     #[error("the event cannot be sent: {0}")]
     Data(String),
-    /// The message is larger than [`crate::node::config::LinkConfig::max_frame_bytes`], and there are other servers. Nothing was sent.
+    /// The message exceeds [`max_frame_bytes`](crate::config::LinkConfig::max_frame_bytes), and there are other servers. Nothing was
+    /// sent.
     #[error("the message is larger than a frame may be: the limit is {limit} bytes")]
     TooLarge {
         /// The limit, in bytes.
@@ -51,7 +52,7 @@ impl From<FrameError> for EmitError {
     }
 }
 
-/// One name of a room, or an array, slice or `Vec` of names. Names are copied only if necessary.
+/// A room name, or an array, slice or `Vec` of room names. Names are copied only if necessary.
 pub trait Rooms<'a> {
     /// The names.
     fn names(self) -> impl Iterator<Item = Cow<'a, str>>;
@@ -112,10 +113,10 @@ impl<'a, T: AsRef<str>> Rooms<'a> for &'a Vec<T> {
 /// * Requests: [`sockets`](Self::sockets), [`rooms`](Self::rooms) and [`count`](Self::count). They are cancel safe.
 ///
 /// If one of these fails, it had no effect on any server.
-#[must_use = "nothing happens before `emit` or what else is to be done with the selected clients"]
+#[must_use = "a selection does nothing until `emit` or another operation is called"]
 pub struct Selection<'a> {
     pub(super) inner: &'a Inner,
-    /// The client of this server that emits, which is left out.
+    /// The local client that emits, which is excluded.
     pub(super) sender: Option<ClientId>,
     /// The only selected client, and its server.
     pub(super) only: Option<(NodeId, ClientId)>,
@@ -126,7 +127,7 @@ pub struct Selection<'a> {
     volatile: bool,
     #[cfg(feature = "events")]
     parser: crate::quic::wire::events::SocketIoParser,
-    /// How long requests wait. `None` for the default.
+    /// The request timeout. `None` for the default.
     pub(super) timeout: Option<Duration>,
 }
 
@@ -156,7 +157,7 @@ impl<'a> Selection<'a> {
         selection
     }
 
-    /// Leaves out the clients in these rooms, even if they are in a selected room. Can be called several times.
+    /// Excludes the clients in these rooms, even if they are in a selected room. Can be called several times.
     pub fn except(mut self, rooms: impl Rooms<'a>) -> Self {
         rooms.names().for_each(|room| self.except.push(room));
         self
@@ -168,16 +169,16 @@ impl<'a> Selection<'a> {
         self
     }
 
-    /// Sends the message to another server only if that is possible at once. Otherwise the message is dropped. Clients on this
-    /// server always get it. Only [`emit`](Self::emit) and [`emit_event`](Self::emit_event) to rooms or to all clients can be volatile. Other
-    /// operations ignore this.
+    /// Drops the message for any server to which it cannot be sent immediately. Local clients always receive it. Only
+    /// [`emit`](Self::emit) and [`emit_event`](Self::emit_event) to rooms or to all clients can be volatile. Other operations ignore this
+    /// flag.
     pub fn volatile(mut self) -> Self {
         self.volatile = true;
         self
     }
 
-    /// Sends a message to the selected clients: first to those on this server, then into the queues of the other servers. Never waits.
-    /// The receipt names servers whose queue did not take the message.
+    /// Sends a message to the selected clients: it is delivered locally first, then queued for the other servers. Never waits. The
+    /// receipt lists the servers whose queue did not accept the message.
     pub fn emit(self, message: impl Into<Bytes>) -> Result<Receipt, EmitError> {
         self.check_names()?;
         self.send(&message.into())
@@ -195,14 +196,14 @@ impl<'a> Selection<'a> {
         self.emit_encoded(encoded.0, encoded.1)
     }
 
-    /// The same for an event that is encoded, and whose name is checked.
+    /// Like [`emit_event`](Self::emit_event), for an event that is already encoded and whose name has been checked.
     #[cfg(feature = "events")]
     pub(crate) fn emit_encoded(
         self,
         kind: crate::quic::wire::PayloadKind,
         (payload, attachments): crate::quic::wire::events::Payload,
     ) -> Result<Receipt, EmitError> {
-        // The number in `only` is that of a client of the native API, which gets no events.
+        // The id in `only` belongs to a client of the native API, which receives no Socket.IO events.
         if self.is_nobody() || self.only.is_some() {
             return Ok(Receipt::default());
         }
@@ -223,15 +224,16 @@ impl<'a> Selection<'a> {
             .1)
     }
 
-    /// The parser of the servers, for events. Default is the common one.
+    /// The Socket.IO parser that the servers use, for encoding events. Defaults to the common parser.
     #[cfg(feature = "events")]
     pub fn parser(mut self, parser: crate::quic::wire::events::SocketIoParser) -> Self {
         self.parser = parser;
         self
     }
 
-    /// As [`emit`](Self::emit), but waits first while many messages wait for other servers, so that a fast sender loses nothing.
-    /// Does not wait for servers without a link. Cancel safe: then nothing is sent.
+    /// Like [`emit`](Self::emit), with backpressure: first waits while the backlog for other servers is large, so that a fast sender
+    /// loses nothing. Does not wait for servers without a link. Cancel safe: a cancelled call sends nothing.
+    #[doc(alias = "backpressure")]
     pub async fn emit_wait(self, message: impl Into<Bytes>) -> Result<Receipt, EmitError> {
         self.check_names()?;
         let message = message.into();
@@ -240,7 +242,7 @@ impl<'a> Selection<'a> {
         self.send(&message)
     }
 
-    /// Checks the names of the rooms against the limit of the native API.
+    /// Checks the room names against the length limit of the native API.
     #[inline]
     pub(super) fn check_names(&self) -> Result<(), EmitError> {
         let router = self.inner.router();
@@ -281,9 +283,9 @@ impl<'a> Selection<'a> {
         Ok(self.inner.router().emit(ns, &rooms, header, message))
     }
 
-    /// Makes the selected clients join rooms, also Socket.IO sockets. Never waits for other servers. Clients on this server are in
-    /// the rooms when this returns. Other servers execute the command in order with all messages from this server, so later messages
-    /// from this server to the rooms reach the clients. Messages from a third server reach them as soon as it knows of the join.
+    /// Makes the selected clients, including Socket.IO sockets, join rooms. Never waits for other servers. Local clients are in the rooms
+    /// when this returns. Other servers execute the command in order with all messages from this server, so its later messages to the
+    /// rooms reach the clients. Messages from a third server reach them as soon as that server learns of the join.
     ///
     /// ```no_run
     /// # fn doc(chat: &roomcast::Namespace) -> Result<(), roomcast::EmitError> {
@@ -297,19 +299,19 @@ impl<'a> Selection<'a> {
         self.command_rooms(Op::Join, rooms, &Bytes::new())
     }
 
-    /// Makes the selected clients leave rooms, in the same way as [`join`](Self::join). Later requests from this server find them
-    /// outside of the rooms.
+    /// Makes the selected clients leave rooms, with the same ordering as [`join`](Self::join). Later requests from this server no longer
+    /// find them in the rooms.
     pub fn leave(self, rooms: impl Rooms<'a>) -> Result<Receipt, EmitError> {
         self.command_rooms(Op::Leave, rooms, &Bytes::new())
     }
 
-    /// Disconnects the selected clients, also Socket.IO sockets. They first get what this server has sent to them before. See
-    /// [`Client`](super::Client) for the effect on its handle.
+    /// Disconnects the selected clients, including Socket.IO sockets. They first receive this server's earlier messages. See
+    /// [`Client`](super::Client) for the effect on a client's handle.
     pub fn disconnect(self) -> Result<Receipt, EmitError> {
         self.disconnect_with(false)
     }
 
-    /// As [`disconnect`](Self::disconnect), from all namespaces if `close` is set.
+    /// Like [`disconnect`](Self::disconnect), but from all namespaces if `close` is set.
     pub(crate) fn disconnect_with(self, close: bool) -> Result<Receipt, EmitError> {
         self.command(Op::Disconnect, if close { &[CLOSE] } else { &[] }, &Bytes::new())
     }
@@ -337,7 +339,7 @@ impl<'a> Selection<'a> {
         Ok(engine.rpc.command(ask, message))
     }
 
-    /// The only selected client, or the sender, which is left out.
+    /// The header's socket field: the only selected client, or the excluded sender.
     pub(super) fn socket(&self) -> Option<String> {
         let only = self.only.as_ref().map(|(_, client)| *client);
         only.or(self.sender).map(|client| client.to_string())

@@ -1,4 +1,5 @@
-//! Answers requests and executes commands for the clients of the native API, from this server and from others.
+//! Serves requests and commands for clients of the native API, from this server and from others. A panic in a sink never reaches the
+//! calling task.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -26,7 +27,7 @@ impl<'a> Filter<'a> {
         let (mut sender, mut only) = (None, None);
         match to.socket {
             None => {}
-            // The socket is the sender, which is left out. On other servers its number belongs to another client.
+            // The socket is the sender, which is excluded. On other servers its id belongs to a different client.
             Some(name) if to.flags & BROADCAST != 0 => {
                 sender = if from == own { name.parse().ok().map(ClientId) } else { None };
             }
@@ -38,13 +39,13 @@ impl<'a> Filter<'a> {
 }
 
 impl Inner {
-    /// Serves a request or a command. Runs on the task that reads the link, or that called this API.
+    /// Serves a request or command. Runs on the link's reader task, or on the task that called this API.
     pub(super) fn serve(&self, request: &Request<'_, '_>, reply: &Reply) {
         let header = request.header;
         let Some(filter) = Filter::of(request, &self.router().id) else { return };
         match header.op {
             Op::Deliver => self.deliver_with_ack(&filter, request, reply),
-            // Does not fail: the length of the names was checked when the frame was read or made.
+            // Cannot fail: the name lengths were checked when the frame was decoded or built.
             Op::Join => self.each(&filter, |client| {
                 header.names.iter().for_each(|room| drop(self.join(client, room, request.since_us)));
             }),
@@ -96,7 +97,7 @@ impl Inner {
         self.each(filter, |client| clients.push(Arc::clone(client)));
         let waiting = clients.iter().map(|client| client.id).collect();
         let limit = self.router().max_message_bytes;
-        // Before the sinks are called, so that a slow sink does not extend the time for acknowledgements.
+        // Start the timeout before calling the sinks, so that a slow sink does not extend it.
         let active = Arc::clone(&self.router().clock.active);
         reply.spawn(collect(acks, waiting, request.header.timeout(), active, limit, reply.clone()));
         for client in &clients {
@@ -109,7 +110,7 @@ impl Inner {
         self.user_code(client, || client.sink.deliver(message.clone()));
     }
 
-    /// Calls a sink. Its panic must not end the task, which may be that of a link.
+    /// Calls a sink and catches its panic, because the current task may be a link's reader.
     fn user_code(&self, client: &Entry, call: impl FnOnce()) {
         if catch_unwind(AssertUnwindSafe(call)).is_err() {
             count(&self.router().counters.client_drops, 1);

@@ -1,6 +1,6 @@
-//! Events that servers send to each other. An event goes to all other servers of the cluster, or to some of them.
+//! Server-to-server events, sent to all other servers of the cluster or to a subset.
 //!
-//! Data and acknowledgements are JSON, so servers of two versions understand each other as far as their types do.
+//! Payloads and acknowledgements are JSON, so servers of different versions interoperate as long as their types are compatible.
 
 use std::time::Duration;
 
@@ -22,11 +22,11 @@ use crate::quic::wire::{Op, PayloadKind};
 pub struct ServerEvent<T> {
     /// The server that emitted it.
     pub from: NodeId,
-    /// The data of the event.
+    /// The event payload.
     pub data: T,
 }
 
-/// The other servers, or [some of them](Self::only), to emit an event to.
+/// The recipients of a server event: all other servers, or [a subset](Self::only).
 #[must_use = "nothing is sent before `emit` or `emit_with_ack`"]
 #[derive(Clone)]
 pub struct Servers<'a> {
@@ -35,16 +35,16 @@ pub struct Servers<'a> {
 }
 
 impl<'a> Servers<'a> {
-    /// Selects only these servers. This server is ignored if it is named. A server that is no member of the cluster is missing from
-    /// the acknowledgements as [`Left`](crate::MissingReason::Left), or dropped in the receipt as
-    /// [`PeerGone`](crate::DropReason::PeerGone).
+    /// Restricts the recipients to these servers. The local server is ignored if it is listed. A server that is not a cluster member is
+    /// reported as [`Left`](crate::MissingReason::Left) in the acknowledgements, or as [`PeerGone`](crate::DropReason::PeerGone) in the
+    /// receipt.
     pub fn only(self, servers: &'a [NodeId]) -> Self {
         Self { targets: Targets::Servers(servers), ..self }
     }
 
-    /// Emits an event without acknowledgements. Never waits. The receipt names servers whose queue did not take it.
+    /// Emits an event without acknowledgements. Never waits. The receipt lists the servers whose queue did not accept it.
     ///
-    /// A server gets the events and messages of another server once, and in the order in which they were sent.
+    /// A server receives the events and messages of another server once, in the order in which they were sent.
     pub fn emit<T: Serialize + ?Sized>(self, name: &str, data: &T) -> Result<Receipt, EmitError> {
         let payload = self.payload(name, data)?;
         let (engine, event) = (self.inner.engine(), self.event(name));
@@ -52,8 +52,8 @@ impl<'a> Servers<'a> {
         Ok(engine.rpc.command(event, &payload))
     }
 
-    /// Emits an event with `count` arguments, also to this server. `json` is `null` for none, one argument as it is, and several as a list, which is how
-    /// handlers in Rust take them.
+    /// Emits an event with `count` arguments, also to this server. `json` has the form that Rust handlers expect: `null` for no argument,
+    /// the bare value for one, and an array for several.
     #[cfg(all(feature = "events", feature = "status"))]
     pub(crate) fn emit_args(self, name: &str, count: usize, json: &Bytes) -> Result<Receipt, EmitError> {
         self.inner.engine().rpc.check_event(name)?;
@@ -66,12 +66,11 @@ impl<'a> Servers<'a> {
         Ok(self.inner.engine().rpc.command(event, json))
     }
 
-    /// Emits an event, and collects the acknowledgements for at most `timeout`. Does not wait for servers that have left or are dead.
-    /// Servers without a handler send no acknowledgement. A server is missing as [`Failed`](crate::MissingReason::Failed) if its
-    /// handler panics, if the data does not fit the handler, or if the acknowledgement cannot be read as an `R`. The log has the
-    /// details.
+    /// Emits an event and collects acknowledgements for at most `timeout`. Does not wait for servers that have left or are dead. Servers
+    /// without a handler send no acknowledgement. A server is reported as [`Failed`](crate::MissingReason::Failed) if its handler panics,
+    /// if the data does not match the handler's type, or if the acknowledgement cannot be deserialized as an `R`. The details are logged.
     ///
-    /// Dropping the future ends the wait. Handlers that already run are not cancelled.
+    /// Dropping the future stops waiting. Handlers that are already running are not cancelled.
     pub async fn emit_with_ack<R: DeserializeOwned>(
         self,
         name: &str,
@@ -105,16 +104,15 @@ impl<'a> Servers<'a> {
 }
 
 impl Namespace {
-    /// Registers a handler for the events with this name that other servers emit in this namespace. Its result is the
-    /// acknowledgement, also if it is `()`. The handler is registered until the guard is dropped, or for ever after
-    /// [`ServerEventHandler::detach`].
+    /// Registers a handler for the named event, as emitted by other servers in this namespace. Its return value is the acknowledgement,
+    /// even if it is `()`. The handler stays registered until the guard is dropped, or permanently after [`ServerEventHandler::detach`].
     ///
-    /// As in socketioxide, the handler is cloned for each event, so an async closure can own values. If a name has several
-    /// handlers, all run, and the first one sends the acknowledgement. If the data does not fit `T`, the handler does not run, and
+    /// As in socketioxide, the handler is cloned for each event, so an async closure can own values. If a name has several handlers, all
+    /// of them run, and the first one sends the acknowledgement. If the data cannot be deserialized as a `T`, the handler is skipped and
     /// a warning is logged.
     ///
-    /// Handlers start in the order of the events. Until a handler waits for the first time, it runs on the task that reads the
-    /// link, so it must not block. A panic is logged.
+    /// Handlers start in event order. Until it first yields, a handler runs on the link's reader task, so it must not block. A panic is
+    /// logged.
     ///
     /// ```no_run
     /// # async fn example(node: roomcast::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -134,14 +132,14 @@ impl Namespace {
     ///     println!("{server}: {load}");
     /// }
     /// for missing in &loads.missing {
-    ///     println!("no answer of {missing}");
+    ///     println!("no response from {missing}");
     /// }
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
-    /// [`IdError::Event`] if the name is longer than [`crate::node::config::LinkConfig::max_room_bytes`].
+    /// [`IdError::Event`] if the name is longer than [`LinkConfig::max_room_bytes`](crate::config::LinkConfig::max_room_bytes).
     pub fn on_server_event<T, R, F, Fut>(&self, name: &str, handler: F) -> Result<ServerEventHandler, IdError>
     where
         T: DeserializeOwned + 'static,
@@ -151,13 +149,14 @@ impl Namespace {
     {
         self.inner.engine().rpc.on_event(self.inner.ns(), name, move |from, data| {
             let event = serde_json::from_slice(data).map(|data| ServerEvent { from: from.clone(), data });
-            let handling =
-                event.map(handler.clone()).map_err(|error| format!("the data does not fit: {error}"));
+            let handling = event
+                .map(handler.clone())
+                .map_err(|error| format!("the data does not match the handler's type: {error}"));
             Box::pin(async move { serde_json::to_vec(&handling?.await).map_err(|error| error.to_string()) })
         })
     }
 
-    /// The other servers, to emit events that are for servers and not for clients.
+    /// Selects the other servers, to emit server-to-server events.
     pub fn servers(&self) -> Servers<'_> {
         Servers { inner: &self.inner, targets: Targets::All }
     }

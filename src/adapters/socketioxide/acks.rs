@@ -1,4 +1,5 @@
-//! Acknowledgements of sockets on all servers.
+//! Merges the acknowledgements of local and remote sockets into one stream. A stall of this process does not turn received
+//! acknowledgements into timeouts.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -20,21 +21,21 @@ use crate::engine::{Reply, ResponseStream};
 use crate::quic::wire::acks::{NoAck, decode_ack, encode_ack};
 use crate::quic::wire::{EndStatus, FrameError, Op, PayloadKind};
 
-/// How long acknowledgements that arrived during a pause of this process are read before a timeout counts.
+/// After a stall of this process, the time for reading the acknowledgements that arrived meanwhile, before timeouts apply.
 const READING_TIME: Duration = Duration::from_millis(200);
 
-/// The acknowledgements of a broadcast, from the sockets of all servers, as they come.
+/// The acknowledgements of a broadcast from the sockets of all servers, in arrival order.
 ///
-/// It ends when each socket on this server has acknowledged or timed out, and each other server has answered, has left or timed
-/// out. A socket acknowledges at most once. The log names servers whose answers are missing. Dropping the stream ends the wait, and
-/// tells the other servers to stop collecting.
-#[must_use = "acknowledgements come only while it is polled"]
+/// The stream ends when every local socket has acknowledged or timed out, and every other server has responded, left or timed out. A
+/// socket acknowledges at most once. Servers whose responses are missing are logged. Dropping the stream cancels the request on the other
+/// servers.
+#[must_use = "streams do nothing unless polled"]
 pub struct AckStream<E: SocketEmitter> {
-    /// The acknowledgements of sockets on this server. `None` when they have ended.
+    /// The acknowledgements of local sockets. `None` when they have ended.
     here: Option<AfterPause<E::AckStream>>,
     /// The acknowledgements from other servers. `None` when they have ended.
     asked: Option<ResponseStream>,
-    /// The format of the parser of this server.
+    /// The payload format of this server's parser.
     kind: PayloadKind,
     ctr: RoomcastAdapterCtr,
     ns: NamespaceId,
@@ -88,12 +89,12 @@ impl<E: SocketEmitter> FusedStream for AckStream<E> {
     }
 }
 
-/// The acknowledgements of sockets on this server. The timeouts of socketioxide go on while this process is paused, so after a
-/// pause, acknowledgements that have arrived are read before a timeout counts.
+/// The acknowledgements of local sockets. socketioxide's timeouts keep running while this process is stalled, so after a stall,
+/// acknowledgements that have already arrived are read before timeouts apply.
 pub(super) struct AfterPause<S> {
     acks: Pin<Box<S>>,
     active: Arc<ActiveClock>,
-    /// Runs for [`READING_TIME`] after a pause. Until it ends, no acknowledgement or timeout is returned.
+    /// Runs for [`READING_TIME`] after a stall. Until it expires, no acknowledgement or timeout is returned.
     reading: Option<Pin<Box<Sleep>>>,
 }
 
@@ -118,7 +119,7 @@ impl<S: Stream> Stream for AfterPause<S> {
     }
 }
 
-/// Sends each acknowledgement as it comes, until all have come.
+/// Streams each acknowledgement to the requester as it arrives.
 pub(super) async fn answer_all<A: Serialize>(acks: impl Stream<Item = AckStreamItem<A>>, reply: Reply) {
     let mut acks = pin!(acks);
     while let Some((socket, ack)) = poll_fn(|cx| acks.as_mut().poll_next(cx)).await {
@@ -129,7 +130,7 @@ pub(super) async fn answer_all<A: Serialize>(acks: impl Stream<Item = AckStreamI
     }
 }
 
-/// Reads an acknowledgement from another server.
+/// Decodes an acknowledgement from another server.
 pub(super) fn read<A: DeserializeOwned>(
     body: &[u8],
     kind: PayloadKind,
@@ -138,7 +139,7 @@ pub(super) fn read<A: DeserializeOwned>(
     let is_bytes = kind == PayloadKind::SocketIoBytes;
     let ack = match ack {
         Ok(value) if matches!(value, Value::Bytes(_)) != is_bytes => {
-            return Err(FrameError::Payload("an acknowledgement of another Socket.IO parser"));
+            return Err(FrameError::Payload("an acknowledgement encoded by another Socket.IO parser"));
         }
         Ok(value) => Ok(value),
         Err(reason) => Err(error(&reason)?),
@@ -146,16 +147,16 @@ pub(super) fn read<A: DeserializeOwned>(
     Ok((socket, ack))
 }
 
-/// Converts an error of socketioxide. The names of its variants in JSON stay the same if their order changes.
+/// Converts a socketioxide error to its wire form. It goes through JSON, where variant names stay the same if their order changes.
 fn reason<A: Serialize>(error: &A) -> NoAck {
     let reason = serde_json::to_value(error).and_then(serde_json::from_value);
     reason.unwrap_or_else(|_| NoAck::Decode("an unknown error".into()))
 }
 
-/// The error of socketioxide for a reason.
+/// Converts a wire reason to a socketioxide error.
 fn error<A: DeserializeOwned>(reason: &NoAck) -> Result<A, FrameError> {
     let error = serde_json::to_value(reason).and_then(serde_json::from_value);
-    error.map_err(|_| FrameError::Payload("an unknown reason for no acknowledgement"))
+    error.map_err(|_| FrameError::Payload("unknown acknowledgement error"))
 }
 
 #[cfg(test)]
@@ -182,7 +183,7 @@ mod tests {
         ];
         for (theirs, ours) in errors {
             assert_eq!(reason(&theirs), ours);
-            // The first release has the bytes of socketioxide.
+            // The first release put socketioxide's own encoding on the wire.
             let released = encode_body(&(Sid::ZERO, Err::<Value, _>(&theirs))).unwrap();
             assert_eq!(encode_ack((Sid::ZERO, Err(reason(&theirs)))).unwrap(), released, "{ours:?}");
             let back = error::<AckError>(&ours).unwrap();

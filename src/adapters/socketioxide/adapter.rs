@@ -1,4 +1,5 @@
-//! The adapter of a namespace, whose methods socketioxide calls.
+//! Implements socketioxide's `CoreAdapter` for one namespace. socketioxide removes a disconnected socket from its rooms without naming
+//! it, so a background task reconciles the two membership tables.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -32,12 +33,11 @@ use crate::engine::{AdapterHandle, servers};
 use crate::node::error::StartError;
 use crate::quic::wire::{Op, PayloadKind, SocketRecord};
 
-/// How long after the end of a socket its rooms are removed.
+/// The delay between a socket's disconnection and the removal of its rooms.
 const RECONCILE_PAUSE: Duration = Duration::from_millis(50);
-/// How much longer that takes for each socket that is in a room. Checking a socket takes about 0.3 us, so the checks use at most 2 % of a
-/// core.
+/// The additional delay per socket that is in a room. Checking a socket takes about 0.3 us, so reconciliation uses at most 2 % of a core.
 const RECONCILE_PAUSE_PER_SOCKET: Duration = Duration::from_micros(20);
-/// How many sockets are checked before other tasks may run.
+/// The number of sockets to check before yielding to other tasks.
 const SOCKETS_PER_TURN: usize = 64;
 
 /// Selects all sockets of the namespace.
@@ -48,14 +48,14 @@ pub(super) fn everyone() -> BroadcastOptions {
 }
 
 thread_local! {
-    /// Set while [`adapter_behind`] runs. Then `get_local` stores its adapter here.
+    /// Set while [`adapter_behind`] runs, so that `get_local` stores its adapter here.
     static ASKED: Cell<Option<Weak<dyn Any + Send + Sync>>> = const { Cell::new(None) };
 }
 
 /// Returns the adapter whose `get_local` is called by `call`.
 ///
-/// socketioxide does not return the adapter of a socket, but the room methods of the socket call `get_local` of its adapter. A map from
-/// paths to adapters would fail while two adapters have the same path.
+/// socketioxide does not expose a socket's adapter, but the socket's room methods call `get_local` on it. A map from paths to adapters
+/// would fail while two adapters have the same path.
 pub(super) fn adapter_behind(call: impl FnOnce()) -> Option<Arc<super::Adapter>> {
     ASKED.set(Some(Weak::<()>::new()));
     call();
@@ -73,7 +73,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let handle = AdapterHandle::new(&self.ctr.engine, &self.ns)?;
         let _ = self.me.set(Arc::downgrade(self));
         handle.has_server(self.server.as_str(), true);
-        // Even without clients, because socketioxide does not say when the first one connects.
+        // Set even without clients, because socketioxide does not report when the first one connects.
         handle.has_clients(true);
         handle.begin(self.me());
         self.members.lock().handle = Some(handle);
@@ -93,16 +93,16 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         session.joined(&names);
     }
 
-    /// A join without replay's part.
+    /// Joins rooms without updating the replay session.
     pub(super) fn add_to_rooms(&self, sid: Sid, rooms: Vec<Room>, since_us: Option<u64>) {
         let mut members = self.members.lock();
-        // `local` comes first, because a program that gets the event of the join may count the clients in the room at once.
+        // Update `local` first, because a listener of the join event may count the room's clients immediately.
         self.local.add_all(sid, rooms.clone());
         members.join(sid, &rooms, since_us);
     }
 
     pub(super) fn leave(&self, sid: Sid, rooms: Vec<Room>) {
-        // First, because the page's cursor must not pass messages of a room that it still counts as its own.
+        // This comes first, because the client's cursor must not advance past messages of a room that it still considers joined.
         self.session(sid).inspect(|session| _ = session.leave(&room_names(&rooms)));
         let mut members = self.members.lock();
         self.local.del(sid, rooms.clone());
@@ -116,8 +116,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         members.keep(sid, |_| false);
     }
 
-    /// Makes the selected sockets of this server join rooms. Sockets that have gone are skipped, because socketioxide would keep
-    /// their rooms for ever.
+    /// Makes the selected local sockets join rooms. Disconnected sockets are skipped, because socketioxide would keep their rooms
+    /// forever.
     pub(super) fn join_selected(&self, opts: BroadcastOptions, rooms: &[Room], since_us: Option<u64>) {
         let is_here = |sid: Sid| self.is_here(sid) && !self.is_going(sid);
         for sid in self.local.sockets(opts).into_iter().filter(|sid| is_here(*sid)) {
@@ -132,8 +132,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         !self.local.fetch_sockets(BroadcastOptions::new(sid)).is_empty()
     }
 
-    /// The selected sockets of this server that are connected. The lists of socketioxide also have sockets whose disconnect handler
-    /// still runs.
+    /// The selected local sockets that are connected. socketioxide's own lists also include sockets whose disconnect handler is still
+    /// running.
     pub(super) fn connected(&self, opts: BroadcastOptions) -> Vec<RemoteSocketData> {
         let mut sockets = self.local.fetch_sockets(opts);
         sockets.retain(|socket| !self.is_going(socket.id));
@@ -142,13 +142,13 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
 
     pub(super) fn is_going(&self, sid: Sid) -> bool {
         let known = self.members.lock().known.get(&sid).cloned();
-        // Dropping the last reference to a socket runs code of the user, so the lock is released before.
+        // Dropping the last reference to a socket runs user code, so the lock is released first.
         let socket =
             known.filter(|(_, was_connected)| *was_connected).and_then(|(socket, _)| socket.upgrade());
         socket.is_some_and(|socket| !socket.is_connected())
     }
 
-    /// Makes the selected sockets of this server leave rooms, except for rooms that they have joined since `late_us`.
+    /// Makes the selected local sockets leave rooms, except for rooms that they joined after `late_us`.
     pub(super) fn leave_selected(&self, opts: BroadcastOptions, rooms: &[Room], late_us: Option<u64>) {
         let since_us = late_us.unwrap_or(u64::MAX);
         for sid in self.local.sockets(opts) {
@@ -160,7 +160,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         }
     }
 
-    /// The runtime of the caller. Threads without one get the runtime in which the namespace was opened.
+    /// The caller's runtime or, on a thread without one, the runtime in which the namespace was opened.
     pub(super) fn runtime(&self) -> Option<Handle> {
         Handle::try_current().ok().or_else(|| self.runtime.clone())
     }
@@ -177,7 +177,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         }
     }
 
-    /// Called before a socket leaves its rooms because it disconnects. socketioxide does not say which socket it is.
+    /// Called before a disconnecting socket leaves its rooms. socketioxide does not report which socket it is.
     fn reconcile_soon(&self) {
         let Some(runtime) = self.runtime() else { return };
         if self.going.fetch_add(1, Ordering::AcqRel) > 0 {
@@ -191,7 +191,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
                 tokio::time::sleep(pause).await;
                 let Some(adapter) = adapter.upgrade() else { return };
                 adapter.reconcile().await;
-                // A socket that disconnected in the pause may leave its rooms only now.
+                // A socket that disconnected during the pause may only now be leaving its rooms.
                 match adapter.going.compare_exchange(seen, 0, Ordering::AcqRel, Ordering::Acquire) {
                     Ok(_) => return,
                     Err(going) => seen = going,
@@ -200,7 +200,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         });
     }
 
-    /// Removes the rooms that sockets have left without a call of this adapter.
+    /// Removes the memberships that socketioxide has ended without calling this adapter.
     pub(super) async fn reconcile(&self) {
         let sockets: Vec<Sid> = self.members.lock().sockets.keys().copied().collect();
         for sockets in sockets.chunks(SOCKETS_PER_TURN) {
@@ -273,9 +273,9 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
     fn init(self: Arc<Self>, on_success: impl FnOnce() + Send + 'static) -> Self::InitRes {
         let result = self.open();
         match &result {
-            // Called at once, because until then socketioxide makes a dynamic namespace again for every client.
+            // Called immediately, because until then socketioxide recreates a dynamic namespace for every client.
             Ok(()) => on_success(),
-            // Clients choose the paths of dynamic namespaces, so this is no error of the server.
+            // Clients choose the paths of dynamic namespaces, so this is not a server error.
             Err(error) if self.ctr.warnings.rejected.is_due() => {
                 tracing::warn!(node = %self.ctr.engine.router.id, %error, "rejected a namespace");
             }
@@ -291,7 +291,7 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
         }))
     }
 
-    /// Takes the namespace out of the cluster. It must not wait, because socketioxide polls it only once.
+    /// Removes the namespace from the cluster. Must not wait, because socketioxide polls it only once.
     async fn close(&self) -> Result<(), Self::Error> {
         self.close_now();
         // Disconnect handlers of the last clients are about to run.
@@ -311,8 +311,8 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
 
     /// Sends an event to the selected sockets on all servers, and collects their acknowledgements.
     ///
-    /// Each socket has `timeout` (or the `ack_timeout` of its server) to acknowledge, measured on its server. This server waits
-    /// half a second longer for the others. Each of them sends up to 256 acknowledgements ahead, and further ones as the stream is
+    /// Each socket has `timeout` (or its server's `ack_timeout`) to acknowledge, measured on its server. This server waits half a second
+    /// longer for the other servers. Flow control lets each of them send up to 256 acknowledgements ahead, and more as the stream is
     /// read.
     async fn broadcast_with_ack(
         &self,
@@ -323,8 +323,8 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
         self.emit_with_ack(packet, &opts, timeout)
     }
 
-    /// Makes the selected sockets join rooms: those on this server at once, others in order with messages from this server. So
-    /// later broadcasts of this server to these rooms reach them.
+    /// Makes the selected sockets join rooms: local sockets immediately, remote ones in order with this server's messages. So this
+    /// server's later broadcasts to these rooms reach them.
     async fn add_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), Self::Error> {
         let rooms: Vec<Room> = rooms.into_room_iter().collect();
         let command = self.prepare(Op::Join, &opts, &rooms)?;
@@ -340,7 +340,7 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
         Ok(())
     }
 
-    /// Disconnects the selected sockets: those on this server at once, others after earlier messages from this server.
+    /// Disconnects the selected sockets: local sockets immediately, remote ones after this server's earlier messages.
     async fn disconnect_socket(&self, opts: BroadcastOptions) -> Result<(), BroadcastError> {
         let command = self.prepare(Op::Disconnect, &opts, &[]).map_err(AdapterError::from)?;
         let errors = self.command(command, &opts, |here| self.disconnect_selected(here)).unwrap_or_default();
@@ -356,7 +356,7 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
     async fn fetch_sockets(&self, opts: BroadcastOptions) -> Result<Vec<RemoteSocketData>, Self::Error> {
         let mut sockets = self.here(&opts).map(|here| self.connected(here)).unwrap_or_default();
         self.ask_for_lists(Op::Sockets, &opts, |record: SocketRecord| {
-            // Only clients of the native API have no Socket.IO server, and those are not asked for.
+            // Only clients of the native API have no Socket.IO server, and the request does not select them.
             let (id, server) = (record.id.parse(), record.server.as_deref().map(str::parse));
             if let (Ok(id), Some(Ok(server_id))) = (id, server) {
                 sockets.push(RemoteSocketData { id, server_id, ns: self.local.path().clone() });
@@ -366,8 +366,8 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
         Ok(sockets)
     }
 
-    /// socketioxide calls this before its own methods read or change rooms. The file name of the caller says why: sockets that
-    /// disconnect (`ns.rs`) and lists of local sockets (`operators.rs`). Any other caller may join or leave rooms.
+    /// socketioxide calls this before its own methods read or change rooms. The caller's file name identifies the reason: a disconnecting
+    /// socket (`ns.rs`) or a list of local sockets (`operators.rs`). Any other caller may join or leave rooms.
     #[track_caller]
     fn get_local(&self) -> &CoreLocalAdapter<E> {
         if ASKED.take().is_some() {

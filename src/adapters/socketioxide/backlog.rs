@@ -1,4 +1,5 @@
-//! Charges the messages for sockets to their [`Backlog`]s.
+//! Charges outgoing messages to the sockets' [`Backlog`]s. A message is charged before it is queued, and refunded if the socket's buffer
+//! is full.
 
 use std::sync::{Arc, Weak};
 
@@ -34,7 +35,7 @@ impl SocketBacklogs {
         self.0.write().insert(sid, Recipient { backlog: Arc::downgrade(backlog), socket });
     }
 
-    /// Forgets the sockets that have gone.
+    /// Removes the entries of dropped sockets.
     pub(super) fn clean_up(&self) {
         self.0.write().retain(|_, recipient| recipient.socket.strong_count() > 0);
     }
@@ -47,7 +48,7 @@ impl SocketBacklogs {
 }
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
-    /// Queues a packet for the selected sockets of this server, within the limit for all backlogs.
+    /// Queues a packet for the selected local sockets, and enforces the limit on the total backlog.
     pub(super) fn enqueue(&self, packet: Packet, opts: BroadcastOptions) -> Result<(), Vec<SocketError>> {
         let Some(charge) = self.charge(&packet, &opts) else { return self.local.broadcast(packet, opts) };
         let queued = self.local.broadcast(packet, opts);
@@ -75,9 +76,9 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         queued
     }
 
-    /// Comes before the packet is queued, because a transport may write it at once.
+    /// Must be called before the packet is queued, because a transport may write it immediately.
     fn charge(&self, packet: &Packet, opts: &BroadcastOptions) -> Option<Charge> {
-        // A client has at most one volatile message waiting.
+        // A client has at most one volatile message queued.
         if opts.has_flag(BroadcastFlags::Volatile) || self.backlogs.0.read().is_empty() {
             return None;
         }
@@ -89,10 +90,10 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         Some(Charge { lease, recipients })
     }
 
-    /// socketioxide does not say whose queue was full, so this looks.
+    /// socketioxide does not report which socket's queue was full, so this probes each recipient.
     fn refund_full(&self, Charge { lease, recipients }: &Charge) {
         for sid in recipients {
-            // Without the lock, because dropping the last reference to a socket runs code of the user.
+            // The lock is not held, because dropping the last reference to a socket runs user code.
             let Some(Recipient { backlog, socket }) = self.backlogs.0.read().get(sid).cloned() else {
                 continue;
             };

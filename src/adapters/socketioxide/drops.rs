@@ -1,7 +1,7 @@
-//! Messages that clients missed because their buffers were full.
+//! Counts messages that were dropped because a client's buffer was full.
 //!
-//! The buffer of a client that has vanished fills up, too, until its connection times out. Such a client misses nothing. So a drop counts
-//! only when the client reads again.
+//! The buffer of a vanished client also fills up, until its connection times out. Such a client misses nothing, so a drop counts only
+//! once the client resumes reading.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -19,16 +19,15 @@ use crate::base::tasks;
 const CHECK_PAUSE: Duration = Duration::from_millis(100);
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
-    /// Notes that some of the selected sockets did not get a message. socketioxide does not say which sockets, so those
-    /// with full buffers are taken. A socket that has disconnected misses nothing, so other errors do not count.
+    /// Records that some of the selected sockets did not receive a message. socketioxide does not report which ones, so the drops are
+    /// attributed to sockets with full buffers. A disconnected socket misses nothing, so other errors do not count.
     pub(super) fn dropped(&self, opts: BroadcastOptions, errors: &[SocketError]) {
         let drops = errors.iter().filter(|error| matches!(error, SocketError::InternalChannelFull)).count();
         if drops == 0 {
             return;
         }
-        // The sockets that were full before come first, because the message itself may have taken the last place in the buffer of another
-        // one.
-        // Sockets with replay come last, because they get kept messages later.
+        // Sockets that were already full come first, because this message may have taken the last buffer slot of another socket. Sockets
+        // with a replay session come last, because they receive the message later from the replay log.
         let mut selected = self.local.sockets(opts);
         {
             let members = self.members.lock();
@@ -38,7 +37,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let Some(runtime) = self.runtime().filter(|_| !full.is_empty()) else {
             return self.ctr.count_drops(&self.ns, drops);
         };
-        // The other sockets have room in their buffers again. So they read, and have missed the message.
+        // The remaining drops belong to sockets whose buffers have space again: they are reading, and have missed the message.
         self.ctr.count_drops(&self.ns, drops - full.len());
         let mut members = self.members.lock();
         let is_first = members.full.is_empty();
@@ -62,8 +61,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         full.map(|(sid, _)| sid).take(most).collect()
     }
 
-    /// Counts the drops of sockets that read again, tells their pages, and forgets the drops of sockets that have gone. Returns whether there
-    /// are no others.
+    /// Counts the drops of sockets that have resumed reading and reports them to their replay sessions. Discards the drops of
+    /// disconnected sockets. Returns whether no full sockets remain.
     fn count_missed(&self) -> bool {
         let full = self.members.lock().full.keys().copied().collect();
         let decided = self.connections(full).into_iter().filter(|(_, socket)| !is_full(socket));
@@ -78,8 +77,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         is_over
     }
 
-    /// The connections of sockets, as far as they are known. No lock is held when they are used, because dropping the last reference to a
-    /// socket runs code of the user.
+    /// The connections of the known sockets among `sids`. They are used with no lock held, because dropping the last reference to a
+    /// socket runs user code.
     fn connections(&self, sids: Vec<Sid>) -> Vec<(Sid, Weak<dyn Connection>)> {
         let members = self.members.lock();
         let known = |sid: Sid| Some((sid, Weak::clone(&members.known.get(&sid)?.0)));

@@ -1,4 +1,4 @@
-//! Reads data from other servers as the adapter does, for `crate::fuzz`.
+//! Decodes data from other servers the way the adapter does, for `crate::fuzz`.
 
 use bytes::Bytes;
 use socketioxide::AckError;
@@ -11,7 +11,7 @@ use crate::quic::wire::{BroadcastHeader, PayloadKind};
 
 const PARSERS: [PayloadKind; 2] = [PayloadKind::SocketIoText, PayloadKind::SocketIoBytes];
 
-/// Reads the selection and the value of a broadcast or a request.
+/// Decodes the selection and payload of a broadcast or request.
 pub(crate) fn delivery(header: &BroadcastHeader<'_>, payload: &Bytes) {
     let _ = selected(header);
     for kind in PARSERS {
@@ -26,7 +26,7 @@ pub(crate) fn delivery(header: &BroadcastHeader<'_>, payload: &Bytes) {
     }
 }
 
-/// Reads the acknowledgement of a socket. Returns whether it is valid.
+/// Decodes a socket's acknowledgement. Returns whether it is valid.
 pub(crate) fn acknowledgement(body: &Bytes) -> bool {
     PARSERS.into_iter().any(|kind| read::<AckError>(body, kind).is_ok())
 }

@@ -1,16 +1,17 @@
-//! Handlers that keep the order of events.
+//! A wrapper that starts async handlers in event order.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::task::{Context, Poll, Waker};
 
-/// Makes an asynchronous handler keep the order of the events of a client. The handler runs at once until it waits for the first
-/// time, and only then the next event is read. The [first page](crate) has an example.
+/// Makes an async handler preserve the order of a client's events. The handler runs synchronously until it first yields, and only then is
+/// the next event read. The [crate documentation](crate) has an example.
 ///
-/// socketioxide runs asynchronous handlers as tasks, and one task can overtake another. An emit to rooms does not wait, so emits
-/// stay in order if the handler does not wait for something else before.
+/// socketioxide runs async handlers as separate tasks, which can overtake each other. An emit to rooms does not yield, so emits stay in
+/// order unless the handler awaits something else first.
 ///
-/// Until it waits for the first time, the handler must not set other handlers (`socket.on`, `on_fallback`): socketioxide has locked
-/// them, and both would wait for ever. Set them in the middleware.
+/// Before it first yields, the handler must not register other handlers (`socket.on`, `on_fallback`): socketioxide holds their lock, so
+/// this would deadlock. Register them in the middleware.
+#[doc(alias = "sequential", alias = "ordering")]
 pub fn in_order(
     handler: impl Future<Output = ()> + Send + 'static,
 ) -> impl Future<Output = ()> + Send + 'static {

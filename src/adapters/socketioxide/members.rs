@@ -1,5 +1,5 @@
-//! The sockets of a namespace on this server, and their rooms. The adapter of socketioxide has them too, but does not say when a
-//! room gets its first socket or loses its last one.
+//! The local sockets of a namespace and their rooms. This mirrors socketioxide's local adapter, which does not report when a room gets
+//! its first socket or loses its last one.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -14,17 +14,17 @@ use crate::engine::AdapterHandle;
 use crate::engine::presence::PushedRoom;
 use crate::quic::wire::SocketRecord;
 
-/// A presence event of a room, and the sockets that have its complete list and so get its changes.
+/// A room's presence event, and the sockets that have received its snapshot and therefore receive its deltas.
 pub(super) type Informed = (Arc<PushedRoom>, HashSet<Sid>);
 
 #[derive(Default)]
 pub(super) struct RoomMembers {
     /// The id of the Socket.IO server.
     pub(super) server: Uid,
-    /// `None` before the namespace is added and after it is closed. Then joins are ignored.
+    /// `None` before the namespace is added and after it is closed. Joins are then ignored.
     pub(super) handle: Option<AdapterHandle>,
     pub(super) sessions: Sessions,
-    /// The rooms that have sockets, and how many sockets each has.
+    /// The socket count of each non-empty room.
     pub(super) rooms: HashMap<Arc<str>, usize>,
     /// The rooms of each socket that is in any, with the time of each join.
     pub(super) sockets: HashMap<Sid, HashMap<Arc<str>, u64>>,
@@ -32,33 +32,34 @@ pub(super) struct RoomMembers {
     pub(super) joined_us: u64,
     /// The values of `SocketRef::set_data`, which the sockets own.
     pub(super) data: HashMap<Sid, Weak<Bytes>>,
-    /// The newest socket with each id, and whether it was connected at some time. This tells a socket that is disconnecting from one that
-    /// is still in a middleware. A client that returns to a namespace gets its old id.
+    /// The newest socket with each id, and whether it has ever been connected. The flag distinguishes a disconnecting socket from one
+    /// that is still in a middleware. A client that reconnects to a namespace gets its old id.
     pub(super) known: HashMap<Sid, (Weak<dyn Connection>, bool)>,
-    /// The sockets whose buffers are full, with the number of messages that each did not get.
+    /// The sockets whose buffers are full, with the number of messages dropped for each.
     pub(super) full: HashMap<Sid, usize>,
-    /// The sockets that connected last, with the time on the clock of this server.
+    /// The most recently connected sockets, with their connection times on this server's clock.
     pub(super) newest: VecDeque<(u64, Sid)>,
     /// The presence events of each room.
     pub(super) informed: HashMap<Arc<str>, Vec<Informed>>,
 }
 
-/// The most sockets in `newest`.
+/// The maximum number of sockets in `newest`.
 const NEWEST: usize = 1 << 16;
 /// How long a socket stays in `newest`, in microseconds. This is twice the default of
-/// [`LinkConfig::resume_window`](crate::node::config::LinkConfig::resume_window), for which messages are kept while a link is down.
+/// [`LinkConfig::resume_window`](crate::config::LinkConfig::resume_window), the time for which messages are retained while a link is
+/// down.
 const NEWEST_US: u64 = 30_000_000;
-/// On a busy machine, a socket is noted up to this much later than its client learns that it is connected.
+/// On a busy machine, a socket is recorded up to this long after its client learns that it is connected.
 const SEEN_AFTER_US: u64 = 10_000;
 
-/// A socket with any adapter.
+/// A socket, independent of its adapter type.
 pub(super) trait Connection: Send + Sync {
     fn is_connected(&self) -> bool;
     /// Whether the socket is connected and its buffer is full.
     fn is_full(&self) -> bool;
 
-    /// Lets the client ask for the lists of an event. A later handler of the application replaces this one. No lock may be held, because this
-    /// waits for a handler that is just being called.
+    /// Installs the resync handler for a presence event. A handler that the application registers later replaces it. No lock may be held,
+    /// because this waits for any handler that is being called.
     fn answer(&self, event: &Arc<str>);
 }
 
@@ -72,7 +73,7 @@ impl RoomMembers {
         self.newest.push_back((now_us.saturating_sub(SEEN_AFTER_US), sid));
     }
 
-    /// A socket without its rooms.
+    /// The socket's record, without its rooms.
     pub(super) fn record(&self, sid: Sid) -> SocketRecord {
         record(self.server, &self.data, sid)
     }
@@ -92,13 +93,13 @@ impl RoomMembers {
         newest.map(|(_, sid)| *sid).collect()
     }
 
-    /// When a socket joined the first of the rooms that it is in. None if it is in none of them.
+    /// The time of the socket's earliest join among `rooms`. `None` if it is in none of them.
     pub(super) fn first_join_us(&self, sid: Sid, rooms: &[Room]) -> Option<u64> {
         let of_socket = self.sockets.get(&sid)?;
         rooms.iter().filter_map(|room| of_socket.get(&**room)).min().copied()
     }
 
-    /// Adds a socket to rooms, from now on or since an earlier time.
+    /// Adds a socket to rooms, effective now or backdated to `since_us`.
     pub(super) fn join(&mut self, sid: Sid, rooms: &[Room], since_us: Option<u64>) {
         let Some(handle) = self.handle.as_ref().filter(|_| !rooms.is_empty()) else { return };
         let joined_us = since_us.unwrap_or_else(|| handle.engine.router.clock.now_us());
@@ -106,7 +107,7 @@ impl RoomMembers {
         let of_socket = self.sockets.entry(sid).or_default();
         for room in rooms {
             if let Some(first_us) = of_socket.get_mut(&**room) {
-                // Two servers may order the same, and the later command may arrive first.
+                // Two servers may send the same join command, and the later one may arrive first.
                 *first_us = joined_us.min(*first_us);
                 continue;
             }
@@ -142,8 +143,8 @@ impl RoomMembers {
         }
     }
 
-    /// The sockets that get an event about who is in a room: see [`push_presence`](crate::engine::presence::PresenceSource::push_presence). Those that are not here yet
-    /// are still in a middleware, and get the complete list later.
+    /// The recipients of a presence event: see [`push_presence`](crate::engine::presence::PresenceSource::push_presence). Newcomers that
+    /// socketioxide does not list yet are still in a middleware, and receive their snapshot later.
     pub(super) fn informed(
         &mut self,
         room: &Arc<PushedRoom>,
@@ -154,11 +155,11 @@ impl RoomMembers {
             return Vec::new();
         }
         let events = self.informed.entry(Arc::clone(&room.room)).or_default();
-        let handle = events.iter().position(|(known, _)| Arc::ptr_eq(known, room)).unwrap_or_else(|| {
+        let index = events.iter().position(|(known, _)| Arc::ptr_eq(known, room)).unwrap_or_else(|| {
             events.push((Arc::clone(room), HashSet::default()));
             events.len() - 1
         });
-        let (_, told) = &mut events[handle];
+        let (_, told) = &mut events[index];
         let Some(newcomers) = newcomers else { return told.iter().copied().collect() };
         let is_in = |sid: &Sid| self.sockets.get(sid).is_some_and(|rooms| rooms.contains_key(&room.room));
         let newcomers = newcomers.iter().filter_map(|id| id.parse().ok()).filter(is_in);
@@ -168,7 +169,7 @@ impl RoomMembers {
         here
     }
 
-    /// A client asks for the complete lists of an event. Until it gets them, it gets no changes.
+    /// Handles a client's resync request for a presence event. The client receives no deltas until it has the new snapshots.
     pub(super) fn ask(&mut self, sid: Sid, event: &str) {
         for room in self.sockets.get(&sid).into_iter().flat_map(HashMap::keys) {
             for (room, told) in self.informed.get_mut(room).into_iter().flatten() {

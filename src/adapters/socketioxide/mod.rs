@@ -1,33 +1,34 @@
-//! The adapter for socketioxide, for rooms and broadcasts over all servers of the cluster. The [first page](crate) has an example.
+//! The socketioxide adapter, for rooms and broadcasts across all servers of the cluster. The [crate documentation](crate) has an example.
 //!
-//! To move a server, change its imports: [`SocketIo`], [`AckSender`] and all other types that have an adapter are here, too.
+//! To migrate a server, change its imports: this module provides [`SocketIo`], [`AckSender`] and all other types that are generic over an
+//! adapter.
 //!
-//! In handlers, use the [`SocketRef`] of this module instead of that of socketioxide. When its `join` returns, broadcasts from
-//! every server reach the socket, although broadcasts go only to servers that have clients in their rooms. socketioxide does not
-//! tell its adapter which socket joins a room. So if a handler joins or leaves a room with socketioxide's `SocketRef`, roomcast
-//! logs a warning, and this server gets every broadcast of the namespace. No message is lost.
+//! In handlers, use this module's [`SocketRef`] instead of socketioxide's. Broadcasts go only to servers that have clients in their
+//! rooms, yet as soon as its `join` returns, broadcasts from every server reach the socket. socketioxide does not notify its adapter
+//! which socket joins a room. So if a handler joins or leaves a room through socketioxide's `SocketRef`, roomcast logs a warning and
+//! subscribes this server to every broadcast of the namespace. No message is lost.
 //!
-//! Every operation of socketioxide works over the cluster: `emit_with_ack`, `join`, `leave`, `disconnect`, `rooms` and
-//! `fetch_sockets`, for all sockets, for rooms and for a single remote socket. Joins, leaves and disconnections happen in order
-//! with broadcasts, and do not wait for other servers. Operations with answers end when each server has answered, has left or does
-//! not have the namespace. If answers are missing, the log names the servers.
+//! Every socketioxide operation works across the cluster: `emit_with_ack`, `join`, `leave`, `disconnect`, `rooms` and `fetch_sockets`,
+//! for all sockets, for rooms and for a single remote socket. Joins, leaves and disconnections are ordered with broadcasts and do not
+//! wait for other servers. A request completes when every server has responded, has left or does not have the namespace. Servers whose
+//! responses are missing are logged.
 //!
-//! socketioxide keeps `max_buffer_size` messages for a slow client, and drops further ones. Its default of 128 is too small for
-//! what arrives at once after a short failure between two servers, so set it to 4,096, as in the example. It uses memory only while
-//! messages wait. Dropped messages are logged and counted (`roomcast_client_drops_total`). Accept connections with
-//! `roomcast::connections`, which closes the connection of a client that reads nothing. With the layer `any_server`, it also bounds the bytes
-//! that wait for all clients: [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
+//! socketioxide buffers `max_buffer_size` messages for a slow client and drops the rest. Its default of 128 is too small for the burst
+//! that follows a short outage between two servers, so set it to 4,096, as in the example. The buffer uses memory only while messages are
+//! queued. Dropped messages are logged and counted (`roomcast_client_drops_total`). Accept connections with `roomcast::connections`,
+//! which closes the connection of a client that has stopped reading. Together with the `any_server` layer, it also bounds the total
+//! backlog of all clients: [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
 //!
-//! socketioxide connects a client before your connect handler runs, so the first events of the client can come too early. Join rooms and
-//! set handlers in a middleware, as in the example. It runs asynchronous handlers as tasks, which can overtake each other: put [`in_order`]
-//! around them. While the disconnect handler of a client runs, socketioxide ignores its request to enter the namespace again, and the client
-//! waits for ever. So start slow work there with `tokio::spawn`.
+//! socketioxide connects a client before your connect handler runs, so the client's first events can arrive too early. Join rooms and
+//! register handlers in a middleware, as in the example. Async handlers run as separate tasks, which can overtake each other: wrap them
+//! in [`in_order`]. While a client's disconnect handler runs, socketioxide ignores its request to reconnect to the namespace, and the
+//! client waits forever. So move slow work out of that handler with `tokio::spawn`.
 //!
-//! Limit what clients can make a server keep. If clients choose the names of rooms, limit the number of rooms of each client,
-//! because every server stores them. If clients choose a dynamic namespace, socketioxide keeps it for ever. At the limit of
-//! namespaces, new ones are rejected, which is logged; the client gets no answer.
+//! Limit the state that clients can create. If clients choose room names, limit the number of rooms per client, because every server
+//! stores them. socketioxide keeps a dynamic namespace forever, also if a client chose its name. At the namespace limit, new namespaces
+//! are rejected and logged, and the client gets no response.
 //!
-//! All servers must use the same parser. Broadcasts from a server with another parser are dropped, and a warning is logged.
+//! All servers must use the same parser. Broadcasts from a server with a different parser are dropped, and a warning is logged.
 
 mod acks;
 mod adapter;
@@ -77,23 +78,22 @@ use crate::quic::wire::{Op, PayloadKind};
 
 /// The adapter of a Socket.IO namespace on a server of the cluster.
 ///
-/// A broadcast first goes to the sockets on this server, then to the servers that have clients in its rooms, or to the server of
-/// the selected socket. Joins, leaves and disconnections do the same, in order with broadcasts. None of these waits for another
-/// server.
+/// A broadcast is delivered to local sockets first, then sent to the servers that have clients in its rooms, or to the selected socket's
+/// server. Joins, leaves and disconnections take the same path, in order with broadcasts. None of them waits for another server.
 ///
-/// For acknowledgements, rooms and lists of sockets, every server with the namespace is asked. The log names servers whose answers
-/// are missing. With `.local()`, other servers are not asked.
+/// Requests for acknowledgements, rooms and socket lists go to every server that has the namespace, unless `.local()` is set. Servers
+/// whose responses are missing are logged.
 ///
-/// An operation that is too large or names too many rooms fails with an [`AskError`], and has no effect on any server.
+/// An operation that is too large or names too many rooms fails with an [`AskError`] and has no effect on any server.
 pub struct RoomcastAdapter<E> {
     local: CoreLocalAdapter<E>,
     ctr: RoomcastAdapterCtr,
     ns: NamespaceId,
     /// The id of the Socket.IO server.
     server: Uid,
-    /// The format of the parser of this server.
+    /// The payload format of this server's parser.
     kind: PayloadKind,
-    /// Locked while a socket joins or leaves rooms, so that it changes together with `local`. The replay lock comes before it.
+    /// Held while a socket joins or leaves rooms, so that it changes atomically with `local`. Take the replay lock before this one.
     members: Mutex<RoomMembers>,
     backlogs: SocketBacklogs,
     me: OnceLock<Weak<Self>>,
@@ -101,27 +101,27 @@ pub struct RoomcastAdapter<E> {
     rejected: Option<IdError>,
     /// The runtime in which the namespace was opened.
     runtime: Option<Handle>,
-    /// How many sockets have disconnected since a task began to call `reconcile`. 0 if there is none.
+    /// The number of disconnections since the `reconcile` task started. 0 if that task is not running.
     going: AtomicUsize,
 }
 
-/// The adapter of a Socket.IO server in the cluster. The types of this module have it by default.
+/// The adapter type of a Socket.IO server in the cluster, and the default for the types in this module.
 pub type Adapter = RoomcastAdapter<::socketioxide::adapter::Emitter>;
 
-/// Makes the [`RoomcastAdapter`] of each namespace, for `SocketIoBuilder::with_adapter`. Cheap to clone.
+/// Creates the [`RoomcastAdapter`] of each namespace, for `SocketIoBuilder::with_adapter`. Cheap to clone.
 ///
-/// Each Socket.IO server needs a [`Node`] of its own, because broadcasts do not reach another Socket.IO server with the same node.
+/// Each Socket.IO server needs its own [`Node`], because broadcasts do not reach another Socket.IO server on the same node.
 #[derive(Clone)]
 pub struct RoomcastAdapterCtr {
     engine: Arc<Engine>,
     warnings: Arc<Warnings>,
-    /// Whether clients that come back get what they missed.
+    /// Whether replay is enabled.
     keeps: bool,
     /// Keeps the server running while an adapter needs it.
     node: Option<Node>,
 }
 
-/// The warnings of one Socket.IO server.
+/// The rate-limited warnings of one Socket.IO server.
 #[derive(Debug, Default)]
 struct Warnings {
     client_drops: Warning,
@@ -132,20 +132,20 @@ struct Warnings {
 }
 
 impl RoomcastAdapterCtr {
-    /// Makes adapters for `node`.
+    /// Creates an adapter constructor for `node`.
     pub fn new(node: &Node) -> Self {
         Self { node: Some(node.clone()), ..Self::with_engine(node.engine()) }
     }
 
-    /// Switches replay on: a client that reconnects gets the broadcasts that it has missed, on any server. All servers should do this. Rooms
-    /// are joined with [`SocketRef::rejoin`], and pages use `keepUp` of the npm package `roomcast`. Other clients notice nothing.
+    /// Enables replay: a client that reconnects to any server receives the broadcasts that it has missed. Enable it on all servers. Join
+    /// rooms with [`SocketRef::rejoin`], and use `keepUp` from the npm package `roomcast` on the client. Other clients are unaffected.
     ///
-    /// [`Config::missed`](crate::Config::missed) says how long and how much is kept. Messages to a single socket, volatile ones, those with
-    /// `.local()` and those that clients acknowledge are not kept.
+    /// [`Config::missed`](crate::Config::missed) sets the retention time and size of the replay log. Messages to a single socket,
+    /// volatile messages, `.local()` messages and messages with acknowledgements are not replayed.
     #[doc(alias = "replay")]
     #[must_use]
     pub fn keep_missed(self) -> Self {
-        // From now on, because a dynamic namespace opens only with its first client. `init` reports the error.
+        // Start the replay log now, because a dynamic namespace opens only with its first client. `init` reports the error.
         let _ = self.engine.replay.keep();
         Self { keeps: true, ..self }
     }
@@ -158,25 +158,25 @@ impl RoomcastAdapterCtr {
         Arc::clone(&self.engine.router.clock.active)
     }
 
-    /// Counts messages that clients missed because their buffers were full. A message counts once for each client.
+    /// Counts messages that were dropped because client buffers were full. A message counts once per client.
     fn count_drops(&self, ns: &NamespaceId, messages: usize) {
         let router = &self.engine.router;
         count(&router.counters.client_drops, messages as u64);
         if messages > 0 && self.warnings.client_drops.is_due() {
             tracing::warn!(
                 node = %router.id, %ns, messages,
-                "clients missed messages, because more waited for them than their buffers hold: raise `max_buffer_size` of \
-                 `SocketIo::builder()`, unless they only read slowly; the metric roomcast_client_drops_total counts further ones",
+                "clients missed messages because their buffers were full: raise `max_buffer_size` of \
+                 `SocketIo::builder()`, unless the clients are just slow; the metric roomcast_client_drops_total counts further drops",
             );
         }
     }
 
-    /// Logs the servers whose answers are missing, because the results of socketioxide cannot name them.
+    /// Logs the servers whose responses are missing, because socketioxide's result types cannot list them.
     fn warn_of_missing(&self, ns: &NamespaceId, op: Op, missing: &[Missing]) {
         if !missing.is_empty() && self.warnings.missing.is_due() {
             let servers: Vec<String> = missing.iter().map(Missing::to_string).collect();
             let (node, operation, servers) = (&self.engine.router.id, op.name(), servers.join(", "));
-            tracing::warn!(%node, %ns, operation, servers, "the answers of some servers are missing in a result");
+            tracing::warn!(%node, %ns, operation, servers, "a result is incomplete: some servers' responses are missing");
         }
     }
 }
@@ -187,10 +187,10 @@ impl From<AskError> for AdapterError {
     }
 }
 
-/// The result of adding a namespace. Await it after `io.ns(..)`, before clients connect: a new server first links to the others. It waits
-/// half a second if it finds no other server, and at most 10 s if some are missing. If the name of the namespace is invalid, the
+/// The result of adding a namespace. Await it after `io.ns(..)`, before clients connect, so that a new server first links to the others.
+/// It waits half a second if it finds no other server, and at most 10 s if some are missing. If the namespace name is invalid, the
 /// namespace was not added.
-#[must_use = "write `io.ns(..).await?`: without it, nobody hears that the cluster does not let this server in"]
+#[must_use = "write `io.ns(..).await?`: without it, a failure to join the cluster goes unnoticed"]
 pub struct InitRes(Pin<Box<dyn Future<Output = Result<(), StartError>> + Send>>);
 
 impl Future for InitRes {
@@ -202,6 +202,6 @@ impl Future for InitRes {
 }
 
 impl Spawnable for InitRes {
-    /// Does nothing: the namespace is already added, and nobody waits.
+    /// Does nothing: the namespace is already added, and the result is not awaited.
     fn spawn(self) {}
 }

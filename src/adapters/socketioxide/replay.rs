@@ -1,4 +1,4 @@
-//! Replay for socketioxide: the sessions of sockets, and the delivery of each form of a message to the right ones.
+//! Replay for socketioxide: tracks the replay session of each socket, and delivers each form of a message to the right sockets.
 
 use std::sync::{Arc, Weak};
 
@@ -20,19 +20,20 @@ use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::encode_value;
 use crate::rooms::late_join::JOIN_GRACE_US;
 
-/// The most messages in [`Sessions::early`] for one socket.
+/// The maximum number of offsets per socket in [`Sessions::early`].
 const MAX_EARLY: usize = 64;
 
-/// The sockets with replay in a namespace.
+/// The replay sessions of a namespace.
 #[derive(Default)]
 pub(super) struct Sessions {
     /// A socket owns its session.
     by_socket: HashMap<Sid, (SessionId, Version, Weak<Session>)>,
-    /// How many of them have [`Version::Legacy`], or had at the last cleanup.
+    /// The number of [`Version::Legacy`] sessions, including any that have ended since the last cleanup.
     legacy: usize,
     /// Whether a middleware shows this adapter each handshake before the socket can get a broadcast.
     has_middleware: bool,
-    /// Without one: the kept broadcasts that a socket got before its connect handler ran. Its replay leaves them out.
+    /// Without such a middleware: the offsets of the broadcasts that a socket received before its connect handler ran. Its replay skips
+    /// them.
     early: HashMap<Sid, Vec<Offset>>,
 }
 
@@ -41,7 +42,7 @@ impl Sessions {
         self.by_socket.contains_key(&sid)
     }
 
-    /// Forgets the sockets that have gone.
+    /// Removes the entries of disconnected sockets.
     pub(super) fn clean_up(&mut self, is_here: impl Fn(Sid) -> bool) {
         self.by_socket.retain(|_, (.., session)| session.strong_count() > 0);
         self.legacy = self.by_socket.values().filter(|(_, version, _)| *version == Version::Legacy).count();
@@ -54,7 +55,7 @@ struct Auth<T> {
     roomcast: Option<T>,
 }
 
-/// A socket, for the engine.
+/// A socket as the engine's replay target.
 struct Target<E> {
     adapter: Weak<RoomcastAdapter<E>>,
     kind: PayloadKind,
@@ -79,7 +80,7 @@ impl<E: SocketEmitter> ReplayTarget for Target<E> {
 }
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
-    /// Begins the session of a socket whose handshake asks for replay. Ends that of an earlier socket with the same id.
+    /// Opens the session of a socket whose handshake requests replay. Closes the session of an earlier socket with the same id.
     pub(super) fn open_session(
         &self,
         sid: Sid,
@@ -123,7 +124,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         self.ctr.keeps.then(|| self.members.lock().sessions.by_socket.get(&sid)?.2.upgrade()).flatten()
     }
 
-    /// Sends a broadcast to the selected sockets of this server. `late_us` is as in [`Adapter::deliver`](crate::engine::Adapter::deliver).
+    /// Delivers a broadcast to the selected local sockets. `late_us` is as in [`Adapter::deliver`](crate::engine::Adapter::deliver).
     pub(super) fn deliver_here(
         &self,
         packet: Packet,
@@ -147,7 +148,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         self.there_before(late_us, JOIN_GRACE_US, opts, |opts| self.enqueue(packet, opts))
     }
 
-    /// The event for pages of 0.2.0, if one is here and would take its last argument for an offset.
+    /// The escaped event for 0.2.0 clients, if one is connected here and would mistake the last argument for an offset.
     pub(super) fn escaped_for_legacy(&self, packet: &Packet) -> Option<Packet> {
         (self.ctr.keeps && self.members.lock().sessions.legacy > 0).then(|| self.escaped(packet)).flatten()
     }
@@ -162,15 +163,16 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         Some(Packet::event(packet.ns.clone(), encoded.value_of(&encoded.escaped()?)?))
     }
 
-    /// Says that `rejoin` only joins where nothing is kept.
+    /// Warns that `rejoin` is a plain join while replay is disabled.
     pub(super) fn warn_without_replay(&self) {
         if !self.ctr.keeps && self.ctr.warnings.rejoin.is_due() {
             let (node, ns) = (&self.ctr.engine.router.id, &self.ns);
-            tracing::warn!(%node, %ns, "`rejoin` only joins: clients get what they missed with `RoomcastAdapterCtr::new(&node).keep_missed()`");
+            tracing::warn!(%node, %ns, "`rejoin` only joins: enable replay with `RoomcastAdapterCtr::new(&node).keep_missed()`");
         }
     }
 
-    /// Sends a kept message to each socket by itself. socketioxide's broadcast does not say whose buffer was full, and selects the sockets anew.
+    /// Delivers a message from the replay log to each socket individually, because socketioxide's broadcast does not report whose buffer
+    /// was full, and evaluates the selection again.
     fn deliver_through(
         &self,
         gate: &mut Gate<'_>,
@@ -232,7 +234,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         if errors.is_empty() { Ok(()) } else { Err(errors) }
     }
 
-    /// The field `roomcast` of a handshake. One that is not JSON becomes `false`, which is malformed.
+    /// The `roomcast` field of a handshake. A value that is not valid as JSON becomes `false`, which counts as malformed.
     fn read_field(&self, auth: Option<&Value>) -> Option<serde_json::Value> {
         let parser = self.local.parser();
         match parser.decode_default::<Auth<serde_json::Value>>(auth) {

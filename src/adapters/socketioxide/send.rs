@@ -1,4 +1,4 @@
-//! Broadcasts, requests and commands to other servers.
+//! Sends broadcasts, requests and commands to other servers. All limits are checked before anything changes on this server.
 
 use std::time::Duration;
 
@@ -18,25 +18,25 @@ use crate::quic::wire::events::{check_encoded, encode_value};
 use crate::quic::wire::{BroadcastHeader, Op, decode_body};
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
-    /// The selection for the sockets on this server. None if it selects none of them.
+    /// The selection for local sockets. `None` if it cannot select any.
     pub(super) fn here(&self, opts: &BroadcastOptions) -> Option<BroadcastOptions> {
         self.targets(opts).0.then(|| self.by_id(opts.clone()))
     }
 
-    /// Whether sockets on this server can be selected, and which other servers can have selected sockets, if any.
+    /// Whether local sockets can be selected, and which other servers, if any, can have selected sockets.
     pub(super) fn targets<'a>(&'a self, opts: &'a BroadcastOptions) -> (bool, Option<Targets<'a>>) {
         let is_one = opts.rooms.is_empty() && !opts.has_flag(BroadcastFlags::Broadcast);
         match &opts.server_id {
             _ if opts.has_flag(BroadcastFlags::Local) => (true, None),
             Some(server) if *server == self.server => (true, None),
             Some(server) => (false, Some(Targets::SocketIoServer(server.as_str()))),
-            // A socket without the id of its server is on this server.
+            // A socket without a server id is local.
             None if is_one => (true, None),
             None => (true, Some(Targets::All)),
         }
     }
 
-    /// Sends a packet to the selected sockets on this server, then into the queues of other servers.
+    /// Delivers a packet to the selected local sockets, then queues it for other servers.
     pub(super) fn emit(&self, packet: Packet, opts: &BroadcastOptions) -> Result<(), BroadcastError> {
         self.check_name(&packet).map_err(AdapterError::from)?;
         let (engine, message) = (&self.ctr.engine, self.message(&packet, opts).map_err(AdapterError::from)?);
@@ -65,7 +65,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         }
     }
 
-    /// Refuses an event whose name would disconnect the clients.
+    /// Rejects an event whose name would disconnect the clients.
     fn check_name(&self, packet: &Packet) -> Result<(), AskError> {
         let (PacketData::Event(value, _) | PacketData::BinaryEvent(value, _)) = &packet.inner else {
             return Ok(());
@@ -94,7 +94,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         Ok(Some((ask, payload)))
     }
 
-    /// Sends a packet to the selected sockets here and on other servers. Returns the stream of all acknowledgements.
+    /// Sends a packet to the selected local and remote sockets. Returns the stream of all acknowledgements.
     pub(super) fn emit_with_ack(
         &self,
         packet: Packet,
@@ -102,7 +102,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         timeout: Option<Duration>,
     ) -> Result<AckStream<E>, AskError> {
         self.check_name(&packet)?;
-        // All sockets get the same packet, so it is escaped only while 0.2.0 is involved.
+        // All sockets receive the same packet, so it is escaped only while a 0.2.0 server or client is involved.
         let is_for_legacy = self.ctr.keeps && self.ctr.engine.replay.has_legacy_peer();
         let for_servers = is_for_legacy.then(|| self.escaped(&packet)).flatten();
         let message = self.message(for_servers.as_ref().unwrap_or(&packet), opts)?;
@@ -138,8 +138,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         Ok(ask)
     }
 
-    /// Executes a prepared command for the selected sockets on this server, then sends it to other servers. Clients may connect to them
-    /// meanwhile, so the command has the time from before.
+    /// Executes a prepared command for the selected local sockets, then sends it to other servers. Clients may connect to those servers
+    /// meanwhile, so the command is timestamped before it is executed.
     pub(super) fn command<T>(
         &self,
         command: Option<OutgoingRequest<'_>>,
@@ -168,7 +168,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         Ok(())
     }
 
-    /// A request or command without checks. `None` if no other server can have selected sockets.
+    /// Builds a request or command without checking it. `None` if no other server can have selected sockets.
     fn ask<'a>(
         &'a self,
         op: Op,

@@ -1,4 +1,5 @@
-//! Broadcasts, requests and commands from other servers.
+//! Serves broadcasts, requests and commands from other servers. A late message skips the sockets that connected or joined after it was
+//! sent.
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
@@ -117,7 +118,7 @@ impl<E: SocketEmitter> PresenceSource for RoomcastAdapter<E> {
             Ok(packet) => packet,
             Err(error) => return self.warn_of_unreadable(&error),
         };
-        // Locked until all is sent, so that nobody gets a change before the complete list, or after leaving.
+        // Held until everything is sent, so that no socket receives a delta before its snapshot or after leaving.
         let mut members = self.members.lock();
         let sockets = members.informed(room, newcomers, |sid| self.is_here(sid));
         if sockets.is_empty() {
@@ -125,7 +126,7 @@ impl<E: SocketEmitter> PresenceSource for RoomcastAdapter<E> {
         }
         let mut everyone = BroadcastOptions::default();
         everyone.rooms.push(owned(&room.room));
-        // Encoded once for the whole room, from which the sockets without a list are left out.
+        // One broadcast encodes the event once. A temporary room holds the recipients or the other sockets, whichever are fewer.
         let mut others = self.local.sockets(everyone.clone());
         let sockets: HashSet<Sid> = sockets.into_iter().collect();
         others.retain(|sid| !sockets.contains(sid));
@@ -156,8 +157,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         self.there_before(request.late_us, 0, opts, |opts| self.serve_selected(opts, request, reply))
     }
 
-    /// Calls `action` for the selected sockets that were there before `late_us`, if this time is set: see [`Request::late_us`]. Newer sockets
-    /// are put into a temporary room, which is excepted. Joins up to `grace_us` later count as earlier ones.
+    /// Calls `action` for the selected sockets that were present before `late_us`, if it is set: see [`Request::late_us`]. Newer sockets
+    /// are put into a temporary room, which is excepted. Joins up to `grace_us` later still count.
     pub(super) fn there_before<T>(
         &self,
         late_us: Option<u64>,
@@ -181,7 +182,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         done
     }
 
-    /// Puts sockets into a temporary room. Its name is returned.
+    /// Puts sockets into a temporary room and returns its name.
     fn put_aside(&self, sids: &[Sid]) -> Room {
         static LAST: AtomicU64 = AtomicU64::new(0);
         let room: Room = format!("\0aside {}", LAST.fetch_add(1, Ordering::Relaxed)).into();
@@ -189,11 +190,11 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         room
     }
 
-    /// Removes a socket from a temporary room. The members are locked, so that the socket joins no other room meanwhile.
+    /// Removes a socket from a temporary room. `_members` proves that the lock is held, so the socket cannot join another room meanwhile.
     fn put_back(&self, sid: Sid, room: &Room, _members: &RoomMembers) {
         self.local.del(sid, room.clone());
         if self.local.socket_rooms(sid).is_empty() {
-            // If it has disconnected, socketioxide would keep its entry for ever.
+            // If it has disconnected, socketioxide would keep its entry forever.
             self.local.del_all(sid);
         }
     }
@@ -224,11 +225,11 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             Op::Deliver if to.kind == PayloadKind::Native => {}
             Op::Deliver => {
                 let packet = self.packet(to, request.payload)?;
-                // Beside a 0.2.0 server, the sender has escaped it.
+                // If the cluster has a 0.2.0 server, the sender has already escaped it.
                 let escaped =
                     self.escaped_for_legacy(&packet).filter(|_| !self.ctr.engine.replay.has_legacy_peer());
                 let packet = escaped.unwrap_or(packet);
-                // The packet is sent at once, in order with broadcasts. A task collects the acknowledgements.
+                // The packet is sent immediately, in order with broadcasts. A task collects the acknowledgements.
                 let (acks, _) = self.enqueue_with_ack(packet, opts, |packet, opts| {
                     self.local.broadcast_with_ack(packet, opts, header.timeout())
                 });
@@ -254,8 +255,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         Ok(())
     }
 
-    /// In Node.js each socket is in a room with its own id, and a broadcast to that room is for the socket. So a room with the id
-    /// of a socket here selects this socket, unless another socket has joined a room with that name.
+    /// In Node.js each socket is in a room named after its id, so a broadcast to that room addresses the socket. To match this, a room
+    /// name that is a local socket's id selects that socket, unless another socket has joined a room of that name.
     pub(super) fn by_id(&self, opts: BroadcastOptions) -> BroadcastOptions {
         let [room] = &opts.rooms[..] else { return opts };
         let Ok(sid) = room.parse::<Sid>() else { return opts };
@@ -282,7 +283,9 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
 
     fn packet(&self, header: &BroadcastHeader<'_>, payload: &Bytes) -> Result<Packet, FrameError> {
         if header.kind != self.kind {
-            return Err(FrameError::Payload("of another Socket.IO parser: all servers must use the same"));
+            return Err(FrameError::Payload(
+                "encoded by another Socket.IO parser: all servers must use the same one",
+            ));
         }
         if check_encoded(header.kind, payload).is_err() {
             return Err(FrameError::Payload(
@@ -301,8 +304,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         }
     }
 
-    /// Disconnects the selected sockets of this server. Logs the errors, and returns them. Each disconnection runs code of the user. A panic
-    /// in it must not keep the other sockets connected.
+    /// Disconnects the selected local sockets, and logs and returns the errors. Each disconnection runs user code, whose panic must not
+    /// keep the other sockets connected.
     pub(super) fn disconnect_selected(&self, opts: BroadcastOptions) -> Vec<SocketError> {
         // socketioxide runs disconnect handlers as tasks.
         let runtime = self.runtime();
@@ -314,7 +317,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             match catch_unwind(AssertUnwindSafe(disconnect)) {
                 Ok(Ok(())) => {}
                 Ok(Err(failed)) => {
-                    tracing::warn!(%node, %ns, %sid, errors = ?failed, "a socket was not disconnected");
+                    tracing::warn!(%node, %ns, %sid, errors = ?failed, "failed to disconnect a socket");
                     errors.extend(failed);
                 }
                 Err(_) => tracing::error!(%node, %ns, %sid, "a disconnect handler panicked"),
@@ -323,8 +326,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         errors
     }
 
-    /// Disconnects clients from the other namespaces of this server, where their sockets have the same ids. Then the official client ends its
-    /// connection, which socketioxide itself cannot do.
+    /// Disconnects clients from this server's other namespaces, where their sockets have the same ids. The official client then closes
+    /// its connection, which socketioxide itself cannot do.
     fn disconnect_elsewhere(&self, sids: &[Sid]) {
         let engine = &self.ctr.engine;
         let elsewhere = engine.adapters.all().into_iter().filter(|(ns, _)| **ns != *self.ns.path());
@@ -368,7 +371,7 @@ pub(super) fn selected(to: &BroadcastHeader<'_>) -> Result<Option<BroadcastOptio
         return options(to).map(Some);
     }
     let mut to = to.clone();
-    // The native API selects or excepts a client by its number, which is no socket.
+    // The native API selects or excludes a client by its numeric id, which is not a socket id.
     if to.socket.is_some_and(|socket| socket.parse::<Sid>().is_err()) {
         if to.rooms.is_empty() && to.flags & BroadcastFlags::Broadcast as u8 == 0 {
             return Ok(None);
@@ -383,9 +386,9 @@ pub(super) fn selected(to: &BroadcastHeader<'_>) -> Result<Option<BroadcastOptio
     Ok(Some(opts))
 }
 
-/// The options of the other server, without flags that this version does not know.
+/// The sender's broadcast options, without flags that this version does not know.
 pub(super) fn options(header: &BroadcastHeader<'_>) -> Result<BroadcastOptions, FrameError> {
-    let id = |sid: &str| sid.parse::<Sid>().map_err(|_| FrameError::Payload("not the id of a socket"));
+    let id = |sid: &str| sid.parse::<Sid>().map_err(|_| FrameError::Payload("invalid socket id"));
     let mut opts = BroadcastOptions::default();
     opts.rooms = header.rooms.iter().map(|room| owned(room)).collect();
     opts.except = header.except.iter().map(|room| owned(room)).collect();

@@ -1,4 +1,5 @@
-//! The socket for handlers, whose room methods keep the cluster informed.
+//! The socket extractor for handlers, whose room methods notify the cluster. A socket that was replaced by a reconnect with the same id
+//! never changes its successor's state.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -37,14 +38,13 @@ use crate::quic::wire::events;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(45);
 const CONNECT_PAUSE: Duration = Duration::from_millis(1);
 
-/// A socket for handlers. It derefs to socketioxide's [`SocketRef`](Inner), and has room methods that inform the cluster.
+/// A socket for handlers. It derefs to socketioxide's [`SocketRef`](Inner), and has room methods that notify the cluster.
 ///
-/// It can be an argument of connect, message and disconnect handlers and of middlewares: import it instead of socketioxide's
-/// `SocketRef`. `SocketRef::from` converts sockets from elsewhere, for example from `io.sockets()`.
+/// Use it as an argument of connect, message and disconnect handlers and of middlewares, by importing it instead of socketioxide's
+/// `SocketRef`. `SocketRef::from` converts sockets from other sources, such as `io.sockets()`.
 pub struct SocketRef<A: Adapter = super::Adapter> {
     socket: Inner<A>,
-    /// Whether the socket was connected at some time. If it is not connected now, this tells a socket that has gone from one that
-    /// is still in a middleware.
+    /// Whether the socket has ever been connected. This distinguishes a disconnected socket from one that is still in a middleware.
     was_connected: bool,
 }
 
@@ -53,14 +53,14 @@ impl<A: Adapter> SocketRef<A> {
     ///
     /// # Errors
     /// [`SendError`], also for a reserved name such as `disconnect`, which would disconnect the client. After `volatile()` and
-    /// `timeout(..)`, socketioxide emits the event itself, and does not check the name.
+    /// `timeout(..)`, socketioxide emits the event itself and does not check the name.
     pub fn emit<T: ?Sized + Serialize>(&self, event: impl AsRef<str>, data: &T) -> Result<(), SendError> {
         check_name(event.as_ref())?;
         let is_charged = self.connected() && self.backlog().is_some();
         let Some(adapter) = is_charged.then(|| self.adapter()).flatten() else {
             return self.socket.emit(event, data);
         };
-        // Only the encoded event has a size.
+        // Encode here, because the backlog needs the encoded size.
         let event = adapter.local.parser().encode_value(data, Some(event.as_ref()))?;
         let queued = adapter
             .enqueue(Packet::event(adapter.local.path().clone(), event), BroadcastOptions::new(self.id));
@@ -81,10 +81,9 @@ impl<A: Adapter> SocketRef<A> {
     }
 
     /// Joins rooms. When this returns, broadcasts to these rooms from every server reach the socket. Does nothing if the socket has
-    /// gone.
+    /// disconnected.
     ///
-    /// The number of rooms has no limit. If clients choose the names of rooms, limit the number for each client, because every
-    /// server stores them.
+    /// The number of rooms is not limited. If clients choose room names, limit the number per client, because every server stores them.
     pub fn join(&self, rooms: impl RoomParam) {
         let Some(adapter) = self.adapter() else { return self.socket.join(rooms) };
         if self.is_replaced(&adapter) {
@@ -94,24 +93,26 @@ impl<A: Adapter> SocketRef<A> {
         self.undo_join_if_gone(&adapter);
     }
 
-    /// Joins rooms, as [`join`](Self::join), and replays the broadcasts that the client has missed there, on this server or another one. They
-    /// come in order and before newer ones. Returns whether the replay is complete; [`rejoin_since`](Self::rejoin_since) also says why not.
+    /// Joins rooms like [`join`](Self::join), and replays the broadcasts that the client has missed in them, on this server or another
+    /// one. They arrive in order and before newer ones. Returns whether the replay is complete; [`rejoin_since`](Self::rejoin_since) also
+    /// returns the reason if it is not.
     ///
-    /// This needs [`keep_missed`](super::RoomcastAdapterCtr::keep_missed) and a page with `keepUp`, which is in the npm package `roomcast`;
-    /// without them it is a plain join. The socket is a member as soon as the future is polled. In a middleware, the future ends with the
-    /// verdict, and the messages follow when the client is connected. If the future is dropped, the replay goes on.
+    /// This requires [`keep_missed`](super::RoomcastAdapterCtr::keep_missed) and a client that uses `keepUp` from the npm package
+    /// `roomcast`; otherwise it is a plain join. The socket is a member as soon as the future is polled. In a middleware, the future
+    /// resolves to the verdict, and the messages follow once the client is connected. Dropping the future does not cancel the replay.
     ///
-    /// A client gets nothing from before it was first in a room, whatever it says that it has seen.
+    /// A client never receives messages from before it first joined a room, whatever cursor it presents.
     #[doc(alias = "replay")]
     pub async fn rejoin(&self, rooms: impl RoomParam) -> bool {
         self.rejoin_since(rooms, None).await.is_ok()
     }
 
-    /// As [`rejoin`](Self::rejoin), but replays nothing from before `since`. Pass the time at which the user was last admitted to the rooms: a
-    /// page that was removed while it was offline still has its old ticket.
+    /// Like [`rejoin`](Self::rejoin), but replays nothing from before `since`. Pass the time at which the user was last admitted to the
+    /// rooms: a client that was removed while it was offline still has its old ticket, the signed proof of its membership.
     ///
     /// # Errors
-    /// Why the replay may lack messages. The socket has joined, and gets all that is left.
+    /// The reason why the replay may be incomplete. The socket has joined anyway, and receives the messages that are still available.
+    #[doc(alias = "replay")]
     pub async fn rejoin_since(
         &self,
         rooms: impl RoomParam,
@@ -159,23 +160,22 @@ impl<A: Adapter> SocketRef<A> {
     /// The rooms of the socket.
     pub fn rooms(&self) -> Vec<Room> {
         let mut rooms = Vec::new();
-        // Called in this way, it does not count as a use of socketioxide's own `SocketRef`.
+        // Inside `adapter_behind`, the call does not count as a use of socketioxide's own `SocketRef`.
         adapter_behind(|| rooms = self.socket.rooms());
         rooms
     }
 
-    /// Sets a small value for the socket, for example a user id. The method `sockets()` of the native API returns it on every
-    /// server. It replaces the previous value, and is dropped with the socket. If a middleware sets it, the value is there before
-    /// the client is connected.
+    /// Attaches a small value to the socket, for example a user id. The native API's `sockets()` returns it on every server. It replaces
+    /// the previous value and is dropped with the socket. A value that is set in a middleware is visible before the client is connected.
     ///
     /// # Errors
-    /// [`DataError`] if it is too long. The previous value stays.
+    /// [`DataError`] if it is too long. The previous value is kept.
     pub fn set_data(&self, data: impl Into<Bytes>) -> Result<(), DataError> {
-        // The namespace is closed, so nobody can ask for the socket.
+        // The namespace is closed, so no request can reach the socket.
         let Some(adapter) = self.adapter() else { return Ok(()) };
         let data = Arc::new(adapter.ctr.engine.client_data(&data.into())?);
         let is_replaced = self.is_replaced(&adapter);
-        // Locked until both have the value, so that two calls at the same time cannot leave different ones.
+        // Held until both copies are set, so that concurrent calls cannot leave them different.
         let mut members = adapter.members.lock();
         if !is_replaced {
             members.set_data(self.id, Arc::downgrade(&data));
@@ -184,13 +184,12 @@ impl<A: Adapter> SocketRef<A> {
         Ok(())
     }
 
-    /// The value of [`set_data`](Self::set_data). Empty at first.
+    /// The value set by [`set_data`](Self::set_data). Initially empty.
     pub fn data(&self) -> Bytes {
         self.extensions.get::<Data>().map(|Data(data)| Bytes::clone(&data)).unwrap_or_default()
     }
 
-    /// Sets the handler for the end of the socket. While it runs, the socket is still in its rooms, but lists and counts leave it
-    /// out.
+    /// Sets the disconnect handler. While it runs, the socket is still in its rooms, but is excluded from lists and counts.
     pub fn on_disconnect<C, T>(&self, callback: C)
     where
         C: DisconnectHandler<A, T> + Send + Sync + 'static,
@@ -202,7 +201,7 @@ impl<A: Adapter> SocketRef<A> {
     /// Disconnects the socket from its namespace.
     ///
     /// # Errors
-    /// [`SocketError::InternalChannelFull`] if the client could not be told. The socket stays connected.
+    /// [`SocketError::InternalChannelFull`] if the client could not be notified. The socket stays connected.
     pub fn disconnect(self) -> Result<(), SocketError> {
         if self.adapter().is_some_and(|adapter| self.is_replaced(&adapter)) {
             return Ok(());
@@ -210,8 +209,8 @@ impl<A: Adapter> SocketRef<A> {
         self.socket.disconnect()
     }
 
-    /// Takes a socket that disconnects out of the lists of its rooms. socketioxide keeps it in the rooms until the handler has ended,
-    /// and for ever if that panics.
+    /// Removes a disconnecting socket from the member lists of its rooms. socketioxide keeps it in the rooms until the handler returns,
+    /// and forever if the handler panics.
     fn seen_going(&self, socket: &Arc<Socket<A>>) {
         if let Some(adapter) = self.adapter() {
             let (socket, mut members): (Weak<Socket<A>>, _) =
@@ -221,7 +220,7 @@ impl<A: Adapter> SocketRef<A> {
         }
     }
 
-    /// Gives the adapter access to a socket in a middleware or in the connect handler, so that lists and counts leave it out when it
+    /// Registers a socket with the adapter from a middleware or the connect handler, so that lists and counts exclude it when it
     /// disconnects. Replaces the entries of an earlier socket with the same id.
     fn seen_connecting(&self, socket: &Arc<Socket<A>>, auth: Option<&Value>) {
         let Some(adapter) = self.adapter() else { return };
@@ -234,7 +233,7 @@ impl<A: Adapter> SocketRef<A> {
         let mut members = adapter.members.lock();
         let known = members.known.get(&self.id);
         let is_new = known.is_none_or(|(known, _)| !ptr::addr_eq(known.as_ptr(), Arc::as_ptr(socket)));
-        // In a middleware the socket is not connected yet. Then the disconnect handler informs the adapter.
+        // In a middleware the socket is not connected yet. In that case the disconnect handler notifies the adapter.
         if is_new || self.was_connected {
             let socket: Weak<Socket<A>> = Arc::downgrade(socket);
             members.known.insert(self.id, (socket, self.was_connected));
@@ -242,11 +241,11 @@ impl<A: Adapter> SocketRef<A> {
         if self.extensions.get::<Data>().is_none() {
             members.data.remove(&self.id);
         }
-        // The first call notes when the client connected.
+        // Only the first call records the connection time.
         if self.extensions.insert(Noted).is_some() {
             return;
         }
-        // The client may have left the namespace a moment ago, and returned with its old id.
+        // The client may have just left the namespace and reconnected with its old id.
         let rooms = adapter.local.socket_rooms(self.id);
         members.keep(self.id, |room| rooms.contains(room));
         members.connects(self.id, now_us);
@@ -255,14 +254,14 @@ impl<A: Adapter> SocketRef<A> {
         events.iter().for_each(|event| socket.answer(event));
     }
 
-    /// Opens the session of a client that asks for replay, and tells it when the client is connected.
+    /// Opens the replay session of a client that requests replay, and notifies the session when the client is connected.
     fn begin_replay(&self, adapter: &super::Adapter, socket: &Arc<Socket<A>>, auth: Option<&Value>) {
         if self.extensions.get::<Noted>().is_none()
             && let Some(session) = adapter.open_session(self.id, auth, self.was_connected)
         {
             self.extensions.insert(session);
             if !self.was_connected {
-                // The connect handler may take no `SocketRef`.
+                // Poll, because the connect handler might not take a `SocketRef`.
                 tasks::spawn(wait_until_connected(Arc::downgrade(socket)));
             }
         }
@@ -271,8 +270,8 @@ impl<A: Adapter> SocketRef<A> {
         }
     }
 
-    /// socketioxide removes the rooms of a socket when it disconnects, so a later join would stay for ever. A socket that was never connected
-    /// is still in a middleware, or its client was fast and has sent an event already.
+    /// socketioxide removes a socket's rooms when it disconnects, so a later join would leak. A socket that was never connected is still
+    /// in a middleware, or its client was fast and has already sent an event.
     fn undo_join_if_gone(&self, adapter: &super::Adapter) {
         let was_connected = || self.was_connected || adapter.is_going(self.id);
         if !self.connected() && was_connected() && !adapter.is_here(self.id) {
@@ -280,19 +279,19 @@ impl<A: Adapter> SocketRef<A> {
         }
     }
 
-    /// Whether the client has left the namespace and come back. Then its new socket has the same id, and this one must not change it.
+    /// Whether the client has left the namespace and reconnected. Its new socket then has the same id, and this one must not modify it.
     fn is_replaced(&self, adapter: &super::Adapter) -> bool {
         let own = ptr::from_ref::<Socket<A>>(&self.socket);
         let is_other = |(newest, _): &(Weak<dyn Connection>, bool)| !ptr::addr_eq(newest.as_ptr(), own);
         !self.connected() && adapter.members.lock().known.get(&self.id).is_some_and(is_other)
     }
 
-    /// The backlog that the layer `any_server` has given the session.
+    /// The backlog that the `any_server` layer has attached to the session.
     fn backlog(&self) -> Option<&Arc<Backlog>> {
         self.req_parts().extensions.get()
     }
 
-    /// The adapter. `None` if it is another type of adapter, or if the namespace is closed.
+    /// The socket's adapter. `None` if it has another type, or if the namespace is closed.
     pub(super) fn adapter(&self) -> Option<Arc<super::Adapter>> {
         // Leaving no rooms is the cheapest call that reaches the adapter.
         adapter_behind(|| self.socket.leave([""; 0]))
@@ -303,11 +302,11 @@ fn check_name(event: &str) -> Result<(), ParserError> {
     events::check_name(event.as_bytes()).map_err(|error| ParserError::new(EmitError::Data(error)))
 }
 
-/// The value of a socket, stored in its extensions.
+/// The value of [`SocketRef::set_data`], stored in the socket's extensions.
 #[derive(Clone)]
 struct Data(Arc<Bytes>);
 
-/// Tells the session of a socket when the middlewares have let it in, because socketioxide sends it nothing before.
+/// Notifies a socket's replay session once the middlewares have admitted it, because socketioxide sends it nothing before that.
 async fn wait_until_connected<A: Adapter>(socket: Weak<Socket<A>>) {
     let began = Instant::now();
     // `None` if a middleware has rejected the client.
@@ -317,12 +316,12 @@ async fn wait_until_connected<A: Adapter>(socket: Weak<Socket<A>>) {
             return;
         }
         drop(socket);
-        // The longer a middleware takes, the longer the pause: thousands of clients may wait.
+        // Back off while a middleware is slow, because thousands of clients may be waiting.
         sleep(CONNECT_PAUSE.max(began.elapsed() / 16)).await;
     }
 }
 
-/// Stored in the extensions of a socket when the time of its connection has been noted.
+/// A marker in a socket's extensions: its connection time has been recorded.
 #[derive(Clone)]
 struct Noted;
 
@@ -359,7 +358,7 @@ impl<A: Adapter> fmt::Debug for SocketRef<A> {
     }
 }
 
-/// A disconnect handler that first informs the adapter.
+/// A disconnect handler that first notifies the adapter.
 struct Going<C>(C);
 
 impl<A: Adapter, T, C: DisconnectHandler<A, T>> DisconnectHandler<A, T> for Going<C> {
@@ -412,14 +411,14 @@ impl<A: Adapter> Connection for Socket<A> {
             if let (Some(adapter), Some(event)) = (socket.adapter(), list.upgrade()) {
                 adapter.members.lock().ask(socket.id, &event);
             }
-            // A client with the option `retries` sends nothing else before this.
+            // A client with the `retries` option sends nothing else until it has this acknowledgement.
             let _ = ack.send(&());
             ready(())
         });
     }
 
     fn is_full(&self) -> bool {
-        // socketioxide takes a place in the buffer before it encodes the data. As that fails, it sends nothing.
+        // socketioxide reserves a buffer slot before it encodes the data. Encoding then fails, so nothing is sent.
         matches!(self.emit("", &Unsendable), Err(SendError::Socket(SocketError::InternalChannelFull)))
     }
 }

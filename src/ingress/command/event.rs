@@ -1,4 +1,4 @@
-//! The event of an order, and its encodings for clients and for servers (pure).
+//! A command's event, and its encodings for clients and for servers (pure).
 
 use std::io::Write;
 
@@ -15,7 +15,7 @@ use crate::quic::wire::events::{Payload, SocketIoParser, check_name};
 /// The name of an event and its arguments.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Event {
-    /// A number as text, if that is the name.
+    /// A numeric name is stored as its text.
     name: String,
     /// A MessagePack list of the name and the arguments.
     list: Bytes,
@@ -30,14 +30,17 @@ impl Event {
         Self::of_list(View::of_checked(&from_json(list.as_bytes())?))
     }
 
-    /// `list` has the name first.
+    /// The first item of `list` is the name.
     pub(in crate::ingress) fn of_list(list: View<'_>) -> Result<Self, String> {
         let mut items = list.children();
-        let name = items.next().filter(|_| list.is_list()).ok_or("there is no event")?;
+        let name = items
+            .next()
+            .filter(|_| list.is_list())
+            .ok_or("expected a list that starts with the event name")?;
         Self::new(name, items)
     }
 
-    /// A client disconnects if the name is neither a text nor a number.
+    /// Fails unless the name is a string or a number, because a client disconnects on any other name.
     pub(in crate::ingress) fn new<'a>(
         name: View<'a>,
         args: impl Iterator<Item = View<'a>> + Clone,
@@ -46,7 +49,7 @@ impl Event {
             Token::Text(text) => text.to_owned(),
             Token::Other(ValueRef::Integer(number)) => number.to_string(),
             Token::Other(ValueRef::F64(number)) if number.is_finite() => number.to_string(),
-            _ => return Err("the name of the event is neither a text nor a number".into()),
+            _ => return Err("the event name must be a string or a number".into()),
         };
         let (count, bytes) =
             args.clone().fold((1, 0), |(count, bytes), arg| (count + 1, bytes + arg.bytes().len()));
@@ -60,7 +63,7 @@ impl Event {
         &self.name
     }
 
-    /// The event as clients with this parser get it. Fails if the name is reserved, or the JSON would have more than `max_bytes`.
+    /// Encodes the event for clients that use `parser`. Fails if the name is reserved, or if the JSON would exceed `max_bytes`.
     pub(in crate::ingress) fn for_clients(
         &self,
         parser: SocketIoParser,
@@ -78,12 +81,12 @@ impl Event {
         json.value(list).map_err(|error| error.to_string())?;
         let (mut payload, attachments) = (json.text, json.attachments.unwrap_or_default());
         attachments.iter().for_each(|attachment| payload.extend_from_slice(attachment));
-        // MessagePack has no longer binary data.
+        // MessagePack limits binary data to a 32-bit length.
         let lengths = attachments.iter().map(|attachment| attachment.len() as u32).collect();
         Ok((PayloadKind::SocketIoText, (payload.into(), lengths)))
     }
 
-    /// The number of arguments, and their JSON as servers get it: `null` for none, one as it is, and several as a list.
+    /// The argument count, and the arguments as JSON for servers: `null` for none, the bare value for one, and an array for several.
     pub(in crate::ingress) fn for_servers(&self, max_bytes: usize) -> Result<(usize, Bytes), String> {
         let args = View::of_checked(&self.list).children().skip(1);
         let (count, mut json) = (args.clone().count(), self.writer(max_bytes));
@@ -133,17 +136,14 @@ mod tests {
         ] {
             assert_eq!(json(&event(arg), 100).unwrap(), format!("['e',{expected}"));
         }
-        assert_eq!(
-            json(&event(b"\x81\x90\x01"), 100).unwrap_err(),
-            "a key of a map is neither a text nor a number"
-        );
+        assert_eq!(json(&event(b"\x81\x90\x01"), 100).unwrap_err(), "a map key must be a string or a number");
     }
 
     #[test]
     fn json_stops_at_the_limit() {
         let nils = event(&[&b"\xdc\x00\x64"[..], &[0xc0; 100]].concat());
         assert_eq!(json(&nils, 507).map(|json| json.len()), Ok(507));
-        assert_eq!(json(&nils, 506).unwrap_err(), "the event has more than 506 bytes as JSON");
+        assert_eq!(json(&nils, 506).unwrap_err(), "the event exceeds 506 bytes as JSON");
         assert!(nils.for_servers(500).is_err());
     }
 

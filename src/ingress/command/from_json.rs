@@ -9,7 +9,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 
 use super::msgpack::{MAX_DEPTH, Token, too_deep};
 
-/// The result has at most 2.5 times the length of `text`, as for a list of empty lists.
+/// The result is at most 2.5 times as long as `text`. The worst case is a list of empty lists.
 pub(in crate::ingress) fn from_json(text: &[u8]) -> Result<Vec<u8>, String> {
     let (text, mut packed) = (without_lone_surrogates(text), Vec::with_capacity(text.len()));
     let mut parser = serde_json::Deserializer::from_slice(&text);
@@ -18,7 +18,8 @@ pub(in crate::ingress) fn from_json(text: &[u8]) -> Result<Vec<u8>, String> {
     parsed.map(|()| packed).map_err(|error| error.to_string())
 }
 
-/// Replaces each escaped half of a surrogate pair with U+FFFD. JavaScript makes one when it cuts a text in an emoji, and serde_json refuses it.
+/// Replaces each escaped lone surrogate with U+FFFD. JavaScript produces one when it cuts a string inside an emoji, and serde_json
+/// rejects it.
 fn without_lone_surrogates(text: &[u8]) -> Cow<'_, [u8]> {
     let unit = |at: usize| {
         let digits = text.get(at..at + 6)?.strip_prefix(b"\\u")?;
@@ -50,7 +51,7 @@ impl Converter<'_> {
         Ok(())
     }
 
-    /// Writes a list or map whose length is only known at its end. `next` converts one entry, and returns false if there is none.
+    /// Writes a list or map whose length is patched in at the end. `next` converts one entry, and returns false if there is none.
     fn collect<E: Error>(
         self,
         marker: Marker,

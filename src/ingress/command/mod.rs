@@ -1,5 +1,4 @@
-//! What programs that are no servers may ask of the cluster: one list for `POST /emit`, the port for Redis emitters and the command
-//! line.
+//! Commands from external publishers. `POST /emit`, the Redis port and the command line share this representation and its execution.
 
 mod event;
 pub(super) mod from_json;
@@ -19,14 +18,14 @@ use crate::node::Node;
 use crate::quic::wire::Op;
 use crate::quic::wire::events::SocketIoParser;
 
-/// How long an order waits until this server has met the others. A new server meets them within milliseconds.
+/// How long a command waits for this server's bootstrap, which normally takes milliseconds.
 const MEETING_TIME: Duration = Duration::from_secs(2);
 
-/// An order for clients, or for servers.
+/// A command for clients or for servers.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Command {
     pub namespace: String,
-    /// The rooms of the clients. None stands for all clients.
+    /// The rooms that select the clients. `None` selects all clients.
     pub rooms: Option<Vec<String>>,
     pub except: Vec<String>,
     pub action: Action,
@@ -39,7 +38,7 @@ pub(crate) enum Action {
         volatile: bool,
         parser: SocketIoParser,
     },
-    /// An event for the servers, which ignores the rooms.
+    /// A server event, which ignores the room selection.
     ServerEvent(Event),
     Join {
         rooms: Vec<String>,
@@ -54,8 +53,8 @@ pub(crate) enum Action {
 }
 
 impl Command {
-    /// The path of the namespace. In the names of Socket.IO, the first slash may be missing. Namespaces of the native API need none, and get no
-    /// events.
+    /// The namespace path. A Socket.IO namespace may omit its leading slash, so one is added for events. Namespaces of the native API
+    /// need no slash, and receive no events.
     pub(crate) fn path(&self) -> String {
         let is_short = matches!(self.action, Action::Emit { .. })
             && !self.namespace.starts_with('/')
@@ -63,7 +62,7 @@ impl Command {
         format!("{}{}", if is_short { "/" } else { "" }, self.namespace)
     }
 
-    /// Carries out the order in [its namespace](Self::path).
+    /// Executes the command in [its namespace](Self::path).
     pub(crate) fn carry_out(&self, namespace: &Namespace) -> Result<Receipt, EmitError> {
         let clients = self.rooms.as_ref().map_or_else(|| namespace.all(), |rooms| namespace.to(rooms));
         let clients = clients.except(&self.except);
@@ -86,14 +85,14 @@ impl Command {
     }
 }
 
-/// Waits until this server has met the others, or returns the reason why what it emits may not reach them.
+/// Waits for this server's bootstrap, or returns the reason why its emits may not reach the other servers.
 pub(crate) async fn met(node: &Node) -> Result<(), String> {
     let _ = timeout(MEETING_TIME, node.until(|| node.why_unheard().is_none())).await;
     node.why_unheard()
-        .map_or(Ok(()), |reason| Err(format!("ask another server: this one is not ready, because {reason}")))
+        .map_or(Ok(()), |reason| Err(format!("try another server: this one is not ready, because {reason}")))
 }
 
-/// Compares in constant time, so that the time says nothing about the token.
+/// Compares in constant time, so that timing reveals nothing about the token.
 pub(crate) fn is_token(given: &[u8], token: &str) -> bool {
     let key = hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes());
     hmac::verify(&key, given, hmac::sign(&key, token.as_bytes()).as_ref()).is_ok()

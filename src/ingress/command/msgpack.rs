@@ -1,11 +1,11 @@
-//! Reads the data of an order as MessagePack, in place (pure). JSON is [converted](super::from_json) first.
+//! Reads a command's MessagePack data in place (pure). JSON is [converted](super::from_json) first.
 //!
-//! Invariant: no tree of values is built, because a tree takes up to 40 times the memory of its message.
+//! Invariant: no value tree is built, because a tree takes up to 40 times the memory of its message.
 
 use rmp::Marker;
 use rmpv::ValueRef;
 
-/// How deeply lists and maps may be nested. JavaScript and Python give up at a similar depth.
+/// The maximum nesting depth of lists and maps. JavaScript and Python fail at a similar depth.
 pub(in crate::ingress) const MAX_DEPTH: usize = 1_000;
 
 /// A scalar, or the start of a list or map.
@@ -14,7 +14,7 @@ pub(in crate::ingress) enum Token<'a> {
     List(u32),
     Map(u32),
     Text(&'a str),
-    /// A text that is not UTF-8.
+    /// A string that is not valid UTF-8.
     Raw(&'a [u8]),
     Binary(&'a [u8]),
     /// Milliseconds since 1970.
@@ -28,7 +28,7 @@ impl<'a> Token<'a> {
     /// Reads a token as notepack.io does, the codec of the Redis adapter.
     fn read(rest: &mut &'a [u8]) -> Result<Self, String> {
         let start = *rest;
-        let marker = Marker::from_u8(*start.first().ok_or("it ends too early")?);
+        let marker = Marker::from_u8(*start.first().ok_or("unexpected end of input")?);
         let value = match marker {
             Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {
                 return rmp::decode::read_array_len(rest).map(Self::List).map_err(|error| error.to_string());
@@ -81,7 +81,7 @@ impl<'a> Token<'a> {
     }
 }
 
-/// The time of a timestamp of MessagePack, or of a date of notepack.io 2.
+/// Decodes a MessagePack timestamp or a notepack.io 2 date, as milliseconds since 1970.
 fn date_ms(kind: i8, bytes: &[u8]) -> Option<i64> {
     let (seconds, nanoseconds) = match (kind, bytes.len()) {
         (0, 8) => return Some(i64::from_be_bytes(bytes.try_into().ok()?)),
@@ -125,7 +125,7 @@ impl<'a> Tokens<'a> {
     }
 }
 
-/// One well-formed value. A lookup of something that it does not have gives nil.
+/// One well-formed value. Looking up a missing key gives nil.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::ingress) struct View<'a>(&'a [u8]);
 
@@ -133,7 +133,7 @@ impl<'a> View<'a> {
     pub(in crate::ingress) const NIL: Self = Self(&[0xc0]);
 
     pub(in crate::ingress) fn new(bytes: &'a [u8]) -> Result<Self, String> {
-        // The number of values that are left at each level.
+        // The number of values that remain at each nesting level.
         let (mut rest, mut levels) = (bytes, vec![1_u64]);
         while let Some(left) = levels.last_mut() {
             if *left == 0 {
@@ -141,7 +141,7 @@ impl<'a> View<'a> {
                 continue;
             }
             *left -= 1;
-            let token = Token::read(&mut rest).map_err(|error| format!("unusable MessagePack: {error}"))?;
+            let token = Token::read(&mut rest).map_err(|error| format!("invalid MessagePack: {error}"))?;
             if matches!(token, Token::List(_) | Token::Map(_)) {
                 if levels.len() > MAX_DEPTH {
                     return Err(too_deep());
@@ -149,10 +149,10 @@ impl<'a> View<'a> {
                 levels.push(token.children());
             }
         }
-        if rest.is_empty() { Ok(Self(bytes)) } else { Err("there are bytes behind the message".into()) }
+        if rest.is_empty() { Ok(Self(bytes)) } else { Err("trailing bytes after the message".into()) }
     }
 
-    /// For bytes that were put together from views and tokens.
+    /// Skips validation, for bytes that were assembled from views and tokens.
     pub(in crate::ingress) fn of_checked(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
@@ -170,7 +170,7 @@ impl<'a> View<'a> {
         self.tokens().next().unwrap_or(Token::Undefined)
     }
 
-    /// The items of a list, or the keys and values of a map in turns.
+    /// The items of a list, or the alternating keys and values of a map.
     pub(in crate::ingress) fn children(self) -> impl Iterator<Item = View<'a>> + Clone {
         let mut tokens = self.tokens();
         tokens.next();
@@ -222,7 +222,7 @@ mod tests {
         assert!(View::new(&nested(MAX_DEPTH)).is_ok());
         assert_eq!(View::new(&nested(MAX_DEPTH + 1)).unwrap_err(), too_deep());
         for bytes in [&b""[..], b"\x92\x01", b"\xa5abc", b"\xdd\xff\xff\xff\xff", b"\xc6\xff\xff\xff\xff"] {
-            assert!(View::new(bytes).unwrap_err().starts_with("unusable MessagePack"), "{bytes:?}");
+            assert!(View::new(bytes).unwrap_err().starts_with("invalid MessagePack"), "{bytes:?}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Writes MessagePack as JSON, with the result of `JSON.stringify` on what the Redis adapter decodes (pure).
+//! Converts MessagePack to JSON, matching `JSON.stringify` of the value that the Redis adapter decodes (pure).
 
 use std::io::{self, Write};
 
@@ -13,10 +13,10 @@ const MAX_DATE_MS: i64 = 8_640_000_000_000_000;
 /// The Gregorian calendar repeats after 400 years.
 const CYCLE_MS: i64 = 146_097 * 86_400_000;
 
-/// Writes JSON up to a limit. One byte of MessagePack can become six.
+/// Writes JSON up to a size limit, because one byte of MessagePack can expand to six.
 pub(super) struct JsonWriter<'a> {
     pub(super) text: Vec<u8>,
-    /// The binary data behind the placeholders of the Socket.IO protocol. With `None`, binary data is written as Node.js writes a `Buffer`.
+    /// The binary attachments for Socket.IO placeholders. With `None`, binary data is written the way Node.js serializes a `Buffer`.
     pub(super) attachments: Option<Vec<&'a [u8]>>,
     pub(super) max_bytes: usize,
 }
@@ -24,10 +24,7 @@ pub(super) struct JsonWriter<'a> {
 impl Write for JsonWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.text.len() + bytes.len() > self.max_bytes {
-            return Err(io::Error::other(format!(
-                "the event has more than {} bytes as JSON",
-                self.max_bytes
-            )));
+            return Err(io::Error::other(format!("the event exceeds {} bytes as JSON", self.max_bytes)));
         }
         self.text.write(bytes)
     }
@@ -67,7 +64,7 @@ impl<'a> JsonWriter<'a> {
         }
     }
 
-    /// Writes the key of an entry. If the value is `undefined`, it skips the entry, and returns false.
+    /// Writes a map key. If the value is `undefined`, skips the entry and returns false.
     fn key(&mut self, tokens: &mut Tokens<'a>, separator: &[u8]) -> io::Result<bool> {
         let key = tokens.next();
         if key.as_ref().is_some_and(|key| key.children() == 0)
@@ -84,7 +81,7 @@ impl<'a> JsonWriter<'a> {
             }
             Some(Token::Other(ValueRef::Nil)) => self.serialize("null")?,
             Some(Token::Other(value)) if !matches!(value, ValueRef::Ext(..)) => write!(self, "\"{value}\"")?,
-            _ => return Err(io::Error::other("a key of a map is neither a text nor a number")),
+            _ => return Err(io::Error::other("a map key must be a string or a number")),
         }
         self.write_all(b":").map(|()| true)
     }

@@ -1,15 +1,15 @@
-//! Reads what Socket.IO emitters send to Redis, as orders (pure).
+//! Decodes the payloads that Socket.IO emitters send to Redis into commands (pure).
 //!
-//! Each emitter publishes for the adapter of its language:
+//! Each emitter publishes in the format of its language's adapter:
 //!
 //! | channel or stream | message |
 //! |---|---|
 //! | `socket.io#/chat#`, `socket.io#/chat#room#` | MessagePack: `[uid, packet, {rooms, except, flags}]` |
-//! | `socket.io-request#/chat#` | JSON or MessagePack: `{type, opts, ..}`, for joins, leaves, disconnections and events for servers |
+//! | `socket.io-request#/chat#` | JSON or MessagePack: `{type, opts, ..}`, for joins, leaves, disconnections and server events |
 //! | `socketio` | JSON of python-socketio: `{method, ..}` |
 //! | a stream | the fields `nsp`, `type` and `data`, which is JSON, or MessagePack in Base64 |
 //!
-//! `socket.io` is the default of a setting, so any other text may be there.
+//! The `socket.io` prefix is configurable, so any other text may appear in its place.
 
 use std::borrow::Cow;
 
@@ -26,15 +26,15 @@ use crate::quic::wire::MAX_ROOMS;
 use crate::quic::wire::events::SocketIoParser;
 
 const MAIN: &str = "/";
-/// A type of packet in the Socket.IO protocol.
+/// A packet type of the Socket.IO protocol.
 const BINARY_EVENT: u64 = 5;
-/// Unpickling runs code of the sender.
-const PICKLE: &str = "the message is a pickle of python-socketio 5.13 or older, which is never read: update the emitter to 5.15.1 or newer";
-const AMBIGUOUS: &str = "an emitter has python-socketio 5.14.2 to 5.15.0, whose lists arrive as several arguments: update it to 5.15.1 or newer";
+/// Pickles are rejected, because unpickling would execute the sender's code.
+const PICKLE: &str = "the message is a pickle of python-socketio 5.13 or older, which is not supported: update the emitter to 5.15.1 or newer";
+const AMBIGUOUS: &str = "an emitter uses python-socketio 5.14.2 to 5.15.0, whose lists arrive as several arguments: update it to 5.15.1 or newer";
 
 type Result<T> = std::result::Result<T, String>;
 
-/// The order in a message for a channel. `warn` is called if other messages of its emitter may be misread.
+/// Decodes a `PUBLISH` message. `warn` is called if other messages from the same emitter may be misinterpreted.
 pub(in crate::ingress) fn published(
     channel: &str,
     message: &[u8],
@@ -46,7 +46,7 @@ pub(in crate::ingress) fn published(
             _ => of_python(View::of_checked(&json(message)?), warn),
         };
     };
-    // A namespace has no `#`, and a room may have some. An emitter for Python leaves out the last one.
+    // A namespace contains no `#`, but a room may. One Python emitter omits the trailing `#`.
     let (namespace, room) = place.split_once('#').unwrap_or((place, ""));
     let message = if message.starts_with(b"{") { Cow::Owned(json(message)?) } else { Cow::Borrowed(message) };
     let message = View::new(&message)?;
@@ -66,7 +66,7 @@ pub(in crate::ingress) fn published(
     Ok(order)
 }
 
-/// The order in an entry for a stream: names of fields, each with its value.
+/// Decodes a stream entry (`XADD`). `fields` holds alternating names and values.
 pub(in crate::ingress) fn streamed(fields: &[Bytes]) -> Result<Command> {
     let field = |name: &str| {
         let found = fields.chunks_exact(2).find(|field| field[0] == name);
@@ -87,7 +87,7 @@ pub(in crate::ingress) fn streamed(fields: &[Bytes]) -> Result<Command> {
         b"5" => of(Action::Leave(names(data.get("rooms"))?)),
         b"6" => of(Action::Disconnect { close: data.get("close").is_true() }),
         b"9" => of(Action::ServerEvent(Event::of_list(data.get("packet"))?)),
-        other => Err(format!("a message of type {} is not for servers", excerpt(other))),
+        other => Err(format!("unsupported message type {}", excerpt(other))),
     }
 }
 
@@ -104,7 +104,7 @@ fn emitted(namespace: &str, packet: View<'_>, options: View<'_>) -> Result<Comma
     order(namespace, options, Action::Emit { event, volatile, parser: SocketIoParser::default() })
 }
 
-/// A request of the adapter for Redis. Older emitters name one socket instead of options.
+/// Decodes a request of the Redis adapter. Older emitters name a single socket instead of passing options.
 fn requested(namespace: &str, request: View<'_>) -> Result<Command> {
     let options = request.get("opts");
     let is_old = options.is_nil() && !request.get("sid").is_nil();
@@ -114,7 +114,7 @@ fn requested(namespace: &str, request: View<'_>) -> Result<Command> {
         3 => Action::Leave(names(rooms)?),
         4 => Action::Disconnect { close: request.get("close").is_true() },
         6 => Action::ServerEvent(Event::of_list(request.get("data"))?),
-        other => return Err(format!("a request of type {other} is not for emitters")),
+        other => return Err(format!("unsupported request type {other}")),
     };
     let mut order = order(namespace, options, action)?;
     if is_old {
@@ -123,7 +123,7 @@ fn requested(namespace: &str, request: View<'_>) -> Result<Command> {
     Ok(order)
 }
 
-/// A message of the Redis manager of python-socketio.
+/// Decodes a message from python-socketio's Redis manager.
 fn of_python(message: View<'_>, warn: impl FnOnce(&'static str)) -> Result<Command> {
     let namespace = message.get("namespace").as_str().unwrap_or(MAIN);
     let one = |key| names(message.get(key)).map(Some);
@@ -131,7 +131,7 @@ fn of_python(message: View<'_>, warn: impl FnOnce(&'static str)) -> Result<Comma
         |rooms, action| Command { namespace: namespace.to_owned(), rooms, except: Vec::new(), action };
     Ok(match message.get("method").as_str().unwrap_or_default() {
         "emit" if !message.get("callback").is_nil() => {
-            return Err("a callback needs a server of python-socketio".into());
+            return Err("callbacks require a python-socketio server".into());
         }
         "emit" => {
             let rooms = if message.get("room").is_nil() { None } else { one("room")? };
@@ -146,12 +146,12 @@ fn of_python(message: View<'_>, warn: impl FnOnce(&'static str)) -> Result<Comma
         "leave_room" => order(one("sid")?, Action::Leave(names(message.get("room"))?)),
         "close_room" => order(one("room")?, Action::Leave(names(message.get("room"))?)),
         "disconnect" => order(one("sid")?, Action::Disconnect { close: false }),
-        method => return Err(format!("no order of an emitter: {:?}", excerpt(method.as_bytes()))),
+        method => return Err(format!("unsupported python-socketio method {:?}", excerpt(method.as_bytes()))),
     })
 }
 
-/// From 5.15.1 on, the data is the list of arguments. Before, it is the argument itself, but only the versions without the field `binary` can be
-/// told apart. In all of them, a single `None` stands for no argument.
+/// Since 5.15.1, `data` is the argument list. In earlier versions it is the argument itself, but only those without the `binary` field
+/// can be recognized. In all versions, a single `None` means no argument.
 fn python_event(message: View<'_>, warn: impl FnOnce(&'static str)) -> Result<Event> {
     let (name, binary, mut data) = (message.get("event"), message.find("binary"), message.get("data"));
     let filled = binary.is_some_and(View::is_true).then(|| with_attachments(data)).transpose()?;
@@ -168,11 +168,14 @@ fn python_event(message: View<'_>, warn: impl FnOnce(&'static str)) -> Result<Ev
     }
 }
 
-/// Replaces the placeholders in the first item of a list with the binary data that the other items have as Base64. Each may be used once, so the
-/// result is smaller than the list.
+/// Replaces the placeholders in a list's first item with the attachments, which the other items hold as Base64. Each attachment may be
+/// used once, so the result is smaller than the list.
 fn with_attachments(list: View<'_>) -> Result<Vec<u8>> {
     let mut items = list.children();
-    let data = items.next().filter(|_| list.is_list()).ok_or("binary data without a list")?;
+    let data = items
+        .next()
+        .filter(|_| list.is_list())
+        .ok_or("expected a list of the data and its binary attachments")?;
     let mut parts: Vec<Option<&str>> = items.take(MAX_ROOMS).map(View::as_str).collect();
     let (mut tokens, mut filled) = (data.tokens(), Vec::new());
     while let Some(token) = tokens.next() {
@@ -192,7 +195,7 @@ fn with_attachments(list: View<'_>) -> Result<Vec<u8>> {
             continue;
         };
         let part = number.as_u64().and_then(|number| parts.get_mut(usize::try_from(number).ok()?)?.take());
-        let part = part.ok_or("a part of the binary data is missing, or is used twice")?;
+        let part = part.ok_or("a binary attachment is missing or used twice")?;
         Token::Binary(&BASE64_STANDARD.decode(part).map_err(|error| error.to_string())?).write(&mut filled);
         tokens = after;
     }
@@ -203,12 +206,13 @@ fn order(namespace: &str, options: View<'_>, action: Action) -> Result<Command> 
     let rooms = options.get("rooms");
     let is_for_all =
         rooms.is_nil() || matches!(rooms.head(), Token::Text("") | Token::List(0) | Token::Map(0));
-    // A list that contains only `undefined` selects no client. Otherwise `emitter.to(user.room)` would reach all if the field is missing.
+    // A list that contains only `undefined` selects no client. Otherwise `emitter.to(user.room)` would reach every client if the field is
+    // missing.
     let rooms = (!is_for_all).then(|| names(rooms)).transpose()?;
     Ok(Command { namespace: namespace.to_owned(), rooms, except: names(options.get("except"))?, action })
 }
 
-/// The rooms in a list, or a single one. Anything but texts and numbers is left out.
+/// The rooms in a list, or a single room. Values other than strings and numbers are skipped.
 fn rooms(value: View<'_>) -> Result<Vec<Json>> {
     let room = |value: View<'_>| match value.head() {
         Token::Text(text) => Some(text.into()),
@@ -223,7 +227,7 @@ fn rooms(value: View<'_>) -> Result<Vec<Json>> {
             Err(format!("a list has {len} rooms, and the limit is {MAX_ROOMS}"))
         }
         Token::List(_) => Ok(value.children().filter_map(room).collect()),
-        // Some emitters have an empty text for an empty list.
+        // Some emitters send an empty string for an empty list.
         Token::Text("") => Ok(Vec::new()),
         _ => Ok(Vec::from_iter(room(value))),
     }
@@ -232,7 +236,7 @@ fn rooms(value: View<'_>) -> Result<Vec<Json>> {
 fn name(room: Json) -> String {
     match room {
         Json::String(name) => name,
-        // As in JavaScript, a whole number has no fraction.
+        // As in JavaScript, a whole number is formatted without a fraction.
         number => number
             .as_f64()
             .filter(|_| number.is_f64())
@@ -251,10 +255,10 @@ fn join(value: View<'_>) -> Result<Action> {
 }
 
 fn json(text: &[u8]) -> Result<Vec<u8>> {
-    from_json(text).map_err(|error| format!("unusable JSON: {error}"))
+    from_json(text).map_err(|error| format!("invalid JSON: {error}"))
 }
 
-/// The start of something that an emitter has sent, for an error.
+/// A short prefix of an emitter's input, for error messages.
 pub(in crate::ingress) fn excerpt(bytes: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&bytes[..bytes.len().min(64)])
 }
@@ -267,7 +271,7 @@ mod tests {
         super::published(channel, message, |_| ())
     }
 
-    /// An order in one line: namespace, rooms, excepted rooms, and what to do.
+    /// Formats a command as one line: namespace, rooms, excepted rooms and action.
     fn told(order: Result<Command>) -> String {
         let order = match order {
             Ok(order) => order,
@@ -297,7 +301,7 @@ mod tests {
         format!("{} {rooms} -{:?} {action}", order.namespace, order.except)
     }
 
-    /// What emitters have sent to a real Redis.
+    /// These payloads were recorded from emitters that published to a real Redis.
     #[test]
     fn emitters_of_all_languages_are_understood() {
         for (channel, message, expected) in [
@@ -332,19 +336,19 @@ mod tests {
             // `emitter.in(undefined)`, and `emitter` alone
             ("socket.io-request#/#", br#"{"type":4,"opts":{"rooms":[null],"except":[]}}"#, "/ nobody -[] disconnect false"),
             ("socket.io-request#/#", br#"{"type":4,"opts":{"rooms":[],"except":[]}}"#, "/ [] -[] disconnect false"),
-            // PHP publishes once for each room, and has binary data as text.
+            // PHP publishes once for each room, and encodes binary data as a string.
             (
                 "socket.io#/#vip#",
                 b"\x93\xa7emitter\x83\xa4type\x05\xa4data\x92\xa3bin\xa2\x01\xff\xa3nsp\xa1/\x82\xa5rooms\x92\xa5lobby\xa3vip\xa5flags\x81\xa6binary\xc3",
                 r#"/ ["vip"] -[] "bin",[1, 255]"#,
             ),
-            // A text that it has cut in a character, to the room with the empty name.
+            // A string that PHP has truncated inside a character, to the room with the empty name.
             (
                 "socket.io#/##",
                 b"\x93\xa7emitter\x82\xa4type\x02\xa4data\x92\xa1e\xa3gr\xc3\x81\xa5rooms\x91\xa0",
                 "/ [\"\"] -[] \"e\",\"gr\u{fffd}\"",
             ),
-            // Two emitters for Python
+            // Two Python emitters
             (
                 "socket.io#/#",
                 b"\x93\xa7emitter\x83\xa4data\x92\xa3all\x81\xa4from\xa6python\xa4type\x02\xa3nsp\xa1/\x82\xa5flags\xa0\xa5rooms\xa0",
@@ -368,24 +372,24 @@ mod tests {
             ),
             ("socketio", br#"{"method": "enter_room", "sid": "SID", "room": "vip", "namespace": "/"}"#, r#"/ ["SID"] -[] join ["vip"]"#),
             ("socketio", br#"{"method": "close_room", "room": "vip", "namespace": "/"}"#, r#"/ ["vip"] -[] leave ["vip"]"#),
-            ("socketio", br#"{"method": "emit", "event": "x", "callback": ["sid"]}"#, "a callback needs a server of python-socketio"),
+            ("socketio", br#"{"method": "emit", "event": "x", "callback": ["sid"]}"#, "callbacks require a python-socketio server"),
             ("socketio", br#"{"method": "emit", "event": 7, "data": [null], "binary": false}"#, "/ [] -[] 7"),
             ("socketio", br#"{"method": "emit", "event": 7, "data": [null, null], "binary": false}"#, "/ [] -[] 7,null,null"),
             (
                 "socketio",
                 br#"{"method": "emit", "event": "e", "data": [[{"_placeholder": true, "num": 0}, {"_placeholder": true, "num": 0}], "Af8="], "binary": true}"#,
-                "a part of the binary data is missing, or is used twice",
+                "a binary attachment is missing or used twice",
             ),
             // python-socketio 5.15.0, 5.14.0 and 5.13.0
             ("socketio", br#"{"method": "emit", "event": 7, "data": {"a": 1}, "binary": false}"#, r#"/ [] -[] 7,{"a":1}"#),
             ("socketio", br#"{"method": "emit", "event": 7, "data": [1, 2]}"#, "/ [] -[] 7,[1,2]"),
             ("socketio", br#"{"method": "emit", "event": 7, "data": null}"#, "/ [] -[] 7"),
             ("socketio", b"\x80\x04\x95\x14\0\0\0\0\0\0\0}\x94\x8c\x06method\x94\x8c\x04emit\x94s.", PICKLE),
-            // What is none of these
-            ("news", b"hello", "unusable JSON: expected value at line 1 column 1"),
-            ("socket.io#/#", b"\x93\x01\x02", "unusable MessagePack: "),
-            ("socket.io#/#", b"\x01\x02", "there are bytes behind the message"),
-            ("socket.io-request#/#", br#"{"type":0}"#, "a request of type 0 is not for emitters"),
+            // Invalid messages
+            ("news", b"hello", "invalid JSON: expected value at line 1 column 1"),
+            ("socket.io#/#", b"\x93\x01\x02", "invalid MessagePack: "),
+            ("socket.io#/#", b"\x01\x02", "trailing bytes after the message"),
+            ("socket.io-request#/#", br#"{"type":0}"#, "unsupported request type 0"),
         ] {
             let told = told(published(channel, message));
             assert!(told.starts_with(expected) && (expected.ends_with(' ') || told == expected), "{told}\n{expected}");
@@ -412,7 +416,7 @@ mod tests {
                 r#"/ [] -["x"] disconnect false"#,
             ),
             ("9", r#"{"packet":["hello",1]}"#, r#"/ [] -[] servers: "hello",1"#),
-            ("2", "{}", "a message of type 2 is not for servers"),
+            ("2", "{}", "unsupported message type 2"),
         ] {
             let fields = ["uid", "emitter", "nsp", "/", "type", kind, "data", data];
             assert_eq!(told(streamed(&fields.map(Bytes::from))), expected);

@@ -1,7 +1,7 @@
-//! A port that speaks as much of the protocol of Redis as Socket.IO emitters need, so that they go on without Redis.
+//! A port that implements the subset of the Redis protocol that Socket.IO emitters need, so that they keep working without Redis.
 //!
-//! An error as an answer to `PUBLISH` ends the process of an emitter in Node.js. So an order that cannot be carried out is answered with 0
-//! servers; the log and a metric say what was wrong.
+//! An error reply to `PUBLISH` crashes the process of a Node.js emitter. So a command that cannot be executed gets the reply "0 servers",
+//! and the failure is logged and counted in a metric.
 
 pub(crate) mod emitter_payloads;
 pub(crate) mod resp;
@@ -26,32 +26,33 @@ use crate::engine::router::counters::Warning;
 use crate::node::Node;
 use crate::peers::peer::count;
 
-/// The most connections. For a further one, the oldest without the token is closed. If all have it, the new one gets an error, as with Redis.
+/// The connection limit. At the limit, the oldest unauthenticated connection is evicted. If there is none, the new connection gets an
+/// error, as with Redis.
 const MAX_CONNECTIONS: usize = 1024;
-/// A connection without the token is closed after this time.
+/// An unauthenticated connection is closed after this time.
 const AUTH_TIME: Duration = Duration::from_secs(10);
-/// The largest command before the token is known, and after that. The limit on frames also applies.
+/// The command size limits before and after authentication. The frame size limit also applies.
 const STRANGER: Limits = Limits { args: 10, bytes: 16 << 10 };
 const EMITTER: Limits = Limits { args: 64, bytes: 16 << 20 };
-/// Answers are gathered up to this length, in bytes.
+/// Replies are batched up to this size, in bytes.
 const MAX_ANSWERS: usize = 64 << 10;
-/// After this time without a packet, the system asks whether the other side is still there.
+/// The idle time after which TCP keepalive probes start.
 const KEEPALIVE: Duration = Duration::from_secs(60);
-/// How often a new server looks whether it can take emitters.
+/// How often a new server checks whether it is ready to accept emitters.
 const READY_PAUSE: Duration = Duration::from_millis(50);
 
-/// The answer to `INFO`, which clients read before they send anything.
+/// The reply to `INFO`, which Redis clients read before they send anything.
 const INFO: &str = "# Server\r\nredis_version:7.0.0\r\nredis_mode:standalone\r\nloading:0\r\n# Replication\r\nrole:master\r\n";
 
 struct Port {
     node: Box<dyn Fn() -> Option<Node> + Send + Sync>,
-    /// The number of connections and of entries for streams so far.
+    /// The counter for connection ids and stream entry ids.
     numbered: AtomicU64,
     warning: Warning,
     old_emitters: Warning,
 }
 
-/// Takes orders on an address until the server stops. It does not keep the server running.
+/// Accepts commands on `addr` until the server stops. Does not keep the server running.
 pub(crate) fn serve_until_stopped(node: &Node, addr: &str) -> io::Result<()> {
     serve(node, parse::bind(addr.strip_prefix("redis://").unwrap_or(addr))?, MAX_CONNECTIONS)
 }
@@ -71,11 +72,11 @@ fn serve(node: &Node, listener: std::net::TcpListener, max_connections: usize) -
 
 impl Port {
     async fn accept(self: Arc<Self>, listener: TcpListener, max_connections: usize) {
-        // Before this server has met the others, it takes no orders. Emitters wait with theirs.
+        // No connections are accepted until bootstrap is complete. Emitters queue their commands meanwhile.
         while (self.node)().is_some_and(|node| node.why_unheard().is_some()) {
             sleep(READY_PAUSE).await;
         }
-        // Dropped with the listener, which ends all connections.
+        // Dropped with the listener, which closes all connections.
         let mut connections = Connections::default();
         loop {
             tokio::select! {
@@ -102,7 +103,7 @@ impl Port {
         }
         while connections.len() >= max_connections {
             if !connections.has_unproven() {
-                // The buffer of a new connection is empty, so this does not wait.
+                // A new connection's send buffer is empty, so this does not wait.
                 let _ = stream.write_all(b"-ERR max number of clients reached\r\n").await;
                 return;
             }
@@ -140,13 +141,13 @@ impl Port {
         self.numbered.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Carries out an order from a stream. The answer is the id of its entry.
+    /// Executes a command from `XADD`. The reply is the id of the stream entry.
     async fn add_entry(&self, order: Result<Command, String>) -> Answer {
         let servers = self.carry_out(order).await;
         Answer::text(format!("{}-{servers}", self.next_number()))
     }
 
-    /// Carries out an order. Returns the number of servers that take part.
+    /// Executes a command. Returns the number of servers involved.
     async fn carry_out(&self, order: Result<Command, String>) -> u64 {
         let Some(node) = (self.node)() else { return 0 };
         let done = match order {
@@ -157,7 +158,7 @@ impl Port {
         done.unwrap_or_else(|error| {
             count(&counters.orders_refused, 1);
             if self.warning.is_due() {
-                tracing::warn!(node = %node.id(), error, "an emitter for Redis sent something that cannot be carried out");
+                tracing::warn!(node = %node.id(), error, "an emitter for Redis sent a command that cannot be executed");
             }
             0
         })
@@ -170,7 +171,7 @@ async fn carry_out(node: &Node, mut order: Command) -> Result<u64, String> {
     if let Action::Emit { parser, .. } = &mut order.action {
         *parser = engine.adapters.parser();
     }
-    // While many messages wait for other servers, the emitter waits, too.
+    // Backpressure: the emitter waits while the backlog for other servers is large.
     engine.router.has_room().await;
     let namespace = node.namespace(order.path()).map_err(|error| error.to_string())?;
     let receipt = order.carry_out(&namespace).map_err(|error| error.to_string())?;
@@ -178,22 +179,22 @@ async fn carry_out(node: &Node, mut order: Command) -> Result<u64, String> {
     Ok(receipt.queued as u64 + 1)
 }
 
-/// A connection.
+/// The connection of one emitter.
 struct Emitter<'p> {
     port: &'p Port,
     id: u64,
     decoder: Decoder,
-    /// Of the protocol: 2 or 3.
+    /// The RESP version: 2 or 3.
     version: u8,
-    /// Whether the emitter has given the token.
+    /// Whether the emitter has presented the token.
     is_known: bool,
-    /// Whether the log has named its version.
+    /// Whether its version has already triggered the warning about old emitters.
     is_warned: bool,
     is_over: bool,
 }
 
 impl Emitter<'_> {
-    /// Answers the commands that have arrived, or waits for more. Returns whether the connection goes on.
+    /// Handles the next buffered command, flushes the replies, or reads more input. Returns whether the connection stays open.
     async fn exchange(
         &mut self,
         stream: &mut TcpStream,
@@ -230,7 +231,7 @@ impl Emitter<'_> {
         Answer::Error(format!("ERR Protocol error: {error}"))
     }
 
-    /// A message above the limit is refused like any other, and the connection goes on.
+    /// An oversized message is refused like any other invalid one, and the connection stays open.
     async fn too_large(&mut self, command: &[u8], limits: Limits) -> Answer {
         let error = format!("a command may have {} bytes", limits.bytes);
         match &*excerpt(command).to_ascii_uppercase() {
@@ -265,7 +266,7 @@ impl Emitter<'_> {
                 Answer::Number(self.port.carry_out(order).await)
             }
             ("XADD", [_, fields @ ..]) => {
-                // Options for the length of the stream come before the id of the entry.
+                // Stream trimming options precede the entry id.
                 let id = fields.iter().position(|field| field == "*").unwrap_or(0);
                 self.port.add_entry(streamed(fields.get(id + 1..).unwrap_or_default())).await
             }
@@ -333,7 +334,7 @@ fn wrong_token() -> Answer {
     Answer::Error("WRONGPASS the password of this port is ROOMCAST_EMIT_TOKEN of the server".into())
 }
 
-/// For clients that are set up for a Redis Cluster: this port has all slots.
+/// For Redis Cluster clients: this port owns all hash slots.
 fn own_slots(stream: &TcpStream) -> Answer {
     let Ok(own) = stream.local_addr() else { return Answer::List(Vec::new()) };
     let node = vec![
@@ -344,7 +345,7 @@ fn own_slots(stream: &TcpStream) -> Answer {
     Answer::List(vec![Answer::List(vec![Answer::Number(0), Answer::Number(16383), Answer::List(node)])])
 }
 
-/// Reads commands of Redis emitters, for `crate::fuzz`.
+/// Decodes the commands of Redis emitters, for `crate::fuzz`.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn decode(bytes: &[u8]) {
     use crate::ingress::command::Action;
@@ -377,7 +378,7 @@ mod tests {
     async fn emitters_wait_for_a_server_that_has_not_met_the_others() {
         let secret = ClusterSecret::generate().unwrap();
         let builder = |addr| Node::builder().listen(addr).secret(secret.clone());
-        // Somebody is there, and does not answer yet.
+        // The seed's port is open, but does not respond yet.
         let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
         let addr = silent.local_addr().unwrap().to_string();
         let node = builder("127.0.0.1:0").emit_token("token").seeds([&addr]).start().await.unwrap();
@@ -394,7 +395,7 @@ mod tests {
         assert_eq!(&answer, b"+OK\r\n");
     }
 
-    /// A server with the port, and a function that connects to it.
+    /// Starts a server with the Redis port. Also returns a function that connects to it.
     async fn start(max_connections: usize) -> (Node, impl AsyncFn() -> TcpStream) {
         let builder = Node::builder().listen("127.0.0.1:0").secret(ClusterSecret::generate().unwrap());
         let node = builder.emit_token("token").start().await.unwrap();

@@ -1,39 +1,39 @@
-//! The protocol of Redis, as much of it as emitters use (pure).
+//! The subset of the Redis protocol (RESP) that emitters use (pure). Size limits apply before a command's bytes are buffered.
 
 use std::io::Write;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// The longest line that is no command of a client, such as a health check.
+/// The maximum length of a line: a length prefix, or an inline command such as a health check.
 const MAX_LINE: usize = 1024;
-/// After a longer command, the connection gets a new buffer, so that the memory of the old one is freed.
+/// After a larger command, the receive buffer is replaced, so that its memory is freed.
 const MAX_KEPT_BYTES: usize = 256 << 10;
 
-/// How large a command may be.
+/// The size limits of a command.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::ingress) struct Limits {
     pub(in crate::ingress) args: usize,
     pub(in crate::ingress) bytes: usize,
 }
 
-/// A command of a client.
+/// A command from a Redis client.
 #[derive(Debug, PartialEq)]
 pub(in crate::ingress) enum RespCommand {
     /// The name and the arguments.
     Whole(Vec<Bytes>),
-    /// The name of a command above [`Limits::bytes`]. Its arguments are discarded as they arrive.
+    /// The name of a command that exceeds [`Limits::bytes`]. Its arguments are discarded as they arrive.
     TooLarge(Bytes),
 }
 
-/// Cuts commands off the front of what was received.
+/// Splits commands off the front of the receive buffer.
 #[derive(Default)]
 pub(in crate::ingress) struct Decoder {
-    /// What is left to discard of a command that is too large: bytes of one argument, and further arguments.
+    /// The remainder of an oversized command: the bytes left in the current argument, and the number of further arguments.
     discard: (usize, usize),
 }
 
 impl Decoder {
-    /// Returns `None` if the next command is not whole yet.
+    /// Returns `None` if the next command is still incomplete.
     pub(in crate::ingress) fn next(
         &mut self,
         received: &mut BytesMut,
@@ -75,7 +75,7 @@ impl Decoder {
         Ok(Some(RespCommand::Whole(ranges.into_iter().map(|range| command.slice(range)).collect())))
     }
 
-    /// Whether the arguments of a command that is too large are still arriving.
+    /// Whether the arguments of an oversized command are still arriving.
     fn is_discarding(&self) -> bool {
         self.discard != (0, 0)
     }
@@ -101,7 +101,7 @@ impl Decoder {
     }
 }
 
-/// Reads the line before an argument.
+/// Reads the length prefix of an argument.
 fn length(received: &BytesMut, at: &mut usize) -> Result<Option<usize>, String> {
     let length =
         |head: &[u8]| head.strip_prefix(b"$").and_then(number).ok_or("expected the length of an argument");
@@ -112,7 +112,7 @@ fn line<'r>(received: &'r BytesMut, at: &mut usize) -> Result<Option<&'r [u8]>, 
     let rest = received.get(*at..).unwrap_or_default();
     let end = rest.iter().take(MAX_LINE).position(|byte| *byte == b'\n');
     let Some(end) = end else {
-        return if rest.len() < MAX_LINE { Ok(None) } else { Err("too long a line".into()) };
+        return if rest.len() < MAX_LINE { Ok(None) } else { Err("line too long".into()) };
     };
     *at += end + 1;
     Ok(Some(rest[..end].strip_suffix(b"\r").unwrap_or(&rest[..end])))
@@ -123,11 +123,11 @@ fn number(digits: &[u8]) -> Option<usize> {
     str::from_utf8(digits).ok()?.parse().ok().filter(|number| *number <= 1 << 32)
 }
 
-/// An answer.
+/// A RESP reply.
 #[derive(Debug, Clone, PartialEq)]
 pub(in crate::ingress) enum Answer {
     Done,
-    /// A short text without line breaks.
+    /// A simple string, without line breaks.
     Simple(&'static str),
     Error(String),
     Number(u64),
@@ -142,7 +142,7 @@ impl Answer {
         Self::Text(text.into())
     }
 
-    /// Writes the answer in the version 2 or 3 of the protocol.
+    /// Encodes the reply as RESP2 or RESP3.
     pub(in crate::ingress) fn write(&self, version: u8, to: &mut Vec<u8>) {
         let _ = match self {
             Self::Done => write!(to, "+OK\r\n"),
@@ -178,7 +178,7 @@ mod tests {
 
     const LIMITS: Limits = Limits { args: 3, bytes: 100 };
 
-    /// The commands in a stream, which must not depend on where its packets end.
+    /// Decodes a stream, and checks that the result does not depend on packet boundaries.
     fn commands(sent: &[u8]) -> Vec<RespCommand> {
         let cut = |size| {
             let (mut decoder, mut received, mut commands) = (Decoder::default(), BytesMut::new(), Vec::new());
@@ -228,7 +228,7 @@ mod tests {
             ("*2\r\n$60\r\n", ""),
             ("*1\r\n:7\r\n", "expected the length of an argument"),
             ("*1\r\n$99999999999999999999\r\n", "expected the length of an argument"),
-            (&"x".repeat(MAX_LINE), "too long a line"),
+            (&"x".repeat(MAX_LINE), "line too long"),
         ] {
             assert_eq!(cut(text).err().unwrap_or_default(), error, "{text}");
         }

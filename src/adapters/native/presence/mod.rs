@@ -1,4 +1,5 @@
-//! Lists and numbers of the clients in a room, on all servers of the cluster.
+//! Presence for the native API: the member list or member count of a room, across the cluster. A watch yields a snapshot followed by
+//! deltas.
 
 #[cfg(feature = "events")]
 mod push;
@@ -15,7 +16,7 @@ use crate::engine::presence::groups::{Groups, Key};
 pub use crate::engine::presence::groups::{PresenceChange, Present};
 use crate::engine::presence::{MAX_WATCHES, PresenceWatch};
 
-/// A room whose clients are watched: see [`Namespace::presence`].
+/// A room selected for a presence watch: see [`Namespace::presence`].
 #[must_use = "nothing is watched before `watch` or `watch_count`"]
 pub struct Presence {
     ns: Namespace,
@@ -24,7 +25,7 @@ pub struct Presence {
 }
 
 impl Namespace {
-    /// Selects a room, to watch who is in it on all servers.
+    /// Selects a room, to watch its members across all servers.
     ///
     /// ```no_run
     /// # async fn doc(chat: roomcast::Namespace) -> Result<(), roomcast::AskError> {
@@ -52,7 +53,7 @@ impl Namespace {
     }
 }
 
-/// The default key, which is different for each client.
+/// The default key, which is unique per client.
 fn own_key(client: &SocketInfo) -> String {
     match client.server {
         Some(_) => client.id.clone(),
@@ -61,19 +62,19 @@ fn own_key(client: &SocketInfo) -> String {
 }
 
 impl Presence {
-    /// Groups clients: those with the same key are one entry, for example all clients of one user. Without this, each client is an entry of
-    /// its own. If the function panics, the client is left out, which is logged.
+    /// Groups clients by key: clients with the same key form one entry, for example all clients of one user. By default each client is
+    /// its own entry. If `key` panics, the client is omitted and the panic is logged.
     pub fn by(mut self, key: impl Fn(&SocketInfo) -> String + Send + Sync + 'static) -> Self {
         self.key = Arc::new(key);
         self
     }
 
-    /// Watches who is in the room. Returns when every server that can be reached has told of its clients, or after
-    /// [`timeout`](crate::node::config::RequestsConfig::timeout).
+    /// Subscribes to the room's member list. Returns once every reachable server has sent its snapshot, or after
+    /// [`timeout`](crate::config::RequestsConfig::timeout).
     ///
     /// # Errors
-    /// [`AskError::TooManyWatches`] if this server watches 65,536 rooms already, or 4 MiB of names over
-    /// [`max_room_bytes`](crate::node::config::LinkConfig::max_room_bytes).
+    /// [`AskError::TooManyWatches`] if this server already watches 65,536 rooms, or 4 MiB of room names longer than
+    /// [`max_room_bytes`](crate::config::LinkConfig::max_room_bytes).
     pub async fn watch(self) -> Result<PresenceList, AskError> {
         let (watch, missing) = self.begin(false, None).await?;
         let mut list = PresenceList { watch, missing, people: Groups::new(self.key) };
@@ -81,7 +82,7 @@ impl Presence {
         Ok(list)
     }
 
-    /// Watches only the number of clients in the room. Each server sends one number, however many clients there are.
+    /// Subscribes to the room's client count only. Each server sends a single number, regardless of its client count.
     ///
     /// # Errors
     /// As [`watch`](Self::watch).
@@ -90,7 +91,7 @@ impl Presence {
         Ok(PresenceCount { last: watch.size(), watch, missing })
     }
 
-    /// Begins a watch, and waits for the other servers, by default as long as for the answers to a request.
+    /// Starts a watch and waits for the snapshots of the other servers. `timeout` defaults to the request timeout.
     async fn begin(
         &self,
         only_size: bool,
@@ -105,7 +106,7 @@ impl Presence {
     }
 }
 
-/// Who is in a room, from [`Presence::watch`]. Dropping it ends the watch.
+/// The live member list of a room, from [`Presence::watch`]. Dropping it ends the watch.
 pub struct PresenceList {
     watch: PresenceWatch,
     missing: Vec<NodeId>,
@@ -113,7 +114,7 @@ pub struct PresenceList {
 }
 
 impl PresenceList {
-    /// Who is in the room, in no particular order.
+    /// The current entries, in no particular order.
     pub fn list(&self) -> impl Iterator<Item = Present> {
         self.people.list()
     }
@@ -123,18 +124,18 @@ impl PresenceList {
         self.people.len()
     }
 
-    /// Whether nobody is in the room.
+    /// Whether the list is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The servers that had not told of their clients when the watch began. Their clients come later, as changes.
+    /// The servers that had not sent their snapshot when the watch started. Their clients arrive later, as changes.
     pub fn missing(&self) -> &[NodeId] {
         &self.missing
     }
 
-    /// Waits for the next changes, and applies them to the list. Changes are gathered for a moment. If someone comes and leaves in this
-    /// time, there is no change. `None` after this server has stopped.
+    /// Waits for the next batch of changes and applies it to the list. Changes are batched briefly, and a join followed by a leave within
+    /// one batch cancels out. Returns `None` after this server has stopped.
     ///
     /// Cancel safe: no change is lost when the future is dropped.
     pub async fn next(&mut self) -> Option<Vec<PresenceChange>> {
@@ -153,7 +154,7 @@ impl PresenceList {
     }
 }
 
-/// How many clients are in a room, from [`Presence::watch_count`]. Dropping it ends the watch.
+/// The live client count of a room, from [`Presence::watch_count`]. Dropping it ends the watch.
 pub struct PresenceCount {
     watch: PresenceWatch,
     missing: Vec<NodeId>,
@@ -161,7 +162,7 @@ pub struct PresenceCount {
 }
 
 impl PresenceCount {
-    /// The number of clients after the last call of [`next`](Self::next).
+    /// The client count as of the last call to [`next`](Self::next).
     pub fn count(&self) -> u64 {
         self.last
     }
@@ -171,7 +172,7 @@ impl PresenceCount {
         &self.missing
     }
 
-    /// Waits until the number of clients is another one. `None` after this server has stopped. Cancel safe.
+    /// Waits until the client count changes. Returns `None` after this server has stopped. Cancel safe.
     pub async fn next(&mut self) -> Option<u64> {
         while self.watch.changed().await {
             let before = std::mem::replace(&mut self.last, self.watch.size());

@@ -1,4 +1,4 @@
-//! Keeps Socket.IO clients informed of who is in their rooms.
+//! Pushes presence lists to Socket.IO clients. Each server serves its own clients, and a client receives deltas only after a snapshot.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -20,14 +20,15 @@ use crate::engine::presence::{GATHER, PushedRoom};
 use crate::quic::wire::BroadcastHeader;
 use crate::quic::wire::events::{SocketIoParser, check_name, encode_event};
 
-/// The least time between two events of a room is this, multiplied by the number of clients in the room, and at least [`GATHER`]. So all
-/// clients of a room together get at most 10,000 changes in a second, and a client that keeps asking for the list gets at most 10,000 entries.
-/// The first list of a new client does not wait.
+/// The minimum interval between two presence events of a room is this value times the room's client count, and at least [`GATHER`]. This
+/// limits a room to 10,000 deltas per second across all its clients, and a client that keeps requesting a resync to 10,000 entries per
+/// second. The first snapshot for a new client is not delayed.
 const PAUSE_PER_CLIENT: Duration = Duration::from_micros(100);
-/// How long the first list of a room waits for the other servers. Clients on slower servers follow as changes.
+/// How long a room's first snapshot waits for the other servers. Clients on slower servers follow as deltas.
 const FIRST_TIME: Duration = Duration::from_millis(500);
 
-/// Keeps Socket.IO clients informed of who is in their rooms: see [`Namespace::inform`].
+/// Pushes the presence lists of rooms to their Socket.IO clients: see [`Namespace::inform`].
+#[doc(alias = "push")]
 #[must_use = "nothing is sent before `run`"]
 pub struct Inform {
     ns: Namespace,
@@ -38,12 +39,12 @@ pub struct Inform {
 }
 
 impl Namespace {
-    /// Keeps Socket.IO clients informed of who is in their room, on all servers. Each server informs its own clients, so call this on every
-    /// server. `rooms` selects rooms by their names. Every client in a selected room sees the name of the room and who is in it.
+    /// Pushes each room's cluster-wide presence list to the Socket.IO clients in that room. A server pushes only to its own clients, so
+    /// call this on every server. `rooms` selects rooms by name. Every client in a selected room sees the room's name and its members.
     ///
-    /// The event has three arguments: a list of `[key, value]`, whether this list is complete, and the room. A client that joins a room first
-    /// gets the complete list, and then the changes. The value of a key that has left is `null`. A client that emits the name of the event with
-    /// a question mark, such as `people?`, gets the complete lists of its rooms again.
+    /// The event has three arguments: a list of `[key, value]` pairs, whether this list is a full snapshot, and the room. A client that
+    /// joins a room receives a snapshot first, and then deltas. A key that has left has the value `null`. A client can resync by emitting
+    /// the event name followed by a question mark, such as `people?`: it then receives a new snapshot for each of its rooms.
     ///
     /// ```no_run
     /// # async fn doc(node: roomcast::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -62,6 +63,7 @@ impl Namespace {
     ///   for (const [name, devices] of people) show(name, devices); // null: has left
     /// });
     /// ```
+    #[doc(alias = "push")]
     pub fn inform(
         &self,
         event: impl Into<String>,
@@ -79,18 +81,18 @@ impl Inform {
         self
     }
 
-    /// The parser of the servers. Default is the common one.
+    /// The Socket.IO parser that the servers use. Defaults to the common parser.
     pub fn parser(mut self, parser: SocketIoParser) -> Self {
         self.parser = parser;
         self
     }
 
-    /// Informs clients until this server stops, or until the future is dropped. `value` returns what clients see of an entry. Clients hear
-    /// only of entries whose value has changed. An entry is hidden from them if its value is `null` in JSON, such as `None`, or if `value`
-    /// panics.
+    /// Pushes presence until this server stops or the future is dropped. `value` maps an entry to the value that clients see. Deltas
+    /// contain only entries whose value has changed. An entry is hidden if its value serializes to JSON `null`, as `None` does, or if
+    /// `value` panics.
     ///
     /// # Errors
-    /// [`EmitError::Data`] if the name of the event is reserved.
+    /// [`EmitError::Data`] if the event name is reserved.
     pub async fn run<T: Serialize>(
         self,
         value: impl Fn(&Present) -> T + Send + Sync + 'static,
@@ -106,17 +108,17 @@ impl Inform {
             tracing::error!(
                 key = &*present.key,
                 error,
-                "no value for somebody in a room: clients do not hear of the entry"
+                "failed to compute a presence value: the entry is hidden from clients"
             );
             None
         };
         let (inform, value) = (Arc::new(self), Arc::new(value));
-        // The task of each room. Dropping the set of a room ends its task.
+        // One task per room. Dropping a room's `JoinSet` aborts its task.
         let mut rooms = HashMap::<Arc<str>, JoinSet<()>>::default();
         let engine = inform.ns.inner.engine();
         engine.presence.events.add(inform.ns.inner.ns().shared_path(), &inform.event);
         engine.adapters.of(inform.ns.path()).iter().for_each(|adapter| adapter.enable_resync(&inform.event));
-        // Before the rooms are listed, so that none is missed.
+        // Subscribe before listing the rooms, so that none is missed.
         let mut events = engine.router.room_events.listen().only(inform.ns.path());
         let begin = |rooms: &mut HashMap<_, _>, room: Arc<str>| {
             if (inform.rooms)(&room) && !rooms.contains_key(&room) {
@@ -142,20 +144,20 @@ impl Inform {
         Ok(())
     }
 
-    /// Informs the clients in a room on this server.
+    /// Pushes presence to the local clients of one room.
     async fn inform_room(self: Arc<Self>, room: Arc<str>, value: Arc<impl Fn(&Present) -> Option<Value>>) {
         let presence = super::Presence { key: Arc::clone(&self.key), ..self.ns.presence(&*room) };
         let (watch, missing) = match presence.begin(false, Some(FIRST_TIME)).await {
             Ok(begun) => begun,
             Err(error) => {
                 let ns = self.ns.path();
-                return tracing::warn!(%ns, %room, %error, "the clients in a room do not hear who is there");
+                return tracing::warn!(%ns, %room, %error, "failed to watch a room: its clients receive no presence events");
             }
         };
         let mut list = PresenceList { watch, missing, people: super::Groups::new(presence.key) };
         let (mut told, own) = (HashMap::<Arc<str>, Value>::default(), &self.ns.inner.router().id);
         let informed = Arc::new(PushedRoom::new(&room, &self.event));
-        // Changes that the clients have not been told yet, clients that ask for the complete list, and the earliest time to answer both.
+        // Unsent deltas, clients that requested a resync, and the earliest time at which either may be served.
         let (mut news, mut asking, mut due) = (HashMap::<_, _>::default(), Vec::new(), Instant::now());
         loop {
             let (changes, newcomers) = list.update();
@@ -196,7 +198,7 @@ impl Inform {
         }
     }
 
-    /// Sends the event to clients on this server: see [`Adapter::inform`](crate::engine::Adapter::inform).
+    /// Sends the event to local clients: see [`push_presence`](crate::engine::presence::PresenceSource::push_presence).
     fn tell(&self, room: &Arc<PushedRoom>, newcomers: Option<&[String]>, data: &impl Serialize) {
         let (engine, ns) = (self.ns.inner.engine(), self.ns.path());
         match encode_event(self.parser, &self.event, data) {
@@ -206,7 +208,7 @@ impl Inform {
                 adapters.iter().for_each(|adapter| adapter.push_presence(room, newcomers, &header, &payload));
             }
             Err(error) => {
-                tracing::warn!(%ns, event = &*self.event, error, "clients do not hear who is in their room")
+                tracing::warn!(%ns, event = &*self.event, error, "failed to encode a presence event: clients do not receive it")
             }
         }
     }

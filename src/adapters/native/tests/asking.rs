@@ -69,7 +69,7 @@ async fn clients_acknowledge_for_themselves() {
     let ack = kept.lock().pop().unwrap();
     assert!(!ack.is_wanted());
     ack.send("too late");
-    // The sender is left out, and a late acknowledgement is not lost.
+    // The sender is excluded, and a deferred acknowledgement is not lost.
     let acks = given.all().except("nobody").emit_with_ack("y", Duration::from_secs(7)).unwrap();
     kept.lock().pop().unwrap().send("later");
     let acks = every(acks).await;
@@ -102,7 +102,7 @@ fn a_question_outside_a_runtime_is_an_error() {
     assert_eq!(ns.all().emit_with_ack("x", Duration::from_secs(7)).err(), Some(AskError::NoRuntime));
     assert!(take(&seen).is_empty());
     ns.all().join("s").unwrap();
-    assert_eq!(a.rooms().len(), 2, "orders need none");
+    assert_eq!(a.rooms().len(), 2, "commands need no runtime");
 }
 
 #[tokio::test]
@@ -169,9 +169,9 @@ async fn servers_handle_events_and_those_that_fail_are_named() {
         .detach();
     assert_eq!(ask("bad", "x").await, failed);
     there.on_server_event("number", async |_: ServerEvent<u32>| "not called").unwrap().detach();
-    assert_eq!(ask("number", "x").await, failed, "it takes no text");
+    assert_eq!(ask("number", "x").await, failed, "the handler does not accept a string");
     there.on_server_event("other", async |_: ServerEvent<String>| 7).unwrap().detach();
-    assert_eq!(ask("other", "x").await, failed, "the answer is no text");
+    assert_eq!(ask("other", "x").await, failed, "the acknowledgement is not a string");
     b.rpc.server_events.stop();
     assert_eq!(ask("other", "x").await, (vec![], vec![]));
     assert_eq!((a.rpc.counts(), b.rpc.counts()), ((0, 0), (0, 0)));

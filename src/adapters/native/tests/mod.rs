@@ -1,4 +1,4 @@
-//! The native API on one server, and on two servers whose frames the tests carry.
+//! The native API on one server, and on two servers between which the tests transfer frames by hand.
 
 mod asking;
 mod presence;
@@ -42,7 +42,7 @@ fn take(seen: &Seen) -> Vec<Bytes> {
     std::mem::take(&mut seen.lock())
 }
 
-/// The rooms whose broadcasts this server wants.
+/// The rooms whose broadcasts this server subscribes to.
 fn rooms(engine: &Engine) -> Vec<RoomKey> {
     sorted(wanted(engine).0)
 }
@@ -158,7 +158,7 @@ async fn a_panic_in_a_sink_costs_only_its_own_message() {
     assert_eq!(take(&a), ["x"]);
 }
 
-/// A panic would end the link between the two servers.
+/// An uncaught panic would close the link between the two servers.
 #[tokio::test]
 async fn a_panic_in_a_tracer_costs_no_message() {
     struct Bad;
@@ -337,7 +337,7 @@ async fn a_join_counts_since_the_first_order() {
     let (ns_a, ns_b, ns_c) = (open(&a), open(&b), open(&c));
     let _client = client(&ns_c, &[]);
     c.router.rooms.flush();
-    // Times have room for the drift of clocks.
+    // Timestamps include a margin for clock drift.
     tokio::time::advance(Duration::from_secs(10)).await;
     [&from_a, &from_b].into_iter().for_each(|wire| wire.tell(0));
     ns_a.all().join("lobby").unwrap();

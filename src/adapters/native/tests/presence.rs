@@ -1,4 +1,4 @@
-//! Who is in a room, on servers whose frames the tests carry.
+//! Presence, on servers between which the tests transfer frames by hand.
 
 use std::collections::BTreeSet;
 
@@ -16,12 +16,12 @@ use crate::quic::wire::{BroadcastHeader, SocketRecord};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Two servers that know each other's extensions, and follow the clients of both.
+/// Two servers that know each other's extensions, and both run a presence subscriber.
 fn two() -> (Arc<Engine>, Arc<Engine>, Wire) {
     two_for(1 << 20)
 }
 
-/// As [`two`], with another limit for messages.
+/// Like [`two`], with a different message size limit.
 fn two_for(max_frame_bytes: usize) -> (Arc<Engine>, Arc<Engine>, Wire) {
     let [a, b] = ["a", "b"].map(|name| server_for(max_frame_bytes, name, 16, 16));
     let wire = Wire::new(&a, &b);
@@ -32,7 +32,7 @@ fn two_for(max_frame_bytes: usize) -> (Arc<Engine>, Arc<Engine>, Wire) {
     (a, b, wire)
 }
 
-/// Runs a future while time passes and frames go in both directions.
+/// Runs a future while time advances and frames flow in both directions.
 async fn run<T>(wire: &Wire, future: impl Future<Output = T>) -> T {
     let carry = async {
         loop {
@@ -47,7 +47,7 @@ async fn run<T>(wire: &Wire, future: impl Future<Output = T>) -> T {
     }
 }
 
-/// Waits until a list has these clients, by their data.
+/// Waits until a list has exactly these clients, identified by their data.
 async fn becomes(list: &mut PresenceList, wire: &Wire, expected: &[&str]) {
     let expected: Vec<_> = expected.iter().map(|name| name.to_string()).collect();
     let names = |list: &PresenceList| {
@@ -78,7 +78,7 @@ async fn a_dead_server_takes_its_clients_with_it_until_it_is_back() {
     let _clients = (join(&here, "ann"), join(&there, "bob"));
     let mut list = run(&wire, here.presence("r").watch()).await.unwrap();
     becomes(&mut list, &wire, &["ann", "bob"]).await;
-    // The other server is paused. The request to it ends, and its clients stay in the list.
+    // The other server stalls. The request to it ends, and its clients stay in the list.
     wire.peers[0].link_down(0);
     a.rpc.fail_responses(&wire.peers[0], MissingReason::Unreachable);
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -91,7 +91,7 @@ async fn a_dead_server_takes_its_clients_with_it_until_it_is_back() {
     assert!(wire.peers[0].without_link(LinkState::Dead));
     a.rpc.fail_responses(&wire.peers[0], MissingReason::Left);
     becomes(&mut list, &wire, &["ann"]).await;
-    // On the paused clock, this ends only when every other task waits.
+    // With the clock paused, this returns only when every other task is idle.
     tokio::time::sleep(Duration::from_secs(60)).await;
     wire.peers[0].pretend_link();
     a.router.event(crate::Event::LinkUp { peer: b.router.id.clone(), incarnation: b.router.incarnation });
@@ -146,7 +146,7 @@ async fn nothing_is_stored_or_sent_where_nobody_watches() {
     costs_nothing("r").await;
 }
 
-/// Servers of 0.1.0 do not tell who is in a room.
+/// 0.1.0 servers do not support presence.
 #[tokio::test(start_paused = true)]
 async fn clients_on_an_older_server_are_missing_and_nobody_waits_for_them() {
     let (a, b) = (server("a", 16, 16), server("b", 16, 16));
@@ -174,7 +174,7 @@ async fn as_many_rooms_are_watched_as_the_limit_says() {
     for watch in [&watches[0], &watches[MAX_WATCHES - 1]] {
         assert_eq!(watch.complete(DEADLINE).await, []);
     }
-    // Another user of the same room needs no place, and a watch that ends makes place.
+    // A second watch of the same room needs no slot, and a watch that ends frees its slot.
     drop(watch(7).unwrap());
     assert!(watch(MAX_WATCHES).is_none());
     watches.pop();
@@ -182,7 +182,7 @@ async fn as_many_rooms_are_watched_as_the_limit_says() {
     assert_eq!(engine.router.counters.requests_rejected.load(Ordering::Relaxed), 0);
 }
 
-/// The limit for messages is smaller than an answer of a server.
+/// The message size limit is smaller than a server's response.
 #[tokio::test(start_paused = true)]
 async fn lists_may_be_longer_than_messages() {
     let (a, b, wire) = two_for(1_000);
@@ -193,7 +193,7 @@ async fn lists_may_be_longer_than_messages() {
     assert_eq!(here.to("r").emit(vec![0; 1_000]), Err(EmitError::TooLarge { limit: 1_000 }));
 }
 
-/// Clients can choose the names of rooms. The names must leave memory for messages when a server gets all of them again.
+/// Clients can choose room names. The names must leave memory for messages when all of them are sent to a server again.
 #[tokio::test(start_paused = true)]
 async fn the_names_of_watched_rooms_have_a_limit() {
     let (a, b, wire) = two();
@@ -212,7 +212,7 @@ async fn the_names_of_watched_rooms_have_a_limit() {
     assert!(run(&wire, here.presence(name(0)).watch_count()).await.is_ok());
 }
 
-/// An adapter that lists its clients later.
+/// An adapter that delivers its snapshots later.
 struct Slow {
     handle: AdapterHandle,
     listings: Mutex<Vec<SnapshotSink>>,
@@ -243,7 +243,7 @@ impl PresenceSource for Slow {
     }
 }
 
-/// A second adapter has the same namespace, and another one begins while the first list is made.
+/// A second adapter has the same namespace, and another one starts while the first snapshot is being built.
 #[tokio::test(start_paused = true)]
 async fn a_list_waits_for_every_adapter_of_the_namespace() {
     let engine = server("a", 16, 16);
@@ -271,7 +271,7 @@ async fn a_list_waits_for_every_adapter_of_the_namespace() {
     assert_eq!(watch.take().len(), 3);
 }
 
-/// More clients leave than a server remembers for another one. The other one gets a new list.
+/// More clients leave than a server buffers for a subscriber, so the subscriber receives a new snapshot.
 #[tokio::test(start_paused = true)]
 async fn changes_that_nobody_takes_have_a_limit() {
     let (a, b, wire) = two();
@@ -286,7 +286,7 @@ async fn changes_that_nobody_takes_have_a_limit() {
     assert_eq!(b.router.counters.requests_rejected.load(Ordering::Relaxed), 1);
 }
 
-/// [`Node::watch_rooms`](crate::Node::watch_rooms) follows servers in the same way.
+/// [`Node::watch_rooms`](crate::Node::watch_rooms) subscribes to servers in the same way.
 #[tokio::test(start_paused = true)]
 async fn rooms_of_a_dead_server_are_closed_until_it_is_back() {
     let (a, b, wire) = two();
@@ -302,14 +302,14 @@ async fn rooms_of_a_dead_server_are_closed_until_it_is_back() {
     assert!(wire.peers[0].without_link(LinkState::Dead));
     a.rpc.fail_responses(&wire.peers[0], MissingReason::Left);
     assert_eq!(next().await, RoomEvent::RoomClosed { ns, room });
-    // On the paused clock, this ends only when every other task waits.
+    // With the clock paused, this returns only when every other task is idle.
     tokio::time::sleep(Duration::from_secs(60)).await;
     wire.peers[0].pretend_link();
     a.router.event(crate::Event::LinkUp { peer: b.router.id.clone(), incarnation: b.router.incarnation });
     assert_eq!(next().await, opened);
 }
 
-/// Clients come, go and get new data, users begin and end watches, and frames are lost. In the end, every list is right.
+/// Clients join, leave and change their data, watches start and end, and frames are lost. In the end, every list is correct.
 #[test]
 fn lists_are_right_after_any_history() {
     crate::tests::cases(16, |random| {

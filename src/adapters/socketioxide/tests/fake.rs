@@ -1,4 +1,4 @@
-//! Sockets without connections, and servers whose frames the tests carry.
+//! Fake sockets without connections, and a fake parser, for testing the adapter without socketioxide's server.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -25,7 +25,7 @@ use crate::engine::tests::now;
 
 pub(super) type FakeAdapter = RoomcastAdapter<FakeSockets>;
 
-/// The sockets of one namespace, and the packets that each of them got.
+/// The sockets of one namespace, and the packets that each of them received.
 #[derive(Clone)]
 pub(super) struct FakeSockets {
     pub(super) path: Str,
@@ -39,7 +39,7 @@ pub(super) struct FakeSockets {
 /// How sockets behave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mood {
-    /// They acknowledge at once.
+    /// They acknowledge immediately.
     Good,
     /// Their buffers are full, and they acknowledge with an error.
     Full,
@@ -68,7 +68,7 @@ impl FakeSockets {
         std::mem::take(&mut *self.sent.lock())
     }
 
-    /// The sockets that got a packet since the last call.
+    /// The sockets that received a packet since the last call.
     pub(super) fn reached(&self) -> Vec<Sid> {
         self.sent().into_iter().map(|(sid, _)| sid).collect()
     }
@@ -159,7 +159,7 @@ impl FusedStream for FakeAcks {
     }
 }
 
-/// Sends values as they are.
+/// Passes values through unchanged.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) enum FakeParser {
     #[default]

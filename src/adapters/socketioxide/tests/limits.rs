@@ -1,4 +1,4 @@
-//! Large messages: for thousands of rooms, with long names, or with many bytes. Either all clients get them, or none.
+//! Large messages: thousands of rooms, long names or large payloads. Either all clients receive them, or none.
 
 use std::ops::Range;
 
@@ -67,7 +67,7 @@ fn a_room_that_can_be_joined_can_be_emitted_to() {
     assert_eq!((pair.from.reached(), pair.wire.carry(0), pair.to.reached()), (vec![], 1, vec![]));
 }
 
-/// Every operation fails with this error, and changes nothing on any server.
+/// Asserts that every operation fails with this error and changes nothing on any server.
 #[track_caller]
 fn is_rejected(pair: &Pair, opts: BroadcastOptions, error: EmitError) {
     let here = pair.from.connect();
@@ -96,12 +96,12 @@ fn what_is_too_much_reaches_nobody() {
     let large = event(Value::Str("x".repeat(1 << 20).into(), None));
     assert_eq!(rejection(now(pair.sender.broadcast(large.clone(), everyone()))), error.to_string());
     assert_eq!((pair.from.reached(), pair.wire.carry(0)), (vec![], 0));
-    // With `.local()` the limits of frames do not count.
+    // Frame limits do not apply with `.local()`.
     now(pair.sender.broadcast(large, flagged(everyone(), BroadcastFlags::Local))).unwrap();
     assert_eq!(pair.from.reached().len(), pair.from.listed().len());
 }
 
-/// Servers of 0.1.0 read at most 1,024 rooms.
+/// 0.1.0 servers decode at most 1,024 rooms.
 #[test]
 fn clients_on_an_older_server_miss_a_message_for_thousands_of_rooms() {
     let pair = Pair::new();

@@ -75,7 +75,7 @@ fn join(adapter: &FakeAdapter, sid: Sid, rooms: &[&'static str]) {
     adapter.join(sid, rooms.iter().map(|room| (*room).into()).collect(), None);
 }
 
-/// Whether a server tells its peers that it has clients in a room.
+/// Whether a server advertises to its peers that it has clients in a room.
 fn wants(of: &Engine, room: &str) -> bool {
     wanted(of).0.contains(&NamespaceId::new("/chat").unwrap().room(room))
 }
@@ -87,7 +87,7 @@ fn rejection(result: Result<(), BroadcastError>) -> String {
     }
 }
 
-/// The events that a listener got so far, with the socket if the event has one.
+/// The events that a listener has received so far, with the socket if the event has one.
 fn heard(events: &mut RoomEvents) -> Vec<(&'static str, String, String)> {
     let mut heard = Vec::new();
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
@@ -179,7 +179,7 @@ fn a_join_counts_on_every_server_from_the_moment_it_returns() {
     pair.emit(everyone()).unwrap();
     assert_eq!((pair.wire.carry(0), pair.to.reached()), (1, vec![sid]));
 
-    // After the namespace is closed, the server gets nothing.
+    // After the namespace is closed, the server receives nothing.
     join(&pair.receiver, sid, &["lobby"]);
     now(pair.receiver.close()).unwrap();
     pair.wire.tell(1);
@@ -301,7 +301,7 @@ async fn room_events_follow_the_sockets() {
     ];
     assert_eq!(heard(&mut events), expected);
 
-    // The adapter moves sockets between rooms, and socketioxide removes one without a call.
+    // The adapter moves sockets between rooms, and socketioxide removes one without calling the adapter.
     now(adapter.add_sockets(flagged(to(&["r"]), BroadcastFlags::Local), "s")).unwrap();
     assert_eq!(heard(&mut events), [room("create-room", "s"), event("join-room", "s", b)]);
     adapter.local.del_all(b);
@@ -311,7 +311,7 @@ async fn room_events_follow_the_sockets() {
     let gone = [event("leave-room", "r", b), event("leave-room", "s", b)];
     assert_eq!(left, [&[room("delete-room", "r"), room("delete-room", "s")], &gone[..]].concat());
 
-    // When the namespace ends, each of its rooms ends once.
+    // When the namespace closes, each of its rooms is deleted once.
     join(&adapter, a, &["t"]);
     assert_eq!(crate::engine::presence::PresenceSource::rooms(&*adapter), ["t".into()]);
     heard(&mut events);
@@ -348,7 +348,7 @@ fn who_hears_of_a_join_finds_the_member() {
 async fn the_cluster_is_told_what_sockets_are_in_whatever_the_order() {
     const ROOMS: [&str; 3] = ["lobby", "hall", "attic"];
     let pair = Pair::new();
-    // All threads use the same few sockets and rooms, so that their changes meet.
+    // All threads use the same few sockets and rooms, so that their changes race.
     let sids = [pair.to.connect(), pair.to.connect()];
     let movers = [0, 1, 2, 3].map(|mover: usize| {
         let adapter = Arc::clone(&pair.receiver);

@@ -42,7 +42,7 @@ impl Pair {
         sorted(sockets.into_iter().map(|socket| socket.id).collect())
     }
 
-    /// Carries frames until no request waits for an answer.
+    /// Transfers frames until no request is pending.
     async fn nothing_is_left(&self) {
         let idle = poll_fn(|_| match (self.a.rpc.counts(), self.b.rpc.counts()) {
             ((0, 0), (0, 0)) => std::task::Poll::Ready(()),
@@ -155,7 +155,7 @@ async fn a_commanded_join_counts_from_the_command() {
     assert_eq!(
         (pair.wire.carry(0), pair.to.reached()),
         (2, vec![sid]),
-        "the command, and what was sent right after it"
+        "the command, and the message sent right after it"
     );
     assert!(wants(&pair.b, "r") && wants(&pair.b, "s"));
     pair.wire.tell(1);
@@ -164,7 +164,7 @@ async fn a_commanded_join_counts_from_the_command() {
     pair.wire.carry(0);
     assert!(!wants(&pair.b, "r") && wants(&pair.b, "s"));
 
-    // A socket that has gone joins no room, because nobody would remove it again.
+    // A disconnected socket joins no room, because nothing would remove it again.
     now(pair.receiver.disconnect_socket(BroadcastOptions::new(sid))).unwrap();
     pair.receiver.leave_all(sid);
     now(pair.sender.add_sockets(one(sid, pair.to.server), "late")).unwrap();
@@ -172,7 +172,7 @@ async fn a_commanded_join_counts_from_the_command() {
     assert!(!wants(&pair.b, "late") && pair.receiver.local.socket_rooms(sid).is_empty());
 }
 
-/// Also for servers of older versions, which do not hold the newer message back.
+/// This also holds for older servers, which have no reorder buffer.
 #[tokio::test]
 async fn messages_to_a_room_keep_their_order_around_a_commanded_join() {
     let pair = Pair::new();
@@ -181,7 +181,7 @@ async fn messages_to_a_room_keep_their_order_around_a_commanded_join() {
     pair.wire.tell(1);
     pair.receiver.join(sid, vec!["r".into()], None);
     pair.emit(to(&["r"])).unwrap();
-    assert_eq!(pair.wire.carry(0), 0, "the other server has not told of the join");
+    assert_eq!(pair.wire.carry(0), 0, "the other server has not advertised the join");
     now(pair.sender.add_sockets(to(&["x"]), "r")).unwrap();
     pair.emit(to(&["r"])).unwrap();
     assert_eq!(pair.wire.carry(0), 3, "the first message, the command, and the second message");
@@ -198,7 +198,7 @@ async fn an_operation_for_one_socket_goes_to_its_server_only() {
     pair.wire.tell(1);
     to_c.tell(1);
     let sid = pair.to.connect();
-    // Another Socket.IO server on that node has the same namespace, and answers with the same socket.
+    // Another Socket.IO server on that node has the same namespace, and would respond with the same socket.
     let second = FakeSockets::new(FakeParser::Text, Mood::Good);
     let _second = adapter(&pair.b, &second);
     second.listed().push(sid);
@@ -225,7 +225,7 @@ async fn what_is_missing_ends_and_is_logged() {
     let begun = tokio::time::Instant::now();
     assert_eq!(pair.sender.fetch_sockets(everyone()).await.unwrap().len(), 1);
     assert!(was_logged() && begun.elapsed() >= Duration::from_secs(5));
-    // Nothing is kept on either server after the stream is dropped.
+    // No state remains on either server after the stream is dropped.
     drop(pair.sender.broadcast_with_ack(event(text("[1]")), everyone(), None).await);
     pair.nothing_is_left().await;
     // The server leaves while this one waits for its sockets.
@@ -262,7 +262,7 @@ async fn long_answers_come_whole() {
     for _ in 0..10 {
         tokio::task::yield_now().await;
     }
-    assert_eq!(pair.wire.carry(1), 256, "and no more before they are taken");
+    assert_eq!(pair.wire.carry(1), 256, "flow control holds back the rest");
     let acked: Vec<Sid> = pair.wire.run(collect(acks)).await.into_iter().map(|(sid, _)| sid).collect();
     assert_eq!((&acked, &pair.sockets(everyone()).await), (&sorted(sids.clone()), &sorted(sids)));
     assert_eq!(pair.rooms(everyone()).await.len(), 2000);
@@ -280,7 +280,7 @@ async fn too_many_requests_are_an_error_and_reach_nobody() {
     assert_eq!(sockets.reached(), []);
 }
 
-/// A request of the native API to the other server. It is about all clients of the namespace, unless `edit` changes it.
+/// Sends a native API request to the other server. It selects all clients of the namespace, unless `edit` changes that.
 async fn ask(pair: &Pair, op: Op, edit: impl FnOnce(&mut OutgoingRequest<'_>)) -> Vec<Bytes> {
     let mut to = crate::engine::everyone("/chat", PayloadKind::Native);
     to.flags = 0;
@@ -305,7 +305,7 @@ async fn the_native_api_is_answered_too() {
     };
     assert_eq!(count(|_| ()).await, Some(3));
     assert_eq!(count(|ask| ask.to.rooms.push("quiet")).await, Some(1));
-    // The number of an excepted client, and that of a selected one.
+    // The id of an excluded client, and then of a selected one.
     assert_eq!(count(|ask| (ask.to.flags, ask.to.socket) = (2, Some("7"))).await, Some(3));
     assert_eq!(count(|ask| ask.to.socket = Some("7")).await, None);
 
@@ -317,7 +317,7 @@ async fn the_native_api_is_answered_too() {
     assert_eq!((records.len(), &records[0].id), (1, &sids[1].to_string()));
     assert_eq!((records[0].rooms.len(), &records[0].data[..]), (2, &b"user-1"[..]));
 
-    // Messages of the native API are for its own clients.
+    // Messages of the native API reach only its own clients.
     assert!(ask(&pair, Op::Deliver, |_| ()).await.is_empty() && pair.to.sent().is_empty());
     ask(&pair, Op::Join, |ask| ask.names.push("hall")).await;
     assert_eq!(pair.receiver.local.sockets(to(&["hall"])).len(), 3);

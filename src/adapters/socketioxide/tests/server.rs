@@ -39,7 +39,7 @@ impl Server {
         Self { engine, addr, io }
     }
 
-    /// Waits until the server tells its peers exactly these rooms of a namespace.
+    /// Waits until the server advertises exactly these rooms of a namespace to its peers.
     async fn until_wanted(&self, ns: &str, rooms: &[&str]) {
         let ns = ids::NamespaceId::new(ns).unwrap();
         let deadline = Instant::now() + Duration::from_secs(30);
@@ -140,7 +140,7 @@ async fn rooms_are_told_while_a_socket_is_in_them() {
     first.send("41").await;
     server.until_wanted("/", &[]).await;
 
-    assert!(!server.wants_everything(), "none of this is a join past the extractor");
+    assert!(!server.wants_everything(), "none of this bypasses the extractor");
     second.send(r#"42["raw"]"#).await;
     while !server.wants_everything() {
         sleep(Duration::from_millis(5)).await;
@@ -184,7 +184,7 @@ async fn a_socket_that_is_refused_or_has_gone_leaves_nothing_behind() {
     assert!(!server.wants_everything());
 }
 
-/// A middleware asks a database, and the client has gone when the answer comes.
+/// A middleware queries a database, and the client disconnects before the result arrives.
 #[tokio::test]
 async fn a_socket_from_a_middleware_joins_nothing_when_it_has_gone() {
     let server = Server::start().await;
@@ -227,8 +227,8 @@ async fn a_late_message_leaves_a_connecting_client_in_its_rooms() {
     assert_eq!(told.recv().await, Some(1));
 }
 
-/// A socket also counts as disconnected for a moment at the start, when its client already knows that it is connected and may have
-/// asked to join a room.
+/// A socket also appears disconnected for a moment at the start, when its client already knows that it is connected and may have
+/// requested a join.
 #[tokio::test]
 async fn a_socket_can_join_that_is_here_and_does_not_count_as_connected() {
     let server = Server::start().await;
@@ -247,8 +247,8 @@ async fn a_socket_can_join_that_is_here_and_does_not_count_as_connected() {
     server.until_wanted("/", &[]).await;
 }
 
-/// As in Node.js, a socket is in no list while its disconnect handler runs. socketioxide keeps it in its lists until the handler
-/// ends.
+/// As in Node.js, a socket is not listed while its disconnect handler runs, although socketioxide keeps it in its own lists until the
+/// handler returns.
 #[tokio::test]
 async fn a_socket_that_goes_is_in_its_rooms_and_in_no_count() {
     let server = Server::start().await;
@@ -315,7 +315,7 @@ async fn clients_can_be_disconnected_outside_of_a_runtime() {
     let server = Server::start().await;
     let (tell, mut told) = tokio::sync::mpsc::channel(1);
     let connect = async move |socket: SocketRef| {
-        // Before the room, which says that the handler is there.
+        // Set before the join, which signals that the handler is installed.
         socket.on_disconnect(async move || _ = tell.send(()).await);
         socket.join("lobby");
     };
@@ -330,7 +330,7 @@ async fn clients_can_be_disconnected_outside_of_a_runtime() {
     server.until_wanted("/", &[]).await;
 }
 
-/// socketioxide does not say at once which socket has left its rooms.
+/// socketioxide does not immediately report which socket has left its rooms.
 #[tokio::test]
 async fn a_client_that_comes_back_at_once_joins_its_rooms_anew() {
     let server = Server::start().await;
@@ -345,7 +345,7 @@ async fn a_client_that_comes_back_at_once_joins_its_rooms_anew() {
     }
 }
 
-/// The new socket has the id of the earlier one, to which the program still has a reference.
+/// The new socket has the same id as the earlier one, which the application still references.
 #[tokio::test]
 async fn a_client_that_comes_back_counts_and_has_no_old_data() {
     let server = Server::start().await;
@@ -425,7 +425,7 @@ async fn a_namespace_that_nobody_awaits_is_a_warning() {
     assert!(server.io.of("/").is_some(), "it is there all the same");
 }
 
-/// A value in the extensions of a socket. While it is cloned, other threads cannot change the extensions.
+/// A value in a socket's extensions. While it is being cloned, other threads cannot change the extensions.
 struct Slow(Arc<std::sync::Barrier>);
 
 impl Clone for Slow {
@@ -440,7 +440,7 @@ impl Clone for Slow {
     }
 }
 
-/// Two threads set the data of a socket at the same time.
+/// Two threads set a socket's data concurrently.
 #[tokio::test]
 async fn other_servers_see_the_data_of_the_socket() {
     let server = Server::start().await;
@@ -461,7 +461,7 @@ async fn other_servers_see_the_data_of_the_socket() {
     assert_eq!(sockets[0].data, socket.data());
 }
 
-/// The handler of an earlier socket still runs when its client has come back. The new socket has the same id.
+/// The handler of an earlier socket is still running when its client reconnects. The new socket has the same id.
 #[tokio::test]
 async fn a_socket_that_has_gone_changes_nothing_for_the_next_one() {
     let server = Server::start().await;
