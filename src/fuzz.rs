@@ -21,7 +21,7 @@ const LIMITS: FrameLimits = FrameLimits { max_frame_bytes: 16 * 1024, max_room_b
 const DECODERS: &[fn(&[u8])] = &[
     frame,
     hello,
-    answer,
+    response,
     gossip,
     #[cfg(feature = "events")]
     replay,
@@ -69,13 +69,13 @@ fn hello(bytes: &[u8]) {
         nonce: 1,
         is_emitter: false,
     };
-    if let Ok((card, _)) = handshake::read_card(bytes, &own, remote) {
-        assert!(card.cluster == own.cluster && !card.advertise.ip().is_unspecified());
+    if let Ok((identity, _)) = handshake::read_card(bytes, &own, remote) {
+        assert!(identity.cluster == own.cluster && !identity.advertise.ip().is_unspecified());
     }
 }
 
 /// The response to each kind of request.
-fn answer(bytes: &[u8]) {
+fn response(bytes: &[u8]) {
     let list = |len: usize| assert!(len <= bytes.len());
     let _ = decode_body::<Vec<SocketRecord>>(bytes).map(|records| list(records.len()));
     let _ = decode_body::<Vec<RoomRecord>>(bytes).map(|records| list(records.len()));
@@ -182,11 +182,11 @@ mod tests {
         cases(4_000, |random| {
             let mut bytes = random.choose(&messages)?.clone();
             for _ in 0..random.int_in_range(0..=5)? {
-                let (place, byte) = (random.choose_index(bytes.len())?, random.arbitrary()?);
+                let (index, byte) = (random.choose_index(bytes.len())?, random.arbitrary()?);
                 match random.int_in_range(0..=2)? {
-                    0 => bytes[place] = byte,
-                    1 => bytes.insert(place, byte),
-                    _ => bytes.truncate(place + 1),
+                    0 => bytes[index] = byte,
+                    1 => bytes.insert(index, byte),
+                    _ => bytes.truncate(index + 1),
                 }
             }
             run(&bytes);

@@ -155,7 +155,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> u8 {
         }
     };
     let done = Runtime::new().map_err(Into::into).and_then(|runtime| {
-        let done = runtime.block_on(carry_out(command));
+        let done = runtime.block_on(execute(command));
         // Does not wait for pending DNS lookups.
         runtime.shutdown_background();
         done
@@ -175,7 +175,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> u8 {
 }
 
 /// Runs a command. Returns the servers whose responses are missing from the output.
-async fn carry_out(command: CliCommand) -> Result<Vec<Missing>, Box<dyn Error>> {
+async fn execute(command: CliCommand) -> Result<Vec<Missing>, Box<dyn Error>> {
     match command {
         CliCommand::Keygen => print(io::stdout(), &format!("{}\n", ClusterSecret::generate()?.to_text()))?,
         CliCommand::Status { addr, check, json } => status::run(addr, check, json).await?,
@@ -236,8 +236,8 @@ impl ClusterCommand {
             Some(action) => {
                 let (rooms, except) = (Some(target.room.clone()), target.except.clone());
                 let rooms = rooms.filter(|rooms| !rooms.is_empty());
-                let order = Command { namespace: namespace.to_owned(), rooms, except, action };
-                order.carry_out(&open(&emitter, &order.path())?)?;
+                let command = Command { namespace: namespace.to_owned(), rooms, except, action };
+                command.execute(&open(&emitter, &command.path())?)?;
                 Vec::new()
             }
             None => self.list(&open(&emitter, namespace)?, target).await?,
@@ -315,20 +315,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_that_has_seen_enough_is_no_error() {
+    fn a_broken_pipe_is_not_an_error() {
         let (reader, writer) = io::pipe().unwrap();
         drop(reader);
         print(writer, "a secret").unwrap();
     }
 
     #[test]
-    fn text_without_quotes_is_an_error_that_says_so() {
+    fn an_unquoted_string_is_rejected_with_a_hint() {
         assert_eq!(json("7"), Ok("7".into()));
         assert!(json("hello").unwrap_err().ends_with("a string needs its own quotes, '\"hello\"'"));
     }
 
     #[test]
-    fn nobody_is_disconnected_by_a_forgotten_argument() {
+    fn disconnect_requires_either_all_or_room() {
         Cli::command().debug_assert();
         for (more, is_right) in [("", false), ("--all", true), ("--room x", true), ("--room x --all", false)]
         {
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_flag_is_named() {
+    fn an_invalid_value_is_reported_with_its_flag() {
         let run = |flag: &str, value: &str| {
             Cli::try_parse_from(["roomcast", "rooms", flag, value]).map_err(|error| error.to_string())
         };

@@ -32,8 +32,8 @@ pub(super) async fn run(addr: Option<String>, check: bool, json: bool) -> Result
     let (own, _) =
         own.ok_or_else(|| format!("{url}/status is not a roomcast status endpoint: 404 Not Found"))?;
     let cluster = fetch::<ClusterReport>(&url, "cluster").await?;
-    if let (Some((_, answer)), true) = (&cluster, json) {
-        print(io::stdout(), &format!("{}\n", escape(String::from_utf8_lossy(answer).trim_end())))?;
+    if let (Some((_, response)), true) = (&cluster, json) {
+        print(io::stdout(), &format!("{}\n", escape(String::from_utf8_lossy(response).trim_end())))?;
     } else if !json {
         let all = cluster.as_ref().map(|(cluster, _)| cluster_table(cluster)).unwrap_or_default();
         print(io::stdout(), &(own_table(&own) + &all))?;
@@ -51,13 +51,13 @@ pub(super) async fn run(addr: Option<String>, check: bool, json: bool) -> Result
 async fn fetch<T: DeserializeOwned>(url: &str, path: &str) -> Result<Option<(T, Bytes)>, Box<dyn Error>> {
     let url = format!("{url}/{path}");
     let late = |_| Err(format!("no response within {STATUS_TIMEOUT:?}").into());
-    let answer = timeout(STATUS_TIMEOUT, get(&url)).await.unwrap_or_else(late);
-    let answer = answer
+    let response = timeout(STATUS_TIMEOUT, get(&url)).await.unwrap_or_else(late);
+    let response = response
         .map_err(|error| format!("{url} does not answer: {error}. Is ROOMCAST_STATUS set on that server?"))?;
-    let Some(answer) = answer else { return Ok(None) };
-    let decoded = serde_json::from_slice(&answer)
+    let Some(response) = response else { return Ok(None) };
+    let decoded = serde_json::from_slice(&response)
         .map_err(|error| format!("{url} is not a roomcast status endpoint: {error}"))?;
-    Ok(Some((decoded, answer)))
+    Ok(Some((decoded, response)))
 }
 
 /// The address to query, given `set`, the value of `ROOMCAST_STATUS`. Falls back to the default address.
@@ -95,13 +95,13 @@ async fn get(url: &str) -> Result<Option<Bytes>, Box<dyn Error>> {
     let addr = if url.port().is_some() { host.to_owned() } else { format!("{host}:80") };
     let (mut sender, connection) = http1::handshake(TokioIo::new(TcpStream::connect(addr).await?)).await?;
     let request = Request::get(url.path()).header(HOST, host).body(Body::empty())?;
-    let answer = async move {
-        let answer = sender.send_request(request).await?;
-        let is_found = answer.status() != StatusCode::NOT_FOUND;
-        Ok(Some(to_bytes(Body::new(answer.into_body()), MAX_BYTES).await?).filter(|_| is_found))
+    let response = async move {
+        let response = sender.send_request(request).await?;
+        let is_found = response.status() != StatusCode::NOT_FOUND;
+        Ok(Some(to_bytes(Body::new(response.into_body()), MAX_BYTES).await?).filter(|_| is_found))
     };
     // The connection closes after the response, because `sender` is dropped.
-    tokio::join!(answer, connection).0
+    tokio::join!(response, connection).0
 }
 
 #[cfg(test)]

@@ -97,11 +97,11 @@ fn cells(server: &ServerReport) -> [String; COLUMNS.len()] {
         // Known from gossip as long as the version is.
         server.version.as_ref().map(|_| server.clients.to_string()),
         server.version.as_ref().map(|_| server.rooms.to_string()),
-        metric(|it| format!("{:.0}", it.emits_per_second)),
-        metric(|it| format!("{:.0}", it.delivered_per_second)),
-        metric(|it| it.backlog_frames.to_string()),
-        metric(|it| it.lost.to_string()),
-        metric(|it| format!("{}M", it.resident_bytes.unwrap_or(it.memory_bytes) >> 20)),
+        metric(|metrics| format!("{:.0}", metrics.emits_per_second)),
+        metric(|metrics| format!("{:.0}", metrics.delivered_per_second)),
+        metric(|metrics| metrics.backlog_frames.to_string()),
+        metric(|metrics| metrics.lost.to_string()),
+        metric(|metrics| format!("{}M", metrics.resident_bytes.unwrap_or(metrics.memory_bytes) >> 20)),
         (!peers.is_empty()).then(|| peers.join(",")),
     ];
     cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))

@@ -15,8 +15,8 @@ use crate::peers::peer::LinkState;
 use crate::quic::tls::ClusterSecret;
 
 /// How long [`Emitter::connect`] tries to reach the servers.
-const CONNECT_TIME: Duration = Duration::from_secs(10);
-/// The error for missing seeds, returned immediately instead of after [`CONNECT_TIME`].
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The error for missing seeds, returned immediately instead of after [`CONNECT_TIMEOUT`].
 const NO_SEEDS: &str = "an emitter needs the address of a server, like 10.0.0.7:7946: give it as ROOMCAST_SEEDS, with `seeds`, or with \
                         `--seed` on the command line";
 
@@ -54,7 +54,7 @@ pub enum ConnectError {
     #[error(transparent)]
     Start(#[from] StartError),
     /// No server accepted the emitter in time.
-    #[error("no server answered within {} s: {reason}", CONNECT_TIME.as_secs())]
+    #[error("no server answered within {} s: {reason}", CONNECT_TIMEOUT.as_secs())]
     Unreachable {
         /// The last error for each seed.
         reason: String,
@@ -132,7 +132,7 @@ impl Emitter {
                 && self.node.members().len() > 1
                 && peers().iter().all(|peer| peer.state() >= LinkState::Dead)
         };
-        if timeout(CONNECT_TIME, self.node.until(is_linked)).await.is_err() && peers().is_empty() {
+        if timeout(CONNECT_TIMEOUT, self.node.until(is_linked)).await.is_err() && peers().is_empty() {
             self.node.refused()?;
             let tried =
                 self.node.inner.actors.tried().await.map(|tried| format!("{tried}; ")).unwrap_or_default();

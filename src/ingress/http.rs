@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 use crate::base::parse::plain;
 use crate::engine::router::Receipt;
-use crate::ingress::command::{Action, Command, Event, is_token, met};
+use crate::ingress::command::{Action, Command, Event, is_token, wait_for_bootstrap};
 use crate::node::Node;
 use crate::quic::wire::events::SocketIoParser;
 
@@ -60,16 +60,17 @@ pub(crate) async fn emit(
         let reason = "the token is missing or wrong: send the header `Authorization: Bearer TOKEN`";
         return Err((StatusCode::UNAUTHORIZED, reason.to_owned()));
     }
-    met(&node).await.map_err(|reason| (StatusCode::SERVICE_UNAVAILABLE, reason))?;
+    wait_for_bootstrap(&node).await.map_err(|reason| (StatusCode::SERVICE_UNAVAILABLE, reason))?;
     let limit = MAX_BODY_BYTES.min(node.config().link.max_frame_bytes);
     let body = to_bytes(request.into_body(), limit).await;
     let body =
         body.map_err(|_| (StatusCode::PAYLOAD_TOO_LARGE, format!("the body exceeds {limit} bytes")))?;
     let body: Result<Body<'_>, _> = serde_json::from_slice(&body);
-    let order = body.map_err(|error| format!("invalid JSON: {error}")).and_then(|body| body.order(&node));
-    let receipt = order.and_then(|order| {
-        let namespace = node.namespace(order.path()).map_err(|error| error.to_string())?;
-        order.carry_out(&namespace).map_err(|error| error.to_string())
+    let command =
+        body.map_err(|error| format!("invalid JSON: {error}")).and_then(|body| body.into_command(&node));
+    let receipt = command.and_then(|command| {
+        let namespace = node.namespace(command.path()).map_err(|error| error.to_string())?;
+        command.execute(&namespace).map_err(|error| error.to_string())
     });
     let Receipt { queued, dropped, .. } = receipt.map_err(|error| (StatusCode::BAD_REQUEST, error))?;
     let missing: Vec<String> = dropped.iter().map(|(server, reason)| format!("{server}: {reason}")).collect();
@@ -84,7 +85,7 @@ fn has_token(headers: &HeaderMap, token: &str) -> bool {
 }
 
 impl Body<'_> {
-    fn order(self, node: &Node) -> Result<Command, String> {
+    fn into_command(self, node: &Node) -> Result<Command, String> {
         if self.rooms.as_ref().is_some_and(Vec::is_empty) {
             return Err("`rooms` is empty: name a room, or omit the field to select all clients".into());
         }

@@ -19,9 +19,9 @@ use crate::node::files::spare_file;
 /// The connection limit. At the limit, the oldest connection without a request is evicted. If all have a request, the new one waits.
 const MAX_CONNECTIONS: usize = 64;
 /// The deadline for a connection, from its start to the end of the response.
-const CONNECTION_TIME: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of the request headers, in bytes.
-const MAX_HEAD_BYTES: usize = 16 * 1024;
+const MAX_HEADER_BYTES: usize = 16 * 1024;
 /// The number of spare file descriptors. They are closed to make room for connections when the process runs out of descriptors.
 const SPARE_FILES: usize = 16;
 
@@ -80,8 +80,8 @@ async fn serve(stream: TcpStream, router: Router, proof: Proof) {
     });
     let mut server = http1::Builder::new();
     // With one request per connection, a single deadline covers every kind of slow client.
-    server.keep_alive(false).half_close(true).max_buf_size(MAX_HEAD_BYTES);
-    let _ = timeout(CONNECTION_TIME, server.serve_connection(TokioIo::new(stream), service)).await;
+    server.keep_alive(false).half_close(true).max_buf_size(MAX_HEADER_BYTES);
+    let _ = timeout(CONNECTION_TIMEOUT, server.serve_connection(TokioIo::new(stream), service)).await;
 }
 
 #[cfg(test)]
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn nothing_is_kept_of_connections_that_have_ended() {
+    async fn closed_connections_leave_no_state_behind() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let router = Router::new().route("/", axum::routing::get("ok"));
@@ -100,9 +100,9 @@ mod tests {
             for _ in 0..200 {
                 let mut probe = TcpStream::connect(addr).await.unwrap();
                 probe.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
-                let mut answer = String::new();
-                probe.read_to_string(&mut answer).await.unwrap();
-                assert!(answer.ends_with("ok"), "{answer}");
+                let mut response = String::new();
+                probe.read_to_string(&mut response).await.unwrap();
+                assert!(response.ends_with("ok"), "{response}");
             }
         };
         tokio::select! {

@@ -80,9 +80,10 @@ impl Page {
     ) {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         let _ = writeln!(self.0, "# HELP roomcast_{name} {help}\n# TYPE roomcast_{name} {kind}");
-        for (says, value) in values {
+        for (label_values, value) in values {
             let quoted = |text: &str| text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
-            let labels = labels.iter().zip(says).map(|(label, says)| format!("{label}=\"{}\"", quoted(says)));
+            let labels =
+                labels.iter().zip(label_values).map(|(label, text)| format!("{label}=\"{}\"", quoted(text)));
             let labels = labels.collect::<Vec<_>>().join(",");
             let labels = if N == 0 { labels } else { format!("{{{labels}}}") };
             let _ = writeln!(self.0, "roomcast_{name}{labels} {value}");

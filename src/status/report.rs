@@ -209,7 +209,7 @@ impl Report {
     pub fn collect(node: &Node) -> Self {
         let router = &*node.engine().router;
         let (members, counters) = (node.members(), &router.counters);
-        let (asked, answering) = node.engine().rpc.counts();
+        let (outgoing, incoming) = node.engine().rpc.counts();
         let named = COUNTERS.iter().map(|(name, _, value)| (*name, value(counters)));
         let by_label = [
             ("links_up", get(&counters.links_up)),
@@ -248,8 +248,8 @@ impl Report {
                 clients: node.engine().backlogs.bytes.load(Ordering::Relaxed) as u64,
                 clients_limit: node.config().client_memory_bytes as u64,
             },
-            requests_asked: asked as u64,
-            requests_answering: answering as u64,
+            requests_asked: outgoing as u64,
+            requests_answering: incoming as u64,
             gossip_nodes: node.inner.gossip.as_ref().map_or(0, |gossip| gossip.incarnations()) as u64,
             counters: named
                 .chain(by_label)
@@ -315,7 +315,9 @@ impl LinkReport {
             peer: peer.id.to_string(),
             incarnation: peer.incarnation.0,
             // 0.1.0 does not send its version.
-            version: peer.extensions().map(|told| told.version.clone().unwrap_or_else(|| "0.1.0".to_owned())),
+            version: peer
+                .extensions()
+                .map(|extensions| extensions.version.clone().unwrap_or_else(|| "0.1.0".to_owned())),
             state: state.to_owned(),
             round_trip_us: link.as_ref().map(|link| link.round_trip().as_micros() as u64),
             uptime_ms: link.as_ref().map(|link| now_ms.saturating_sub(link.since_ms)),

@@ -23,19 +23,19 @@ async fn start(id: &str, seed: Option<&Node>) -> (Node, StatusServer) {
 
 /// The lower-cased headers and the body of a response.
 async fn get(addr: SocketAddr, path: &str) -> (String, String) {
-    ask(addr, &format!("GET {path}")).await
+    send_request(addr, &format!("GET {path}")).await
 }
 
-async fn ask(addr: SocketAddr, request: &str) -> (String, String) {
-    let answer = async {
+async fn send_request(addr: SocketAddr, request: &str) -> (String, String) {
+    let response = async {
         let mut stream = TcpStream::connect(addr).await.unwrap();
         stream.write_all(format!("{request} HTTP/1.0\r\n\r\n").as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-        (head.to_lowercase(), body.to_owned())
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        let (headers, body) = response.split_once("\r\n\r\n").unwrap();
+        (headers.to_lowercase(), body.to_owned())
     };
-    timeout(DEADLINE, answer).await.unwrap()
+    timeout(DEADLINE, response).await.unwrap()
 }
 
 /// Waits for a report for which `condition` holds.
@@ -52,7 +52,7 @@ async fn report(server: &StatusServer, condition: impl Fn(&Report) -> bool) -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_tells_of_itself_and_of_the_others() {
+async fn status_and_metrics_report_this_server_and_its_peers() {
     let (a, a_status) = start("a", None).await;
     let (b, b_status) = start("b", Some(&a)).await;
     let (here, there) = (a.namespace("/chat").unwrap(), b.namespace("/chat").unwrap());
@@ -74,8 +74,8 @@ async fn a_server_tells_of_itself_and_of_the_others() {
     assert_eq!((report.links[0].peer.as_str(), report.links[0].received["broadcast"].frames), ("a", 1));
     assert_eq!((report.why_not_ready, report.conflict, report.counters["lost_received"]), (None, false, 0));
 
-    let (head, metrics) = get(a_status.addr, "/metrics").await;
-    assert!(head.contains("content-type: text/plain; version=0.0.4"), "{head}");
+    let (headers, metrics) = get(a_status.addr, "/metrics").await;
+    assert!(headers.contains("content-type: text/plain; version=0.0.4"), "{headers}");
     for line in [
         "roomcast_members{state=\"live\"} 2",
         "roomcast_link_state{peer=\"b\",state=\"up\"} 1",
@@ -94,30 +94,31 @@ async fn a_server_tells_of_itself_and_of_the_others() {
 async fn probes_follow_the_server() {
     let (node, server) = start("a", None).await;
     timeout(DEADLINE, node.ready()).await.unwrap();
-    let (head, _) = ask(server.addr, "OPTIONS /readyz").await;
-    assert!(head.starts_with("http/1.0 200"), "HAProxy's health check: {head}");
+    let (headers, _) = send_request(server.addr, "OPTIONS /readyz").await;
+    assert!(headers.starts_with("http/1.0 200"), "HAProxy's health check: {headers}");
     for path in ["/startupz", "/livez", "/readyz"] {
         assert_eq!(get(server.addr, path).await.1, "ok", "{path}");
     }
     node.drain().await;
-    let (head, body) = get(server.addr, "/readyz").await;
-    assert!(head.starts_with("http/1.0 503") && body.contains("leaves"), "{head} {body}");
+    let (headers, body) = get(server.addr, "/readyz").await;
+    assert!(headers.starts_with("http/1.0 503") && body.contains("leaves"), "{headers} {body}");
     assert_eq!(get(server.addr, "/livez").await.1, "ok", "a restart would not help");
     node.stop().await;
-    let (head, body) = get(server.addr, "/livez").await;
-    assert!(head.starts_with("http/1.0 503") && body.contains("stopped"), "{head} {body}");
+    let (headers, body) = get(server.addr, "/livez").await;
+    assert!(headers.starts_with("http/1.0 503") && body.contains("stopped"), "{headers} {body}");
 }
 
 #[tokio::test]
 async fn the_page_runs_its_own_script_only() {
-    let (head, html) = {
+    let (headers, html) = {
         let response = page().await.into_response();
         let policy = response.headers()[header::CONTENT_SECURITY_POLICY].to_str().unwrap().to_owned();
         (policy, axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap())
     };
     let html = String::from_utf8(html.to_vec()).unwrap();
-    let nonce = head.split_once("script-src 'nonce-").and_then(|(_, rest)| rest.split_once('\'')).unwrap().0;
-    assert!(nonce.len() == 32 && !head.contains("unsafe"), "{head}");
+    let nonce =
+        headers.split_once("script-src 'nonce-").and_then(|(_, rest)| rest.split_once('\'')).unwrap().0;
+    assert!(nonce.len() == 32 && !headers.contains("unsafe"), "{headers}");
     assert_eq!(html.matches(&format!(" nonce=\"{nonce}\">")).count(), 2, "the style and the script");
     for forbidden in ["{{", "https://", "@import", "innerHTML", "insertAdjacentHTML", " onclick=", " style="]
     {
@@ -129,17 +130,17 @@ async fn the_page_runs_its_own_script_only() {
 async fn connections_without_a_request_make_room_for_others() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    let (asked, answer) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (has_asked, may_answer) = (Arc::clone(&asked), Arc::clone(&answer));
+    let (requested, respond) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let (has_requested, may_respond) = (Arc::clone(&requested), Arc::clone(&respond));
     let slow = async move || {
-        has_asked.notify_one();
-        may_answer.notified().await;
+        has_requested.notify_one();
+        may_respond.notified().await;
         "slow"
     };
     let router = Router::new().route("/", axum::routing::get("ok")).route("/slow", axum::routing::get(slow));
     let server = tokio::spawn(accept(listener, move || Some(router.clone())));
     let slow = tokio::spawn(get(addr, "/slow"));
-    asked.notified().await;
+    requested.notified().await;
     let mut silent = Vec::new();
     for _ in 0..100 {
         silent.push(TcpStream::connect(addr).await.unwrap());
@@ -147,7 +148,7 @@ async fn connections_without_a_request_make_room_for_others() {
     assert_eq!(get(addr, "/").await.1, "ok");
     assert_eq!(silent[0].read(&mut [0]).await.unwrap(), 0, "the oldest is closed");
     // The very first connection has a request, so it was not evicted.
-    answer.notify_one();
+    respond.notify_one();
     assert_eq!(slow.await.unwrap().1, "slow");
     server.abort();
 }
@@ -185,7 +186,7 @@ async fn post(node: &Node, token: &str, body: impl Into<axum::body::Body>) -> (u
 
 #[cfg(feature = "socketioxide")]
 #[tokio::test]
-async fn a_token_lets_other_programs_change_clients() {
+async fn post_emit_joins_leaves_and_disconnects_clients() {
     let node = Node::builder().listen("127.0.0.1:0").emit_token("open sesame").start().await.unwrap();
     let ns = node.namespace("/chat").unwrap();
     let (first, second) = (ns.connect(|_| ()), ns.connect(|_| ()));
@@ -194,25 +195,26 @@ async fn a_token_lets_other_programs_change_clients() {
     second.join("muted").unwrap();
     let count = async |room: &str| *ns.to(room).count().await.unwrap();
 
-    let order = r#"{"namespace": "/chat", "rooms": ["lobby"], "except": ["muted"], "join": ["vip"]}"#;
+    let command = r#"{"namespace": "/chat", "rooms": ["lobby"], "except": ["muted"], "join": ["vip"]}"#;
     let done = (200, r#"{"missing":[],"servers":1}"#.to_owned());
-    assert_eq!(post(&node, "open sesame", order).await, done);
+    assert_eq!(post(&node, "open sesame", command).await, done);
     assert_eq!((count("vip").await, count("lobby").await), (1, 2));
-    let order = r#"{"namespace": "/chat", "leave": ["lobby"]}"#;
+    let command = r#"{"namespace": "/chat", "leave": ["lobby"]}"#;
     // The token is quoted, as in a `docker --env-file` file.
-    assert_eq!(post(&node, "\"open sesame\"", order).await, done);
+    assert_eq!(post(&node, "\"open sesame\"", command).await, done);
     assert_eq!((count("vip").await, count("lobby").await), (1, 0));
-    let order = r#"{"namespace": "/chat", "rooms": ["vip"], "disconnect": true}"#;
-    assert_eq!(post(&node, "open sesame", order).await, done);
+    let command = r#"{"namespace": "/chat", "rooms": ["vip"], "disconnect": true}"#;
+    assert_eq!(post(&node, "open sesame", command).await, done);
     assert_eq!((count("vip").await, count("muted").await), (0, 1));
 }
 
 #[cfg(feature = "socketioxide")]
 #[tokio::test]
-async fn a_token_lets_other_programs_talk_to_servers() {
+async fn post_emit_sends_server_events() {
     let node = Node::builder().listen("127.0.0.1:0").emit_token("open sesame").start().await.unwrap();
-    let (main, (heard, mut hears)) = (node.namespace("/").unwrap(), tokio::sync::mpsc::unbounded_channel());
-    let note = async move |event: crate::ServerEvent<serde_json::Value>| drop(heard.send(event.data));
+    let (main, (sender, mut receiver)) =
+        (node.namespace("/").unwrap(), tokio::sync::mpsc::unbounded_channel());
+    let note = async move |event: crate::ServerEvent<serde_json::Value>| drop(sender.send(event.data));
     main.on_server_event("reload", note).unwrap().detach();
     for (args, expected) in [
         ("", serde_json::json!(null)),
@@ -220,15 +222,15 @@ async fn a_token_lets_other_programs_talk_to_servers() {
         (r#", "args": [[1]]"#, serde_json::json!([1])),
         (r#", "args": ["prices", 2]"#, serde_json::json!(["prices", 2])),
     ] {
-        let order = format!(r#"{{"serverEvent": "reload"{args}}}"#);
-        assert_eq!(post(&node, "open sesame", order).await.0, 200);
-        assert_eq!(hears.recv().await, Some(expected), "{args}");
+        let command = format!(r#"{{"serverEvent": "reload"{args}}}"#);
+        assert_eq!(post(&node, "open sesame", command).await.0, 200);
+        assert_eq!(receiver.recv().await, Some(expected), "{args}");
     }
 }
 
 #[cfg(feature = "socketioxide")]
 #[tokio::test]
-async fn what_cannot_be_emitted_is_told() {
+async fn post_emit_rejects_invalid_requests_with_a_reason() {
     let node = Node::builder().listen("127.0.0.1:0").emit_token("open sesame").start().await.unwrap();
     for token in ["", "open", "open sesame street", "Open sesame"] {
         let (status, reason) = post(&node, token, r#"{"event": "x"}"#).await;

@@ -106,7 +106,7 @@ fn frames() -> Vec<(String, Header<'static>, Vec<u8>)> {
 }
 
 /// The bytes of each kind of response.
-fn answers() -> Vec<(&'static str, Vec<u8>)> {
+fn responses() -> Vec<(&'static str, Vec<u8>)> {
     let sid: Sid = "AAAAAAAAAAAAAAHs".parse().unwrap();
     let ack = |ack| encode_ack((sid, ack)).unwrap();
     let text = Value::Str(Str::from("[true]"), Some([vec![1, 2].into()].into()));
@@ -118,7 +118,7 @@ fn answers() -> Vec<(&'static str, Vec<u8>)> {
     };
     let member =
         |addr: &str| MemberRecord { id: "a".into(), incarnation: 1 << 50, addr: addr.parse().unwrap() };
-    let answers = [
+    let responses = [
         ("acknowledgement", ack(Ok(text))),
         ("acknowledgement in MessagePack", ack(Ok(Value::Bytes(vec![1, 2].into())))),
         ("no acknowledgement", ack(Err(NoAck::Timeout))),
@@ -136,7 +136,7 @@ fn answers() -> Vec<(&'static str, Vec<u8>)> {
         ("these were all", encode_body(&RoomUpdate::End).unwrap()),
         ("a room is closed", encode_body(&RoomUpdate::Deleted { ns: "/chat", room: "lobby" }).unwrap()),
     ];
-    answers.into_iter().map(|(name, bytes)| (name, bytes.to_vec())).collect()
+    responses.into_iter().map(|(name, bytes)| (name, bytes.to_vec())).collect()
 }
 
 fn line(kind: &str, name: &str, bytes: &[u8]) -> String {
@@ -152,7 +152,7 @@ fn encode(header: &Header<'_>, payload: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn the_bytes_of_the_released_version_are_made_again() {
+fn encoding_matches_the_released_bytes() {
     let frames = frames().into_iter().map(|(name, header, payload)| {
         let frame = encode(&header, &payload);
         let (read, used) = decode_header(&frame[LENGTH_BYTES..]).unwrap();
@@ -162,15 +162,15 @@ fn the_bytes_of_the_released_version_are_made_again() {
         );
         line("frame", &name, &frame)
     });
-    let answers = answers().into_iter().map(|(name, bytes)| line("answer", name, &bytes));
-    let made: Vec<String> = frames.chain(answers).collect();
+    let responses = responses().into_iter().map(|(name, bytes)| line("answer", name, &bytes));
+    let made: Vec<String> = frames.chain(responses).collect();
     let is_made = |line: &&str| line.starts_with("frame") || line.starts_with("answer");
     let recorded: Vec<&str> = RECORDED.lines().filter(is_made).collect();
     assert_eq!(made, recorded);
 }
 
 #[test]
-fn the_released_answers_are_read() {
+fn released_responses_are_decoded() {
     let read = |name: &str| {
         let start = format!("answer {name}: ");
         let line = RECORDED.lines().find_map(|line| line.strip_prefix(&start)).unwrap();
@@ -201,7 +201,7 @@ fn the_released_answers_are_read() {
 }
 
 #[test]
-fn the_released_gossip_is_read_and_made_again() {
+fn released_gossip_survives_a_round_trip() {
     let messages: Vec<Vec<u8>> = RECORDED
         .lines()
         .filter(|line| line.starts_with("gossip"))

@@ -21,7 +21,7 @@ pub use crate::quic::wire::AckError;
 use crate::quic::wire::{Acknowledged, RESPONSE_BYTES};
 
 /// The maximum size of a response, excluding the acknowledgement itself, in bytes.
-const ANSWER_HEAD_BYTES: usize = 64;
+const RESPONSE_HEADER_BYTES: usize = 64;
 
 /// The acknowledgement of one client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,14 +43,14 @@ pub struct ClientAck {
 /// reported as missing. Dropping this value cancels the request and frees its state.
 #[must_use = "dropping `Acks` discards the acknowledgements"]
 pub struct Acks {
-    asked: ResponseStream,
+    responses: ResponseStream,
     /// Acknowledgements that arrived in one batch and have not been returned yet.
-    came: VecDeque<ClientAck>,
+    buffered: VecDeque<ClientAck>,
 }
 
 impl Acks {
-    pub(super) fn new(asked: ResponseStream) -> Self {
-        Self { asked, came: VecDeque::new() }
+    pub(super) fn new(responses: ResponseStream) -> Self {
+        Self { responses, buffered: VecDeque::new() }
     }
 
     /// Waits for the next acknowledgement. `None` at the end. Cancel safe.
@@ -61,16 +61,16 @@ impl Acks {
     /// The polling form of [`next`](Self::next), for implementing a stream.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<ClientAck>> {
         loop {
-            if let Some(ack) = self.came.pop_front() {
+            if let Some(ack) = self.buffered.pop_front() {
                 return Poll::Ready(Some(ack));
             }
-            let next = ready!(self.asked.poll_next(cx, Acknowledged::decode));
+            let next = ready!(self.responses.poll_next(cx, Acknowledged::decode));
             let Some((node, acks)) = next else { return Poll::Ready(None) };
             let ack = |client, result| ClientAck { node: node.clone(), client: ClientId(client), result };
             match acks {
-                Acknowledged::Given(client, given) => self.came.push_back(ack(client, Ok(given))),
-                Acknowledged::Failed(why, clients) => {
-                    self.came.extend(clients.into_iter().map(|client| ack(client, Err(why))));
+                Acknowledged::Given(client, payload) => self.buffered.push_back(ack(client, Ok(payload))),
+                Acknowledged::Failed(reason, clients) => {
+                    self.buffered.extend(clients.into_iter().map(|client| ack(client, Err(reason))));
                 }
             }
         }
@@ -79,7 +79,7 @@ impl Acks {
     /// The servers whose acknowledgements are missing or incomplete so far, with the reason. Complete when [`next`](Self::next) has
     /// returned `None`.
     pub fn missing(&self) -> &[Missing] {
-        &self.asked.missing
+        &self.responses.missing
     }
 }
 
@@ -106,8 +106,8 @@ impl AckSender {
     }
 
     /// Sends the acknowledgement. Never waits. It is discarded if the message's sender is no longer waiting.
-    pub fn send(mut self, answer: impl Into<Bytes>) {
-        self.give(Some(answer.into()));
+    pub fn send(mut self, payload: impl Into<Bytes>) {
+        self.resolve(Some(payload.into()));
     }
 
     /// Whether the sender of the message waits for an acknowledgement.
@@ -115,17 +115,17 @@ impl AckSender {
         self.to.as_ref().is_some_and(|to| !to.is_closed())
     }
 
-    fn give(&mut self, answer: Option<Bytes>) {
+    fn resolve(&mut self, payload: Option<Bytes>) {
         if let Some(to) = self.to.take() {
             // Fails if the requester is no longer waiting.
-            let _ = to.send((self.client, answer));
+            let _ = to.send((self.client, payload));
         }
     }
 }
 
 impl Drop for AckSender {
     fn drop(&mut self) {
-        self.give(None);
+        self.resolve(None);
     }
 }
 
@@ -151,20 +151,22 @@ pub(super) async fn collect(
     max_frame_bytes: usize,
     reply: Reply,
 ) {
-    let limit = max_frame_bytes.saturating_sub(ANSWER_HEAD_BYTES);
-    let mut over = pin!(active.sleep(timeout.unwrap_or(Duration::MAX)));
+    let limit = max_frame_bytes.saturating_sub(RESPONSE_HEADER_BYTES);
+    let mut deadline = pin!(active.sleep(timeout.unwrap_or(Duration::MAX)));
     loop {
         let next = tokio::select! {
             biased;
             next = acks.recv() => next,
-            () = &mut over => break,
+            () = &mut deadline => break,
         };
-        let Some((client, given)) = next else { return };
+        let Some((client, payload)) = next else { return };
         waiting.remove(&client);
-        let ack = match given {
+        let ack = match payload {
             None => Acknowledged::Failed(AckError::Dropped, vec![client.0]),
-            Some(given) if given.len() > limit => Acknowledged::Failed(AckError::TooLarge, vec![client.0]),
-            Some(given) => Acknowledged::Given(client.0, given),
+            Some(payload) if payload.len() > limit => {
+                Acknowledged::Failed(AckError::TooLarge, vec![client.0])
+            }
+            Some(payload) => Acknowledged::Given(client.0, payload),
         };
         reply.answer(ack.encode()).await;
     }

@@ -119,8 +119,8 @@ impl Client {
         *self.entry.data.lock() = data;
         // The write lock keeps a concurrent snapshot from listing the client with the old value.
         let _locals = self.inner.locals.write();
-        let here = |room: &Arc<str>| self.inner.handle.upsert_presence(room, || self.entry.plain_record());
-        rooms.iter().flat_map(HashMap::keys).for_each(here);
+        let upsert = |room: &Arc<str>| self.inner.handle.upsert_presence(room, || self.entry.plain_record());
+        rooms.iter().flat_map(HashMap::keys).for_each(upsert);
         Ok(())
     }
 
@@ -200,7 +200,7 @@ impl Inner {
 impl Entry {
     /// Whether at `before_us` the client was connected and, unless `rooms` is empty, in one of them. Joins up to `grace_us` later also
     /// count.
-    pub(super) fn was_there(&self, rooms: &[&str], before_us: u64, grace_us: u64) -> bool {
+    pub(super) fn was_present(&self, rooms: &[&str], before_us: u64, grace_us: u64) -> bool {
         let has_joined = |joined: &HashMap<_, _>| {
             rooms.iter().any(|room| joined.get(*room).is_some_and(|at_us| *at_us <= before_us + grace_us))
         };

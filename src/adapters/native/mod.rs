@@ -215,7 +215,8 @@ impl Inner {
     /// Calls `action` for each selected local client, with no lock held.
     fn each(&self, filter: &Filter<'_>, mut action: impl FnMut(&Arc<Entry>)) {
         let mut action = |client: &Arc<Entry>| {
-            if filter.late_us.is_none_or(|late_us| client.was_there(filter.rooms, late_us, filter.grace_us)) {
+            if filter.late_us.is_none_or(|late_us| client.was_present(filter.rooms, late_us, filter.grace_us))
+            {
                 action(client);
             }
         };
@@ -228,16 +229,16 @@ impl Inner {
                 .filter(|(id, _)| filter.sender != Some(**id));
             return others.for_each(|(_, client)| action(client));
         }
-        let (chosen, left_out) = {
+        let (selected, excluded) = {
             let locals = self.locals.read();
-            let crowds = |rooms: &[&str]| {
+            let members_of = |rooms: &[&str]| {
                 // For the usual single room, pushing takes half the time of `collect`.
-                let mut crowds = SmallVec::<[ClientSet; 4]>::new();
+                let mut sets = SmallVec::<[ClientSet; 4]>::new();
                 let found = rooms.iter().filter_map(|room| locals.rooms.get(*room));
-                found.for_each(|members| crowds.push(Arc::clone(members)));
-                crowds
+                found.for_each(|members| sets.push(Arc::clone(members)));
+                sets
             };
-            let chosen = match filter.only {
+            let selected = match filter.only {
                 Some(client) => {
                     let client = locals.everyone.get_key_value(&client);
                     smallvec![Arc::new(
@@ -245,22 +246,22 @@ impl Inner {
                     )]
                 }
                 None if filter.rooms.is_empty() => smallvec![Arc::clone(&locals.everyone)],
-                None => crowds(filter.rooms),
+                None => members_of(filter.rooms),
             };
-            (chosen, crowds(filter.except))
+            (selected, members_of(filter.except))
         };
         // Deduplicate clients that are in several rooms. With few rooms, a lookup in the other rooms is faster than building a set.
-        let has_many = chosen.len() + left_out.len() > 4;
+        let has_many = selected.len() + excluded.len() > 4;
         let mut seen: Option<HashSet<ClientId>> =
-            has_many.then(|| left_out.iter().flat_map(|members| members.keys().copied()).collect());
-        for (place, members) in chosen.iter().enumerate() {
+            has_many.then(|| excluded.iter().flat_map(|members| members.keys().copied()).collect());
+        for (index, members) in selected.iter().enumerate() {
             for (id, client) in members.iter() {
-                let mut others = chosen[..place].iter().chain(&left_out);
-                let is_meant = match &mut seen {
+                let mut others = selected[..index].iter().chain(&excluded);
+                let is_selected = match &mut seen {
                     Some(seen) => seen.insert(*id),
                     None => !others.any(|other| other.contains_key(id)),
                 };
-                if filter.sender != Some(*id) && is_meant {
+                if filter.sender != Some(*id) && is_selected {
                     action(client);
                 }
             }
@@ -320,15 +321,15 @@ impl PresenceSource for Inner {
         self.locals.read().rooms.keys().cloned().collect()
     }
 
-    fn list(&self, room: &str, listing: &SnapshotSink) {
-        if !listing.only_size() {
+    fn list(&self, room: &str, snapshot: &SnapshotSink) {
+        if !snapshot.only_size() {
             let locals = self.locals.read();
             locals
                 .rooms
                 .get(room)
                 .iter()
                 .flat_map(|members| members.values())
-                .for_each(|client| listing.add(client.plain_record()));
+                .for_each(|client| snapshot.add(client.plain_record()));
         }
     }
 

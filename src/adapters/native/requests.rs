@@ -102,7 +102,7 @@ impl Selection<'_> {
     /// ```
     pub fn emit_with_ack(self, message: impl Into<Bytes>, timeout: Duration) -> Result<Acks, AskError> {
         self.check_names()?;
-        self.ask(Op::Deliver, timeout, &message.into()).map(Acks::new)
+        self.start_request(Op::Deliver, timeout, &message.into()).map(Acks::new)
     }
 
     /// The sorted names of all rooms that the selected clients are in, including rooms outside the selection.
@@ -125,7 +125,7 @@ impl Selection<'_> {
     /// The number of selected clients and Socket.IO sockets. Each server sends one small response, regardless of its client count.
     pub async fn count(self) -> Result<Gathered<u64>, AskError> {
         let mut value = 0u64;
-        let missing = self.gather(Op::Count, |_, here: u64| value = value.saturating_add(here)).await?;
+        let missing = self.gather(Op::Count, |_, count: u64| value = value.saturating_add(count)).await?;
         Ok(Gathered { value, missing })
     }
 
@@ -135,26 +135,26 @@ impl Selection<'_> {
         T: for<'de> Deserialize<'de>,
     {
         let timeout = self.timeout.unwrap_or(self.inner.engine().rpc.config.timeout);
-        let asked = self.ask(op, timeout, &Bytes::new())?;
-        Ok(asked.all(|body| decode_body(body), |node, part| take(&node, part)).await)
+        let responses = self.start_request(op, timeout, &Bytes::new())?;
+        Ok(responses.all(|body| decode_body(body), |node, part| take(&node, part)).await)
     }
 
-    fn ask(&self, op: Op, timeout: Duration, message: &Bytes) -> Result<ResponseStream, AskError> {
+    fn start_request(&self, op: Op, timeout: Duration, message: &Bytes) -> Result<ResponseStream, AskError> {
         let socket = self.socket();
-        ask(self.inner.engine(), self.request(op, &[], socket.as_deref()), timeout, message)
+        send_request(self.inner.engine(), self.request(op, &[], socket.as_deref()), timeout, message)
     }
 }
 
-pub(super) fn ask(
+pub(super) fn send_request(
     engine: &Arc<Engine>,
-    ask: OutgoingRequest<'_>,
+    request: OutgoingRequest<'_>,
     timeout: Duration,
     message: &Bytes,
 ) -> Result<ResponseStream, AskError> {
     // Required for the timeout, and for the tasks that respond on this server.
     Handle::try_current().map_err(|_| AskError::NoRuntime)?;
-    engine.rpc.check(&ask, message.len()).map_err(EmitError::from)?;
-    Ok(engine.rpc.request(ask, Some(timeout), message)?)
+    engine.rpc.check(&request, message.len()).map_err(EmitError::from)?;
+    Ok(engine.rpc.request(request, Some(timeout), message)?)
 }
 
 impl Namespace {

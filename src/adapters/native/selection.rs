@@ -334,9 +334,9 @@ impl<'a> Selection<'a> {
 
     fn command(&self, op: Op, names: &[&str], message: &Bytes) -> Result<Receipt, EmitError> {
         let (engine, socket) = (self.inner.engine(), self.socket());
-        let ask = self.request(op, names, socket.as_deref());
-        engine.rpc.check(&ask, message.len())?;
-        Ok(engine.rpc.command(ask, message))
+        let request = self.request(op, names, socket.as_deref());
+        engine.rpc.check(&request, message.len())?;
+        Ok(engine.rpc.command(request, message))
     }
 
     /// The header's socket field: the only selected client, or the excluded sender.

@@ -51,7 +51,7 @@ impl Inner {
             }),
             Op::Leave => self.each(&filter, |client| {
                 let was_in = |room: &&&str| {
-                    request.late_us.is_none_or(|late_us| client.was_there(&[**room], late_us, 0))
+                    request.late_us.is_none_or(|late_us| client.was_present(&[**room], late_us, 0))
                 };
                 header.names.iter().filter(was_in).for_each(|room| self.leave(client, room));
             }),

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use smallvec::smallvec;
 
-use super::requests::ask;
+use super::requests::send_request;
 use super::{AskError, EmitError, Gathered, Inner, Namespace, ServerEventHandler};
 use crate::base::ids::{IdError, NodeId};
 use crate::engine::router::Receipt;
@@ -78,10 +78,10 @@ impl<'a> Servers<'a> {
         timeout: Duration,
     ) -> Result<Gathered<Vec<(NodeId, R)>>, AskError> {
         let payload = self.payload(name, data)?;
-        let asked = ask(self.inner.engine(), self.event(name), timeout, &payload)?;
+        let responses = send_request(self.inner.engine(), self.event(name), timeout, &payload)?;
         let mut value = Vec::new();
         let missing =
-            asked.all(|ack| serde_json::from_slice(ack), |server, ack| value.push((server, ack))).await;
+            responses.all(|ack| serde_json::from_slice(ack), |server, ack| value.push((server, ack))).await;
         Ok(Gathered { value, missing })
     }
 

@@ -22,7 +22,7 @@ use crate::quic::wire::acks::{NoAck, decode_ack, encode_ack};
 use crate::quic::wire::{EndStatus, FrameError, Op, PayloadKind};
 
 /// After a stall of this process, the time for reading the acknowledgements that arrived meanwhile, before timeouts apply.
-const READING_TIME: Duration = Duration::from_millis(200);
+const STALL_GRACE: Duration = Duration::from_millis(200);
 
 /// The acknowledgements of a broadcast from the sockets of all servers, in arrival order.
 ///
@@ -32,9 +32,9 @@ const READING_TIME: Duration = Duration::from_millis(200);
 #[must_use = "streams do nothing unless polled"]
 pub struct AckStream<E: SocketEmitter> {
     /// The acknowledgements of local sockets. `None` when they have ended.
-    here: Option<AfterPause<E::AckStream>>,
+    local: Option<StallTolerantAcks<E::AckStream>>,
     /// The acknowledgements from other servers. `None` when they have ended.
-    asked: Option<ResponseStream>,
+    remote: Option<ResponseStream>,
     /// The payload format of this server's parser.
     kind: PayloadKind,
     ctr: RoomcastAdapterCtr,
@@ -43,22 +43,22 @@ pub struct AckStream<E: SocketEmitter> {
 
 impl<E: SocketEmitter> AckStream<E> {
     pub(super) fn new(
-        here: Option<E::AckStream>,
-        asked: Option<ResponseStream>,
+        local: Option<E::AckStream>,
+        remote: Option<ResponseStream>,
         kind: PayloadKind,
         ctr: &RoomcastAdapterCtr,
         ns: &NamespaceId,
     ) -> Self {
-        let here = here.map(|acks| AfterPause::new(acks, ctr.active()));
-        Self { here, asked, kind, ctr: ctr.clone(), ns: ns.clone() }
+        let local = local.map(|acks| StallTolerantAcks::new(acks, ctr.active()));
+        Self { local, remote, kind, ctr: ctr.clone(), ns: ns.clone() }
     }
 
-    fn poll_asked(&mut self, cx: &mut Context<'_>) -> Poll<Option<AckStreamItem<E::AckError>>> {
-        let Some(asked) = &mut self.asked else { return Poll::Ready(None) };
-        let next = ready!(asked.poll_next(cx, |body| read(body, self.kind)));
+    fn poll_remote(&mut self, cx: &mut Context<'_>) -> Poll<Option<AckStreamItem<E::AckError>>> {
+        let Some(remote) = &mut self.remote else { return Poll::Ready(None) };
+        let next = ready!(remote.poll_next(cx, |body| read(body, self.kind)));
         if next.is_none() {
-            self.ctr.warn_of_missing(&self.ns, Op::Deliver, &asked.missing);
-            self.asked = None;
+            self.ctr.warn_of_missing(&self.ns, Op::Deliver, &remote.missing);
+            self.remote = None;
         }
         Poll::Ready(next.map(|(_, ack)| ack))
     }
@@ -69,15 +69,15 @@ impl<E: SocketEmitter> Stream for AckStream<E> {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        if let Some(here) = &mut this.here {
-            match Pin::new(here).poll_next(cx) {
-                Poll::Ready(None) => this.here = None,
+        if let Some(local) = &mut this.local {
+            match Pin::new(local).poll_next(cx) {
+                Poll::Ready(None) => this.local = None,
                 Poll::Ready(item) => return Poll::Ready(item),
                 Poll::Pending => {}
             }
         }
-        match this.poll_asked(cx) {
-            Poll::Ready(None) if this.here.is_some() => Poll::Pending,
+        match this.poll_remote(cx) {
+            Poll::Ready(None) if this.local.is_some() => Poll::Pending,
             next => next,
         }
     }
@@ -85,31 +85,31 @@ impl<E: SocketEmitter> Stream for AckStream<E> {
 
 impl<E: SocketEmitter> FusedStream for AckStream<E> {
     fn is_terminated(&self) -> bool {
-        self.here.is_none() && self.asked.is_none()
+        self.local.is_none() && self.remote.is_none()
     }
 }
 
 /// The acknowledgements of local sockets. socketioxide's timeouts keep running while this process is stalled, so after a stall,
 /// acknowledgements that have already arrived are read before timeouts apply.
-pub(super) struct AfterPause<S> {
+pub(super) struct StallTolerantAcks<S> {
     acks: Pin<Box<S>>,
     active: Arc<ActiveClock>,
-    /// Runs for [`READING_TIME`] after a stall. Until it expires, no acknowledgement or timeout is returned.
+    /// Runs for [`STALL_GRACE`] after a stall. Until it expires, no acknowledgement or timeout is returned.
     reading: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S> AfterPause<S> {
+impl<S> StallTolerantAcks<S> {
     pub(super) fn new(acks: S, active: Arc<ActiveClock>) -> Self {
         Self { acks: Box::pin(acks), active, reading: None }
     }
 }
 
-impl<S: Stream> Stream for AfterPause<S> {
+impl<S: Stream> Stream for StallTolerantAcks<S> {
     type Item = S::Item;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<S::Item>> {
-        if self.reading.is_none() && self.active.since_pause().is_some_and(|since| since < READING_TIME) {
-            self.reading = Some(Box::pin(sleep(READING_TIME)));
+        if self.reading.is_none() && self.active.since_pause().is_some_and(|since| since < STALL_GRACE) {
+            self.reading = Some(Box::pin(sleep(STALL_GRACE)));
         }
         if let Some(reading) = &mut self.reading {
             ready!(reading.as_mut().poll(cx));
@@ -120,7 +120,10 @@ impl<S: Stream> Stream for AfterPause<S> {
 }
 
 /// Streams each acknowledgement to the requester as it arrives.
-pub(super) async fn answer_all<A: Serialize>(acks: impl Stream<Item = AckStreamItem<A>>, reply: Reply) {
+pub(super) async fn respond_with_acks<A: Serialize>(
+    acks: impl Stream<Item = AckStreamItem<A>>,
+    reply: Reply,
+) {
     let mut acks = pin!(acks);
     while let Some((socket, ack)) = poll_fn(|cx| acks.as_mut().poll_next(cx)).await {
         match encode_ack((socket, ack.map_err(|error| reason(&error)))) {
@@ -174,7 +177,7 @@ mod tests {
     use crate::quic::wire::encode_body;
 
     #[test]
-    fn every_error_of_socketioxide_arrives() {
+    fn every_socketioxide_ack_error_survives_a_round_trip() {
         let errors = [
             (AckError::Decode(ParserError::new(std::fmt::Error)), NoAck::Decode(std::fmt::Error.to_string())),
             (AckError::Timeout, NoAck::Timeout),
@@ -192,17 +195,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_answered_while_this_process_stood_still_counts() {
+    async fn acks_received_during_a_stall_do_not_time_out() {
         const SECOND: Duration = Duration::from_secs(1);
         let active = Arc::new(ActiveClock::new(Instant::now()));
         active.watch(true);
-        let (answer, answered) = oneshot::channel();
-        let mut acks = AfterPause::new(once(timeout(SECOND, answered)), Arc::clone(&active));
+        let (sender, receiver) = oneshot::channel();
+        let mut acks = StallTolerantAcks::new(once(timeout(SECOND, receiver)), Arc::clone(&active));
         assert!(timeout(SECOND / 10, acks.next()).await.is_err());
         advance(SECOND * 10).await;
         tokio::spawn(async {
-            sleep(READING_TIME / 4).await;
-            answer.send("yes")
+            sleep(STALL_GRACE / 4).await;
+            sender.send("yes")
         });
         assert_eq!(acks.next().await, Some(Ok(Ok("yes"))));
         assert!(acks.next().await.is_none());

@@ -49,7 +49,7 @@ pub(super) fn everyone() -> BroadcastOptions {
 
 thread_local! {
     /// Set while [`adapter_behind`] runs, so that `get_local` stores its adapter here.
-    static ASKED: Cell<Option<Weak<dyn Any + Send + Sync>>> = const { Cell::new(None) };
+    static CAPTURED: Cell<Option<Weak<dyn Any + Send + Sync>>> = const { Cell::new(None) };
 }
 
 /// Returns the adapter whose `get_local` is called by `call`.
@@ -57,9 +57,9 @@ thread_local! {
 /// socketioxide does not expose a socket's adapter, but the socket's room methods call `get_local` on it. A map from paths to adapters
 /// would fail while two adapters have the same path.
 pub(super) fn adapter_behind(call: impl FnOnce()) -> Option<Arc<super::Adapter>> {
-    ASKED.set(Some(Weak::<()>::new()));
+    CAPTURED.set(Some(Weak::<()>::new()));
     call();
-    ASKED.take()?.upgrade()?.downcast().ok()
+    CAPTURED.take()?.upgrade()?.downcast().ok()
 }
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
@@ -67,7 +67,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         if let Some(error) = &self.rejected {
             return Err(error.clone().into());
         }
-        if self.ctr.keeps {
+        if self.ctr.has_replay {
             self.ctr.engine.replay.keep().map_err(|reason| StartError::Config(reason.into()))?;
         }
         let handle = AdapterHandle::new(&self.ctr.engine, &self.ns)?;
@@ -107,28 +107,28 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let mut members = self.members.lock();
         self.local.del(sid, rooms.clone());
         let left: HashSet<&str> = rooms.iter().map(AsRef::as_ref).collect();
-        members.keep(sid, |room| !left.contains(room));
+        members.retain_rooms(sid, |room| !left.contains(room));
     }
 
     pub(super) fn leave_all(&self, sid: Sid) {
         let mut members = self.members.lock();
         self.local.del_all(sid);
-        members.keep(sid, |_| false);
+        members.retain_rooms(sid, |_| false);
     }
 
     /// Makes the selected local sockets join rooms. Disconnected sockets are skipped, because socketioxide would keep their rooms
     /// forever.
     pub(super) fn join_selected(&self, opts: BroadcastOptions, rooms: &[Room], since_us: Option<u64>) {
-        let is_here = |sid: Sid| self.is_here(sid) && !self.is_going(sid);
-        for sid in self.local.sockets(opts).into_iter().filter(|sid| is_here(*sid)) {
+        let is_local = |sid: Sid| self.is_local(sid) && !self.is_disconnecting(sid);
+        for sid in self.local.sockets(opts).into_iter().filter(|sid| is_local(*sid)) {
             self.join(sid, rooms.to_vec(), since_us);
-            if !is_here(sid) {
+            if !is_local(sid) {
                 self.leave_all(sid);
             }
         }
     }
 
-    pub(super) fn is_here(&self, sid: Sid) -> bool {
+    pub(super) fn is_local(&self, sid: Sid) -> bool {
         !self.local.fetch_sockets(BroadcastOptions::new(sid)).is_empty()
     }
 
@@ -136,11 +136,11 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// running.
     pub(super) fn connected(&self, opts: BroadcastOptions) -> Vec<RemoteSocketData> {
         let mut sockets = self.local.fetch_sockets(opts);
-        sockets.retain(|socket| !self.is_going(socket.id));
+        sockets.retain(|socket| !self.is_disconnecting(socket.id));
         sockets
     }
 
-    pub(super) fn is_going(&self, sid: Sid) -> bool {
+    pub(super) fn is_disconnecting(&self, sid: Sid) -> bool {
         let known = self.members.lock().known.get(&sid).cloned();
         // Dropping the last reference to a socket runs user code, so the lock is released first.
         let socket =
@@ -180,7 +180,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// Called before a disconnecting socket leaves its rooms. socketioxide does not report which socket it is.
     fn reconcile_soon(&self) {
         let Some(runtime) = self.runtime() else { return };
-        if self.going.fetch_add(1, Ordering::AcqRel) > 0 {
+        if self.disconnects.fetch_add(1, Ordering::AcqRel) > 0 {
             return;
         }
         let sockets = u32::try_from(self.members.lock().sockets.len()).unwrap_or(u32::MAX);
@@ -192,9 +192,9 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
                 let Some(adapter) = adapter.upgrade() else { return };
                 adapter.reconcile().await;
                 // A socket that disconnected during the pause may only now be leaving its rooms.
-                match adapter.going.compare_exchange(seen, 0, Ordering::AcqRel, Ordering::Acquire) {
+                match adapter.disconnects.compare_exchange(seen, 0, Ordering::AcqRel, Ordering::Acquire) {
                     Ok(_) => return,
-                    Err(going) => seen = going,
+                    Err(disconnects) => seen = disconnects,
                 }
             }
         });
@@ -207,7 +207,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             for sid in sockets {
                 let mut members = self.members.lock();
                 let rooms = self.local.socket_rooms(*sid);
-                members.keep(*sid, |room| rooms.contains(room));
+                members.retain_rooms(*sid, |room| rooms.contains(room));
             }
             tokio::task::yield_now().await;
         }
@@ -215,7 +215,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let mut members = self.members.lock();
         members.data.retain(|_, data| data.strong_count() > 0);
         members.known.retain(|_, (socket, _)| socket.strong_count() > 0);
-        members.sessions.clean_up(|sid| self.is_here(sid));
+        members.sessions.clean_up(|sid| self.is_local(sid));
     }
 }
 
@@ -223,7 +223,7 @@ impl<E> RoomcastAdapter<E> {
     fn close_now(&self) {
         let mut members = self.members.lock();
         let sockets: Vec<Sid> = members.sockets.keys().copied().collect();
-        sockets.into_iter().for_each(|sid| members.keep(sid, |_| false));
+        sockets.into_iter().for_each(|sid| members.retain_rooms(sid, |_| false));
         if let Some(handle) = members.handle.take() {
             handle.has_clients(false);
             handle.has_server(self.server.as_str(), false);
@@ -266,7 +266,7 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
             me: OnceLock::new(),
             rejected,
             runtime: Handle::try_current().ok(),
-            going: AtomicUsize::new(0),
+            disconnects: AtomicUsize::new(0),
         }
     }
 
@@ -328,7 +328,7 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
     async fn add_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), Self::Error> {
         let rooms: Vec<Room> = rooms.into_room_iter().collect();
         let command = self.prepare(Op::Join, &opts, &rooms)?;
-        self.command(command, &opts, |here| self.join_selected(here, &rooms, None));
+        self.command(command, &opts, |local_opts| self.join_selected(local_opts, &rooms, None));
         Ok(())
     }
 
@@ -336,26 +336,30 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
     async fn del_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), Self::Error> {
         let rooms: Vec<Room> = rooms.into_room_iter().collect();
         let command = self.prepare(Op::Leave, &opts, &rooms)?;
-        self.command(command, &opts, |here| self.leave_selected(here, &rooms, None));
+        self.command(command, &opts, |local_opts| self.leave_selected(local_opts, &rooms, None));
         Ok(())
     }
 
     /// Disconnects the selected sockets: local sockets immediately, remote ones after this server's earlier messages.
     async fn disconnect_socket(&self, opts: BroadcastOptions) -> Result<(), BroadcastError> {
         let command = self.prepare(Op::Disconnect, &opts, &[]).map_err(AdapterError::from)?;
-        let errors = self.command(command, &opts, |here| self.disconnect_selected(here)).unwrap_or_default();
+        let errors = self
+            .command(command, &opts, |local_opts| self.disconnect_selected(local_opts))
+            .unwrap_or_default();
         if errors.is_empty() { Ok(()) } else { Err(BroadcastError::Socket(errors)) }
     }
 
     async fn rooms(&self, opts: BroadcastOptions) -> Result<Vec<Room>, Self::Error> {
-        let mut rooms = self.here(&opts).map(|here| self.local.rooms(here)).unwrap_or_default();
-        self.ask_for_lists(Op::Rooms, &opts, |room: String| _ = rooms.insert(room.into())).await?;
+        let mut rooms =
+            self.local_selection(&opts).map(|local_opts| self.local.rooms(local_opts)).unwrap_or_default();
+        self.request_lists(Op::Rooms, &opts, |room: String| _ = rooms.insert(room.into())).await?;
         Ok(rooms.into_iter().collect())
     }
 
     async fn fetch_sockets(&self, opts: BroadcastOptions) -> Result<Vec<RemoteSocketData>, Self::Error> {
-        let mut sockets = self.here(&opts).map(|here| self.connected(here)).unwrap_or_default();
-        self.ask_for_lists(Op::Sockets, &opts, |record: SocketRecord| {
+        let mut sockets =
+            self.local_selection(&opts).map(|local_opts| self.connected(local_opts)).unwrap_or_default();
+        self.request_lists(Op::Sockets, &opts, |record: SocketRecord| {
             // Only clients of the native API have no Socket.IO server, and the request does not select them.
             let (id, server) = (record.id.parse(), record.server.as_deref().map(str::parse));
             if let (Ok(id), Some(Ok(server_id))) = (id, server) {
@@ -370,8 +374,8 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
     /// socket (`ns.rs`) or a list of local sockets (`operators.rs`). Any other caller may join or leave rooms.
     #[track_caller]
     fn get_local(&self) -> &CoreLocalAdapter<E> {
-        if ASKED.take().is_some() {
-            ASKED.set(Some(self.me()));
+        if CAPTURED.take().is_some() {
+            CAPTURED.set(Some(self.me()));
         } else {
             match Location::caller().file().rsplit(['/', '\\']).next() {
                 Some("ns.rs") => self.reconcile_soon(),

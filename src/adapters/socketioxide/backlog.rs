@@ -112,7 +112,7 @@ fn payload_bytes(packet: &Packet) -> Option<usize> {
     };
     Some(match value {
         Value::Str(text, attachments) => {
-            text.len() + attachments.iter().flatten().map(|it| it.len()).sum::<usize>()
+            text.len() + attachments.iter().flatten().map(|attachment| attachment.len()).sum::<usize>()
         }
         Value::Bytes(bytes) => bytes.len(),
     })

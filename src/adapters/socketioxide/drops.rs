@@ -47,7 +47,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             tasks::spawn_on(&runtime, async move {
                 loop {
                     sleep(CHECK_PAUSE).await;
-                    if adapter.upgrade().is_none_or(|adapter| adapter.count_missed()) {
+                    if adapter.upgrade().is_none_or(|adapter| adapter.settle_drops()) {
                         return;
                     }
                 }
@@ -56,25 +56,25 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     /// Up to `most` sockets with full buffers.
-    fn full(&self, sids: Vec<Sid>, most: usize) -> Vec<Sid> {
+    fn full(&self, sids: Vec<Sid>, limit: usize) -> Vec<Sid> {
         let full = self.connections(sids).into_iter().filter(|(_, socket)| is_full(socket));
-        full.map(|(sid, _)| sid).take(most).collect()
+        full.map(|(sid, _)| sid).take(limit).collect()
     }
 
     /// Counts the drops of sockets that have resumed reading and reports them to their replay sessions. Discards the drops of
     /// disconnected sockets. Returns whether no full sockets remain.
-    fn count_missed(&self) -> bool {
+    fn settle_drops(&self) -> bool {
         let full = self.members.lock().full.keys().copied().collect();
         let decided = self.connections(full).into_iter().filter(|(_, socket)| !is_full(socket));
         let (reads, gone): (Vec<_>, Vec<_>) = decided.partition(|(_, socket)| is_connected(socket));
         let mut members = self.members.lock();
         gone.iter().for_each(|(sid, _)| _ = members.full.remove(sid));
         let missed = reads.iter().filter_map(|(sid, _)| members.full.remove(sid)).sum();
-        let is_over = members.full.is_empty();
+        let is_done = members.full.is_empty();
         drop(members);
         self.ctr.count_drops(&self.ns, missed);
         reads.iter().filter_map(|(sid, _)| self.session(*sid)).for_each(|session| session.report_drop());
-        is_over
+        is_done
     }
 
     /// The connections of the known sockets among `sids`. They are used with no lock held, because dropping the last reference to a

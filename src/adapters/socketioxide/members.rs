@@ -15,7 +15,7 @@ use crate::engine::presence::PushedRoom;
 use crate::quic::wire::SocketRecord;
 
 /// A room's presence event, and the sockets that have received its snapshot and therefore receive its deltas.
-pub(super) type Informed = (Arc<PushedRoom>, HashSet<Sid>);
+pub(super) type PushRecipients = (Arc<PushedRoom>, HashSet<Sid>);
 
 #[derive(Default)]
 pub(super) struct RoomMembers {
@@ -40,7 +40,7 @@ pub(super) struct RoomMembers {
     /// The most recently connected sockets, with their connection times on this server's clock.
     pub(super) newest: VecDeque<(u64, Sid)>,
     /// The presence events of each room.
-    pub(super) informed: HashMap<Arc<str>, Vec<Informed>>,
+    pub(super) pushed: HashMap<Arc<str>, Vec<PushRecipients>>,
 }
 
 /// The maximum number of sockets in `newest`.
@@ -50,7 +50,7 @@ const NEWEST: usize = 1 << 16;
 /// down.
 const NEWEST_US: u64 = 30_000_000;
 /// On a busy machine, a socket is recorded up to this long after its client learns that it is connected.
-const SEEN_AFTER_US: u64 = 10_000;
+const RECORD_DELAY_US: u64 = 10_000;
 
 /// A socket, independent of its adapter type.
 pub(super) trait Connection: Send + Sync {
@@ -60,7 +60,7 @@ pub(super) trait Connection: Send + Sync {
 
     /// Installs the resync handler for a presence event. A handler that the application registers later replaces it. No lock may be held,
     /// because this waits for any handler that is being called.
-    fn answer(&self, event: &Arc<str>);
+    fn enable_resync(&self, event: &Arc<str>);
 }
 
 impl RoomMembers {
@@ -70,7 +70,7 @@ impl RoomMembers {
         if self.newest.len() == NEWEST {
             self.newest.pop_front();
         }
-        self.newest.push_back((now_us.saturating_sub(SEEN_AFTER_US), sid));
+        self.newest.push_back((now_us.saturating_sub(RECORD_DELAY_US), sid));
     }
 
     /// The socket's record, without its rooms.
@@ -121,7 +121,7 @@ impl RoomMembers {
     }
 
     /// Removes a socket from all rooms for which `is_in` is false.
-    pub(super) fn keep(&mut self, sid: Sid, is_in: impl Fn(&str) -> bool) {
+    pub(super) fn retain_rooms(&mut self, sid: Sid, is_in: impl Fn(&str) -> bool) {
         let Some(of_socket) = self.sockets.get_mut(&sid) else { return };
         for (room, _) in of_socket.extract_if(|room, _| !is_in(room)) {
             let Some(members) = self.rooms.get_mut(&room) else { continue };
@@ -129,10 +129,10 @@ impl RoomMembers {
             let is_last = *members == 0;
             if is_last {
                 self.rooms.remove(&room);
-                self.informed.remove(&room);
+                self.pushed.remove(&room);
             }
-            for (_, told) in self.informed.get_mut(&room).into_iter().flatten() {
-                told.remove(&sid);
+            for (_, synced) in self.pushed.get_mut(&room).into_iter().flatten() {
+                synced.remove(&sid);
             }
             if let Some(handle) = &self.handle {
                 handle.left(&room, is_last, Some(&|| sid.as_str().into()));
@@ -145,35 +145,35 @@ impl RoomMembers {
 
     /// The recipients of a presence event: see [`push_presence`](crate::engine::presence::PresenceSource::push_presence). Newcomers that
     /// socketioxide does not list yet are still in a middleware, and receive their snapshot later.
-    pub(super) fn informed(
+    pub(super) fn push_recipients(
         &mut self,
         room: &Arc<PushedRoom>,
         newcomers: Option<&[String]>,
-        is_here: impl Fn(Sid) -> bool,
+        is_local: impl Fn(Sid) -> bool,
     ) -> Vec<Sid> {
         if !self.rooms.contains_key(&room.room) {
             return Vec::new();
         }
-        let events = self.informed.entry(Arc::clone(&room.room)).or_default();
+        let events = self.pushed.entry(Arc::clone(&room.room)).or_default();
         let index = events.iter().position(|(known, _)| Arc::ptr_eq(known, room)).unwrap_or_else(|| {
             events.push((Arc::clone(room), HashSet::default()));
             events.len() - 1
         });
-        let (_, told) = &mut events[index];
-        let Some(newcomers) = newcomers else { return told.iter().copied().collect() };
+        let (_, synced) = &mut events[index];
+        let Some(newcomers) = newcomers else { return synced.iter().copied().collect() };
         let is_in = |sid: &Sid| self.sockets.get(sid).is_some_and(|rooms| rooms.contains_key(&room.room));
         let newcomers = newcomers.iter().filter_map(|id| id.parse().ok()).filter(is_in);
-        let (mut here, later): (Vec<Sid>, Vec<Sid>) = newcomers.partition(|sid| is_here(*sid));
+        let (mut connected, later): (Vec<Sid>, Vec<Sid>) = newcomers.partition(|sid| is_local(*sid));
         later.iter().for_each(|sid| room.ask(sid.to_string()));
-        here.retain(|sid| told.insert(*sid));
-        here
+        connected.retain(|sid| synced.insert(*sid));
+        connected
     }
 
     /// Handles a client's resync request for a presence event. The client receives no deltas until it has the new snapshots.
-    pub(super) fn ask(&mut self, sid: Sid, event: &str) {
+    pub(super) fn request_resync(&mut self, sid: Sid, event: &str) {
         for room in self.sockets.get(&sid).into_iter().flat_map(HashMap::keys) {
-            for (room, told) in self.informed.get_mut(room).into_iter().flatten() {
-                if *room.event == *event && told.remove(&sid) {
+            for (room, synced) in self.pushed.get_mut(room).into_iter().flatten() {
+                if *room.event == *event && synced.remove(&sid) {
                     room.ask(sid.to_string());
                 }
             }

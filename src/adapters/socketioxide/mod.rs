@@ -102,7 +102,7 @@ pub struct RoomcastAdapter<E> {
     /// The runtime in which the namespace was opened.
     runtime: Option<Handle>,
     /// The number of disconnections since the `reconcile` task started. 0 if that task is not running.
-    going: AtomicUsize,
+    disconnects: AtomicUsize,
 }
 
 /// The adapter type of a Socket.IO server in the cluster, and the default for the types in this module.
@@ -116,7 +116,7 @@ pub struct RoomcastAdapterCtr {
     engine: Arc<Engine>,
     warnings: Arc<Warnings>,
     /// Whether replay is enabled.
-    keeps: bool,
+    has_replay: bool,
     /// Keeps the server running while an adapter needs it.
     node: Option<Node>,
 }
@@ -147,11 +147,11 @@ impl RoomcastAdapterCtr {
     pub fn keep_missed(self) -> Self {
         // Start the replay log now, because a dynamic namespace opens only with its first client. `init` reports the error.
         let _ = self.engine.replay.keep();
-        Self { keeps: true, ..self }
+        Self { has_replay: true, ..self }
     }
 
     fn with_engine(engine: &Arc<Engine>) -> Self {
-        Self { engine: Arc::clone(engine), warnings: Arc::default(), keeps: false, node: None }
+        Self { engine: Arc::clone(engine), warnings: Arc::default(), has_replay: false, node: None }
     }
 
     fn active(&self) -> Arc<ActiveClock> {

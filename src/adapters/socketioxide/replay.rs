@@ -43,10 +43,10 @@ impl Sessions {
     }
 
     /// Removes the entries of disconnected sockets.
-    pub(super) fn clean_up(&mut self, is_here: impl Fn(Sid) -> bool) {
+    pub(super) fn clean_up(&mut self, is_local: impl Fn(Sid) -> bool) {
         self.by_socket.retain(|_, (.., session)| session.strong_count() > 0);
         self.legacy = self.by_socket.values().filter(|(_, version, _)| *version == Version::Legacy).count();
-        self.early.retain(|sid, _| is_here(*sid));
+        self.early.retain(|sid, _| is_local(*sid));
     }
 }
 
@@ -87,7 +87,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         auth: Option<&Value>,
         is_connected: bool,
     ) -> Option<Arc<Session>> {
-        if !self.ctr.keeps {
+        if !self.ctr.has_replay {
             return None;
         }
         self.session(sid).inspect(|before| before.close());
@@ -121,18 +121,18 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     pub(super) fn session(&self, sid: Sid) -> Option<Arc<Session>> {
-        self.ctr.keeps.then(|| self.members.lock().sessions.by_socket.get(&sid)?.2.upgrade()).flatten()
+        self.ctr.has_replay.then(|| self.members.lock().sessions.by_socket.get(&sid)?.2.upgrade()).flatten()
     }
 
     /// Delivers a broadcast to the selected local sockets. `late_us` is as in [`Adapter::deliver`](crate::engine::Adapter::deliver).
-    pub(super) fn deliver_here(
+    pub(super) fn deliver_locally(
         &self,
         packet: Packet,
         opts: BroadcastOptions,
         late_us: Option<u64>,
         gate: Option<&mut Gate<'_>>,
     ) -> Result<(), Vec<SocketError>> {
-        if let Some(gate) = gate.filter(|_| self.ctr.keeps) {
+        if let Some(gate) = gate.filter(|_| self.ctr.has_replay) {
             let may_have_sessions = {
                 let sessions = &self.members.lock().sessions;
                 !sessions.by_socket.is_empty() || (opts.rooms.is_empty() && !sessions.has_middleware)
@@ -141,16 +141,18 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
                 return self.deliver_through(gate, &packet, opts, late_us);
             }
         } else if let Some(escaped) = self.escaped_for_legacy(&packet) {
-            return self.there_before(late_us, JOIN_GRACE_US, opts, |opts| {
+            return self.with_present_before(late_us, JOIN_GRACE_US, opts, |opts| {
                 self.deliver_escaped(&packet, &escaped, opts)
             });
         }
-        self.there_before(late_us, JOIN_GRACE_US, opts, |opts| self.enqueue(packet, opts))
+        self.with_present_before(late_us, JOIN_GRACE_US, opts, |opts| self.enqueue(packet, opts))
     }
 
     /// The escaped event for 0.2.0 clients, if one is connected here and would mistake the last argument for an offset.
     pub(super) fn escaped_for_legacy(&self, packet: &Packet) -> Option<Packet> {
-        (self.ctr.keeps && self.members.lock().sessions.legacy > 0).then(|| self.escaped(packet)).flatten()
+        (self.ctr.has_replay && self.members.lock().sessions.legacy > 0)
+            .then(|| self.escaped(packet))
+            .flatten()
     }
 
     /// The event with an empty offset, if its last argument looks like one.
@@ -165,7 +167,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
 
     /// Warns that `rejoin` is a plain join while replay is disabled.
     pub(super) fn warn_without_replay(&self) {
-        if !self.ctr.keeps && self.ctr.warnings.rejoin.is_due() {
+        if !self.ctr.has_replay && self.ctr.warnings.rejoin.is_due() {
             let (node, ns) = (&self.ctr.engine.router.id, &self.ns);
             tracing::warn!(%node, %ns, "`rejoin` only joins: enable replay with `RoomcastAdapterCtr::new(&node).keep_missed()`");
         }

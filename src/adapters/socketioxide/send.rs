@@ -19,7 +19,7 @@ use crate::quic::wire::{BroadcastHeader, Op, decode_body};
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// The selection for local sockets. `None` if it cannot select any.
-    pub(super) fn here(&self, opts: &BroadcastOptions) -> Option<BroadcastOptions> {
+    pub(super) fn local_selection(&self, opts: &BroadcastOptions) -> Option<BroadcastOptions> {
         self.targets(opts).0.then(|| self.by_id(opts.clone()))
     }
 
@@ -41,25 +41,26 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         self.check_name(&packet).map_err(AdapterError::from)?;
         let (engine, message) = (&self.ctr.engine, self.message(&packet, opts).map_err(AdapterError::from)?);
         let deliver = |gate: Option<&mut Gate<'_>>| {
-            self.here(opts).map_or(Ok(()), |here| self.deliver_here(packet, here, None, gate))
+            self.local_selection(opts)
+                .map_or(Ok(()), |local_opts| self.deliver_locally(packet, local_opts, None, gate))
         };
-        let here = match message {
+        let delivered = match message {
             None => deliver(None),
             Some((OutgoingRequest { to, targets: Targets::SocketIoServer(server), .. }, payload)) => {
-                let (here, servers) = (deliver(None), servers());
+                let (delivered, servers) = (deliver(None), servers());
                 engine.router.emit(&servers, &[servers.room(server)], to, &payload);
-                here
+                delivered
             }
             Some((OutgoingRequest { to, .. }, payload)) => {
-                let source = if self.ctr.keeps { Source::Adapter } else { Source::Unkept };
+                let source = if self.ctr.has_replay { Source::Adapter } else { Source::Unkept };
                 let rooms = engine.router.event_rooms(&self.ns, &opts.rooms);
                 engine.replay.publish(source, &self.ns, &rooms, &to, &payload, deliver).0
             }
         };
-        if let (Err(errors), Some(opts)) = (&here, self.here(opts)) {
+        if let (Err(errors), Some(opts)) = (&delivered, self.local_selection(opts)) {
             self.dropped(opts, errors);
         }
-        match here {
+        match delivered {
             Err(errors) if !errors.is_empty() => Err(BroadcastError::Socket(errors)),
             _ => Ok(()),
         }
@@ -83,15 +84,15 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         packet: &Packet,
         opts: &'a BroadcastOptions,
     ) -> Result<Option<(OutgoingRequest<'a>, Bytes)>, AskError> {
-        let Some(mut ask) = self.ask(Op::Deliver, opts, &[]) else { return Ok(None) };
+        let Some(mut request) = self.build_request(Op::Deliver, opts, &[]) else { return Ok(None) };
         let (payload, attachments) = encode_value(event(packet)?);
-        ask.to.attachments = attachments;
+        request.to.attachments = attachments;
         self.ctr
             .engine
             .rpc
-            .check(&ask, payload.len() + self.ctr.engine.replay.offset_bytes())
+            .check(&request, payload.len() + self.ctr.engine.replay.offset_bytes())
             .map_err(EmitError::from)?;
-        Ok(Some((ask, payload)))
+        Ok(Some((request, payload)))
     }
 
     /// Sends a packet to the selected local and remote sockets. Returns the stream of all acknowledgements.
@@ -103,26 +104,26 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     ) -> Result<AckStream<E>, AskError> {
         self.check_name(&packet)?;
         // All sockets receive the same packet, so it is escaped only while a 0.2.0 server or client is involved.
-        let is_for_legacy = self.ctr.keeps && self.ctr.engine.replay.has_legacy_peer();
+        let is_for_legacy = self.ctr.has_replay && self.ctr.engine.replay.has_legacy_peer();
         let for_servers = is_for_legacy.then(|| self.escaped(&packet)).flatten();
         let message = self.message(for_servers.as_ref().unwrap_or(&packet), opts)?;
         let packet = self.escaped_for_legacy(&packet).unwrap_or(packet);
         let mut acks = None;
-        let emit_here = || {
-            acks = self.here(opts).map(|here| {
-                self.enqueue_with_ack(packet, here, |packet, here| {
-                    self.local.broadcast_with_ack(packet, here, timeout).0
+        let emit_locally = || {
+            acks = self.local_selection(opts).map(|local_opts| {
+                self.enqueue_with_ack(packet, local_opts, |packet, local_opts| {
+                    self.local.broadcast_with_ack(packet, local_opts, timeout).0
                 })
             })
         };
-        let asked = if let Some((ask, payload)) = message {
+        let responses = if let Some((request, payload)) = message {
             let timeout = timeout.unwrap_or_else(|| self.local.ack_timeout());
-            Some(self.ctr.engine.rpc.request_after(emit_here, ask, Some(timeout), &payload)?)
+            Some(self.ctr.engine.rpc.request_after(emit_locally, request, Some(timeout), &payload)?)
         } else {
-            emit_here();
+            emit_locally();
             None
         };
-        Ok(AckStream::new(acks, asked, self.kind, &self.ctr, &self.ns))
+        Ok(AckStream::new(acks, responses, self.kind, &self.ctr, &self.ns))
     }
 
     /// Prepares a request or command for other servers, and checks it against all limits. `None` if no other server can have
@@ -133,9 +134,12 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         opts: &'a BroadcastOptions,
         names: &'a [Room],
     ) -> Result<Option<OutgoingRequest<'a>>, AskError> {
-        let ask = self.ask(op, opts, names);
-        ask.iter().try_for_each(|ask| self.ctr.engine.rpc.check(ask, 0)).map_err(EmitError::from)?;
-        Ok(ask)
+        let request = self.build_request(op, opts, names);
+        request
+            .iter()
+            .try_for_each(|request| self.ctr.engine.rpc.check(request, 0))
+            .map_err(EmitError::from)?;
+        Ok(request)
     }
 
     /// Executes a prepared command for the selected local sockets, then sends it to other servers. Clients may connect to those servers
@@ -147,29 +151,29 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         execute: impl FnOnce(BroadcastOptions) -> T,
     ) -> Option<T> {
         let (engine, at_us) = (&self.ctr.engine, self.ctr.engine.router.clock.now_us());
-        let executed = self.here(opts).map(execute);
+        let executed = self.local_selection(opts).map(execute);
         command.into_iter().for_each(|command| _ = engine.rpc.command_at(at_us, command, &Bytes::new()));
         executed
     }
 
     /// Requests lists about the selected sockets from other servers.
-    pub(super) async fn ask_for_lists<T: DeserializeOwned>(
+    pub(super) async fn request_lists<T: DeserializeOwned>(
         &self,
         op: Op,
         opts: &BroadcastOptions,
         mut each: impl FnMut(T),
     ) -> Result<(), AskError> {
-        let Some(ask) = self.prepare(op, opts, &[])? else { return Ok(()) };
+        let Some(request) = self.prepare(op, opts, &[])? else { return Ok(()) };
         let engine = &self.ctr.engine;
-        let asked = engine.rpc.request(ask, Some(engine.rpc.config.timeout), &Bytes::new())?;
+        let responses = engine.rpc.request(request, Some(engine.rpc.config.timeout), &Bytes::new())?;
         let missing =
-            asked.all(|body| decode_body(body), |_, list: Vec<T>| list.into_iter().for_each(&mut each));
+            responses.all(|body| decode_body(body), |_, list: Vec<T>| list.into_iter().for_each(&mut each));
         self.ctr.warn_of_missing(&self.ns, op, &missing.await);
         Ok(())
     }
 
     /// Builds a request or command without checking it. `None` if no other server can have selected sockets.
-    fn ask<'a>(
+    fn build_request<'a>(
         &'a self,
         op: Op,
         opts: &'a BroadcastOptions,

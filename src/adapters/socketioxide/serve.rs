@@ -16,7 +16,7 @@ use socketioxide_core::packet::Packet;
 use tokio::runtime::Handle;
 
 use super::RoomcastAdapter;
-use super::acks::{AfterPause, answer_all};
+use super::acks::{StallTolerantAcks, respond_with_acks};
 use super::adapter::everyone;
 use super::members::RoomMembers;
 use crate::engine::presence::PresenceSource;
@@ -38,14 +38,14 @@ impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
         late_us: Option<u64>,
         gate: Option<&mut Gate<'_>>,
     ) {
-        if !self.is_meant(header) || header.kind == PayloadKind::Native {
+        if !self.is_for_this_server(header) || header.kind == PayloadKind::Native {
             return;
         }
         let broadcast =
             self.packet(header, payload).and_then(|packet| Ok((packet, self.by_id(options(header)?))));
         match broadcast {
             Ok((packet, opts)) => {
-                let delivered = self.deliver_here(packet, opts, late_us, gate);
+                let delivered = self.deliver_locally(packet, opts, late_us, gate);
                 if let (Err(errors), Ok(opts)) = (delivered, options(header)) {
                     self.dropped(self.by_id(opts), &errors);
                 }
@@ -63,7 +63,7 @@ impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
     }
 
     fn request(&self, request: &Request<'_, '_>, reply: &Reply) {
-        if !self.is_meant(&request.header.to) {
+        if !self.is_for_this_server(&request.header.to) {
             return;
         }
         if let Err(error) = self.serve(request, reply) {
@@ -82,8 +82,8 @@ impl<E: SocketEmitter> PresenceSource for RoomcastAdapter<E> {
         self.members.lock().rooms.keys().cloned().collect()
     }
 
-    fn list(&self, room: &str, listing: &SnapshotSink) {
-        if !listing.only_size() {
+    fn list(&self, room: &str, snapshot: &SnapshotSink) {
+        if !snapshot.only_size() {
             let members = self.members.lock();
             let mut opts = BroadcastOptions::default();
             opts.rooms.push(Cow::Owned(room.to_owned()));
@@ -93,7 +93,7 @@ impl<E: SocketEmitter> PresenceSource for RoomcastAdapter<E> {
                 .sockets(opts)
                 .iter()
                 .filter(|sid| is_in(sid))
-                .for_each(|sid| listing.add(members.record(*sid)));
+                .for_each(|sid| snapshot.add(members.record(*sid)));
         }
     }
 
@@ -104,7 +104,7 @@ impl<E: SocketEmitter> PresenceSource for RoomcastAdapter<E> {
     fn enable_resync(&self, event: &Arc<str>) {
         let sockets: Vec<_> =
             self.members.lock().known.values().filter_map(|(socket, _)| socket.upgrade()).collect();
-        sockets.iter().for_each(|socket| socket.answer(event));
+        sockets.iter().for_each(|socket| socket.enable_resync(event));
     }
 
     fn push_presence(
@@ -120,7 +120,7 @@ impl<E: SocketEmitter> PresenceSource for RoomcastAdapter<E> {
         };
         // Held until everything is sent, so that no socket receives a delta before its snapshot or after leaving.
         let mut members = self.members.lock();
-        let sockets = members.informed(room, newcomers, |sid| self.is_here(sid));
+        let sockets = members.push_recipients(room, newcomers, |sid| self.is_local(sid));
         if sockets.is_empty() {
             return;
         }
@@ -137,10 +137,10 @@ impl<E: SocketEmitter> PresenceSource for RoomcastAdapter<E> {
             opts.rooms.clear();
             (sockets.into_iter().collect(), &mut opts.rooms)
         };
-        let apart = self.put_aside(&aside);
-        selects.push(apart.clone());
+        let temporary_room = self.join_temporary_room(&aside);
+        selects.push(temporary_room.clone());
         let errors = self.local.broadcast(packet, opts).err().unwrap_or_default();
-        aside.into_iter().for_each(|sid| self.put_back(sid, &apart, &members));
+        aside.into_iter().for_each(|sid| self.leave_temporary_room(sid, &temporary_room, &members));
         drop(members);
         self.dropped(everyone, &errors);
     }
@@ -148,18 +148,18 @@ impl<E: SocketEmitter> PresenceSource for RoomcastAdapter<E> {
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// Whether a message is for this Socket.IO server. Another one with the same namespace may share the node.
-    fn is_meant(&self, header: &BroadcastHeader<'_>) -> bool {
+    fn is_for_this_server(&self, header: &BroadcastHeader<'_>) -> bool {
         header.server.is_none_or(|server| server == self.server.as_str())
     }
 
     fn serve(&self, request: &Request<'_, '_>, reply: &Reply) -> Result<(), FrameError> {
         let Some(opts) = selected(&request.header.to)?.map(|opts| self.by_id(opts)) else { return Ok(()) };
-        self.there_before(request.late_us, 0, opts, |opts| self.serve_selected(opts, request, reply))
+        self.with_present_before(request.late_us, 0, opts, |opts| self.serve_selected(opts, request, reply))
     }
 
     /// Calls `action` for the selected sockets that were present before `late_us`, if it is set: see [`Request::late_us`]. Newer sockets
     /// are put into a temporary room, which is excepted. Joins up to `grace_us` later still count.
-    pub(super) fn there_before<T>(
+    pub(super) fn with_present_before<T>(
         &self,
         late_us: Option<u64>,
         grace_us: u64,
@@ -171,19 +171,19 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         if newer.is_empty() {
             return action(opts);
         }
-        let room = self.put_aside(&newer);
+        let room = self.join_temporary_room(&newer);
         if opts.rooms.is_empty() && !opts.has_flag(BroadcastFlags::Broadcast) {
             // With a single selected socket, excepted rooms are ignored.
             opts.sid = opts.sid.filter(|sid| !newer.contains(sid));
         }
         opts.except.push(room.clone());
         let done = action(opts);
-        newer.into_iter().for_each(|sid| self.put_back(sid, &room, &self.members.lock()));
+        newer.into_iter().for_each(|sid| self.leave_temporary_room(sid, &room, &self.members.lock()));
         done
     }
 
     /// Puts sockets into a temporary room and returns its name.
-    fn put_aside(&self, sids: &[Sid]) -> Room {
+    fn join_temporary_room(&self, sids: &[Sid]) -> Room {
         static LAST: AtomicU64 = AtomicU64::new(0);
         let room: Room = format!("\0aside {}", LAST.fetch_add(1, Ordering::Relaxed)).into();
         sids.iter().for_each(|sid| self.local.add_all(*sid, room.clone()));
@@ -191,7 +191,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     /// Removes a socket from a temporary room. `_members` proves that the lock is held, so the socket cannot join another room meanwhile.
-    fn put_back(&self, sid: Sid, room: &Room, _members: &RoomMembers) {
+    fn leave_temporary_room(&self, sid: Sid, room: &Room, _members: &RoomMembers) {
         self.local.del(sid, room.clone());
         if self.local.socket_rooms(sid).is_empty() {
             // If it has disconnected, socketioxide would keep its entry forever.
@@ -233,7 +233,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
                 let (acks, _) = self.enqueue_with_ack(packet, opts, |packet, opts| {
                     self.local.broadcast_with_ack(packet, opts, header.timeout())
                 });
-                reply.spawn(answer_all(AfterPause::new(acks, self.ctr.active()), reply.clone()));
+                reply
+                    .spawn(respond_with_acks(StallTolerantAcks::new(acks, self.ctr.active()), reply.clone()));
             }
             Op::Join => self.join_selected(opts, &names(), request.since_us),
             Op::Leave => self.leave_selected(opts, &names(), request.late_us),
@@ -341,10 +342,10 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         }
     }
 
-    fn records(&self, opts: BroadcastOptions, asked_by: PayloadKind) -> Vec<SocketRecord> {
+    fn records(&self, opts: BroadcastOptions, requester_kind: PayloadKind) -> Vec<SocketRecord> {
         let record = |sid: Sid| {
             let (id, server) = (sid.to_string(), Some(self.server.to_string()));
-            if asked_by != PayloadKind::Native {
+            if requester_kind != PayloadKind::Native {
                 // Other Socket.IO servers use only the ids.
                 return SocketRecord { id, server, rooms: Vec::new(), data: Vec::new() };
             }

@@ -195,7 +195,7 @@ impl<A: Adapter> SocketRef<A> {
         C: DisconnectHandler<A, T> + Send + Sync + 'static,
         T: Send + Sync + 'static,
     {
-        self.socket.on_disconnect(Going(callback));
+        self.socket.on_disconnect(NotifyingHandler(callback));
     }
 
     /// Disconnects the socket from its namespace.
@@ -211,18 +211,18 @@ impl<A: Adapter> SocketRef<A> {
 
     /// Removes a disconnecting socket from the member lists of its rooms. socketioxide keeps it in the rooms until the handler returns,
     /// and forever if the handler panics.
-    fn seen_going(&self, socket: &Arc<Socket<A>>) {
+    fn record_disconnecting(&self, socket: &Arc<Socket<A>>) {
         if let Some(adapter) = self.adapter() {
             let (socket, mut members): (Weak<Socket<A>>, _) =
                 (Arc::downgrade(socket), adapter.members.lock());
             members.known.insert(self.id, (socket, true));
-            members.keep(self.id, |_| false);
+            members.retain_rooms(self.id, |_| false);
         }
     }
 
     /// Registers a socket with the adapter from a middleware or the connect handler, so that lists and counts exclude it when it
     /// disconnects. Replaces the entries of an earlier socket with the same id.
-    fn seen_connecting(&self, socket: &Arc<Socket<A>>, auth: Option<&Value>) {
+    fn record_connecting(&self, socket: &Arc<Socket<A>>, auth: Option<&Value>) {
         let Some(adapter) = self.adapter() else { return };
         if let Some(backlog) = self.backlog() {
             let socket: Weak<Socket<A>> = Arc::downgrade(socket);
@@ -242,21 +242,21 @@ impl<A: Adapter> SocketRef<A> {
             members.data.remove(&self.id);
         }
         // Only the first call records the connection time.
-        if self.extensions.insert(Noted).is_some() {
+        if self.extensions.insert(ConnectTimeRecorded).is_some() {
             return;
         }
         // The client may have just left the namespace and reconnected with its old id.
         let rooms = adapter.local.socket_rooms(self.id);
-        members.keep(self.id, |room| rooms.contains(room));
+        members.retain_rooms(self.id, |room| rooms.contains(room));
         members.connects(self.id, now_us);
         drop(members);
         let events = adapter.ctr.engine.presence.events.of(adapter.ns.path());
-        events.iter().for_each(|event| socket.answer(event));
+        events.iter().for_each(|event| socket.enable_resync(event));
     }
 
     /// Opens the replay session of a client that requests replay, and notifies the session when the client is connected.
     fn begin_replay(&self, adapter: &super::Adapter, socket: &Arc<Socket<A>>, auth: Option<&Value>) {
-        if self.extensions.get::<Noted>().is_none()
+        if self.extensions.get::<ConnectTimeRecorded>().is_none()
             && let Some(session) = adapter.open_session(self.id, auth, self.was_connected)
         {
             self.extensions.insert(session);
@@ -273,8 +273,8 @@ impl<A: Adapter> SocketRef<A> {
     /// socketioxide removes a socket's rooms when it disconnects, so a later join would leak. A socket that was never connected is still
     /// in a middleware, or its client was fast and has already sent an event.
     fn undo_join_if_gone(&self, adapter: &super::Adapter) {
-        let was_connected = || self.was_connected || adapter.is_going(self.id);
-        if !self.connected() && was_connected() && !adapter.is_here(self.id) {
+        let was_connected = || self.was_connected || adapter.is_disconnecting(self.id);
+        if !self.connected() && was_connected() && !adapter.is_local(self.id) {
             adapter.leave_all(self.id);
         }
     }
@@ -323,7 +323,7 @@ async fn wait_until_connected<A: Adapter>(socket: Weak<Socket<A>>) {
 
 /// A marker in a socket's extensions: its connection time has been recorded.
 #[derive(Clone)]
-struct Noted;
+struct ConnectTimeRecorded;
 
 impl<A: Adapter> From<Inner<A>> for SocketRef<A> {
     fn from(socket: Inner<A>) -> Self {
@@ -359,11 +359,11 @@ impl<A: Adapter> fmt::Debug for SocketRef<A> {
 }
 
 /// A disconnect handler that first notifies the adapter.
-struct Going<C>(C);
+struct NotifyingHandler<C>(C);
 
-impl<A: Adapter, T, C: DisconnectHandler<A, T>> DisconnectHandler<A, T> for Going<C> {
+impl<A: Adapter, T, C: DisconnectHandler<A, T>> DisconnectHandler<A, T> for NotifyingHandler<C> {
     fn call_with_defer(&self, socket: Arc<Socket<A>>, reason: DisconnectReason, defer: fn(Arc<Socket<A>>)) {
-        SocketRef::from(Inner::from(Arc::clone(&socket))).seen_going(&socket);
+        SocketRef::from(Inner::from(Arc::clone(&socket))).record_disconnecting(&socket);
         self.0.call_with_defer(socket, reason, defer);
     }
 }
@@ -373,7 +373,7 @@ impl<A: Adapter> FromConnectParts<A> for SocketRef<A> {
 
     fn from_connect_parts(socket: &Arc<Socket<A>>, auth: &Option<Value>) -> Result<Self, Infallible> {
         let socket_ref = Self::from(Inner::from(Arc::clone(socket)));
-        socket_ref.seen_connecting(socket, auth.as_ref());
+        socket_ref.record_connecting(socket, auth.as_ref());
         Ok(socket_ref)
     }
 }
@@ -395,7 +395,7 @@ impl<A: Adapter> FromDisconnectParts<A> for SocketRef<A> {
 
     fn from_disconnect_parts(socket: &Arc<Socket<A>>, _: DisconnectReason) -> Result<Self, Infallible> {
         let socket_ref = Self { socket: Arc::clone(socket).into(), was_connected: true };
-        socket_ref.seen_going(socket);
+        socket_ref.record_disconnecting(socket);
         Ok(socket_ref)
     }
 }
@@ -405,11 +405,11 @@ impl<A: Adapter> Connection for Socket<A> {
         self.connected()
     }
 
-    fn answer(&self, event: &Arc<str>) {
+    fn enable_resync(&self, event: &Arc<str>) {
         let list = Arc::downgrade(event);
         self.on(format!("{event}?"), move |socket: SocketRef<A>, ack: AckSender<A>| {
             if let (Some(adapter), Some(event)) = (socket.adapter(), list.upgrade()) {
-                adapter.members.lock().ask(socket.id, &event);
+                adapter.members.lock().request_resync(socket.id, &event);
             }
             // A client with the `retries` option sends nothing else until it has this acknowledgement.
             let _ = ack.send(&());

@@ -123,7 +123,7 @@ mod tests {
 
     /// Values that only emitters in other languages, or older ones, can send.
     #[test]
-    fn values_are_written_as_the_redis_adapter_passes_them_on() {
+    fn values_are_encoded_as_the_redis_adapter_delivers_them() {
         for (arg, expected) in [
             (&b"\x82\xa1a\xd4\0\0\xa1b\x91\xd4\0\0"[..], "{'b':[null]}]"),
             (b"\x84\x01\x01\xc0\x02\xc3\x03\xc4\x01k\x04", "{'1':1,'null':2,'true':3,'k':4}]"),

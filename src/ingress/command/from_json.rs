@@ -61,11 +61,11 @@ impl Converter<'_> {
             return Err(E::custom(too_deep()));
         }
         self.to.extend([marker.to_u8(), 0, 0, 0, 0]);
-        let (end_of_head, mut len) = (self.to.len(), 0_u32);
+        let (header_end, mut len) = (self.to.len(), 0_u32);
         while next(self.to, self.depth + 1)? {
             len += 1;
         }
-        self.to[end_of_head - 4..end_of_head].copy_from_slice(&len.to_be_bytes());
+        self.to[header_end - 4..header_end].copy_from_slice(&len.to_be_bytes());
         Ok(())
     }
 }

@@ -19,7 +19,7 @@ use crate::quic::wire::Op;
 use crate::quic::wire::events::SocketIoParser;
 
 /// How long a command waits for this server's bootstrap, which normally takes milliseconds.
-const MEETING_TIME: Duration = Duration::from_secs(2);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A command for clients or for servers.
 #[derive(Debug, Clone, PartialEq)]
@@ -63,7 +63,7 @@ impl Command {
     }
 
     /// Executes the command in [its namespace](Self::path).
-    pub(crate) fn carry_out(&self, namespace: &Namespace) -> Result<Receipt, EmitError> {
+    pub(crate) fn execute(&self, namespace: &Namespace) -> Result<Receipt, EmitError> {
         let clients = self.rooms.as_ref().map_or_else(|| namespace.all(), |rooms| namespace.to(rooms));
         let clients = clients.except(&self.except);
         let max_bytes = namespace.max_message_bytes();
@@ -86,8 +86,8 @@ impl Command {
 }
 
 /// Waits for this server's bootstrap, or returns the reason why its emits may not reach the other servers.
-pub(crate) async fn met(node: &Node) -> Result<(), String> {
-    let _ = timeout(MEETING_TIME, node.until(|| node.why_unheard().is_none())).await;
+pub(crate) async fn wait_for_bootstrap(node: &Node) -> Result<(), String> {
+    let _ = timeout(BOOTSTRAP_TIMEOUT, node.until(|| node.why_unheard().is_none())).await;
     node.why_unheard()
         .map_or(Ok(()), |reason| Err(format!("try another server: this one is not ready, because {reason}")))
 }
@@ -115,8 +115,8 @@ mod tests {
             ("", event(), ""),
             ("chat", Action::Join { rooms: vec!["vip".into()], values: None }, "chat"),
         ] {
-            let order = Command { namespace: namespace.into(), rooms: None, except: vec![], action };
-            assert_eq!(order.path(), path);
+            let command = Command { namespace: namespace.into(), rooms: None, except: vec![], action };
+            assert_eq!(command.path(), path);
         }
     }
 }

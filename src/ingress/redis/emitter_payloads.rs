@@ -35,39 +35,39 @@ const AMBIGUOUS: &str = "an emitter uses python-socketio 5.14.2 to 5.15.0, whose
 type Result<T> = std::result::Result<T, String>;
 
 /// Decodes a `PUBLISH` message. `warn` is called if other messages from the same emitter may be misinterpreted.
-pub(in crate::ingress) fn published(
+pub(in crate::ingress) fn decode_publish(
     channel: &str,
     message: &[u8],
     warn: impl FnOnce(&'static str),
 ) -> Result<Command> {
-    let Some((key, place)) = channel.split_once('#') else {
+    let Some((key, target)) = channel.split_once('#') else {
         return match message {
             [0x80, 2..=5, .., b'.'] => Err(PICKLE.into()),
-            _ => of_python(View::of_checked(&json(message)?), warn),
+            _ => decode_python(View::of_checked(&json(message)?), warn),
         };
     };
     // A namespace contains no `#`, but a room may. One Python emitter omits the trailing `#`.
-    let (namespace, room) = place.split_once('#').unwrap_or((place, ""));
+    let (namespace, room) = target.split_once('#').unwrap_or((target, ""));
     let message = if message.starts_with(b"{") { Cow::Owned(json(message)?) } else { Cow::Borrowed(message) };
     let message = View::new(&message)?;
     if key.ends_with("-request") {
-        return requested(namespace, message);
+        return decode_request(namespace, message);
     }
     let mut parts = message.children().skip(1);
     let (Token::List(3), Some(packet), Some(options)) = (message.head(), parts.next(), parts.next()) else {
         return Err("expected a list of an id, a packet and options".into());
     };
-    let mut order = emitted(namespace, packet, options)?;
+    let mut command = decode_broadcast(namespace, packet, options)?;
     // Emitters in PHP, Python, Ruby and Go publish once for each room, each time with all rooms in the options.
     let room = room.strip_suffix('#').unwrap_or(room);
     if !room.is_empty() {
-        order.rooms = Some(vec![room.to_owned()]);
+        command.rooms = Some(vec![room.to_owned()]);
     }
-    Ok(order)
+    Ok(command)
 }
 
 /// Decodes a stream entry (`XADD`). `fields` holds alternating names and values.
-pub(in crate::ingress) fn streamed(fields: &[Bytes]) -> Result<Command> {
+pub(in crate::ingress) fn decode_stream_entry(fields: &[Bytes]) -> Result<Command> {
     let field = |name: &str| {
         let found = fields.chunks_exact(2).find(|field| field[0] == name);
         found.map(|field| &field[1][..]).ok_or_else(|| format!("the field {name:?} is missing"))
@@ -80,9 +80,9 @@ pub(in crate::ingress) fn streamed(fields: &[Bytes]) -> Result<Command> {
         BASE64_STANDARD.decode(data).map_err(|error| format!("the field \"data\": {error}"))?
     };
     let data = View::new(&data)?;
-    let of = |action| order(&namespace, data.get("opts"), action);
+    let of = |action| command(&namespace, data.get("opts"), action);
     match field("type")? {
-        b"3" => emitted(&namespace, data.get("packet"), data.get("opts")),
+        b"3" => decode_broadcast(&namespace, data.get("packet"), data.get("opts")),
         b"4" => of(join(data.get("rooms"))?),
         b"5" => of(Action::Leave(names(data.get("rooms"))?)),
         b"6" => of(Action::Disconnect { close: data.get("close").is_true() }),
@@ -91,7 +91,7 @@ pub(in crate::ingress) fn streamed(fields: &[Bytes]) -> Result<Command> {
     }
 }
 
-fn emitted(namespace: &str, packet: View<'_>, options: View<'_>) -> Result<Command> {
+fn decode_broadcast(namespace: &str, packet: View<'_>, options: View<'_>) -> Result<Command> {
     let (mut data, flags, mut with_binary) = (packet.get("data"), options.get("flags"), Vec::new());
     // Old encoders have no type for binary data, so their emitters mark the packet.
     if packet.get("type").as_u64() == Some(BINARY_EVENT) || flags.get("binary").is_true() {
@@ -101,11 +101,11 @@ fn emitted(namespace: &str, packet: View<'_>, options: View<'_>) -> Result<Comma
         data = View::of_checked(&with_binary);
     }
     let (event, volatile) = (Event::of_list(data)?, flags.get("volatile").is_true());
-    order(namespace, options, Action::Emit { event, volatile, parser: SocketIoParser::default() })
+    command(namespace, options, Action::Emit { event, volatile, parser: SocketIoParser::default() })
 }
 
 /// Decodes a request of the Redis adapter. Older emitters name a single socket instead of passing options.
-fn requested(namespace: &str, request: View<'_>) -> Result<Command> {
+fn decode_request(namespace: &str, request: View<'_>) -> Result<Command> {
     let options = request.get("opts");
     let is_old = options.is_nil() && !request.get("sid").is_nil();
     let rooms = request.get(if is_old { "room" } else { "rooms" });
@@ -116,18 +116,18 @@ fn requested(namespace: &str, request: View<'_>) -> Result<Command> {
         6 => Action::ServerEvent(Event::of_list(request.get("data"))?),
         other => return Err(format!("unsupported request type {other}")),
     };
-    let mut order = order(namespace, options, action)?;
+    let mut command = command(namespace, options, action)?;
     if is_old {
-        order.rooms = Some(names(request.get("sid"))?);
+        command.rooms = Some(names(request.get("sid"))?);
     }
-    Ok(order)
+    Ok(command)
 }
 
 /// Decodes a message from python-socketio's Redis manager.
-fn of_python(message: View<'_>, warn: impl FnOnce(&'static str)) -> Result<Command> {
+fn decode_python(message: View<'_>, warn: impl FnOnce(&'static str)) -> Result<Command> {
     let namespace = message.get("namespace").as_str().unwrap_or(MAIN);
     let one = |key| names(message.get(key)).map(Some);
-    let order =
+    let command =
         |rooms, action| Command { namespace: namespace.to_owned(), rooms, except: Vec::new(), action };
     Ok(match message.get("method").as_str().unwrap_or_default() {
         "emit" if !message.get("callback").is_nil() => {
@@ -140,12 +140,12 @@ fn of_python(message: View<'_>, warn: impl FnOnce(&'static str)) -> Result<Comma
                 volatile: false,
                 parser: SocketIoParser::default(),
             };
-            Command { except: names(message.get("skip_sid"))?, ..order(rooms, action) }
+            Command { except: names(message.get("skip_sid"))?, ..command(rooms, action) }
         }
-        "enter_room" => order(one("sid")?, join(message.get("room"))?),
-        "leave_room" => order(one("sid")?, Action::Leave(names(message.get("room"))?)),
-        "close_room" => order(one("room")?, Action::Leave(names(message.get("room"))?)),
-        "disconnect" => order(one("sid")?, Action::Disconnect { close: false }),
+        "enter_room" => command(one("sid")?, join(message.get("room"))?),
+        "leave_room" => command(one("sid")?, Action::Leave(names(message.get("room"))?)),
+        "close_room" => command(one("room")?, Action::Leave(names(message.get("room"))?)),
+        "disconnect" => command(one("sid")?, Action::Disconnect { close: false }),
         method => return Err(format!("unsupported python-socketio method {:?}", excerpt(method.as_bytes()))),
     })
 }
@@ -202,7 +202,7 @@ fn with_attachments(list: View<'_>) -> Result<Vec<u8>> {
     Ok(filled)
 }
 
-fn order(namespace: &str, options: View<'_>, action: Action) -> Result<Command> {
+fn command(namespace: &str, options: View<'_>, action: Action) -> Result<Command> {
     let rooms = options.get("rooms");
     let is_for_all =
         rooms.is_nil() || matches!(rooms.head(), Token::Text("") | Token::List(0) | Token::Map(0));
@@ -267,14 +267,14 @@ pub(in crate::ingress) fn excerpt(bytes: &[u8]) -> Cow<'_, str> {
 mod tests {
     use super::*;
 
-    fn published(channel: &str, message: &[u8]) -> Result<Command> {
-        super::published(channel, message, |_| ())
+    fn decode_publish(channel: &str, message: &[u8]) -> Result<Command> {
+        super::decode_publish(channel, message, |_| ())
     }
 
     /// Formats a command as one line: namespace, rooms, excepted rooms and action.
-    fn told(order: Result<Command>) -> String {
-        let order = match order {
-            Ok(order) => order,
+    fn describe(command: Result<Command>) -> String {
+        let command = match command {
+            Ok(command) => command,
             Err(error) => return error,
         };
         let text = |event: &Event| {
@@ -285,7 +285,7 @@ mod tests {
                 .replace(r#"{"_placeholder":true,"num":0}"#, &format!("{bytes:?}"));
             json[1..json.len() - 1].to_owned()
         };
-        let action = match order.action {
+        let action = match command.action {
             Action::Emit { event, volatile, .. } => {
                 format!("{}{}", text(&event), if volatile { " volatile" } else { "" })
             }
@@ -294,16 +294,16 @@ mod tests {
             Action::Leave(rooms) => format!("leave {rooms:?}"),
             Action::Disconnect { close } => format!("disconnect {close}"),
         };
-        let rooms = match order.rooms {
+        let rooms = match command.rooms {
             Some(rooms) if rooms.is_empty() => "nobody".to_owned(),
             rooms => format!("{:?}", rooms.unwrap_or_default()),
         };
-        format!("{} {rooms} -{:?} {action}", order.namespace, order.except)
+        format!("{} {rooms} -{:?} {action}", command.namespace, command.except)
     }
 
     /// These payloads were recorded from emitters that published to a real Redis.
     #[test]
-    fn emitters_of_all_languages_are_understood() {
+    fn payloads_of_emitters_in_all_languages_are_decoded() {
         for (channel, message, expected) in [
             // @socket.io/redis-emitter
             (
@@ -391,13 +391,13 @@ mod tests {
             ("socket.io#/#", b"\x01\x02", "trailing bytes after the message"),
             ("socket.io-request#/#", br#"{"type":0}"#, "unsupported request type 0"),
         ] {
-            let told = told(published(channel, message));
-            assert!(told.starts_with(expected) && (expected.ends_with(' ') || told == expected), "{told}\n{expected}");
+            let line = describe(decode_publish(channel, message));
+            assert!(line.starts_with(expected) && (expected.ends_with(' ') || line == expected), "{line}\n{expected}");
         }
     }
 
     #[test]
-    fn entries_for_a_stream_are_understood() {
+    fn stream_entries_are_decoded() {
         for (kind, data, expected) in [
             (
                 "3",
@@ -419,19 +419,19 @@ mod tests {
             ("2", "{}", "unsupported message type 2"),
         ] {
             let fields = ["uid", "emitter", "nsp", "/", "type", kind, "data", data];
-            assert_eq!(told(streamed(&fields.map(Bytes::from))), expected);
+            assert_eq!(describe(decode_stream_entry(&fields.map(Bytes::from))), expected);
         }
-        assert_eq!(told(streamed(&[])), "the field \"nsp\" is missing");
+        assert_eq!(describe(decode_stream_entry(&[])), "the field \"nsp\" is missing");
     }
 
     #[test]
-    fn versions_of_python_socketio_that_cannot_be_told_apart_get_a_warning() {
+    fn ambiguous_python_socketio_versions_cause_a_warning() {
         for (rest, expected) in
             [(r#"1, "binary": false"#, Some(AMBIGUOUS)), (r#"[1], "binary": false"#, None), ("1", None)]
         {
             let (message, mut warning) =
                 (format!(r#"{{"method": "emit", "event": "e", "data": {rest}}}"#), None);
-            super::published("socketio", message.as_bytes(), |text| warning = Some(text)).unwrap();
+            super::decode_publish("socketio", message.as_bytes(), |text| warning = Some(text)).unwrap();
             assert_eq!(warning, expected);
         }
     }
@@ -440,18 +440,22 @@ mod tests {
     fn a_list_of_rooms_is_limited_before_it_is_copied() {
         let request = |count| format!(r#"{{"type":4,"opts":{{"rooms":[{}1]}}}}"#, "1,".repeat(count - 1));
         let rooms = |count| {
-            published("a-request#/#", request(count).as_bytes()).map(|order| order.rooms.unwrap().len())
+            decode_publish("a-request#/#", request(count).as_bytes())
+                .map(|command| command.rooms.unwrap().len())
         };
         assert_eq!(rooms(MAX_ROOMS), Ok(MAX_ROOMS));
         assert_eq!(rooms(MAX_ROOMS + 1), Err("a list has 65537 rooms, and the limit is 65536".into()));
     }
 
     #[test]
-    fn any_bytes_are_an_order_or_an_error() {
+    fn arbitrary_bytes_decode_to_a_command_or_an_error() {
         arbtest::arbtest(|random| {
             let (channel, message) = (random.arbitrary::<&str>()?, random.arbitrary::<&[u8]>()?);
-            let _ =
-                (published(channel, message), published("a#/#", message), published("a-request#/#", message));
+            let _ = (
+                decode_publish(channel, message),
+                decode_publish("a#/#", message),
+                decode_publish("a-request#/#", message),
+            );
             Ok(())
         });
     }

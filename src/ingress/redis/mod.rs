@@ -17,9 +17,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use self::emitter_payloads::{excerpt, published, streamed};
-use self::resp::{Answer, Decoder, Limits, RespCommand};
-use super::command::{Action, Command, is_token, met};
+use self::emitter_payloads::{decode_publish, decode_stream_entry, excerpt};
+use self::resp::{Decoder, Limits, Reply, RespCommand};
+use super::command::{Action, Command, is_token, wait_for_bootstrap};
 use crate::base::parse;
 use crate::base::tcp_port::{Connections, Proof};
 use crate::engine::router::counters::Warning;
@@ -30,12 +30,12 @@ use crate::peers::peer::count;
 /// error, as with Redis.
 const MAX_CONNECTIONS: usize = 1024;
 /// An unauthenticated connection is closed after this time.
-const AUTH_TIME: Duration = Duration::from_secs(10);
+const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The command size limits before and after authentication. The frame size limit also applies.
-const STRANGER: Limits = Limits { args: 10, bytes: 16 << 10 };
-const EMITTER: Limits = Limits { args: 64, bytes: 16 << 20 };
+const UNAUTHENTICATED_LIMITS: Limits = Limits { args: 10, bytes: 16 << 10 };
+const AUTHENTICATED_LIMITS: Limits = Limits { args: 64, bytes: 16 << 20 };
 /// Replies are batched up to this size, in bytes.
-const MAX_ANSWERS: usize = 64 << 10;
+const MAX_REPLY_BYTES: usize = 64 << 10;
 /// The idle time after which TCP keepalive probes start.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 /// How often a new server checks whether it is ready to accept emitters.
@@ -47,7 +47,7 @@ const INFO: &str = "# Server\r\nredis_version:7.0.0\r\nredis_mode:standalone\r\n
 struct Port {
     node: Box<dyn Fn() -> Option<Node> + Send + Sync>,
     /// The counter for connection ids and stream entry ids.
-    numbered: AtomicU64,
+    last_id: AtomicU64,
     warning: Warning,
     old_emitters: Warning,
 }
@@ -62,7 +62,7 @@ fn serve(node: &Node, listener: std::net::TcpListener, max_connections: usize) -
     let listener = TcpListener::from_std(listener)?;
     let port = Arc::new(Port {
         node: Box::new(node.downgrade()),
-        numbered: AtomicU64::new(0),
+        last_id: AtomicU64::new(0),
         warning: Warning::default(),
         old_emitters: Warning::default(),
     });
@@ -115,43 +115,45 @@ impl Port {
     async fn serve(self: Arc<Self>, mut stream: TcpStream, proof: Proof) {
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
-        let id = self.next_number();
+        let id = self.next_id();
         let mut emitter = Emitter {
             port: &self,
             id,
             decoder: Decoder::default(),
             version: 2,
-            is_known: false,
+            is_authenticated: false,
             is_warned: false,
-            is_over: false,
+            is_closing: false,
         };
-        let (mut received, mut answers) = (BytesMut::new(), Vec::new());
-        let greeting = async {
-            while !emitter.is_known && emitter.exchange(&mut stream, &mut received, &mut answers).await {}
-            emitter.is_known
+        let (mut received, mut replies) = (BytesMut::new(), Vec::new());
+        let authentication = async {
+            while !emitter.is_authenticated
+                && emitter.exchange(&mut stream, &mut received, &mut replies).await
+            {}
+            emitter.is_authenticated
         };
-        if !timeout(AUTH_TIME, greeting).await.unwrap_or(false) {
+        if !timeout(AUTH_TIMEOUT, authentication).await.unwrap_or(false) {
             return;
         }
         proof.give();
-        while emitter.exchange(&mut stream, &mut received, &mut answers).await {}
+        while emitter.exchange(&mut stream, &mut received, &mut replies).await {}
     }
 
-    fn next_number(&self) -> u64 {
-        self.numbered.fetch_add(1, Ordering::Relaxed) + 1
+    fn next_id(&self) -> u64 {
+        self.last_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// Executes a command from `XADD`. The reply is the id of the stream entry.
-    async fn add_entry(&self, order: Result<Command, String>) -> Answer {
-        let servers = self.carry_out(order).await;
-        Answer::text(format!("{}-{servers}", self.next_number()))
+    async fn add_entry(&self, command: Result<Command, String>) -> Reply {
+        let servers = self.execute(command).await;
+        Reply::text(format!("{}-{servers}", self.next_id()))
     }
 
     /// Executes a command. Returns the number of servers involved.
-    async fn carry_out(&self, order: Result<Command, String>) -> u64 {
+    async fn execute(&self, command: Result<Command, String>) -> u64 {
         let Some(node) = (self.node)() else { return 0 };
-        let done = match order {
-            Ok(order) => carry_out(&node, order).await,
+        let done = match command {
+            Ok(command) => execute(&node, command).await,
             Err(error) => Err(error),
         };
         let counters = &node.engine().router.counters;
@@ -165,16 +167,16 @@ impl Port {
     }
 }
 
-async fn carry_out(node: &Node, mut order: Command) -> Result<u64, String> {
-    met(node).await?;
+async fn execute(node: &Node, mut command: Command) -> Result<u64, String> {
+    wait_for_bootstrap(node).await?;
     let engine = node.engine();
-    if let Action::Emit { parser, .. } = &mut order.action {
+    if let Action::Emit { parser, .. } = &mut command.action {
         *parser = engine.adapters.parser();
     }
     // Backpressure: the emitter waits while the backlog for other servers is large.
     engine.router.has_room().await;
-    let namespace = node.namespace(order.path()).map_err(|error| error.to_string())?;
-    let receipt = order.carry_out(&namespace).map_err(|error| error.to_string())?;
+    let namespace = node.namespace(command.path()).map_err(|error| error.to_string())?;
+    let receipt = command.execute(&namespace).map_err(|error| error.to_string())?;
     count(&engine.router.counters.orders, 1);
     Ok(receipt.queued as u64 + 1)
 }
@@ -187,10 +189,10 @@ struct Emitter<'p> {
     /// The RESP version: 2 or 3.
     version: u8,
     /// Whether the emitter has presented the token.
-    is_known: bool,
+    is_authenticated: bool,
     /// Whether its version has already triggered the warning about old emitters.
     is_warned: bool,
-    is_over: bool,
+    is_closing: bool,
 }
 
 impl Emitter<'_> {
@@ -199,127 +201,125 @@ impl Emitter<'_> {
         &mut self,
         stream: &mut TcpStream,
         received: &mut BytesMut,
-        answers: &mut Vec<u8>,
+        replies: &mut Vec<u8>,
     ) -> bool {
-        let limits = if self.is_known { EMITTER } else { STRANGER };
-        let answer = match self.decoder.next(received, limits) {
-            Ok(Some(RespCommand::Whole(command))) => {
+        let limits = if self.is_authenticated { AUTHENTICATED_LIMITS } else { UNAUTHENTICATED_LIMITS };
+        let reply = match self.decoder.next(received, limits) {
+            Ok(Some(RespCommand::Complete(command))) => {
                 let Some((name, args)) = command.split_first() else { return true };
-                Some(self.answer(&excerpt(name).to_ascii_uppercase(), args, stream).await)
+                Some(self.reply(&excerpt(name).to_ascii_uppercase(), args, stream).await)
             }
             Ok(Some(RespCommand::TooLarge(name))) => Some(self.too_large(&name, limits).await),
             Ok(None) => None,
             Err(error) => Some(self.protocol_error(&error)),
         };
-        if let Some(answer) = answer {
-            answer.write(self.version, answers);
-            if !self.is_over && answers.len() < MAX_ANSWERS {
+        if let Some(reply) = reply {
+            reply.write(self.version, replies);
+            if !self.is_closing && replies.len() < MAX_REPLY_BYTES {
                 return true;
             }
         }
-        if !answers.is_empty() {
-            let written = stream.write_all(answers).await;
-            answers.clear();
-            answers.shrink_to(2 * MAX_ANSWERS);
-            return written.is_ok() && !self.is_over;
+        if !replies.is_empty() {
+            let written = stream.write_all(replies).await;
+            replies.clear();
+            replies.shrink_to(2 * MAX_REPLY_BYTES);
+            return written.is_ok() && !self.is_closing;
         }
         stream.read_buf(received).await.is_ok_and(|bytes| bytes > 0)
     }
 
-    fn protocol_error(&mut self, error: &str) -> Answer {
-        self.is_over = true;
-        Answer::Error(format!("ERR Protocol error: {error}"))
+    fn protocol_error(&mut self, error: &str) -> Reply {
+        self.is_closing = true;
+        Reply::Error(format!("ERR Protocol error: {error}"))
     }
 
     /// An oversized message is refused like any other invalid one, and the connection stays open.
-    async fn too_large(&mut self, command: &[u8], limits: Limits) -> Answer {
+    async fn too_large(&mut self, command: &[u8], limits: Limits) -> Reply {
         let error = format!("a command may have {} bytes", limits.bytes);
         match &*excerpt(command).to_ascii_uppercase() {
-            _ if !self.is_known => self.protocol_error(&error),
-            "PUBLISH" | "SPUBLISH" => Answer::Number(self.port.carry_out(Err(error)).await),
+            _ if !self.is_authenticated => self.protocol_error(&error),
+            "PUBLISH" | "SPUBLISH" => Reply::Number(self.port.execute(Err(error)).await),
             "XADD" => self.port.add_entry(Err(error)).await,
-            _ => Answer::Error(format!("ERR {error}")),
+            _ => Reply::Error(format!("ERR {error}")),
         }
     }
 
-    async fn answer(&mut self, command: &str, args: &[Bytes], stream: &TcpStream) -> Answer {
+    async fn reply(&mut self, command: &str, args: &[Bytes], stream: &TcpStream) -> Reply {
         match (command, args) {
             ("AUTH", [.., token]) => {
-                self.is_known = self.has_token(token);
-                return if self.is_known { Answer::Done } else { wrong_token() };
+                self.is_authenticated = self.has_token(token);
+                return if self.is_authenticated { Reply::Done } else { wrong_token() };
             }
             ("HELLO", _) => return self.hello(args),
             ("QUIT", _) => {
-                self.is_over = true;
-                return Answer::Done;
+                self.is_closing = true;
+                return Reply::Done;
             }
-            _ if !self.is_known => return Answer::Error("NOAUTH Authentication required.".into()),
+            _ if !self.is_authenticated => return Reply::Error("NOAUTH Authentication required.".into()),
             _ => {}
         }
         match (command, args) {
             ("PUBLISH" | "SPUBLISH", [channel, message]) => {
-                let order = published(&String::from_utf8_lossy(channel), message, |text| {
+                let command = decode_publish(&String::from_utf8_lossy(channel), message, |text| {
                     if !std::mem::replace(&mut self.is_warned, true) && self.port.old_emitters.is_due() {
                         tracing::warn!("{text}");
                     }
                 });
-                Answer::Number(self.port.carry_out(order).await)
+                Reply::Number(self.port.execute(command).await)
             }
             ("XADD", [_, fields @ ..]) => {
                 // Stream trimming options precede the entry id.
                 let id = fields.iter().position(|field| field == "*").unwrap_or(0);
-                self.port.add_entry(streamed(fields.get(id + 1..).unwrap_or_default())).await
+                self.port.add_entry(decode_stream_entry(fields.get(id + 1..).unwrap_or_default())).await
             }
-            ("PING", []) => Answer::Simple("PONG"),
-            ("PING" | "ECHO", [text]) => Answer::Text(text.clone()),
-            ("INFO", _) => Answer::text(INFO),
-            ("SELECT", _) => Answer::Done,
-            ("COMMAND", _) => Answer::List(Vec::new()),
-            ("GET", [_]) => Answer::Nothing,
+            ("PING", []) => Reply::Simple("PONG"),
+            ("PING" | "ECHO", [text]) => Reply::Text(text.clone()),
+            ("INFO", _) => Reply::text(INFO),
+            ("SELECT", _) => Reply::Done,
+            ("COMMAND", _) => Reply::List(Vec::new()),
+            ("GET", [_]) => Reply::Nothing,
             ("CLIENT", [subcommand, ..]) => match &*excerpt(subcommand).to_ascii_uppercase() {
-                "SETINFO" | "SETNAME" => Answer::Done,
-                "ID" => Answer::Number(self.id),
-                other => Answer::Error(format!("ERR unknown subcommand '{other}'")),
+                "SETINFO" | "SETNAME" => Reply::Done,
+                "ID" => Reply::Number(self.id),
+                other => Reply::Error(format!("ERR unknown subcommand '{other}'")),
             },
             ("CLUSTER", [subcommand, ..]) => match &*excerpt(subcommand).to_ascii_uppercase() {
-                "INFO" => Answer::text("cluster_state:ok\r\n"),
+                "INFO" => Reply::text("cluster_state:ok\r\n"),
                 "SLOTS" => own_slots(stream),
-                other => Answer::Error(format!("ERR unknown subcommand '{other}'")),
+                other => Reply::Error(format!("ERR unknown subcommand '{other}'")),
             },
-            _ => Answer::Error(format!(
+            _ => Reply::Error(format!(
                 "ERR unknown command '{command}', or wrong arguments: this port of roomcast only takes what Socket.IO emitters send"
             )),
         }
     }
 
-    fn hello(&mut self, args: &[Bytes]) -> Answer {
+    fn hello(&mut self, args: &[Bytes]) -> Reply {
         let version = match args.first().map(|version| &version[..]) {
             None => self.version,
             Some(b"2") => 2,
             Some(b"3") => 3,
-            Some(_) => return Answer::Error("NOPROTO unsupported protocol version".into()),
+            Some(_) => return Reply::Error("NOPROTO unsupported protocol version".into()),
         };
         if let Some(at) = args.iter().position(|arg| arg.eq_ignore_ascii_case(b"AUTH")) {
-            self.is_known = args.get(at + 2).is_some_and(|token| self.has_token(token));
-            if !self.is_known {
+            self.is_authenticated = args.get(at + 2).is_some_and(|token| self.has_token(token));
+            if !self.is_authenticated {
                 return wrong_token();
             }
         }
-        if !self.is_known {
-            return Answer::Error(
-                "NOAUTH HELLO must be called with AUTH and the token, or after AUTH".into(),
-            );
+        if !self.is_authenticated {
+            return Reply::Error("NOAUTH HELLO must be called with AUTH and the token, or after AUTH".into());
         }
         self.version = version;
-        let text = Answer::text;
-        Answer::Map(vec![
+        let text = Reply::text;
+        Reply::Map(vec![
             ("server", text("redis")),
             ("version", text("7.0.0")),
-            ("proto", Answer::Number(version.into())),
-            ("id", Answer::Number(self.id)),
+            ("proto", Reply::Number(version.into())),
+            ("id", Reply::Number(self.id)),
             ("mode", text("standalone")),
             ("role", text("master")),
-            ("modules", Answer::List(Vec::new())),
+            ("modules", Reply::List(Vec::new())),
         ])
     }
 
@@ -330,19 +330,19 @@ impl Emitter<'_> {
     }
 }
 
-fn wrong_token() -> Answer {
-    Answer::Error("WRONGPASS the password of this port is ROOMCAST_EMIT_TOKEN of the server".into())
+fn wrong_token() -> Reply {
+    Reply::Error("WRONGPASS the password of this port is ROOMCAST_EMIT_TOKEN of the server".into())
 }
 
 /// For Redis Cluster clients: this port owns all hash slots.
-fn own_slots(stream: &TcpStream) -> Answer {
-    let Ok(own) = stream.local_addr() else { return Answer::List(Vec::new()) };
+fn own_slots(stream: &TcpStream) -> Reply {
+    let Ok(own) = stream.local_addr() else { return Reply::List(Vec::new()) };
     let node = vec![
-        Answer::text(own.ip().to_canonical().to_string()),
-        Answer::Number(own.port().into()),
-        Answer::text("0".repeat(40)),
+        Reply::text(own.ip().to_canonical().to_string()),
+        Reply::Number(own.port().into()),
+        Reply::text("0".repeat(40)),
     ];
-    Answer::List(vec![Answer::List(vec![Answer::Number(0), Answer::Number(16383), Answer::List(node)])])
+    Reply::List(vec![Reply::List(vec![Reply::Number(0), Reply::Number(16383), Reply::List(node)])])
 }
 
 /// Decodes the commands of Redis emitters, for `crate::fuzz`.
@@ -354,10 +354,13 @@ pub(crate) fn decode(bytes: &[u8]) {
     let (mut received, limits) = (bytes.into(), resp::Limits { args: 64, bytes: 16 << 20 });
     let mut decoder = resp::Decoder::default();
     while let Ok(Some(command)) = decoder.next(&mut received, limits) {
-        let resp::RespCommand::Whole(command) = command else { continue };
+        let resp::RespCommand::Complete(command) = command else { continue };
         let [_, channel, message, ..] = &command[..] else { continue };
-        let orders = [published(&String::from_utf8_lossy(channel), message, |_| ()), streamed(&command[2..])];
-        for Command { action, .. } in orders.into_iter().flatten() {
+        let commands = [
+            decode_publish(&String::from_utf8_lossy(channel), message, |_| ()),
+            decode_stream_entry(&command[2..]),
+        ];
+        for Command { action, .. } in commands.into_iter().flatten() {
             if let Action::Emit { event, .. } | Action::ServerEvent(event) = action {
                 let _ = event.for_servers(limits.bytes);
                 let _ = [SocketIoParser::Common, SocketIoParser::MsgPack]
@@ -375,7 +378,7 @@ mod tests {
     use crate::ClusterSecret;
 
     #[tokio::test]
-    async fn emitters_wait_for_a_server_that_has_not_met_the_others() {
+    async fn emitters_wait_until_bootstrap_is_complete() {
         let secret = ClusterSecret::generate().unwrap();
         let builder = |addr| Node::builder().listen(addr).secret(secret.clone());
         // The seed's port is open, but does not respond yet.
@@ -386,13 +389,13 @@ mod tests {
         let mut emitter = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         serve(&node, listener, MAX_CONNECTIONS).unwrap();
         emitter.write_all(b"AUTH token\r\n").await.unwrap();
-        let mut answer = [0; 5];
-        let early = timeout(4 * READY_PAUSE, emitter.read_exact(&mut answer)).await;
-        assert!(early.is_err(), "{answer:?}");
+        let mut reply = [0; 5];
+        let early = timeout(4 * READY_PAUSE, emitter.read_exact(&mut reply)).await;
+        assert!(early.is_err(), "{reply:?}");
         drop(silent);
         let _other = builder(&*addr).start().await.unwrap();
-        emitter.read_exact(&mut answer).await.unwrap();
-        assert_eq!(&answer, b"+OK\r\n");
+        emitter.read_exact(&mut reply).await.unwrap();
+        assert_eq!(&reply, b"+OK\r\n");
     }
 
     /// Starts a server with the Redis port. Also returns a function that connects to it.
@@ -407,9 +410,9 @@ mod tests {
 
     async fn expect(stream: &mut TcpStream, sent: &[u8], expected: &[u8]) {
         stream.write_all(sent).await.unwrap();
-        let mut answer = vec![0; expected.len()];
-        stream.read_exact(&mut answer).await.unwrap();
-        assert_eq!(answer.escape_ascii().to_string(), expected.escape_ascii().to_string());
+        let mut reply = vec![0; expected.len()];
+        stream.read_exact(&mut reply).await.unwrap();
+        assert_eq!(reply.escape_ascii().to_string(), expected.escape_ascii().to_string());
     }
 
     #[tokio::test]

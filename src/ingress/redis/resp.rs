@@ -20,7 +20,7 @@ pub(in crate::ingress) struct Limits {
 #[derive(Debug, PartialEq)]
 pub(in crate::ingress) enum RespCommand {
     /// The name and the arguments.
-    Whole(Vec<Bytes>),
+    Complete(Vec<Bytes>),
     /// The name of a command that exceeds [`Limits::bytes`]. Its arguments are discarded as they arrive.
     TooLarge(Bytes),
 }
@@ -48,7 +48,7 @@ impl Decoder {
             let words = first.split(|byte| byte.is_ascii_whitespace()).filter(|word| !word.is_empty());
             let words = words.map(Bytes::copy_from_slice).collect();
             received.advance(at);
-            return Ok(Some(RespCommand::Whole(words)));
+            return Ok(Some(RespCommand::Complete(words)));
         }
         let count = number(&first[1..]).filter(|count| *count <= limits.args);
         let count = count.ok_or_else(|| format!("a command may have {} arguments", limits.args))?;
@@ -72,7 +72,7 @@ impl Decoder {
         if at > MAX_KEPT_BYTES {
             *received = BytesMut::from(&received[..]);
         }
-        Ok(Some(RespCommand::Whole(ranges.into_iter().map(|range| command.slice(range)).collect())))
+        Ok(Some(RespCommand::Complete(ranges.into_iter().map(|range| command.slice(range)).collect())))
     }
 
     /// Whether the arguments of an oversized command are still arriving.
@@ -103,8 +103,9 @@ impl Decoder {
 
 /// Reads the length prefix of an argument.
 fn length(received: &BytesMut, at: &mut usize) -> Result<Option<usize>, String> {
-    let length =
-        |head: &[u8]| head.strip_prefix(b"$").and_then(number).ok_or("expected the length of an argument");
+    let length = |header: &[u8]| {
+        header.strip_prefix(b"$").and_then(number).ok_or("expected the length of an argument")
+    };
     Ok(line(received, at)?.map(length).transpose()?)
 }
 
@@ -125,7 +126,7 @@ fn number(digits: &[u8]) -> Option<usize> {
 
 /// A RESP reply.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::ingress) enum Answer {
+pub(in crate::ingress) enum Reply {
     Done,
     /// A simple string, without line breaks.
     Simple(&'static str),
@@ -133,11 +134,11 @@ pub(in crate::ingress) enum Answer {
     Number(u64),
     Text(Bytes),
     Nothing,
-    List(Vec<Answer>),
-    Map(Vec<(&'static str, Answer)>),
+    List(Vec<Reply>),
+    Map(Vec<(&'static str, Reply)>),
 }
 
-impl Answer {
+impl Reply {
     pub(in crate::ingress) fn text(text: impl Into<Bytes>) -> Self {
         Self::Text(text.into())
     }
@@ -153,9 +154,9 @@ impl Answer {
                 write!(to, "${}\r\n", text.len()).map(|()| to.extend(text.iter().chain(b"\r\n")))
             }
             Self::Nothing => write!(to, "{}\r\n", if version == 3 { "_" } else { "$-1" }),
-            Self::List(answers) => {
-                let _ = write!(to, "*{}\r\n", answers.len());
-                return answers.iter().for_each(|answer| answer.write(version, to));
+            Self::List(replies) => {
+                let _ = write!(to, "*{}\r\n", replies.len());
+                return replies.iter().for_each(|reply| reply.write(version, to));
             }
             Self::Map(pairs) => {
                 let _ = if version == 3 {
@@ -163,9 +164,9 @@ impl Answer {
                 } else {
                     write!(to, "*{}\r\n", 2 * pairs.len())
                 };
-                return pairs.iter().for_each(|(name, answer)| {
+                return pairs.iter().for_each(|(name, reply)| {
                     Self::text(*name).write(version, to);
-                    answer.write(version, to);
+                    reply.write(version, to);
                 });
             }
         };
@@ -193,16 +194,16 @@ mod tests {
         cut(sent.len())
     }
 
-    fn whole(words: &[&'static str]) -> RespCommand {
-        RespCommand::Whole(words.iter().copied().map(Bytes::from).collect())
+    fn complete(words: &[&'static str]) -> RespCommand {
+        RespCommand::Complete(words.iter().copied().map(Bytes::from).collect())
     }
 
     #[test]
-    fn commands_are_cut_wherever_packets_end() {
+    fn decoding_is_independent_of_packet_boundaries() {
         let sent = b"PING\r\n*2\r\n$4\r\nECHO\r\n$2\r\n\r\n\r\n*0\r\n\r\nINFO server\n";
         assert_eq!(
             commands(sent),
-            [&["PING"][..], &["ECHO", "\r\n"], &[], &[], &["INFO", "server"]].map(whole)
+            [&["PING"][..], &["ECHO", "\r\n"], &[], &[], &["INFO", "server"]].map(complete)
         );
     }
 
@@ -215,7 +216,7 @@ mod tests {
         let too_large = |name: &'static str| RespCommand::TooLarge(name.into());
         assert_eq!(
             commands(sent.as_bytes()),
-            [too_large("XADD"), whole(&["PING"]), too_large(""), whole(&["INFO"])]
+            [too_large("XADD"), complete(&["PING"]), too_large(""), complete(&["INFO"])]
         );
     }
 
@@ -245,11 +246,11 @@ mod tests {
     }
 
     #[test]
-    fn answers_have_two_versions() {
-        let answer = Answer::Map(vec![("a", Answer::Nothing), ("b", Answer::List(vec![Answer::Number(1)]))]);
+    fn replies_are_encoded_as_resp2_or_resp3() {
+        let reply = Reply::Map(vec![("a", Reply::Nothing), ("b", Reply::List(vec![Reply::Number(1)]))]);
         let written = |version| {
             let mut text = Vec::new();
-            answer.write(version, &mut text);
+            reply.write(version, &mut text);
             String::from_utf8(text).unwrap()
         };
         assert_eq!(written(2), "*4\r\n$1\r\na\r\n$-1\r\n$1\r\nb\r\n*1\r\n:1\r\n");

@@ -49,12 +49,12 @@ impl Namespace {
     /// # }
     /// ```
     pub fn presence(&self, room: impl Into<String>) -> Presence {
-        Presence { ns: self.clone(), room: room.into(), key: Arc::new(own_key) }
+        Presence { ns: self.clone(), room: room.into(), key: Arc::new(default_key) }
     }
 }
 
 /// The default key, which is unique per client.
-fn own_key(client: &SocketInfo) -> String {
+fn default_key(client: &SocketInfo) -> String {
     match client.server {
         Some(_) => client.id.clone(),
         None => format!("{} {}", client.node, client.id),
@@ -77,7 +77,7 @@ impl Presence {
     /// [`max_room_bytes`](crate::config::LinkConfig::max_room_bytes).
     pub async fn watch(self) -> Result<PresenceList, AskError> {
         let (watch, missing) = self.begin(false, None).await?;
-        let mut list = PresenceList { watch, missing, people: Groups::new(self.key) };
+        let mut list = PresenceList { watch, missing, groups: Groups::new(self.key) };
         let _ = list.update();
         Ok(list)
     }
@@ -110,18 +110,18 @@ impl Presence {
 pub struct PresenceList {
     watch: PresenceWatch,
     missing: Vec<NodeId>,
-    people: Groups,
+    groups: Groups,
 }
 
 impl PresenceList {
     /// The current entries, in no particular order.
     pub fn list(&self) -> impl Iterator<Item = Present> {
-        self.people.list()
+        self.groups.list()
     }
 
     /// The number of entries in the list.
     pub fn len(&self) -> usize {
-        self.people.len()
+        self.groups.len()
     }
 
     /// Whether the list is empty.
@@ -150,7 +150,7 @@ impl PresenceList {
 
     /// Applies the changes since the last call, and returns them: see [`Groups::apply`].
     pub(super) fn update(&mut self) -> (Vec<PresenceChange>, Vec<SocketInfo>) {
-        self.people.apply(self.watch.take(), |server| self.watch.server(server))
+        self.groups.apply(self.watch.take(), |server| self.watch.server(server))
     }
 }
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::{PresenceChange, PresenceList, Present, own_key};
+use super::{PresenceChange, PresenceList, Present, default_key};
 use crate::adapters::native::{EmitError, Namespace, SocketInfo};
 use crate::base::event::RoomEvent;
 use crate::base::hash::{HashMap, HashSet};
@@ -23,9 +23,9 @@ use crate::quic::wire::events::{SocketIoParser, check_name, encode_event};
 /// The minimum interval between two presence events of a room is this value times the room's client count, and at least [`GATHER`]. This
 /// limits a room to 10,000 deltas per second across all its clients, and a client that keeps requesting a resync to 10,000 entries per
 /// second. The first snapshot for a new client is not delayed.
-const PAUSE_PER_CLIENT: Duration = Duration::from_micros(100);
+const INTERVAL_PER_CLIENT: Duration = Duration::from_micros(100);
 /// How long a room's first snapshot waits for the other servers. Clients on slower servers follow as deltas.
-const FIRST_TIME: Duration = Duration::from_millis(500);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Pushes the presence lists of rooms to their Socket.IO clients: see [`Namespace::inform`].
 #[doc(alias = "push")]
@@ -70,7 +70,7 @@ impl Namespace {
         rooms: impl Fn(&str) -> bool + Send + Sync + 'static,
     ) -> Inform {
         let (ns, event, rooms) = (self.clone(), event.into().into(), Box::new(rooms));
-        Inform { ns, event, rooms, key: Arc::new(own_key), parser: SocketIoParser::default() }
+        Inform { ns, event, rooms, key: Arc::new(default_key), parser: SocketIoParser::default() }
     }
 }
 
@@ -99,8 +99,8 @@ impl Inform {
     ) -> Result<(), EmitError> {
         check_name(self.event.as_bytes()).map_err(EmitError::Data)?;
         let value = move |present: &Present| {
-            let made = catch_unwind(AssertUnwindSafe(|| serde_json::to_value(value(present))));
-            let error = match made {
+            let result = catch_unwind(AssertUnwindSafe(|| serde_json::to_value(value(present))));
+            let error = match result {
                 Ok(Ok(value)) => return Some(value).filter(|value| !value.is_null()),
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => "the function panicked".to_owned(),
@@ -120,23 +120,23 @@ impl Inform {
         engine.adapters.of(inform.ns.path()).iter().for_each(|adapter| adapter.enable_resync(&inform.event));
         // Subscribe before listing the rooms, so that none is missed.
         let mut events = engine.router.room_events.listen().only(inform.ns.path());
-        let begin = |rooms: &mut HashMap<_, _>, room: Arc<str>| {
+        let start_room = |rooms: &mut HashMap<_, _>, room: Arc<str>| {
             if (inform.rooms)(&room) && !rooms.contains_key(&room) {
                 let mut task = JoinSet::new();
-                task.spawn(Arc::clone(&inform).inform_room(Arc::clone(&room), Arc::clone(&value)));
+                task.spawn(Arc::clone(&inform).push_room(Arc::clone(&room), Arc::clone(&value)));
                 rooms.insert(room, task);
             }
         };
         let all = || engine.adapters.of(inform.ns.path()).into_iter().flat_map(|adapter| adapter.rooms());
-        all().for_each(|room| begin(&mut rooms, room));
+        all().for_each(|room| start_room(&mut rooms, room));
         while let Some(event) = events.recv().await {
             match event {
-                RoomEvent::RoomCreated { room, .. } => begin(&mut rooms, room),
+                RoomEvent::RoomCreated { room, .. } => start_room(&mut rooms, room),
                 RoomEvent::RoomDeleted { room, .. } => drop(rooms.remove(&room)),
                 RoomEvent::Missed(_) => {
                     let now: HashSet<_> = all().collect();
                     rooms.retain(|room, _| now.contains(room));
-                    now.into_iter().for_each(|room| begin(&mut rooms, room));
+                    now.into_iter().for_each(|room| start_room(&mut rooms, room));
                 }
                 _ => {}
             }
@@ -145,20 +145,20 @@ impl Inform {
     }
 
     /// Pushes presence to the local clients of one room.
-    async fn inform_room(self: Arc<Self>, room: Arc<str>, value: Arc<impl Fn(&Present) -> Option<Value>>) {
+    async fn push_room(self: Arc<Self>, room: Arc<str>, value: Arc<impl Fn(&Present) -> Option<Value>>) {
         let presence = super::Presence { key: Arc::clone(&self.key), ..self.ns.presence(&*room) };
-        let (watch, missing) = match presence.begin(false, Some(FIRST_TIME)).await {
+        let (watch, missing) = match presence.begin(false, Some(SNAPSHOT_TIMEOUT)).await {
             Ok(begun) => begun,
             Err(error) => {
                 let ns = self.ns.path();
                 return tracing::warn!(%ns, %room, %error, "failed to watch a room: its clients receive no presence events");
             }
         };
-        let mut list = PresenceList { watch, missing, people: super::Groups::new(presence.key) };
-        let (mut told, own) = (HashMap::<Arc<str>, Value>::default(), &self.ns.inner.router().id);
-        let informed = Arc::new(PushedRoom::new(&room, &self.event));
+        let mut list = PresenceList { watch, missing, groups: super::Groups::new(presence.key) };
+        let (mut sent, local_id) = (HashMap::<Arc<str>, Value>::default(), &self.ns.inner.router().id);
+        let pushed = Arc::new(PushedRoom::new(&room, &self.event));
         // Unsent deltas, clients that requested a resync, and the earliest time at which either may be served.
-        let (mut news, mut asking, mut due) = (HashMap::<_, _>::default(), Vec::new(), Instant::now());
+        let (mut pending, mut resyncs, mut due) = (HashMap::<_, _>::default(), Vec::new(), Instant::now());
         loop {
             let (changes, newcomers) = list.update();
             for change in changes {
@@ -169,37 +169,37 @@ impl Inform {
                     PresenceChange::Left(key) => (key, None),
                 };
                 let before = match &value {
-                    Some(value) => told.insert(Arc::clone(&key), value.clone()),
-                    None => told.remove(&key),
+                    Some(value) => sent.insert(Arc::clone(&key), value.clone()),
+                    None => sent.remove(&key),
                 };
                 if before != value {
-                    news.insert(key, value);
+                    pending.insert(key, value);
                 }
             }
-            let is_here = |client: &SocketInfo| client.node == *own && client.server.is_some();
+            let is_local = |client: &SocketInfo| client.node == *local_id && client.server.is_some();
             let mut newcomers: Vec<_> =
-                newcomers.into_iter().filter(is_here).map(|client| client.id).collect();
-            if due <= Instant::now() && (!news.is_empty() || !asking.is_empty()) {
-                if !news.is_empty() {
-                    self.tell(&informed, None, &(news.drain().collect::<Vec<_>>(), false, &*room));
+                newcomers.into_iter().filter(is_local).map(|client| client.id).collect();
+            if due <= Instant::now() && (!pending.is_empty() || !resyncs.is_empty()) {
+                if !pending.is_empty() {
+                    self.push(&pushed, None, &(pending.drain().collect::<Vec<_>>(), false, &*room));
                 }
-                newcomers.append(&mut asking);
-                let clients = u32::try_from(list.people.clients()).unwrap_or(u32::MAX);
-                due = Instant::now() + PAUSE_PER_CLIENT.saturating_mul(clients).max(GATHER);
+                newcomers.append(&mut resyncs);
+                let clients = u32::try_from(list.groups.clients()).unwrap_or(u32::MAX);
+                due = Instant::now() + INTERVAL_PER_CLIENT.saturating_mul(clients).max(GATHER);
             }
             if !newcomers.is_empty() {
-                self.tell(&informed, Some(&newcomers), &(told.iter().collect::<Vec<_>>(), true, &*room));
+                self.push(&pushed, Some(&newcomers), &(sent.iter().collect::<Vec<_>>(), true, &*room));
             }
             tokio::select! {
                 is_running = list.watch.changed() => if !is_running { return },
-                mut clients = informed.asked() => asking.append(&mut clients),
-                () = sleep_until(due), if !news.is_empty() || !asking.is_empty() => {}
+                mut clients = pushed.asked() => resyncs.append(&mut clients),
+                () = sleep_until(due), if !pending.is_empty() || !resyncs.is_empty() => {}
             }
         }
     }
 
     /// Sends the event to local clients: see [`push_presence`](crate::engine::presence::PresenceSource::push_presence).
-    fn tell(&self, room: &Arc<PushedRoom>, newcomers: Option<&[String]>, data: &impl Serialize) {
+    fn push(&self, room: &Arc<PushedRoom>, newcomers: Option<&[String]>, data: &impl Serialize) {
         let (engine, ns) = (self.ns.inner.engine(), self.ns.path());
         match encode_event(self.parser, &self.event, data) {
             Ok((kind, (payload, attachments))) => {

@@ -1,7 +1,7 @@
 //! The native API on one server, and on two servers between which the tests transfer frames by hand.
 
-mod asking;
 mod presence;
+mod requests;
 
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
@@ -112,7 +112,7 @@ async fn an_empty_list_of_rooms_is_nobody() {
 }
 
 #[tokio::test]
-async fn a_dropped_member_gets_nothing_and_its_sink_goes() {
+async fn a_dropped_client_receives_nothing_and_its_sink_is_dropped() {
     let (_requests, ns) = chat();
     let (a, seen) = client(&ns, &["r"]);
     drop(a);
@@ -225,7 +225,7 @@ fn handles_can_be_used_from_any_thread() {
 }
 
 #[tokio::test]
-async fn rooms_say_who_comes_and_goes() {
+async fn room_events_report_joins_and_leaves() {
     let (engine, ns) = chat();
     let mut events = engine.router.room_events.listen().only("/chat");
     let (a, _) = client(&ns, &["r", "s", "r"]);
@@ -262,7 +262,7 @@ async fn rooms_say_who_comes_and_goes() {
 }
 
 #[tokio::test]
-async fn others_are_told_of_the_first_and_the_last_client_of_a_room() {
+async fn a_room_is_advertised_from_its_first_client_to_its_last() {
     let (engine, ns) = chat();
     let (everyone, r, s) = (ns.inner.ns().everyone(), ns.inner.ns().room("r"), ns.inner.ns().room("s"));
     let (a, _) = client(&ns, &["r", "s", "r"]);
@@ -281,7 +281,7 @@ async fn others_are_told_of_the_first_and_the_last_client_of_a_room() {
 }
 
 #[tokio::test]
-async fn one_path_is_one_namespace_and_there_are_only_so_many() {
+async fn namespaces_are_shared_by_path_and_have_a_limit() {
     let engine = server("a", 16, 2);
     let open = |path: &str| Namespace::open(&engine, path);
     let (one, two) = (open("/1").unwrap(), open("/2").unwrap());
@@ -331,7 +331,7 @@ async fn a_message_goes_to_servers_with_members_only() {
 
 /// Two servers send the same join command, and the later one arrives first.
 #[tokio::test(start_paused = true)]
-async fn a_join_counts_since_the_first_order() {
+async fn a_join_counts_from_the_earliest_command() {
     let [a, b, c] = ["a", "b", "c"].map(|id| server(id, 16, 16));
     let (from_a, from_b) = (Wire::new(&a, &c), Wire::new(&b, &c));
     let (ns_a, ns_b, ns_c) = (open(&a), open(&b), open(&c));

@@ -72,7 +72,7 @@ fn join(ns: &Namespace, name: &'static str) -> Client {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_server_takes_its_clients_with_it_until_it_is_back() {
+async fn clients_of_a_dead_server_are_unlisted_until_it_returns() {
     let (a, b, wire) = two();
     let (here, there) = (open(&a), open(&b));
     let _clients = (join(&here, "ann"), join(&there, "bob"));
@@ -99,7 +99,7 @@ async fn a_dead_server_takes_its_clients_with_it_until_it_is_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_that_were_lost_are_made_up_for_by_a_new_list() {
+async fn lost_deltas_are_repaired_by_a_new_snapshot() {
     let (a, b, wire) = two();
     let (here, there) = (open(&a), open(&b));
     let bob = join(&there, "bob");
@@ -162,7 +162,7 @@ async fn clients_on_an_older_server_are_missing_and_nobody_waits_for_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn as_many_rooms_are_watched_as_the_limit_says() {
+async fn watches_are_refused_at_the_limit() {
     let engine = server("a", 16, 16);
     tokio::spawn(Arc::clone(&engine.presence).run_subscriber());
     let (ns, path) = (open(&engine), Arc::<str>::from("/of a namespace with a long name"));
@@ -215,7 +215,7 @@ async fn the_names_of_watched_rooms_have_a_limit() {
 /// An adapter that delivers its snapshots later.
 struct Slow {
     handle: AdapterHandle,
-    listings: Mutex<Vec<SnapshotSink>>,
+    snapshots: Mutex<Vec<SnapshotSink>>,
 }
 
 impl Adapter for Slow {
@@ -233,9 +233,9 @@ impl PresenceSource for Slow {
         vec!["r".into()]
     }
 
-    fn list(&self, room: &str, listing: &SnapshotSink) {
+    fn list(&self, room: &str, snapshot: &SnapshotSink) {
         assert_eq!(room, "r");
-        self.listings.lock().push(listing.clone());
+        self.snapshots.lock().push(snapshot.clone());
     }
 
     fn size(&self, _: &str) -> u64 {
@@ -251,7 +251,7 @@ async fn a_list_waits_for_every_adapter_of_the_namespace() {
     let slow = || {
         let handle =
             AdapterHandle::new(&engine, &crate::base::ids::NamespaceId::new("/chat").unwrap()).unwrap();
-        let slow = Arc::new(Slow { handle, listings: Mutex::default() });
+        let slow = Arc::new(Slow { handle, snapshots: Mutex::default() });
         slow.handle.begin(Arc::downgrade(&slow) as _);
         slow
     };
@@ -263,9 +263,9 @@ async fn a_list_waits_for_every_adapter_of_the_namespace() {
     let second = slow();
     for (adapter, id) in [(&second, "x"), (&first, "y")] {
         assert_eq!(watch.complete(Duration::from_secs(1)).await, *missing);
-        let listings = std::mem::take(&mut *adapter.listings.lock());
+        let snapshots = std::mem::take(&mut *adapter.snapshots.lock());
         let server = Some("s".into());
-        listings[0].add(SocketRecord { id: id.into(), server, rooms: Vec::new(), data: Vec::new() });
+        snapshots[0].add(SocketRecord { id: id.into(), server, rooms: Vec::new(), data: Vec::new() });
     }
     assert_eq!(watch.complete(Duration::from_secs(1)).await, []);
     assert_eq!(watch.take().len(), 3);
@@ -273,7 +273,7 @@ async fn a_list_waits_for_every_adapter_of_the_namespace() {
 
 /// More clients leave than a server buffers for a subscriber, so the subscriber receives a new snapshot.
 #[tokio::test(start_paused = true)]
-async fn changes_that_nobody_takes_have_a_limit() {
+async fn too_many_pending_deltas_cause_a_new_snapshot() {
     let (a, b, wire) = two();
     let (here, there) = (open(&a), open(&b));
     let second = AdapterHandle::new(&b, &crate::base::ids::NamespaceId::new("/chat").unwrap()).unwrap();
@@ -359,9 +359,9 @@ async fn play(random: &mut Unstructured<'_>) -> arbtest::arbitrary::Result<()> {
         let clients = run(&wire, spaces[0].to(room).sockets()).await.unwrap().value;
         let clients = clients.into_iter().map(|client| (client.node, client.id, client.data));
         list.update();
-        let told = list.list().flat_map(|present| present.clients);
-        let told = told.map(|client| (client.node, client.id, client.data));
-        assert_eq!(told.collect::<BTreeSet<_>>(), clients.collect());
+        let listed = list.list().flat_map(|present| present.clients);
+        let listed = listed.map(|client| (client.node, client.id, client.data));
+        assert_eq!(listed.collect::<BTreeSet<_>>(), clients.collect());
     }
     for (room, mut count) in counts {
         while tokio::time::timeout(Duration::from_millis(1), count.next()).await.is_ok() {}

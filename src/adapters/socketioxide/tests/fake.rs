@@ -33,12 +33,12 @@ pub(super) struct FakeSockets {
     pub(super) parser: FakeParser,
     pub(super) listed: Arc<Mutex<Vec<Sid>>>,
     sent: Arc<Mutex<Vec<(Sid, Value)>>>,
-    pub(super) mood: Mood,
+    pub(super) behavior: Behavior,
 }
 
 /// How sockets behave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mood {
+pub(super) enum Behavior {
     /// They acknowledge immediately.
     Good,
     /// Their buffers are full, and they acknowledge with an error.
@@ -48,9 +48,9 @@ pub(super) enum Mood {
 }
 
 impl FakeSockets {
-    pub(super) fn new(parser: FakeParser, mood: Mood) -> Self {
+    pub(super) fn new(parser: FakeParser, behavior: Behavior) -> Self {
         let (listed, sent) = Default::default();
-        Self { path: "/chat".into(), server: Uid::new(), parser, listed, sent, mood }
+        Self { path: "/chat".into(), server: Uid::new(), parser, listed, sent, behavior }
     }
 
     pub(super) fn connect(&self) -> Sid {
@@ -90,7 +90,7 @@ impl SocketEmitter for FakeSockets {
 
     fn send_many(&self, sids: BroadcastIter<'_>, data: Value) -> Result<(), Vec<SocketError>> {
         self.send_many_volatile(sids, data);
-        if self.mood == Mood::Full { Err(vec![SocketError::InternalChannelFull]) } else { Ok(()) }
+        if self.behavior == Behavior::Full { Err(vec![SocketError::InternalChannelFull]) } else { Ok(()) }
     }
 
     fn send_many_volatile(&self, sids: BroadcastIter<'_>, data: Value) {
@@ -108,10 +108,10 @@ impl SocketEmitter for FakeSockets {
         let before = self.sent.lock().len();
         self.send_many_volatile(sids, self.parser.encode(packet));
         let ack = |(sid, value): &(Sid, Value)| {
-            (*sid, if self.mood == Mood::Full { Err(AckError::Timeout) } else { Ok(value.clone()) })
+            (*sid, if self.behavior == Behavior::Full { Err(AckError::Timeout) } else { Ok(value.clone()) })
         };
         let acks = self.sent.lock()[before..].iter().map(ack).collect();
-        (FakeAcks { acks, is_silent: self.mood == Mood::Silent }, 0)
+        (FakeAcks { acks, is_silent: self.behavior == Behavior::Silent }, 0)
     }
 
     fn disconnect_many(&self, sids: Vec<Sid>) -> Result<(), Vec<SocketError>> {

@@ -84,7 +84,7 @@ fn is_rejected(pair: &Pair, opts: BroadcastOptions, error: EmitError) {
 }
 
 #[test]
-fn what_is_too_much_reaches_nobody() {
+fn an_operation_over_a_limit_has_no_effect() {
     let pair = Pair::new();
     let error = EmitError::TooManyRooms { got: MAX_ROOMS + 1, limit: MAX_ROOMS };
     is_rejected(&pair, to_all(names(0..MAX_ROOMS + 1), vec![]), error.clone());

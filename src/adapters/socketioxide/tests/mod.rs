@@ -12,7 +12,7 @@ use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, CoreAdapter, 
 use socketioxide_core::packet::{Packet, PacketData};
 use socketioxide_core::{Sid, Uid, Value};
 
-use self::fake::{FakeAdapter, FakeParser, FakeSockets, Mood, adapter, text};
+use self::fake::{Behavior, FakeAdapter, FakeParser, FakeSockets, adapter, text};
 use super::adapter::everyone;
 use super::{RoomcastAdapter, RoomcastAdapterCtr};
 use crate::base::event::{DropReason, RoomEvent, RoomEvents};
@@ -35,12 +35,13 @@ struct Pair {
 
 impl Pair {
     fn new() -> Self {
-        Self::with([FakeParser::Text; 2], [Mood::Good; 2])
+        Self::with([FakeParser::Text; 2], [Behavior::Good; 2])
     }
 
-    fn with(parsers: [FakeParser; 2], moods: [Mood; 2]) -> Self {
+    fn with(parsers: [FakeParser; 2], behaviors: [Behavior; 2]) -> Self {
         let (a, b) = (server("a", 100, 100), server("b", 100, 100));
-        let (from, to) = (FakeSockets::new(parsers[0], moods[0]), FakeSockets::new(parsers[1], moods[1]));
+        let (from, to) =
+            (FakeSockets::new(parsers[0], behaviors[0]), FakeSockets::new(parsers[1], behaviors[1]));
         let (sender, receiver, wire) = (adapter(&a, &from), adapter(&b, &to), Wire::new(&a, &b));
         Self { a, b, from, to, sender, receiver, wire }
     }
@@ -88,8 +89,8 @@ fn rejection(result: Result<(), BroadcastError>) -> String {
 }
 
 /// The events that a listener has received so far, with the socket if the event has one.
-fn heard(events: &mut RoomEvents) -> Vec<(&'static str, String, String)> {
-    let mut heard = Vec::new();
+fn take_events(events: &mut RoomEvents) -> Vec<(&'static str, String, String)> {
+    let mut received = Vec::new();
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     while let std::task::Poll::Ready(event) = std::pin::pin!(events.recv()).poll(&mut context) {
         let event = event.expect("the server runs");
@@ -98,9 +99,9 @@ fn heard(events: &mut RoomEvents) -> Vec<(&'static str, String, String)> {
             RoomEvent::RoomJoined { socket, .. } | RoomEvent::RoomLeft { socket, .. } => socket.to_string(),
             _ => String::new(),
         };
-        heard.push((event.name(), room, socket));
+        received.push((event.name(), room, socket));
     }
-    heard
+    received
 }
 
 #[test]
@@ -115,7 +116,7 @@ fn values_of_both_parsers_arrive_as_they_were() {
         (FakeParser::Bytes, Value::Bytes(Bytes::from_static(b"\x92\xa2hi\xc0"))),
     ];
     for (parser, value) in cases {
-        let pair = Pair::with([parser; 2], [Mood::Good; 2]);
+        let pair = Pair::with([parser; 2], [Behavior::Good; 2]);
         let (here, there) = (pair.from.connect(), pair.to.connect());
         now(pair.sender.broadcast(event(value.clone()), everyone())).unwrap();
         assert_eq!(pair.from.sent(), [(here, value.clone())], "before any other server");
@@ -126,7 +127,7 @@ fn values_of_both_parsers_arrive_as_they_were() {
 
 #[test]
 fn a_broadcast_of_another_parser_is_dropped_with_a_warning() {
-    let pair = Pair::with([FakeParser::Text, FakeParser::Bytes], [Mood::Good; 2]);
+    let pair = Pair::with([FakeParser::Text, FakeParser::Bytes], [Behavior::Good; 2]);
     pair.to.connect();
     pair.emit(everyone()).unwrap();
     assert_eq!((pair.wire.carry(0), pair.to.sent()), (1, vec![]));
@@ -134,7 +135,7 @@ fn a_broadcast_of_another_parser_is_dropped_with_a_warning() {
 }
 
 #[test]
-fn what_no_other_server_can_have_is_not_sent() {
+fn a_local_only_selection_sends_no_frame() {
     let pair = Pair::new();
     let here = pair.from.connect();
     let mut own_server = everyone();
@@ -188,7 +189,7 @@ fn a_join_counts_on_every_server_from_the_moment_it_returns() {
 }
 
 #[test]
-fn a_join_past_the_extractor_misses_nothing_either() {
+fn a_join_that_bypasses_the_extractor_misses_no_broadcast() {
     let pair = Pair::new();
     pair.wire.tell(1);
     let sid = pair.to.connect();
@@ -205,8 +206,8 @@ fn a_join_past_the_extractor_misses_nothing_either() {
 }
 
 #[test]
-fn errors_here_do_not_stop_other_servers_and_the_other_way_round() {
-    let pair = Pair::with([FakeParser::Text; 2], [Mood::Full; 2]);
+fn local_and_remote_delivery_errors_are_independent() {
+    let pair = Pair::with([FakeParser::Text; 2], [Behavior::Full; 2]);
     let (here, there) = (pair.from.connect(), pair.to.connect());
     assert!(matches!(pair.emit(everyone()), Err(BroadcastError::Socket(errors)) if errors.len() == 1));
     assert_eq!((pair.from.reached(), pair.wire.carry(0), pair.to.reached()), (vec![here], 1, vec![there]));
@@ -255,7 +256,7 @@ fn namespaces_are_added_at_once_or_rejected_and_have_a_limit() {
     let engine = server("a", 100, 2);
     let ctr = RoomcastAdapterCtr::with_engine(&engine);
     let init = |path: String| {
-        let mut sockets = FakeSockets::new(FakeParser::Text, Mood::Good);
+        let mut sockets = FakeSockets::new(FakeParser::Text, Behavior::Good);
         sockets.path = path.into();
         let adapter = Arc::new(RoomcastAdapter::new(&ctr, CoreLocalAdapter::new(sockets)));
         let added = Arc::new(AtomicBool::new(false));
@@ -282,7 +283,7 @@ fn namespaces_are_added_at_once_or_rejected_and_have_a_limit() {
 
 #[tokio::test]
 async fn room_events_follow_the_sockets() {
-    let (engine, sockets) = (server("a", 100, 100), FakeSockets::new(FakeParser::Text, Mood::Good));
+    let (engine, sockets) = (server("a", 100, 100), FakeSockets::new(FakeParser::Text, Behavior::Good));
     let adapter = adapter(&engine, &sockets);
     let mut events = engine.router.room_events.listen();
     let (a, b) = (sockets.connect(), sockets.connect());
@@ -299,14 +300,14 @@ async fn room_events_follow_the_sockets() {
         event("join-room", "r", b),
         event("leave-room", "r", a),
     ];
-    assert_eq!(heard(&mut events), expected);
+    assert_eq!(take_events(&mut events), expected);
 
     // The adapter moves sockets between rooms, and socketioxide removes one without calling the adapter.
     now(adapter.add_sockets(flagged(to(&["r"]), BroadcastFlags::Local), "s")).unwrap();
-    assert_eq!(heard(&mut events), [room("create-room", "s"), event("join-room", "s", b)]);
+    assert_eq!(take_events(&mut events), [room("create-room", "s"), event("join-room", "s", b)]);
     adapter.local.del_all(b);
     adapter.reconcile().await;
-    let mut left = heard(&mut events);
+    let mut left = take_events(&mut events);
     left.sort();
     let gone = [event("leave-room", "r", b), event("leave-room", "s", b)];
     assert_eq!(left, [&[room("delete-room", "r"), room("delete-room", "s")], &gone[..]].concat());
@@ -314,38 +315,38 @@ async fn room_events_follow_the_sockets() {
     // When the namespace closes, each of its rooms is deleted once.
     join(&adapter, a, &["t"]);
     assert_eq!(crate::engine::presence::PresenceSource::rooms(&*adapter), ["t".into()]);
-    heard(&mut events);
+    take_events(&mut events);
     now(adapter.close()).unwrap();
-    assert_eq!(heard(&mut events), [event("leave-room", "t", a), room("delete-room", "t")]);
+    assert_eq!(take_events(&mut events), [event("leave-room", "t", a), room("delete-room", "t")]);
     join(&adapter, a, &["late"]);
     drop(adapter);
-    assert_eq!(heard(&mut events), []);
+    assert_eq!(take_events(&mut events), []);
 }
 
 #[test]
-fn who_hears_of_a_join_finds_the_member() {
+fn a_member_is_listed_before_its_join_event() {
     const ROOMS: usize = 5_000;
-    let (engine, sockets) = (server("a", 100, 100), FakeSockets::new(FakeParser::Text, Mood::Good));
+    let (engine, sockets) = (server("a", 100, 100), FakeSockets::new(FakeParser::Text, Behavior::Good));
     let (adapter, sid) = (adapter(&engine, &sockets), sockets.connect());
     let mut events = engine.router.room_events.listen();
     let joining = Arc::clone(&adapter);
     let joins = std::thread::spawn(move || {
         (0..ROOMS).for_each(|room| joining.join(sid, vec![room.to_string().into()], None));
     });
-    let mut told = 0;
-    while told < ROOMS {
-        for (name, room, _) in heard(&mut events) {
+    let mut joined = 0;
+    while joined < ROOMS {
+        for (name, room, _) in take_events(&mut events) {
             let mut there = BroadcastOptions::default();
             there.rooms = [room.into()].into_iter().collect();
-            assert_eq!(adapter.local.sockets(there), [sid], "{name} of room {told}");
-            told += usize::from(name == "join-room");
+            assert_eq!(adapter.local.sockets(there), [sid], "{name} of room {joined}");
+            joined += usize::from(name == "join-room");
         }
     }
     joins.join().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_cluster_is_told_what_sockets_are_in_whatever_the_order() {
+async fn advertised_rooms_match_the_members_after_concurrent_changes() {
     const ROOMS: [&str; 3] = ["lobby", "hall", "attic"];
     let pair = Pair::new();
     // All threads use the same few sockets and rooms, so that their changes race.

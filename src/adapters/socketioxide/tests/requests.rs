@@ -12,7 +12,7 @@ use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, CoreAdapter};
 use socketioxide_core::{Sid, Uid, Value};
 
 use super::super::fuzz;
-use super::fake::{FakeParser, FakeSockets, Mood, adapter, text};
+use super::fake::{Behavior, FakeParser, FakeSockets, adapter, text};
 use super::{Pair, event, everyone, flagged, join, one, to, wants};
 use crate::adapters::native::AskError;
 use crate::adapters::native::Namespace;
@@ -192,14 +192,14 @@ async fn messages_to_a_room_keep_their_order_around_a_commanded_join() {
 #[tokio::test]
 async fn an_operation_for_one_socket_goes_to_its_server_only() {
     let (pair, c) = (Pair::new(), server("c", 100, 100));
-    let third = FakeSockets::new(FakeParser::Text, Mood::Good);
+    let third = FakeSockets::new(FakeParser::Text, Behavior::Good);
     let _third = adapter(&c, &third);
     let to_c = Wire::new(&pair.a, &c);
     pair.wire.tell(1);
     to_c.tell(1);
     let sid = pair.to.connect();
     // Another Socket.IO server on that node has the same namespace, and would respond with the same socket.
-    let second = FakeSockets::new(FakeParser::Text, Mood::Good);
+    let second = FakeSockets::new(FakeParser::Text, Behavior::Good);
     let _second = adapter(&pair.b, &second);
     second.listed().push(sid);
     let opts = || one(sid, pair.to.server);
@@ -217,8 +217,8 @@ async fn an_operation_for_one_socket_goes_to_its_server_only() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_missing_ends_and_is_logged() {
-    let pair = Pair::with([FakeParser::Text; 2], [Mood::Good, Mood::Silent]);
+async fn a_request_with_missing_responses_ends_and_is_logged() {
+    let pair = Pair::with([FakeParser::Text; 2], [Behavior::Good, Behavior::Silent]);
     let (here, _) = (pair.from.connect(), pair.to.connect());
     let was_logged = || pair.sender.ctr.warnings.missing.0.lock().take().is_some();
     // The request does not arrive.
@@ -238,12 +238,12 @@ async fn what_is_missing_ends_and_is_logged() {
 }
 
 #[tokio::test]
-async fn errors_of_sockets_come_back_and_another_parser_is_missing() {
-    let pair = Pair::with([FakeParser::Text; 2], [Mood::Good, Mood::Full]);
+async fn ack_errors_are_returned_and_a_server_with_another_parser_is_missing() {
+    let pair = Pair::with([FakeParser::Text; 2], [Behavior::Good, Behavior::Full]);
     let sid = pair.to.connect();
     assert_eq!(pair.acks(everyone()).await, [(sid, Err(AckError::Timeout.to_string()))]);
 
-    let pair = Pair::with([FakeParser::Text, FakeParser::Bytes], [Mood::Good; 2]);
+    let pair = Pair::with([FakeParser::Text, FakeParser::Bytes], [Behavior::Good; 2]);
     pair.to.connect();
     assert_eq!((pair.acks(everyone()).await, pair.to.sent()), (vec![], vec![]));
     assert!(!pair.sender.ctr.warnings.missing.is_due(), "it was logged");
@@ -251,7 +251,7 @@ async fn errors_of_sockets_come_back_and_another_parser_is_missing() {
 }
 
 #[tokio::test]
-async fn long_answers_come_whole() {
+async fn long_responses_arrive_complete_under_flow_control() {
     let pair = Pair::new();
     let sids: Vec<Sid> = (0..2000).map(|_| pair.to.connect()).collect();
     for (number, sid) in sids.iter().enumerate() {
@@ -271,7 +271,7 @@ async fn long_answers_come_whole() {
 
 #[tokio::test]
 async fn too_many_requests_are_an_error_and_reach_nobody() {
-    let (a, sockets) = (server("a", 0, 100), FakeSockets::new(FakeParser::Text, Mood::Good));
+    let (a, sockets) = (server("a", 0, 100), FakeSockets::new(FakeParser::Text, Behavior::Good));
     let adapter = adapter(&a, &sockets);
     sockets.connect();
     let acks = adapter.broadcast_with_ack(event(text("[1]")), everyone(), None).await.map(drop);
@@ -281,54 +281,55 @@ async fn too_many_requests_are_an_error_and_reach_nobody() {
 }
 
 /// Sends a native API request to the other server. It selects all clients of the namespace, unless `edit` changes that.
-async fn ask(pair: &Pair, op: Op, edit: impl FnOnce(&mut OutgoingRequest<'_>)) -> Vec<Bytes> {
+async fn native_request(pair: &Pair, op: Op, edit: impl FnOnce(&mut OutgoingRequest<'_>)) -> Vec<Bytes> {
     let mut to = crate::engine::everyone("/chat", PayloadKind::Native);
     to.flags = 0;
-    let mut ask = OutgoingRequest { op, names: Default::default(), to, targets: Targets::All, here: false };
-    edit(&mut ask);
-    let (asked, mut bodies) = (pair.a.rpc.request(ask, None, &Bytes::new()).unwrap(), Vec::new());
-    let answers = asked.all(|body| Ok::<_, AskError>(body.clone()), |_, body| bodies.push(body));
-    assert_eq!(pair.wire.run(answers).await, []);
+    let mut request =
+        OutgoingRequest { op, names: Default::default(), to, targets: Targets::All, here: false };
+    edit(&mut request);
+    let (responses, mut bodies) = (pair.a.rpc.request(request, None, &Bytes::new()).unwrap(), Vec::new());
+    let collected = responses.all(|body| Ok::<_, AskError>(body.clone()), |_, body| bodies.push(body));
+    assert_eq!(pair.wire.run(collected).await, []);
     bodies
 }
 
 #[tokio::test]
-async fn the_native_api_is_answered_too() {
+async fn requests_of_the_native_api_are_served() {
     let pair = Pair::new();
     let [_, sids] = members(&pair);
     let data = std::sync::Arc::new(Bytes::from_static(b"user-1"));
     pair.receiver.members.lock().data.insert(sids[1], std::sync::Arc::downgrade(&data));
 
     let count = async |edit: fn(&mut OutgoingRequest<'_>)| {
-        let count = ask(&pair, Op::Count, edit).await;
+        let count = native_request(&pair, Op::Count, edit).await;
         count.first().map(|count| decode_body::<u64>(count).unwrap())
     };
     assert_eq!(count(|_| ()).await, Some(3));
-    assert_eq!(count(|ask| ask.to.rooms.push("quiet")).await, Some(1));
+    assert_eq!(count(|request| request.to.rooms.push("quiet")).await, Some(1));
     // The id of an excluded client, and then of a selected one.
-    assert_eq!(count(|ask| (ask.to.flags, ask.to.socket) = (2, Some("7"))).await, Some(3));
-    assert_eq!(count(|ask| ask.to.socket = Some("7")).await, None);
+    assert_eq!(count(|request| (request.to.flags, request.to.socket) = (2, Some("7"))).await, Some(3));
+    assert_eq!(count(|request| request.to.socket = Some("7")).await, None);
 
-    let sizes: Vec<RoomRecord> = decode_body(&ask(&pair, Op::RoomSizes, |_| ()).await[0]).unwrap();
+    let sizes: Vec<RoomRecord> = decode_body(&native_request(&pair, Op::RoomSizes, |_| ()).await[0]).unwrap();
     let sizes: BTreeMap<_, _> = sizes.into_iter().map(|record| (record.room, record.members)).collect();
     assert_eq!(sizes, BTreeMap::from([("lobby".into(), 2), ("quiet".into(), 1)]));
-    let records = ask(&pair, Op::Sockets, |ask| ask.to.rooms.push("quiet")).await;
+    let records = native_request(&pair, Op::Sockets, |request| request.to.rooms.push("quiet")).await;
     let records: Vec<SocketRecord> = decode_body(&records[0]).unwrap();
     assert_eq!((records.len(), &records[0].id), (1, &sids[1].to_string()));
     assert_eq!((records[0].rooms.len(), &records[0].data[..]), (2, &b"user-1"[..]));
 
     // Messages of the native API reach only its own clients.
-    assert!(ask(&pair, Op::Deliver, |_| ()).await.is_empty() && pair.to.sent().is_empty());
-    ask(&pair, Op::Join, |ask| ask.names.push("hall")).await;
+    assert!(native_request(&pair, Op::Deliver, |_| ()).await.is_empty() && pair.to.sent().is_empty());
+    native_request(&pair, Op::Join, |request| request.names.push("hall")).await;
     assert_eq!(pair.receiver.local.sockets(to(&["hall"])).len(), 3);
-    ask(&pair, Op::Leave, |ask| ask.names.push("hall")).await;
+    native_request(&pair, Op::Leave, |request| request.names.push("hall")).await;
     assert!(!wants(&pair.b, "hall"));
-    ask(&pair, Op::Disconnect, |ask| ask.to.except.push("quiet")).await;
+    native_request(&pair, Op::Disconnect, |request| request.to.except.push("quiet")).await;
     assert_eq!(pair.receiver.local.fetch_sockets(everyone()).len(), 1);
 }
 
 #[test]
-fn no_bytes_of_another_server_are_a_panic() {
+fn arbitrary_bytes_from_a_peer_cause_no_panic() {
     let good = crate::quic::wire::acks::encode_ack((Sid::new(), Ok(text("[1]")))).unwrap();
     assert!(fuzz::acknowledgement(&good));
     cases(256, |random| {
@@ -355,7 +356,7 @@ fn no_bytes_of_another_server_are_a_panic() {
 #[test]
 fn clients_are_disconnected_from_all_namespaces() {
     let pair = Pair::new();
-    let mut admin = FakeSockets::new(FakeParser::Text, Mood::Good);
+    let mut admin = FakeSockets::new(FakeParser::Text, Behavior::Good);
     admin.path = "/admin".into();
     let _adapter = adapter(&pair.b, &admin);
     let (both, only) = (pair.to.connect(), admin.connect());

@@ -88,13 +88,13 @@ impl Client {
     async fn http(&self, method: &str, body: &str) -> String {
         let mut stream = TcpStream::connect(self.addr).await.unwrap();
         let (path, length) = (&self.path, body.len());
-        let header = format!(
+        let request = format!(
             "{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
         );
-        stream.write_all(header.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer.split_once("\r\n\r\n").unwrap().1.to_owned()
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response.split_once("\r\n\r\n").unwrap().1.to_owned()
     }
 }
 
@@ -114,7 +114,7 @@ async fn on_connect(socket: SocketRef) {
 }
 
 #[tokio::test]
-async fn rooms_are_told_while_a_socket_is_in_them() {
+async fn rooms_are_advertised_while_a_socket_is_in_them() {
     let server = Server::start().await;
     server.io.ns("/", on_connect).await.unwrap();
     let (first, second) = (Client::connect(&server).await, Client::connect(&server).await);
@@ -152,18 +152,18 @@ async fn rooms_are_told_while_a_socket_is_in_them() {
 #[tokio::test]
 async fn a_socket_that_is_refused_or_has_gone_leaves_nothing_behind() {
     let server = Server::start().await;
-    let (tell, mut told) = tokio::sync::mpsc::channel(1);
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     let connect = async move |socket: SocketRef| {
         socket.set_data("user-1").unwrap();
         assert!(socket.set_data(vec![0; 1025]).is_err());
         socket.join("lobby");
-        tell.send((socket.id, socket.data())).await.ok();
+        sender.send((socket.id, socket.data())).await.ok();
         while socket.connected() || !socket.rooms().is_empty() {
             sleep(Duration::from_millis(1)).await;
         }
         // socketioxide has removed its rooms.
         socket.join("late");
-        tell.send((socket.id, format!("{:?}", socket.rooms()).into())).await.ok();
+        sender.send((socket.id, format!("{:?}", socket.rooms()).into())).await.ok();
     };
     server.io.ns("/", connect).await.unwrap();
     let refuse = async |socket: SocketRef| {
@@ -173,13 +173,13 @@ async fn a_socket_that_is_refused_or_has_gone_leaves_nothing_behind() {
     server.io.ns("/refused", (async || ()).with(refuse)).await.unwrap();
 
     let client = Client::connect(&server).await;
-    assert_eq!(told.recv().await.unwrap().1, "user-1");
+    assert_eq!(receiver.recv().await.unwrap().1, "user-1");
     client.receive().await;
     client.send("40/refused,").await;
     assert!(client.receive().await.contains("refused"));
     server.until_wanted("/refused", &[]).await;
     client.send("41").await;
-    assert_eq!(told.recv().await.unwrap().1, "[]");
+    assert_eq!(receiver.recv().await.unwrap().1, "[]");
     server.until_wanted("/", &[]).await;
     assert!(!server.wants_everything());
 }
@@ -208,14 +208,14 @@ async fn a_socket_from_a_middleware_joins_nothing_when_it_has_gone() {
 #[tokio::test]
 async fn a_late_message_leaves_a_connecting_client_in_its_rooms() {
     let server = Server::start().await;
-    let (tell, mut told) = tokio::sync::mpsc::channel(1);
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     let both = Arc::new(tokio::sync::Barrier::new(2));
-    let meets = Arc::clone(&both);
+    let barrier = Arc::clone(&both);
     let prepare = async move |socket: SocketRef| {
         socket.join("lobby");
-        meets.wait().await;
-        meets.wait().await;
-        tell.send(socket.rooms().len()).await
+        barrier.wait().await;
+        barrier.wait().await;
+        sender.send(socket.rooms().len()).await
     };
     server.io.ns("/", (async || ()).with(prepare)).await.unwrap();
     let _client = Client::connect(&server).await;
@@ -224,43 +224,43 @@ async fn a_late_message_leaves_a_connecting_client_in_its_rooms() {
     let from = server.engine.router.id.clone();
     server.engine.broadcast(&from, &late, &bytes::Bytes::from_static(br#"["said"]"#), Some(0), None);
     both.wait().await;
-    assert_eq!(told.recv().await, Some(1));
+    assert_eq!(receiver.recv().await, Some(1));
 }
 
 /// A socket also appears disconnected for a moment at the start, when its client already knows that it is connected and may have
 /// requested a join.
 #[tokio::test]
-async fn a_socket_can_join_that_is_here_and_does_not_count_as_connected() {
+async fn a_listed_socket_can_join_while_it_appears_disconnected() {
     let server = Server::start().await;
-    let (tell, mut told) = tokio::sync::mpsc::channel(1);
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     let connect = async move |socket: SocketRef| {
         socket.on_disconnect(async move |socket: SocketRef| {
             socket.join("late");
-            tell.send((socket.connected(), socket.rooms().len())).await.ok();
+            sender.send((socket.connected(), socket.rooms().len())).await.ok();
         });
     };
     server.io.ns("/", connect).await.unwrap();
     let client = Client::connect(&server).await;
     client.receive().await;
     client.send("41").await;
-    assert_eq!(told.recv().await, Some((false, 1)));
+    assert_eq!(receiver.recv().await, Some((false, 1)));
     server.until_wanted("/", &[]).await;
 }
 
 /// As in Node.js, a socket is not listed while its disconnect handler runs, although socketioxide keeps it in its own lists until the
 /// handler returns.
 #[tokio::test]
-async fn a_socket_that_goes_is_in_its_rooms_and_in_no_count() {
+async fn a_disconnecting_socket_keeps_its_rooms_but_is_not_counted() {
     let server = Server::start().await;
-    let (tell, mut told) = tokio::sync::mpsc::channel(1);
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     let connect = move |socket: SocketRef| {
         socket.join("lobby");
         let going = socket.clone();
         socket.on_disconnect(async move |io: SocketIo<Adapter>| {
             let listed = io.of(going.ns()).unwrap().to("lobby").fetch_sockets().await.unwrap().len();
-            tell.send((going.rooms().len(), listed)).await.ok();
+            sender.send((going.rooms().len(), listed)).await.ok();
             // The handler runs until the test has counted.
-            tell.closed().await;
+            sender.closed().await;
         });
     };
     let prepare = connect.clone();
@@ -285,7 +285,7 @@ async fn a_socket_that_goes_is_in_its_rooms_and_in_no_count() {
         };
         assert_eq!(count().await, (2, 2, 2), "{ns}");
         going.send(&format!("41{path}")).await;
-        assert_eq!(told.recv().await, Some((1, 1)), "{ns}");
+        assert_eq!(receiver.recv().await, Some((1, 1)), "{ns}");
         assert_eq!(count().await, (1, 1, 1), "{ns}");
         // Presence counts the clients with this function.
         let adapters = server.engine.adapters.of(ns);
@@ -313,10 +313,10 @@ async fn a_panic_in_a_disconnect_handler_keeps_no_other_client_connected() {
 #[tokio::test]
 async fn clients_can_be_disconnected_outside_of_a_runtime() {
     let server = Server::start().await;
-    let (tell, mut told) = tokio::sync::mpsc::channel(1);
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     let connect = async move |socket: SocketRef| {
         // Set before the join, which signals that the handler is installed.
-        socket.on_disconnect(async move || _ = tell.send(()).await);
+        socket.on_disconnect(async move || _ = sender.send(()).await);
         socket.join("lobby");
     };
     server.io.ns("/", connect).await.unwrap();
@@ -326,13 +326,13 @@ async fn clients_can_be_disconnected_outside_of_a_runtime() {
     let everyone = Namespace::open(&server.engine, "/").unwrap();
     std::thread::spawn(move || everyone.all().disconnect().unwrap()).join().unwrap();
     assert!(client.receive().await.starts_with("41"), "a ping may follow");
-    assert_eq!(timeout(Duration::from_secs(30), told.recv()).await, Ok(Some(())));
+    assert_eq!(timeout(Duration::from_secs(30), receiver.recv()).await, Ok(Some(())));
     server.until_wanted("/", &[]).await;
 }
 
 /// socketioxide does not immediately report which socket has left its rooms.
 #[tokio::test]
-async fn a_client_that_comes_back_at_once_joins_its_rooms_anew() {
+async fn a_client_that_reconnects_immediately_joins_its_rooms_again() {
     let server = Server::start().await;
     server.io.ns("/", async |socket: SocketRef| socket.join("lobby")).await.unwrap();
     let mut events = server.engine.router.room_events.listen();
@@ -347,7 +347,7 @@ async fn a_client_that_comes_back_at_once_joins_its_rooms_anew() {
 
 /// The new socket has the same id as the earlier one, which the application still references.
 #[tokio::test]
-async fn a_client_that_comes_back_counts_and_has_no_old_data() {
+async fn a_reconnected_client_is_listed_without_its_old_data() {
     let server = Server::start().await;
     let (keep, mut kept) = tokio::sync::mpsc::unbounded_channel();
     let prepare = async move |socket: SocketRef| {
@@ -376,16 +376,17 @@ async fn a_client_that_comes_back_counts_and_has_no_old_data() {
 #[tokio::test]
 async fn a_socket_refuses_a_reserved_event() {
     let server = Server::start().await;
-    let (tell, mut told) = tokio::sync::mpsc::channel(1);
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     let connect = async move |socket: SocketRef| {
         let emitted = socket.emit("disconnect", &1).map_err(|error| error.to_string());
-        let asked = socket.emit_with_ack::<_, ()>("connect", &1).map(drop).map_err(|error| error.to_string());
+        let with_ack =
+            socket.emit_with_ack::<_, ()>("connect", &1).map(drop).map_err(|error| error.to_string());
         socket.emit("connected", &1).unwrap();
-        tell.send([emitted, asked]).await.ok();
+        sender.send([emitted, with_ack]).await.ok();
     };
     server.io.ns("/", connect).await.unwrap();
     let client = Client::connect(&server).await;
-    for (result, name) in told.recv().await.unwrap().into_iter().zip(["disconnect", "connect"]) {
+    for (result, name) in receiver.recv().await.unwrap().into_iter().zip(["disconnect", "connect"]) {
         let error = result.unwrap_err();
         assert!(error.contains(name) && error.contains("is a reserved name"), "{error}");
     }

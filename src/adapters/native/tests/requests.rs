@@ -3,7 +3,7 @@
 use super::*;
 use crate::engine::{MissingReason, TooManyRequests};
 
-async fn every(mut acks: Acks) -> Vec<(ClientId, Result<Bytes, AckError>)> {
+async fn collect_acks(mut acks: Acks) -> Vec<(ClientId, Result<Bytes, AckError>)> {
     let mut all = Vec::new();
     while let Some(ack) = acks.next().await {
         assert_eq!(ack.node.as_str(), "a");
@@ -57,28 +57,28 @@ async fn clients_acknowledge_for_themselves() {
     });
     let silent = ns.connect(|_| {});
     let bad = ns.connect_with_ack(|_, _ack| panic!("a bad sink"));
-    let asked = tokio::time::Instant::now();
-    let acks = every(ns.all().emit_with_ack("x", Duration::from_secs(7)).unwrap()).await;
+    let began = tokio::time::Instant::now();
+    let acks = collect_acks(ns.all().emit_with_ack("x", Duration::from_secs(7)).unwrap()).await;
     let expected = [
         (given.id(), Ok("x".into())),
         (late.id(), Err(AckError::TimedOut)),
         (silent.id(), Err(AckError::Dropped)),
         (bad.id(), Err(AckError::Dropped)),
     ];
-    assert_eq!((acks, asked.elapsed().as_secs()), (expected.to_vec(), 7));
+    assert_eq!((acks, began.elapsed().as_secs()), (expected.to_vec(), 7));
     let ack = kept.lock().pop().unwrap();
     assert!(!ack.is_wanted());
     ack.send("too late");
     // The sender is excluded, and a deferred acknowledgement is not lost.
     let acks = given.all().except("nobody").emit_with_ack("y", Duration::from_secs(7)).unwrap();
     kept.lock().pop().unwrap().send("later");
-    let acks = every(acks).await;
+    let acks = collect_acks(acks).await;
     assert_eq!((acks.len(), &acks[0]), (3, &(late.id(), Ok("later".into()))));
     assert_eq!(engine.rpc.counts(), (0, 0));
 }
 
 #[tokio::test]
-async fn too_many_questions_are_rejected() {
+async fn too_many_requests_are_rejected() {
     let engine = server("a", 1, 16);
     let ns = open(&engine);
     let kept = Arc::new(Mutex::new(Vec::new()));
@@ -96,7 +96,7 @@ async fn too_many_questions_are_rejected() {
 }
 
 #[test]
-fn a_question_outside_a_runtime_is_an_error() {
+fn a_request_outside_a_runtime_is_an_error() {
     let (_requests, ns) = chat();
     let (a, seen) = client(&ns, &["r"]);
     assert_eq!(ns.all().emit_with_ack("x", Duration::from_secs(7)).err(), Some(AskError::NoRuntime));
@@ -117,9 +117,9 @@ async fn data_has_a_limit() {
 }
 
 #[tokio::test]
-async fn who_is_disconnected_is_told_once_and_joins_nothing() {
-    struct Told(Arc<Mutex<u32>>, Namespace);
-    impl Sink for Told {
+async fn a_disconnected_client_is_notified_once_and_joins_nothing() {
+    struct DisconnectCounter(Arc<Mutex<u32>>, Namespace);
+    impl Sink for DisconnectCounter {
         fn deliver(&self, _: Bytes) {}
 
         fn disconnected(&self) {
@@ -129,8 +129,8 @@ async fn who_is_disconnected_is_told_once_and_joins_nothing() {
         }
     }
     let (engine, ns) = chat();
-    let told = Arc::new(Mutex::new(0));
-    let client = ns.connect(Told(Arc::clone(&told), ns.clone()));
+    let disconnects = Arc::new(Mutex::new(0));
+    let client = ns.connect(DisconnectCounter(Arc::clone(&disconnects), ns.clone()));
     client.join("r").unwrap();
     ns.to("r").disconnect().unwrap();
     ns.to("r").disconnect().unwrap();
@@ -139,7 +139,7 @@ async fn who_is_disconnected_is_told_once_and_joins_nothing() {
     ns.all().join("s").unwrap();
     assert!(!client.is_connected() && client.rooms().is_empty() && rooms(&engine).is_empty());
     drop(client);
-    assert_eq!(*told.lock(), 1);
+    assert_eq!(*disconnects.lock(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,33 +147,33 @@ async fn servers_handle_events_and_those_that_fail_are_named() {
     let (a, b) = (server("a", 16, 16), server("b", 16, 16));
     let (here, there) = (open(&a), open(&b));
     let wire = Wire::new(&a, &b);
-    let ask = async |name: &str, data: &str| {
+    let request = async |name: &str, data: &str| {
         let acks = here.servers().emit_with_ack::<String>(name, data, Duration::from_secs(1));
         let acks = wire.run(acks).await.unwrap();
         let missing: Vec<_> = acks.missing.iter().map(|missing| missing.reason).collect();
-        (acks.value.into_iter().map(|(_, answer)| answer).collect::<Vec<_>>(), missing)
+        (acks.value.into_iter().map(|(_, ack)| ack).collect::<Vec<_>>(), missing)
     };
-    assert_eq!(ask("greet", "b").await, (vec![], vec![]), "no handler, nothing to wait for");
+    assert_eq!(request("greet", "b").await, (vec![], vec![]), "no handler, nothing to wait for");
     let greet = async |event: ServerEvent<String>| format!("{} greets {}", event.from, event.data);
     let first = there.on_server_event("greet", greet).unwrap();
     let second = there.on_server_event("greet", async |_: ServerEvent<String>| "second").unwrap();
-    assert_eq!(ask("greet", "b").await, (vec!["a greets b".to_owned()], vec![]));
+    assert_eq!(request("greet", "b").await, (vec!["a greets b".to_owned()], vec![]));
     drop(first);
-    assert_eq!(ask("greet", "b").await.0, ["second"]);
+    assert_eq!(request("greet", "b").await.0, ["second"]);
     drop(second);
-    assert_eq!(ask("greet", "b").await, (vec![], vec![]));
+    assert_eq!(request("greet", "b").await, (vec![], vec![]));
     let failed = (vec![], vec![MissingReason::Failed]);
     there
         .on_server_event("bad", async |_: ServerEvent<String>| -> String { panic!("a bad handler") })
         .unwrap()
         .detach();
-    assert_eq!(ask("bad", "x").await, failed);
+    assert_eq!(request("bad", "x").await, failed);
     there.on_server_event("number", async |_: ServerEvent<u32>| "not called").unwrap().detach();
-    assert_eq!(ask("number", "x").await, failed, "the handler does not accept a string");
+    assert_eq!(request("number", "x").await, failed, "the handler does not accept a string");
     there.on_server_event("other", async |_: ServerEvent<String>| 7).unwrap().detach();
-    assert_eq!(ask("other", "x").await, failed, "the acknowledgement is not a string");
+    assert_eq!(request("other", "x").await, failed, "the acknowledgement is not a string");
     b.rpc.server_events.stop();
-    assert_eq!(ask("other", "x").await, (vec![], vec![]));
+    assert_eq!(request("other", "x").await, (vec![], vec![]));
     assert_eq!((a.rpc.counts(), b.rpc.counts()), ((0, 0), (0, 0)));
 }
 
