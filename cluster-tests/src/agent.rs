@@ -1,5 +1,5 @@
-//! The agent of a server in a scenario. It has one client, which joins rooms, emits numbered messages, and records the messages that it
-//! receives.
+//! The test agent that runs on each server of a scenario. It owns one client, which joins rooms, emits numbered messages, and records every
+//! delivery in the history.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,22 +17,21 @@ use crate::history::{Entry, Queued, Run, What};
 pub const NAMESPACE: &str = "/agent";
 /// The room that every client joins at the start.
 pub const LOBBY: &str = "lobby";
-/// The rooms whose clients every server watches.
+/// The rooms whose presence every server watches.
 pub const WATCHED: [&str; 2] = [LOBBY, "room-0"];
-/// The names of rooms that clients join because of a command begin with this. No client leaves these rooms.
+/// The prefix of rooms that clients join through a join command. No client ever leaves these rooms.
 const ORDERED: &str = "ordered-";
 
-/// A request of a test to the agent of a server.
+/// A request from a test to a server's agent.
 #[derive(Debug, Clone)]
 pub enum Ask {
     /// The client joins a room.
     Join(String),
     /// The client leaves a room.
     Leave(String),
-    /// The client emits messages to a room at once: the room, the number of messages, and the size of each in bytes. Messages to the room ""
-    /// are for all clients.
+    /// The client emits a burst: the room, the message count, and the message size in bytes. The room "" addresses all clients.
     Emit(String, u64, usize),
-    /// The client emits messages to a room regularly: the room, the time between two messages, and the size of each in bytes.
+    /// The client emits periodically: the room, the interval, and the message size in bytes.
     Traffic(String, Duration, usize),
     /// The server sends a command that makes all clients in the lobby join a room. The name of the room must begin with `ordered-`.
     Order(String),
@@ -40,18 +39,18 @@ pub enum Ask {
     Question,
     /// Returns the clients in a room. The server watches the room from the first such request on.
     People(String),
-    /// Ends the messages of [`Ask::Traffic`].
+    /// Stops the messages of [`Ask::Traffic`].
     Quiet,
     /// Returns the members of the cluster.
     Members,
 }
 
-/// The answer of an agent.
+/// An agent's response to an [`Ask`].
 #[derive(Debug, Clone)]
 pub enum Answer {
-    /// The agent has done it.
+    /// The request was executed.
     Done,
-    /// Servers of this kind cannot do it.
+    /// This backend does not support the request.
     Unable,
     /// The number of the last message, and the number of servers to which it was sent.
     Emitted(u64, usize),
@@ -61,19 +60,19 @@ pub enum Answer {
     People(People),
 }
 
-/// The clients in a room, as a server lists and counts them.
+/// The presence of a room, as one server lists and counts it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct People {
-    /// The number of the server of each client, sorted.
+    /// The server index of each client, sorted.
     pub listed: Vec<usize>,
     /// The number of clients, from a second watch that only counts them.
     pub counted: u64,
 }
 
-/// A member, as a server lists it.
+/// An entry of a server's member list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
-    /// The run of the member.
+    /// The member's instance.
     pub run: Run,
     /// The state of the member, as in the status.
     pub state: String,
@@ -81,10 +80,10 @@ pub struct Listed {
     pub linked: bool,
 }
 
-/// Adds entries to the history for one run.
+/// Appends history entries on behalf of one server instance.
 #[derive(Clone)]
 pub struct Recorder {
-    /// The run.
+    /// The instance.
     pub run: Run,
     /// Returns the time since the start of the cluster.
     pub now: Arc<dyn Fn() -> Duration + Send + Sync>,
@@ -98,13 +97,13 @@ impl Recorder {
     }
 }
 
-/// The agent of one run of a server. When it is dropped, its client disconnects.
+/// The agent of one server instance. Dropping it disconnects its client.
 pub struct Agent {
     node: Node,
     client: Client,
     emitter: Arc<Emitter>,
     traffic: Option<JoinHandle<()>>,
-    /// The tasks that record events and answers.
+    /// The tasks that record events and responses.
     tasks: JoinSet<()>,
     questions: u64,
     /// The clients in each watched room.
@@ -168,7 +167,7 @@ impl Agent {
         &self.node
     }
 
-    /// Carries out a request of a test. Never blocks.
+    /// Executes a request from a test. Never blocks.
     pub fn ask(&mut self, ask: Ask) -> Answer {
         let recorder = &self.emitter.recorder;
         match ask {
@@ -190,7 +189,7 @@ impl Agent {
                 let emitter = Arc::clone(&self.emitter);
                 self.traffic = Some(tokio::spawn(async move {
                     let mut tick = tokio::time::interval(every);
-                    // After a pause, the server does not emit the messages that it has skipped.
+                    // After a stall, the skipped messages are not made up for.
                     tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
                     loop {
                         tick.tick().await;
@@ -207,7 +206,7 @@ impl Agent {
                 let (number, chat, recorder) = (self.questions, self.emitter.chat.clone(), recorder.clone());
                 recorder.add(What::Asked { number });
                 self.tasks.spawn(async move {
-                    let sockets = chat.to(LOBBY).sockets().await.expect("few questions at a time");
+                    let sockets = chat.to(LOBBY).sockets().await.expect("few requests are pending");
                     let found = sockets.iter().map(|socket| number_of(&socket.node)).collect();
                     let missing = sockets.missing.iter().map(|missing| number_of(&missing.node)).collect();
                     recorder.add(What::Answered { number, found, missing });
@@ -232,7 +231,7 @@ impl Agent {
         Answer::Done
     }
 
-    /// Watches the clients in a room, and their number. Records an error if the changes do not lead from one list to the next.
+    /// Watches a room's presence list and count. Records an error if applying the deltas does not yield the next snapshot.
     fn watch(&mut self, room: &str) {
         let people = Arc::<Mutex<People>>::default();
         let (listed, counted) = (Arc::clone(&people), Arc::clone(&people));
@@ -334,7 +333,7 @@ fn run(id: &NodeId, incarnation: Incarnation) -> Run {
     (number_of(id), incarnation.0)
 }
 
-/// Creates the message `number` of a run, filled up to `bytes` bytes.
+/// Builds the payload of an instance's message `number`, padded to `bytes` bytes.
 pub(crate) fn stamp((server, incarnation): Run, number: u64, bytes: usize) -> Bytes {
     let mut message = format!("{server} {incarnation} {number} ").into_bytes();
     message.resize(bytes.max(message.len()), b'.');

@@ -1,4 +1,4 @@
-//! What happens among real servers, as all threads tell it.
+//! A thread-safe buffer of history entries, for the backends that run in real time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,23 +10,23 @@ use crate::history::{Entry, Run, What};
 
 #[derive(Clone)]
 pub(crate) struct News {
-    /// When the cluster began.
+    /// When the cluster started.
     began: Instant,
     entries: Arc<Mutex<Vec<Entry>>>,
 }
 
 impl News {
-    /// The cluster begins now.
+    /// Starts the cluster's clock.
     pub(crate) fn begin() -> Self {
         Self { began: Instant::now(), entries: Arc::default() }
     }
 
-    /// The time since the cluster began.
+    /// The time since the cluster started.
     pub(crate) fn now(&self) -> Duration {
         self.began.elapsed()
     }
 
-    /// Something happens now.
+    /// Records an event at the current time.
     pub(crate) fn tell(&self, run: Run, what: What) {
         self.add(Entry { at: self.now(), run, what });
     }
@@ -35,7 +35,7 @@ impl News {
         self.entries.lock().push(entry);
     }
 
-    /// What was told since the last call, in the order of time.
+    /// Takes the entries recorded since the last call, sorted by time.
     pub(crate) fn take(&self) -> Vec<Entry> {
         let mut news = std::mem::take(&mut *self.entries.lock());
         news.sort_by_key(|entry| entry.at);

@@ -1,11 +1,12 @@
-//! The history of a cluster during a test. The [`checker`](crate::checker) reads it, and a failed test prints it.
+//! The history of a cluster during a test. The [`checker`](crate::checker) verifies it, and a failed test prints it as a trace.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;
 use std::ops::Range;
 use std::time::Duration;
 
-/// One run of a server: the number of the server, and the incarnation. The incarnation is 0 in entries about actions of the test.
+/// Identifies one lifetime of a server process: the server's index and its incarnation. The incarnation is 0 in entries for the test's own
+/// actions.
 pub type Run = (usize, u64);
 
 /// An entry of the history.
@@ -13,14 +14,14 @@ pub type Run = (usize, u64);
 pub struct Entry {
     /// The time since the start of the cluster.
     pub at: Duration,
-    /// The run that the entry is about.
+    /// The instance that the entry is about.
     pub run: Run,
     /// The event.
     pub what: What,
 }
 
 impl Entry {
-    /// Renames the runs that got another incarnation: see [`What::Became`].
+    /// Renames the instances that raised their incarnation: see [`What::Became`].
     pub(crate) fn rename(&mut self, became: &HashMap<Run, Run>) {
         let rename = |run: &mut Run| *run = *became.get(run).unwrap_or(run);
         rename(&mut self.run);
@@ -30,16 +31,16 @@ impl Entry {
     }
 }
 
-/// An event in the history. A `usize` is the number of a server.
+/// An event in the history. A `usize` is a server index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum What {
-    /// The run has started, and its client is connected.
+    /// The instance has started, and its client is connected.
     Started,
-    /// The clock of the run had gone back, so it took a higher incarnation. From now on it is called this.
+    /// The instance raised its incarnation because its clock had gone back. This is its new identity.
     Became(Run),
     /// The test killed the server.
     Killed,
-    /// The test told the server to leave the cluster.
+    /// The test began a graceful shutdown of the server.
     Leaving,
     /// The server has left the cluster, and ended.
     Left,
@@ -51,7 +52,7 @@ pub enum What {
     Quit(String),
     /// The client emitted a message.
     Emitted {
-        /// The number of the message, which begins with 1 in each run.
+        /// The message's sequence number, which starts at 1 in each instance.
         number: u64,
         /// When the call began. The time of the entry is when it returned.
         began: Duration,
@@ -59,12 +60,12 @@ pub enum What {
         room: String,
         /// The frames that were queued for other servers.
         queued: Vec<Queued>,
-        /// The servers for which the message was dropped, as the receipt says.
+        /// The servers for which the message was dropped, according to the receipt.
         dropped: Vec<usize>,
     },
     /// The client received a message.
     Delivered {
-        /// The run that emitted the message.
+        /// The instance that emitted the message.
         from: Run,
         /// The number of the message.
         number: u64,
@@ -73,19 +74,19 @@ pub enum What {
     Ordered(String),
     /// The server sent a request for the clients in the lobby.
     Asked {
-        /// The number of the request, which begins with 1 in each run.
+        /// The request's sequence number, which starts at 1 in each instance.
         number: u64,
     },
-    /// The request has ended.
+    /// The request has completed.
     Answered {
         /// The number of the request.
         number: u64,
         /// The servers that have a client in the lobby.
         found: Vec<usize>,
-        /// The servers that did not answer, as the result says.
+        /// The servers that did not respond, according to the result.
         missing: Vec<usize>,
     },
-    /// The client received a message that no test client emitted, or changes in a watched room were wrong.
+    /// The client received a message that no test client emitted, or the presence deltas of a watched room were wrong.
     Strange(String),
     /// The server reported that frames between it and another server were lost.
     Gap {
@@ -93,14 +94,14 @@ pub enum What {
         peer: usize,
         /// A range of numbers that contains the lost frames.
         numbers: Range<u64>,
-        /// Whether the frames were on their way to the other server.
+        /// Whether the frames were outbound, from this server to the peer.
         outgoing: bool,
     },
     /// The server dropped this many messages, because its client was too slow.
     Dropped(u64),
-    /// The server lists this run as a member.
+    /// The server lists this instance as a member.
     Met(Run),
-    /// The server has a new link to this run, and lists it as a member.
+    /// The server has a new link to this instance, and lists it as a member.
     Linked(Run),
     /// The server has learned the rooms and the clock of another server over its new link.
     Synced(usize),
@@ -125,11 +126,11 @@ pub(crate) fn named_servers(text: &str) -> impl Iterator<Item = usize> {
         .filter_map(|word| word.strip_prefix('s')?.parse().ok())
 }
 
-/// The history as text for readers, with one line for each event. Messages are only counted, for each run. Of entries that say the same
-/// about a member, only the first is shown.
+/// Formats the history as a readable trace, with one line per event. Messages are only counted, per instance. Repeated entries about a
+/// member's state are omitted.
 pub fn story(history: &[Entry]) -> String {
     let (mut text, mut messages) = (String::new(), BTreeMap::<Run, (u64, u64)>::new());
-    // The last entry of each run about each other server: the incarnation, or none for a dead server.
+    // Each instance's latest view of each other server: the incarnation, or `None` if it is dead.
     let mut listed = BTreeMap::<(Run, usize), Option<u64>>::new();
     let mut is_new = |run, server, now| listed.insert((run, server), now) != Some(now);
     for Entry { at, run, what } in history {

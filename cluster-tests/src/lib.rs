@@ -1,7 +1,7 @@
-//! Clusters that a test disturbs.
+//! Test clusters with fault injection: partitions, delays, packet loss, stalls and crashes.
 //!
-//! [`Cluster::start`] runs any server of yours several times in the process of the test, without rights of any kind. When the test
-//! fails, it prints what was done to the cluster, and what each server saw.
+//! [`Cluster::start`] runs several instances of your server in the test process, and needs neither root nor containers. When a test fails,
+//! it prints a trace of the injected faults and of each server's events.
 //!
 //! ```no_run
 //! # async fn my_server(_: roomcast::Node) -> std::net::SocketAddr { unimplemented!() }
@@ -18,9 +18,9 @@
 //! # }
 //! ```
 //!
-//! [`Cluster`] has the servers, a [`Rule`] says what happens to packets between them, and a [`Client`] is one of their clients. All else
-//! is for the tests of roomcast itself, and may change: scenarios in a simulation or with any program, and a checker that looks for
-//! broken promises in the history of each.
+//! [`Cluster`] controls the servers, a [`Rule`] describes the network faults between two of them, and a [`Client`] is a Socket.IO client.
+//! Everything else exists for roomcast's own tests and may change: scenarios that run in a simulation or against any program, and a checker
+//! that verifies the delivery guarantees against their history.
 
 #[doc(hidden)]
 pub mod agent;

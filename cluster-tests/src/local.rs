@@ -1,5 +1,5 @@
-//! Servers of a user in the process of the test, in real time: each on a runtime of its own, which ends when the server is killed and
-//! stands still while it is frozen.
+//! The backend that runs a user's servers in the test process, in real time. Each server has its own runtime, which is shut down when the
+//! server is killed and blocked while it is frozen.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -23,7 +23,7 @@ use crate::runtime::Background;
 /// How long a server may take to start or to leave.
 const SERVER_TIME: Duration = Duration::from_secs(40);
 
-/// Starts the server of a user on a node; returns the address for its clients.
+/// Starts a user's server on a node, and returns the address on which it accepts clients.
 type Serve = dyn Fn(Node) -> Pin<Box<dyn Future<Output = SocketAddr> + Send>> + Send + Sync;
 
 pub(crate) struct Local {
@@ -36,12 +36,12 @@ pub(crate) struct Local {
 }
 
 struct Running {
-    /// With one thread, so that it can be stopped.
+    /// Has a single thread, so that one blocking task stalls it.
     runtime: Background,
     agent: Agent,
     /// Where its clients connect.
     addr: SocketAddr,
-    /// While it is frozen: dropping it lets the runtime go on.
+    /// Set while the server is frozen. Dropping it unblocks the runtime.
     hold: Option<Sender<()>>,
 }
 
@@ -80,7 +80,7 @@ impl Backend for Local {
     async fn start(&mut self, server: usize, servers: usize) {
         let mut config = Config::default();
         (self.configure)(&mut config);
-        // The first one waits for nobody.
+        // Only running servers are seeds, so the first server does not wait for any.
         let seeds = (0..servers).filter(|seed| *seed == server || self.running[*seed].is_some());
         let builder = Node::builder()
             .id(id(server))
@@ -93,7 +93,7 @@ impl Backend for Local {
         let (news, added, serve) = (self.news.clone(), self.news.clone(), Arc::clone(&self.serve));
         let (started, start) = oneshot::channel();
         runtime.spawn(async move {
-            let node = builder.start().await.expect("nothing keeps a server on loopback from starting");
+            let node = builder.start().await.expect("a node starts on loopback");
             let recorder = Recorder {
                 run: (server, node.incarnation().0),
                 now: Arc::new(move || news.now()),
@@ -138,7 +138,7 @@ impl Backend for Local {
     fn freeze(&mut self, server: usize) {
         let (hold, held) = channel::<()>();
         let running = self.server(server);
-        // Blocks its only thread.
+        // Blocks the runtime's only thread.
         running.runtime.spawn(async move { held.recv().is_err() });
         running.hold = Some(hold);
     }

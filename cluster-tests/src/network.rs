@@ -1,4 +1,4 @@
-//! What happens to packets on their way from one server to another.
+//! The fault model for packets from one server to another, shared by the simulation and the relay.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -6,39 +6,39 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-/// By how much a packet is held back that later ones overtake, beyond its delay.
+/// The extra delay of a reordered packet.
 const HELD_BACK: Range<Duration> = Duration::from_millis(5)..Duration::from_millis(40);
 
-/// A rule for the packets from one server to another. The default changes nothing.
+/// The faults applied to packets from one server to another. The default has none.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Rule {
-    /// None arrives.
+    /// Whether all packets are dropped.
     pub cut: bool,
-    /// The part that is lost, from 0 to 1.
+    /// The fraction of packets that are lost, from 0 to 1.
     pub loss: f64,
-    /// The part that arrives twice, from 0 to 1.
+    /// The fraction of packets that are duplicated, from 0 to 1.
     pub duplicate: f64,
-    /// The part that later packets overtake, from 0 to 1.
+    /// The fraction of packets that are held back so that later ones overtake them, from 0 to 1.
     pub reorder: f64,
-    /// How much longer a packet takes; each takes a time from this range.
+    /// The added latency. Each packet's delay is drawn from this range.
     pub delay: Range<Duration>,
 }
 
-/// One copy of a packet on its way.
+/// One copy of a packet in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Copy {
     pub(crate) delay: Duration,
-    /// Later packets may overtake it. All others keep their order.
+    /// Whether later packets may overtake it. All other packets keep their order.
     pub(crate) is_held_back: bool,
 }
 
 impl Rule {
-    /// Nothing arrives.
+    /// A rule that drops all packets.
     pub fn cut() -> Self {
         Self { cut: true, ..Self::default() }
     }
 
-    /// The copies of one packet that arrive; none when it is lost.
+    /// The copies of one packet that arrive: none if it is lost, two if it is duplicated.
     pub(crate) fn copies(&self, random: &mut StdRng) -> impl Iterator<Item = Copy> {
         let mut happens = |part: f64| part > 0.0 && random.random_bool(part.min(1.0));
         let copies =
@@ -51,7 +51,7 @@ impl Rule {
     }
 }
 
-/// A time from a range; its start when the range is empty.
+/// A random duration from a range, or the range's start if it is empty.
 pub(crate) fn between(range: &Range<Duration>, random: &mut StdRng) -> Duration {
     if range.is_empty() { range.start } else { random.random_range(range.clone()) }
 }

@@ -1,5 +1,6 @@
-//! Any program with roomcast as the servers of a scenario: a command that is run once for each. The program needs no code for this:
-//! its clients are ours, `POST /emit` of its status lets them join rooms and emit, and the status says what was lost.
+//! The backend that runs any roomcast program as the servers of a scenario, with one shell command per server. The program needs no test
+//! code: the harness connects the clients, makes them join and emit through `POST /emit` on the status port, and polls `/status` for
+//! losses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -29,21 +30,21 @@ use crate::network::Rule;
 use crate::relay::Relay;
 use crate::socketio::Client;
 
-/// Runs a command until it ends. SIGTERM ends the command, and not this shell, which returns its exit status.
+/// Runs a command to completion. SIGTERM terminates the command but not this shell, which returns the command's exit status.
 const SHELL: &str = r#"trap : TERM; eval "$0""#;
-/// Kills the process group `$0` when the standard input ends, which it does when this process is killed.
+/// Kills the process group `$0` when standard input closes, as it does when this process is killed.
 const WATCHER: &str = r#"cat; kill -9 "-$0""#;
-/// How long a program may take to start, to answer or to end: far more than it needs on a busy machine.
+/// The time limit for a program to start, respond or exit: far more than it needs on a busy machine.
 const PROGRAM_TIME: Duration = Duration::from_secs(40);
-/// The name of our event, and what the names of our rooms begin with: the program uses others.
+/// The harness's event name and room prefix, which keep its traffic apart from the program's own.
 const OURS: &str = "roomcast-test";
-/// So many lines of the log of a program are shown when something is wrong with it, and how long to wait for each.
+/// How many lines of a failed program's log are shown, and how long to wait for each line.
 const LOG_LINES: usize = 20;
 const LOG_TIME: Duration = Duration::from_secs(1);
 
 pub(crate) struct Programs {
     command: String,
-    /// What its clients log in with.
+    /// The `auth` payload of the clients.
     auth: Value,
     memory_bytes: usize,
     secret: String,
@@ -58,23 +59,23 @@ struct Program {
     process: Child,
     /// Runs [`WATCHER`], in a process group of its own: it has to run while the program is frozen.
     watcher: Child,
-    /// Its lines.
+    /// The lines of its standard output and standard error.
     log: Receiver<String>,
     status: SocketAddr,
     token: String,
     news: News,
-    /// What the status said last.
+    /// The latest status report.
     report: Option<Report>,
-    /// The servers that it has listed so far: what it emits is for them.
+    /// The instances that it has listed so far, which count as recipients of its messages.
     known: BTreeSet<Run>,
     /// The number of the last message.
     emitted: u64,
-    /// What is emitted all the time: room, pause and size; and when the next one is due.
+    /// The periodic traffic: room, interval, message size, and when the next message is due.
     traffic: Option<(String, Duration, usize, Duration)>,
     is_frozen: bool,
 }
 
-/// What `POST /emit` answers.
+/// The response of `POST /emit`.
 #[derive(Deserialize)]
 struct Emitted {
     servers: usize,
@@ -99,10 +100,10 @@ impl Programs {
     }
 
     fn spawn(&self, server: usize, servers: usize, clients: SocketAddr) -> Program {
-        // `free_port` does not keep a port, so it can return the same one twice.
+        // `free_port` does not reserve the port, so it can return the same one twice.
         let status = iter::repeat_with(free_port).find(|port| *port != clients).expect("it never ends");
-        let (output, log_end) = std::io::pipe().expect("the system lets us have a pipe");
-        // The first one waits for nobody.
+        let (output, log_end) = std::io::pipe().expect("a pipe can be created");
+        // Only running servers are seeds, so the first server does not wait for any.
         let seeds = (0..servers).filter(|seed| *seed == server || self.running.contains_key(seed));
         let seeds: Vec<String> = seeds.map(|seed| self.relay.address(seed).to_string()).collect();
         let process = Command::new("sh")
@@ -120,7 +121,7 @@ impl Programs {
             .env("ROOMCAST_MEMORY_BYTES", self.memory_bytes.to_string())
             .process_group(0)
             .stdin(Stdio::null())
-            .stdout(log_end.try_clone().expect("the system lets us have a pipe"))
+            .stdout(log_end.try_clone().expect("a pipe can be created"))
             .stderr(log_end)
             .spawn()
             .expect("there is a shell");
@@ -134,7 +135,7 @@ impl Programs {
             .expect("there is a shell");
         let (line, log) = channel();
         std::thread::spawn(move || {
-            // A program may print any bytes, and ends when nobody reads them.
+            // A program may print invalid UTF-8, and would die if its output were no longer read.
             let lines = BufReader::new(output).split(b'\n').map_while(Result::ok);
             lines.map(|it| String::from_utf8_lossy(&it).into_owned()).try_for_each(|it| line.send(it))
         });
@@ -156,7 +157,7 @@ impl Programs {
 }
 
 impl Program {
-    /// Ends the scenario because of the program.
+    /// Fails the scenario because of the program, and shows the end of its log.
     fn fail(&mut self, problem: &str) -> ! {
         let ended = self.process.try_wait().ok().flatten();
         let ended = ended.map(|status| format!("has ended by itself ({status})"));
@@ -167,7 +168,7 @@ impl Program {
         panic!("The program of s{} {problem}.\nThe end of its log:\n  {}", self.run.0, end.join("\n  "));
     }
 
-    /// Waits for something that the program does.
+    /// Polls `done` until it returns a value. Fails with `problem` on a timeout, or if the program exits.
     fn wait<T>(&mut self, problem: &str, mut done: impl FnMut(&mut Self) -> Option<T>) -> T {
         let end = self.news.now() + PROGRAM_TIME;
         loop {
@@ -183,11 +184,11 @@ impl Program {
 
     fn signal(&self, signal: Signal) {
         let group = i32::try_from(self.process.id()).ok().and_then(Pid::from_raw);
-        // When it has ended by itself, the next question finds out.
+        // If the program has already exited, the next request detects that.
         let _ = group.map(|group| kill_process_group(group, signal));
     }
 
-    /// Sends a request to the status port, and reads the JSON that comes.
+    /// Sends a request to the status port, and parses the JSON response.
     fn http<T: DeserializeOwned>(&mut self, request: &str, body: &str) -> T {
         let answer = || -> Result<T, Box<dyn Error>> {
             let mut stream = TcpStream::connect(self.status)?;
@@ -199,13 +200,13 @@ impl Program {
             let mut answer = String::new();
             stream.read_to_string(&mut answer)?;
             let answer = answer.split_once("\r\n\r\n").ok_or("no answer")?.1;
-            // What is no JSON is a sentence that says what is wrong.
+            // A body that is not JSON is an error message.
             Ok(serde_json::from_str(answer).map_err(|_| answer)?)
         };
         answer().unwrap_or_else(|error| self.fail(&format!("did not answer {request} {body}: {error}")))
     }
 
-    /// Has the server do something with the clients in a room.
+    /// Sends a join or leave command for the clients in `room`.
     fn order(&mut self, room: &str, what: &str, with: &str) {
         let _: Value =
             self.http("POST /emit", &json!({ "rooms": [named(room)], what: [named(with)] }).to_string());
@@ -214,7 +215,7 @@ impl Program {
     fn emit(&mut self, room: &str, bytes: usize) -> Answer {
         self.emitted += 1;
         let (began, number) = (self.news.now(), self.emitted);
-        // The numbers of its frames are not known.
+        // Frame numbers are not observable from outside.
         let queued = self.known.iter().map(|peer| Queued { peer: *peer, numbers: 0..1 }).collect();
         let message = String::from_utf8_lossy(&stamp(self.run, number, bytes)).into_owned();
         let order = json!({ "rooms": [named(room)], "event": OURS, "data": message });
@@ -225,7 +226,7 @@ impl Program {
         Answer::Emitted(number, answer.servers - 1)
     }
 
-    /// Reads the status, and tells what has changed.
+    /// Polls the status, and records the changes since the last poll.
     fn look(&mut self) -> Report {
         let now: Report = self.http("GET /status", "");
         if now.node != id(self.run.0) {
@@ -249,7 +250,7 @@ impl Program {
                 let link = report.links.iter().find(|link| link.peer == *peer)?;
                 Some((link.incarnation, if outgoing { link.lost_sent } else { link.lost_received }))
             };
-            // The counts of a server that was given up are gone.
+            // The link counters of a peer disappear when the server gives up on it.
             let is_hit = |peer: &&String| rise(name) > 0 && lost(&before, peer) != lost(&now, peer);
             for peer in now.members.iter().map(|member| &member.id).filter(is_hit) {
                 self.news
@@ -263,7 +264,7 @@ impl Program {
 impl Drop for Program {
     fn drop(&mut self) {
         self.signal(Signal::KILL);
-        // Before the program is waited for: then another process group may get its id.
+        // Kill the watcher before reaping the program, after which its process group id may be reused.
         let _ = self.watcher.kill();
         let _ = self.watcher.wait();
         let _ = self.process.wait();
@@ -282,7 +283,7 @@ impl Backend for Programs {
         program.wait(&problem, |_| TcpStream::connect(status).ok());
         let own = |report: Report| report.members.into_iter().find(|member| member.id == report.node);
         program.run.1 = own(program.look()).map_or(0, |member| member.incarnation);
-        // Before that, it refuses to emit.
+        // A server refuses to emit until it is ready.
         let problem = format!("is not ready within {PROGRAM_TIME:?}, as `/readyz` of its status says");
         program.wait(&problem, |program| program.look().why_not_ready.is_none().then_some(()));
         let problem = format!(
@@ -314,7 +315,7 @@ impl Backend for Programs {
                 }
             }
         });
-        // The clients of the others are in such a room already.
+        // The other servers' clients are already in the room named after their server.
         let others: Vec<String> = (0..servers).map(|other| named(&id(other))).collect();
         let order = json!({ "except": others, "join": [named(&id(server)), named("")] });
         let _: Value = program.http("POST /emit", &order.to_string());
@@ -389,7 +390,7 @@ impl Backend for Programs {
                 listed.sort_by_key(|member| member.run.0 != server);
                 return Answer::Members(listed);
             }
-            // Only code in the program could do this, and tell what came of it.
+            // These need code inside the program, to execute them and to report the result.
             Ask::Order(_) | Ask::Question | Ask::People(_) => return Answer::Unable,
         }
         Answer::Done
@@ -399,7 +400,7 @@ impl Backend for Programs {
         self.news.now()
     }
 
-    /// Also emits what is due: a scenario asks for news all the time.
+    /// Also emits the periodic traffic that is due, because a scenario calls this continuously.
     fn news(&mut self) -> Vec<Entry> {
         let running =
             self.running.values_mut().filter(|program| !program.is_frozen && !std::thread::panicking());
@@ -415,7 +416,7 @@ impl Backend for Programs {
     }
 }
 
-/// The name of a room of a scenario in the program. "" has all our clients, and each is alone in one with the id of its server.
+/// The program's name for a scenario's room. "" contains all harness clients, and each client is alone in a room named after its server.
 fn named(room: &str) -> String {
     format!("{OURS}/{room}")
 }

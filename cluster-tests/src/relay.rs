@@ -1,5 +1,5 @@
-//! Carries the packets between real servers, so that a test can lose and delay them without any rights: the others know each
-//! server by the address of a socket here.
+//! A UDP relay between real servers, which lets a test drop and delay packets without privileges. Each server advertises the address of a
+//! relay socket, so all traffic between servers passes through the relay.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -30,16 +30,16 @@ struct Inner {
     random: StdRng,
 }
 
-/// A server.
+/// A server's addresses.
 struct Place {
-    /// Where the others reach it.
+    /// The relay socket that the server advertises.
     outside: Arc<UdpSocket>,
-    /// Where it listens; none while it does not run.
+    /// The server's real address; `None` while it is not running.
     inside: Option<SocketAddr>,
 }
 
 impl Relay {
-    /// Sockets for so many servers. What is lost by chance comes from `seed`.
+    /// Opens one relay socket per server. `seed` determines the random faults.
     pub fn new(servers: usize, seed: u64) -> Self {
         let inner = Inner { places: Vec::new(), rules: HashMap::new(), random: StdRng::seed_from_u64(seed) };
         let relay = Self { shared: Arc::new(Shared(Mutex::new(inner))), runtime: Background::new() };
@@ -50,12 +50,12 @@ impl Relay {
         relay
     }
 
-    /// Where the others reach a server.
+    /// The address that a server must advertise.
     pub fn address(&self, server: usize) -> SocketAddr {
         self.shared.0.lock().places[server].outside.local_addr().expect("it is bound")
     }
 
-    /// An address for a new run of a server to listen on.
+    /// Picks a free listen address for a new instance of a server, and attaches it.
     pub(crate) fn listen(&self, server: usize) -> SocketAddr {
         let addr = std::net::UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
         let addr = addr.expect("loopback has a free port");
@@ -63,28 +63,28 @@ impl Relay {
         addr
     }
 
-    /// Carries the packets of a server that listens at this address.
+    /// Starts relaying the packets of a server that listens on `inside`.
     pub fn attach(&self, server: usize, inside: SocketAddr) {
         self.shared.0.lock().places[server].inside = Some(inside);
     }
 
-    /// The run of a server has ended: its last words are not heard.
+    /// Stops relaying for an instance that has ended, so that packets sent during its teardown are dropped.
     pub(crate) fn silence(&self, server: usize) {
         self.shared.0.lock().places[server].inside = None;
     }
 
-    /// From now on the others reach a server at another address.
+    /// Gives a server a new advertised address.
     pub(crate) fn readdress(&self, server: usize) {
         let outside = self.open(server);
         self.shared.0.lock().places[server].outside = outside;
     }
 
-    /// Sets what happens to the packets from one server to another.
+    /// Sets the rule for packets from one server to another.
     pub fn rule(&self, from: usize, to: usize, rule: Rule) {
         self.shared.0.lock().rules.insert((from, to), rule);
     }
 
-    /// A socket for the packets to a server.
+    /// Opens a socket that receives the packets addressed to a server.
     fn open(&self, server: usize) -> Arc<UdpSocket> {
         let _on = self.runtime.enter();
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").and_then(|socket| {
@@ -97,7 +97,7 @@ impl Relay {
         tokio::spawn(async move {
             let mut packet = vec![0; MAX_PACKET];
             loop {
-                // That nobody listened at the last address is an error of the next call, and means nothing.
+                // A closed destination port surfaces as an error of the next call, and is harmless.
                 if let Ok((len, from)) = incoming.recv_from(&mut packet).await {
                     shared.carry(from, server, &packet[..len]);
                 }
@@ -108,7 +108,7 @@ impl Relay {
 }
 
 impl Shared {
-    /// Carries a packet from the server that listens at `from` to the server `to`, which sees it come from the outside address.
+    /// Forwards a packet from the server that listens on `from` to the server `to`, with the sender's advertised address as its source.
     fn carry(&self, from: SocketAddr, to: usize, packet: &[u8]) {
         let mut inner = self.0.lock();
         let Inner { places, rules, random } = &mut *inner;
@@ -117,7 +117,7 @@ impl Shared {
         for copy in rules.entry((source, to)).or_default().copies(random) {
             let outside = Arc::clone(&places[source].outside);
             if copy.delay.is_zero() {
-                // What the socket does not take is lost, as in any network.
+                // A packet that does not fit into the socket buffer is lost, as in any network.
                 let _ = outside.try_send_to(packet, inside);
                 continue;
             }

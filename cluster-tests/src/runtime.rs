@@ -1,16 +1,16 @@
-//! Runtimes beside the one of the test.
+//! Background runtimes that are independent of the test's runtime.
 
 use std::ops::Deref;
 
 use tokio::runtime::{Builder, Runtime};
 
-/// A runtime with one thread of its own. It may be dropped in a task of another runtime, because that does not wait for its tasks.
+/// A runtime with one worker thread. It may be dropped inside another runtime's task, because the drop does not wait for its tasks.
 pub(crate) struct Background(Option<Runtime>);
 
 impl Background {
     pub(crate) fn new() -> Self {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        Self(Some(runtime.expect("the system lets us have a runtime")))
+        Self(Some(runtime.expect("the runtime can be created")))
     }
 }
 
@@ -18,7 +18,7 @@ impl Deref for Background {
     type Target = Runtime;
 
     fn deref(&self) -> &Runtime {
-        self.0.as_ref().expect("it is there until it is dropped")
+        self.0.as_ref().expect("the runtime is set until the drop")
     }
 }
 

@@ -1,4 +1,5 @@
-//! A small Socket.IO client for tests: one namespace, over a WebSocket.
+//! A minimal Socket.IO client for tests: one namespace, over a WebSocket. Every wait has a deadline, so that a test fails instead of
+//! hanging.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -14,20 +15,20 @@ use tokio::time::timeout;
 use tokio_tungstenite::client_async;
 use tokio_tungstenite::tungstenite::Message;
 
-/// How long a server may take to answer, or an event to come: far more than it needs on a busy machine.
+/// The time limit for a response or an event: far more than it needs on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// A connected client. It answers pings as long as the runtime of the test runs, and is disconnected when it is dropped.
+/// A connected Socket.IO client. It answers pings while the test's runtime runs, and disconnects when dropped.
 ///
-/// Data is JSON. What the client sends is one value, or several in [`Args`]. What it gets is one value, or an array where an event or an
-/// acknowledgement has not one value alone. Events with binary data are ignored.
+/// Payloads are JSON. The client sends one argument, or several with [`Args`]. A received event or acknowledgement yields its argument if
+/// it has exactly one, and otherwise an array of its arguments. Events with binary data are ignored.
 pub struct Client {
     out: mpsc::UnboundedSender<Out>,
     events: Mutex<Events>,
     task: JoinHandle<()>,
 }
 
-/// Several values for an event or an acknowledgement, as the official client sends them with `socket.emit("reserve", "A1", "ann")`.
+/// Several arguments for an event or an acknowledgement, as the official client sends them with `socket.emit("reserve", "A1", "ann")`.
 ///
 /// ```no_run
 /// # async fn doc(ann: roomcast_testing::Client) {
@@ -37,10 +38,10 @@ pub struct Client {
 /// # }
 /// ```
 ///
-/// `Args(())` sends no value. Without `Args`, a tuple or a list is one value.
+/// `Args(())` sends no argument. Without `Args`, a tuple or a list is a single argument.
 pub struct Args<T>(pub T);
 
-/// The key of the object that [`Args`] are as JSON, until they are sent.
+/// The JSON key that marks serialized [`Args`] until they are sent.
 const ARGS: &str = "$roomcast_testing::Args";
 
 impl<T: Serialize> Serialize for Args<T> {
@@ -49,7 +50,7 @@ impl<T: Serialize> Serialize for Args<T> {
     }
 }
 
-/// Data of a user as the values that are sent.
+/// Converts a payload into its argument list.
 fn values(data: impl Serialize) -> Vec<Value> {
     let mut data = json!(data);
     match data.get_mut(ARGS).map(Value::take) {
@@ -60,17 +61,17 @@ fn values(data: impl Serialize) -> Vec<Value> {
     }
 }
 
-/// An event as JSON.
+/// Encodes an event as a JSON array of its name and arguments.
 fn named(event: &str, data: impl Serialize) -> String {
     let mut parts = values(data);
     parts.insert(0, event.into());
     json!(parts).to_string()
 }
 
-/// What the client sends, as JSON.
+/// An outgoing packet, with its payload as JSON.
 enum Out {
     Event(String),
-    /// An event whose acknowledgement is waited for.
+    /// An event that expects an acknowledgement.
     Question(String, oneshot::Sender<Value>),
     /// The acknowledgement of the event with this number.
     Ack(u64, String),
@@ -84,13 +85,13 @@ struct Event {
 
 struct Events {
     coming: mpsc::UnboundedReceiver<Event>,
-    /// Events that came while others were waited for, the oldest first.
+    /// Events that arrived while the test waited for others, oldest first.
     skipped: VecDeque<Event>,
 }
 
-/// Acknowledges an event of the server. Dropping it acknowledges nothing.
+/// A handle for acknowledging an event from the server. Dropping it sends nothing.
 pub struct Ack {
-    /// The number that the server gave the event; none if it waits for no acknowledgement.
+    /// The event's ack id; `None` if the server expects no acknowledgement.
     number: Option<u64>,
     out: mpsc::UnboundedSender<Out>,
 }
@@ -99,7 +100,7 @@ impl Ack {
     /// Acknowledges the event.
     ///
     /// # Panics
-    /// When the server waits for no acknowledgement, or the client is not connected any more.
+    /// If the server expects no acknowledgement, or the client is disconnected.
     pub fn send(self, data: impl Serialize) {
         let number = self.number.expect("the server waits for an acknowledgement");
         let sent = self.out.send(Out::Ack(number, json!(values(data)).to_string()));
@@ -111,19 +112,19 @@ impl Client {
     /// Connects to the namespace `/` of a server.
     ///
     /// # Panics
-    /// When the server does not answer as a Socket.IO server, or does not let the client in.
+    /// If the server does not respond as a Socket.IO server, or rejects the client.
     pub async fn connect(addr: SocketAddr) -> Self {
         let refused = |reason| panic!("the server at {addr} does not let a client connect: {reason}");
         Self::connect_with(addr, "/", ()).await.unwrap_or_else(refused)
     }
 
-    /// Connects to a namespace of a server, with what the official client has as `auth`; `()` is none.
+    /// Connects to a namespace of a server. `auth` is the official client's `auth` option; pass `()` for none.
     ///
     /// # Errors
-    /// What the server says to a client that it does not let in, for example `{"message": "Invalid namespace"}`.
+    /// The server's error payload if it rejects the client, for example `{"message": "Invalid namespace"}`.
     ///
     /// # Panics
-    /// When the server does not answer as a Socket.IO server within 20 s.
+    /// If the server does not respond as a Socket.IO server within 20 s.
     pub async fn connect_with(
         addr: SocketAddr,
         namespace: &str,
@@ -133,7 +134,8 @@ impl Client {
         answer.unwrap_or_else(|problem| panic!("the server at {addr} {problem}"))
     }
 
-    /// Like [`connect_with`](Self::connect_with). If the server does not answer as a Socket.IO server, the error says what it does instead.
+    /// Like [`connect_with`](Self::connect_with). If the server does not respond as a Socket.IO server, the outer error describes its
+    /// behaviour.
     pub(crate) async fn try_connect(
         addr: SocketAddr,
         namespace: &str,
@@ -201,17 +203,17 @@ impl Client {
     /// Emits an event.
     ///
     /// # Panics
-    /// When the client is not connected any more.
+    /// If the client is disconnected.
     #[track_caller]
     pub fn emit(&self, event: &str, data: impl Serialize) -> impl Future<Output = ()> {
         let caller = Location::caller();
         async move { self.send(caller, event, Out::Event(named(event, data))) }
     }
 
-    /// Emits an event, and returns what the server acknowledges.
+    /// Emits an event, and returns the server's acknowledgement.
     ///
     /// # Panics
-    /// When the server acknowledges nothing for 20 s, or the connection is lost.
+    /// If no acknowledgement arrives within 20 s, or the connection is lost.
     #[track_caller]
     pub fn emit_with_ack(&self, event: &str, data: impl Serialize) -> impl Future<Output = Value> {
         let caller = Location::caller();
@@ -230,20 +232,20 @@ impl Client {
         }
     }
 
-    /// The data of the next event of a name. Other events wait until they are asked for.
+    /// Waits for the next event with this name, and returns its data. Other events stay queued for later calls.
     ///
     /// # Panics
-    /// When none comes for 20 s, or the connection is lost.
+    /// If the event does not arrive within 20 s, or the connection is lost.
     #[track_caller]
     pub fn next(&self, event: &str) -> impl Future<Output = Value> {
         let next = self.next_with_ack(event);
         async { next.await.0 }
     }
 
-    /// As [`next`](Self::next), for an event that the server wants to be acknowledged.
+    /// Like [`next`](Self::next), for an event that expects an acknowledgement.
     ///
     /// # Panics
-    /// As `next` does.
+    /// Like [`next`](Self::next).
     #[track_caller]
     pub fn next_with_ack(&self, event: &str) -> impl Future<Output = (Value, Ack)> {
         let caller = Location::caller();
@@ -253,12 +255,12 @@ impl Client {
         }
     }
 
-    /// Checks that no event of a name comes before another event, `last`; returns the data of `last`.
+    /// Asserts that no event named `event` arrives before the event `last`, and returns the data of `last`.
     ///
-    /// Have `last` emitted by the server that the unwanted event would come from, and after it: events of one server come in order.
+    /// Emit `last` from the server that would emit the unwanted event, and after it: events from one server arrive in order.
     ///
     /// # Panics
-    /// When the event has come, when `last` does not come for 20 s, or the connection is lost.
+    /// If `event` arrives first, `last` does not arrive within 20 s, or the connection is lost.
     #[track_caller]
     pub fn expect_none(&self, event: &str, last: &str) -> impl Future<Output = Value> {
         let caller = Location::caller();
@@ -271,7 +273,7 @@ impl Client {
         }
     }
 
-    /// The next event of any name, and its data; none when the connection is lost.
+    /// The name and data of the next event; `None` if the connection is lost.
     pub(crate) async fn any(&self) -> Option<(String, Value)> {
         self.events.lock().await.coming.recv().await.map(|event| (event.name, event.data))
     }
@@ -281,9 +283,9 @@ impl Client {
         assert!(is_sent, "{caller}: the client has lost its connection, and cannot emit {event:?}");
     }
 
-    /// Waits for an event of a name. Returns the other events, how many of them came before it, and the event.
+    /// Waits for an event with this name. Returns the queued events, how many of them preceded it, and the event.
     async fn take(&self, caller: &Location<'_>, name: &str) -> (MutexGuard<'_, Events>, usize, Event) {
-        // One limit for all: other events must not prolong it.
+        // One deadline for the whole wait, so that other events do not extend it.
         let taken = timeout(DEADLINE, async {
             let mut events = self.events.lock().await;
             let (place, event) = events.take(name).await?;
@@ -304,8 +306,7 @@ impl Drop for Client {
 }
 
 impl Events {
-    /// Waits for an event of a name. Returns how many that were not asked for came before it, and the event; none when the connection is
-    /// lost.
+    /// Waits for an event with this name. Returns how many queued events preceded it, and the event; `None` if the connection is lost.
     async fn take(&mut self, name: &str) -> Option<(usize, Event)> {
         let place = self.skipped.iter().position(|event| event.name == name);
         if let Some((place, event)) = place.and_then(|place| Some((place, self.skipped.remove(place)?))) {
@@ -323,16 +324,16 @@ impl Events {
 /// The server has disconnected the client.
 struct Disconnected;
 
-/// Makes and reads the packets of a client. Dropped with the connection, which ends what waits for it.
+/// Encodes and decodes a client's packets. It is dropped with the connection, which fails all pending waits.
 struct Connection {
-    /// As packets have it: empty for `/`.
+    /// The namespace prefix of packets; empty for `/`.
     namespace: String,
     auth: String,
-    /// Told whether the server lets the client in.
+    /// Receives the outcome of the Socket.IO handshake.
     connected: Option<oneshot::Sender<Result<(), Value>>>,
     event: mpsc::UnboundedSender<Event>,
     out: mpsc::UnboundedSender<Out>,
-    /// Events whose acknowledgement is waited for, by number.
+    /// The pending acknowledgements, by ack id.
     questions: HashMap<u64, oneshot::Sender<Value>>,
     last_question: u64,
 }
@@ -351,9 +352,9 @@ impl Connection {
         }
     }
 
-    /// Reads a packet; returns what the client has to send for it.
+    /// Handles a packet, and returns the reply to send, if any.
     fn read(&mut self, packet: &str) -> Result<Option<String>, Disconnected> {
-        // Packets of Engine.IO: 0 opens, 2 is a ping, 4 is a packet of Socket.IO, whose type follows.
+        // Engine.IO packet types: 0 is open, 2 is ping, and 4 is a Socket.IO packet, whose own type follows.
         let Some((kind, rest)) = packet.split_at_checked(if packet.starts_with('4') { 2 } else { 1 }) else {
             return Ok(None);
         };
@@ -368,14 +369,14 @@ impl Connection {
             ("41", _) => return Err(Disconnected),
             ("42", Value::Array(mut parts)) if parts.first().is_some_and(Value::is_string) => {
                 let name = parts.remove(0).as_str().unwrap_or_default().to_owned();
-                // Servers of 0.2.0 add the offset of a kept message for every client.
+                // With replay, 0.2.0 servers append the message's offset for every client.
                 parts.pop_if(|last| last["~"].is_string());
                 let ack = Ack { number, out: self.out.clone() };
                 let _ = self.event.send(Event { name, data: one(parts), ack });
             }
             ("43", Value::Array(parts)) => {
                 if let Some(question) = number.and_then(|number| self.questions.remove(&number)) {
-                    // Nobody waits any more if the future was dropped.
+                    // The receiver is gone if the future was dropped.
                     let _ = question.send(one(parts));
                 }
             }
@@ -392,7 +393,7 @@ impl Connection {
     }
 }
 
-/// One value as it is, others as an array.
+/// Unwraps a single argument; any other count stays an array.
 fn one(mut parts: Vec<Value>) -> Value {
     if parts.len() == 1 { parts.remove(0) } else { Value::Array(parts) }
 }

@@ -1,8 +1,8 @@
-//! Plays scenarios.
+//! The command line that plays fault scenarios.
 //!
 //! ```sh
 //! scenario                       # lists them
-//! scenario split 7               # plays one with the seed 7, and prints its story
+//! scenario split 7               # plays one with the seed 7, and prints its trace
 //! scenario split 7 50            # the same with 50 servers
 //! scenario split 7 --timeline split.svg # also draws the play, whether it passes or fails; works with --run, too
 //! scenario --run COMMAND split 7 # the same with a program of yours: a line for the shell that starts one server
@@ -35,7 +35,7 @@ roomcast_testing::seeded_getrandom!();
 type Outcome = std::thread::Result<Vec<Entry>>;
 
 fn main() -> ExitCode {
-    // With RUST_LOG, what the servers log is shown.
+    // `RUST_LOG` enables the servers' logs.
     tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::from_default_env())
         .with_writer(std::io::stderr)
@@ -134,7 +134,7 @@ fn tell(history: &[Entry]) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Plays with simulated servers. A failure remains a panic, whose message [`play_in_process`] reads.
+/// Plays with simulated servers. A failure remains a panic, whose message [`play_in_process`] parses.
 fn simulate(
     scenario: &Scenario,
     servers: usize,
@@ -151,7 +151,7 @@ fn simulate(
     })
 }
 
-/// Plays with a program. What went wrong comes last, after the story, and without a line of our code.
+/// Plays with an external program. The failure is printed last, after the trace, and without a source location of the harness.
 fn run(
     scenario: &'static Scenario,
     command: &str,
@@ -160,7 +160,7 @@ fn run(
     timeline: Option<&str>,
 ) -> Result<ExitCode, String> {
     std::panic::set_hook(Box::new(|_| {}));
-    let runtime = tokio::runtime::Runtime::new().expect("the system lets us have a runtime");
+    let runtime = tokio::runtime::Runtime::new().expect("the runtime can be created");
     // The title has neither the command nor the login, which may contain secrets.
     let title = format!("{}, seed {seed}, {} processes", scenario.name, scenario.servers);
     let play = |postmortem: &Postmortem| {
@@ -212,7 +212,7 @@ fn message(panic: &(dyn Any + Send)) -> &str {
     words.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default()
 }
 
-/// Plays on all processors. Each play has its own process, so its command repeats it exactly.
+/// Plays on all CPUs. Each play has its own process, so its command reproduces it exactly.
 fn all(plays: &[(&Scenario, usize, u64)]) -> ExitCode {
     let (next, failed) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -233,7 +233,7 @@ fn all(plays: &[(&Scenario, usize, u64)]) -> ExitCode {
     ExitCode::from(u8::from(failed > 0))
 }
 
-/// The error has the first lines of the failure.
+/// The error contains the first lines of the failure.
 fn play_in_process(scenario: &Scenario, servers: usize, seed: u64) -> Result<(), String> {
     let mut command = Command::new(std::env::current_exe().map_err(|error| error.to_string())?);
     command.args([scenario.name, &seed.to_string(), &servers.to_string()]).stdout(Stdio::null());

@@ -1,19 +1,19 @@
-//! Checks in the history of a cluster whether it kept its promises (pure).
+//! Verifies the delivery guarantees against a cluster's history (pure).
 //!
-//! 1. **A join counts everywhere.** After `join` has returned, the client gets every message to the room, whichever server emits it. A
-//!    message may only be missing if a server reported that: as dropped for a slow client, as dropped in the receipt, or as a gap that
-//!    contains the number of its frame. A server need not send messages to a server that it does not list yet, or that it considers dead.
-//!    If the dead server comes back, there is a gap.
-//! 2. **Once.** No client gets a message twice, or a message that was never emitted.
-//! 3. **Not before.** No client gets a message to a room that was emitted much earlier than it joined. Over a link that was slow to come
-//!    up, the message may be older by that time.
-//! 4. **In order.** Messages of one run arrive in the order in which they were emitted. Messages to different rooms may change their order
-//!    for a moment after a join, if the network has just delayed a message between the two servers. The same applies if the sender was paused during the join.
-//! 5. **Both sides know.** If a client missed a message, its own server has reported a gap, too.
-//! 6. **Requests end.** The result of a request names every server that was listed all the time, with its clients or as missing.
+//! 1. **A join counts everywhere.** After `join` has returned, the client receives every message to the room, whichever server emits it. A
+//!    message may be missing only if a server reported the loss: as dropped for a slow client, as dropped in the receipt, or as a gap that
+//!    contains its frame number. A server need not send to a peer that it does not list yet, or that it considers dead. If the dead peer
+//!    returns, a gap is reported.
+//! 2. **At most once.** No client receives a message twice, or a message that was never emitted.
+//! 3. **Not before the join.** No client receives a room's message that was emitted much earlier than it joined. If a link was slow to come
+//!    up, the message may be older by that delay.
+//! 4. **In order.** Messages from one server instance arrive in emit order. Messages to different rooms may be reordered briefly after a
+//!    join, if the network has just delayed a message between the two servers, or if the sender was stalled during the join.
+//! 5. **Both sides report a loss.** If a client missed a message, its own server has reported a gap, too.
+//! 6. **Requests complete.** A request's result names every server that was listed throughout, either with its clients or as missing.
 //!
-//! When a run ends or a client leaves a room, the last messages may be missing. This does not excuse a missing message if a later one
-//! arrived, or if it was emitted before its server was told to leave.
+//! When an instance ends or a client leaves a room, the last messages may be missing. This does not excuse a missing message if a later one
+//! arrived, or if it was emitted before its server began a graceful shutdown.
 
 mod runs;
 
@@ -24,30 +24,30 @@ use self::runs::{Answered, Emit, Gap, RunLog, Runs, Window};
 use crate::agent::{LOBBY, Listed};
 use crate::history::{Entry, Run};
 
-/// How long after a join newer messages may overtake messages to the joined room, if the network is slow. Newer messages do not wait for
-/// ever. A sender that hears nothing of the join sends all rooms after 4 s of silence (`silent_us` of the router), at its next sweep. On any
-/// network, messages that were emitted right before the join may arrive late.
+/// How long after a join newer messages may overtake messages to the joined room on a slow network; they are not held back forever. A
+/// sender that does not learn of the join sends all rooms after 4 s of silence (the router's `silent_us`), at its next sweep. On any
+/// network, messages emitted right before the join may arrive late.
 const MOMENT: Duration = Duration::from_millis(4_200);
 /// A message that took longer than this was delayed by the network. The receiver holds newer messages back for at least this long.
 const LONGEST_WAIT: Duration = Duration::from_millis(180);
-/// After the receiver has held messages back in vain, it holds none for this time (`ASK_AGAIN_US` in `src/peers/reorder.rs`).
+/// After a hold-back has timed out, the receiver holds nothing back for this long (`ASK_AGAIN_US` in `src/peers/reorder.rs`).
 const NO_HOLD: Duration = Duration::from_secs(1);
-/// A link ends if its heartbeats are delayed for longer.
+/// A link goes down if its heartbeats are delayed for longer.
 const SILENCE: Duration = Duration::from_secs(5);
-/// How long before the end of a run its messages may be missing. They may still wait for a link, or for the peer to say which frames of the
-/// last link it has applied.
+/// How long before an instance ends its messages may be missing. They may still be waiting for a link, or for the peer to report which
+/// frames of the previous link it has applied.
 const LAST: Duration = Duration::from_secs(60);
-/// How much older than a join a message may be if the client gets it.
+/// How much older than the join a delivered message may be.
 const BEFORE: Duration = Duration::from_secs(1);
-/// The longest time until an event is in the history.
+/// The maximum delay until an event appears in the history.
 const EVENT_TIME: Duration = Duration::from_secs(1);
-/// The most messages that one error names.
+/// The maximum number of messages that one violation lists.
 const NAMED: usize = 10;
 
-/// A broken promise.
+/// A violated guarantee.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// The server at which it shows: the receiver of a message, or the sender of a request. `None` if it is not known.
+    /// The server at which it is observed: the receiver of a message, or the requester. `None` if unknown.
     pub server: Option<usize>,
     /// When a wrong message was delivered, the first missing one was emitted, a loss was reported, or a request ended.
     pub at: Duration,
@@ -61,12 +61,12 @@ impl Violation {
     }
 }
 
-/// Returns a description of each broken promise. With `lossless`, a reported loss is also an error.
+/// Returns a description of each violation. With `lossless`, a reported loss is also a violation.
 pub fn check(history: &[Entry], lossless: bool) -> Vec<String> {
     violations(history, lossless).into_iter().map(|violation| violation.text).collect()
 }
 
-/// Like [`check`], with the server and the time of each broken promise.
+/// Like [`check`], with the server and the time of each violation.
 pub fn violations(history: &[Entry], lossless: bool) -> Vec<Violation> {
     let runs = Runs::read(history);
     let mut wrong = runs.strange.clone();
@@ -91,8 +91,7 @@ pub fn violations(history: &[Entry], lossless: bool) -> Vec<Violation> {
     wrong
 }
 
-/// The number of messages that the client of each server missed, including reported losses. Messages right before the end of a server do
-/// not count.
+/// The number of messages that each server's client missed, including reported losses. Messages right before a server ends do not count.
 pub fn missed(history: &[Entry]) -> BTreeMap<usize, usize> {
     let runs = Runs::read(history).runs;
     let mut missed = BTreeMap::new();
@@ -104,7 +103,7 @@ pub fn missed(history: &[Entry]) -> BTreeMap<usize, usize> {
     missed
 }
 
-/// Checks that every request has ended, except those of servers that do not run any more.
+/// Checks that every request has completed, except requests from instances that have ended.
 ///
 /// # Errors
 /// The list of open requests.
@@ -115,8 +114,8 @@ pub fn questions(history: &[Entry]) -> Result<(), String> {
     if open.is_empty() { Ok(()) } else { Err(format!("answers to the questions {open:?}")) }
 }
 
-/// Compares the members that a server lists with the running servers, and returns a description of each difference. The server itself is
-/// the first in `listed`.
+/// Compares a server's member list with the running instances, and returns a description of each difference. The server itself is the first
+/// entry of `listed`.
 pub fn membership(runs: &[Run], listed: &[Listed]) -> Vec<String> {
     let server = listed[0].run.0;
     let missing = runs.iter().filter(|run| listed.iter().all(|member| member.run != **run));
@@ -132,7 +131,7 @@ pub fn membership(runs: &[Run], listed: &[Listed]) -> Vec<String> {
     missing.chain(wrong).collect()
 }
 
-/// The messages from one run to another one. Both can be the same run.
+/// The messages from one instance to another, or to itself.
 struct Pair<'r> {
     from: Run,
     sender: &'r RunLog,
@@ -189,7 +188,7 @@ impl Pair<'_> {
         wrong
     }
 
-    /// Whether the network has delayed a message while another one was on its way from `emitted` to `came`, or right before.
+    /// Whether the network delayed any message while another was in flight from `emitted` to `came`, or just before.
     fn was_delayed(&self, emitted: Duration, came: Duration) -> bool {
         let during = emitted.saturating_sub(NO_HOLD)..=came;
         let is_delayed = |(number, at): &(u64, Duration)| {
@@ -205,7 +204,7 @@ impl Pair<'_> {
             let Some(emit) = sender.emits.get(number) else { continue };
             let windows = receiver.rooms.get(&emit.room).into_iter().flatten();
             let Some(window) = windows.take_while(|window| window.joined.0 <= *came).last() else { continue };
-            // A join that another server ordered counts since the order.
+            // A join by command counts from the time of the command.
             let orders = runs.runs.values().filter_map(|run| run.ordered.get(&emit.room));
             let joined = orders.chain([&window.joined]).min().map_or(Duration::ZERO, |(at, _)| *at);
             if emit.at + BEFORE < joined && emit.at + BEFORE + self.clock_error(*came) < joined {
@@ -220,9 +219,9 @@ impl Pair<'_> {
     }
 
     /// By how much the receiver may misjudge the age of a message that it delivers at `came`: see "exact times while clocks cannot be
-    /// compared" in `docs/contract.md`. It measures the clock of the sender anew on each link, with heartbeats. If the first ones are
-    /// retransmitted, the measurement is off by their delay until a faster one arrives. They were sent after the sender had the link, and
-    /// had arrived when the link was in sync at the receiver.
+    /// compared" in `docs/contract.md`. It estimates the sender's clock offset from heartbeats, separately for each link. If the first ones
+    /// are retransmitted, the estimate is off by their delay until a faster one arrives. They were sent after the link came up at the
+    /// sender, and had arrived when the link was in sync at the receiver.
     fn clock_error(&self, came: Duration) -> Duration {
         let last = |times: Option<&Vec<Duration>>, until| times?.iter().copied().rfind(|at| *at <= until);
         let linked = last(self.receiver.linked.get(&self.from), came);
@@ -256,7 +255,7 @@ impl Pair<'_> {
         Some(Violation::new(*to, at, text))
     }
 
-    /// Checks that the receiver has reported its missing messages, because only the client's own server can tell the client.
+    /// Checks that the receiver has reported its missing messages, because only the client's own server can notify the client.
     fn nothing_untold(&self) -> Option<Violation> {
         let untold = self.missing(|emit| !self.is_reported(emit) || self.is_told(emit));
         let (Self { from, to, sender, .. }, first) = (self, untold.first()?);
@@ -268,7 +267,7 @@ impl Pair<'_> {
         Some(Violation::new(*to, at, text))
     }
 
-    /// The numbers of the messages that the receiver should have got and did not get.
+    /// The numbers of the messages that the receiver should have received but did not.
     fn missing(&self, is_reported: impl Fn(&Emit) -> bool) -> BTreeSet<u64> {
         let got: BTreeMap<u64, Duration> = self.got().iter().copied().collect();
         let mut missing = BTreeSet::new();
@@ -276,14 +275,15 @@ impl Pair<'_> {
             let windows = self.receiver.rooms.get(room).map_or(&[][..], Vec::as_slice);
             let emits = || numbers.iter().map(|number| &self.sender.emits[number]);
             for window in windows {
-                // If the sender itself sent the command to join, the join counts for it from then on: for a client that was in the lobby.
+                // If the sender itself issued the join command, the join counts for its messages from then on, provided that the client was
+                // in the lobby.
                 let lobby = self.receiver.rooms.get(LOBBY).and_then(|windows| windows.first());
                 let ordered = self.sender.ordered.get(room);
                 let ordered = ordered.filter(|at| lobby.is_none_or(|lobby| lobby.joined.0 < at.0));
                 let joined = ordered.map_or(window.joined, |at| window.joined.min(*at));
                 let window = &Window { joined, left: window.left };
                 let meant: Vec<&Emit> = emits().filter(|emit| window.has(emit)).collect();
-                // A client that left and came back may have missed the messages that arrived meanwhile.
+                // A client that left and rejoined may have missed the messages that arrived in between.
                 let has_come = |emit: &&&Emit| {
                     let at = got.get(&emit.number);
                     at.is_some_and(|at| window.left.is_none_or(|(left, _)| *at < left))
@@ -300,7 +300,7 @@ impl Pair<'_> {
         missing
     }
 
-    /// Checks that the answers to requests for the clients in the lobby name the receiver, if it was there all the time.
+    /// Checks that the results of lobby requests name the receiver, if it was a member throughout.
     fn named_in_answers(&self) -> Option<Violation> {
         let Self { from, sender, to, receiver } = self;
         let (joined, _) = receiver.rooms.get(LOBBY)?.first()?.joined;
@@ -316,7 +316,7 @@ impl Pair<'_> {
         Some(Violation::new(*from, wrong.at, text))
     }
 
-    /// Whether the message may be missing because one of the runs ended soon, or the client left the room soon.
+    /// Whether the message may be missing because one of the instances ended, or the client left the room, soon afterwards.
     fn may_be_last(&self, emit: &Emit, window: &Window) -> bool {
         let is_owed = self.sender.told_to_leave.is_some_and(|told| emit.at < told) && self.from != self.to;
         let sender_end = self.sender.end.filter(|_| !is_owed);
@@ -358,7 +358,7 @@ impl Pair<'_> {
         let received = self.receiver.gaps.iter().filter(|gap| !gap.outgoing && gap.peer == self.from.0);
         sent.chain(received).filter(|gap| gap.at >= emit.began).any(|gap| {
             let (lost, sent) = (&gap.numbers, &queued.numbers);
-            // A message that was not queued at once was queued later, when the sender knew of the join.
+            // A message that was not queued immediately was queued later, when the sender learned of the join.
             if sent.is_empty() { lost.end > sent.end } else { lost.start < sent.end && sent.start < lost.end }
         })
     }

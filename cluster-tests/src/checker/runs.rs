@@ -1,4 +1,4 @@
-//! A history, sorted by the runs of its servers.
+//! A history, indexed by server instance (pure).
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -7,51 +7,51 @@ use std::time::Duration;
 use super::Violation;
 use crate::history::{Entry, Queued, Run, What};
 
-/// A server of which nothing is heard for so long stood still.
+/// An instance without a history entry for this long counts as stalled.
 const STOOD: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Runs {
     pub(super) runs: BTreeMap<Run, RunLog>,
-    /// What clients got that no client emitted.
+    /// Deliveries of messages that no client emitted.
     pub(super) strange: Vec<Violation>,
 }
 
-/// What one run did, got and knew.
+/// The actions, deliveries and membership view of one instance.
 #[derive(Default)]
 pub(super) struct RunLog {
     pub(super) end: Option<Duration>,
     pub(super) told_to_leave: Option<Duration>,
-    /// When its client was in a room. In "", which stands for everyone, it is from the beginning.
+    /// When its client was in each room. The client is in "", which addresses everyone, from the start.
     pub(super) rooms: BTreeMap<String, Vec<Window>>,
     pub(super) emits: BTreeMap<u64, Emit>,
-    /// Their numbers by room.
+    /// The numbers of the emitted messages, by room.
     pub(super) rooms_emitted: BTreeMap<String, Vec<u64>>,
-    /// The numbers of the messages of each run, in the order in which they arrived, and when.
+    /// The number and delivery time of each message, by sender, in arrival order.
     pub(super) got: BTreeMap<Run, Vec<(u64, Duration)>>,
     pub(super) gaps: Vec<Gap>,
     /// When it dropped messages for its client.
     pub(super) dropped: Vec<Duration>,
-    /// When it ordered others to join a room first.
+    /// When it first sent a join command for each room.
     pub(super) ordered: BTreeMap<String, Moment>,
-    /// The questions without an answer, and when they were asked.
+    /// The pending requests, and when they were sent.
     pub(super) open: BTreeMap<u64, Duration>,
     pub(super) answered: Vec<Answered>,
-    /// When it got a new link to each other run.
+    /// When each new link to another instance came up.
     pub(super) linked: BTreeMap<Run, Vec<Duration>>,
     /// When a new link to each other server was in sync.
     pub(super) synced: BTreeMap<usize, Vec<Duration>>,
-    /// When it was last heard of, and when it had stood still before, from when to when.
+    /// The time of its latest entry, and the start and end of each earlier stall.
     last: Duration,
     stood: Vec<(Duration, Duration)>,
-    /// Which run of each server it listed since when; none since it was found dead.
+    /// Which instance of each server it listed, and since when; `None` once the server was declared dead.
     known: BTreeMap<usize, Vec<(Duration, Option<Run>)>>,
 }
 
-/// A time, and a place in the history: what happened at the same time stands in its order there.
+/// A time and an index into the history. The index orders entries that have the same time.
 pub(super) type Moment = (Duration, usize);
 
-/// The time of a client in a room.
+/// A client's membership interval in a room.
 #[derive(Debug)]
 pub(super) struct Window {
     pub(super) joined: Moment,
@@ -61,7 +61,7 @@ pub(super) struct Window {
 pub(super) struct Emit {
     pub(super) number: u64,
     pub(super) began: Duration,
-    /// When it returned.
+    /// When the call returned.
     pub(super) at: Duration,
     pub(super) place: usize,
     pub(super) room: String,
@@ -69,11 +69,11 @@ pub(super) struct Emit {
     pub(super) dropped: Vec<usize>,
 }
 
-/// A question that ended.
+/// A completed request.
 pub(super) struct Answered {
     pub(super) asked: Duration,
     pub(super) at: Duration,
-    /// The servers that answered, or were named as missing.
+    /// The servers that responded, or were reported as missing.
     pub(super) settled: Vec<usize>,
 }
 
@@ -119,7 +119,7 @@ impl Runs {
 }
 
 impl RunLog {
-    /// Whether it listed a run before a time, and did not find it dead until the other.
+    /// Whether it listed an instance before `from`, and did not declare it dead before `until`.
     pub(super) fn knew(&self, run: Run, from: Duration, until: Duration) -> bool {
         let known = self.known.get(&run.0).map_or(&[][..], Vec::as_slice);
         let begin = known.partition_point(|(since, _)| *since < from);
@@ -127,13 +127,13 @@ impl RunLog {
         begin > 0 && known[begin - 1..end].iter().all(|(_, known)| *known == Some(run))
     }
 
-    /// Whether it had listed a run before a time, and did again after it.
+    /// Whether it listed an instance both before `at` and again afterwards.
     pub(super) fn met_again(&self, run: Run, at: Duration) -> bool {
         let known = || self.known.get(&run.0).into_iter().flatten().filter(|(_, known)| *known == Some(run));
         known().any(|(since, _)| *since < at) && known().any(|(since, _)| *since > at)
     }
 
-    /// When it can have heard of a join at a time: not while it stood still.
+    /// The earliest time at which it can have learned of a join: not while it was stalled.
     pub(super) fn hears(&self, joined: Duration) -> Duration {
         let stood = self.stood.iter().find(|(from, to)| (*from..*to).contains(&joined));
         stood.map_or(joined, |(_, to)| *to)

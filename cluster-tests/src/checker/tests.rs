@@ -1,4 +1,4 @@
-//! Each promise in a history that keeps it, and in one that breaks it.
+//! Tests each guarantee with a history that keeps it and one that violates it.
 
 use super::*;
 use crate::history::{Queued, What};
@@ -8,7 +8,7 @@ use std::ops::Range;
 const A: Run = (0, 100);
 const B: Run = (1, 200);
 
-/// A history with one entry each millisecond. `A` emits to the room `r`, and `B` listens.
+/// Builds a history with one entry per millisecond. `A` emits to the room `r`, and `B` receives.
 struct Writer(Vec<Entry>);
 
 impl Writer {
@@ -30,7 +30,7 @@ impl Writer {
         self
     }
 
-    /// So much time goes by, in which only this run has something to say.
+    /// Lets time pass, in which only this instance records entries.
     fn wait(&mut self, run: Run, time: Duration) -> &mut Self {
         (0..=time.as_millis()).for_each(|_| _ = self.add(run, What::Event(String::new())));
         self
@@ -85,7 +85,7 @@ fn messages_arrive_once_in_order_and_from_somebody() {
     Writer::new().emit(1..4).deliver(B, 1..5).breaks("invented");
     Writer::new().emit(1..4).deliver(B, 1..4).add(B, What::Strange("x".into())).breaks("invented");
     Writer::new().emit_to("other", 1..2).deliver(B, [1]).breaks("invented");
-    // What a killed process said last about itself may be lost.
+    // The last entries of a killed process may be lost.
     Writer::new().emit(1..4).deliver(B, 1..5).add((0, 0), What::Killed).is_right();
 }
 
@@ -198,7 +198,7 @@ fn a_loss_is_reported_for_its_frames() {
     Writer::new().emit(1..5).add(B, incoming(2..4)).deliver(B, [1, 4]).is_right();
     Writer::new().emit(1..5).gap(2..3).add(B, incoming(2..3)).deliver(B, [1, 4]).breaks("miss");
     Writer::new().emit_as("r", 1, Vec::new(), vec![B.0]).is_right();
-    // It is queued when the join is heard of, and lost then.
+    // The message is queued when the sender learns of the join, and is lost then.
     let later = || vec![Queued { peer: B, numbers: 7..7 }];
     Writer::new().emit_as("r", 1, later(), Vec::new()).gap(7..8).is_right();
     Writer::new().emit_as("r", 1, later(), Vec::new()).gap(6..7).breaks("miss");

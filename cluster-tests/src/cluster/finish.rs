@@ -1,4 +1,4 @@
-//! The end of a scenario: everything is healed, and the promises are checked.
+//! The end of a scenario: heals all faults, waits for quiescence, and checks the guarantees.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,20 +8,19 @@ use crate::agent::{Answer, Ask, People, WATCHED};
 use crate::checker;
 use crate::history::Entry;
 
-/// How long it may take until all that was emitted is delivered when all is well, and until only servers with members get a
-/// broadcast. A server that has gone for good is kept in mind for the resume window after it was found dead.
+/// The time limit, in a healthy cluster, until all emitted messages are delivered, and until broadcasts go only to servers with members. A
+/// server that is gone for good is remembered for the resume window after it was declared dead.
 const SETTLE: Duration = Duration::from_secs(60);
 
-/// How long it may take after the last fault until every server lists the clients in a watched room, and how long in any case after the
-/// servers have found each other.
+/// The time limit for presence lists to converge after the last fault, and the minimum that remains after membership has converged.
 const LISTED: Duration = Duration::from_secs(10);
 const LISTED_WHEN_WHOLE: Duration = Duration::from_secs(2);
 
-/// So many rooms are tried.
+/// The maximum number of rooms whose routing is checked.
 const MAX_ROOMS: usize = 50;
 
 impl Cluster {
-    /// Heals everything, waits until all that was emitted is delivered, and checks what happened.
+    /// Heals all faults, waits until all emitted messages are delivered, and checks the history.
     pub(super) async fn finish(mut self) -> Vec<Entry> {
         self.note("the end: everything is healed");
         self.heal().await;
@@ -42,7 +41,7 @@ impl Cluster {
         std::mem::take(&mut self.history)
     }
 
-    /// Waits until every running server has got all that the others have emitted so far: a message to everyone comes last.
+    /// Waits until every running server has received everything emitted so far. A final broadcast to all clients marks the end.
     async fn delivered(&mut self) {
         let running: Vec<usize> = self.running().collect();
         let mut last = Vec::new();
@@ -65,7 +64,7 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until every server that watches a room lists all its clients, and nobody else.
+    /// Waits until every server that watches a room lists exactly the room's clients.
     async fn listed(&mut self, healed: Duration) {
         let within = LISTED.saturating_sub(self.now() - healed).max(LISTED_WHEN_WHOLE);
         for room in WATCHED {
@@ -98,7 +97,7 @@ impl Cluster {
                     let has_members = |server: &usize| *server != from && cluster.servers[*server].rooms.contains(&room);
                     let wanted = cluster.running().filter(has_members).count();
                     let (_, targeted) = cluster.emitted(from, &room);
-                    // A program may keep messages for clients that come back, and one more server then has each.
+                    // A program may have replay enabled, and then sends each message to one replica.
                     let is_kept = (wanted, targeted) == (0, 1) && cluster.backend.simulation().is_none();
                     if targeted != wanted && !is_kept {
                         return Err(format!(

@@ -1,4 +1,5 @@
-//! A cluster of servers for tests, which can disturb the network, and freeze, kill and restart servers.
+//! A test cluster with fault injection: it disturbs the network, and freezes, kills and restarts servers. Every action is recorded in the
+//! history, which is printed as a trace when a test fails.
 
 mod finish;
 mod postmortem;
@@ -25,9 +26,9 @@ use crate::local::Local;
 use crate::network::Rule;
 use crate::socketio::Client;
 
-/// The time between two checks of a condition.
+/// The polling interval of conditions.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The longest time until all servers are linked, also after failures.
+/// The time limit for all servers to link, also after faults.
 const MEET: Duration = Duration::from_secs(40);
 /// If this environment variable is set, a failed test also prints every message.
 const HISTORY: &str = "HISTORY";
@@ -38,13 +39,13 @@ const MESSAGE_BYTES: usize = 100;
 pub struct Setup {
     /// The number of servers. Default is 3.
     pub servers: usize,
-    /// The seed for the random failures and for the random behaviour of the network. Default is 1.
+    /// The seed for random faults and network behaviour. Default is 1.
     pub seed: u64,
-    /// Changes the settings of every server. By default, nothing is changed.
+    /// Adjusts the configuration of every server. By default, nothing is changed.
     pub configure: Configure,
-    /// Whether no message may be lost, not even with a report. Default is false.
+    /// Whether any loss fails the test, even a reported one. Default is false.
     pub lossless: bool,
-    /// The command that repeats the run. It is printed when the test fails.
+    /// The command that reproduces the test. It is printed on failure.
     pub repeat: String,
 }
 
@@ -54,7 +55,7 @@ impl Default for Setup {
     }
 }
 
-/// A running cluster. Its servers have the numbers 0, 1 and so on, and the ids `s0`, `s1` and so on.
+/// A running test cluster. Its servers have the indices 0, 1 and so on, and the node ids `s0`, `s1` and so on.
 ///
 /// * Time: [`sleep`](Self::sleep), [`eventually`](Self::eventually), [`converged`](Self::converged), [`now`](Self::now).
 /// * Network: [`partition`](Self::partition), [`isolate`](Self::isolate), [`delay`](Self::delay), [`disturb`](Self::disturb),
@@ -67,12 +68,12 @@ pub struct Cluster {
     setup: Setup,
     random: StdRng,
     servers: Vec<Server>,
-    /// The disturbed directions, each as the numbers of the sender and of the receiver.
+    /// The disturbed paths, each as sender and receiver.
     disturbed: BTreeSet<(usize, usize)>,
     history: Vec<Entry>,
-    /// The highest number of a message that each run has received from each other run.
+    /// The highest message number that each instance has received from each other instance.
     newest: HashMap<(Run, Run), u64>,
-    /// Runs that got another incarnation, each with the run as it is called since then.
+    /// Maps each instance that raised its incarnation to its new identity.
     became: HashMap<Run, Run>,
     /// The findings of the check at the end of a scenario.
     violations: Vec<Violation>,
@@ -80,30 +81,31 @@ pub struct Cluster {
     postmortem: Postmortem,
 }
 
-/// The state that the test has given to a server.
+/// The state that the test has put a server in.
 #[derive(Debug, Clone, Default)]
 struct Server {
     is_running: bool,
     is_frozen: bool,
     rooms: BTreeSet<String>,
-    /// When its client has joined the lobby.
+    /// When its client joined the lobby.
     in_lobby_since: Duration,
     traffic: Option<Ask>,
-    /// Whether the server watches the clients in [`WATCHED`].
+    /// Whether the server watches the presence of [`WATCHED`](crate::agent::WATCHED).
     watches: bool,
 }
 
 impl Cluster {
-    /// Starts several of your servers in this process, on loopback, and waits until they are one cluster. `serve` is called once for each
-    /// server, with its node. It starts the server on the current runtime, and returns the address for clients.
+    /// Starts `servers` instances of your server in this process, on loopback, and waits until they form one cluster. `serve` is called for
+    /// each server start, with the server's node. It must spawn the server on the current runtime, and return the address on which it
+    /// accepts clients.
     ///
     /// # Panics
-    /// If `serve` panics or does not return within 40 s, or if the servers do not become one cluster.
+    /// If `serve` panics or does not return within 40 s, or if the servers do not form one cluster.
     pub async fn start<R: Future<Output = SocketAddr> + Send + 'static>(
         servers: usize,
         serve: impl FnOnce(Node) -> R + Clone + Send + Sync + 'static,
     ) -> Self {
-        // Servers and clients take files, and macOS begins with 256 for all tests of a program.
+        // Servers and clients need file descriptors, and the default limit on macOS is 256 for the whole test binary.
         roomcast::raise_file_limit();
         let test = std::thread::current().name().unwrap_or_default().to_owned();
         let setup = Setup { servers, repeat: format!("cargo test {test}"), ..Setup::default() };
@@ -135,7 +137,7 @@ impl Cluster {
         self.converged().await;
     }
 
-    /// The number of servers, including those that do not run.
+    /// The number of servers, including stopped ones.
     pub fn len(&self) -> usize {
         self.servers.len()
     }
@@ -145,7 +147,7 @@ impl Cluster {
         self.servers.is_empty()
     }
 
-    /// The numbers of all servers.
+    /// The indices of all servers.
     pub fn servers(&self) -> Range<usize> {
         0..self.len()
     }
@@ -155,7 +157,7 @@ impl Cluster {
         self.backend.now()
     }
 
-    /// Waits for this time. The servers go on meanwhile.
+    /// Waits for `time` while the servers keep running.
     pub async fn sleep(&mut self, time: Duration) {
         match self.backend.simulation() {
             Some(simulation) => simulation.run(time),
@@ -164,10 +166,10 @@ impl Cluster {
         self.read();
     }
 
-    /// Waits until a condition returns `Ok`. Returns how long that took.
+    /// Polls a condition until it returns `Ok`. Returns how long that took.
     ///
     /// # Panics
-    /// If the condition still fails after `within`. The message has the line of the caller and the last error of the condition.
+    /// If the condition still fails after `within`. The message contains the caller's location and the condition's last error.
     #[track_caller]
     pub fn eventually(
         &mut self,
@@ -184,7 +186,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until the running servers are one cluster: each lists exactly the running servers, and has a link to each other one.
+    /// Waits until membership has converged: each running server lists exactly the running servers as live, and has a link to each of them.
     /// Returns how long that took.
     ///
     /// # Panics
@@ -194,7 +196,7 @@ impl Cluster {
         self.converged_within(MEET)
     }
 
-    /// Like [`converged`](Self::converged), with another limit.
+    /// Like [`converged`](Self::converged), with a custom timeout.
     ///
     /// # Panics
     /// If this takes longer than `within`. The message says which members or links are wrong.
@@ -208,10 +210,10 @@ impl Cluster {
         })
     }
 
-    /// Drops all packets between the servers in `one` and the servers in `other`.
+    /// Partitions the network: drops all packets between the servers in `one` and the servers in `other`, until [`heal`](Self::heal).
     ///
     /// # Panics
-    /// If there is no server with one of these numbers.
+    /// If a server index is out of range.
     #[track_caller]
     pub fn partition(
         &mut self,
@@ -224,7 +226,7 @@ impl Cluster {
     /// Drops all packets from and to a server.
     ///
     /// # Panics
-    /// If there is no server with this number.
+    /// If the server index is out of range.
     #[track_caller]
     pub fn isolate(&mut self, server: usize) -> impl Future<Output = ()> {
         let others: Vec<_> = self.servers().collect();
@@ -234,7 +236,7 @@ impl Cluster {
     /// Delays all packets between the servers in `one` and the servers in `other` by `time`, in each direction.
     ///
     /// # Panics
-    /// If there is no server with one of these numbers.
+    /// If a server index is out of range.
     #[track_caller]
     pub fn delay(
         &mut self,
@@ -245,10 +247,11 @@ impl Cluster {
         self.between(one, other, Rule { delay: time..time, ..Rule::default() })
     }
 
-    /// Applies a rule to the packets from one server to another. The other direction is not changed.
+    /// Applies a rule to the packets from one server to another, replacing that path's earlier rule. The opposite direction is not
+    /// affected.
     ///
     /// # Panics
-    /// If there is no server with one of these numbers.
+    /// If a server index is out of range.
     #[track_caller]
     pub fn disturb(&mut self, from: usize, to: usize, rule: Rule) -> impl Future<Output = ()> {
         self.check(&[from, to]);
@@ -258,7 +261,7 @@ impl Cluster {
         }
     }
 
-    /// Removes all disturbances of the network.
+    /// Removes all network faults: partitions, delays and rules.
     pub async fn heal(&mut self) {
         self.note("the network is healed");
         for (from, to) in std::mem::take(&mut self.disturbed) {
@@ -266,27 +269,30 @@ impl Cluster {
         }
     }
 
-    /// Pauses a server, like SIGSTOP.
+    /// Stalls a server until [`thaw`](Self::thaw), like SIGSTOP.
+    #[doc(alias = "stall", alias = "pause")]
     pub async fn freeze(&mut self, server: usize) {
         self.note(format!("s{server} is frozen"));
         self.servers[server].is_frozen = true;
         self.backend.freeze(server);
     }
 
-    /// Lets a frozen server run again.
+    /// Resumes a frozen server, like SIGCONT.
+    #[doc(alias = "resume")]
     pub async fn thaw(&mut self, server: usize) {
         self.note(format!("s{server} runs again"));
         self.servers[server].is_frozen = false;
         self.backend.thaw(server);
     }
 
-    /// Ends a server at once, like SIGKILL. The other servers are not told.
+    /// Terminates a server immediately, like SIGKILL. Its peers are not notified.
+    #[doc(alias = "crash")]
     pub async fn kill(&mut self, server: usize) {
         (self.servers[server].is_running, self.servers[server].is_frozen) = (false, false);
         self.backend.kill(server);
     }
 
-    /// Starts a server again, with the same id. If it still runs, it is killed first.
+    /// Starts a new incarnation of a server, with the same id. If the server is still running, it is killed first.
     pub async fn restart(&mut self, server: usize) {
         if self.servers[server].is_running {
             self.kill(server).await;
@@ -302,7 +308,7 @@ impl Cluster {
         }
     }
 
-    /// Lets a frozen server run again, or restarts a server that does not run.
+    /// Resumes a frozen server, or restarts a stopped one. Does nothing to a running server.
     pub async fn wake(&mut self, server: usize) {
         if self.servers[server].is_frozen {
             self.thaw(server).await;
@@ -311,30 +317,31 @@ impl Cluster {
         }
     }
 
-    /// Lets a server leave the cluster in order, and ends it.
+    /// Shuts a server down gracefully: it drains, leaves the cluster, and stops.
+    #[doc(alias = "drain")]
     pub async fn shut_down(&mut self, server: usize) {
         self.backend.leave(server).await;
         self.servers[server].is_running = false;
     }
 
-    /// Kills a server and gives it another address, which it uses after [`restart`](Self::restart).
+    /// Kills a server and assigns it a new address, which it uses after [`restart`](Self::restart).
     pub async fn readdress(&mut self, server: usize) {
         self.kill(server).await;
         self.note(format!("s{server} gets another address"));
         self.backend.readdress(server);
     }
 
-    /// Connects a Socket.IO client to one of your servers. Your handler for new clients has run when this returns, so the client is in the
-    /// rooms that the handler joins.
+    /// Connects a Socket.IO client to one of your servers. Your connect handler has run when this returns, so the client is in the rooms
+    /// that the handler joins.
     ///
     /// # Panics
-    /// If the server does not run, or does not let the client connect.
+    /// If the server is not running, or rejects the client.
     pub async fn client(&mut self, server: usize) -> Client {
         let client = self.client_with(server, "/", ()).await;
         client.unwrap_or_else(|reason| panic!("server {server} does not let a client connect: {reason}"))
     }
 
-    /// Like [`client`](Self::client), in any namespace, and with data for the server, which is the option `auth` of the official client.
+    /// Like [`client`](Self::client), with a namespace and an authentication payload (the official client's `auth` option).
     ///
     /// ```no_run
     /// # async fn doc(mut cluster: roomcast_testing::Cluster) {
@@ -346,10 +353,10 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// The answer of the server, if it does not let the client connect.
+    /// The server's error payload, if it rejects the client.
     ///
     /// # Panics
-    /// If the server does not run, or does not answer.
+    /// If the server is not running, or does not respond.
     pub async fn client_with(
         &mut self,
         server: usize,
@@ -363,14 +370,14 @@ impl Cluster {
         client
     }
 
-    /// The numbers of the servers that run and are not frozen.
+    /// The indices of the servers that are running and not frozen.
     pub fn running(&self) -> impl Iterator<Item = usize> + use<> {
         let is_running =
             |server: &usize| self.servers[*server].is_running && !self.servers[*server].is_frozen;
         self.servers().filter(is_running).collect::<Vec<_>>().into_iter()
     }
 
-    /// Adds a note to the history.
+    /// Adds a note to the trace that is printed when the test fails.
     // `timeline/notes.rs` parses the notes that the methods above write.
     pub fn note(&mut self, words: impl Into<String>) {
         self.read();
@@ -403,7 +410,7 @@ impl Cluster {
         }
     }
 
-    /// Panics unless there are servers with these numbers. A rule for another number would do nothing, and the test would pass without it.
+    /// Panics if a server index is out of range. A rule for such an index would do nothing, and the test would pass without the fault.
     #[track_caller]
     fn check(&self, servers: &[usize]) {
         let (count, wrong) = (self.len(), servers.iter().find(|server| **server >= self.len()));

@@ -1,4 +1,4 @@
-//! Keeps the history of a failed play, which ends in a panic and so returns nothing.
+//! Preserves the history of a failed play, which ends in a panic and therefore returns nothing.
 
 use std::sync::Arc;
 use std::time::Duration;

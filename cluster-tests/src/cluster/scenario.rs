@@ -1,5 +1,5 @@
-//! What the scenarios of roomcast itself do to a cluster, beyond what tests of users do. Each server has a client of the native API here;
-//! after a restart it joins and emits again what it did before.
+//! The [`Cluster`] methods that only roomcast's own scenarios use. Each server has one client of the native API; after a restart, that
+//! client rejoins its rooms and resumes its traffic.
 
 use std::ops::Range;
 use std::pin::pin;
@@ -15,9 +15,9 @@ use crate::backend::Backend;
 use crate::history::Entry;
 use crate::simulation::Simulation;
 
-/// How long a future may take on a server.
+/// The time limit for a future that runs on a server.
 const ON_SERVER: Duration = Duration::from_secs(120);
-/// From this number of servers on, they run on several threads. With fewer, the threads would mostly wait for each other.
+/// Clusters of at least this size run on several threads. In smaller ones, the threads would mostly wait for each other.
 const LARGE: usize = 30;
 /// The threads of a large cluster. The number does not depend on the machine, because the history depends on it.
 const LARGE_THREADS: usize = 4;
@@ -27,18 +27,18 @@ const UNCERTAIN: Duration = Duration::from_millis(3);
 
 #[doc(hidden)]
 impl Cluster {
-    /// Starts simulated servers, plays `scenario`, heals everything and checks what happened; returns the history.
+    /// Starts simulated servers, plays `scenario`, heals all faults and checks the guarantees. Returns the history.
     ///
-    /// Must not be called in a tokio runtime: the cluster drives its servers itself. So the scenario must not wait for anything
-    /// but the cluster.
+    /// Must not be called in a tokio runtime, because the cluster drives its servers itself. For the same reason, the scenario must not
+    /// await anything but the cluster.
     ///
     /// # Panics
-    /// When the scenario does, when the servers do not become one cluster, or when a promise was broken. The story is printed.
+    /// If the scenario panics, the servers do not form one cluster, or a guarantee is violated. The trace is printed.
     pub fn simulate(setup: Setup, scenario: impl AsyncFnOnce(&mut Self)) -> Vec<Entry> {
         Self::simulate_recorded(setup, &Postmortem::default(), scenario)
     }
 
-    /// The same, and leaves the history in `postmortem` if it panics.
+    /// Like [`simulate`](Self::simulate), and leaves the history in `postmortem` if it panics.
     pub(crate) fn simulate_recorded(
         setup: Setup,
         postmortem: &Postmortem,
@@ -54,7 +54,7 @@ impl Cluster {
         }
     }
 
-    /// The same with other servers, in a tokio runtime.
+    /// Like [`simulate_recorded`](Self::simulate_recorded), with any backend. Real servers need a tokio runtime.
     pub(crate) async fn play(
         setup: Setup,
         backend: Box<dyn Backend>,
@@ -73,12 +73,12 @@ impl Cluster {
         self.setup.seed
     }
 
-    /// A number from a range, picked by the seed.
+    /// A seeded random number from a range.
     pub fn pick(&mut self, range: Range<u64>) -> u64 {
         self.random.random_range(range)
     }
 
-    /// The client of a server joins a room.
+    /// Makes a server's client join a room.
     pub async fn join(&mut self, server: usize, room: &str) {
         if self.servers[server].rooms.insert(room.to_owned()) && room == LOBBY {
             self.servers[server].in_lobby_since = self.now();
@@ -86,25 +86,25 @@ impl Cluster {
         self.backend.ask(server, Ask::Join(room.to_owned()));
     }
 
-    /// The client of a server leaves a room.
+    /// Makes a server's client leave a room.
     pub async fn leave(&mut self, server: usize, room: &str) {
         self.servers[server].rooms.remove(room);
         self.backend.ask(server, Ask::Leave(room.to_owned()));
     }
 
-    /// The client of a server emits so many messages to a room at once.
+    /// Makes a server's client emit a burst of `count` messages to a room.
     pub async fn emit(&mut self, server: usize, room: &str, count: u64) {
         self.backend.ask(server, Ask::Emit(room.to_owned(), count, MESSAGE_BYTES));
     }
 
-    /// The client of a server emits a message to a room again and again, after so much time.
+    /// Makes a server's client emit to a room periodically.
     pub async fn traffic(&mut self, server: usize, room: &str, every: Duration) {
         let traffic = Ask::Traffic(room.to_owned(), every, MESSAGE_BYTES);
         self.servers[server].traffic = Some(traffic.clone());
         self.backend.ask(server, traffic);
     }
 
-    /// A server orders all clients in the lobby to join a room, whose name begins with `ordered-`. Nobody leaves it.
+    /// Makes a server send a join command to all clients in the lobby. The room's name must begin with `ordered-`; no client leaves it.
     pub async fn order(&mut self, server: usize, room: &str) {
         let last = self.servers.iter().map(|server| server.in_lobby_since).max().unwrap_or_default();
         if self.now() < last + UNCERTAIN {
@@ -119,12 +119,12 @@ impl Cluster {
         }
     }
 
-    /// A server asks all others for their clients in the lobby. The answers are checked in the end.
+    /// Makes a server request the lobby's clients from all servers. The responses are checked at the end.
     pub async fn question(&mut self, server: usize) {
         self.backend.ask(server, Ask::Question);
     }
 
-    /// A server watches the clients in [`WATCHED`]. Its lists are checked in the end.
+    /// Makes a server watch the presence of [`WATCHED`]. Its lists are checked at the end.
     pub async fn watch(&mut self, server: usize) {
         self.servers[server].watches = true;
         for room in WATCHED {
@@ -132,7 +132,7 @@ impl Cluster {
         }
     }
 
-    /// Ends the traffic of all servers.
+    /// Stops the periodic traffic of all servers.
     pub async fn quiet(&mut self) {
         self.servers.iter_mut().for_each(|server| server.traffic = None);
         for server in self.running().collect::<Vec<_>>() {
@@ -153,20 +153,20 @@ impl Cluster {
         self.servers[server].rooms.contains(room)
     }
 
-    /// Whether nothing may be lost.
+    /// Whether any loss fails the test.
     pub fn is_lossless(&self) -> bool {
         self.setup.lossless
     }
 
-    /// What happened so far, in the order of time.
+    /// The history so far, in chronological order.
     pub fn history(&self) -> &[Entry] {
         &self.history
     }
 
-    /// Runs a future on a simulated server while time goes on, and returns its output.
+    /// Runs a future on a simulated server while simulated time advances, and returns its output.
     ///
     /// # Panics
-    /// After two minutes of simulated time, and with other servers.
+    /// After two minutes of simulated time, or if the servers are not simulated.
     pub async fn on<T: Send + 'static, F: Future<Output = T> + 'static>(
         &mut self,
         server: usize,
@@ -175,10 +175,10 @@ impl Cluster {
         self.simulation().on(server, ON_SERVER, work).expect("the work ends within two minutes")
     }
 
-    /// The simulation, for what only that can do.
+    /// The simulation, for faults that only it supports.
     ///
     /// # Panics
-    /// With other servers.
+    /// If the servers are not simulated.
     #[track_caller]
     pub fn simulation(&mut self) -> &mut Simulation {
         self.backend.simulation().expect("only simulated servers can do this")

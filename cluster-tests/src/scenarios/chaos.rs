@@ -1,11 +1,11 @@
-//! Everything that can happen to a cluster, one after the other.
+//! A scenario that injects a random sequence of network and process faults.
 
 use std::time::Duration;
 
 use super::{Cluster, make_busy, one, pause, sides, ways};
 use crate::network::Rule;
 
-/// How much happens.
+/// The number of random actions.
 const STEPS: usize = 12;
 /// One seed in this many has a busy server. Its messages make a play much slower.
 const BUSY_SEEDS: u64 = 7;
@@ -16,7 +16,7 @@ pub(super) async fn chaos(cluster: &mut Cluster) {
         make_busy(cluster, server).await;
     }
     for _ in 0..STEPS {
-        // One of them stays, so that there is always somebody to talk to.
+        // One server always keeps running, so that there is always a client to emit.
         let has_others = cluster.running().count() > 1;
         let idle: Vec<usize> =
             cluster.servers().filter(|server| !cluster.running().any(|one| one == *server)).collect();

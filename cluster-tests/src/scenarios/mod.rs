@@ -21,17 +21,17 @@ use crate::cluster::{Cluster, Postmortem, Setup};
 use crate::history::{Entry, What};
 use crate::programs::Programs;
 
-/// The time between two messages of a client to the lobby, in a cluster of five servers. In a larger cluster it is longer, so that the
-/// servers together emit as often.
+/// The interval between a client's lobby messages in a cluster of five servers. It grows with the cluster, so that the total rate stays the
+/// same.
 const TRAFFIC: Duration = Duration::from_millis(100);
-/// The same on a busy server. It is short enough for write batching.
+/// The interval on a busy server. It is short enough to trigger write batching.
 const BUSY_TRAFFIC: Duration = Duration::from_millis(12);
-/// The number of rooms beside the lobby.
+/// The number of rooms besides the lobby.
 const ROOMS: u64 = 8;
-/// The most joins and leaves during one pause. After each, a message is emitted.
+/// The maximum number of joins and leaves during one pause. A message is emitted after each.
 const MAX_ACTIONS: u32 = 300;
-/// How long all servers may take to link again after the network is healed: simulated servers, and real ones, which take longer on a busy
-/// machine.
+/// The time limit for all servers to relink after the network is healed: for simulated servers, and for real ones, which take longer on a
+/// busy machine.
 const MENDED: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(40)];
 
 /// A sequence of failures that a cluster has to survive.
@@ -46,7 +46,7 @@ pub struct Scenario {
     pub many: Option<usize>,
     /// Changes the settings of the servers.
     pub configure: Configure,
-    /// Whether no message may be lost, not even with a report. This holds if links are down for less than the resume window, and no server
+    /// Whether any loss is a violation, even a reported one. This holds if links are down for less than the resume window, and no server
     /// restarts.
     pub lossless: bool,
     /// Whether the scenario needs simulated servers.
@@ -84,7 +84,7 @@ impl Scenario {
         self.simulate_with(self.servers, seed)
     }
 
-    /// The same with another number of servers, which must not be smaller.
+    /// Like [`simulate`](Self::simulate), with at least as many servers as the scenario specifies.
     ///
     /// # Panics
     /// As [`Cluster::simulate`].
@@ -92,7 +92,7 @@ impl Scenario {
         self.simulate_recorded(servers, seed, &Postmortem::default())
     }
 
-    /// The same, and leaves the history in `postmortem` if it panics.
+    /// Like [`simulate_with`](Self::simulate_with), and leaves the history in `postmortem` if it panics.
     ///
     /// # Panics
     /// As [`Cluster::simulate`].
@@ -102,14 +102,14 @@ impl Scenario {
         Cluster::simulate_recorded(setup, postmortem, async |cluster: &mut Cluster| self.play(cluster).await)
     }
 
-    /// The command that plays it with so many simulated servers.
+    /// The command that reproduces a simulated play.
     pub fn repeat(&self, servers: usize, seed: u64) -> String {
         let servers = if servers == self.servers { String::new() } else { format!(" {servers}") };
         format!("cargo run -p roomcast-testing --bin scenario {} {seed}{servers}", self.name)
     }
 
-    /// Plays the scenario with any program that uses roomcast. `command` is a line for the shell, which is run once for each server. Must
-    /// be called in a tokio runtime with several threads.
+    /// Plays the scenario with any program that uses roomcast. `command` is a shell command, which is run once for each server. Must be
+    /// called in a multi-threaded tokio runtime.
     ///
     /// # Panics
     /// Like [`Cluster::simulate`]. Also if the scenario needs simulated servers, or if the program does not serve clients in the cluster.
@@ -117,12 +117,12 @@ impl Scenario {
         self.play_program_with(command, Value::Null, seed).await
     }
 
-    /// The same with clients that log in with `auth`, unless that is null.
+    /// Like [`play_program`](Self::play_program), with clients that authenticate with `auth`, unless it is null.
     pub async fn play_program_with(&self, command: &str, auth: Value, seed: u64) -> Vec<Entry> {
         self.play_program_recorded(command, auth, seed, &Postmortem::default()).await
     }
 
-    /// The same, and leaves the history in `postmortem` if it panics.
+    /// Like [`play_program_with`](Self::play_program_with), and leaves the history in `postmortem` if it panics.
     pub async fn play_program_recorded(
         &self,
         command: &str,
@@ -214,7 +214,7 @@ fn short(config: &mut Config) {
     config.gossip.dead_node_grace = Duration::from_secs(10);
 }
 
-/// Gives servers little memory for messages.
+/// Shrinks the servers' memory limit for messages.
 fn small(config: &mut Config) {
     config.memory_bytes = 256 << 10;
 }
@@ -234,7 +234,7 @@ async fn pause(cluster: &mut Cluster, ms: Range<u64>) {
         cluster.emit(emits, &room, 1).await;
         match cluster.pick(0..20) {
             0 => cluster.question(emits).await,
-            // If the command were lost, nobody would send it again.
+            // Only in lossless scenarios, because a lost command is not retransmitted.
             1 if cluster.is_lossless() => {
                 let room = format!("ordered-{}", cluster.pick(0..ROOMS));
                 cluster.order(emits, &room).await;
@@ -262,7 +262,7 @@ async fn make_busy(cluster: &mut Cluster, server: usize) {
     cluster.traffic(server, LOBBY, BUSY_TRAFFIC).await;
 }
 
-/// Checks that no link has ended so far.
+/// Asserts that no link has gone down so far.
 fn links_stand(cluster: &Cluster) {
     let is_down = |entry: &&Entry| matches!(&entry.what, What::Event(words) if words.starts_with("LinkDown"));
     let down = cluster.history().iter().find(is_down);
@@ -283,7 +283,7 @@ fn sides(cluster: &mut Cluster) -> (Vec<usize>, Vec<usize>) {
     ((0..size).map(turned).collect(), (size..servers).map(turned).collect())
 }
 
-/// All pairs of servers, in both directions.
+/// All directed pairs of servers.
 fn ways(cluster: &Cluster) -> Vec<(usize, usize)> {
     let pairs = cluster.servers().flat_map(|from| cluster.servers().map(move |to| (from, to)));
     pairs.filter(|(from, to)| from != to).collect()

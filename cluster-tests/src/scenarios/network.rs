@@ -1,4 +1,4 @@
-//! Scenarios of the network.
+//! Scenarios with network faults: partitions, loss, reordering, latency and limited bandwidth.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,7 +18,7 @@ pub(super) async fn calm(cluster: &mut Cluster) {
     pause(cluster, 10_000..20_000).await;
 }
 
-/// Two data centres. Links between them last, and no message is lost, while rooms come and go.
+/// Two data centres. The links between them stay up and no message is lost, while clients join and leave rooms.
 pub(super) async fn two_places(cluster: &mut Cluster) {
     let (one, other) = sides(cluster);
     cluster.delay(one, other, Duration::from_millis(80)).await;
@@ -67,8 +67,8 @@ pub(super) async fn long_split(cluster: &mut Cluster) {
     mend(cluster).await;
 }
 
-/// Both sides have given each other up. Then one server hears of the other again before it reaches it, and owes it messages from
-/// then on.
+/// Both sides have given up on each other. Then one server learns of the other through gossip before it can reach it, and must keep a
+/// backlog for it from then on.
 pub(super) async fn heard_again(cluster: &mut Cluster) {
     cluster.isolate(0).await;
     pause(cluster, 25_000..30_000).await;
@@ -81,13 +81,13 @@ pub(super) async fn heard_again(cluster: &mut Cluster) {
 pub(super) async fn minutes(cluster: &mut Cluster) {
     let (one, other) = sides(cluster);
     cluster.partition(one, other).await;
-    // Less of it, so that the simulation of minutes takes seconds.
+    // Less traffic, so that simulating minutes takes seconds.
     for server in cluster.servers() {
         cluster.traffic(server, LOBBY, Duration::from_secs(1)).await;
     }
-    // Longer than gossip remembers the dead (120 s).
+    // Longer than gossip remembers dead members (120 s).
     pause(cluster, 130_000..200_000).await;
-    // Both sides have forgotten each other: seeds are dialled first, and one more round of gossip tells of the rest.
+    // Both sides have forgotten each other: seeds are dialled first, and one more gossip round spreads the other members.
     cluster.heal().await;
     cluster.sleep(Duration::from_secs(1)).await;
     mend(cluster).await;
@@ -132,7 +132,7 @@ pub(super) async fn disorder(cluster: &mut Cluster) {
     }
 }
 
-/// 8 Mbit/s. Whatever goes over it, heartbeats and gossip get through, and a volatile message that makes progress arrives.
+/// A path limited to 8 Mbit/s. Under any load, heartbeats and gossip get through, and a volatile message that makes progress arrives.
 pub(super) async fn slow_way(cluster: &mut Cluster) {
     const MIB: usize = 1 << 20;
     let from = one(cluster);
@@ -149,8 +149,8 @@ pub(super) async fn slow_way(cluster: &mut Cluster) {
     cluster.sleep(Duration::from_secs(1)).await;
     cluster.note(format!("from s{from} to s{to} passes 1 MB in a second"));
     cluster.simulation().limit(from, to, 1_000_000);
-    // A volatile message that takes longer than any limit; many at once; and one that stands still behind one that may not be lost, and
-    // is given up.
+    // Three cases: a volatile message that takes longer than any timeout; a burst of them; and one that stalls behind a reliable message,
+    // and is dropped.
     for (ordinary, volatile, bytes) in [(0, 1, 9 * MIB), (0, 12, MIB / 2), (1, 1, 8 * MIB)] {
         cluster.note(format!("{ordinary} ordinary and {volatile} volatile messages of {bytes} bytes"));
         let before = got.load(Ordering::Relaxed);
@@ -195,7 +195,7 @@ pub(super) async fn many_rooms(cluster: &mut Cluster) {
     let (one, other) = sides(cluster);
     cluster.partition(one, other).await;
     for server in cluster.servers() {
-        // Some are those of another server, too. More than fit one frame of a snapshot.
+        // The ranges of different servers overlap, and each exceeds one snapshot frame.
         for room in 0..10_000 {
             cluster.join(server, &format!("many-{}", room + server * 5_000)).await;
         }

@@ -1,4 +1,4 @@
-//! Scenarios of the servers themselves.
+//! Scenarios with server faults: stalls, crashes, restarts, address changes and clock errors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,13 +9,13 @@ use roomcast::AckSender;
 use super::{Cluster, LOBBY, links_stand, make_busy, mend, one, pause, sides};
 use crate::agent::NAMESPACE;
 
-/// A killed server is suspected by all others within the first time, and found dead within the second.
+/// The time limits for all peers to suspect a killed server, and to declare it dead.
 const NOTICED: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(7)];
-/// The same in a large cluster, where few messages go to each server, and gossip takes longer.
+/// The same limits in a large cluster, where each server receives few messages and gossip takes longer.
 const NOTICED_BY_MANY: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(10)];
 /// How many servers of a large cluster are replaced.
 const REPLACED: usize = 10;
-/// The namespace of clients that take some time to acknowledge a message, and the time.
+/// The namespace of clients that acknowledge slowly, and their delay.
 const SLOW: &str = "/slow";
 const ACK_TIME: Duration = Duration::from_secs(2);
 
@@ -29,7 +29,7 @@ pub(super) async fn frozen(cluster: &mut Cluster) {
     }
 }
 
-/// All answers arrive, although the server that asks stands still, or one that is asked.
+/// All responses arrive although the requester or a responder stalls.
 pub(super) async fn paused(cluster: &mut Cluster) {
     let mut slow = Vec::new();
     for server in cluster.servers() {
@@ -52,7 +52,7 @@ pub(super) async fn paused(cluster: &mut Cluster) {
         let ask = cluster.on(asks, async move |node| {
             let (slow, lobby) = (node.namespace(SLOW), node.namespace(NAMESPACE));
             let (slow, lobby) = (slow.expect("a short path"), lobby.expect("a short path"));
-            let mut acks = slow.all().emit_with_ack("?", 5 * ACK_TIME).expect("few questions at a time");
+            let mut acks = slow.all().emit_with_ack("?", 5 * ACK_TIME).expect("few requests are pending");
             tokio::spawn(async move {
                 let mut clients = 0;
                 while let Some(ack) = acks.next().await {
@@ -61,16 +61,16 @@ pub(super) async fn paused(cluster: &mut Cluster) {
                 acknowledged.lock().push((clients, acks.missing().to_vec()));
             });
             tokio::spawn(async move {
-                // Some of them are asked while they stand still.
+                // Some responders receive the request while they are stalled.
                 tokio::time::sleep(ACK_TIME / 2).await;
-                let count = lobby.to(LOBBY).count().await.expect("few questions at a time");
+                let count = lobby.to(LOBBY).count().await.expect("few requests are pending");
                 counted.lock().push((count.value, count.missing));
             });
         });
         ask.await;
         pause(cluster, 0..1500).await;
         cluster.freeze(paused).await;
-        // A server that is silent for 4 s counts as dead. The server that asks may stand still for longer.
+        // A responder that is silent for 4 s counts as dead. The requester may stall for longer.
         let longest = if asks == paused { 12_000 } else { 3_000 };
         pause(cluster, 300..longest).await;
         cluster.thaw(paused).await;
@@ -111,15 +111,15 @@ pub(super) async fn killed(cluster: &mut Cluster) {
     }
 }
 
-/// It is noticed in time, and nothing is kept for it in the end.
+/// The crash is detected in time, and no backlog remains for the server at the end.
 pub(super) async fn gone(cluster: &mut Cluster) {
-    // A server that gossip never saw alive is found dead ten seconds later.
+    // A server that gossip never saw alive is declared dead ten seconds later.
     pause(cluster, 3000..6000).await;
     kill_one(cluster, NOTICED).await;
     pause(cluster, 1000..30_000).await;
 }
 
-/// Kills a server. All others notice it in time.
+/// Kills a server, and asserts that all peers detect the crash in time.
 async fn kill_one(cluster: &mut Cluster, [suspected, dead]: [Duration; 2]) {
     let server = one(cluster);
     cluster.kill(server).await;
@@ -156,7 +156,7 @@ pub(super) async fn restart_in_split(cluster: &mut Cluster) {
 
 pub(super) async fn rolling_restart(cluster: &mut Cluster) {
     for server in cluster.servers() {
-        // The last of it is on its way when the server is told to leave.
+        // The last of these messages are still in flight when the shutdown begins.
         cluster.emit(server, LOBBY, 300).await;
         pause(cluster, 1..10).await;
         cluster.shut_down(server).await;
@@ -166,9 +166,9 @@ pub(super) async fn rolling_restart(cluster: &mut Cluster) {
     }
 }
 
-/// What a small cluster survives, a large one does as well.
+/// Crash detection and a rolling restart in a large cluster.
 pub(super) async fn fleet(cluster: &mut Cluster) {
-    // After ten seconds without a change, servers look at the list of members less often.
+    // After ten seconds without a change, servers check the member list less often.
     let time = Duration::from_millis(cluster.pick(11_000..14_000));
     cluster.sleep(time).await;
     kill_one(cluster, NOTICED_BY_MANY).await;
@@ -212,13 +212,13 @@ pub(super) async fn clocks_ahead(cluster: &mut Cluster) {
         let (server, ms) = (one(cluster), cluster.pick(100..60_000));
         cluster.note(format!("the clock of s{server} jumps ahead by {ms} ms"));
         cluster.simulation().jump_clock(server, Duration::from_millis(ms));
-        // Until the next heartbeats, times of joins are converted wrongly.
+        // Until the next heartbeats, join times are converted with a stale clock offset.
         cluster.sleep(Duration::from_secs(1)).await;
         pause(cluster, 100..5000).await;
     }
 }
 
-/// The limit of ntpd, what chrony does at most, and rates in between.
+/// Slew rates from ntpd's limit to chrony's maximum.
 pub(super) async fn slewed_clocks(cluster: &mut Cluster) {
     for ppm in [500, 5_000, 100_000] {
         let server = one(cluster);
@@ -232,7 +232,7 @@ pub(super) async fn slewed_clocks(cluster: &mut Cluster) {
     links_stand(cluster);
 }
 
-/// The others remember a run with a higher incarnation, so the new run takes one above it.
+/// The peers remember a higher incarnation, so the new instance raises its own above it.
 pub(super) async fn clock_back(cluster: &mut Cluster) {
     for hours in 1..4 {
         let server = one(cluster);
@@ -246,7 +246,7 @@ pub(super) async fn clock_back(cluster: &mut Cluster) {
     }
 }
 
-/// A new server is ready when it has met the others, and does not wait for one that is dead and still listed.
+/// A new server is ready once it has bootstrapped with the live peers, and does not wait for a dead one that is still listed.
 pub(super) async fn start_beside_dead(cluster: &mut Cluster) {
     for _ in 0..5 {
         let (dead, new) = (one(cluster), cluster.pick(1..cluster.len() as u64) as usize);
@@ -284,7 +284,7 @@ pub(super) async fn busy(cluster: &mut Cluster) {
     pause(cluster, 500..1000).await;
 }
 
-/// Old runs do not pile up.
+/// The state of old incarnations does not accumulate.
 pub(super) async fn many_restarts(cluster: &mut Cluster) {
     let server = one(cluster);
     for _ in 0..100 {

@@ -29,7 +29,8 @@ struct Source {
     draws: u64,
 }
 
-/// Runs `play` on a new thread whose entropy depends only on `seed`. Says on standard error if this system cannot do that.
+/// Runs `play` on a new thread whose entropy depends only on `seed`. Prints a warning to standard error if this system does not support
+/// that.
 ///
 /// Only the first simulation of a process repeats, because tokio mixes a process-wide counter into its seeds.
 pub fn with_seed<T: Send>(seed: u64, play: impl FnOnce() -> T + Send) -> T {
@@ -42,7 +43,7 @@ pub fn with_seed<T: Send>(seed: u64, play: impl FnOnce() -> T + Send) -> T {
             }
             play()
         });
-        playing.expect("the system lets us have a thread").join().unwrap_or_else(|panic| resume_unwind(panic))
+        playing.expect("a thread can be spawned").join().unwrap_or_else(|panic| resume_unwind(panic))
     })
 }
 

@@ -1,4 +1,4 @@
-//! One run of a simulated server: a runtime with a paused clock, and the server on it.
+//! One instance of a simulated server: a node on its own runtime with a paused clock.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::packets::Packets;
 use super::socket::{Clock, Socket};
 use crate::agent::{Agent, Answer, Ask, Recorder};
 
-/// A running server. Dropping it ends it without a word.
+/// A running server. Dropping it kills the server without notifying its peers.
 pub(super) struct Machine {
     // They are dropped in this order; all of them need the runtime.
     agent: Option<Agent>,
@@ -30,9 +30,9 @@ impl Machine {
         (index, now): (usize, Duration),
         recorder: impl FnOnce(Arc<dyn Fn() -> Duration + Send + Sync>) -> Recorder,
     ) -> Self {
-        // Without I/O: nothing of a simulation may wait for the system.
+        // No I/O driver: a simulation must never wait for the operating system.
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
-        let runtime = runtime.expect("the system lets us have a runtime");
+        let runtime = runtime.expect("the runtime can be created");
         let clock = {
             let _on = runtime.enter();
             Clock::new(now)
@@ -44,12 +44,12 @@ impl Machine {
         let tasks = LocalSet::new();
         let agent = tasks.block_on(&runtime, async {
             let node = builder(Arc::clone(&socket)).start().await;
-            Agent::new(node.expect("nothing keeps a simulated server from starting"), recorder)
+            Agent::new(node.expect("a simulated node starts"), recorder)
         });
         Self { agent: Some(agent), tasks: Some(tasks), socket, runtime }
     }
 
-    /// Lets the server run up to a time of the simulation.
+    /// Runs the server until the given simulation time.
     pub(super) fn run_until(&self, until: Duration) {
         let Socket { packets, clock, addr, .. } = &*self.socket;
         self.block_on(async {
@@ -61,7 +61,7 @@ impl Machine {
         });
     }
 
-    /// The server did not run for a while: its clock goes on at once, and what was due happens once.
+    /// Resumes after a stall: the clock jumps to `now`, and overdue timers fire once.
     pub(super) fn skip_to(&self, now: Duration) {
         let Socket { packets, clock, addr, .. } = &*self.socket;
         self.block_on(async {
@@ -70,7 +70,7 @@ impl Machine {
         });
     }
 
-    /// The clock of the server jumps ahead.
+    /// Makes the server's clock jump ahead.
     pub(super) fn jump(&self, by: Duration) {
         self.block_on(async {
             self.socket.clock.ahead(by);
@@ -80,14 +80,14 @@ impl Machine {
 
     pub(super) fn ask(&mut self, ask: Ask) -> Answer {
         let _on = self.runtime.enter();
-        self.agent.as_mut().expect("it is there until the end").ask(ask)
+        self.agent.as_mut().expect("the agent is set until the drop").ask(ask)
     }
 
     pub(super) fn node(&self) -> Node {
-        self.agent.as_ref().expect("it is there until the end").node().clone()
+        self.agent.as_ref().expect("the agent is set until the drop").node().clone()
     }
 
-    /// Runs something beside the server.
+    /// Spawns a task on the server's runtime.
     pub(super) fn spawn(&self, future: impl Future<Output = ()> + 'static) {
         let _on = self.runtime.enter();
         self.tasks().spawn_local(future);
@@ -98,14 +98,14 @@ impl Machine {
     }
 
     fn tasks(&self) -> &LocalSet {
-        self.tasks.as_ref().expect("they are there until the end")
+        self.tasks.as_ref().expect("the tasks are set until the drop")
     }
 }
 
 impl Drop for Machine {
     fn drop(&mut self) {
         let _on = self.runtime.enter();
-        // First the way out: a server that is killed says nothing more.
+        // Unbind first, so that a killed server sends nothing while it is torn down.
         self.socket.packets.unbind(self.socket.addr, self.socket.clock.now());
         (self.agent, self.tasks) = (None, None);
     }

@@ -1,7 +1,7 @@
-//! Simulated servers. Each has its own runtime with a paused clock, and QUIC runs over a network in memory.
+//! A deterministic simulation of a cluster. Each server has its own runtime with a paused clock, and QUIC runs over an in-memory network.
 //!
-//! The servers run one after the other, or on several threads, each for a few milliseconds of simulated time. Every packet takes longer
-//! than that, so the order of the servers within a step makes no difference. To kill a server, its runtime is dropped. A frozen server is skipped.
+//! In each step, the servers run for a few milliseconds of simulated time, sequentially or on several threads. Every packet takes at least
+//! one step, so the order of the servers within a step makes no difference. Killing a server drops its runtime. A frozen server is skipped.
 //!
 //! A simulation that runs in [`entropy::with_seed`] has the same [`trace`] each time.
 
@@ -57,7 +57,7 @@ pub struct Simulation {
     news: Arc<Mutex<Vec<Entry>>>,
 }
 
-/// A simulated server, with its state across restarts.
+/// A simulated host: the state of a server that survives restarts.
 #[derive(Default)]
 struct Place {
     is_running: bool,
@@ -68,9 +68,9 @@ struct Place {
     incarnation: u64,
     /// The error of the wall clock, in microseconds.
     wall_offset_us: i64,
-    /// How much too fast the clock runs, in parts per million.
+    /// The clock's drift, in parts per million.
     fast_ppm: u32,
-    /// Whether the processors of its machine have no time left.
+    /// Whether the host's CPUs are saturated.
     is_saturated: Arc<AtomicBool>,
 }
 
@@ -84,7 +84,7 @@ impl Simulation {
         Self::with_threads(seed, configure, 1)
     }
 
-    /// Creates a simulation whose servers run on so many threads, which pays off for large clusters.
+    /// Creates a simulation whose servers run on `threads` threads, which pays off for large clusters.
     pub fn with_threads(seed: u64, configure: Configure, threads: usize) -> Self {
         Self {
             seed,
@@ -99,7 +99,7 @@ impl Simulation {
         }
     }
 
-    /// Starts a server, also one that has run before. Its seeds are the first `servers` servers.
+    /// Starts or restarts a server. Its seeds are the first `servers` servers.
     pub fn start(&mut self, server: usize, servers: usize) {
         assert!(!self.place(server).is_running, "server {server} runs already");
         let (incarnation, addr) = (self.next_incarnation(server), self.address(server));
@@ -136,7 +136,7 @@ impl Simulation {
         self.place(server).is_running = true;
     }
 
-    /// Runs the servers for this time.
+    /// Advances simulated time by `time`.
     pub fn run(&mut self, time: Duration) {
         let end = self.now + time;
         while self.now < end {
@@ -154,17 +154,17 @@ impl Simulation {
         self.packets.limit(from, to, bytes_per_second);
     }
 
-    /// Sets whether the processors of a server have no time left. If it also sends many broadcasts, it then batches its writes.
+    /// Sets whether a server's CPUs are saturated. A saturated server that sends many broadcasts batches its writes.
     pub fn saturate(&mut self, server: usize, is_saturated: bool) {
         self.place(server).is_saturated.store(is_saturated, Ordering::Relaxed);
     }
 
-    /// Makes the machine of a server drop packets to a closed port, instead of refusing them. Then only its silence shows a crash.
+    /// Makes a server's host drop packets to a closed port instead of refusing them. A crash is then detectable only by silence.
     pub fn firewall(&mut self, server: usize) {
         self.packets.firewall(server);
     }
 
-    /// Runs a future on a server, and the whole cluster with it. Returns `None` if the future has not finished after `within`.
+    /// Runs a future on a server while the whole cluster advances. Returns `None` if the future has not finished after `within`.
     pub fn on<T: Send + 'static, F: Future<Output = T> + 'static>(
         &mut self,
         server: usize,
@@ -182,7 +182,7 @@ impl Simulation {
         }
     }
 
-    /// Begins to run a future on a server. Its output is there when it has finished.
+    /// Spawns a future on a server. The returned slot receives its output.
     fn begin<T: Send + 'static, F: Future<Output = T> + 'static>(
         &mut self,
         server: usize,
@@ -200,12 +200,12 @@ impl Simulation {
         output
     }
 
-    /// Lets a server leave the cluster in order, and ends it.
+    /// Shuts a server down gracefully.
     pub fn leave(&mut self, server: usize) {
         self.leave_together(&[server]);
     }
 
-    /// Lets several servers leave at the same time.
+    /// Shuts several servers down gracefully, at the same time.
     pub fn leave_together(&mut self, servers: &[usize]) {
         let mut leaving = Vec::new();
         for server in servers {
@@ -248,7 +248,7 @@ impl Simulation {
         &mut self.places[server]
     }
 
-    /// Does something with a running server, on its thread.
+    /// Calls `work` with a running server, on that server's thread.
     fn machine<T: Send + 'static>(
         &mut self,
         server: usize,
@@ -260,7 +260,7 @@ impl Simulation {
         self.crew.on(server, move |machines| work(machines.get_mut(&server).expect("it runs")))
     }
 
-    /// Ends a server at once, if it runs.
+    /// Terminates a server immediately, if it is running.
     fn end(&mut self, server: usize) {
         let place = self.place(server);
         (place.is_running, place.is_frozen) = (false, false);
@@ -271,7 +271,7 @@ impl Simulation {
     fn step(&mut self, end: Duration) {
         let until = (self.now + STEP).min(end);
         let time = until - self.now;
-        // How far the clock of each server gets ahead. None for a frozen server.
+        // The drift of each server's clock during this step; `None` for a frozen server.
         let ahead = |place: &Place| (!place.is_frozen).then(|| time * place.fast_ppm / 1_000_000);
         let ahead: Arc<[Option<Duration>]> = self.places.iter().map(ahead).collect();
         self.packets.flush(self.now);
@@ -291,7 +291,7 @@ impl Simulation {
         self.news.lock()[before..].sort_by_key(|entry| entry.run.0);
     }
 
-    /// The incarnation of the next run, which is the time of its wall clock. If that was the last incarnation, it is one more.
+    /// The next instance's incarnation: its wall-clock time, plus one if that equals the previous incarnation.
     fn next_incarnation(&mut self, server: usize) -> u64 {
         let now_us = self.now.as_micros() as u64;
         let place = self.place(server);
@@ -365,7 +365,7 @@ impl Backend for Simulation {
 
     fn news(&mut self) -> Vec<Entry> {
         let mut news = std::mem::take(&mut *self.news.lock());
-        // Within a step, the entries of different servers are not in the order of time.
+        // Within a step, the entries of different servers are not in chronological order.
         news.sort_by_key(|entry| entry.at);
         for Entry { at, run, what } in &news {
             trace::line(format_args!("{at:?} s{} {what:?}", run.0));

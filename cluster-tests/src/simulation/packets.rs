@@ -1,4 +1,4 @@
-//! The packets between simulated servers, by the address that they go to.
+//! The in-memory network between simulated servers, with one inbox per destination address.
 //!
 //! Packets that are sent during a step enter the network at its end, sorted by sender. So the outcome does not depend on the order in which
 //! the servers have run.
@@ -18,26 +18,26 @@ use super::platform::RefusedAt;
 use super::trace;
 use crate::network::{Rule, between};
 
-/// How long every packet takes before rules add to it.
+/// The base latency of every packet, before rules add to it.
 pub(super) const TRIP: Range<Duration> = Duration::from_millis(4)..Duration::from_millis(8);
 /// The largest UDP payload that gets through: the 1500 bytes of Ethernet less the headers of IPv4 and UDP.
 const MTU: usize = 1472;
-/// How long a packet may wait for its turn where only so many bytes pass in a second; others are lost.
+/// The maximum queueing delay on a bandwidth-limited path. Packets that would wait longer are dropped.
 const QUEUE: Duration = Duration::from_millis(200);
-/// What may be on its way to an address or wait in its socket, in bytes; more is lost, as in the buffer of a system.
+/// The maximum bytes in flight to an address or waiting in its socket. Further packets are dropped, as by a full kernel buffer.
 const BUFFER: usize = 2 << 20;
 /// Linux sends one ICMP error to each machine in this time, after a burst of six (`net.ipv4.icmp_ratelimit`).
 const ICMP_PAUSE: Duration = Duration::from_secs(1);
 const ICMP_BURST: u32 = 6;
 
-/// What became of the packets.
+/// Packet counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Packets that were sent.
     pub sent: u64,
     /// Their bytes, without the headers of UDP and IP.
     pub sent_bytes: u64,
-    /// Packets that were lost: by a rule, as too large, for want of a receiver or of buffer.
+    /// Packets that were lost: by a rule, as too large, for lack of a receiver, or at a full buffer.
     pub lost: u64,
 }
 
@@ -49,10 +49,10 @@ pub(super) struct Packets(Mutex<Inner>);
 struct Inner {
     seed: u64,
     rules: HashMap<(usize, usize), Rule>,
-    /// How many bytes pass from one server to another in a second, where that is limited.
+    /// The bandwidth limit of each path that has one.
     bytes_per_second: HashMap<(usize, usize), u64>,
     ways: HashMap<(usize, usize), Way>,
-    /// The server that has an address, or had it last.
+    /// The current or last owner of each address.
     owners: HashMap<SocketAddr, usize>,
     inboxes: HashMap<SocketAddr, Inbox>,
     /// The packets of the current step.
@@ -66,13 +66,13 @@ struct Inner {
     number: u64,
 }
 
-/// The way from one server to another.
+/// The directed path from one server to another.
 #[derive(Debug)]
 struct Way {
     random: StdRng,
-    /// When the last packet arrives that kept its place: later ones come later.
+    /// The arrival time of the last packet that was not reordered. Later packets arrive no earlier.
     last: Duration,
-    /// Until when the packets before take the way, where only so many bytes pass in a second.
+    /// Until when earlier packets occupy a bandwidth-limited path.
     busy: Duration,
     /// Until when earlier ICMP errors use up the rate limit.
     icmp_busy: Duration,
@@ -85,16 +85,16 @@ struct Outgoing {
     packet: Packet,
 }
 
-/// What goes to one address.
+/// The packets in flight to one address, or waiting in its socket.
 #[derive(Debug, Default)]
 struct Inbox {
     /// By the time of arrival, then in the order in which they were sent.
     packets: BTreeMap<(Duration, u64), Packet>,
     bytes: usize,
-    /// The socket that is bound; packets for an address without one vanish when they arrive.
+    /// The bound socket. Packets to an address without one are dropped on arrival.
     bound: Option<u64>,
     waker: Option<Waker>,
-    /// The receiver was told of packets up to here.
+    /// The receiver has been woken for all arrivals up to this time.
     announced: Duration,
 }
 
@@ -123,7 +123,7 @@ impl Packets {
         self.0.lock().firewalled.insert(server);
     }
 
-    /// No machine has this address any more, so nothing refuses packets to it.
+    /// Removes the host from this address, so that packets to it are no longer refused.
     pub(super) fn release(&self, addr: SocketAddr) {
         self.0.lock().closed.remove(&addr);
     }
@@ -132,7 +132,7 @@ impl Packets {
         self.0.lock().traffic
     }
 
-    /// Binds a socket of a server; returns its number. What is still on its way to the address arrives.
+    /// Binds a server's socket, and returns the socket's number. Packets still in flight to the address are delivered to it.
     pub(super) fn bind(&self, addr: SocketAddr, server: usize, now: Duration) -> u64 {
         let mut inner = self.0.lock();
         inner.owners.insert(addr, server);
@@ -145,7 +145,7 @@ impl Packets {
         number
     }
 
-    /// Closes the socket at an address; what waits in it is gone.
+    /// Closes the socket at an address, and discards its unread packets.
     pub(super) fn unbind(&self, addr: SocketAddr, now: Duration) {
         let waker = {
             let mut inner = self.0.lock();
@@ -158,7 +158,7 @@ impl Packets {
         drop(waker);
     }
 
-    /// Sends a packet. It never fails: what cannot arrive is lost.
+    /// Sends a packet. Never fails: an undeliverable packet is lost.
     pub(super) fn send(&self, socket: u64, from: SocketAddr, to: SocketAddr, data: &[u8], now: Duration) {
         let packet = Packet { from, data: Bytes::copy_from_slice(data), refused_at: None };
         self.0.lock().queue(socket, Outgoing { at: now, to, packet });
@@ -177,7 +177,7 @@ impl Packets {
         self.0.lock().queue(socket, Outgoing { at: now, to, packet });
     }
 
-    /// Puts the packets that were sent on their way, and refuses those that have reached a closed port. No server may run meanwhile.
+    /// Routes the packets sent during the step, and refuses those that have reached a closed port. No server may run meanwhile.
     pub(super) fn flush(&self, now: Duration) {
         let mut inner = self.0.lock();
         let mut outgoing = std::mem::take(&mut inner.outgoing);
@@ -209,7 +209,7 @@ impl Packets {
         packet
     }
 
-    /// When the next packet arrives that the receiver was not told of, at the latest at `until`.
+    /// The next arrival that has not been announced to the receiver, if it is no later than `until`.
     pub(super) fn next_arrival(&self, addr: SocketAddr, until: Duration) -> Option<Duration> {
         let inner = self.0.lock();
         let inbox = inner.inboxes.get(&addr)?;
@@ -232,7 +232,7 @@ impl Packets {
 
 impl Inner {
     fn queue(&mut self, socket: u64, outgoing: Outgoing) {
-        // The last words of a killed server are not heard.
+        // Packets from a killed server's socket are dropped.
         if self.inboxes.get(&outgoing.packet.from).is_some_and(|inbox| inbox.bound == Some(socket)) {
             self.outgoing.push(outgoing);
         }
@@ -278,7 +278,8 @@ impl Inner {
         }
     }
 
-    /// Answers a packet that has reached the closed port `addr`. Every packet uses up the rate limit, but only a probe sees the answer.
+    /// Refuses a packet that has reached the closed port `addr`. Every packet counts towards the ICMP rate limit, but only a probe sees the
+    /// error.
     fn refuse(&mut self, addr: SocketAddr, at: Duration, packet: &Packet) {
         let (source, target) = (self.owners[&addr], self.owners[&packet.from]);
         let way = self.ways.entry((source, target)).or_insert_with(|| Way::new(self.seed, source, target));
@@ -358,7 +359,7 @@ mod tests {
         packets.send(one, a, b, &[4], ms(0));
         assert_eq!(received(&packets, b, other, ms(100)), [4]);
         assert_eq!(packets.traffic().lost, 3);
-        // A closed socket does not speak, and the next one at its address does not hear what came before.
+        // A closed socket sends nothing, and the next socket at its address does not receive earlier packets.
         packets.unbind(a, ms(100));
         packets.send(one, a, b, &[5], ms(100));
         packets.send(other, b, a, &[6], ms(100));

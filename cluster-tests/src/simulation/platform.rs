@@ -14,7 +14,7 @@ pub(super) struct SimulatedOs {
     pub(super) socket: Arc<Socket>,
     /// The wall clock of this machine at the start of the simulation.
     pub(super) wall_start_us: u64,
-    /// Whether the processors have no time left.
+    /// Whether the CPUs are saturated.
     pub(super) is_saturated: Arc<AtomicBool>,
     /// The last reading, in microseconds.
     pub(super) cpu: Mutex<CpuTimes>,

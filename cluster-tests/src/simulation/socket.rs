@@ -15,31 +15,31 @@ use tokio::time::Instant;
 
 use super::packets::Packets;
 
-/// The clock of a server beside that of the simulation.
+/// Converts between a server's clock and simulation time.
 #[derive(Debug)]
 pub(super) struct Clock {
-    /// What the clock of the server showed when that of the simulation showed `began`.
+    /// The server's clock reading at the simulation time `began`.
     start: Mutex<Instant>,
     began: Duration,
 }
 
 impl Clock {
-    /// The clock of a runtime that begins at a time of the simulation. Must be called on it.
+    /// The clock of a runtime that starts at the simulation time `began`. Must be called on that runtime.
     pub(super) fn new(began: Duration) -> Self {
         Self { start: Mutex::new(Instant::now()), began }
     }
 
-    /// The clock of the server at a time of the simulation, not before it began.
+    /// The server's clock reading at a simulation time. Earlier times are clamped to its start.
     pub(super) fn at(&self, time: Duration) -> Instant {
         self.start() + time.saturating_sub(self.began)
     }
 
-    /// The time of the simulation. Must be called on the runtime of the server.
+    /// The current simulation time. Must be called on the server's runtime.
     pub(super) fn now(&self) -> Duration {
         self.began + Instant::now().saturating_duration_since(self.start())
     }
 
-    /// The clock of the server was advanced alone: it is ahead by that from now on.
+    /// Records that only this server's clock was advanced, and is further ahead by `by` from now on.
     pub(super) fn ahead(&self, by: Duration) {
         *self.start.lock() += by;
     }
@@ -49,7 +49,7 @@ impl Clock {
     }
 }
 
-/// The socket of one run of a server.
+/// The socket of one server instance.
 pub(super) struct Socket {
     pub(super) packets: Arc<Packets>,
     pub(super) clock: Clock,
@@ -112,7 +112,7 @@ impl AsyncUdpSocket for Socket {
     }
 }
 
-/// The network takes everything at once.
+/// The simulated network never applies backpressure.
 #[derive(Debug)]
 struct AlwaysWritable;
 

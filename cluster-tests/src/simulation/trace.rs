@@ -1,4 +1,4 @@
-//! The trace of a simulation: one line on standard output for each event and each packet. Two runs with one seed have the same trace.
+//! The packet trace of a simulation: one line on standard output for each event and each packet. The same seed gives the same trace.
 
 use std::fmt::Arguments;
 use std::io::{BufWriter, Stdout, Write, stdout};
@@ -17,7 +17,8 @@ static OUT: LazyLock<Option<Mutex<BufWriter<Stdout>>>> =
 /// Adds a line to the trace, if that is switched on.
 pub fn line(text: Arguments<'_>) {
     if let Some(out) = &*OUT {
-        // In one piece, because the test runner writes lines of its own in between. The reader may have seen enough.
+        // A single write, because the test runner interleaves its own lines. Errors are ignored, because the reader may have closed the
+        // pipe.
         let _ = out.lock().write_all(format!("{PREFIX}{text}\n").as_bytes());
     }
 }

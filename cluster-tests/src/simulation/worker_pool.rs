@@ -1,4 +1,4 @@
-//! The threads on which simulated servers run. The servers of a step do not depend on each other, so large clusters use all processors.
+//! The worker threads on which simulated servers run. Within a step, servers are independent, so large clusters run in parallel.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -11,7 +11,7 @@ use super::machine::Machine;
 pub(super) type Machines = BTreeMap<usize, Machine>;
 type Job = Box<dyn FnOnce(&mut Machines) + Send>;
 
-/// The thread of the simulation, and others. A server runs on the thread that its number selects.
+/// The simulation's own thread and its workers. A server's index selects its thread.
 pub(super) struct Crew {
     own: Machines,
     others: Vec<Worker>,
@@ -24,7 +24,7 @@ struct Worker {
 }
 
 impl Crew {
-    /// A crew of so many threads, the calling one included.
+    /// A pool of `threads` threads, including the calling one.
     pub(super) fn new(threads: usize) -> Self {
         Self { own: Machines::new(), others: (1..threads).map(|_| Worker::start()).collect() }
     }
@@ -63,7 +63,7 @@ impl Worker {
         Self { jobs: Some(jobs), thread: Some(thread) }
     }
 
-    /// Begins a job. The receiver gets its result.
+    /// Submits a job. The receiver gets its result.
     fn begin<T: Send + 'static>(&self, job: impl FnOnce(&mut Machines) -> T + Send + 'static) -> Receiver<T> {
         let (done, result) = channel();
         let job = move |machines: &mut Machines| _ = done.send(job(machines));

@@ -7,9 +7,9 @@ use crate::checker::Violation;
 
 /// The left margin, in pixels.
 pub(super) const MARGIN: usize = 12;
-/// The most violations whose sentences are printed.
+/// The maximum number of violations whose text is printed.
 const LISTED: usize = 5;
-/// The most lines of one sentence, and the most characters in a line.
+/// The maximum number of lines per violation, and of characters per line.
 const SENTENCE_LINES: usize = 3;
 const LINE_CHARS: usize = 134;
 /// The height of a line of text.

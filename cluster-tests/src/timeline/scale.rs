@@ -12,7 +12,7 @@ pub(super) const PLOT: usize = 860;
 const COLUMN: usize = 2;
 /// Marks within this distance of the first one are merged.
 pub(super) const MERGE: usize = 10;
-/// The most intervals on the time axis.
+/// The maximum number of intervals on the time axis.
 const TICKS: u128 = 12;
 
 #[derive(Clone, Copy)]
@@ -37,7 +37,7 @@ impl Scale {
         LEFT + (at.min(self.end).as_nanos() * PLOT as u128 / self.end.as_nanos()) as usize
     }
 
-    /// The time that so many pixels stand for.
+    /// The duration that `pixels` pixels represent.
     pub(super) fn time(self, pixels: usize) -> Duration {
         self.end * pixels as u32 / PLOT as u32
     }

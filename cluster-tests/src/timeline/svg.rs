@@ -5,9 +5,9 @@ use std::time::Duration;
 
 /// The width of the image, in pixels.
 pub(super) const WIDTH: usize = 960;
-/// The most events that a tooltip lists.
+/// The maximum number of events in a tooltip.
 const TOOLTIP_LINES: usize = 4;
-/// The most characters for each of them.
+/// The maximum number of characters for each of them.
 const TOOLTIP_CHARS: usize = 240;
 
 /// The patterns and the symbols. The origin of a symbol is the time of its mark.
@@ -118,7 +118,7 @@ pub(super) fn wrap(text: &str, chars: usize, max_lines: usize) -> Vec<String> {
     lines.iter().map(|line| shorten(line, chars)).collect()
 }
 
-/// A time with the precision of the story.
+/// Formats a time with the same precision as the trace.
 pub(super) fn seconds(at: Duration) -> String {
     format!("{:.3} s", at.as_secs_f64())
 }

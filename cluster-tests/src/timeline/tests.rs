@@ -1,4 +1,4 @@
-//! The content of the image, for written histories and for a simulated cluster.
+//! Tests the image's content, for handwritten histories and for a simulated cluster.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What the metrics behind the alerts say, compared with what clients of the official library missed.
+//! Compares the metrics behind the alerts with the messages that official clients really missed.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,12 +17,12 @@ use crate::node_api::cluster;
 use crate::processes::{self, Server, own_ip, until};
 use crate::socketio_clients::Clients;
 
-/// How many messages a server keeps for a client here.
+/// The server's buffer size per client, in messages.
 const BUFFER: usize = 32;
-/// How many messages are for one client alone.
+/// The number of messages addressed to a single client.
 const ALONE: usize = 5;
 
-/// A client that has vanished misses nothing, and its buffer is as full as that of one that reads too slowly.
+/// A vanished client misses nothing, although its buffer is as full as a slow reader's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_clients_that_read_again_have_missed_messages() {
     let [Some(mut reads), Some(mut slow), Some(mut gone)] = [(); 3].map(|()| Clients::start()) else {
@@ -39,7 +39,7 @@ async fn only_clients_that_read_again_have_missed_messages() {
     let addr = listener.local_addr().unwrap();
     tokio::spawn(async move { axum::serve(listener, axum::Router::new().layer(layer)).await });
     for client in [&mut reads, &mut slow, &mut gone] {
-        // As a page with `keepUp`.
+        // Like a page with `keepUp`.
         let auth = json!({ "roomcast": {} });
         client.connect("it", addr, json!({ "transport": "polling", "auth": auth })).await;
     }
@@ -80,7 +80,7 @@ async fn only_clients_that_read_again_have_missed_messages() {
     assert_eq!([told(&reads), told(&slow)], [vec![true], vec![true, false]], "whether they have everything");
 }
 
-/// Servers end in three ways, while another one talks to all clients.
+/// Three servers end in different ways, while a fourth broadcasts to all clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_server_counts_as_dead_and_with_what_its_clients_missed() {
     let Some(mut clients) = Clients::start() else { return };
@@ -116,7 +116,7 @@ async fn a_dead_server_counts_as_dead_and_with_what_its_clients_missed() {
     }
     let has_told = |member: &MemberReport| member.id == "b" && member.clients == 10;
     until("the servers have told of their clients", || report().members.iter().any(has_told)).await;
-    // It has none.
+    // This server has no clients.
     a.process.signal("KILL").await;
     b.process.logs(&["another server is dead", "peer=a", "its process has ended"]).await;
     until("a is given up", || report().links.iter().all(|link| link.peer != "a")).await;

@@ -1,4 +1,4 @@
-//! A balancer as people have them in front of several servers.
+//! A round-robin HTTP load balancer with optional cookie affinity, to put in front of test servers.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,10 +9,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// The cookie by which it knows the server of a client, while it has affinity.
+/// The affinity cookie, which names the client's server.
 const COOKIE: &str = "balancer-server=";
 
-/// Sends each request to the next server that runs; with affinity, to the one that answered the client before.
+/// Sends each request to the next running server; with affinity, to the server that last responded to the client.
 pub(crate) struct Balancer {
     pub(crate) addr: SocketAddr,
     servers: Arc<watch::Sender<Vec<SocketAddr>>>,
@@ -20,7 +20,7 @@ pub(crate) struct Balancer {
 }
 
 impl Balancer {
-    /// Starts one without affinity.
+    /// Starts a balancer without affinity.
     pub(crate) async fn start(servers: Vec<SocketAddr>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
@@ -35,7 +35,7 @@ impl Balancer {
         balancer
     }
 
-    /// Uses these servers from now on. Connections to others end.
+    /// Replaces the server list. Connections to removed servers are closed.
     pub(crate) fn set_servers(&self, servers: impl IntoIterator<Item = SocketAddr>) {
         self.servers.send_replace(servers.into_iter().collect());
     }
@@ -52,7 +52,7 @@ async fn balance(
     has_affinity: Arc<AtomicBool>,
 ) -> io::Result<()> {
     let mut head = read_until(&mut client, b"\r\n\r\n").await?;
-    // Each connection has one request: the next one goes to the next server.
+    // Disables keep-alive, so that the next request goes to the next server.
     if let Some(at) = find(&head, b"keep-alive") {
         head[at..at + 10].copy_from_slice(b"close     ");
     }
@@ -61,7 +61,7 @@ async fn balance(
     servers.rotate_left(first);
     let has_affinity = has_affinity.load(Ordering::Relaxed);
     if has_affinity {
-        // False is less than true. The order of the others stays.
+        // The cookie's server sorts first (`false < true`), and the stable sort keeps the order of the others.
         servers.sort_by_key(|server| find(&head, format!("{COOKIE}{server}").as_bytes()).is_none());
     }
     for addr in servers {
@@ -85,7 +85,7 @@ async fn balance(
     Ok(())
 }
 
-/// Reads until these bytes have come, and maybe more.
+/// Reads at least until `end` has been received.
 async fn read_until(from: &mut TcpStream, end: &[u8]) -> io::Result<Vec<u8>> {
     let mut read = Vec::new();
     while find(&read, end).is_none() {

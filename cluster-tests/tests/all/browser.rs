@@ -1,4 +1,4 @@
-//! Pages in a headless browser: that of the example `chat`, and the dashboard. What happens in them stands in the scripts.
+//! Tests the `chat` example's page and the dashboard in a headless browser. The steps and assertions are in the scripts in `js/`.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use tokio::process::Command;
 
 use crate::processes::{self, JS, Process, Server};
 
-/// Runs a script with the addresses of the pages of servers; none when the test is to be skipped.
+/// Returns a launcher that runs a script with the servers' page URLs; `None` if the test must be skipped.
 fn script(name: &str) -> Option<impl Fn(&[(&str, std::net::SocketAddr)]) -> Process> {
     let (node, chromium) = (processes::node()?, processes::chromium()?);
     let name = name.to_owned();

@@ -1,4 +1,4 @@
-//! The commands of the documentation, taken from the text of its pages, and the command line `roomcast`.
+//! Tests the `roomcast` command line, and runs the documentation's commands exactly as its pages print them.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -14,14 +14,14 @@ use crate::socketio_clients::Clients;
 
 pub(crate) const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
-/// The blocks of a page in one language, without line breaks inside of a command.
+/// A page's code blocks in one language, with continuation lines joined.
 pub(crate) fn blocks(page: &str, language: &str) -> Vec<String> {
     let text = fs::read_to_string(Path::new(ROOT).join(page)).unwrap().replace("\\\n", "");
     let start = format!("```{language}\n");
     text.split(&start).skip(1).map(|block| block.split_once("```").unwrap().0.to_owned()).collect()
 }
 
-/// The only block of a page in which this text stands.
+/// The page's only code block that contains `text`.
 pub(crate) fn block(page: &str, language: &str, text: &str) -> String {
     let mut found = blocks(page, language);
     found.retain(|block| block.contains(text));
@@ -29,7 +29,7 @@ pub(crate) fn block(page: &str, language: &str, text: &str) -> String {
     found.remove(0)
 }
 
-/// Runs a script in a shell that finds `roomcast`. Returns whether it succeeded, and what it printed.
+/// Runs a script in a shell with `roomcast` on the path. Returns whether it succeeded, and its output.
 pub(crate) async fn sh(script: &str) -> (bool, String) {
     let folder = processes::roomcast().parent().unwrap().display();
     let mut command = Command::new("sh");
@@ -59,7 +59,7 @@ async fn two(variables: &[(&str, &str)]) -> Option<([Server; 2], Clients)> {
 async fn the_command_line_acts_on_clients_of_all_servers() {
     let Some(([a, _b], clients)) = two(&[]).await else { return };
     let seed = format!("export ROOMCAST_SEEDS={}", a.listen);
-    // An empty variable is none, and lists may end with a comma, as for servers.
+    // As for servers, an empty variable counts as unset, and a list may end with a comma.
     let script = format!("{seed},\nexport ROOMCAST_CLUSTER=\nroomcast join --room lobby den\nroomcast rooms");
     let (is_success, printed) = sh(&script).await;
     assert!(is_success && printed.contains("lobby") && printed.contains("den"), "{printed}");
@@ -68,7 +68,7 @@ async fn the_command_line_acts_on_clients_of_all_servers() {
     let has_version = |line: &&str| line.ends_with(concat!("  ", env!("CARGO_PKG_VERSION")));
     assert_eq!(status.lines().filter(has_version).count(), 2, "{status}");
 
-    // The page sets its own secret, and the first server of the tutorial.
+    // The page sets its own secret, and uses the tutorial's first server as the seed.
     let page = block("docs/emit-from-elsewhere.md", "sh", "roomcast emit");
     let page = page
         .replace("ROOMCAST_SECRET_FILE=target/secret", "")
@@ -91,7 +91,7 @@ async fn the_command_line_acts_on_clients_of_all_servers() {
     );
 }
 
-/// The values are those of a file for `docker --env-file`, which keeps quotes, and of a YAML block.
+/// The values are as they come from a `docker --env-file` file, which keeps quotes, and from a YAML block.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn settings_are_taken_as_people_type_them() {
     let free = [SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0); 3];
@@ -142,7 +142,7 @@ async fn programs_in_other_languages_emit_over_http() {
             other => other,
         };
         let message = json!([{ "room": "lobby", "text": "the shop opens", "from": from, "node": "none" }]);
-        // On the server that takes it, and on the other one.
+        // One client is on the server that receives the request, and one on its peer.
         for client in ["ann", "bob"] {
             clients.gets(client, "message", &message).await;
             let count = clients.got(client, "message").iter().filter(|got| **got == message).count();
@@ -174,7 +174,7 @@ async fn reserved_events_are_an_error_for_the_sender() {
     }
 }
 
-/// Programs of users in a scenario: as they are, with a login, and with losses that no server reports.
+/// Plays a scenario with user programs: unmodified, with authentication, and with losses that no server reports.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scenario_is_played_with_any_program() {
     let page = block("docs/test-a-split.md", "sh", "just partition --run target/debug/examples/hello");
@@ -182,7 +182,7 @@ async fn a_scenario_is_played_with_any_program() {
     let (program, name) = line.split_once(' ').unwrap();
     assert!(processes::hello().ends_with(program.trim_start_matches("target/debug/")));
     let play = async |command: &str, login: &[&str]| {
-        // Each wait in it has a limit.
+        // Needs no timeout, because every wait in the program has one.
         let mut scenario = Command::new(env!("CARGO_BIN_EXE_scenario"));
         let output = scenario.args(["--run", command]).args(login).args(name.split(' ')).kill_on_drop(true);
         let output = output.output().await.unwrap();
@@ -204,7 +204,7 @@ async fn a_scenario_is_played_with_any_program() {
     if processes::tool("curl").is_none() {
         return;
     }
-    // Each client is out of the lobby again and again, and nobody tells.
+    // Each client repeatedly leaves the lobby for a moment, without the checker's knowledge.
     let command = format!(
         r#"order() {{
             curl -s "http://$ROOMCAST_STATUS/emit" -H "Authorization: Bearer $ROOMCAST_EMIT_TOKEN" \
@@ -248,7 +248,7 @@ fn commands_name_examples_and_variables_that_exist() {
     assert!(seen >= 6, "only {seen} commands are found");
 }
 
-/// What the README begins with. Its ports are fixed, so it gets a network of its own.
+/// The README's first command. Its ports are fixed, so it runs in its own network namespace.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn the_first_command_starts_three_servers() {
@@ -280,12 +280,12 @@ async fn the_first_command_starts_three_servers() {
     assert!(chat.end().await.success());
 }
 
-/// The servers and the client of the tutorial, started by its own lines.
+/// Starts the tutorial's servers and client with the tutorial's own commands.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tutorial_works() {
     let (Some(node), Some(_)) = (processes::node(), processes::tool("openssl")) else { return };
     let page = "docs/tutorial.md";
-    // An address that nobody else uses: the ports of the page are free there.
+    // A private loopback address, on which the page's ports are free.
     let ip = own_ip().to_string();
     let secret = std::env::temp_dir().join(format!("roomcast-tutorial-{}", std::process::id()));
     let (is_success, printed) =
@@ -327,7 +327,7 @@ async fn the_tutorial_works() {
     b.signal("TERM").await;
     hear_each_other(&mut ann, &mut bob, "without b").await;
 
-    // Ctrl-Z, some lines, and `fg`. They are typed one after the other: a client on the same server has heard each before the next.
+    // Ctrl-Z, some lines, and `fg`. The lines are typed one at a time: a client on the same server receives each before the next.
     let mut carl = client(3001);
     hear_each_other(&mut ann, &mut carl, "before").await;
     c.signal("STOP").await;
@@ -368,7 +368,7 @@ async fn hear_each_other(one: &mut Process, other: &mut Process, what: &str) {
     hears(other, one, what).await;
 }
 
-/// A client is in the lobby only some time after it has started: the other one says something until it is heard.
+/// A client joins the lobby only some time after it starts, so the sender repeats its line until it is received.
 async fn hears(from: &mut Process, to: &Process, what: &str) {
     let end = Instant::now() + DEADLINE;
     while !to.lines_from(0).contains(&format!("> {what}")) {

@@ -1,4 +1,4 @@
-//! The released versions: their servers and today's are one cluster, and their programs compile with today's library.
+//! Backward compatibility: released servers form one cluster with today's, and programs for a release compile with today's library.
 //!
 //! Only the newest release is built by default. `ROOMCAST_SLOW=1` builds and tests all of them, as CI does.
 
@@ -22,9 +22,9 @@ use crate::presence;
 use crate::processes::{self, DEADLINE, PACKAGE, Process, Server, cargo_build, get, own_ip, until};
 use crate::socketio_clients::Clients;
 
-/// Copies the commit `$0` into the folder `$1`, so that its dependencies are those that are built already: with the profile of today, with
-/// the features of today through one more member, and with the lock file of today, unless a package has changed that makes the bytes between
-/// servers. Its programs get names of their own, because all versions are built into the same folder.
+/// Copies the commit `$0` into the folder `$1`, set up to reuse the dependencies that are already built: it gets today's profile, today's
+/// features through an extra workspace member, and today's lock file, unless a package that affects the wire format has changed. Its
+/// programs get unique names, because all versions are built into the same folder.
 ///
 /// Its library gets an empty feature. Cargo names build artifacts by version and features, not by the location of the workspace, so it would
 /// otherwise reuse today's library for a release with the same version number.
@@ -64,7 +64,7 @@ pub(crate) enum Release {
 
 /// The programs of a released version.
 pub(crate) struct Released {
-    /// The one of `tests/released/server.rs`.
+    /// The build of `tests/released/server.rs`.
     pub(crate) server: PathBuf,
     /// The release's own replay server, `tests/returns/server.rs`. Releases before 0.2.0 have none.
     pub(crate) returns: Option<PathBuf>,
@@ -80,7 +80,7 @@ impl Release {
     const ALL: [Self; 3] = [Self::V0_1_0, Self::V0_1_1, Self::V0_2_0];
     const NEWEST: Self = Self::ALL[Self::ALL.len() - 1];
 
-    /// Builds the programs of this release once; none when the test is to be skipped.
+    /// Builds this release's programs once; `None` if the test must be skipped.
     pub(crate) fn build(self) -> Option<&'static Released> {
         if !self.is_enabled() {
             processes::slow()?;
@@ -109,12 +109,12 @@ impl Release {
         self == Self::NEWEST || processes::runs_slow_tests()
     }
 
-    /// The folder with the source of this release; none when the test is to be skipped.
+    /// The folder with this release's source; `None` if the test must be skipped.
     fn source(self) -> Option<PathBuf> {
         processes::require("the history of the repository", "run `git fetch --unshallow`", self.copy())
     }
 
-    /// Copies the source out of the repository once; none if the repository lacks the commit.
+    /// Extracts the source from the repository once; `None` if the repository lacks the commit.
     fn copy(self) -> Option<PathBuf> {
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
@@ -131,7 +131,7 @@ impl Release {
             assert!(sh.status().unwrap().success(), "copying {commit} failed");
             fs::rename(new, &folder).unwrap();
         }
-        // Another test may have done so.
+        // Another test may already have created the link.
         #[cfg(unix)]
         let _ = std::os::unix::fs::symlink(
             fs::canonicalize(SERVER).unwrap(),
@@ -215,8 +215,8 @@ async fn servers_of_0_2_0_and_today_are_one_cluster_in_both_languages() {
     are_one_cluster(Release::V0_2_0).await;
 }
 
-/// Servers of both versions, in Rust and in Node.js: each gets answers from the clients and the servers of all others, and messages
-/// and those of emitters reach every client once.
+/// Servers of both versions, in Rust and in Node.js: each receives acknowledgements from all other servers and their clients, and
+/// broadcasts from servers and emitters reach every client exactly once.
 #[cfg(unix)]
 async fn are_one_cluster(release: Release) {
     let Some(released) = release.build() else { return };
@@ -225,7 +225,7 @@ async fn are_one_cluster(release: Release) {
     let free = [SocketAddr::new(own_ip(), 0); 3];
     let old = Server::of(&released.server, "old", free, []).await;
     let seeds = old.listen.to_string();
-    // Only new servers take upper case for the name of the cluster.
+    // Only new servers accept upper case in the cluster name.
     let variables = [("ROOMCAST_SEEDS", seeds.clone()), ("ROOMCAST_CLUSTER", "RoomCast".to_owned())];
     let new = Server::of(processes::server(), "new", free, variables).await;
     let js = |id: &str, package: &Path| {
@@ -310,8 +310,8 @@ async fn are_in_the_list_until_they_leave(release: Release) {
     presence::becomes(&mut list, &[("bob", 1)]).await;
 }
 
-/// Before a command, a server of today sends on what it has kept for clients that are just joining. Version 0.1.0 would give it to all
-/// clients in the room, also to those that come from another server and have it already.
+/// Before a command, today's server flushes its late-join buffer to its peers. Version 0.1.0 would deliver those messages to all clients in
+/// the room, including clients that have moved from another server and already have them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_move_to_a_server_of_0_1_0_get_nothing_twice() {
     let Some(released) = Release::V0_1_0.build() else { return };
@@ -326,10 +326,10 @@ async fn clients_that_move_to_a_server_of_0_1_0_get_nothing_twice() {
         let say = |text: &str| json!({ "room": room, "text": text });
         clients.emit("ann", "join", &room).await;
         clients.ask("ann", "message", say("before")).await;
-        // A client may get messages from some milliseconds before its join.
+        // A client may get messages from a few milliseconds before its join, so the first message must be older than that.
         sleep(Duration::from_millis(50)).await;
         clients.connect(&moved, older.http, json!({})).await;
-        // The other server hears of the join some milliseconds later.
+        // The other server learns of the join a few milliseconds later.
         clients.emit(&moved, "join", &room).await;
         clients.ask("ann", "ask", &room).await;
         until(format_args!("{moved} is in the room"), || !clients.got(&moved, "answer").is_empty()).await;
@@ -341,7 +341,8 @@ async fn clients_that_move_to_a_server_of_0_1_0_get_nothing_twice() {
     }
 }
 
-/// Version 0.1.0 suspects a server that is silent for 1.8 s. An idle server of today has a heartbeat every 2 s, but answers others.
+/// Version 0.1.0 suspects a server that is silent for 1.8 s. Today's idle server sends a heartbeat only every 2 s, but responds to its
+/// peers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_server_is_no_suspect_on_one_of_0_1_0() {
     an_idle_server_is_no_suspect(Release::V0_1_0, "0.1.0").await;
@@ -390,7 +391,7 @@ async fn node_js_servers_are_updated_from_0_2_0_and_back() {
     node_js_servers_are_updated(Release::V0_2_0).await;
 }
 
-/// Clients go from the servers of one version to those of the other, and recover their sessions. To 0.1.1 and newer, they also go back.
+/// Clients move from one version's servers to the other's, and recover their sessions. For 0.1.1 and newer, the update is also rolled back.
 #[cfg(unix)]
 async fn node_js_servers_are_updated(release: Release) {
     let Some(released) = release.build() else { return };
@@ -402,7 +403,8 @@ async fn node_js_servers_are_updated(release: Release) {
     nodejs::run(test.env("ROLLING_FROM", from).env("ROLLING_BACK", goes_back)).await;
 }
 
-/// They are compiled as they were: what they use is promised. This needs no build of a release, so it always covers all of them.
+/// The programs are compiled unchanged, because everything they use is stable API. This needs no build of a release, so it always covers
+/// all of them.
 #[test]
 fn their_programs_compile_with_todays_library() {
     let folder = folder("released");

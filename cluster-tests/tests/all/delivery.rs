@@ -1,11 +1,10 @@
-//! What clients get while servers are disturbed: the promises of roomcast, measured from client to client.
+//! End-to-end delivery under faults: roomcast's guarantees, measured from client to client.
 //!
-//! Three servers of the example `chat`, each a process, and clients of the official library on each. The clients send
-//! numbered messages to one room all the time, and keep a ledger of what they get (`js/ledger.mjs`). Nothing here knows
-//! how roomcast works: the test starts programs, reads `/metrics`, and counts.
+//! Three processes of the `chat` example each serve official clients. The clients continuously send numbered messages to one room, and keep
+//! a ledger of their deliveries (`js/ledger.mjs`). These are black-box tests: they start programs, read `/metrics`, and count.
 //!
-//! Nothing may arrive twice or out of order, and nothing may be lost. Only servers that cannot reach each other for
-//! good may lose messages, and then their metrics must name at least as many.
+//! No message may be duplicated, reordered or lost. Only servers that are permanently partitioned may lose messages, and then their metrics
+//! must report at least as many losses.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -29,11 +28,11 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 const A: usize = 0;
 const B: usize = 1;
 const C: usize = 2;
-/// The metrics that name a loss on the way to another server, and the one of losses on the way to a client.
+/// The metrics for losses between servers, and the metric for losses between a server and its clients.
 const LOST_BETWEEN_SERVERS: [&str; 2] =
     ["roomcast_drops_total", "roomcast_gap_frames_total{direction=\"sent\"}"];
 const LOST_AT_CLIENTS: &str = "roomcast_client_drops_total";
-/// The clients of the large room, how many of them connect at the same time, and what each of them is to get at once.
+/// The size of the large room, how many of its clients connect concurrently, and the backlog that each receives in one burst.
 const LISTENERS: u32 = 2_000;
 const WAVE: u32 = 250;
 const BACKLOG: u32 = 150;
@@ -76,10 +75,11 @@ async fn cut_off(scenario: &str, seconds: u64) {
     cluster.judge(scenario).await;
 }
 
-/// `a` and `c` know of each other through `b` alone.
+/// `a` and `c` know of each other only through `b`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn never_linked() {
     let Some(cluster) = Talking::start(&[(A, C)]).await else { return };
+    // How long the clients send across the partition.
     sleep(Duration::from_secs(2)).await;
     cluster.judge("never linked").await;
 }
@@ -115,7 +115,7 @@ async fn rolling_update_from_0_2_0() {
     rolling_update(Release::V0_2_0).await;
 }
 
-/// Servers of a released version are updated to today's one after the other, and back. Both run the same small program.
+/// Updates a release's servers to today's version one at a time, and rolls them back. Both versions run the same small program.
 async fn rolling_update(release: Release) {
     let Some(released) = release.build() else { return };
     let today = processes::server();
@@ -129,7 +129,7 @@ async fn rolling_update(release: Release) {
     cluster.judge("rolling update").await;
 }
 
-/// One of the servers is in another data centre. The links there last, and it finds the others again after a restart.
+/// One server is in another data centre. Its links stay up, and it finds its peers again after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_data_centres() {
     let Some(mut cluster) = Talking::start(&[]).await else { return };
@@ -138,6 +138,7 @@ async fn two_data_centres() {
     }
     let ended = r#"roomcast_link_changes_total{change="down"}"#;
     let before = cluster.metric(C, ended).await;
+    // An observation period, in which no link may go down.
     sleep(Duration::from_secs(5)).await;
     cluster.heard().await;
     assert_eq!(cluster.metric(C, ended).await, before, "a link ended");
@@ -145,8 +146,8 @@ async fn two_data_centres() {
     cluster.judge("two data centres").await;
 }
 
-/// What was said while a server was cut off comes to 2,000 of its clients at once. The chat does not serve them here, because it also
-/// sends each new client the list of all clients.
+/// The backlog from a partition is delivered to 2,000 clients of one server at once. This does not use the `chat` example, because that
+/// also sends each new client the list of all clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backlog_for_a_large_room() {
     let Some(()) = processes::slow() else { return };
@@ -164,9 +165,9 @@ async fn backlog_for_a_large_room() {
     cluster.judge("backlog for a large room").await;
 }
 
-/// The servers, and a client on each that talks.
+/// The servers, each with a client that sends continuously.
 struct Talking {
-    /// What servers run that are started from now on.
+    /// The program for servers that are started from now on.
     program: &'static Path,
     relay: Arc<Relay>,
     servers: Vec<Server>,
@@ -176,11 +177,11 @@ struct Talking {
 
 struct Server {
     process: Process,
-    /// Where clients connect, where the status is, and where other servers connect.
+    /// The client, status and cluster addresses.
     addrs: [SocketAddr; 3],
 }
 
-/// What the clients of one server got of those of another one.
+/// The delivery counts from one server's clients to another's.
 #[derive(Deserialize)]
 struct Row {
     from: usize,
@@ -192,14 +193,14 @@ struct Row {
 }
 
 impl Talking {
-    /// Returns when every client hears every other one. These pairs of servers never exchange a packet.
+    /// Returns once every client receives from every other one. The server pairs in `apart` never exchange a packet.
     async fn start(apart: &[(usize, usize)]) -> Option<Self> {
         Self::of(processes::chat(), apart).await
     }
 
-    /// The same with another program.
+    /// Like [`start`](Self::start), with another program.
     async fn of(program: &'static Path, apart: &[(usize, usize)]) -> Option<Self> {
-        // Otherwise the compiler would take the processors while thousands of clients connect.
+        // Builds first, so that the compiler does not compete for the CPUs while thousands of clients connect.
         Release::build_enabled();
         let clients = Answering::start("ledger.mjs")?;
         let relay = Relay::start().await;
@@ -220,7 +221,7 @@ impl Talking {
     }
 
     async fn spawn(&self, server: usize, addrs: [SocketAddr; 3]) -> Server {
-        // A file for each client: many systems begin with a limit of 1,024.
+        // Each client needs a file descriptor, and many systems default to a limit of 1,024.
         let mut command = Command::new("sh");
         command.args(["-c", r#"ulimit -S -n 4096 2>/dev/null; exec "$0" "$@""#]).arg(self.program);
         command
@@ -240,7 +241,7 @@ impl Talking {
         Server { process, addrs }
     }
 
-    /// Waits until the servers may be sent clients, and know of each other.
+    /// Waits until the servers are ready and list each other.
     async fn formed(&self) {
         for server in [A, B, C] {
             let end = Instant::now() + DEADLINE;
@@ -253,7 +254,8 @@ impl Talking {
         }
     }
 
-    /// Ends a server by a signal and starts it again; returns when a client talks on it. Meanwhile one is back on another server.
+    /// Terminates a server with a signal and restarts it. Meanwhile, a client connects to another server. Returns once a client sends on
+    /// the new instance.
     async fn restart(&mut self, server: usize, signal: &str) {
         self.call("ends", json!({ "server": server, "wasKilled": signal == "KILL" })).await;
         self.signal(server, signal).await;
@@ -274,7 +276,7 @@ impl Talking {
         self.tell(format_args!("{signal} to {}", NAMES[server]));
     }
 
-    /// Cuts a server off from the others, not from its clients, or ends that.
+    /// Starts or ends a partition between a server and its peers. Its clients still reach it.
     fn cut_off(&self, server: usize, is_cut: bool) {
         let others = [A, B, C].into_iter().filter(|other| *other != server);
         others.for_each(|other| self.relay.cut(server, other, is_cut));
@@ -286,7 +288,7 @@ impl Talking {
         self.call("connect", json!({ "server": server, "url": url, "count": count })).await;
     }
 
-    /// Returns when every client has got a message that was sent after this call, of each that talks.
+    /// Returns once every client has received a message that was sent after this call, from each sender.
     async fn heard(&mut self) {
         let mut apart = vec![(A, B), (A, C), (B, C)];
         apart.retain(|(one, other)| self.relay.is_cut(*one, *other));
@@ -294,7 +296,7 @@ impl Talking {
         self.tell("everyone hears everyone");
     }
 
-    /// Waits until everything has arrived or is named as lost, and prints the result.
+    /// Waits until every message has arrived or is reported as lost, and prints the result.
     async fn judge(mut self, scenario: &str) {
         self.call("quiet", json!({})).await;
         let mut progress = (0, Instant::now());
@@ -306,7 +308,7 @@ impl Talking {
                 progress = (sum(|row| row.got), Instant::now());
             }
             if faults.is_empty() || progress.1.elapsed() > DEADLINE {
-                // Not `eprintln`: what that prints is shown for tests that fail only.
+                // Not `eprintln`, whose output is shown only for failed tests.
                 let _ = writeln!(
                     std::io::stderr(),
                     "at the client: {scenario:<25} got {:>7}, twice {}, out of order {}, lost {}, reported {reported}, after {} s",
@@ -323,7 +325,7 @@ impl Talking {
         }
     }
 
-    /// What is wrong, in words, and how many messages the servers name as lost.
+    /// Describes each violation, and returns how many messages the servers report as lost.
     async fn faults(&self, rows: &[Row]) -> (Vec<String>, u64) {
         let (mut between_servers, mut at_clients) = ([0; 3], [0; 3]);
         for server in [A, B, C] {
@@ -347,7 +349,7 @@ impl Talking {
         (faults, between_servers.iter().chain(&at_clients).sum())
     }
 
-    /// The sum of all values whose name and labels begin like this.
+    /// The sum of all samples whose name and labels begin with `start`.
     async fn metric(&self, server: usize, start: &str) -> u64 {
         let (_, text) = self.get(server, "/metrics").await;
         let lines = text.lines().filter(|line| line.starts_with(start));
@@ -362,19 +364,19 @@ impl Talking {
         self.clients.call(op, call).await
     }
 
-    /// Adds a line to the story that is shown when the test fails.
+    /// Adds a line to the trace that is shown when the test fails.
     fn tell(&self, what: impl Display) {
         eprintln!("{:6.2} s: {what}", self.started.elapsed().as_secs_f64());
     }
 }
 
-/// Carries packets between the servers. It has a socket for each of them, whose address the server advertises as its own.
+/// Relays packets between the servers. It has one socket per server, whose address that server advertises.
 struct Relay {
     sockets: Vec<UdpSocket>,
-    /// Where the servers really are, once they have started.
+    /// The servers' real addresses, once they have started.
     servers: [OnceLock<SocketAddr>; 3],
     cut: [[AtomicBool; 3]; 3],
-    /// How long packets from one server to another one take.
+    /// The latency of each path.
     delay_ms: [[AtomicU64; 3]; 3],
 }
 
@@ -416,7 +418,7 @@ impl Relay {
         }
     }
 
-    /// From the socket of the sender, so that answers come to the relay, too. What does not fit is lost.
+    /// Sends from the sender's relay socket, so that responses pass through the relay, too. Packets are lost if the buffer is full.
     fn send(&self, from: usize, to: usize, packet: &[u8]) {
         if let Some(server) = self.servers[to].get() {
             let _ = self.sockets[from].try_send_to(packet, *server);

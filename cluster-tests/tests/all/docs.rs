@@ -1,4 +1,4 @@
-//! The documentation: its Rust code compiles as it stands on the pages, and what they link to is there.
+//! Checks the documentation: its Rust code compiles as printed, and its links resolve.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +8,7 @@ use crate::cli::{ROOT, block, blocks, sh};
 use crate::processes::{self, Process};
 use crate::socketio_clients::{Clients, all_is_heard_in_order};
 
-/// The README and the manual, from the root of the repository.
+/// The README and the manual's pages, relative to the repository root.
 fn pages() -> Vec<String> {
     let mut pages = vec!["README.md".to_owned()];
     for folder in ["docs", "docs/design"] {
@@ -19,7 +19,7 @@ fn pages() -> Vec<String> {
     pages
 }
 
-/// The files of the package of the crate, from its root.
+/// The files in the crate's package, relative to its root.
 fn packed() -> Vec<String> {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(ROOT).args(["package", "--package=roomcast", "--list", "--allow-dirty", "--offline"]);
@@ -34,7 +34,7 @@ fn side(diff: &str, without: char) -> String {
     lines.map(|line| format!("{}\n", line.get(1..).unwrap_or_default())).collect()
 }
 
-/// Compiles a file with the libraries of this test. To build them anew, for a package of its own, would take minutes.
+/// Compiles a file against this test's libraries. Rebuilding them for a separate package would take minutes.
 pub(crate) fn rustc(file: &Path, to: &Path, options: &[&str]) {
     let mut rustc = Command::new("rustc");
     rustc.arg(file).arg("-o").arg(to).args(["--edition=2024", "--cap-lints=allow"]).args(options);
@@ -47,7 +47,7 @@ pub(crate) fn rustc(file: &Path, to: &Path, options: &[&str]) {
     assert!(output.status.success(), "{} does not compile:\n{errors}", file.display());
 }
 
-/// A new folder for what a test writes.
+/// Creates a temporary folder for a test's files.
 pub(crate) fn folder(name: &str) -> PathBuf {
     let folder = env::temp_dir().join(format!("roomcast-{name}-{}", std::process::id()));
     fs::create_dir(&folder).unwrap();
@@ -110,7 +110,7 @@ fn the_code_of_the_pages_compiles() {
     fs::remove_dir_all(folder).unwrap();
 }
 
-/// Compiles the Rust of pages, as one file.
+/// Compiles the Rust blocks of these pages as one file.
 pub(crate) fn compile_code(pages: impl Iterator<Item = String>, folder: &Path) {
     let mut code = "
         use std::{error::Error, net::SocketAddr, time::Duration};
@@ -148,7 +148,7 @@ pub(crate) fn compile_code(pages: impl Iterator<Item = String>, folder: &Path) {
     rustc(&file, &folder.join("code.rmeta"), &["--test", "--emit=metadata"]);
 }
 
-/// The page on splits has a whole package.
+/// The complete package that `docs/test-a-split.md` shows.
 struct Split {
     server: String,
     /// The server after the change that the page shows.
@@ -167,14 +167,14 @@ impl Split {
     }
 }
 
-/// What a user does who follows the page: a package, a server, a test that fails, a change, and the test passes.
+/// Follows the page as a user would: create a package, write a server, see the test fail, apply the change, and see it pass.
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_split_is_tested_as_the_page_says() {
     let page = "docs/test-a-split.md";
     let folder = folder("split");
     std::os::unix::fs::symlink(ROOT, folder.join("roomcast")).unwrap();
-    // With the versions that are there, so that no crate is downloaded.
+    // Uses the workspace's lock file, so that no crate is downloaded.
     let make = block(page, "sh", "cargo new").replace("cd chat", "cd chat && cp ../roomcast/Cargo.lock .");
     let url = r#"--git "<URL of this repository>""#;
     assert_eq!(make.matches(url).count(), 2);

@@ -1,4 +1,4 @@
-//! A balancer without sticky sessions: each request of a client goes to the next server.
+//! Session forwarding behind a load balancer without sticky sessions, which sends each request of a client to the next server.
 
 use std::collections::HashSet;
 use std::future::ready;
@@ -71,10 +71,10 @@ async fn serve(
     (node, addr, connections, seen)
 }
 
-/// Answers pages of another origin as layers for CORS, cookies and compression do, and says which headers the request has.
+/// Responds to cross-origin requests as CORS, cookie and compression layers do, and echoes the request headers.
 async fn decorate(request: Request, next: Next) -> Response {
     let Some(origin) = request.headers().get(ORIGIN).cloned() else { return next.run(request).await };
-    // `Connection` is about one connection only.
+    // `Connection` is a hop-by-hop header.
     let headers = request.headers().iter().filter(|(name, _)| *name != CONNECTION);
     let mut seen: Vec<_> =
         headers.map(|(name, value)| format!("{name}={}", value.to_str().unwrap())).collect();
@@ -94,7 +94,7 @@ async fn decorate(request: Request, next: Next) -> Response {
     ] {
         parts.headers.append(name, value);
     }
-    // Nobody knows how long it gets.
+    // Streams the body, so that its length is unknown.
     parts.headers.remove(CONTENT_LENGTH);
     Response::from_parts(parts, Body::from_stream(body.into_data_stream()))
 }
@@ -132,7 +132,7 @@ async fn clients_need_no_sticky_sessions() {
             clients.gets(name, "said", [format!("hello of {other}")]).await;
         }
     }
-    // One by long-polling alone, one over a WebSocket.
+    // One client uses only long-polling, the other a WebSocket.
     let much = json!({ "bytes": "00ff7b22".repeat(750_000) });
     for name in &names[..2] {
         clients.emit(name, "echo", &much).await;
@@ -177,7 +177,7 @@ async fn clients_of_a_server_that_dies_connect_to_others() {
     assert_eq!(before.iter().sum::<usize>(), names.len());
     let most = (0..3).max_by_key(|server| before[*server]).unwrap();
     drop(servers.remove(most));
-    // Those whose WebSocket went through the dead server come back, too.
+    // Clients whose WebSocket was forwarded by the dead server reconnect, too.
     let end = Instant::now() + DEADLINE;
     while sessions(&servers).await.iter().sum::<usize>() != names.len() {
         assert!(
@@ -201,7 +201,8 @@ async fn sessions(servers: &[Server]) -> Vec<usize> {
     sessions
 }
 
-/// Ids of nobody, of a run that is over, and with another checksum get what engineioxide says to an unknown id, and ask no other server.
+/// Unknown ids and ids with a wrong checksum get engineioxide's unknown-session error without any forwarding. So does the id of an instance
+/// that has ended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_ids_are_answered_at_once() {
     let secret = ClusterSecret::generate().unwrap();
@@ -231,7 +232,7 @@ async fn wrong_ids_are_answered_at_once() {
     assert_eq!(Report::collect(&a).counters["detours_failed"], 1);
 }
 
-/// The application sees the same request, and the client the same answer, as without a detour.
+/// Forwarding changes neither the request that the application sees nor the response that the client gets.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn headers_pass_unchanged() {
     let secret = ClusterSecret::generate().unwrap();
@@ -268,13 +269,13 @@ async fn headers_pass_unchanged() {
     assert_eq!(Report::collect(&a).counters["detours"], 2);
 }
 
-/// The id of a new session.
+/// Opens a session, and returns its id.
 async fn open(server: SocketAddr) -> String {
     let opened = ask(server, "transport=polling").await;
     opened.split(r#"{"sid":""#).nth(1).unwrap().split('"').next().unwrap().to_owned()
 }
 
-/// The whole answer to a request for Socket.IO.
+/// Sends a Socket.IO request, and returns the raw response.
 async fn ask(server: SocketAddr, query: &str) -> String {
     send(server, &format!("GET /socket.io/?EIO=4&{query} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"))
         .await

@@ -1,8 +1,7 @@
-//! Official clients behind a balancer that sends each request to the next server, while servers are updated, killed and
-//! frozen.
+//! Session forwarding under faults: official clients behind a round-robin load balancer, while servers are updated, killed and frozen.
 //!
-//! The clients connect, join, talk, and come back by themselves when their connection is lost; they keep a ledger of what they get
-//! (`js/roaming.mjs`). `ROOMCAST_CLIENTS=1000` has more of them than CI.
+//! The clients connect, join, send, and reconnect automatically; they keep a ledger of their deliveries (`js/roaming.mjs`).
+//! `ROOMCAST_CLIENTS=1000` runs more clients than CI does.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -21,7 +20,7 @@ use crate::processes::{self, Answering, DEADLINE, Server, get};
 /// A server in Node.js that these clients can use.
 const NODE_JS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/nodejs/tests/roaming-server.mjs");
 const CLIENTS: usize = 60;
-/// How many connect at the same time.
+/// How many clients connect concurrently.
 const WAVE: usize = 200;
 /// Clients that connect to a server without the balancer.
 const DIRECT: usize = 10;
@@ -44,7 +43,7 @@ async fn clients_of_servers_in_node_js_come_back_too() {
     }
 }
 
-/// One server is killed, and another one is frozen and then updated. Clients of others do not notice, and those of the server come back.
+/// One server is killed, and another is frozen and then updated. Their clients reconnect, and the clients of other servers are unaffected.
 async fn come_back(programs: [&Path; 3], scenario: &str) {
     let Some(mut cluster) = Roaming::start(programs, false).await else { return };
     let direct = format!("http://{}", cluster.servers[A].http);
@@ -59,7 +58,7 @@ async fn come_back(programs: [&Path; 3], scenario: &str) {
 
     let id = cluster.session(C).await;
     cluster.servers[C].process.signal("STOP").await;
-    // The balancer notices that the server does not answer.
+    // The time that a real balancer's health check would need to detect the stall.
     sleep(Duration::from_secs(1)).await;
     cluster.balancer.set_servers([A, B].map(|server| cluster.servers[server].http));
     cluster.all_have_left(&id).await;
@@ -75,7 +74,7 @@ async fn come_back(programs: [&Path; 3], scenario: &str) {
     cluster.judge(scenario).await;
 }
 
-/// Servers of 0.1.0 pass nothing on: the balancer keeps its affinity until the last of them is gone.
+/// Servers of 0.1.0 do not forward, so the balancer keeps its affinity until the last of them is gone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn affinity_ends_after_a_rolling_update() {
     let Some(released) = Release::V0_1_0.build() else { return };
@@ -85,7 +84,7 @@ async fn affinity_ends_after_a_rolling_update() {
         cluster.restart(today, server, "TERM").await;
         cluster.all_talk(cluster.all).await;
         if server == A {
-            // The sessions of the others are not known here, which their operator has to learn.
+            // This server cannot forward to the old servers' sessions, and the metric must show that to the operator.
             let session = "/socket.io/?EIO=4&transport=polling&sid=AAAAAAAAAAAAAAAA";
             assert_eq!(get(cluster.servers[A].http, session).await.0, 400);
             let metrics = get(cluster.servers[A].admin, "/metrics").await.1;
@@ -95,7 +94,7 @@ async fn affinity_ends_after_a_rolling_update() {
     let url = json!({ "url": format!("http://{}", cluster.balancer.addr) });
     let before = cluster.count(url.clone()).await.ever;
     cluster.balancer.set_affinity(false);
-    // Some for each client that uses long-polling.
+    // Expects a few forwarded requests for each long-polling client.
     let end = Instant::now() + DEADLINE;
     while cluster.detours().await < cluster.all {
         assert!(Instant::now() < end, "not within {DEADLINE:?}: servers pass requests on");
@@ -106,12 +105,12 @@ async fn affinity_ends_after_a_rolling_update() {
     cluster.judge("affinity ends").await;
 }
 
-/// The servers, and clients that talk behind a balancer.
+/// The servers, and clients that send continuously through a load balancer.
 struct Roaming {
     servers: [Server; 3],
     balancer: Balancer,
     clients: Answering,
-    /// How many are behind the balancer.
+    /// The number of clients behind the balancer.
     all: usize,
     started: Instant,
 }
@@ -124,7 +123,7 @@ struct Count {
     ever: usize,
 }
 
-/// What all clients got together.
+/// The delivery counts, summed over all clients.
 #[derive(Debug, Deserialize)]
 struct Ledger {
     got: u64,
@@ -151,7 +150,7 @@ impl Roaming {
         Some(cluster)
     }
 
-    /// Ends a server by a signal, and starts this program in its place.
+    /// Terminates a server with a signal, and replaces it with `program`.
     async fn restart(&mut self, program: &Path, server: usize, signal: &str) {
         self.servers[server].process.signal(signal).await;
         self.servers[server].process.end().await;
@@ -164,7 +163,7 @@ impl Roaming {
         self.tell("another one runs in its place");
     }
 
-    /// A new session of a server, by its id.
+    /// Opens a session on a server, and returns its id.
     async fn session(&self, server: usize) -> String {
         let (_, opened) = get(self.servers[server].http, "/socket.io/?EIO=4&transport=polling").await;
         opened.split('"').nth(3).unwrap().to_owned()
@@ -174,7 +173,7 @@ impl Roaming {
         serde_json::from_value(self.clients.call("count", what).await).unwrap()
     }
 
-    /// Waits until so many clients talk in their rooms, however long that takes while more and more do.
+    /// Waits until `all` clients are sending in their rooms. The deadline is extended whenever their number grows.
     async fn all_talk(&mut self, all: usize) {
         let (mut most, mut end) = (0, Instant::now() + DEADLINE);
         while most < all {
@@ -188,7 +187,7 @@ impl Roaming {
         self.tell("all clients talk");
     }
 
-    /// Waits until the clients of a server that does not answer know it, by a session of that server.
+    /// Waits until the clients of an unresponsive server have noticed. `id` is any session id of that server.
     async fn all_have_left(&mut self, id: &str) {
         let end = Instant::now() + DEADLINE;
         while self.count(json!({ "id": id })).await.there > 0 {
@@ -201,7 +200,7 @@ impl Roaming {
         self.tell("its clients have left");
     }
 
-    /// How many requests the servers have passed on.
+    /// How many requests the servers have forwarded.
     async fn detours(&self) -> usize {
         let mut sum = 0;
         for server in &self.servers {
@@ -212,7 +211,7 @@ impl Roaming {
         sum
     }
 
-    /// Adds a line to the story that is shown when the test fails.
+    /// Adds a line to the trace that is shown when the test fails.
     fn tell(&self, what: impl Display) {
         eprintln!("{:6.2} s: {what}", self.started.elapsed().as_secs_f64());
     }
@@ -226,7 +225,7 @@ impl Roaming {
             let ledger: Ledger = serde_json::from_value(ledger).unwrap();
             let Ledger { got, twice, disordered, lost } = ledger;
             if twice + disordered + lost == 0 || Instant::now() > end {
-                // Not `eprintln`: what that prints is shown for tests that fail only.
+                // Not `eprintln`, whose output is shown only for failed tests.
                 let _ = writeln!(
                     std::io::stderr(),
                     "behind a balancer: {scenario:<18} got {got:>7}, twice {twice}, out of order {disordered}, lost {lost}, after {} s",

@@ -1,4 +1,4 @@
-//! The servers of a user, which a test splits, freezes and kills: `Cluster::start`.
+//! Tests the public test kit: `Cluster::start` with user-defined servers that are partitioned, frozen and killed.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use socketioxide::handler::ConnectHandler;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
-/// What one client says, all others hear.
+/// A server that broadcasts each client's messages to all other clients.
 #[expect(clippy::disallowed_methods, reason = "it stands for a busy machine")]
 async fn chat(node: Node) -> SocketAddr {
     let adapter = RoomcastAdapterCtr::new(&node);
     let (layer, io) = SocketIo::builder().with_adapter::<RoomcastAdapter<_>>(adapter).build_layer();
     let is_slow = node.id().as_str() == "s2";
     io.ns("/", async move |socket: SocketRef| {
-        // Its clients hear that they are connected some time before they are in the lobby.
+        // Its clients receive the connect packet some time before they are in the lobby.
         if is_slow {
             tokio::task::yield_now().await;
             std::thread::sleep(Duration::from_millis(200));
@@ -44,7 +44,7 @@ async fn listen(app: axum::Router) -> SocketAddr {
     addr
 }
 
-/// Lets clients with a token into a namespace, answers them, and asks back.
+/// A server that admits clients with a token to a namespace, acknowledges their events, and requests acknowledgements itself.
 async fn shop(node: Node) -> SocketAddr {
     let adapter = RoomcastAdapterCtr::new(&node);
     let (layer, io) = SocketIo::builder().with_adapter::<RoomcastAdapter<_>>(adapter).build_layer();
@@ -86,7 +86,7 @@ async fn messages_arrive_after_a_split() {
     assert_eq!(bob.next("said").await, "are you there?");
 }
 
-/// The others take the server that is cut off for dead.
+/// The peers consider the isolated server dead.
 #[tokio::test]
 async fn a_server_that_starts_during_a_split_keeps_messages_for_the_other_side() {
     let mut cluster = Cluster::start(3, chat).await;
@@ -105,7 +105,7 @@ async fn a_server_that_starts_during_a_split_keeps_messages_for_the_other_side()
 async fn servers_are_frozen_killed_and_started_again() {
     let starts = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&starts);
-    // It owns something, as the function of a user may.
+    // The closure captures state, as a user's may.
     let serve = async move |node: Node| {
         counted.fetch_add(1, Ordering::Relaxed);
         chat(node).await
@@ -148,14 +148,14 @@ async fn clients_have_namespaces_credentials_and_acknowledgements() {
     assert_eq!(thing, "a lamp");
     ack.send("yes");
     assert_eq!(eve.expect_none("sold", "next").await, Value::Null);
-    // Bob is still a customer, so the same is wrong for him.
+    // Bob is still a customer, so the same assertion fails for him.
     let wrong = tokio::spawn(async move { bob.expect_none("sold", "next").await }).await;
     let words = wrong.unwrap_err().into_panic().downcast::<String>().unwrap();
     assert!(words.ends_with(r#": the event "sold" came before "next", with ["a lamp","yes"]"#), "{words}");
     assert!(words.starts_with(file!()), "{words}");
 }
 
-/// Tells clients their ids, and passes on what they say to an id.
+/// A server that reports each client's id, and delivers direct messages by id.
 async fn whisper(node: Node) -> SocketAddr {
     let adapter = RoomcastAdapterCtr::new(&node);
     let (layer, io) = SocketIo::builder().with_adapter::<RoomcastAdapter<_>>(adapter).build_layer();
@@ -190,7 +190,7 @@ async fn a_client_notices_that_its_server_is_killed() {
     assert!(words.ends_with(r#"the client has lost its connection, and waits for "said""#), "{words}");
 }
 
-/// With the only thread of the test, which must not be blocked meanwhile.
+/// The test's runtime has a single thread, which must not be blocked while a server starts.
 #[tokio::test]
 async fn a_server_may_need_a_task_of_the_test_to_start() {
     let (ask, mut asked) = mpsc::channel::<oneshot::Sender<()>>(1);
@@ -210,7 +210,7 @@ async fn a_server_may_need_a_task_of_the_test_to_start() {
     cluster.converged().await;
 }
 
-/// Its clock is paused, so the limit is over at once.
+/// The clock is paused, so the timeout expires immediately.
 #[tokio::test(start_paused = true)]
 #[should_panic(expected = "server 0 did not start within 40s: its function has to return the address")]
 async fn a_server_has_to_return_its_address() {

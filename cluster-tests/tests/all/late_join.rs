@@ -1,4 +1,4 @@
-//! What is emitted right after a join, before the server that emits has heard of the join from the server of the client.
+//! Late joins: messages that are emitted right after a join, before the emitting server has learned of it from the client's server.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -22,8 +22,9 @@ const ROUNDS: usize = 200;
 
 type Io = SocketIo<RoomcastAdapter<socketioxide::adapter::Emitter>>;
 
-/// What a client says, everybody hears. A client that enters a room is told so. The server `greeter` hears of it from this one, and says something to the room, then to
-/// everybody. For a client, each server says something to a room before it empties it, or disconnects its members.
+/// A server that broadcasts each client's messages to everybody, and confirms each join. It also announces the join to the server
+/// `greeter`, which emits to the room and then to everybody. At a client's request, it emits to a room before emptying it or disconnecting
+/// its members.
 async fn serve(node: Node) -> SocketAddr {
     let adapter = RoomcastAdapterCtr::new(&node);
     let io = SocketIo::builder().max_buffer_size(4096).with_adapter::<RoomcastAdapter<_>>(adapter);
@@ -97,7 +98,7 @@ async fn what_a_server_says_of_a_join_is_no_news_to_the_other() {
     assert!(heard.chunks(2).all(is_in_order), "{heard:?}");
 }
 
-/// Messages wait while there is no link: a client that connects meanwhile may have got them where it was before.
+/// Messages are queued while the link is down. A client that connects meanwhile may already have received them on its previous server.
 #[tokio::test]
 async fn a_client_gets_nothing_that_was_emitted_before_it_connected() {
     let mut cluster = Cluster::start(2, serve).await;
@@ -105,6 +106,7 @@ async fn a_client_gets_nothing_that_was_emitted_before_it_connected() {
     cluster.partition([0], [1]).await;
     ann.emit("say", "too early").await;
     ann.emit("dismiss", "hall").await;
+    // Makes these messages clearly older than the next connection.
     cluster.sleep(Duration::from_millis(500)).await;
     let bob = cluster.client(1).await;
     bob.emit("enter", "hall").await;
@@ -114,7 +116,7 @@ async fn a_client_gets_nothing_that_was_emitted_before_it_connected() {
     assert_eq!(bob.next("heard").await, "in time");
 }
 
-/// It stands still for a moment, and the messages of that time are read when it goes on.
+/// The server stalls briefly, and reads that period's messages only when it resumes.
 #[tokio::test]
 async fn a_client_that_moves_to_a_server_that_stood_still_gets_nothing_twice() {
     let mut cluster = Cluster::start(3, serve).await;
@@ -128,6 +130,7 @@ async fn a_client_that_moves_to_a_server_that_stood_still_gets_nothing_twice() {
         }
         while before.next("heard").await != json!([round, 199]) {}
         drop(before);
+        // Makes the last message clearly older than the next connection.
         cluster.sleep(Duration::from_millis(30)).await;
         cluster.thaw(2).await;
         let after = cluster.client(2).await;
@@ -136,7 +139,7 @@ async fn a_client_that_moves_to_a_server_that_stood_still_gets_nothing_twice() {
     }
 }
 
-/// The server that emits hears of the join from a client, long before the server of the new member can tell it.
+/// The emitting server learns of the join from a client, long before the new member's server can notify it.
 #[tokio::test]
 async fn a_command_does_not_overtake_what_was_emitted_before() {
     let mut cluster = Cluster::start(3, serve).await;
@@ -155,7 +158,7 @@ async fn a_command_does_not_overtake_what_was_emitted_before() {
     assert_eq!(bob.next("heard").await, "goodbye");
 }
 
-/// The same for messages: what is for everybody waits until the server of the new member has got what was for the room.
+/// The same for messages: a broadcast to everybody is held back until the new member's server has received the room's earlier messages.
 #[tokio::test]
 async fn a_new_member_gets_everything_in_order() {
     let mut cluster = Cluster::start(3, serve).await;
@@ -171,7 +174,7 @@ async fn a_new_member_gets_everything_in_order() {
     }
 }
 
-/// A server that leaves cannot be told of a join any more.
+/// A server that has shut down can no longer learn of a join.
 #[tokio::test]
 async fn a_server_that_leaves_takes_nothing_along() {
     let mut cluster = Cluster::start(2, serve).await;

@@ -1,4 +1,4 @@
-//! Servers of the example `chat` on machines that lack something: a default route, files to open, another server.
+//! Servers of the `chat` example on hosts that lack something: a default route, file descriptors, or a reachable peer.
 
 use std::fs;
 use std::process::Stdio;
@@ -56,9 +56,9 @@ done
 wait
 "#;
 
-/// Servers that find no other one: its packets to the second are dropped, the third has no DNS, and a firewall refuses what the fourth sends.
-/// For the fifth, the process of the other server has ended, and for the last, the DNS knows no such name. With the next line of input, the
-/// first server reaches the second.
+/// Servers that find no peer: the first server's packets to the second are dropped, the third has no DNS, and a firewall rejects the
+/// fourth's packets. The fifth's seed has a closed port, and the last one's seed name does not resolve. After the next line of input, the
+/// first server can reach the second.
 const BLOCKED_NETWORK: &str = r#"
 ROOMCAST_ID=s1 ip netns exec 1 "$@" &
 ip -n 1 route add blackhole 10.0.0.2
@@ -84,8 +84,8 @@ ip -n 1 route del blackhole 10.0.0.2
 wait
 "#;
 
-/// Three machines, set up by the commands of `docs/machines.md`, the third with ufw. The firewalls do not know the fourth one, and clients come
-/// from outside. When there is a file `end`, the second server is installed again.
+/// Three machines, set up with the commands of `docs/machines.md`, the third with ufw. The firewalls do not allow the fourth, and clients
+/// connect from outside. Once the file `end` exists, the second server is reinstalled.
 const OWN_MACHINES: &str = r#"
 ip addr add 10.0.0.9/24 dev bridge
 mount -t proc proc /proc
@@ -110,7 +110,7 @@ cd /run/clone && ln -s "$root/examples" . && ln -s "$1" target/release/examples/
 exec "$node" "$root/cluster-tests/js/clients.mjs"
 "#;
 
-/// Starts servers on [`MACHINES`]. None when the test is to be skipped.
+/// Starts servers on [`MACHINES`]; `None` if the test must be skipped.
 async fn on_machines(name: &str, script: &str) -> Option<Process> {
     let run = |script: &str, program: &[&str]| {
         let mut command = Command::new("unshare");
@@ -191,7 +191,7 @@ async fn own_machines_are_a_cluster_behind_their_firewalls() {
     fs::remove_dir_all(folder).unwrap();
 }
 
-/// Otherwise a rolling update goes on, and ends with as many clusters as there are servers.
+/// Otherwise a rolling update would proceed, and end with one cluster per server.
 #[tokio::test]
 async fn a_server_that_is_cut_off_is_not_ready() {
     let Some(mut servers) = on_machines("servers that are cut off", BLOCKED_NETWORK).await else { return };
@@ -204,7 +204,7 @@ async fn a_server_that_is_cut_off_is_not_ready() {
         servers.logs(&[&reason, &format!("({server}: 503)")]).await;
         servers.logs(&["WARN", &reason, &format!("node={server}")]).await;
     }
-    // Nobody is there, and one of them has to be the first.
+    // No peer exists, and some server has to be the first.
     for (server, why) in [("s5", "nobody listens at the port"), ("s6", "there is no such name")] {
         servers.logs(&[&format!("({server}: 200)")]).await;
         servers.logs(&["WARN", "still alone", why, &format!("node={server}")]).await;
@@ -222,12 +222,12 @@ async fn a_server_that_may_open_no_more_files_answers_probes() {
     let before = prlimit(process, Resource::Nofile, few).unwrap();
     assert_eq!(before.current, before.maximum, "it has raised its limit");
     let mut clients = Vec::new();
-    // The system lets 128 wait.
+    // The listen backlog holds 128 connections.
     for _ in 0..120 {
         clients.push(TcpStream::connect(server.http).await.unwrap());
     }
     server.process.logs(&["ERROR", "the process can open no more files"]).await;
-    // Connections that say nothing, on the port of the probes.
+    // Idle connections on the port of the health probes.
     for _ in 0..100 {
         clients.push(TcpStream::connect(server.admin).await.unwrap());
     }

@@ -1,4 +1,4 @@
-//! The tests with whole servers, in one binary.
+//! The integration tests with complete servers, in one binary.
 
 #![expect(clippy::unwrap_used, reason = "these are tests, also the functions that help them")]
 

@@ -1,4 +1,4 @@
-//! Servers in this process, on real sockets: what users of the library see of a cluster.
+//! Tests the public `Node` API with in-process servers on real sockets.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex};
@@ -14,14 +14,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::processes::{self, Server};
 
-/// Long enough for any machine. Nothing waits for so long when all is well.
+/// Long enough for any machine. A passing test never waits this long.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 fn builder(id: &str, secret: &ClusterSecret) -> NodeBuilder {
     Node::builder().id(id).listen("127.0.0.1:0").secret(secret.clone())
 }
 
-/// Servers `a`, `b` and so on. Each knows the first one.
+/// Starts the servers `a`, `b` and so on, with the first one as their seed.
 pub(crate) async fn cluster(count: usize) -> (Vec<Node>, ClusterSecret) {
     let (secret, mut nodes) = (ClusterSecret::generate().unwrap(), Vec::<Node>::new());
     for id in ["a", "b", "c", "d"].into_iter().take(count) {
@@ -59,7 +59,7 @@ fn until(what: &str, mut holds: impl FnMut() -> bool) -> impl Future<Output = ()
     }
 }
 
-/// A client and what it gets.
+/// Connects a client, and returns it with the list of messages that it receives.
 fn connect(ns: &Namespace) -> (Client, Arc<Mutex<Vec<String>>>) {
     let seen = Arc::<Mutex<Vec<String>>>::default();
     let sink = Arc::clone(&seen);
@@ -73,13 +73,13 @@ pub(crate) fn chat(node: &Node) -> Namespace {
     node.namespace("/chat").unwrap()
 }
 
-/// The promise at the heart of it: no waiting between a join that has returned and a message from any other server.
+/// The central guarantee: once a join has returned, a message from any other server reaches the client, without any wait in between.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_join_counts_on_every_server_from_the_moment_it_returns() {
     let (nodes, _) = cluster(3).await;
     let [a, b, c] = [0, 1, 2].map(|node| chat(&nodes[node]));
     let (client, seen) = connect(&a);
-    // The others know the rooms of `a`, so that they send nothing to be on the safe side.
+    // Waits until the peers know the rooms of `a`, so that they no longer send to it as a precaution.
     client.join("known").unwrap();
     until("only servers with members get a message", || b.to("unknown").emit("?").unwrap().targeted == 0)
         .await;
@@ -95,7 +95,7 @@ async fn a_join_counts_on_every_server_from_the_moment_it_returns() {
     assert_eq!(got, all, "each once");
 }
 
-/// Two servers that start at the same time know only the first one. When they are ready, all others know them.
+/// Two servers start concurrently, with only the first server as their seed. By the time they are ready, all peers know them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_of_a_new_server_that_is_ready_miss_nothing() {
     let (mut nodes, secret) = cluster(3).await;
@@ -126,7 +126,7 @@ async fn clients_of_a_new_server_that_is_ready_miss_nothing() {
     }
 }
 
-/// Their names take more than the chunks that messages are copied into.
+/// The room names exceed the chunks into which messages are copied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_for_a_thousand_rooms_arrives() {
     let (nodes, _) = cluster(2).await;
@@ -196,7 +196,7 @@ async fn a_room_opens_with_the_first_member_anywhere_and_closes_with_the_last() 
     first.join("r").unwrap();
     assert_eq!(next().await, "room-opened r");
     second.join("r").unwrap();
-    // What one server says comes in order: then its share in `r` is known, too.
+    // Updates from one server arrive in order, so its membership in `r` is known by then, too.
     second.join("next").unwrap();
     assert_eq!(next().await, "room-opened next");
     drop(first);
@@ -234,7 +234,7 @@ async fn a_question_that_is_dropped_for_memory_ends_before_its_time_is_over() {
     let (ns, large) = (chat(&nodes[0]), bytes::Bytes::from(vec![b'x'; 500_000]));
     let (_client, _seen) = connect(&chat(&nodes[1]));
     until("the client is known", || ns.all().emit("?").unwrap().queued == 1).await;
-    // In one turn of the only thread: the link can send nothing meanwhile.
+    // Without yielding the only thread, so that the link cannot send in between.
     let flood = async { (0..200).for_each(|_| drop(ns.all().emit(large.clone()).unwrap())) };
     let (count, ()) = tokio::join!(ns.all().count(), flood);
     assert_eq!(count.unwrap().missing[0].reason, MissingReason::Lost);
@@ -274,7 +274,7 @@ async fn an_emitter_reaches_clients_of_all_servers_and_loses_nothing() {
     assert_eq!(nodes[0].members().len(), 3, "an emitter is no member");
 }
 
-/// Each is linked to every server when `connect` returns: a script that says one thing reaches them all.
+/// An emitter is linked to every server when `connect` returns, so a script that emits once reaches them all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_message_of_an_emitter_reaches_every_server() {
     let (nodes, secret) = cluster(3).await;
@@ -290,7 +290,7 @@ async fn the_first_message_of_an_emitter_reaches_every_server() {
     }
 }
 
-/// Clients of the new server would miss what is emitted until then.
+/// Otherwise the new server's clients would miss the messages emitted until that heartbeat.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_emitter_does_not_wait_for_a_heartbeat_to_hear_of_a_new_server() {
     let secret = ClusterSecret::generate().unwrap();
@@ -336,6 +336,7 @@ async fn strangers_stay_out_and_are_told_why() {
     let strangers = [builder("s", &other), builder("t", &secret).cluster("other")];
     for stranger in strangers {
         let stranger = stranger.seeds(seed).start().await.unwrap();
+        // An observation period, in which it must not become a member.
         sleep(Duration::from_secs(1)).await;
         assert_eq!((stranger.members().len(), nodes[0].members().len()), (1, 1));
     }
@@ -366,7 +367,7 @@ async fn of_two_processes_with_one_id_the_older_hears_of_it() {
     until("the newer run is ready", || twin.is_ready()).await;
 }
 
-/// Says that this thread is in a trace, and keeps what other servers send as a part of one.
+/// A tracer that reports a fixed current context, and records the traced deliveries from other servers.
 struct Traces(Option<TraceContext>, Arc<Mutex<Vec<(TraceContext, String)>>>);
 
 impl Tracer for Traces {
@@ -395,7 +396,7 @@ async fn an_emit_is_one_trace_on_two_servers() {
     assert_eq!(*seen.lock().unwrap(), [(trace, "broadcast of a in /chat".to_owned())]);
 }
 
-/// That a server leaves is told by gossip.
+/// The leaving state is spread by gossip.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_burst_of_volatile_messages_does_not_stop_gossip() {
     let (nodes, _) = cluster(2).await;
@@ -407,6 +408,7 @@ async fn a_burst_of_volatile_messages_does_not_stop_gossip() {
             tokio::task::yield_now().await;
         }
     });
+    // Lets the load build up.
     sleep(Duration::from_millis(200)).await;
     nodes[1].leave();
     until("it is listed as leaving", || {
@@ -417,7 +419,7 @@ async fn a_burst_of_volatile_messages_does_not_stop_gossip() {
     burst.abort();
 }
 
-/// Otherwise only the silence tells, after seconds in which requests wait.
+/// Otherwise only silence reveals the crash, after seconds during which requests wait.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_process_that_has_ended_is_noticed_at_its_port() {
     let [a, b] = Server::cluster(&[]).await;
@@ -426,7 +428,7 @@ async fn a_process_that_has_ended_is_noticed_at_its_port() {
     a.process.logs(&["another server is dead", "peer=b", "its process has ended"]).await;
 }
 
-/// As a container that is paused for a moment.
+/// Like a container that is paused briefly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_question_waits_for_a_server_that_stands_still() {
     let [server] = Server::cluster(&[]).await;
@@ -438,6 +440,7 @@ async fn a_question_waits_for_a_server_that_stands_still() {
     let everyone = node.namespace("/").unwrap();
     server.process.signal("STOP").await;
     let asked = tokio::spawn(async move { everyone.all().timeout(DEADLINE).count().await });
+    // The length of the stall, during which the request must stay pending.
     sleep(Duration::from_millis(2_500)).await;
     assert!(!asked.is_finished());
     server.process.signal("CONT").await;

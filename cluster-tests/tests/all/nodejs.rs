@@ -1,4 +1,4 @@
-//! The npm package with the newest versions of what it needs, and its servers beside those in Rust.
+//! Tests the npm package with the newest versions of its dependencies, and Node.js servers in one cluster with Rust servers.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -13,11 +13,11 @@ use tokio::time::timeout;
 
 use crate::processes::{self, Process};
 
-/// More than all of them take on a busy machine.
+/// Longer than all Node.js tests take on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(600);
 /// The arguments of Node.js that compile TypeScript. The run is so short that it is faster without the optimiser of Node.js.
 pub(crate) const COMPILER: [&str; 2] = ["--no-opt", "node_modules/typescript/bin/tsc"];
-/// The one in `src/nodejs/tests/cluster.mjs`.
+/// The same secret as in `src/nodejs/tests/cluster.mjs`.
 const SECRET: &str = "5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f";
 
 /// The other tests run with the Node.js of the system, which is older in most places, and with the packages of the lock file.
@@ -27,7 +27,7 @@ async fn the_npm_package_works_with_the_newest_node_js_and_the_newest_packages()
         return;
     }
     let Some(newest) = processes::newest_packages() else { return };
-    // Node.js looks for packages where a file is.
+    // Node.js resolves packages relative to the importing file.
     let copy = r#"rm -rf "$0/dist" "$0/tests" && cp -r dist tests roomcast.node "$0""#;
     run(Command::new("sh").args(["-c", copy]).arg(&newest)).await;
     let tests = ["adapter", "any-server", "arrives", "detours", "limits", "recovery", "several"]
@@ -123,7 +123,7 @@ async fn rust_and_node_js_see_the_same_people() {
     assert!(js.end().await.success());
 }
 
-/// Node.js, with the package built once; none when the tests are to be skipped.
+/// The path of Node.js, after building the package once; `None` if the test must be skipped.
 pub(crate) async fn node() -> Option<PathBuf> {
     static BUILT: OnceCell<()> = OnceCell::const_new();
     let node = processes::node_with(processes::PACKAGE)?;
@@ -135,7 +135,7 @@ pub(crate) async fn node() -> Option<PathBuf> {
     Some(node)
 }
 
-/// Runs a program that has to succeed. Returns what it printed.
+/// Runs a program that must succeed, and returns its output.
 pub(crate) async fn run(command: &mut Command) -> String {
     command
         .current_dir(processes::PACKAGE)

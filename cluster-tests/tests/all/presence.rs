@@ -1,4 +1,4 @@
-//! Who is in a room, in the whole cluster.
+//! Cluster-wide presence: watched lists and counts, and the lists that servers push to their clients.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -22,12 +22,12 @@ pub(crate) fn name(client: &SocketInfo) -> String {
     String::from_utf8_lossy(&client.data).into_owned()
 }
 
-/// Who is in the room, with the number of clients of each.
+/// The number of clients for each presence key.
 fn people(list: &PresenceList) -> BTreeMap<String, usize> {
     list.list().map(|person| (person.key.to_string(), person.clients.len())).collect()
 }
 
-/// Waits until the list is as expected. Applies each change to the list before, which must give the same.
+/// Waits until the list is as expected. Also checks that applying each delta to the previous snapshot yields the next one.
 pub(crate) async fn becomes(list: &mut PresenceList, expected: &[(&str, usize)]) {
     let expected: BTreeMap<_, _> =
         expected.iter().map(|(name, clients)| (name.to_string(), *clients)).collect();
@@ -88,8 +88,8 @@ async fn a_list_follows_the_clients_of_all_servers() {
     assert!(timeout(DEADLINE, list.next()).await.unwrap().is_none());
 }
 
-/// A server that keeps its clients informed. A client says its name when it connects, and names the room that it joins or leaves. The server
-/// repeats the names of other events.
+/// A server that pushes presence to its clients. A client sends its name after connecting, and the room to join or leave. The server echoes
+/// the names of all other events.
 async fn serve(node: &Node) -> SocketAddr {
     let adapter = RoomcastAdapterCtr::new(node);
     let (layer, io) =
@@ -109,7 +109,7 @@ async fn serve(node: &Node) -> SocketAddr {
             socket.emit("heard", &event).unwrap()
         });
         socket.join("early");
-        // The client has joined a room and is not connected yet. Its server has the list of this room by now, and must send it later.
+        // The client has joined a room but is not connected yet. After this delay its server has the room's list, and must send it later.
         sleep(Duration::from_millis(200)).await;
         Ok::<_, Infallible>(())
     };
@@ -181,13 +181,13 @@ async fn clients_are_informed_of_who_is_in_their_room() {
         until(format!("{client} sees who has left"), || see(&clients, client) == rest).await;
     }
     assert!(clients.got("bob", "people").iter().all(|event| event[2] != "quiet"));
-    // A client that comes back gets a complete list again.
+    // A client that rejoins gets a snapshot again.
     clients.emit("eve", "join", "hall").await;
     until("eve is back", || see(&clients, "eve").len() == 3 && see(&clients, "eve") == see(&clients, "bob"))
         .await;
 }
 
-/// The first event after a join is the complete list, although others come and go at the same time.
+/// The first event after a join is the snapshot, even while other clients join and leave.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_complete_list_comes_before_its_changes() {
     let Some(mut clients) = Clients::start() else { return };
@@ -240,7 +240,7 @@ async fn clients_get_the_complete_list_whenever_they_ask() {
     }
     until("some are there", || clients.got("ann", "people").len() > 3).await;
 
-    // Ann reads only what comes from now on.
+    // Only Ann's events from now on count.
     let (before, begun) = (clients.got("ann", "people").len(), Instant::now());
     for _ in 0..200 {
         clients.emit("ann", "people?", ()).await;
@@ -252,7 +252,7 @@ async fn clients_get_the_complete_list_whenever_they_ask() {
     let most = begun.elapsed().as_millis() / 50 + 2;
     assert!((1..=most).contains(&(lists as u128)), "{lists} lists, and not at most {most}");
 
-    // Other questions are for the application.
+    // Other requests reach the application.
     clients.emit("ann", "hall?", ()).await;
     clients.gets("ann", "heard", ["hall?"]).await;
     assert_eq!(clients.got("ann", "heard").len(), 1);

@@ -1,4 +1,5 @@
-//! Programs that tests start: examples of this repository, the official Socket.IO client, a browser.
+//! Builds, starts and observes the programs that tests need: this repository's examples, the official Socket.IO client, and a browser. A
+//! test whose tools are missing is skipped, unless `ROOMCAST_REQUIRE_ALL=1` is set.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -19,17 +20,17 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cli::ROOT;
 
-/// The JavaScript of the tests and its packages.
+/// The folder with the tests' JavaScript and its packages.
 pub(crate) const JS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/js");
 /// The npm package.
 pub(crate) const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/nodejs");
-/// How long anything may take. Far more than it takes on a busy machine: reaching it means that it never happens.
+/// The time limit for any wait. It is far above the time needed on a busy machine, so reaching it means that the event never happens.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 /// With this variable, Node.js takes four times as long to start. Only npm needs it.
 pub(crate) const EXTRA_CERTIFICATES: &str = "NODE_EXTRA_CA_CERTS";
 /// How long npm may take to install the packages of a folder.
 const INSTALL_TIME: Duration = Duration::from_secs(300);
-/// How many lines of a program a failed test shows. With thousands, nobody finds the reason above them.
+/// How many output lines of a program a failed test shows. Thousands would bury the reason for the failure.
 const SHOWN_LINES: usize = 25;
 
 /// Waits until a condition holds.
@@ -48,13 +49,13 @@ pub(crate) fn until(
     }
 }
 
-/// A running program. Dropping it kills it, and shows what it printed when the test has failed.
+/// A running program. Dropping it kills it, and shows its output if the test has failed.
 pub(crate) struct Process {
     name: String,
     id: u32,
     child: Child,
     input: Option<ChildStdin>,
-    /// The lines of standard output, and those of both.
+    /// The lines of standard output, and the lines of standard output and standard error together.
     printed: Arc<Mutex<[Vec<String>; 2]>>,
 }
 
@@ -70,22 +71,22 @@ impl Process {
         Self { name, id: child.id().unwrap(), input: child.stdin.take(), child, printed }
     }
 
-    /// The lines of standard output from one on.
+    /// The lines of standard output from index `from` on.
     pub(crate) fn lines_from(&self, from: usize) -> Vec<String> {
         self.printed.lock().unwrap()[0].get(from..).unwrap_or_default().to_vec()
     }
 
-    /// Waits for a line of standard output that begins like this, and returns the rest of it.
+    /// Waits for a line of standard output that begins with `start`, and returns the rest of it.
     pub(crate) async fn line(&self, start: &str) -> String {
         self.find(0, start, |line| line.strip_prefix(start).map(str::to_owned)).await
     }
 
-    /// Waits for a line, also of the log, that has all these parts.
+    /// Waits for a line of standard output or standard error that contains all `parts`.
     pub(crate) async fn logs(&self, parts: &[&str]) {
         self.find(1, parts, |line| parts.iter().all(|part| line.contains(part)).then_some(())).await;
     }
 
-    /// Waits until a function finds something in a line of one list of `printed`. It gets each line once.
+    /// Waits until `find` matches a line in one list of `printed`. Each line is examined once.
     async fn find<T>(&self, list: usize, what: impl Debug, find: impl Fn(&String) -> Option<T>) -> T {
         let (mut found, mut seen) = (None, 0);
         until(format_args!("{} prints {what:?}", self.name), || {
@@ -112,12 +113,12 @@ impl Process {
         let status = Command::new("sh").args(["-c", "kill -$1 $0", &id, signal]).status().await;
         assert!(status.is_ok_and(|status| status.success()), "no {signal} to {}", self.name);
         if signal == "STOP" && cfg!(target_os = "linux") {
-            // Its threads run on for a moment, and could answer.
+            // Its threads keep running for a moment, and could still respond.
             until(format_args!("{} stands still", self.name), || is_stopped(self.id())).await;
         }
     }
 
-    /// Waits for its end.
+    /// Closes its standard input, and waits until it exits.
     pub(crate) async fn end(&mut self) -> ExitStatus {
         drop(self.input.take());
         timeout(DEADLINE, self.child.wait())
@@ -127,7 +128,7 @@ impl Process {
     }
 }
 
-/// Whether all threads of a process are stopped, as `/proc` of Linux says.
+/// Whether all threads of a process are stopped, according to Linux's `/proc`.
 fn is_stopped(process: u32) -> bool {
     fs::read_dir(format!("/proc/{process}/task")).unwrap().all(|thread| {
         let state = fs::read_to_string(thread.unwrap().path().join("stat"));
@@ -136,22 +137,22 @@ fn is_stopped(process: u32) -> bool {
     })
 }
 
-/// A program that answers each line of its input by a line of JSON.
+/// A program that responds to each input line with a line of JSON.
 pub(crate) struct Answering {
     pub(crate) process: Process,
-    /// How many calls it has answered.
+    /// The number of completed calls.
     calls: usize,
 }
 
 impl Answering {
-    /// A program of [`JS`]; none when the test is to be skipped.
+    /// Starts a script from [`JS`]; `None` if the test must be skipped.
     pub(crate) fn start(file: &str) -> Option<Self> {
         let mut command = Command::new(node()?);
         command.arg(Path::new(JS).join(file));
         Some(Self { process: Process::spawn(file, command), calls: 0 })
     }
 
-    /// Has it do something; returns the answer.
+    /// Calls an operation, and returns the response.
     pub(crate) async fn call(&mut self, op: &str, mut call: Value) -> Value {
         call["op"] = op.into();
         self.process.write(&call.to_string()).await;
@@ -185,8 +186,7 @@ async fn keep(output: impl AsyncRead + Unpin, printed: Arc<Mutex<[Vec<String>; 2
     }
 }
 
-/// A process with addresses for its clients, for its status and for other servers: the example `chat`, or another program that takes its
-/// variables.
+/// A server process with its client, status and cluster addresses: the `chat` example, or another program that reads the same variables.
 pub(crate) struct Server {
     pub(crate) process: Process,
     pub(crate) http: SocketAddr,
@@ -207,7 +207,7 @@ impl Server {
         addrs: [SocketAddr; 3],
         variables: impl IntoIterator<Item = (&str, String)>,
     ) -> Self {
-        // Few files, as many systems begin: the example raises the limit.
+        // A low file descriptor limit, as many systems have by default: the example raises it.
         let files = if server == chat() { "256" } else { "4096" };
         let mut command = Command::new("sh");
         command.args(["-c", r#"ulimit -S -n "$0"; exec "$@""#, files]).arg(server).arg("--node");
@@ -228,7 +228,7 @@ impl Server {
         Self::cluster_of([chat(); N], variables).await
     }
 
-    /// The same of other programs.
+    /// Like [`cluster`](Self::cluster), with other programs.
     pub(crate) async fn cluster_of<const N: usize>(
         programs: [&Path; N],
         variables: &[(&str, &str)],
@@ -243,7 +243,7 @@ impl Server {
         servers.try_into().unwrap_or_else(|_| unreachable!("there are as many"))
     }
 
-    /// The addresses by which another server finds these.
+    /// The value of `ROOMCAST_SEEDS` that names these servers.
     pub(crate) fn seeds(servers: &[Self]) -> String {
         servers.iter().map(|server| server.listen.to_string()).collect::<Vec<_>>().join(",")
     }
@@ -274,13 +274,13 @@ pub(crate) fn server() -> &'static Path {
     BUILT.get_or_init(|| build("example", "server", &["--example", "server"]))
 }
 
-/// The server for clients that come back: `tests/returns/server.rs`.
+/// The replay server: `tests/returns/server.rs`.
 pub(crate) fn returns() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     BUILT.get_or_init(|| build("example", "returns", &["--example", "returns"]))
 }
 
-/// A program for plain socketioxide that was moved to roomcast: `tests/moved/server.rs`.
+/// A plain socketioxide program that was migrated to roomcast: `tests/moved/server.rs`.
 pub(crate) fn moved() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     BUILT.get_or_init(|| build("example", "moved", &["--example", "moved"]))
@@ -307,11 +307,11 @@ pub(crate) fn roomcast() -> &'static Path {
 /// The addon of the npm package.
 pub(crate) fn addon() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    // With an example, because the features of the dependencies are those of tests then.
+    // Includes an example, so that the dependencies have the same features as for tests.
     BUILT.get_or_init(|| build("cdylib", "roomcast_nodejs", &["--lib", "--example", "chat"]))
 }
 
-/// The libraries of the workspace and of all that it depends on: names and files.
+/// The names and files of the workspace's libraries and all their dependencies.
 pub(crate) fn libraries() -> &'static [(String, PathBuf)] {
     static BUILT: OnceLock<Vec<(String, PathBuf)>> = OnceLock::new();
     BUILT.get_or_init(|| {
@@ -331,22 +331,22 @@ fn build(kind: &str, name: &str, what: &[&str]) -> PathBuf {
 
 /// `<target>/<profile>` of the running test.
 pub(crate) fn profile() -> PathBuf {
-    // It is in `deps` there.
+    // The test binary is in its `deps` folder.
     env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
 }
 
-/// Builds something of a workspace, and returns the kind, name and file of this and of all that it depends on.
+/// Builds targets of a workspace, and returns the kind, name and file of each artifact, including the dependencies.
 pub(crate) fn cargo_build(workspace: &str, name: &str, what: &[&str]) -> Vec<(String, String, PathBuf)> {
     let profile = profile();
     let mut cargo = std::process::Command::new(env!("CARGO"));
-    // The whole workspace, because `cargo test --workspace` builds it with the same features: nothing is left to do.
+    // The whole workspace, because `cargo test --workspace` has built it with the same features, so nothing is rebuilt.
     cargo.current_dir(workspace);
     cargo.args(["build", "--workspace", "--message-format=json"]).args(what);
     cargo.arg("--target-dir").arg(profile.parent().unwrap());
     if profile.ends_with("release") {
         cargo.arg("--release");
     }
-    // Cargo tells a test which package it is of. Some packages would be built anew for each answer.
+    // Cargo passes package variables to a test. Some packages would be rebuilt whenever their values change.
     for (variable, _) in env::vars_os() {
         let text = variable.to_string_lossy();
         if ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_"].iter().any(|start| text.starts_with(start)) {
@@ -367,7 +367,7 @@ pub(crate) fn cargo_build(workspace: &str, name: &str, what: &[&str]) -> Vec<(St
     messages.filter_map(artifact).collect()
 }
 
-/// An address on loopback that no other test uses, where the system has so many.
+/// A loopback address that no other test uses, on systems that have more than one.
 pub(crate) fn own_ip() -> IpAddr {
     if cfg!(target_os = "linux") {
         let [a, b] = std::process::id().to_le_bytes()[..2] else { unreachable!() };
@@ -377,12 +377,12 @@ pub(crate) fn own_ip() -> IpAddr {
     [127, 0, 0, 1].into()
 }
 
-/// What an HTTP server answers to a GET: the code and the body.
+/// Sends an HTTP GET, and returns the status code and the body.
 pub(crate) async fn get(addr: SocketAddr, path: &str) -> (u16, String) {
     ask(addr, &format!("GET {path} HTTP/1.0\r\nHost: {addr}\r\n\r\n")).await
 }
 
-/// What an HTTP server answers to a request: the code and the body.
+/// Sends a raw HTTP request, and returns the status code and the body.
 pub(crate) async fn ask(addr: SocketAddr, request: &str) -> (u16, String) {
     let answer = async {
         let mut stream = TcpStream::connect(addr).await?;
@@ -396,12 +396,12 @@ pub(crate) async fn ask(addr: SocketAddr, request: &str) -> (u16, String) {
     (head.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or(0), body.to_owned())
 }
 
-/// Node.js with the packages of [`JS`]; none when the test is to be skipped.
+/// Node.js with the packages of [`JS`]; `None` if the test must be skipped.
 pub(crate) fn node() -> Option<PathBuf> {
     node_with(JS)
 }
 
-/// Node.js with the packages of a folder, which are installed when needed; none when the test is to be skipped.
+/// Node.js with a folder's packages, which are installed on demand; `None` if the test must be skipped.
 pub(crate) fn node_with(folder: &'static str) -> Option<PathBuf> {
     static INSTALLED: Mutex<BTreeMap<&str, Result<(), String>>> = Mutex::new(BTreeMap::new());
     let node = require("Node.js 20", "install it", in_path(&["node", "nodejs"]))?;
@@ -412,7 +412,7 @@ pub(crate) fn node_with(folder: &'static str) -> Option<PathBuf> {
 
 /// Installs the npm packages of a folder, unless they are as new as its lock file. An error says what failed, and what to do.
 fn install(folder: &str) -> Result<(), String> {
-    // Tests of another process may be here, too. Where a folder cannot be locked, that is left to chance.
+    // Tests in another process may install concurrently. Where folders cannot be locked, that race is accepted.
     let lock = File::open(folder).and_then(|folder| folder.lock().map(|()| folder));
     let written = |file| fs::metadata(Path::new(folder).join(file)).and_then(|file| file.modified()).ok();
     if written("node_modules/.package-lock.json") >= written("package-lock.json") {
@@ -425,7 +425,7 @@ fn install(folder: &str) -> Result<(), String> {
     installed
 }
 
-/// Python with packages from PyPI, which are installed into a folder of `target` when needed; none when the test is to be skipped.
+/// Python with packages from PyPI, which are installed on demand into a folder in `target`; `None` if the test must be skipped.
 pub(crate) fn python_with(folder: &str, packages: &[&str]) -> Option<PathBuf> {
     let python = tool("python3")?;
     let folder = Path::new(ROOT).join("target").join(folder);
@@ -446,8 +446,8 @@ pub(crate) fn python_with(folder: &str, packages: &[&str]) -> Option<PathBuf> {
     require("packages from PyPI", install, done.is_file().then_some(own))
 }
 
-/// A folder with the newest Node.js, and with the newest packages that the npm package allows. They are installed when needed; none when the
-/// test is to be skipped.
+/// A folder with the newest Node.js and the newest packages that the npm package allows, installed on demand; `None` if the test must be
+/// skipped.
 pub(crate) fn newest_packages() -> Option<PathBuf> {
     let folder = Path::new(ROOT).join("target/newest-packages");
     let mut install = Ok(());
@@ -488,12 +488,12 @@ fn npm_install(folder: &str, args: &[&str]) -> Result<(), String> {
     Err(failed(&errors))
 }
 
-/// A program that a page uses; none when the test is to be skipped.
+/// A program that the documentation uses; `None` if the test must be skipped.
 pub(crate) fn tool(name: &str) -> Option<PathBuf> {
     require(name, "install it", in_path(&[name]))
 }
 
-/// Chromium; none when the test is to be skipped.
+/// Chromium; `None` if the test must be skipped.
 pub(crate) fn chromium() -> Option<PathBuf> {
     require(
         "Chromium",
@@ -502,7 +502,7 @@ pub(crate) fn chromium() -> Option<PathBuf> {
     )
 }
 
-/// Says why a test is skipped when what it needs is missing. With `ROOMCAST_REQUIRE_ALL=1`, that is a failure.
+/// Reports the test as skipped if a requirement is missing. With `ROOMCAST_REQUIRE_ALL=1`, the test fails instead.
 pub(crate) fn require<T>(what: &str, install: &str, found: Option<T>) -> Option<T> {
     if found.is_none() {
         assert!(env::var("ROOMCAST_REQUIRE_ALL").as_deref() != Ok("1"), "{what} is missing: {install}");
@@ -511,7 +511,7 @@ pub(crate) fn require<T>(what: &str, install: &str, found: Option<T>) -> Option<
     found
 }
 
-/// Says that the test is skipped, and notes it for `tests/skipped.rs`.
+/// Reports the test as skipped, and records that for `tests/skipped.rs`.
 pub(crate) fn skip(what: &str, install: &str) {
     let test = std::thread::current().name().unwrap_or("a test").to_owned();
     tell(&format!("{test}: skipped: needs {what}; {install}"));
@@ -529,7 +529,7 @@ pub(crate) fn runs_slow_tests() -> bool {
     env::var("ROOMCAST_SLOW").as_deref() == Ok("1")
 }
 
-/// Marks a slow test; none when it is to be skipped. `ROOMCAST_REQUIRE_ALL=1` does not require these.
+/// Marks a slow test; `None` if it must be skipped. `ROOMCAST_REQUIRE_ALL=1` does not require slow tests.
 pub(crate) fn slow() -> Option<()> {
     if !runs_slow_tests() {
         skip("ROOMCAST_SLOW=1", "set it to run the slow tests, too");
@@ -537,13 +537,13 @@ pub(crate) fn slow() -> Option<()> {
     runs_slow_tests().then_some(())
 }
 
-/// Prints a line. `eprintln` would not do: what that prints is shown for tests that fail only.
+/// Prints a line. Unlike the output of `eprintln`, it is also shown for tests that pass.
 fn tell(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 
 fn in_path(names: &[&str]) -> Option<PathBuf> {
-    // On Debian, only root has the tools for networks in the path.
+    // On Debian, the network tools are only on root's path.
     let folders: Vec<PathBuf> = env::split_paths(&env::var_os("PATH")?).chain(["/usr/sbin".into()]).collect();
     let files = names.iter().flat_map(|name| folders.iter().map(move |folder| folder.join(name)));
     files.into_iter().find(|file| file.is_file())

@@ -1,4 +1,4 @@
-//! Programs that emit through Redis go on without it: the official emitters, with real clients of Redis, at the port for them.
+//! Tests the Redis-protocol port: the official Redis emitters, with real Redis clients, work without a Redis server.
 
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -10,7 +10,7 @@ use crate::socketio_clients::Clients;
 
 const TOKEN: &str = "change-me";
 
-/// Two servers with the port, each with a client in the lobby, and the URL for emitters.
+/// Two servers with the Redis port, each with a client in the lobby, and the URL for emitters.
 async fn servers() -> Option<([Server; 2], Clients, String)> {
     let ip = own_ip();
     let ports = format!("{ip}:6379-6380");
@@ -66,14 +66,14 @@ async fn emitters_in_node_js_need_only_another_url() {
 async fn emitters_in_python_need_only_another_url() {
     let packages = ["python-socketio==5.20.0", "redis==8.2.1", "socket.io-emitter==0.1.5.1"];
     let Some(python) = processes::python_with("emitters", &packages) else { return };
-    // Needs an older client of Redis.
+    // Needs an older Redis client.
     let older = processes::python_with("emitters-async", &["socket.io-redis-emitter==0.0.3"]);
     let Some(older) = older else { return };
     let Some((_servers, clients, url)) = servers().await else { return };
     let host = url.rsplit_once('@').unwrap().1.trim_end_matches(":6379").to_owned();
     for (python, file) in [(python, "emitters.py"), (older, "emitters_async.py")] {
         let mut program = Command::new(python);
-        // The packages may be older than Python, which would say so.
+        // The packages may be older than Python, which would print warnings.
         program.args(["-W", "ignore", file, &host, "6379", TOKEN]).current_dir(JS);
         output(program).await;
     }
@@ -85,7 +85,7 @@ async fn emitters_in_python_need_only_another_url() {
     }
 }
 
-/// Its versions have three formats.
+/// Different versions of python-socketio use three formats.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn python_socketio_sends_one_argument_for_a_list_and_none_for_none() {
     const PROGRAM: &str = "import socketio, sys
@@ -112,7 +112,7 @@ for data in [[1, 2], [], None, {'a': None}, 100 / 7.3]:
     }
 }
 
-/// As a tree of values, each of these messages would take several times the memory that the server may add.
+/// Parsed into a tree of values, each of these messages would take several times the memory that the server may still allocate.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_with_little_memory_survives_messages_of_many_small_values() {
@@ -164,7 +164,7 @@ async fn a_server_with_little_memory_survives_messages_of_many_small_values() {
     clients.gets("bob", "said", json!(["alive"])).await;
 }
 
-/// Mistakes are reported in the log and by the start, and never as an error for `PUBLISH`: that would end an emitter in Node.js.
+/// Errors are reported in the log and during the handshake, but never as an error reply to `PUBLISH`, which would crash a Node.js emitter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_wrong_is_said_where_it_does_no_harm() {
     let Some(([a, _b], _clients, url)) = servers().await else { return };

@@ -17,10 +17,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::processes::{self, Answering, DEADLINE, until};
 
-/// More than the grace of a join.
+/// Longer than the grace period of a join.
 const MOMENT: Duration = Duration::from_millis(200);
 
-/// What a page asks its server for.
+/// The `auth` payload of a page: the rooms to rejoin, and since when.
 #[derive(Deserialize)]
 struct Auth {
     #[serde(default)]
@@ -138,7 +138,7 @@ impl Pages {
         self.state(page, |state| !state["verdicts"][room].is_null()).await["verdicts"][room].take()
     }
 
-    /// All messages of a page, once it has at least so many.
+    /// All messages of a page, once it has at least `count`.
     async fn got(&mut self, page: &str, count: usize) -> Value {
         self.state(page, |state| state["got"].as_array().unwrap().len() >= count).await["got"].take()
     }
@@ -255,11 +255,13 @@ async fn a_page_reads_nothing_from_while_it_was_no_member() {
     // The application removes this user while the page is offline, so the page keeps its ticket.
     pages.drop("bob").await;
     b.say("board", "secret").await;
+    // Puts that message outside the grace period of `since`.
     sleep(MOMENT).await;
     let since = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
     b.say("board", "admitted").await;
     pages.connect("bob", &a, json!({ "since": since })).await;
     pages.assert_has("bob", "board", "complete", json!(["admitted"])).await;
+    // Puts the last message outside the grace period of the next join.
     sleep(MOMENT).await;
     pages.connect("ann", &b, json!({})).await;
     pages.assert_has("ann", "board", "complete", json!([])).await;

@@ -1,6 +1,7 @@
-//! Official clients that are cut off, while servers in Rust and Node.js are killed, ended and frozen: they miss nothing.
+//! Replay under faults: official clients are disconnected, while Rust and Node.js servers are killed, shut down and frozen. No client may
+//! miss a message.
 //!
-//! `ROOMCAST_CLIENTS=1000` has more of them than CI, and `ROOMCAST_SEED` repeats a run.
+//! `ROOMCAST_CLIENTS=1000` runs more clients than CI does, and `ROOMCAST_SEED` reproduces a run.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -16,15 +17,15 @@ use crate::processes::{self, Answering, DEADLINE, Server, until};
 
 const CLIENTS: usize = 24;
 const ROOMS: usize = 3;
-/// The pause between two messages of a server, for each client.
+/// The interval between a server's messages, multiplied by the number of clients.
 const PAUSE_US: usize = 400;
 
-/// Each of these tests keeps two processors busy. With several at the same time, the clients fall far behind what is said.
+/// Each of these tests keeps two CPUs busy. With several at the same time, the clients fall far behind the senders.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 /// A server that is killed may not have sent its last messages.
 const UNSENT: usize = 20;
-/// After this many further messages of a server, all clients were there before the next one.
+/// After this many further messages from a server, its next one is certainly emitted after all clients have joined.
 const SETTLED: usize = 10;
 
 #[derive(Debug, Deserialize)]
@@ -67,7 +68,7 @@ impl Returning {
         Self::of(programs(), &[Path::new(processes::PACKAGE)], is_alone, parser).await
     }
 
-    /// The same with other programs, and with pages that have the `keepUp` of these npm packages.
+    /// Like [`start`](Self::start), with other programs, and with pages that use the `keepUp` of these npm packages.
     async fn of(programs: [&Path; 3], packages: &[&Path], is_alone: bool, parser: &str) -> Option<Self> {
         crate::nodejs::node().await?;
         let turn = ONE_AT_A_TIME.lock().await;
@@ -151,17 +152,18 @@ impl Returning {
         serde_json::from_value::<Ledger>(ledger).unwrap().returns
     }
 
-    /// Ends a server by a signal, and starts it again.
+    /// Terminates a server with a signal, and restarts it.
     async fn restart(&mut self, server: usize, signal: &str) {
         self.without(Some(server)).await;
         if self.is_alone {
-            // Nobody else has heard what the server says last.
+            // The server keeps emitting for a moment, so that no client has received its last messages.
             self.cut().await;
             sleep(Duration::from_millis(100)).await;
         }
         self.servers[server].process.signal(signal).await;
         self.servers[server].process.end().await;
         self.note(server, if signal == "KILL" { UNSENT } else { 0 });
+        // The length of the outage.
         sleep(Duration::from_secs(1)).await;
         let Server { http, admin, listen, .. } = self.servers[server];
         let seeds = ("ROOMCAST_SEEDS", Server::seeds(&self.servers));
@@ -173,7 +175,7 @@ impl Returning {
         self.all_decided().await;
     }
 
-    /// Records the number of the last message of a server to each room. Leaves out its `unsent` last messages.
+    /// Records the number of a server's last message to each room, ignoring its `unsent` last messages.
     fn note(&mut self, server: usize, unsent: usize) {
         let lines = self.servers[server].process.lines_from(0);
         for line in &lines[..lines.len().saturating_sub(unsent)] {
@@ -183,7 +185,7 @@ impl Returning {
         }
     }
 
-    /// Waits until everything has arrived that was said, and prints the result.
+    /// Waits until every emitted message has arrived, and prints the result.
     async fn judge(mut self, scenario: &str) {
         self.all_decided().await;
         let until = if self.is_alone {
@@ -191,7 +193,7 @@ impl Returning {
             json!(self.said)
         } else {
             let mut until = self.clients.call("newest", json!({})).await;
-            // Clients of a server that was killed may have got what no other server has.
+            // The clients of a killed server may have received messages that no other server has.
             for (to, last) in &self.said {
                 let seen = until[to].as_u64();
                 until[to] = json!(seen.map_or(*last, |seen| seen.min(*last)));
@@ -267,11 +269,13 @@ async fn clients_of_a_server_that_stands_still_miss_nothing() {
         cluster.cut().await;
         // `rejoin` returns without the server.
         cluster.all_joined(cluster.all).await;
+        // The rest of the stall.
         sleep(Duration::from_secs(3)).await;
         cluster.servers[server].process.signal("CONT").await;
         cluster.without(None).await;
         sleep(Duration::from_secs(1)).await;
-        // A stall ends the links. Without them back, the two stalls together can part these servers for longer than the resume window.
+        // A stall takes the links down. Unless they are restored first, the two stalls together can separate these servers for longer than
+        // the resume window.
         Server::linked(&cluster.servers).await;
         cluster.all_decided().await;
     }
@@ -314,10 +318,11 @@ async fn pages_of_0_2_0_and_today_miss_nothing_in_a_rolling_update() {
     cluster.judge("with 0.2.0").await;
 }
 
-/// A client could claim to have seen nothing, and so ask for old messages.
+/// A client could claim an empty cursor in order to request old messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_reads_what_was_said_before_they_came() {
     let Some(mut cluster) = Returning::start(false, "json").await else { return };
+    // Lets the servers build up a history.
     sleep(Duration::from_secs(1)).await;
     let old = cluster.clients.call("spy", json!({})).await;
     // Without tickets, with forged ones, with those of other rooms, with new ones, and with those of a client that was there.

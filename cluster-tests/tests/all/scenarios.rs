@@ -104,7 +104,7 @@ fn a_simulation_on_several_threads_repeats() {
 }
 
 thread_local! {
-    /// What the servers log whose simulation runs on this thread.
+    /// The log output of the servers that are simulated on this thread.
     static LOG: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -142,7 +142,7 @@ fn a_healthy_start_logs_nothing_that_alarms() {
     });
 }
 
-/// By gossip alone, each server would suspect another one about every 20 s, because servers gossip rarely in a calm cluster.
+/// With gossip alone, each server would suspect a peer about every 20 s, because servers gossip rarely in a stable cluster.
 #[test]
 fn a_calm_cluster_suspects_nobody() {
     const SERVERS: usize = 12;
@@ -217,7 +217,7 @@ fn only_a_saturated_server_batches_its_writes() {
     });
 }
 
-/// One that has just started, too, lets the new run in before it hears of the earlier one.
+/// A peer that has just started, too, accepts the new instance before it learns of the earlier one.
 #[test]
 fn a_server_whose_clock_went_back_meets_a_new_one() {
     seeded::play((0..60).step_by(10), |ms| {
@@ -245,7 +245,7 @@ fn a_server_whose_clock_went_back_meets_a_new_one() {
     });
 }
 
-/// The link has ended because the other server stood still for long. What waits for it still arrives, or is reported as lost.
+/// The link went down because the peer stalled for a long time. Its backlog is still delivered, or reported as lost.
 #[test]
 fn a_server_that_leaves_waits_for_a_lost_link() {
     const LONG: Duration = Duration::from_secs(10);
@@ -267,7 +267,7 @@ fn a_server_that_leaves_waits_for_a_lost_link() {
             if is_back {
                 simulation.thaw(1);
             }
-            // Nothing that waits for this one may keep the others waiting.
+            // The backlog for this peer must not delay the others.
             simulation.kill(2);
             let lost = simulation.on(0, LONG, async |node| {
                 let mut events = node.events();
@@ -293,7 +293,7 @@ fn a_server_that_leaves_waits_for_a_lost_link() {
     });
 }
 
-/// The sender hears of the join only after the pause. The message keeps its time, so it does not seem older than the join.
+/// The sender learns of the join only after the stall. The message keeps its timestamp, so it does not seem older than the join.
 #[test]
 fn a_join_right_before_a_pause_of_the_sender_misses_nothing() {
     const LONG: Duration = Duration::from_secs(10);
@@ -321,7 +321,7 @@ fn a_join_right_before_a_pause_of_the_sender_misses_nothing() {
     });
 }
 
-/// The sender does not hear of the join, and sends the room's message only when it takes the receiver for silent. The receiver cannot hold
+/// The sender does not learn of the join, and sends the room's message only once it considers the receiver silent. The receiver cannot hold
 /// the other rooms back for that long: see "order" in `docs/contract.md`.
 #[test]
 fn a_join_during_a_one_way_failure_is_overtaken_but_misses_nothing() {
@@ -348,7 +348,7 @@ fn a_join_during_a_one_way_failure_is_overtaken_but_misses_nothing() {
     });
 }
 
-/// The other server gives it up meanwhile, and nothing is said that it could miss.
+/// The peer gives up on the stalled server meanwhile, and emits nothing that it could miss.
 #[test]
 fn a_watch_goes_on_after_a_long_pause_of_a_calm_cluster() {
     const LONG: Duration = Duration::from_secs(10);
@@ -470,7 +470,7 @@ fn a_sender_that_waits_for_room_does_not_wait_for_a_lost_server() {
     });
 }
 
-/// Routes with several ways reorder packets. Such a packet is no reason to send more slowly.
+/// Multipath routes reorder packets. Reordering must not reduce the sending rate.
 #[test]
 fn reordered_packets_do_not_delay_a_large_message() {
     const BYTES: usize = 4 << 20;

@@ -1,7 +1,7 @@
-//! Runs simulated tests so that a seed repeats their history: each seed gets a process of its own, with seeded entropy.
+//! Runs simulated tests deterministically: each seed gets its own process with seeded entropy, so that the seed reproduces the history.
 //!
-//! `ROOMCAST_SEED=7` plays that seed instead of those of the test, in the test's own process. With `ROOMCAST_SEEDS=100`, a hundred seeds are
-//! played from there on. With one seed, `RUST_LOG` shows what the servers log.
+//! `ROOMCAST_SEED=7` plays that seed instead of the test's seeds, in the test's own process. `ROOMCAST_SEEDS=100` plays a hundred seeds
+//! from there on. With a single seed, `RUST_LOG` enables the servers' logs.
 
 use std::env;
 use std::io::{BufRead, BufReader, Read};
@@ -41,8 +41,8 @@ pub(crate) fn play_twice(seed: u64, play: impl Fn(u64) + Sync) {
     }
 }
 
-/// Checks that a play succeeds, that it has the same trace in a second process, and that the next seed has another one. `repeat` is the
-/// command for a user.
+/// Checks that a play succeeds, that it has the same trace in a second process, and that the next seed has a different one. `repeat` is the
+/// command that reproduces it.
 pub(crate) fn assert_repeats(command: impl Fn(u64) -> Command, seed: u64, repeat: &str) {
     let first = assert_passes(command(seed).env(trace::VARIABLE, "1"), repeat);
     let expected: Vec<String> = trace_lines(&first[..]).collect();
@@ -68,7 +68,7 @@ fn repeat(seed: u64) -> String {
     format!("{SEED}={seed} cargo test -p roomcast-testing --test all -- --exact {} --nocapture", test_name())
 }
 
-/// The seeds that need a process each. `None` if this is such a process: then it has played its seed.
+/// The seeds that each need a child process. `None` if this is such a process, in which case it has played its seed.
 fn to_spawn(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) + Sync) -> Option<Vec<u64>> {
     let number = |name: &str| env::var(name).ok().map(|number| number.parse::<u64>().expect(name));
     match (number(SEED), number(SEEDS)) {

@@ -31,14 +31,14 @@ use crate::processes::{self, JS, Process, until};
 pub(crate) struct Clients(pub(crate) Process);
 
 impl Clients {
-    /// None when the test is to be skipped.
+    /// Returns `None` if the test must be skipped.
     pub(crate) fn start() -> Option<Self> {
         let mut command = Command::new(processes::node()?);
         command.arg(Path::new(JS).join("clients.mjs"));
         Some(Self(Process::spawn("clients.mjs", command)))
     }
 
-    /// Connects a client, and waits until it is.
+    /// Connects a client, and waits until it is connected.
     pub(crate) async fn connect(&mut self, client: &str, server: SocketAddr, options: Value) {
         self.begin_to_connect(client, server, &options).await;
         let transport = options.get("transport").cloned().unwrap_or("websocket".into());
@@ -55,7 +55,7 @@ impl Clients {
         self.0.write(&json!([client, event, data]).to_string()).await;
     }
 
-    /// Emits an event, and waits for what the server acknowledges.
+    /// Emits an event, and returns the server's acknowledgement.
     pub(crate) async fn ask(&mut self, client: &str, event: &str, data: impl Serialize) -> Value {
         let before = self.got(client, "answer").len();
         self.emit(client, event, data).await;
@@ -64,7 +64,7 @@ impl Clients {
         answer().unwrap()[1].clone()
     }
 
-    /// The data of all events with this name that a client got until now.
+    /// The data of all events with this name that a client has received so far.
     pub(crate) fn got(&self, client: &str, event: &str) -> Vec<Value> {
         let lines = self.0.lines_from(0).into_iter().map(|line| serde_json::from_str(&line).unwrap());
         let mut lines: Vec<Vec<Value>> = lines.collect();
@@ -72,7 +72,7 @@ impl Clients {
         lines.into_iter().map(|mut line| line.split_off(2).into()).collect()
     }
 
-    /// Waits until a client has got an event with this data.
+    /// Waits until a client has received an event with this data.
     pub(crate) async fn gets(&self, client: &str, event: &str, data: impl Serialize) {
         let data = json!(data);
         until(format_args!("{client} gets {event} {data}"), || self.got(client, event).contains(&data)).await;
@@ -85,7 +85,7 @@ struct Message {
     data: Bytes,
 }
 
-/// A server in this process: what a client says, all others in the lobby get.
+/// An in-process server that broadcasts each client's messages to the rest of the lobby.
 async fn serve(id: &str, secret: &ClusterSecret, seed: Option<&Node>, parser: &str) -> (Node, SocketAddr) {
     let builder = Node::builder().id(id).listen("127.0.0.1:0").secret(secret.clone());
     let node = builder.seeds(seed.map(Node::local_addr)).start().await.unwrap();
@@ -174,7 +174,7 @@ async fn a_message_for_thousands_of_rooms_comes_once() {
     }
 }
 
-/// It finds the others through `a`, and `b` hears of it from nobody else than itself.
+/// The new server finds its peers through `a`, and `b` learns of it only from the new server itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_of_a_server_that_has_just_started_misses_nothing() {
     let Some(mut clients) = Clients::start() else { return };
@@ -194,13 +194,13 @@ async fn a_client_of_a_server_that_has_just_started_misses_nothing() {
     }
 }
 
-/// Clients say several things as soon as they are connected: another one hears all of it, in order.
+/// Clients emit several messages as soon as they are connected. Asserts that a listener receives all of them, in order.
 pub(crate) async fn all_is_heard_in_order(clients: &mut Clients, listener: &str, server: SocketAddr) {
     clients.connect(listener, server, json!({})).await;
     let said = |speaker: usize| (0..8).map(move |number| format!("{speaker}: {number}"));
     for speaker in 0..40 {
         let first: Vec<Value> = said(speaker).map(|text| json!(["say", text])).collect();
-        // All at the same time, so that the server has much to do.
+        // Concurrently, to put the server under load.
         let name = format!("{listener} {speaker}");
         clients.begin_to_connect(&name, server, &json!({ "first": first })).await;
     }
@@ -215,8 +215,8 @@ pub(crate) async fn all_is_heard_in_order(clients: &mut Clients, listener: &str,
     }
 }
 
-/// Clients hear that they are connected before the connect handler runs, and asynchronous handlers overtake each other. `hello` and
-/// the server of the tutorial have a middleware and `in_order`.
+/// Clients receive the connect packet before the connect handler runs, and asynchronous handlers overtake each other. `hello` and the
+/// tutorial's server avoid both problems with a middleware and `in_order`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_code_that_people_copy_misses_nothing() {
     let Some(mut clients) = Clients::start() else { return };
@@ -231,7 +231,7 @@ async fn the_first_code_that_people_copy_misses_nothing() {
         "\"0.0.0.0:3000\").await?;",
         "\"127.0.0.1:0\").await?; println!(\"on {}\", listener.local_addr()?);",
     );
-    // On a slow server: a client that hears too early that it is connected would say something before anybody listens.
+    // Slows the server down: a client that got the connect packet too early would emit before any handler is registered.
     let join = "socket.rejoin(\"lobby\").await;";
     assert!(server.contains(join), "{server}");
     let slow = "tokio::time::sleep(std::time::Duration::from_millis(100)).await;";
@@ -249,7 +249,7 @@ async fn the_first_code_that_people_copy_misses_nothing() {
     std::fs::remove_dir_all(folder).unwrap();
 }
 
-/// A process that stands still is a client that does not read: its TCP connection stays open.
+/// A stopped process acts as a client that does not read: its TCP connection stays open.
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_does_not_read_is_let_go_with_its_memory() {
@@ -258,7 +258,7 @@ async fn a_client_that_does_not_read_is_let_go_with_its_memory() {
     let adapter = RoomcastAdapterCtr::new(&node);
     let (layer, io) = SocketIo::builder().with_adapter::<RoomcastAdapter<_>>(adapter).build_layer();
     io.ns("/", async || {}).await.unwrap();
-    // engineioxide keeps the request of a session as long as what waits for its client.
+    // engineioxide keeps a session's request alive as long as the session's send buffer.
     let sessions = Arc::<Mutex<Vec<Weak<()>>>>::default();
     let kept = Arc::clone(&sessions);
     let app = axum::Router::new().layer(layer).layer(map_request(move |mut request: Request| {
@@ -276,7 +276,7 @@ async fn a_client_that_does_not_read_is_let_go_with_its_memory() {
     stuck.connect("bob", addr, json!({})).await;
     assert!(is_kept());
     stuck.0.signal("STOP").await;
-    // More than the buffers of the system take.
+    // More than the kernel's socket buffers hold.
     let text = "x".repeat(1 << 20);
     for _ in 0..64 {
         io.emit("said", &text).await.unwrap();
@@ -291,8 +291,8 @@ async fn a_client_that_does_not_read_is_let_go_with_its_memory() {
     stuck.0.signal("CONT").await;
 }
 
-/// Its session is on another server. If the WebSocket ends in the middle of this change, the official client does not go on with long-polling,
-/// and notices that only when a ping is missing.
+/// The client's session is on another server. If the WebSocket closes in the middle of the upgrade, the official client does not fall back
+/// to long-polling, and notices only when a ping is missing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_changes_to_a_websocket_can_do_so_before_the_server_goes() {
     let Some(mut clients) = Clients::start() else { return };
@@ -305,7 +305,7 @@ async fn a_client_that_changes_to_a_websocket_can_do_so_before_the_server_goes()
         let builder = SocketIo::builder().ping_interval(never).with_adapter::<RoomcastAdapter<_>>(adapter);
         let (layer, io) = builder.build_layer();
         io.ns("/", async || {}).await.unwrap();
-        // The change waits for the answer to the last request.
+        // The upgrade waits for the response to the last request.
         let app = axum::Router::new().layer(layer).layer(any_server(&node)).layer(map_response(slowly));
         let connections = Connections::of(&node);
         let listener = connections.listener(TcpListener::bind("127.0.0.1:0").await.unwrap());

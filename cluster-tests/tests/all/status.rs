@@ -23,7 +23,7 @@ use crate::socketio_clients::Clients;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Asks a server until its report is as expected. An overloaded machine can add problems for a moment.
+/// Polls a server until its report is as expected. An overloaded machine can cause transient problems.
 async fn report_of(server: &Server, is_expected: impl Fn(&ClusterReport) -> bool) -> ClusterReport {
     let end = Instant::now() + DEADLINE;
     loop {
@@ -51,7 +51,7 @@ fn states(report: &ClusterReport) -> Vec<&str> {
     report.servers.iter().map(|server| server.state.as_str()).collect()
 }
 
-/// Runs a script until it succeeds, and returns what it has printed.
+/// Runs a script until it succeeds, and returns its output.
 async fn succeeds(script: &str) -> String {
     let end = Instant::now() + DEADLINE;
     loop {

@@ -1,4 +1,4 @@
-//! The option `--timeline` of the program `scenario`. The tests of the image itself are beside the renderer.
+//! Tests the `--timeline` option of the `scenario` program. The image itself is tested beside the renderer.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Replay in simulated clusters: servers drain, crash, stall and are cut off, and an [`oracle`] judges every reconnect.
+//! Replay in simulated clusters: servers drain, crash, stall and are partitioned, and an [`oracle`] judges every reconnect.
 //!
 //! `ROOMCAST_SEEDS=1000 cargo test --release -p roomcast-testing --test all replay_oracle::every_verdict` is the sweep.
 
@@ -35,7 +35,7 @@ fn anything(seed: u64) {
             disturb_client(world, client).await;
             disturb_cluster(world).await;
             world.run_ms(0..2_000).await;
-            // Idle pages get neither messages nor positions for long.
+            // Idle pages get neither messages nor positions for a long time.
             world.rate = world.pick(&[0, 5, 40, 40, 100]);
         }
     });
@@ -59,7 +59,7 @@ async fn disturb_client(world: &mut World<'_>, client: usize) {
                 world.remove(client, &room);
             }
         }
-        // Its replays break off.
+        // Interrupts its replays.
         6 => {
             for _ in 0..3 {
                 let away = world.pick_ms(0..600);
@@ -122,7 +122,7 @@ async fn start_one(world: &mut World<'_>) {
     world.start(server, skew_ms).await;
 }
 
-/// Replaces all servers, with any surge and at any speed.
+/// Replaces all servers, with a random surge and speed.
 async fn roll_out(world: &mut World<'_>) {
     let (old, surge, pause) = (world.serving(), world.pick(&[1, 3]), world.pick(&[1, 50, 1_000]));
     for batch in old.chunks(surge) {
@@ -145,7 +145,7 @@ fn directed(test: impl AsyncFn(&mut World<'_>) + Sync) {
     seeded::play([1], |seed| world::play(seed, &test));
 }
 
-/// Brings a client back, and returns the reasons that it has been given so far.
+/// Reconnects a client, and returns the reasons for all its incomplete replays so far.
 async fn reconnect(world: &mut World<'_>, client: usize) -> Vec<String> {
     world.clients[client].back.0 = world.now();
     let end = world.now() + 30 * SECOND;
@@ -159,7 +159,7 @@ async fn reconnect(world: &mut World<'_>, client: usize) -> Vec<String> {
     reasons
 }
 
-/// Client 0 is in all its rooms, and then stays away until [`reconnect`].
+/// Waits until client 0 is in all its rooms, and then disconnects it until [`reconnect`].
 async fn go_away(world: &mut World<'_>) {
     reconnect(world, 0).await;
     world.disconnect(0, 1_000 * SECOND);
@@ -214,7 +214,7 @@ fn a_gap_survives_one_crash_but_not_a_second_one() {
     });
 }
 
-/// The successor hears of the first crash last, and must not take that for the time of the crash.
+/// The successor is the last to learn of the first crash, and must not mistake that moment for the time of the crash.
 #[test]
 fn a_gap_that_begins_right_after_a_restart_survives_the_next_crash() {
     directed(async |world| {
@@ -286,7 +286,7 @@ fn a_stalled_server_holds_back_only_its_own_messages_and_the_verdict() {
     });
 }
 
-/// Each room has a backfill of its own, and the stalled server answers one before the other.
+/// Each room has its own backfill, and the stalled server responds to one before the other.
 #[test]
 fn a_message_to_two_rooms_does_not_hide_the_gap_of_the_second_one() {
     directed(async |world| {

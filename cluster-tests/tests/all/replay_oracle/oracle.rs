@@ -1,7 +1,7 @@
-//! Judges every verdict of replay from the global history, which no server knows.
+//! Judges every replay verdict against the global history, which no single server knows.
 //!
-//! "Complete" implies that the page has every message since it joined, or since it was last told otherwise. "Incomplete" implies that its
-//! reason holds. Beside that, no page gets a message twice, out of order, or from before its join.
+//! "Complete" implies that the page has every message since it joined, or since its last "incomplete". "Incomplete" implies that the stated
+//! reason holds. In addition, no page gets a message twice, out of order, or from before its join.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,13 +12,13 @@ use super::server::Source;
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
-/// The test sees events up to one tick late, and a join has a grace of 50 ms.
+/// The test observes events up to one tick late, and a join has a grace period of 50 ms.
 const MOMENT: Duration = Duration::from_millis(150);
-/// A crash is noticed, and pages have their next position, within this time.
+/// Within this time, a crash is detected and pages have their next position.
 const NOTICED: Duration = Duration::from_secs(5);
-/// A server that does not answer for about this long is given up. Links need a moment to come back.
+/// Peers give up on a server that is unresponsive for about this long. Links need a moment to recover.
 const GIVEN_UP: Duration = Duration::from_secs(12);
-/// The room whose messages exceed the memory.
+/// The room whose messages exceed the replay log's memory limit.
 pub(super) const BUSY: &str = "busy";
 
 /// A message. Its id is its index.
@@ -39,31 +39,31 @@ impl Said {
     }
 }
 
-/// What has happened to the cluster.
+/// The global record of messages and faults.
 #[derive(Default)]
 pub(super) struct History {
-    /// How long messages are kept.
+    /// The retention time of the replay log.
     pub(super) kept: Duration,
     pub(super) said: Vec<Said>,
     /// The processes that were killed, and when.
     pub(super) crashes: BTreeMap<usize, Duration>,
-    /// The times in which a server drained.
+    /// The periods in which a server drained.
     pub(super) drains: Vec<Range<Duration>>,
-    /// The times in which a server was stalled or cut off.
+    /// The periods in which a server was stalled or partitioned.
     pub(super) silences: Vec<Range<Duration>>,
-    /// The times in which at most one server ran.
+    /// The periods in which at most one server ran.
     pub(super) alone: Vec<Range<Duration>>,
     pub(super) clock_jumps: Vec<Duration>,
 }
 
-/// What one page has got and was told.
+/// The messages and verdicts that one page has received.
 #[derive(Default)]
 pub(super) struct Witness {
     /// When it got each message.
     pub(super) got: BTreeMap<usize, Duration>,
     newest: BTreeMap<(usize, Source, Room), usize>,
     pub(super) rooms: BTreeMap<Room, Membership>,
-    /// When the application first let it into each room.
+    /// When the application first admitted it to each room.
     pub(super) admitted: BTreeMap<Room, Duration>,
     /// When its last connection ended.
     pub(super) left: Duration,
@@ -73,7 +73,7 @@ pub(super) struct Witness {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Membership {
-    /// The page is owed the messages from this time on.
+    /// The page must receive all messages from this time on.
     pub(super) owed_from: Duration,
     /// When the room was last live on a connection that the page read.
     pub(super) live_until: Duration,
@@ -83,7 +83,7 @@ pub(super) struct Membership {
 struct Verdict {
     room: Room,
     membership: Membership,
-    /// When the page lost its connection, when it asked, and when it got the answer.
+    /// When the page lost its connection, when it requested the replay, and when it got the verdict.
     left: Duration,
     asked: Duration,
     at: Duration,
@@ -93,7 +93,8 @@ struct Verdict {
 impl Witness {
     pub(super) fn receive(&mut self, id: usize, history: &History, now: Duration) {
         let said = &history.said[id];
-        // After a clock jump, a new connection can get a message from just before its join. Without an offset, nobody sees the repeat.
+        // After a clock jump, a new connection can get a message from just before its join. Without an offset, the duplicate goes
+        // undetected.
         let may_repeat = said.source == Source::Unkept
             && now < said.at + 2 * SECOND
             && history.clock_jumps.iter().any(|jump| overlaps(&(said.at..now), &(*jump..*jump), NOTICED));
@@ -103,11 +104,11 @@ impl Witness {
         let newest = self.newest.entry((said.process, said.source, said.room.clone())).or_default();
         // A message from the moment before a join, or from before an incomplete replay, can come behind newer ones.
         let is_owed = self.rooms.get(&said.room).is_some_and(|room| room.owed_from <= said.at);
-        // The messages of a server that was given up come from the others, and from itself if it returns.
+        // Once peers have given up on a server, its messages come from them, and also from the server itself if it returns.
         let is_given_up = |silence: &Range<Duration>| {
             silence.end - silence.start >= GIVEN_UP && overlaps(&(said.at..said.at), silence, NOTICED)
         };
-        // Rooms of different calls of `rejoin` are not in order together.
+        // There is no order across rooms from different `rejoin` calls.
         if id < *newest
             && is_owed
             && said.also.is_none()
@@ -129,7 +130,7 @@ impl Witness {
         }
     }
 
-    /// The page is told about a room. After "incomplete" it loads the room anew.
+    /// Records a verdict for a room. After "incomplete", the page reloads the room.
     pub(super) fn told(&mut self, room: &Room, reason: Option<&str>, asked: Duration, now: Duration) {
         let Some(membership) = self.rooms.get_mut(room) else { return };
         let (room, reason) = (room.clone(), reason.map(str::to_owned));
@@ -156,7 +157,7 @@ impl Witness {
         self.verdicts.len()
     }
 
-    /// Describes each broken promise. A crash can excuse a message afterwards, so this waits for the end of the history.
+    /// Describes each violation. A later crash can excuse a missing message, so this needs the complete history.
     pub(super) fn judge(&self, history: &History) -> Vec<String> {
         let mut wrong = self.wrong.clone();
         for verdict in &self.verdicts {
@@ -172,7 +173,7 @@ impl Witness {
             let owed = membership.owed_from + MOMENT..asked.saturating_sub(MOMENT);
             let Some(reason) = reason else {
                 let mut missing = lacked(owed, *at);
-                // A connected page is only owed kept messages.
+                // A connected page is only guaranteed the messages that are kept for replay.
                 let is_owed = |said: &Said| said.source != Source::Unkept || said.at > *left;
                 missing.retain(|(_, said)| is_owed(said) && !history.may_be_unsent(said));
                 if let Some(first) = missing.first() {
@@ -192,7 +193,7 @@ impl Witness {
                 "expired" => {
                     let is_expired =
                         |said: &Said, after| said.at + history.kept + after < *at + history.jumped(&gap);
-                    // No server knows how much the page got of a replay that broke off.
+                    // No server knows how much of an interrupted replay the page received.
                     let missed = lacked(
                         membership.live_until.saturating_sub(*at - gap.start + SECOND)..*at,
                         membership.live_until,
@@ -223,7 +224,7 @@ impl Witness {
 }
 
 impl History {
-    /// Whether the message may have died with its server before another one had it. That is outside the promise.
+    /// Whether the message may have been lost with its server before any peer had it. The guarantee excludes that case.
     fn may_be_unsent(&self, said: &Said) -> bool {
         let is_cut_off =
             self.silences.iter().any(|silence| overlaps(&(said.at..said.at + MOMENT), silence, NOTICED));
@@ -242,7 +243,7 @@ impl History {
         SECOND * self.clock_jumps.iter().filter(|jump| **jump < gap.end).count() as u32
     }
 
-    /// The time from which on an end counts as part of a gap. No page gets a position while a server does not answer.
+    /// The time from which the end of a server counts as part of a gap. No page gets a position while a server is unresponsive.
     fn gap_start(&self, live_until: Duration) -> Duration {
         let crashes = self.crashes.values().map(|at| *at..*at);
         let mut blocked: Vec<_> = crashes.chain(self.silences.iter().chain(&self.drains).cloned()).collect();
@@ -252,7 +253,7 @@ impl History {
         })
     }
 
-    /// Whether a crash follows another end, a server was given up, a clock has jumped, or no server was left to take over.
+    /// Whether a crash follows another server's end, peers gave up on a server, a clock jumped, or no server was left to take over.
     fn may_have_lost(&self, gap: &Range<Duration>) -> bool {
         let during = |times: &[Range<Duration>]| times.iter().any(|time| overlaps(gap, time, Duration::ZERO));
         let crashes: BTreeSet<_> = self.crashes.iter().filter(|(_, at)| gap.contains(*at)).collect();
@@ -260,7 +261,7 @@ impl History {
             let before = gap.start..crash + NOTICED;
             self.drains.iter().chain(&self.alone).any(|time| overlaps(&before, time, Duration::ZERO))
         };
-        // The others cannot confirm a crash during a split, and give the server up like a silent one.
+        // The peers cannot confirm a crash during a partition, and give up on the server as on a silent one.
         let is_unconfirmed = |crash: &Duration| {
             self.silences.iter().any(|silence| overlaps(silence, &(*crash..*crash), NOTICED))
                 && overlaps(gap, &(*crash..*crash + GIVEN_UP + NOTICED), NOTICED)

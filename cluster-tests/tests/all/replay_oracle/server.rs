@@ -25,9 +25,9 @@ use tokio_tungstenite::tungstenite::Message;
 /// The application's database: the rooms that each user joins when it connects.
 pub(super) type Memberships = Arc<Mutex<BTreeMap<u64, Vec<String>>>>;
 
-/// What the test makes a server do.
+/// A command from the test to a server.
 pub(super) enum Command {
-    /// Emits the event `said` with an id and so many bytes of filling. No rooms stands for everybody.
+    /// Emits the event `said` with an id and `bytes` bytes of padding. An empty room list addresses everybody.
     Say {
         rooms: Vec<String>,
         id: usize,
@@ -67,7 +67,7 @@ pub(super) struct Connection {
     pub(super) packets: mpsc::Sender<String>,
 }
 
-/// Accepts connections from the memory of a simulated server.
+/// Accepts in-memory connections for a simulated server.
 struct Connections(mpsc::UnboundedReceiver<DuplexStream>);
 
 impl Listener for Connections {
@@ -86,7 +86,7 @@ impl Listener for Connections {
     }
 }
 
-/// Starts the server, whose clients have buffers for so many messages. Returns when it has met the others.
+/// Starts the server, with a buffer of `buffer` messages per client. Returns once it has bootstrapped.
 pub(super) async fn serve(
     node: Node,
     memberships: Memberships,

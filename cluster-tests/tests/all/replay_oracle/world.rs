@@ -16,7 +16,7 @@ use super::server::{Command, Connection, Memberships, Source, serve};
 /// Half of the servers run at first. The others are for rolling updates.
 pub(super) const SERVERS: usize = 6;
 pub(super) const CLIENTS: usize = 5;
-/// How long messages are kept.
+/// The retention time of the replay log.
 pub(super) const KEPT: Duration = Duration::from_secs(20);
 pub(super) const LOBBY: &str = "lobby";
 /// Pages open this room by themselves, some time after they have connected.
@@ -28,7 +28,7 @@ pub(super) struct World<'c> {
     pub(super) cluster: &'c mut Cluster,
     pub(super) history: History,
     pub(super) clients: Vec<Client>,
-    /// Of a hundred ticks, so many have a message.
+    /// The percentage of ticks that emit a message.
     pub(super) rate: u64,
     /// Whether [`BUSY`] gets more messages than the log holds.
     pub(super) is_busy: bool,
@@ -45,7 +45,7 @@ struct Server {
     process: usize,
     commands: mpsc::UnboundedSender<Command>,
     is_stalled: bool,
-    /// Set while it drains: whether that is over, and its place in the history.
+    /// Set while it drains: whether the drain has finished, and its index in the history.
     draining: Option<(watch::Receiver<bool>, usize)>,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct Client {
     pub(super) page: Page,
     pub(super) witness: Witness,
     link: Option<Link>,
-    /// When it connects next, and to which server if that is not left to chance.
+    /// When it connects next, and to which server, unless that is random.
     pub(super) back: (Duration, Option<usize>),
     /// It reads nothing until then, like a suspended tab.
     pub(super) asleep_until: Duration,
@@ -69,7 +69,7 @@ struct Link {
     opens: Option<Duration>,
 }
 
-/// Plays a test, and judges all that the pages were told.
+/// Plays a test, and judges every verdict that the pages received.
 pub(super) fn play(seed: u64, test: impl AsyncFnOnce(&mut World<'_>)) {
     let configure =
         |config: &mut roomcast::Config| (config.missed.time, config.missed.memory_bytes) = (KEPT, 1 << 20);
@@ -181,7 +181,7 @@ impl<'c> World<'c> {
         }
     }
 
-    /// Stalls a server, whose clients go elsewhere. Returns what [`resume`](Self::resume) needs.
+    /// Stalls a server, whose clients reconnect elsewhere. Returns the argument for [`resume`](Self::resume).
     pub(super) async fn stall(&mut self, server: usize) -> usize {
         self.cluster.freeze(server).await;
         self.servers[server].as_mut().unwrap().is_stalled = true;
@@ -189,7 +189,7 @@ impl<'c> World<'c> {
         self.silence()
     }
 
-    /// Cuts a server off from the others. Clients still reach it.
+    /// Partitions a server from its peers. Clients still reach it.
     pub(super) async fn isolate(&mut self, server: usize) -> usize {
         self.cluster.isolate(server).await;
         self.silence()
@@ -212,7 +212,7 @@ impl<'c> World<'c> {
         self.history.clock_jumps.push(self.now());
     }
 
-    /// Cuts the connection of a client. What it has not read is lost.
+    /// Cuts a client's connection. Its unread packets are lost.
     pub(super) fn disconnect(&mut self, client: usize, away: Duration) {
         self.cluster.note(format!("client {client} is away for {away:?}"));
         if self.clients[client].link.take().is_some() {
@@ -234,7 +234,7 @@ impl<'c> World<'c> {
         self.command(server, Command::Add { user, room: room.to_owned() });
     }
 
-    /// Removes a user from a room, with `socketsLeave`. It is owed nothing there any more.
+    /// Removes a user from a room, with `socketsLeave`. The room's guarantee ends for that user.
     pub(super) fn remove(&mut self, client: usize, room: &str) {
         self.cluster.note(format!("client {client} is removed from {room}"));
         let (user, server) = (client as u64, self.any_server());
@@ -252,7 +252,7 @@ impl<'c> World<'c> {
         self.say_to(server, room, None, source)
     }
 
-    /// The same, with a second room.
+    /// Like [`say`](Self::say), with a second room.
     pub(super) fn say_to(
         &mut self,
         server: usize,
@@ -332,7 +332,7 @@ impl<'c> World<'c> {
     }
 
     fn emit(&mut self) {
-        // In the last moment of a drain, no link takes messages any more.
+        // In the last moment of a drain, no link accepts messages any more.
         let now = self.now();
         let emits = |server: &Server| {
             !server.is_stalled
@@ -434,7 +434,7 @@ impl<'c> World<'c> {
         self.command(server, Command::Connect(Connection { auth, send: sent, packets }));
     }
 
-    /// Lets every page reconnect once more, so that all it has got is judged.
+    /// Reconnects every page once more, so that all its messages are judged.
     async fn finish(mut self) {
         (self.rate, self.is_busy) = (0, false);
         self.run(Duration::from_millis(500)).await;
