@@ -11,7 +11,7 @@ use roomcast::{Client, Event, Incarnation, MemberState, Namespace, Node, NodeId,
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
 
-use crate::history::{Entry, Queued, Run, What};
+use crate::history::{Entry, InstanceId, Queued, What};
 
 /// The namespace of the client.
 pub const NAMESPACE: &str = "/agent";
@@ -20,7 +20,7 @@ pub const LOBBY: &str = "lobby";
 /// The rooms whose presence every server watches.
 pub const WATCHED: [&str; 2] = [LOBBY, "room-0"];
 /// The prefix of rooms that clients join through a join command. No client ever leaves these rooms.
-const ORDERED: &str = "ordered-";
+const COMMAND_ROOM_PREFIX: &str = "ordered-";
 
 /// A request from a test to a server's agent.
 #[derive(Debug, Clone)]
@@ -34,9 +34,9 @@ pub enum Ask {
     /// The client emits periodically: the room, the interval, and the message size in bytes.
     Traffic(String, Duration, usize),
     /// The server sends a command that makes all clients in the lobby join a room. The name of the room must begin with `ordered-`.
-    Order(String),
+    SocketsJoin(String),
     /// The server sends all servers a request for the clients in the lobby.
-    Question,
+    FetchSockets,
     /// Returns the clients in a room. The server watches the room from the first such request on.
     People(String),
     /// Stops the messages of [`Ask::Traffic`].
@@ -73,7 +73,7 @@ pub struct People {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
     /// The member's instance.
-    pub run: Run,
+    pub run: InstanceId,
     /// The state of the member, as in the status.
     pub state: String,
     /// Whether the server has a link to the member.
@@ -84,7 +84,7 @@ pub struct Listed {
 #[derive(Clone)]
 pub struct Recorder {
     /// The instance.
-    pub run: Run,
+    pub run: InstanceId,
     /// Returns the time since the start of the cluster.
     pub now: Arc<dyn Fn() -> Duration + Send + Sync>,
     /// Adds an entry to the history.
@@ -105,7 +105,7 @@ pub struct Agent {
     traffic: Option<JoinHandle<()>>,
     /// The tasks that record events and responses.
     tasks: JoinSet<()>,
-    questions: u64,
+    requests: u64,
     /// The clients in each watched room.
     people: HashMap<String, Arc<Mutex<People>>>,
 }
@@ -151,7 +151,7 @@ impl Agent {
         tasks.spawn(async move {
             while let Some(event) = events.recv().await {
                 if let RoomEvent::RoomJoined { room, .. } = event
-                    && room.starts_with(ORDERED)
+                    && room.starts_with(COMMAND_ROOM_PREFIX)
                 {
                     record.add(What::Joined(room.to_string()));
                 }
@@ -159,7 +159,7 @@ impl Agent {
         });
         let emitter = Emitter { node: node.clone(), chat, recorder, last: Mutex::new(0) };
         let (emitter, people) = (Arc::new(emitter), HashMap::new());
-        Self { node, client, emitter, traffic: None, tasks, questions: 0, people }
+        Self { node, client, emitter, traffic: None, tasks, requests: 0, people }
     }
 
     /// The server.
@@ -197,13 +197,13 @@ impl Agent {
                     }
                 }));
             }
-            Ask::Order(room) => {
+            Ask::SocketsJoin(room) => {
                 self.emitter.chat.to(LOBBY).join(&room).expect("a short name");
                 recorder.add(What::Ordered(room));
             }
-            Ask::Question => {
-                self.questions += 1;
-                let (number, chat, recorder) = (self.questions, self.emitter.chat.clone(), recorder.clone());
+            Ask::FetchSockets => {
+                self.requests += 1;
+                let (number, chat, recorder) = (self.requests, self.emitter.chat.clone(), recorder.clone());
                 recorder.add(What::Asked { number });
                 self.tasks.spawn(async move {
                     let sockets = chat.to(LOBBY).sockets().await.expect("few requests are pending");
@@ -221,7 +221,7 @@ impl Agent {
             Ask::Quiet => self.quiet(),
             Ask::Members => {
                 let members = self.node.members().into_iter().map(|member| Listed {
-                    run: run(&member.id, member.incarnation),
+                    run: instance_id(&member.id, member.incarnation),
                     state: member.state.name().to_owned(),
                     linked: member.linked,
                 });
@@ -239,25 +239,26 @@ impl Agent {
         let (presence, recorder) = (self.emitter.chat.presence(room), self.emitter.recorder.clone());
         self.tasks.spawn(async move {
             let mut list = presence.watch().await.expect("few rooms are watched");
-            let mut told: HashMap<_, _> = list.list().map(|entry| (entry.key, entry.clients)).collect();
+            let mut applied: HashMap<_, _> = list.list().map(|entry| (entry.key, entry.clients)).collect();
             loop {
                 let mut servers: Vec<_> =
-                    told.values().flatten().map(|client| number_of(&client.node)).collect();
+                    applied.values().flatten().map(|client| number_of(&client.node)).collect();
                 servers.sort_unstable();
                 listed.lock().listed = servers;
                 let Some(changes) = list.next().await else { return };
                 for change in changes {
                     match change {
                         PresenceChange::Came(entry) | PresenceChange::Changed(entry) => {
-                            told.insert(entry.key, entry.clients);
+                            applied.insert(entry.key, entry.clients);
                         }
-                        PresenceChange::Left(key) => _ = told.remove(&key),
+                        PresenceChange::Left(key) => _ = applied.remove(&key),
                         other => recorder.add(What::Strange(format!("{other:?}"))),
                     }
                 }
                 let now: HashMap<_, _> = list.list().map(|entry| (entry.key, entry.clients)).collect();
-                if now != told {
-                    recorder.add(What::Strange(format!("the changes lead to {told:?}, and not to {now:?}")));
+                if now != applied {
+                    recorder
+                        .add(What::Strange(format!("the changes lead to {applied:?}, and not to {now:?}")));
                 }
             }
         });
@@ -295,7 +296,7 @@ impl Emitter {
         let receipt = selection.emit(stamp(self.recorder.run, number, bytes)).expect("a short name");
         let queued = self.node.last_frames().into_iter().filter_map(|(id, incarnation, now)| {
             let (.., before) = before.iter().find(|before| (&before.0, before.1) == (&id, incarnation))?;
-            Some(Queued { peer: run(&id, incarnation), numbers: before + 1..now + 1 })
+            Some(Queued { peer: instance_id(&id, incarnation), numbers: before + 1..now + 1 })
         });
         let dropped = receipt.dropped.iter().map(|(id, _)| number_of(id)).collect();
         let (room, queued) = (room.to_owned(), queued.collect());
@@ -308,14 +309,14 @@ fn entry(event: Event) -> What {
     match event {
         Event::Gap { peer, numbers, outgoing, .. } => What::Gap { peer: number_of(&peer), numbers, outgoing },
         Event::MemberJoined { id, incarnation, .. } | Event::MemberRestarted { id, incarnation, .. } => {
-            What::Met(run(&id, incarnation))
+            What::Met(instance_id(&id, incarnation))
         }
-        Event::LinkUp { peer, incarnation } => What::Linked(run(&peer, incarnation)),
+        Event::LinkUp { peer, incarnation } => What::Linked(instance_id(&peer, incarnation)),
         Event::LinkSynced { peer } => What::Synced(number_of(&peer)),
         Event::MemberState { id, state: MemberState::Dead, .. } | Event::MemberLeft { id, .. } => {
             What::Dead(number_of(&id))
         }
-        Event::MemberState { id, incarnation, .. } => What::Met(run(&id, incarnation)),
+        Event::MemberState { id, incarnation, .. } => What::Met(instance_id(&id, incarnation)),
         other => What::Event(format!("{other:?}")),
     }
 }
@@ -329,18 +330,18 @@ pub(crate) fn number_of(id: impl ToString) -> usize {
     id.to_string().trim_start_matches('s').parse().expect("the harness names the servers")
 }
 
-fn run(id: &NodeId, incarnation: Incarnation) -> Run {
+fn instance_id(id: &NodeId, incarnation: Incarnation) -> InstanceId {
     (number_of(id), incarnation.0)
 }
 
 /// Builds the payload of an instance's message `number`, padded to `bytes` bytes.
-pub(crate) fn stamp((server, incarnation): Run, number: u64, bytes: usize) -> Bytes {
+pub(crate) fn stamp((server, incarnation): InstanceId, number: u64, bytes: usize) -> Bytes {
     let mut message = format!("{server} {incarnation} {number} ").into_bytes();
     message.resize(bytes.max(message.len()), b'.');
     message.into()
 }
 
-pub(crate) fn unstamp(message: &[u8]) -> Option<(Run, u64)> {
+pub(crate) fn unstamp(message: &[u8]) -> Option<(InstanceId, u64)> {
     let mut words = std::str::from_utf8(message).ok()?.split(' ');
     Some(((words.next()?.parse().ok()?, words.next()?.parse().ok()?), words.next()?.parse().ok()?))
 }

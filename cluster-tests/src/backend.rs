@@ -34,7 +34,7 @@ pub trait Backend {
     /// The time since the start of the cluster.
     fn now(&self) -> Duration;
     /// Takes the history entries recorded since the last call, sorted by time.
-    fn news(&mut self) -> Vec<Entry>;
+    fn take_entries(&mut self) -> Vec<Entry>;
     /// The address on which a running server accepts clients. `None` if this backend does not run user-defined servers.
     fn address(&mut self, _server: usize) -> Option<SocketAddr> {
         None

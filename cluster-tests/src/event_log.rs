@@ -6,16 +6,16 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::history::{Entry, Run, What};
+use crate::history::{Entry, InstanceId, What};
 
 #[derive(Clone)]
-pub(crate) struct News {
+pub(crate) struct EventLog {
     /// When the cluster started.
     began: Instant,
     entries: Arc<Mutex<Vec<Entry>>>,
 }
 
-impl News {
+impl EventLog {
     /// Starts the cluster's clock.
     pub(crate) fn begin() -> Self {
         Self { began: Instant::now(), entries: Arc::default() }
@@ -27,7 +27,7 @@ impl News {
     }
 
     /// Records an event at the current time.
-    pub(crate) fn tell(&self, run: Run, what: What) {
+    pub(crate) fn record(&self, run: InstanceId, what: What) {
         self.add(Entry { at: self.now(), run, what });
     }
 
@@ -37,8 +37,8 @@ impl News {
 
     /// Takes the entries recorded since the last call, sorted by time.
     pub(crate) fn take(&self) -> Vec<Entry> {
-        let mut news = std::mem::take(&mut *self.entries.lock());
-        news.sort_by_key(|entry| entry.at);
-        news
+        let mut entries = std::mem::take(&mut *self.entries.lock());
+        entries.sort_by_key(|entry| entry.at);
+        entries
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// Identifies one lifetime of a server process: the server's index and its incarnation. The incarnation is 0 in entries for the test's own
 /// actions.
-pub type Run = (usize, u64);
+pub type InstanceId = (usize, u64);
 
 /// An entry of the history.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,15 +15,15 @@ pub struct Entry {
     /// The time since the start of the cluster.
     pub at: Duration,
     /// The instance that the entry is about.
-    pub run: Run,
+    pub run: InstanceId,
     /// The event.
     pub what: What,
 }
 
 impl Entry {
     /// Renames the instances that raised their incarnation: see [`What::Became`].
-    pub(crate) fn rename(&mut self, became: &HashMap<Run, Run>) {
-        let rename = |run: &mut Run| *run = *became.get(run).unwrap_or(run);
+    pub(crate) fn rename(&mut self, became: &HashMap<InstanceId, InstanceId>) {
+        let rename = |run: &mut InstanceId| *run = *became.get(run).unwrap_or(run);
         rename(&mut self.run);
         if let What::Delivered { from, .. } = &mut self.what {
             rename(from);
@@ -37,7 +37,7 @@ pub enum What {
     /// The instance has started, and its client is connected.
     Started,
     /// The instance raised its incarnation because its clock had gone back. This is its new identity.
-    Became(Run),
+    Became(InstanceId),
     /// The test killed the server.
     Killed,
     /// The test began a graceful shutdown of the server.
@@ -66,7 +66,7 @@ pub enum What {
     /// The client received a message.
     Delivered {
         /// The instance that emitted the message.
-        from: Run,
+        from: InstanceId,
         /// The number of the message.
         number: u64,
     },
@@ -100,9 +100,9 @@ pub enum What {
     /// The server dropped this many messages, because its client was too slow.
     Dropped(u64),
     /// The server lists this instance as a member.
-    Met(Run),
+    Met(InstanceId),
     /// The server has a new link to this instance, and lists it as a member.
-    Linked(Run),
+    Linked(InstanceId),
     /// The server has learned the rooms and the clock of another server over its new link.
     Synced(usize),
     /// The server considers another server dead, or has removed it from its list.
@@ -115,7 +115,7 @@ pub enum What {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Queued {
     /// The peer.
-    pub peer: Run,
+    pub peer: InstanceId,
     /// The numbers of the frames. Empty if no frame was queued.
     pub numbers: Range<u64>,
 }
@@ -128,13 +128,13 @@ pub(crate) fn named_servers(text: &str) -> impl Iterator<Item = usize> {
 
 /// Formats the history as a readable trace, with one line per event. Messages are only counted, per instance. Repeated entries about a
 /// member's state are omitted.
-pub fn story(history: &[Entry]) -> String {
-    let (mut text, mut messages) = (String::new(), BTreeMap::<Run, (u64, u64)>::new());
+pub fn format_trace(history: &[Entry]) -> String {
+    let (mut text, mut messages) = (String::new(), BTreeMap::<InstanceId, (u64, u64)>::new());
     // Each instance's latest view of each other server: the incarnation, or `None` if it is dead.
-    let mut listed = BTreeMap::<(Run, usize), Option<u64>>::new();
+    let mut listed = BTreeMap::<(InstanceId, usize), Option<u64>>::new();
     let mut is_new = |run, server, now| listed.insert((run, server), now) != Some(now);
     for Entry { at, run, what } in history {
-        let words = match what {
+        let line = match what {
             What::Emitted { .. } => {
                 messages.entry(*run).or_default().0 += 1;
                 continue;
@@ -154,11 +154,11 @@ pub fn story(history: &[Entry]) -> String {
             What::Gap { peer, outgoing, .. } => {
                 format!("s{}  lost messages {} s{peer}", run.0, if *outgoing { "to" } else { "from" })
             }
-            What::Did(words) => format!("* {words}"),
-            What::Event(words) => format!("s{}  {words}", run.0),
+            What::Did(line) => format!("* {line}"),
+            What::Event(line) => format!("s{}  {line}", run.0),
             other => format!("s{}  {other:?}", run.0),
         };
-        let _ = writeln!(text, "{:>9.3}  {words}", at.as_secs_f64());
+        let _ = writeln!(text, "{:>9.3}  {line}", at.as_secs_f64());
     }
     for ((server, incarnation), (emitted, got)) in messages {
         let _ = writeln!(text, "s{server}, run {incarnation}: emitted {emitted} messages and got {got}");

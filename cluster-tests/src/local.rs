@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::agent::{Agent, Answer, Ask, Recorder, id};
 use crate::backend::{Backend, Configure};
-use crate::event_log::News;
+use crate::event_log::EventLog;
 use crate::history::{Entry, What};
 use crate::network::Rule;
 use crate::relay::Relay;
@@ -32,7 +32,7 @@ pub(crate) struct Local {
     secret: ClusterSecret,
     relay: Relay,
     running: Vec<Option<Running>>,
-    news: News,
+    event_log: EventLog,
 }
 
 struct Running {
@@ -57,7 +57,7 @@ impl Local {
             secret: ClusterSecret::generate().expect("the system has random numbers"),
             relay: Relay::new(servers, 1),
             running: (0..servers).map(|_| None).collect(),
-            news: News::begin(),
+            event_log: EventLog::begin(),
         }
     }
 
@@ -90,13 +90,14 @@ impl Backend for Local {
             .seeds(seeds.map(|seed| self.relay.address(seed)))
             .config(config);
         let runtime = Background::new();
-        let (news, added, serve) = (self.news.clone(), self.news.clone(), Arc::clone(&self.serve));
+        let (event_log, added, serve) =
+            (self.event_log.clone(), self.event_log.clone(), Arc::clone(&self.serve));
         let (started, start) = oneshot::channel();
         runtime.spawn(async move {
             let node = builder.start().await.expect("a node starts on loopback");
             let recorder = Recorder {
                 run: (server, node.incarnation().0),
-                now: Arc::new(move || news.now()),
+                now: Arc::new(move || event_log.now()),
                 add: Arc::new(move |entry| added.add(entry)),
             };
             let agent = Agent::new(node.clone(), recorder);
@@ -113,12 +114,12 @@ impl Backend for Local {
     }
 
     fn kill(&mut self, server: usize) {
-        self.news.tell((server, 0), What::Killed);
+        self.event_log.record((server, 0), What::Killed);
         self.end(server);
     }
 
     async fn leave(&mut self, server: usize) {
-        self.news.tell((server, 0), What::Leaving);
+        self.event_log.record((server, 0), What::Leaving);
         let (left, leaves) = oneshot::channel();
         let running = self.server(server);
         let node = running.agent.node().clone();
@@ -132,7 +133,7 @@ impl Backend for Local {
             "server {server} did not leave within {SERVER_TIME:?}"
         );
         self.end(server);
-        self.news.tell((server, 0), What::Left);
+        self.event_log.record((server, 0), What::Left);
     }
 
     fn freeze(&mut self, server: usize) {
@@ -162,11 +163,11 @@ impl Backend for Local {
     }
 
     fn now(&self) -> Duration {
-        self.news.now()
+        self.event_log.now()
     }
 
-    fn news(&mut self) -> Vec<Entry> {
-        self.news.take()
+    fn take_entries(&mut self) -> Vec<Entry> {
+        self.event_log.take()
     }
 
     fn address(&mut self, server: usize) -> Option<SocketAddr> {

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_rule_does_what_it_says() {
+    fn rules_drop_duplicate_reorder_and_delay_packets() {
         let mut random = StdRng::seed_from_u64(1);
         let mut copies = |rule: Rule| -> Vec<Vec<Copy>> {
             (0..1000).map(|_| rule.copies(&mut random).collect()).collect()

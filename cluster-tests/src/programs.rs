@@ -24,8 +24,8 @@ use tokio::task::block_in_place;
 
 use crate::agent::{Answer, Ask, Listed, id, number_of, stamp, unstamp};
 use crate::backend::Backend;
-use crate::event_log::News;
-use crate::history::{Entry, Queued, Run, What};
+use crate::event_log::EventLog;
+use crate::history::{Entry, InstanceId, Queued, What};
 use crate::network::Rule;
 use crate::relay::Relay;
 use crate::socketio::Client;
@@ -35,9 +35,9 @@ const SHELL: &str = r#"trap : TERM; eval "$0""#;
 /// Kills the process group `$0` when standard input closes, as it does when this process is killed.
 const WATCHER: &str = r#"cat; kill -9 "-$0""#;
 /// The time limit for a program to start, respond or exit: far more than it needs on a busy machine.
-const PROGRAM_TIME: Duration = Duration::from_secs(40);
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(40);
 /// The harness's event name and room prefix, which keep its traffic apart from the program's own.
-const OURS: &str = "roomcast-test";
+const HARNESS_NAME: &str = "roomcast-test";
 /// How many lines of a failed program's log are shown, and how long to wait for each line.
 const LOG_LINES: usize = 20;
 const LOG_TIME: Duration = Duration::from_secs(1);
@@ -50,12 +50,12 @@ pub(crate) struct Programs {
     secret: String,
     relay: Relay,
     running: BTreeMap<usize, Program>,
-    news: News,
+    event_log: EventLog,
 }
 
 /// A running program. Dropping it kills its processes.
 struct Program {
-    run: Run,
+    run: InstanceId,
     process: Child,
     /// Runs [`WATCHER`], in a process group of its own: it has to run while the program is frozen.
     watcher: Child,
@@ -63,11 +63,11 @@ struct Program {
     log: Receiver<String>,
     status: SocketAddr,
     token: String,
-    news: News,
+    event_log: EventLog,
     /// The latest status report.
     report: Option<Report>,
     /// The instances that it has listed so far, which count as recipients of its messages.
-    known: BTreeSet<Run>,
+    known: BTreeSet<InstanceId>,
     /// The number of the last message.
     emitted: u64,
     /// The periodic traffic: room, interval, message size, and when the next message is due.
@@ -91,7 +91,7 @@ impl Programs {
             secret: ClusterSecret::generate().expect("the system has random numbers").to_text(),
             relay: Relay::new(servers, seed),
             running: BTreeMap::new(),
-            news: News::begin(),
+            event_log: EventLog::begin(),
         }
     }
 
@@ -146,7 +146,7 @@ impl Programs {
             log,
             status,
             token: self.secret.clone(),
-            news: self.news.clone(),
+            event_log: self.event_log.clone(),
             report: None,
             known: BTreeSet::new(),
             emitted: 0,
@@ -170,12 +170,12 @@ impl Program {
 
     /// Polls `done` until it returns a value. Fails with `problem` on a timeout, or if the program exits.
     fn wait<T>(&mut self, problem: &str, mut done: impl FnMut(&mut Self) -> Option<T>) -> T {
-        let end = self.news.now() + PROGRAM_TIME;
+        let end = self.event_log.now() + PROGRAM_TIMEOUT;
         loop {
             if let Some(done) = done(self) {
                 return done;
             }
-            if self.news.now() > end || matches!(self.process.try_wait(), Ok(Some(_))) {
+            if self.event_log.now() > end || matches!(self.process.try_wait(), Ok(Some(_))) {
                 self.fail(problem);
             }
             block_on(tokio::time::sleep(Duration::from_millis(20)));
@@ -190,44 +190,45 @@ impl Program {
 
     /// Sends a request to the status port, and parses the JSON response.
     fn http<T: DeserializeOwned>(&mut self, request: &str, body: &str) -> T {
-        let answer = || -> Result<T, Box<dyn Error>> {
+        let response = || -> Result<T, Box<dyn Error>> {
             let mut stream = TcpStream::connect(self.status)?;
-            stream.set_read_timeout(Some(PROGRAM_TIME))?;
+            stream.set_read_timeout(Some(PROGRAM_TIMEOUT))?;
             let (token, length) = (&self.token, body.len());
-            let head =
+            let headers =
                 format!("{request} HTTP/1.0\r\nAuthorization: Bearer {token}\r\nContent-Length: {length}");
-            stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes())?;
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer)?;
-            let answer = answer.split_once("\r\n\r\n").ok_or("no answer")?.1;
+            stream.write_all(format!("{headers}\r\n\r\n{body}").as_bytes())?;
+            let mut response = String::new();
+            stream.read_to_string(&mut response)?;
+            let response = response.split_once("\r\n\r\n").ok_or("no answer")?.1;
             // A body that is not JSON is an error message.
-            Ok(serde_json::from_str(answer).map_err(|_| answer)?)
+            Ok(serde_json::from_str(response).map_err(|_| response)?)
         };
-        answer().unwrap_or_else(|error| self.fail(&format!("did not answer {request} {body}: {error}")))
+        response().unwrap_or_else(|error| self.fail(&format!("did not answer {request} {body}: {error}")))
     }
 
     /// Sends a join or leave command for the clients in `room`.
-    fn order(&mut self, room: &str, what: &str, with: &str) {
-        let _: Value =
-            self.http("POST /emit", &json!({ "rooms": [named(room)], what: [named(with)] }).to_string());
+    fn send_command(&mut self, room: &str, what: &str, with: &str) {
+        let _: Value = self
+            .http("POST /emit", &json!({ "rooms": [room_name(room)], what: [room_name(with)] }).to_string());
     }
 
     fn emit(&mut self, room: &str, bytes: usize) -> Answer {
         self.emitted += 1;
-        let (began, number) = (self.news.now(), self.emitted);
+        let (began, number) = (self.event_log.now(), self.emitted);
         // Frame numbers are not observable from outside.
         let queued = self.known.iter().map(|peer| Queued { peer: *peer, numbers: 0..1 }).collect();
         let message = String::from_utf8_lossy(&stamp(self.run, number, bytes)).into_owned();
-        let order = json!({ "rooms": [named(room)], "event": OURS, "data": message });
-        let answer: Emitted = self.http("POST /emit", &order.to_string());
+        let command = json!({ "rooms": [room_name(room)], "event": HARNESS_NAME, "data": message });
+        let response: Emitted = self.http("POST /emit", &command.to_string());
         let dropped =
-            answer.missing.iter().filter_map(|missing| missing.split(':').next()).map(number_of).collect();
-        self.news.tell(self.run, What::Emitted { number, began, room: room.to_owned(), queued, dropped });
-        Answer::Emitted(number, answer.servers - 1)
+            response.missing.iter().filter_map(|missing| missing.split(':').next()).map(number_of).collect();
+        self.event_log
+            .record(self.run, What::Emitted { number, began, room: room.to_owned(), queued, dropped });
+        Answer::Emitted(number, response.servers - 1)
     }
 
     /// Polls the status, and records the changes since the last poll.
-    fn look(&mut self) -> Report {
+    fn poll_status(&mut self) -> Report {
         let now: Report = self.http("GET /status", "");
         if now.node != id(self.run.0) {
             self.fail("has a name of its own: leave that to `Node::from_env()`, which reads ROOMCAST_ID");
@@ -236,14 +237,14 @@ impl Program {
         for member in &now.members {
             self.known.insert((number_of(&member.id), member.incarnation));
             if !before.members.iter().any(|was| (&was.id, &was.state) == (&member.id, &member.state)) {
-                self.news.tell(self.run, What::Event(format!("{} is {}", member.id, member.state)));
+                self.event_log.record(self.run, What::Event(format!("{} is {}", member.id, member.state)));
             }
         }
-        let rise = |name| {
+        let increase = |name| {
             now.counters.get(name).zip(before.counters.get(name)).map_or(0, |(now, before)| now - before)
         };
-        if rise("client_drops") > 0 {
-            self.news.tell(self.run, What::Dropped(rise("client_drops")));
+        if increase("client_drops") > 0 {
+            self.event_log.record(self.run, What::Dropped(increase("client_drops")));
         }
         for (outgoing, name) in [(true, "lost_sent"), (false, "lost_received")] {
             let lost = |report: &Report, peer: &String| {
@@ -251,10 +252,12 @@ impl Program {
                 Some((link.incarnation, if outgoing { link.lost_sent } else { link.lost_received }))
             };
             // The link counters of a peer disappear when the server gives up on it.
-            let is_hit = |peer: &&String| rise(name) > 0 && lost(&before, peer) != lost(&now, peer);
+            let is_hit = |peer: &&String| increase(name) > 0 && lost(&before, peer) != lost(&now, peer);
             for peer in now.members.iter().map(|member| &member.id).filter(is_hit) {
-                self.news
-                    .tell(self.run, What::Gap { peer: number_of(peer), numbers: 0..rise(name), outgoing });
+                self.event_log.record(
+                    self.run,
+                    What::Gap { peer: number_of(peer), numbers: 0..increase(name), outgoing },
+                );
             }
         }
         now
@@ -278,16 +281,16 @@ impl Backend for Programs {
         let mut program = self.spawn(server, servers, clients);
         let status = program.status;
         let problem = format!(
-            "has started no node within {PROGRAM_TIME:?}: it needs `Node::from_env()?.start().await?`"
+            "has started no node within {PROGRAM_TIMEOUT:?}: it needs `Node::from_env()?.start().await?`"
         );
         program.wait(&problem, |_| TcpStream::connect(status).ok());
         let own = |report: Report| report.members.into_iter().find(|member| member.id == report.node);
-        program.run.1 = own(program.look()).map_or(0, |member| member.incarnation);
+        program.run.1 = own(program.poll_status()).map_or(0, |member| member.incarnation);
         // A server refuses to emit until it is ready.
-        let problem = format!("is not ready within {PROGRAM_TIME:?}, as `/readyz` of its status says");
-        program.wait(&problem, |program| program.look().why_not_ready.is_none().then_some(()));
+        let problem = format!("is not ready within {PROGRAM_TIMEOUT:?}, as `/readyz` of its status says");
+        program.wait(&problem, |program| program.poll_status().why_not_ready.is_none().then_some(()));
         let problem = format!(
-            "accepts no clients within {PROGRAM_TIME:?}: let it serve them on the address in HTTP, {clients}, or the port in PORT"
+            "accepts no clients within {PROGRAM_TIMEOUT:?}: let it serve them on the address in HTTP, {clients}, or the port in PORT"
         );
         program.wait(&problem, |_| TcpStream::connect(clients).ok());
         let client = match Client::try_connect(clients, "/", &self.auth).await {
@@ -298,47 +301,47 @@ impl Backend for Programs {
             )),
             Err(problem) => program.fail(&format!("serves no Socket.IO over plain HTTP: it {problem}")),
         };
-        if own(program.look()).is_none_or(|member| member.clients == 0) {
+        if own(program.poll_status()).is_none_or(|member| member.clients == 0) {
             program.fail(
                 "has clients that the cluster does not reach: give its `SocketIo` the adapter of roomcast",
             );
         }
-        let (run, news) = (program.run, self.news.clone());
-        news.tell(run, What::Started);
+        let (run, event_log) = (program.run, self.event_log.clone());
+        event_log.record(run, What::Started);
         // Ends with the connection.
         tokio::spawn(async move {
             while let Some((event, data)) = client.any().await {
                 if let Some((from, number)) =
-                    data.as_str().filter(|_| event == OURS).and_then(|it| unstamp(it.as_bytes()))
+                    data.as_str().filter(|_| event == HARNESS_NAME).and_then(|it| unstamp(it.as_bytes()))
                 {
-                    news.tell(run, What::Delivered { from, number });
+                    event_log.record(run, What::Delivered { from, number });
                 }
             }
         });
         // The other servers' clients are already in the room named after their server.
-        let others: Vec<String> = (0..servers).map(|other| named(&id(other))).collect();
-        let order = json!({ "except": others, "join": [named(&id(server)), named("")] });
-        let _: Value = program.http("POST /emit", &order.to_string());
+        let others: Vec<String> = (0..servers).map(|other| room_name(&id(other))).collect();
+        let command = json!({ "except": others, "join": [room_name(&id(server)), room_name("")] });
+        let _: Value = program.http("POST /emit", &command.to_string());
         self.running.insert(server, program);
     }
 
     fn kill(&mut self, server: usize) {
-        self.news.tell((server, 0), What::Killed);
+        self.event_log.record((server, 0), What::Killed);
         self.relay.silence(server);
         self.running.remove(&server);
     }
 
     async fn leave(&mut self, server: usize) {
-        self.news.tell((server, 0), What::Leaving);
+        self.event_log.record((server, 0), What::Leaving);
         let program = self.server(server);
         program.signal(Signal::TERM);
-        let problem = format!("does not end within {PROGRAM_TIME:?} after SIGTERM");
+        let problem = format!("does not end within {PROGRAM_TIMEOUT:?} after SIGTERM");
         let status = program.wait(&problem, |program| program.process.try_wait().ok()?);
         if !status.success() {
             let words = format!("did not leave in order, but ended with {status}");
-            program.news.tell(program.run, What::Event(words));
+            program.event_log.record(program.run, What::Event(words));
         }
-        self.news.tell((server, 0), What::Left);
+        self.event_log.record((server, 0), What::Left);
         self.relay.silence(server);
         self.running.remove(&server);
     }
@@ -365,12 +368,12 @@ impl Backend for Programs {
         let program = self.server(server);
         match ask {
             Ask::Join(room) => {
-                program.order(&id(server), "join", &room);
-                program.news.tell(program.run, What::Joined(room));
+                program.send_command(&id(server), "join", &room);
+                program.event_log.record(program.run, What::Joined(room));
             }
             Ask::Leave(room) => {
-                program.news.tell(program.run, What::Quit(room.clone()));
-                program.order(&id(server), "leave", &room);
+                program.event_log.record(program.run, What::Quit(room.clone()));
+                program.send_command(&id(server), "leave", &room);
             }
             Ask::Emit(room, count, bytes) => {
                 return (0..count).fold(Answer::Done, |_, _| program.emit(&room, bytes));
@@ -378,7 +381,7 @@ impl Backend for Programs {
             Ask::Traffic(room, every, bytes) => program.traffic = Some((room, every, bytes, Duration::ZERO)),
             Ask::Quiet => program.traffic = None,
             Ask::Members => {
-                let Report { members, links, .. } = program.look();
+                let Report { members, links, .. } = program.poll_status();
                 let has_link =
                     |peer: &str| links.iter().any(|link| link.peer == peer && link.uptime_ms.is_some());
                 let listed = members.into_iter().map(|member| Listed {
@@ -391,34 +394,34 @@ impl Backend for Programs {
                 return Answer::Members(listed);
             }
             // These need code inside the program, to execute them and to report the result.
-            Ask::Order(_) | Ask::Question | Ask::People(_) => return Answer::Unable,
+            Ask::SocketsJoin(_) | Ask::FetchSockets | Ask::People(_) => return Answer::Unable,
         }
         Answer::Done
     }
 
     fn now(&self) -> Duration {
-        self.news.now()
+        self.event_log.now()
     }
 
     /// Also emits the periodic traffic that is due, because a scenario calls this continuously.
-    fn news(&mut self) -> Vec<Entry> {
+    fn take_entries(&mut self) -> Vec<Entry> {
         let running =
             self.running.values_mut().filter(|program| !program.is_frozen && !std::thread::panicking());
         for program in running {
-            program.look();
-            let now = program.news.now();
+            program.poll_status();
+            let now = program.event_log.now();
             if let Some((room, every, bytes, due)) = program.traffic.clone().filter(|(.., due)| *due <= now) {
                 program.emit(&room, bytes);
                 program.traffic = Some((room, every, bytes, due.max(now) + every));
             }
         }
-        self.news.take()
+        self.event_log.take()
     }
 }
 
 /// The program's name for a scenario's room. "" contains all harness clients, and each client is alone in a room named after its server.
-fn named(room: &str) -> String {
-    format!("{OURS}/{room}")
+fn room_name(room: &str) -> String {
+    format!("{HARNESS_NAME}/{room}")
 }
 
 fn free_port() -> SocketAddr {
@@ -441,7 +444,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_frozen_program_is_killed_when_nobody_is_left_to_end_it() {
+    async fn a_frozen_program_is_killed_when_the_harness_dies() {
         // It ignores SIGHUP, which the system may send to stopped processes without a parent.
         let mut program = run("trap '' HUP; echo ready; while :; do sleep 1; done");
         assert_eq!(program.log.recv().unwrap(), "ready");
@@ -452,7 +455,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_log_may_have_any_bytes() {
+    async fn a_log_may_contain_invalid_utf8() {
         let program = run(r"printf 'caf\351\n'; echo more");
         assert_eq!(program.log.iter().collect::<Vec<_>>(), ["caf\u{fffd}", "more"]);
     }

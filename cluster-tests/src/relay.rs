@@ -25,13 +25,13 @@ pub struct Relay {
 struct Shared(Mutex<Inner>);
 
 struct Inner {
-    places: Vec<Place>,
+    hosts: Vec<Host>,
     rules: HashMap<(usize, usize), Rule>,
     random: StdRng,
 }
 
 /// A server's addresses.
-struct Place {
+struct Host {
     /// The relay socket that the server advertises.
     outside: Arc<UdpSocket>,
     /// The server's real address; `None` while it is not running.
@@ -41,18 +41,18 @@ struct Place {
 impl Relay {
     /// Opens one relay socket per server. `seed` determines the random faults.
     pub fn new(servers: usize, seed: u64) -> Self {
-        let inner = Inner { places: Vec::new(), rules: HashMap::new(), random: StdRng::seed_from_u64(seed) };
+        let inner = Inner { hosts: Vec::new(), rules: HashMap::new(), random: StdRng::seed_from_u64(seed) };
         let relay = Self { shared: Arc::new(Shared(Mutex::new(inner))), runtime: Background::new() };
         for server in 0..servers {
-            let place = Place { outside: relay.open(server), inside: None };
-            relay.shared.0.lock().places.push(place);
+            let host = Host { outside: relay.open(server), inside: None };
+            relay.shared.0.lock().hosts.push(host);
         }
         relay
     }
 
     /// The address that a server must advertise.
     pub fn address(&self, server: usize) -> SocketAddr {
-        self.shared.0.lock().places[server].outside.local_addr().expect("it is bound")
+        self.shared.0.lock().hosts[server].outside.local_addr().expect("it is bound")
     }
 
     /// Picks a free listen address for a new instance of a server, and attaches it.
@@ -65,18 +65,18 @@ impl Relay {
 
     /// Starts relaying the packets of a server that listens on `inside`.
     pub fn attach(&self, server: usize, inside: SocketAddr) {
-        self.shared.0.lock().places[server].inside = Some(inside);
+        self.shared.0.lock().hosts[server].inside = Some(inside);
     }
 
     /// Stops relaying for an instance that has ended, so that packets sent during its teardown are dropped.
     pub(crate) fn silence(&self, server: usize) {
-        self.shared.0.lock().places[server].inside = None;
+        self.shared.0.lock().hosts[server].inside = None;
     }
 
     /// Gives a server a new advertised address.
     pub(crate) fn readdress(&self, server: usize) {
         let outside = self.open(server);
-        self.shared.0.lock().places[server].outside = outside;
+        self.shared.0.lock().hosts[server].outside = outside;
     }
 
     /// Sets the rule for packets from one server to another.
@@ -99,7 +99,7 @@ impl Relay {
             loop {
                 // A closed destination port surfaces as an error of the next call, and is harmless.
                 if let Ok((len, from)) = incoming.recv_from(&mut packet).await {
-                    shared.carry(from, server, &packet[..len]);
+                    shared.forward(from, server, &packet[..len]);
                 }
             }
         });
@@ -109,13 +109,13 @@ impl Relay {
 
 impl Shared {
     /// Forwards a packet from the server that listens on `from` to the server `to`, with the sender's advertised address as its source.
-    fn carry(&self, from: SocketAddr, to: usize, packet: &[u8]) {
+    fn forward(&self, from: SocketAddr, to: usize, packet: &[u8]) {
         let mut inner = self.0.lock();
-        let Inner { places, rules, random } = &mut *inner;
-        let source = places.iter().position(|place| place.inside == Some(from));
-        let (Some(source), Some(inside)) = (source, places[to].inside) else { return };
+        let Inner { hosts, rules, random } = &mut *inner;
+        let source = hosts.iter().position(|host| host.inside == Some(from));
+        let (Some(source), Some(inside)) = (source, hosts[to].inside) else { return };
         for copy in rules.entry((source, to)).or_default().copies(random) {
-            let outside = Arc::clone(&places[source].outside);
+            let outside = Arc::clone(&hosts[source].outside);
             if copy.delay.is_zero() {
                 // A packet that does not fit into the socket buffer is lost, as in any network.
                 let _ = outside.try_send_to(packet, inside);

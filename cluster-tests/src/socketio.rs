@@ -62,7 +62,7 @@ fn values(data: impl Serialize) -> Vec<Value> {
 }
 
 /// Encodes an event as a JSON array of its name and arguments.
-fn named(event: &str, data: impl Serialize) -> String {
+fn encode_event(event: &str, data: impl Serialize) -> String {
     let mut parts = values(data);
     parts.insert(0, event.into());
     json!(parts).to_string()
@@ -72,7 +72,7 @@ fn named(event: &str, data: impl Serialize) -> String {
 enum Out {
     Event(String),
     /// An event that expects an acknowledgement.
-    Question(String, oneshot::Sender<Value>),
+    EventWithAck(String, oneshot::Sender<Value>),
     /// The acknowledgement of the event with this number.
     Ack(u64, String),
 }
@@ -84,7 +84,7 @@ struct Event {
 }
 
 struct Events {
-    coming: mpsc::UnboundedReceiver<Event>,
+    incoming: mpsc::UnboundedReceiver<Event>,
     /// Events that arrived while the test waited for others, oldest first.
     skipped: VecDeque<Event>,
 }
@@ -159,7 +159,7 @@ impl Client {
         let (mut socket, _) =
             opened.map_err(|error| format!("opens no WebSocket at /socket.io/: {error}"))?;
         let (out, mut outgoing) = mpsc::unbounded_channel();
-        let (event, coming) = mpsc::unbounded_channel();
+        let (event, incoming) = mpsc::unbounded_channel();
         let (connected, answer) = oneshot::channel();
         let mut connection = Connection {
             namespace: if namespace == "/" { String::new() } else { format!("{namespace},") },
@@ -169,8 +169,8 @@ impl Client {
             connected: Some(connected),
             event,
             out: out.clone(),
-            questions: HashMap::new(),
-            last_question: 0,
+            pending_acks: HashMap::new(),
+            last_ack_id: 0,
         };
         let task = tokio::spawn(async move {
             loop {
@@ -193,7 +193,7 @@ impl Client {
                 }
             }
         });
-        let client = Self { out, events: Mutex::new(Events { coming, skipped: VecDeque::new() }), task };
+        let client = Self { out, events: Mutex::new(Events { incoming, skipped: VecDeque::new() }), task };
         match answer.await {
             Ok(answer) => Ok(answer.map(|()| client)),
             Err(_) => Err(format!("closes the connection of a client that connects to {namespace:?}")),
@@ -207,7 +207,7 @@ impl Client {
     #[track_caller]
     pub fn emit(&self, event: &str, data: impl Serialize) -> impl Future<Output = ()> {
         let caller = Location::caller();
-        async move { self.send(caller, event, Out::Event(named(event, data))) }
+        async move { self.send(caller, event, Out::Event(encode_event(event, data))) }
     }
 
     /// Emits an event, and returns the server's acknowledgement.
@@ -219,7 +219,7 @@ impl Client {
         let caller = Location::caller();
         async move {
             let (ack, acked) = oneshot::channel();
-            self.send(caller, event, Out::Question(named(event, data), ack));
+            self.send(caller, event, Out::EventWithAck(encode_event(event, data), ack));
             match timeout(DEADLINE, acked).await {
                 Ok(Ok(data)) => data,
                 Ok(Err(_)) => {
@@ -265,8 +265,8 @@ impl Client {
     pub fn expect_none(&self, event: &str, last: &str) -> impl Future<Output = Value> {
         let caller = Location::caller();
         async move {
-            let (events, place, last_event) = self.take(caller, last).await;
-            if let Some(Event { data, .. }) = events.skipped.iter().take(place).find(|it| it.name == event) {
+            let (events, index, last_event) = self.take(caller, last).await;
+            if let Some(Event { data, .. }) = events.skipped.iter().take(index).find(|it| it.name == event) {
                 panic!("{caller}: the event {event:?} came before {last:?}, with {data}");
             }
             last_event.data
@@ -275,7 +275,7 @@ impl Client {
 
     /// The name and data of the next event; `None` if the connection is lost.
     pub(crate) async fn any(&self) -> Option<(String, Value)> {
-        self.events.lock().await.coming.recv().await.map(|event| (event.name, event.data))
+        self.events.lock().await.incoming.recv().await.map(|event| (event.name, event.data))
     }
 
     fn send(&self, caller: &Location<'_>, event: &str, out: Out) {
@@ -288,8 +288,8 @@ impl Client {
         // One deadline for the whole wait, so that other events do not extend it.
         let taken = timeout(DEADLINE, async {
             let mut events = self.events.lock().await;
-            let (place, event) = events.take(name).await?;
-            Some((events, place, event))
+            let (index, event) = events.take(name).await?;
+            Some((events, index, event))
         });
         match taken.await {
             Ok(Some(taken)) => taken,
@@ -308,12 +308,12 @@ impl Drop for Client {
 impl Events {
     /// Waits for an event with this name. Returns how many queued events preceded it, and the event; `None` if the connection is lost.
     async fn take(&mut self, name: &str) -> Option<(usize, Event)> {
-        let place = self.skipped.iter().position(|event| event.name == name);
-        if let Some((place, event)) = place.and_then(|place| Some((place, self.skipped.remove(place)?))) {
-            return Some((place, event));
+        let index = self.skipped.iter().position(|event| event.name == name);
+        if let Some((index, event)) = index.and_then(|index| Some((index, self.skipped.remove(index)?))) {
+            return Some((index, event));
         }
         loop {
-            match self.coming.recv().await? {
+            match self.incoming.recv().await? {
                 event if event.name == name => return Some((self.skipped.len(), event)),
                 other => self.skipped.push_back(other),
             }
@@ -334,8 +334,8 @@ struct Connection {
     event: mpsc::UnboundedSender<Event>,
     out: mpsc::UnboundedSender<Out>,
     /// The pending acknowledgements, by ack id.
-    questions: HashMap<u64, oneshot::Sender<Value>>,
-    last_question: u64,
+    pending_acks: HashMap<u64, oneshot::Sender<Value>>,
+    last_ack_id: u64,
 }
 
 impl Connection {
@@ -343,10 +343,10 @@ impl Connection {
         let namespace = &self.namespace;
         match out {
             Out::Event(event) => format!("42{namespace}{event}"),
-            Out::Question(event, ack) => {
-                self.last_question += 1;
-                self.questions.insert(self.last_question, ack);
-                format!("42{namespace}{}{event}", self.last_question)
+            Out::EventWithAck(event, ack) => {
+                self.last_ack_id += 1;
+                self.pending_acks.insert(self.last_ack_id, ack);
+                format!("42{namespace}{}{event}", self.last_ack_id)
             }
             Out::Ack(number, data) => format!("43{namespace}{number}{data}"),
         }
@@ -372,12 +372,12 @@ impl Connection {
                 // With replay, 0.2.0 servers append the message's offset for every client.
                 parts.pop_if(|last| last["~"].is_string());
                 let ack = Ack { number, out: self.out.clone() };
-                let _ = self.event.send(Event { name, data: one(parts), ack });
+                let _ = self.event.send(Event { name, data: unwrap_single(parts), ack });
             }
             ("43", Value::Array(parts)) => {
-                if let Some(question) = number.and_then(|number| self.questions.remove(&number)) {
+                if let Some(ack) = number.and_then(|number| self.pending_acks.remove(&number)) {
                     // The receiver is gone if the future was dropped.
-                    let _ = question.send(one(parts));
+                    let _ = ack.send(unwrap_single(parts));
                 }
             }
             ("44", reason) => self.answer(Err(reason)),
@@ -394,7 +394,7 @@ impl Connection {
 }
 
 /// Unwraps a single argument; any other count stays an array.
-fn one(mut parts: Vec<Value>) -> Value {
+fn unwrap_single(mut parts: Vec<Value>) -> Value {
     if parts.len() == 1 { parts.remove(0) } else { Value::Array(parts) }
 }
 
@@ -407,7 +407,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn other_events_do_not_prolong_a_wait() {
         let (out, _outgoing) = mpsc::unbounded_channel();
-        let (event, coming) = mpsc::unbounded_channel();
+        let (event, incoming) = mpsc::unbounded_channel();
         let ack = out.clone();
         let task = tokio::spawn(async move {
             loop {
@@ -416,17 +416,17 @@ mod tests {
                 sleep(Duration::from_secs(1)).await;
             }
         });
-        let client = Client { out, events: Mutex::new(Events { coming, skipped: VecDeque::new() }), task };
+        let client = Client { out, events: Mutex::new(Events { incoming, skipped: VecDeque::new() }), task };
         let (begin, line) = (Instant::now(), line!() + 1);
         let waits = tokio::spawn(async move { client.next("wanted").await });
-        let words = waits.await.unwrap_err().into_panic().downcast::<String>().unwrap();
-        assert!(words.starts_with(&format!("{}:{line}:", file!())), "the line of the caller: {words}");
-        assert!(words.ends_with("no event \"wanted\" came within 20s"), "{words}");
+        let message = waits.await.unwrap_err().into_panic().downcast::<String>().unwrap();
+        assert!(message.starts_with(&format!("{}:{line}:", file!())), "the line of the caller: {message}");
+        assert!(message.ends_with("no event \"wanted\" came within 20s"), "{message}");
         assert_eq!(begin.elapsed().as_secs(), DEADLINE.as_secs());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_server_that_says_nothing_is_not_waited_for() {
+    async fn connecting_to_a_silent_server_times_out() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let answer = Client::try_connect(listener.local_addr().unwrap(), "/", ()).await;
         assert_eq!(answer.err().unwrap(), "does not answer a client that connects to \"/\" within 20s");

@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use roomcast_testing::checker::missed;
 use roomcast_testing::cluster::Postmortem;
-use roomcast_testing::history::{Entry, story};
+use roomcast_testing::history::{Entry, format_trace};
 use roomcast_testing::scenarios::{ALL, Scenario};
 use roomcast_testing::simulation::entropy::with_seed;
 use roomcast_testing::timeline::{self, Play};
@@ -123,8 +123,8 @@ fn number<T: FromStr>(word: Option<&&str>, default: T) -> Option<T> {
     word.map_or(Some(default), |word| word.parse().ok())
 }
 
-fn tell(history: &[Entry]) -> ExitCode {
-    println!("{}", story(history));
+fn print_success(history: &[Entry]) -> ExitCode {
+    println!("{}", format_trace(history));
     for (server, count) in missed(history).into_iter().filter(|(_, count)| *count > 0) {
         println!(
             "the client of s{server} missed {count} messages: reported as lost, or of a server that had not met s{server} yet"
@@ -146,7 +146,7 @@ fn simulate(
         |postmortem: &Postmortem| with_seed(seed, || scenario.simulate_recorded(servers, seed, postmortem));
     let blank = Play { title: &title, servers, is_polled: false, history: &[], violations: &[] };
     record(timeline, blank, play, |outcome| match outcome {
-        Ok(history) => tell(&history),
+        Ok(history) => print_success(&history),
         Err(panic) => resume_unwind(panic),
     })
 }
@@ -169,7 +169,7 @@ fn run(
     let blank =
         Play { title: &title, servers: scenario.servers, is_polled: true, history: &[], violations: &[] };
     record(timeline, blank, play, |outcome| match outcome {
-        Ok(history) => tell(&history),
+        Ok(history) => print_success(&history),
         Err(panic) => {
             eprintln!("\n{}", message(&*panic));
             ExitCode::FAILURE

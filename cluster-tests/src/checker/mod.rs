@@ -15,34 +15,34 @@
 //! When an instance ends or a client leaves a room, the last messages may be missing. This does not excuse a missing message if a later one
 //! arrived, or if it was emitted before its server began a graceful shutdown.
 
-mod runs;
+mod instances;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use self::runs::{Answered, Emit, Gap, RunLog, Runs, Window};
+use self::instances::{Answered, Emit, Gap, InstanceLog, Instances, Window};
 use crate::agent::{LOBBY, Listed};
-use crate::history::{Entry, Run};
+use crate::history::{Entry, InstanceId};
 
 /// How long after a join newer messages may overtake messages to the joined room on a slow network; they are not held back forever. A
 /// sender that does not learn of the join sends all rooms after 4 s of silence (the router's `silent_us`), at its next sweep. On any
 /// network, messages emitted right before the join may arrive late.
-const MOMENT: Duration = Duration::from_millis(4_200);
+const REORDER_WINDOW: Duration = Duration::from_millis(4_200);
 /// A message that took longer than this was delayed by the network. The receiver holds newer messages back for at least this long.
-const LONGEST_WAIT: Duration = Duration::from_millis(180);
+const HOLD_BACK_TIME: Duration = Duration::from_millis(180);
 /// After a hold-back has timed out, the receiver holds nothing back for this long (`ASK_AGAIN_US` in `src/peers/reorder.rs`).
 const NO_HOLD: Duration = Duration::from_secs(1);
 /// A link goes down if its heartbeats are delayed for longer.
-const SILENCE: Duration = Duration::from_secs(5);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long before an instance ends its messages may be missing. They may still be waiting for a link, or for the peer to report which
 /// frames of the previous link it has applied.
-const LAST: Duration = Duration::from_secs(60);
+const TAIL_WINDOW: Duration = Duration::from_secs(60);
 /// How much older than the join a delivered message may be.
-const BEFORE: Duration = Duration::from_secs(1);
+const JOIN_GRACE: Duration = Duration::from_secs(1);
 /// The maximum delay until an event appears in the history.
 const EVENT_TIME: Duration = Duration::from_secs(1);
 /// The maximum number of messages that one violation lists.
-const NAMED: usize = 10;
+const MAX_LISTED: usize = 10;
 
 /// A violated guarantee.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub struct Violation {
 }
 
 impl Violation {
-    fn new((server, _): Run, at: Duration, text: String) -> Self {
+    fn new((server, _): InstanceId, at: Duration, text: String) -> Self {
         Self { server: Some(server), at, text }
     }
 }
@@ -68,20 +68,26 @@ pub fn check(history: &[Entry], lossless: bool) -> Vec<String> {
 
 /// Like [`check`], with the server and the time of each violation.
 pub fn violations(history: &[Entry], lossless: bool) -> Vec<Violation> {
-    let runs = Runs::read(history);
-    let mut wrong = runs.strange.clone();
-    for (to, receiver) in &runs.runs {
-        for (from, got) in receiver.got.iter().filter(|(from, _)| !runs.runs.contains_key(from)) {
+    let instances = Instances::read(history);
+    let mut wrong = instances.strange.clone();
+    for (to, receiver) in &instances.logs {
+        for (from, delivered) in
+            receiver.delivered.iter().filter(|(from, _)| !instances.logs.contains_key(from))
+        {
             let text = format!("invented: {to:?} got messages of {from:?}, which never ran");
-            wrong.push(Violation::new(*to, got.first().map_or(Duration::ZERO, |(_, came)| *came), text));
+            wrong.push(Violation::new(
+                *to,
+                delivered.first().map_or(Duration::ZERO, |(_, delivered_at)| *delivered_at),
+                text,
+            ));
         }
-        for (from, sender) in &runs.runs {
+        for (from, sender) in &instances.logs {
             let pair = Pair { from: *from, sender, to: *to, receiver };
             wrong.extend(pair.once_and_in_order());
-            wrong.extend(pair.nothing_before(&runs));
+            wrong.extend(pair.nothing_before(&instances));
             wrong.extend(pair.nothing_missing());
-            wrong.extend(pair.nothing_untold());
-            wrong.extend(pair.named_in_answers());
+            wrong.extend(pair.receiver_reports_losses());
+            wrong.extend(pair.named_in_responses());
         }
         if lossless && let Some(first) = receiver.gaps.first() {
             let text = format!("loss: {to:?} reported gaps: {:?}", receiver.gaps);
@@ -93,9 +99,10 @@ pub fn violations(history: &[Entry], lossless: bool) -> Vec<Violation> {
 
 /// The number of messages that each server's client missed, including reported losses. Messages right before a server ends do not count.
 pub fn missed(history: &[Entry]) -> BTreeMap<usize, usize> {
-    let runs = Runs::read(history).runs;
+    let instances = Instances::read(history).logs;
     let mut missed = BTreeMap::new();
-    for ((to, receiver), (from, sender)) in runs.iter().flat_map(|to| runs.iter().map(move |from| (to, from)))
+    for ((to, receiver), (from, sender)) in
+        instances.iter().flat_map(|to| instances.iter().map(move |from| (to, from)))
     {
         *missed.entry(to.0).or_default() +=
             Pair { from: *from, sender, to: *to, receiver }.missing(|_| false).len();
@@ -107,21 +114,21 @@ pub fn missed(history: &[Entry]) -> BTreeMap<usize, usize> {
 ///
 /// # Errors
 /// The list of open requests.
-pub fn questions(history: &[Entry]) -> Result<(), String> {
-    let runs = Runs::read(history).runs;
-    let open = runs.iter().filter(|(_, run)| run.end.is_none() && !run.open.is_empty());
+pub fn requests_completed(history: &[Entry]) -> Result<(), String> {
+    let instances = Instances::read(history).logs;
+    let open = instances.iter().filter(|(_, run)| run.end.is_none() && !run.open.is_empty());
     let open: Vec<_> = open.map(|(run, log)| format!("{run:?} {:?}", log.open)).collect();
     if open.is_empty() { Ok(()) } else { Err(format!("answers to the questions {open:?}")) }
 }
 
 /// Compares a server's member list with the running instances, and returns a description of each difference. The server itself is the first
 /// entry of `listed`.
-pub fn membership(runs: &[Run], listed: &[Listed]) -> Vec<String> {
+pub fn membership(instances: &[InstanceId], listed: &[Listed]) -> Vec<String> {
     let server = listed[0].run.0;
-    let missing = runs.iter().filter(|run| listed.iter().all(|member| member.run != **run));
+    let missing = instances.iter().filter(|run| listed.iter().all(|member| member.run != **run));
     let missing = missing.map(|run| format!("s{server} does not list {run:?}"));
     let is_wrong = |member: &&Listed| {
-        if runs.contains(&member.run) {
+        if instances.contains(&member.run) {
             member.state != "live" || !member.linked
         } else {
             member.state != "dead"
@@ -133,23 +140,23 @@ pub fn membership(runs: &[Run], listed: &[Listed]) -> Vec<String> {
 
 /// The messages from one instance to another, or to itself.
 struct Pair<'r> {
-    from: Run,
-    sender: &'r RunLog,
-    to: Run,
-    receiver: &'r RunLog,
+    from: InstanceId,
+    sender: &'r InstanceLog,
+    to: InstanceId,
+    receiver: &'r InstanceLog,
 }
 
 impl Pair<'_> {
-    fn got(&self) -> &[(u64, Duration)] {
-        self.receiver.got.get(&self.from).map_or(&[], Vec::as_slice)
+    fn delivered(&self) -> &[(u64, Duration)] {
+        self.receiver.delivered.get(&self.from).map_or(&[], Vec::as_slice)
     }
 
     fn once_and_in_order(&self) -> Vec<Violation> {
         let Self { from, sender, to, receiver } = self;
         let (mut wrong, mut seen, mut newest) = (Vec::new(), BTreeSet::new(), 0);
         let mut newest_in_room: HashMap<&str, u64> = HashMap::new();
-        for (number, came) in self.got() {
-            let mut report = |text| wrong.push(Violation::new(*to, *came, text));
+        for (number, delivered_at) in self.delivered() {
+            let mut report = |text| wrong.push(Violation::new(*to, *delivered_at, text));
             let Some(emit) = sender.emits.get(number) else {
                 // The last entries of a killed process may be missing in the history.
                 if sender.end.is_none()
@@ -170,8 +177,9 @@ impl Pair<'_> {
             };
             let newest_here = newest_in_room.entry(&emit.room).or_default();
             let is_new = || {
-                let moment = if self.was_delayed(emit.at, *came) { MOMENT } else { Duration::ZERO };
-                windows.iter().any(|window| emit.at < sender.hears(window.joined.0) + moment)
+                let moment =
+                    if self.was_delayed(emit.at, *delivered_at) { REORDER_WINDOW } else { Duration::ZERO };
+                windows.iter().any(|window| emit.at < sender.learns_of_join(window.joined.0) + moment)
             };
             if !seen.insert(*number) {
                 report(format!("twice: {to:?} got message {number} of {from:?} again"));
@@ -184,35 +192,39 @@ impl Pair<'_> {
             *newest_here = *number.max(newest_here);
             newest = newest.max(*number);
         }
-        wrong.truncate(NAMED);
+        wrong.truncate(MAX_LISTED);
         wrong
     }
 
     /// Whether the network delayed any message while another was in flight from `emitted` to `came`, or just before.
-    fn was_delayed(&self, emitted: Duration, came: Duration) -> bool {
-        let during = emitted.saturating_sub(NO_HOLD)..=came;
+    fn was_delayed(&self, emitted: Duration, delivered_at: Duration) -> bool {
+        let during = emitted.saturating_sub(NO_HOLD)..=delivered_at;
         let is_delayed = |(number, at): &(u64, Duration)| {
             during.contains(at)
-                && self.sender.emits.get(number).is_some_and(|emit| *at > emit.at + LONGEST_WAIT)
+                && self.sender.emits.get(number).is_some_and(|emit| *at > emit.at + HOLD_BACK_TIME)
         };
-        self.got().iter().any(is_delayed)
+        self.delivered().iter().any(is_delayed)
     }
 
-    fn nothing_before(&self, runs: &Runs) -> Option<Violation> {
+    fn nothing_before(&self, instances: &Instances) -> Option<Violation> {
         let Self { from, sender, to, receiver } = self;
-        for (number, came) in self.got() {
+        for (number, delivered_at) in self.delivered() {
             let Some(emit) = sender.emits.get(number) else { continue };
             let windows = receiver.rooms.get(&emit.room).into_iter().flatten();
-            let Some(window) = windows.take_while(|window| window.joined.0 <= *came).last() else { continue };
+            let Some(window) = windows.take_while(|window| window.joined.0 <= *delivered_at).last() else {
+                continue;
+            };
             // A join by command counts from the time of the command.
-            let orders = runs.runs.values().filter_map(|run| run.ordered.get(&emit.room));
-            let joined = orders.chain([&window.joined]).min().map_or(Duration::ZERO, |(at, _)| *at);
-            if emit.at + BEFORE < joined && emit.at + BEFORE + self.clock_error(*came) < joined {
+            let commands = instances.logs.values().filter_map(|run| run.ordered.get(&emit.room));
+            let joined = commands.chain([&window.joined]).min().map_or(Duration::ZERO, |(at, _)| *at);
+            if emit.at + JOIN_GRACE < joined
+                && emit.at + JOIN_GRACE + self.clock_error(*delivered_at) < joined
+            {
                 let (room, at) = (&emit.room, emit.at);
                 let text = format!(
                     "before: {to:?} got message {number} of {from:?} ({room:?}, {at:.3?}), and joined at {joined:.3?}"
                 );
-                return Some(Violation::new(*to, *came, text));
+                return Some(Violation::new(*to, *delivered_at, text));
             }
         }
         None
@@ -222,22 +234,23 @@ impl Pair<'_> {
     /// compared" in `docs/contract.md`. It estimates the sender's clock offset from heartbeats, separately for each link. If the first ones
     /// are retransmitted, the estimate is off by their delay until a faster one arrives. They were sent after the link came up at the
     /// sender, and had arrived when the link was in sync at the receiver.
-    fn clock_error(&self, came: Duration) -> Duration {
+    fn clock_error(&self, delivered_at: Duration) -> Duration {
         let last = |times: Option<&Vec<Duration>>, until| times?.iter().copied().rfind(|at| *at <= until);
-        let linked = last(self.receiver.linked.get(&self.from), came);
-        let synced =
-            last(self.receiver.synced.get(&self.from.0), came).filter(|synced| Some(*synced) >= linked);
-        let measured = synced.unwrap_or(came);
+        let linked = last(self.receiver.linked.get(&self.from), delivered_at);
+        let synced = last(self.receiver.synced.get(&self.from.0), delivered_at)
+            .filter(|synced| Some(*synced) >= linked);
+        let measured = synced.unwrap_or(delivered_at);
         let Some(sent) = last(self.sender.linked.get(&self.to), measured) else { return Duration::ZERO };
         // Heartbeats share the stream with messages, so they are prompt when a message is, and over time as fast as the fastest one.
         let delay = |(number, at): &(u64, Duration)| {
-            let emit = self.sender.emits.get(number).filter(|_| (sent..came).contains(at))?;
+            let emit = self.sender.emits.get(number).filter(|_| (sent..delivered_at).contains(at))?;
             Some(at.saturating_sub(emit.at))
         };
-        let (first, fastest) = (SILENCE.min(measured - sent), self.got().iter().filter_map(delay).min());
+        let (first, fastest) =
+            (SILENCE_TIMEOUT.min(measured - sent), self.delivered().iter().filter_map(delay).min());
         match fastest {
-            Some(fastest) if fastest < LONGEST_WAIT => Duration::ZERO,
-            _ if came > measured + SILENCE => first.min(fastest.unwrap_or_default()),
+            Some(fastest) if fastest < HOLD_BACK_TIME => Duration::ZERO,
+            _ if delivered_at > measured + SILENCE_TIMEOUT => first.min(fastest.unwrap_or_default()),
             _ => first,
         }
     }
@@ -245,7 +258,7 @@ impl Pair<'_> {
     fn nothing_missing(&self) -> Option<Violation> {
         let missing = self.missing(|emit| self.is_reported(emit));
         let (Self { from, to, sender, .. }, count) = (self, missing.len());
-        let first = missing.iter().take(NAMED).map(|number| &sender.emits[number]);
+        let first = missing.iter().take(MAX_LISTED).map(|number| &sender.emits[number]);
         let first: Vec<_> = first.map(|emit| (emit.number, &emit.room, emit.at)).collect();
         let (.., at) = *first.first()?;
         let text = format!(
@@ -256,10 +269,10 @@ impl Pair<'_> {
     }
 
     /// Checks that the receiver has reported its missing messages, because only the client's own server can notify the client.
-    fn nothing_untold(&self) -> Option<Violation> {
-        let untold = self.missing(|emit| !self.is_reported(emit) || self.is_told(emit));
-        let (Self { from, to, sender, .. }, first) = (self, untold.first()?);
-        let (count, at) = (untold.len(), sender.emits[first].at);
+    fn receiver_reports_losses(&self) -> Option<Violation> {
+        let unreported = self.missing(|emit| !self.is_reported(emit) || self.is_reported_by_receiver(emit));
+        let (Self { from, to, sender, .. }, first) = (self, unreported.first()?);
+        let (count, at) = (unreported.len(), sender.emits[first].at);
         let text = format!(
             "untold: s{} reported nothing of {count} messages of s{} that its client did not get: the first was {first}, at {at:.3?}",
             to.0, from.0
@@ -269,7 +282,7 @@ impl Pair<'_> {
 
     /// The numbers of the messages that the receiver should have received but did not.
     fn missing(&self, is_reported: impl Fn(&Emit) -> bool) -> BTreeSet<u64> {
-        let got: BTreeMap<u64, Duration> = self.got().iter().copied().collect();
+        let delivered: BTreeMap<u64, Duration> = self.delivered().iter().copied().collect();
         let mut missing = BTreeSet::new();
         for (room, numbers) in &self.sender.rooms_emitted {
             let windows = self.receiver.rooms.get(room).map_or(&[][..], Vec::as_slice);
@@ -284,16 +297,17 @@ impl Pair<'_> {
                 let window = &Window { joined, left: window.left };
                 let meant: Vec<&Emit> = emits().filter(|emit| window.has(emit)).collect();
                 // A client that left and rejoined may have missed the messages that arrived in between.
-                let has_come = |emit: &&&Emit| {
-                    let at = got.get(&emit.number);
+                let has_arrived = |emit: &&&Emit| {
+                    let at = delivered.get(&emit.number);
                     at.is_some_and(|at| window.left.is_none_or(|(left, _)| *at < left))
                 };
-                let newest = meant.iter().rfind(has_come).map_or(0, |emit| emit.number);
+                let newest = meant.iter().rfind(has_arrived).map_or(0, |emit| emit.number);
                 let is_excused = |emit: &Emit| {
                     (emit.number > newest && self.may_be_last(emit, window)) || is_reported(emit)
                 };
-                let lacking =
-                    meant.into_iter().filter(|emit| !got.contains_key(&emit.number) && !is_excused(emit));
+                let lacking = meant
+                    .into_iter()
+                    .filter(|emit| !delivered.contains_key(&emit.number) && !is_excused(emit));
                 missing.extend(lacking.map(|emit| emit.number));
             }
         }
@@ -301,15 +315,15 @@ impl Pair<'_> {
     }
 
     /// Checks that the results of lobby requests name the receiver, if it was a member throughout.
-    fn named_in_answers(&self) -> Option<Violation> {
+    fn named_in_responses(&self) -> Option<Violation> {
         let Self { from, sender, to, receiver } = self;
         let (joined, _) = receiver.rooms.get(LOBBY)?.first()?.joined;
-        let is_wrong = |answer: &&Answered| {
+        let is_wrong = |response: &&Answered| {
             from != to
-                && joined < answer.asked
-                && receiver.end.is_none_or(|end| end > answer.at)
-                && sender.knew(*to, answer.asked, answer.at + EVENT_TIME)
-                && !answer.settled.contains(&to.0)
+                && joined < response.asked
+                && receiver.end.is_none_or(|end| end > response.at)
+                && sender.listed_throughout(*to, response.asked, response.at + EVENT_TIME)
+                && !response.settled.contains(&to.0)
         };
         let wrong = sender.answered.iter().find(is_wrong)?;
         let text = format!("question: {from:?} asked at {:.3?} and was told nothing of {to:?}", wrong.asked);
@@ -318,24 +332,24 @@ impl Pair<'_> {
 
     /// Whether the message may be missing because one of the instances ended, or the client left the room, soon afterwards.
     fn may_be_last(&self, emit: &Emit, window: &Window) -> bool {
-        let is_owed = self.sender.told_to_leave.is_some_and(|told| emit.at < told) && self.from != self.to;
+        let is_owed = self.sender.shutdown_began.is_some_and(|began| emit.at < began) && self.from != self.to;
         let sender_end = self.sender.end.filter(|_| !is_owed);
         let ends = [sender_end, self.receiver.end, window.left.map(|(left, _)| left)];
-        ends.into_iter().flatten().any(|end| end < emit.at + LAST)
+        ends.into_iter().flatten().any(|end| end < emit.at + TAIL_WINDOW)
     }
 
     /// Whether the receiver knows that it missed the message. Also true if it cannot know that, because the sender never listed it, or ended
     /// before it listed the receiver again.
-    fn is_told(&self, emit: &Emit) -> bool {
+    fn is_reported_by_receiver(&self, emit: &Emit) -> bool {
         let is_gap = |gap: &Gap| !gap.outgoing && gap.peer == self.from.0 && gap.at >= emit.began;
-        let was_met = !emit.queued.iter().all(|queued| queued.peer != self.to)
-            || self.sender.met_again(self.to, emit.at);
-        let has_heard_since = self.got().iter().any(|(number, _)| *number > emit.number);
+        let was_listed = !emit.queued.iter().all(|queued| queued.peer != self.to)
+            || self.sender.listed_again(self.to, emit.at);
+        let has_later_delivery = self.delivered().iter().any(|(number, _)| *number > emit.number);
         self.receiver.gaps.iter().any(is_gap)
             || self.receiver.dropped.iter().any(|at| *at >= emit.began)
             || emit.dropped.contains(&self.to.0)
-            || !was_met
-            || !has_heard_since
+            || !was_listed
+            || !has_later_delivery
     }
 
     /// Whether the sender or the receiver has reported the message as lost. Also true if the sender did not list the receiver.
@@ -350,9 +364,10 @@ impl Pair<'_> {
             return true;
         }
         let Some(queued) = emit.queued.iter().find(|queued| queued.peer == self.to) else {
-            let is_told = |gap: &Gap| gap.outgoing && gap.peer == self.to.0 && gap.at >= emit.at;
-            return !self.sender.knew(self.to, emit.began, emit.at + EVENT_TIME)
-                && (!self.sender.met_again(self.to, emit.at) || self.sender.gaps.iter().any(is_told));
+            let is_outgoing_gap = |gap: &Gap| gap.outgoing && gap.peer == self.to.0 && gap.at >= emit.at;
+            return !self.sender.listed_throughout(self.to, emit.began, emit.at + EVENT_TIME)
+                && (!self.sender.listed_again(self.to, emit.at)
+                    || self.sender.gaps.iter().any(is_outgoing_gap));
         };
         let sent = self.sender.gaps.iter().filter(|gap| gap.outgoing && gap.peer == self.to.0);
         let received = self.receiver.gaps.iter().filter(|gap| !gap.outgoing && gap.peer == self.from.0);

@@ -5,8 +5,8 @@ use crate::history::{Queued, What};
 
 use std::ops::Range;
 
-const A: Run = (0, 100);
-const B: Run = (1, 200);
+const A: InstanceId = (0, 100);
+const B: InstanceId = (1, 200);
 
 /// Builds a history with one entry per millisecond. `A` emits to the room `r`, and `B` receives.
 struct Writer(Vec<Entry>);
@@ -25,13 +25,13 @@ impl Writer {
         Duration::from_millis(self.0.len() as u64)
     }
 
-    fn add(&mut self, run: Run, what: What) -> &mut Self {
+    fn add(&mut self, run: InstanceId, what: What) -> &mut Self {
         self.0.push(Entry { at: self.now(), run, what });
         self
     }
 
     /// Lets time pass, in which only this instance records entries.
-    fn wait(&mut self, run: Run, time: Duration) -> &mut Self {
+    fn wait(&mut self, run: InstanceId, time: Duration) -> &mut Self {
         (0..=time.as_millis()).for_each(|_| _ = self.add(run, What::Event(String::new())));
         self
     }
@@ -54,7 +54,7 @@ impl Writer {
         self.emit_to("r", numbers)
     }
 
-    fn deliver(&mut self, to: Run, numbers: impl IntoIterator<Item = u64>) -> &mut Self {
+    fn deliver(&mut self, to: InstanceId, numbers: impl IntoIterator<Item = u64>) -> &mut Self {
         for number in numbers {
             self.add(to, What::Delivered { from: A, number });
         }
@@ -78,7 +78,7 @@ impl Writer {
 }
 
 #[test]
-fn messages_arrive_once_in_order_and_from_somebody() {
+fn duplicated_reordered_and_invented_messages_are_violations() {
     Writer::new().emit(1..4).deliver(B, 1..4).is_right();
     Writer::new().emit(1..4).deliver(B, [1, 2, 3, 2]).breaks("twice");
     Writer::new().emit(1..4).deliver(B, [1, 3, 2]).breaks("order");
@@ -91,7 +91,7 @@ fn messages_arrive_once_in_order_and_from_somebody() {
 
 #[test]
 fn a_violation_has_the_server_and_the_time_at_which_it_shows() {
-    let place = |writer: &Writer, lossless| {
+    let location = |writer: &Writer, lossless| {
         let [violation] = &violations(&writer.0, lossless)[..] else { panic!("expected one violation") };
         (violation.server, violation.at)
     };
@@ -101,17 +101,17 @@ fn a_violation_has_the_server_and_the_time_at_which_it_shows() {
 
     let mut twice = Writer::new();
     twice.emit(1..4).deliver(B, [1, 2, 2, 3]);
-    let came = time(&twice, |what| matches!(what, What::Delivered { number: 2, .. }));
-    assert_eq!(place(&twice, false), (Some(B.0), came));
+    let delivered_at = time(&twice, |what| matches!(what, What::Delivered { number: 2, .. }));
+    assert_eq!(location(&twice, false), (Some(B.0), delivered_at));
 
     let mut missing = Writer::new();
     missing.emit(1..5).deliver(B, [1, 4]);
     let emitted = time(&missing, |what| matches!(what, What::Emitted { number: 2, .. }));
-    assert_eq!(place(&missing, false), (Some(B.0), emitted));
+    assert_eq!(location(&missing, false), (Some(B.0), emitted));
 
     let mut loss = Writer::new();
     loss.gap(1..2);
-    assert_eq!(place(&loss, true), (Some(A.0), time(&loss, |what| matches!(what, What::Gap { .. }))));
+    assert_eq!(location(&loss, true), (Some(A.0), time(&loss, |what| matches!(what, What::Gap { .. }))));
 }
 
 #[test]
@@ -121,32 +121,32 @@ fn nothing_arrives_from_before_a_join() {
         writer.emit_to("new", 1..2).wait(B, time).add(B, What::Joined("new".into())).deliver(B, [1]);
         writer
     };
-    join_after(BEFORE / 2).is_right();
-    join_after(BEFORE).breaks("before");
+    join_after(JOIN_GRACE / 2).is_right();
+    join_after(JOIN_GRACE).breaks("before");
 }
 
 #[test]
 fn a_link_that_was_slow_to_come_up_excuses_an_early_message_until_one_is_prompt() {
     let early = |link_time: Duration, has_prompt: bool| {
         let mut writer = Writer::new();
-        writer.emit_to("new", 1..2).wait(B, BEFORE / 2).add(A, What::Linked(B)).add(B, What::Linked(A));
-        writer.wait(B, link_time).add(B, What::Synced(A.0)).wait(B, 2 * BEFORE - link_time);
+        writer.emit_to("new", 1..2).wait(B, JOIN_GRACE / 2).add(A, What::Linked(B)).add(B, What::Linked(A));
+        writer.wait(B, link_time).add(B, What::Synced(A.0)).wait(B, 2 * JOIN_GRACE - link_time);
         if has_prompt {
             writer.emit(2..3).deliver(B, [2]);
         }
         writer.add(B, What::Joined("new".into())).deliver(B, [1]);
         writer
     };
-    early(2 * BEFORE, false).is_right();
-    early(BEFORE, false).breaks("before");
-    early(2 * BEFORE, true).breaks("before");
+    early(2 * JOIN_GRACE, false).is_right();
+    early(JOIN_GRACE, false).breaks("before");
+    early(2 * JOIN_GRACE, true).breaks("before");
     for is_synced in [true, false] {
         let mut writer = Writer::new();
-        writer.add(A, What::Linked(B)).add(B, What::Linked(A)).wait(B, SILENCE);
+        writer.add(A, What::Linked(B)).add(B, What::Linked(A)).wait(B, SILENCE_TIMEOUT);
         if is_synced {
-            writer.add(B, What::Synced(A.0)).wait(B, SILENCE);
+            writer.add(B, What::Synced(A.0)).wait(B, SILENCE_TIMEOUT);
         }
-        let age = if is_synced { 2 * BEFORE } else { 2 * SILENCE };
+        let age = if is_synced { 2 * JOIN_GRACE } else { 2 * SILENCE_TIMEOUT };
         writer
             .emit_to("new", 1..2)
             .wait(B, age)
@@ -165,31 +165,31 @@ fn only_a_new_room_may_be_overtaken_and_only_on_a_slow_network() {
     };
     new().deliver(B, [1, 3, 2]).breaks("order");
     let mut writer = new();
-    writer.wait(B, LONGEST_WAIT).deliver(B, [1, 3, 2]).is_right();
+    writer.wait(B, HOLD_BACK_TIME).deliver(B, [1, 3, 2]).is_right();
     writer.wait(B, NO_HOLD).emit_to("new", 4..5).emit(5..6).deliver(B, [5, 4]).breaks("order");
     let mut writer = new();
-    writer.wait(B, LONGEST_WAIT).deliver(B, [1, 3, 2]);
-    writer.wait(B, MOMENT).emit_to("new", 4..5).emit(5..6).deliver(B, [5, 4]).breaks("order");
+    writer.wait(B, HOLD_BACK_TIME).deliver(B, [1, 3, 2]);
+    writer.wait(B, REORDER_WINDOW).emit_to("new", 4..5).emit(5..6).deliver(B, [5, 4]).breaks("order");
 }
 
 #[test]
-fn a_server_that_stood_still_hears_of_a_join_late() {
+fn a_stalled_server_learns_of_a_join_late() {
     let emit_after = |joins_at: u128| {
         let mut writer = Writer::new();
-        for time in 0..2 * MOMENT.as_millis() {
+        for time in 0..2 * REORDER_WINDOW.as_millis() {
             let joins = time == joins_at;
             writer.add(B, if joins { What::Joined("new".into()) } else { What::Event(String::new()) });
         }
-        writer.emit_to("new", 1..2).emit(2..3).wait(B, LONGEST_WAIT).deliver(B, [2, 1]);
+        writer.emit_to("new", 1..2).emit(2..3).wait(B, HOLD_BACK_TIME).deliver(B, [2, 1]);
         writer
     };
     emit_after(10).is_right();
     let mut writer = emit_after(10);
-    writer.wait(A, MOMENT).emit_to("new", 3..4).emit(4..5).deliver(B, [4, 3]).breaks("order");
+    writer.wait(A, REORDER_WINDOW).emit_to("new", 3..4).emit(4..5).deliver(B, [4, 3]).breaks("order");
 }
 
 #[test]
-fn a_loss_is_reported_for_its_frames() {
+fn a_gap_excuses_only_the_frames_that_it_contains() {
     Writer::new().emit(1..5).deliver(B, [1, 4]).breaks("miss");
     Writer::new().emit(1..5).gap(2..5).deliver(B, [1]).is_right();
     Writer::new().emit(1..5).gap(2..4).deliver(B, [1, 4]).breaks("untold");
@@ -221,7 +221,7 @@ fn a_join_counts_from_its_return_until_the_client_leaves() {
 }
 
 #[test]
-fn a_client_that_comes_back_may_have_missed_what_arrived_meanwhile() {
+fn a_client_that_rejoins_may_miss_messages_that_arrived_in_between() {
     let mut writer = Writer::new();
     writer
         .emit(1..4)
@@ -239,7 +239,7 @@ fn a_client_that_comes_back_may_have_missed_what_arrived_meanwhile() {
 }
 
 #[test]
-fn only_servers_that_are_known_and_not_dead_are_owed_messages() {
+fn only_listed_live_servers_must_receive_messages() {
     let unqueued = |writer: &mut Writer| {
         writer.emit_as("r", 1, Vec::new(), Vec::new());
     };
@@ -257,7 +257,7 @@ fn only_servers_that_are_known_and_not_dead_are_owed_messages() {
 }
 
 #[test]
-fn the_last_messages_of_a_run_may_be_missing_unless_it_leaves_in_order() {
+fn the_last_messages_may_be_missing_after_a_crash_but_not_after_a_shutdown() {
     Writer::new().emit(1..4).deliver(B, [1]).add((0, 0), What::Killed).is_right();
     Writer::new().emit(1..4).deliver(B, [1, 3]).add((0, 0), What::Killed).breaks("miss");
     let left = |writer: &mut Writer| {
@@ -272,7 +272,7 @@ fn the_last_messages_of_a_run_may_be_missing_unless_it_leaves_in_order() {
 }
 
 #[test]
-fn who_orders_a_join_need_not_wait_for_it() {
+fn a_join_command_counts_at_once_for_its_sender() {
     let ordered = |emit_first: bool| {
         let mut writer = Writer::new();
         if emit_first {
@@ -286,13 +286,13 @@ fn who_orders_a_join_need_not_wait_for_it() {
 }
 
 #[test]
-fn questions_end_and_name_every_server() {
+fn requests_must_complete_and_name_every_server() {
     let asked = |found: Vec<usize>, missing: Vec<usize>| {
         let mut writer = Writer::new();
         writer.add(B, What::Joined(LOBBY.into())).add(A, What::Asked { number: 1 });
-        assert!(questions(&writer.0).is_err());
+        assert!(requests_completed(&writer.0).is_err());
         writer.add(A, What::Answered { number: 1, found, missing });
-        assert_eq!(questions(&writer.0), Ok(()));
+        assert_eq!(requests_completed(&writer.0), Ok(()));
         writer
     };
     asked(vec![0, 1], Vec::new()).is_right();

@@ -10,11 +10,11 @@ use crate::history::Entry;
 
 /// The time limit, in a healthy cluster, until all emitted messages are delivered, and until broadcasts go only to servers with members. A
 /// server that is gone for good is remembered for the resume window after it was declared dead.
-const SETTLE: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time limit for presence lists to converge after the last fault, and the minimum that remains after membership has converged.
-const LISTED: Duration = Duration::from_secs(10);
-const LISTED_WHEN_WHOLE: Duration = Duration::from_secs(2);
+const PRESENCE_TIMEOUT: Duration = Duration::from_secs(10);
+const MIN_PRESENCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The maximum number of rooms whose routing is checked.
 const MAX_ROOMS: usize = 50;
@@ -34,7 +34,7 @@ impl Cluster {
         self.delivered().await;
         self.routed().await;
         self.delivered().await;
-        self.eventually(SETTLE, |cluster| checker::questions(&cluster.history)).await;
+        self.eventually(SETTLE_TIMEOUT, |cluster| checker::requests_completed(&cluster.history)).await;
         self.violations = checker::violations(&self.history, self.setup.lossless);
         let wrong: Vec<&str> = self.violations.iter().map(|violation| violation.text.as_str()).collect();
         assert!(wrong.is_empty(), "promises were broken:\n{}", wrong.join("\n"));
@@ -49,12 +49,12 @@ impl Cluster {
             let run = self.members(*server)[0].run;
             last.push((run, self.emitted(*server, "").0));
         }
-        self.eventually(SETTLE, |cluster| {
+        self.eventually(SETTLE_TIMEOUT, |cluster| {
             let pairs = last.iter().flat_map(|from| last.iter().map(|(to, _)| (*to, *from)));
-            let has_come = |(to, (from, number))| {
+            let has_arrived = |(to, (from, number))| {
                 cluster.newest.get(&(to, from)).is_some_and(|newest| *newest >= number)
             };
-            match pairs.into_iter().find(|pair| !has_come(*pair)) {
+            match pairs.into_iter().find(|pair| !has_arrived(*pair)) {
                 Some((to, (from, number))) => {
                     Err(format!("message {number} of {from:?} is delivered to {to:?}"))
                 }
@@ -66,7 +66,7 @@ impl Cluster {
 
     /// Waits until every server that watches a room lists exactly the room's clients.
     async fn listed(&mut self, healed: Duration) {
-        let within = LISTED.saturating_sub(self.now() - healed).max(LISTED_WHEN_WHOLE);
+        let within = PRESENCE_TIMEOUT.saturating_sub(self.now() - healed).max(MIN_PRESENCE_TIMEOUT);
         for room in WATCHED {
             let there = self.running().filter(|server| self.servers[*server].rooms.contains(room));
             let listed: Vec<usize> = there.collect();
@@ -92,7 +92,7 @@ impl Cluster {
     async fn routed(&mut self) {
         let rooms: BTreeSet<String> = self.servers.iter().flat_map(|server| server.rooms.clone()).collect();
         for room in rooms.into_iter().take(MAX_ROOMS) {
-            self.eventually(SETTLE, |cluster| {
+            self.eventually(SETTLE_TIMEOUT, |cluster| {
                 for from in cluster.running().collect::<Vec<_>>() {
                     let has_members = |server: &usize| *server != from && cluster.servers[*server].rooms.contains(&room);
                     let wanted = cluster.running().filter(has_members).count();

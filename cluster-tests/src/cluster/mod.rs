@@ -21,15 +21,15 @@ pub use self::postmortem::{Failure, Postmortem};
 use crate::agent::Ask;
 use crate::backend::{Backend, Configure};
 use crate::checker::{self, Violation};
-use crate::history::{Entry, Run, What, story};
+use crate::history::{Entry, InstanceId, What, format_trace};
 use crate::local::Local;
 use crate::network::Rule;
 use crate::socketio::Client;
 
 /// The polling interval of conditions.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The time limit for all servers to link, also after faults.
-const MEET: Duration = Duration::from_secs(40);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(40);
 /// If this environment variable is set, a failed test also prints every message.
 const HISTORY: &str = "HISTORY";
 /// The size of each message, in bytes.
@@ -72,9 +72,9 @@ pub struct Cluster {
     disturbed: BTreeSet<(usize, usize)>,
     history: Vec<Entry>,
     /// The highest message number that each instance has received from each other instance.
-    newest: HashMap<(Run, Run), u64>,
+    newest: HashMap<(InstanceId, InstanceId), u64>,
     /// Maps each instance that raised its incarnation to its new identity.
-    became: HashMap<Run, Run>,
+    became: HashMap<InstanceId, InstanceId>,
     /// The findings of the check at the end of a scenario.
     violations: Vec<Violation>,
     /// Receives the history if the cluster is dropped by a panic.
@@ -163,7 +163,7 @@ impl Cluster {
             Some(simulation) => simulation.run(time),
             None => tokio::time::sleep(time).await,
         }
-        self.read();
+        self.collect_entries();
     }
 
     /// Polls a condition until it returns `Ok`. Returns how long that took.
@@ -180,7 +180,7 @@ impl Cluster {
         async move {
             while let Err(missing) = condition(self) {
                 assert!(self.now() - begin < within, "{caller}: not within {within:?}: {missing}");
-                self.sleep(PAUSE).await;
+                self.sleep(POLL_INTERVAL).await;
             }
             self.now() - begin
         }
@@ -193,7 +193,7 @@ impl Cluster {
     /// If this takes longer than 40 s. The message says which members or links are wrong.
     #[track_caller]
     pub fn converged(&mut self) -> impl Future<Output = Duration> {
-        self.converged_within(MEET)
+        self.converged_within(CONVERGE_TIMEOUT)
     }
 
     /// Like [`converged`](Self::converged), with a custom timeout.
@@ -204,8 +204,9 @@ impl Cluster {
     pub fn converged_within(&mut self, within: Duration) -> impl Future<Output = Duration> {
         self.eventually(within, |cluster| {
             let lists: Vec<_> = cluster.running().map(|server| cluster.members(server)).collect();
-            let runs: Vec<Run> = lists.iter().map(|list| list[0].run).collect();
-            let wrong = lists.iter().flat_map(|list| checker::membership(&runs, list)).collect::<Vec<_>>();
+            let instances: Vec<InstanceId> = lists.iter().map(|list| list[0].run).collect();
+            let wrong =
+                lists.iter().flat_map(|list| checker::membership(&instances, list)).collect::<Vec<_>>();
             if wrong.is_empty() { Ok(()) } else { Err(format!("one cluster:\n{}", wrong.join("\n"))) }
         })
     }
@@ -379,9 +380,9 @@ impl Cluster {
 
     /// Adds a note to the trace that is printed when the test fails.
     // `timeline/notes.rs` parses the notes that the methods above write.
-    pub fn note(&mut self, words: impl Into<String>) {
-        self.read();
-        self.history.push(Entry { at: self.now(), run: (0, 0), what: What::Did(words.into()) });
+    pub fn note(&mut self, text: impl Into<String>) {
+        self.collect_entries();
+        self.history.push(Entry { at: self.now(), run: (0, 0), what: What::Did(text.into()) });
     }
 
     async fn start_server(&mut self, server: usize) {
@@ -424,8 +425,8 @@ impl Cluster {
         self.backend.rule(from, to, rule);
     }
 
-    fn read(&mut self) {
-        for mut entry in self.backend.news() {
+    fn collect_entries(&mut self) {
+        for mut entry in self.backend.take_entries() {
             if let What::Became(run) = entry.what {
                 self.became.insert(entry.run, run);
                 self.history.iter_mut().for_each(|entry| entry.rename(&self.became));
@@ -443,13 +444,13 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.read();
+            self.collect_entries();
             if std::env::var_os(HISTORY).is_some() {
                 self.history.iter().for_each(|entry| eprintln!("{entry:?}"));
             }
             eprintln!(
                 "{}\nseed {}; the same again: {}",
-                story(&self.history),
+                format_trace(&self.history),
                 self.setup.seed,
                 self.setup.repeat
             );

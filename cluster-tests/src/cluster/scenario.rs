@@ -105,12 +105,12 @@ impl Cluster {
     }
 
     /// Makes a server send a join command to all clients in the lobby. The room's name must begin with `ordered-`; no client leaves it.
-    pub async fn order(&mut self, server: usize, room: &str) {
+    pub async fn sockets_join(&mut self, server: usize, room: &str) {
         let last = self.servers.iter().map(|server| server.in_lobby_since).max().unwrap_or_default();
         if self.now() < last + UNCERTAIN {
             self.sleep(UNCERTAIN).await;
         }
-        if let Answer::Unable = self.backend.ask(server, Ask::Order(room.to_owned())) {
+        if let Answer::Unable = self.backend.ask(server, Ask::SocketsJoin(room.to_owned())) {
             return;
         }
         let is_there = |server: &&mut Server| server.rooms.contains(LOBBY);
@@ -120,8 +120,8 @@ impl Cluster {
     }
 
     /// Makes a server request the lobby's clients from all servers. The responses are checked at the end.
-    pub async fn question(&mut self, server: usize) {
-        self.backend.ask(server, Ask::Question);
+    pub async fn fetch_sockets(&mut self, server: usize) {
+        self.backend.ask(server, Ask::FetchSockets);
     }
 
     /// Makes a server watch the presence of [`WATCHED`]. Its lists are checked at the end.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Cluster, make_busy, one, pause, sides, ways};
+use super::{Cluster, make_busy, paths, pause, pick_server, pick_sides};
 use crate::network::Rule;
 
 /// The number of random actions.
@@ -12,7 +12,7 @@ const BUSY_SEEDS: u64 = 7;
 
 pub(super) async fn chaos(cluster: &mut Cluster) {
     if cluster.is_simulated() && cluster.seed().is_multiple_of(BUSY_SEEDS) {
-        let server = one(cluster);
+        let server = pick_server(cluster);
         make_busy(cluster, server).await;
     }
     for _ in 0..STEPS {
@@ -22,18 +22,18 @@ pub(super) async fn chaos(cluster: &mut Cluster) {
             cluster.servers().filter(|server| !cluster.running().any(|one| one == *server)).collect();
         match cluster.pick(0..9) {
             0 | 1 => {
-                let (one, other) = sides(cluster);
+                let (one, other) = pick_sides(cluster);
                 cluster.partition(one, other).await;
             }
             2 => {
-                let ways = ways(cluster);
-                let (from, to) = ways[cluster.pick(0..ways.len() as u64) as usize];
+                let paths = paths(cluster);
+                let (from, to) = paths[cluster.pick(0..paths.len() as u64) as usize];
                 cluster.disturb(from, to, Rule::cut()).await;
             }
             3 => {
                 let (loss, delay) =
                     (cluster.pick(0..40) as f64 / 100.0, Duration::from_millis(cluster.pick(1..200)));
-                for (from, to) in ways(cluster) {
+                for (from, to) in paths(cluster) {
                     let rule = Rule {
                         loss,
                         reorder: loss,
@@ -45,15 +45,15 @@ pub(super) async fn chaos(cluster: &mut Cluster) {
                 }
             }
             4 if has_others => {
-                let server = one(cluster);
+                let server = pick_server(cluster);
                 cluster.freeze(server).await;
             }
             5 if has_others => {
-                let server = one(cluster);
+                let server = pick_server(cluster);
                 cluster.kill(server).await;
             }
             6 if has_others => {
-                let server = one(cluster);
+                let server = pick_server(cluster);
                 cluster.restart(server).await;
             }
             _ => cluster.heal().await,

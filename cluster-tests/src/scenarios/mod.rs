@@ -32,7 +32,7 @@ const ROOMS: u64 = 8;
 const MAX_ACTIONS: u32 = 300;
 /// The time limit for all servers to relink after the network is healed: for simulated servers, and for real ones, which take longer on a
 /// busy machine.
-const MENDED: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(40)];
+const RELINK_TIMEOUTS: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(40)];
 
 /// A sequence of failures that a cluster has to survive.
 pub struct Scenario {
@@ -179,14 +179,14 @@ pub static ALL: &[Scenario] = &[
     scenario!(network::one_way, "one side hears the other and is not heard"),
     scenario!(network::bridge, "two servers hear a third one, but not each other", servers: 3),
     scenario!(network::flapping, "a split comes and goes every second", lossless: true),
-    scenario!(network::long_split, "a split outlasts all that is kept", configure: short),
+    scenario!(network::long_split, "a split outlasts all that is kept", configure: short_timeouts),
     scenario!(network::heard_again, "a server is heard of again before it is reached", servers: 3),
     scenario!(network::minutes, "a split of minutes", simulated: true),
     scenario!(network::half_open, "one direction dies while much is sent", servers: 3, lossless: true),
     scenario!(network::lossy, "a third of all packets is lost", lossless: true),
     scenario!(network::disorder, "packets come late, twice and out of order", lossless: true),
     scenario!(network::slow_way, "large messages go over a slow way, many of them volatile", servers: 3, lossless: true, simulated: true),
-    scenario!(network::overload, "more is emitted during a split than the memory holds", configure: small),
+    scenario!(network::overload, "more is emitted during a split than the memory holds", configure: small_memory),
     scenario!(network::many_rooms, "thousands of rooms open on both sides of a split", simulated: true),
     scenario!(servers::frozen, "a server stands still and goes on", lossless: true),
     scenario!(servers::paused, "servers stand still while they ask and are asked", lossless: true, simulated: true),
@@ -197,25 +197,25 @@ pub static ALL: &[Scenario] = &[
     scenario!(servers::rolling_restart, "all servers restart in order, one after the other"),
     scenario!(servers::fleet, "many servers: one is killed, and others are replaced", servers: 12, many: Some(200), simulated: true),
     scenario!(servers::all_at_once, "all servers are killed and come back"),
-    scenario!(servers::new_addresses, "every server of a side moves during a split", configure: short),
+    scenario!(servers::new_addresses, "every server of a side moves during a split", configure: short_timeouts),
     scenario!(servers::clocks_ahead, "clocks jump ahead", simulated: true),
     scenario!(servers::slewed_clocks, "NTP corrects clocks, slowly and fast", servers: 3, lossless: true, simulated: true),
-    scenario!(servers::clock_back, "a clock is set back", servers: 3, configure: short, simulated: true),
+    scenario!(servers::clock_back, "a clock is set back", servers: 3, configure: short_timeouts, simulated: true),
     scenario!(servers::start_beside_dead, "a server starts soon after another was killed", simulated: true),
-    scenario!(servers::many_restarts, "a server restarts a hundred times", servers: 3, configure: short, simulated: true),
+    scenario!(servers::many_restarts, "a server restarts a hundred times", servers: 3, configure: short_timeouts, simulated: true),
     scenario!(servers::busy, "saturated servers batch their writes while others fail", simulated: true),
     scenario!(chaos::chaos, "all of it, in any order"),
 ];
 
 /// Makes servers forget each other soon, so that a test of a long split is short.
-fn short(config: &mut Config) {
+fn short_timeouts(config: &mut Config) {
     config.link.resume_window = Duration::from_secs(2);
     config.membership.dead_linger = Duration::from_secs(3);
     config.gossip.dead_node_grace = Duration::from_secs(10);
 }
 
 /// Shrinks the servers' memory limit for messages.
-fn small(config: &mut Config) {
+fn small_memory(config: &mut Config) {
     config.memory_bytes = 256 << 10;
 }
 
@@ -225,7 +225,7 @@ async fn pause(cluster: &mut Cluster, ms: Range<u64>) {
     let (end, least) = (cluster.now() + time, time / MAX_ACTIONS);
     while cluster.now() < end {
         let room = format!("room-{}", cluster.pick(0..ROOMS));
-        let (joins, emits) = (one(cluster), one(cluster));
+        let (joins, emits) = (pick_server(cluster), pick_server(cluster));
         if cluster.is_in(joins, &room) {
             cluster.leave(joins, &room).await;
         } else {
@@ -233,11 +233,11 @@ async fn pause(cluster: &mut Cluster, ms: Range<u64>) {
         }
         cluster.emit(emits, &room, 1).await;
         match cluster.pick(0..20) {
-            0 => cluster.question(emits).await,
+            0 => cluster.fetch_sockets(emits).await,
             // Only in lossless scenarios, because a lost command is not retransmitted.
             1 if cluster.is_lossless() => {
                 let room = format!("ordered-{}", cluster.pick(0..ROOMS));
-                cluster.order(emits, &room).await;
+                cluster.sockets_join(emits, &room).await;
                 cluster.emit(emits, &room, 1).await;
             }
             _ => {}
@@ -248,9 +248,9 @@ async fn pause(cluster: &mut Cluster, ms: Range<u64>) {
 }
 
 /// Heals the network, and waits until the servers are one cluster again.
-async fn mend(cluster: &mut Cluster) {
+async fn heal_and_converge(cluster: &mut Cluster) {
     cluster.heal().await;
-    let within = MENDED[usize::from(!cluster.is_simulated())];
+    let within = RELINK_TIMEOUTS[usize::from(!cluster.is_simulated())];
     cluster.converged_within(within).await;
     pause(cluster, 100..2000).await;
 }
@@ -263,20 +263,20 @@ async fn make_busy(cluster: &mut Cluster, server: usize) {
 }
 
 /// Asserts that no link has gone down so far.
-fn links_stand(cluster: &Cluster) {
+fn assert_no_link_down(cluster: &Cluster) {
     let is_down = |entry: &&Entry| matches!(&entry.what, What::Event(words) if words.starts_with("LinkDown"));
     let down = cluster.history().iter().find(is_down);
     assert!(down.is_none(), "a link ended: {down:?}");
 }
 
 /// Picks a running server.
-fn one(cluster: &mut Cluster) -> usize {
+fn pick_server(cluster: &mut Cluster) -> usize {
     let running: Vec<usize> = cluster.running().collect();
     running[cluster.pick(0..running.len() as u64) as usize]
 }
 
 /// Divides the servers into two random groups. Neither is empty.
-fn sides(cluster: &mut Cluster) -> (Vec<usize>, Vec<usize>) {
+fn pick_sides(cluster: &mut Cluster) -> (Vec<usize>, Vec<usize>) {
     let servers = cluster.len();
     let (first, size) = (cluster.pick(0..servers as u64) as usize, cluster.pick(1..servers as u64) as usize);
     let turned = |index: usize| (first + index) % servers;
@@ -284,7 +284,7 @@ fn sides(cluster: &mut Cluster) -> (Vec<usize>, Vec<usize>) {
 }
 
 /// All directed pairs of servers.
-fn ways(cluster: &Cluster) -> Vec<(usize, usize)> {
+fn paths(cluster: &Cluster) -> Vec<(usize, usize)> {
     let pairs = cluster.servers().flat_map(|from| cluster.servers().map(move |to| (from, to)));
     pairs.filter(|(from, to)| from != to).collect()
 }

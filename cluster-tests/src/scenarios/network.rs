@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Cluster, LOBBY, links_stand, mend, one, pause, sides, ways};
+use super::{Cluster, LOBBY, assert_no_link_down, heal_and_converge, paths, pause, pick_server, pick_sides};
 use crate::network::Rule;
 
 pub(super) async fn calm(cluster: &mut Cluster) {
-    for (from, to) in ways(cluster) {
+    for (from, to) in paths(cluster) {
         let slow = Duration::from_millis(cluster.pick(0..60));
         let delay = slow..slow + Duration::from_millis(5);
         cluster.disturb(from, to, Rule { delay, ..Rule::default() }).await;
@@ -20,38 +20,38 @@ pub(super) async fn calm(cluster: &mut Cluster) {
 
 /// Two data centres. The links between them stay up and no message is lost, while clients join and leave rooms.
 pub(super) async fn two_places(cluster: &mut Cluster) {
-    let (one, other) = sides(cluster);
+    let (one, other) = pick_sides(cluster);
     cluster.delay(one, other, Duration::from_millis(80)).await;
     pause(cluster, 10_000..20_000).await;
-    links_stand(cluster);
+    assert_no_link_down(cluster);
 }
 
 pub(super) async fn split(cluster: &mut Cluster) {
     for longest in [2_000, 13_000] {
-        let (one, other) = sides(cluster);
+        let (one, other) = pick_sides(cluster);
         cluster.partition(one, other).await;
         pause(cluster, 100..longest).await;
-        mend(cluster).await;
+        heal_and_converge(cluster).await;
     }
 }
 
 pub(super) async fn one_way(cluster: &mut Cluster) {
-    let (silent, others) = sides(cluster);
+    let (silent, others) = pick_sides(cluster);
     for (from, to) in silent.iter().flat_map(|from| others.iter().map(|to| (*from, *to))) {
         cluster.disturb(from, to, Rule::cut()).await;
     }
     pause(cluster, 500..20_000).await;
-    mend(cluster).await;
+    heal_and_converge(cluster).await;
 }
 
 pub(super) async fn bridge(cluster: &mut Cluster) {
     cluster.partition([0], [1]).await;
     pause(cluster, 5_000..25_000).await;
-    mend(cluster).await;
+    heal_and_converge(cluster).await;
 }
 
 pub(super) async fn flapping(cluster: &mut Cluster) {
-    let (one, other) = sides(cluster);
+    let (one, other) = pick_sides(cluster);
     for _ in 0..15 {
         cluster.partition(&one, &other).await;
         pause(cluster, 200..800).await;
@@ -61,10 +61,10 @@ pub(super) async fn flapping(cluster: &mut Cluster) {
 }
 
 pub(super) async fn long_split(cluster: &mut Cluster) {
-    let (one, other) = sides(cluster);
+    let (one, other) = pick_sides(cluster);
     cluster.partition(one, other).await;
     pause(cluster, 14_000..20_000).await;
-    mend(cluster).await;
+    heal_and_converge(cluster).await;
 }
 
 /// Both sides have given up on each other. Then one server learns of the other through gossip before it can reach it, and must keep a
@@ -75,11 +75,11 @@ pub(super) async fn heard_again(cluster: &mut Cluster) {
     cluster.heal().await;
     cluster.partition([0], [1]).await;
     pause(cluster, 5_000..10_000).await;
-    mend(cluster).await;
+    heal_and_converge(cluster).await;
 }
 
 pub(super) async fn minutes(cluster: &mut Cluster) {
-    let (one, other) = sides(cluster);
+    let (one, other) = pick_sides(cluster);
     cluster.partition(one, other).await;
     // Less traffic, so that simulating minutes takes seconds.
     for server in cluster.servers() {
@@ -90,11 +90,11 @@ pub(super) async fn minutes(cluster: &mut Cluster) {
     // Both sides have forgotten each other: seeds are dialled first, and one more gossip round spreads the other members.
     cluster.heal().await;
     cluster.sleep(Duration::from_secs(1)).await;
-    mend(cluster).await;
+    heal_and_converge(cluster).await;
 }
 
 pub(super) async fn half_open(cluster: &mut Cluster) {
-    let from = one(cluster);
+    let from = pick_server(cluster);
     let to = (from + 1) % cluster.len();
     for _ in 0..6 {
         cluster.emit(from, LOBBY, 200).await;
@@ -102,20 +102,20 @@ pub(super) async fn half_open(cluster: &mut Cluster) {
         cluster.disturb(from, to, Rule::cut()).await;
         cluster.emit(from, LOBBY, 200).await;
         pause(cluster, 200..9000).await;
-        mend(cluster).await;
+        heal_and_converge(cluster).await;
     }
 }
 
 pub(super) async fn lossy(cluster: &mut Cluster) {
-    for (from, to) in ways(cluster) {
+    for (from, to) in paths(cluster) {
         cluster.disturb(from, to, Rule { loss: 0.3, ..Rule::default() }).await;
     }
     pause(cluster, 10_000..20_000).await;
-    mend(cluster).await;
+    heal_and_converge(cluster).await;
 }
 
 pub(super) async fn disorder(cluster: &mut Cluster) {
-    for (from, to) in ways(cluster) {
+    for (from, to) in paths(cluster) {
         let slow = Duration::from_millis(cluster.pick(1..100));
         cluster
             .disturb(
@@ -126,7 +126,7 @@ pub(super) async fn disorder(cluster: &mut Cluster) {
             .await;
     }
     for _ in 0..10 {
-        let server = one(cluster);
+        let server = pick_server(cluster);
         cluster.emit(server, LOBBY, 100).await;
         pause(cluster, 200..1500).await;
     }
@@ -135,7 +135,7 @@ pub(super) async fn disorder(cluster: &mut Cluster) {
 /// A path limited to 8 Mbit/s. Under any load, heartbeats and gossip get through, and a volatile message that makes progress arrives.
 pub(super) async fn slow_way(cluster: &mut Cluster) {
     const MIB: usize = 1 << 20;
-    let from = one(cluster);
+    let from = pick_server(cluster);
     let to = (from + 1) % cluster.len();
     let got = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&got);
@@ -174,25 +174,25 @@ pub(super) async fn slow_way(cluster: &mut Cluster) {
             if got == arrives { Ok(()) } else { Err(format!("{got} bytes arrived")) }
         };
         cluster.eventually(Duration::from_secs(20), arrived).await;
-        links_stand(cluster);
+        assert_no_link_down(cluster);
     }
     pause(cluster, 1_000..3_000).await;
     cluster.simulation().limit(from, to, 0);
 }
 
 pub(super) async fn overload(cluster: &mut Cluster) {
-    let (few, others) = sides(cluster);
+    let (few, others) = pick_sides(cluster);
     cluster.partition(few, others).await;
     for _ in 0..20 {
-        let server = one(cluster);
+        let server = pick_server(cluster);
         cluster.emit(server, LOBBY, 1000).await;
         pause(cluster, 100..500).await;
     }
-    mend(cluster).await;
+    heal_and_converge(cluster).await;
 }
 
 pub(super) async fn many_rooms(cluster: &mut Cluster) {
-    let (one, other) = sides(cluster);
+    let (one, other) = pick_sides(cluster);
     cluster.partition(one, other).await;
     for server in cluster.servers() {
         // The ranges of different servers overlap, and each exceeds one snapshot frame.
@@ -201,9 +201,9 @@ pub(super) async fn many_rooms(cluster: &mut Cluster) {
         }
     }
     pause(cluster, 100..10_000).await;
-    mend(cluster).await;
+    heal_and_converge(cluster).await;
     for _ in 0..200 {
-        let (server, room) = (super::one(cluster), cluster.pick(0..30_000));
+        let (server, room) = (pick_server(cluster), cluster.pick(0..30_000));
         cluster.emit(server, &format!("many-{room}"), 1).await;
     }
 }

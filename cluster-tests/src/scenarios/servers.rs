@@ -6,13 +6,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use roomcast::AckSender;
 
-use super::{Cluster, LOBBY, links_stand, make_busy, mend, one, pause, sides};
+use super::{
+    Cluster, LOBBY, assert_no_link_down, heal_and_converge, make_busy, pause, pick_server, pick_sides,
+};
 use crate::agent::NAMESPACE;
 
 /// The time limits for all peers to suspect a killed server, and to declare it dead.
-const NOTICED: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(7)];
+const DETECTION_TIMEOUTS: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(7)];
 /// The same limits in a large cluster, where each server receives few messages and gossip takes longer.
-const NOTICED_BY_MANY: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(10)];
+const LARGE_DETECTION_TIMEOUTS: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(10)];
 /// How many servers of a large cluster are replaced.
 const REPLACED: usize = 10;
 /// The namespace of clients that acknowledge slowly, and their delay.
@@ -21,7 +23,7 @@ const ACK_TIME: Duration = Duration::from_secs(2);
 
 pub(super) async fn frozen(cluster: &mut Cluster) {
     for _ in 0..2 {
-        let server = one(cluster);
+        let server = pick_server(cluster);
         cluster.freeze(server).await;
         pause(cluster, 500..13_000).await;
         cluster.thaw(server).await;
@@ -45,11 +47,11 @@ pub(super) async fn paused(cluster: &mut Cluster) {
         slow.push(client.await);
     }
     for _ in 0..6 {
-        let (asks, paused) = (one(cluster), one(cluster));
+        let (requester, paused) = (pick_server(cluster), pick_server(cluster));
         pause(cluster, 0..1000).await;
-        let answers = Arc::<Mutex<Vec<_>>>::default();
-        let (counted, acknowledged) = (Arc::clone(&answers), Arc::clone(&answers));
-        let ask = cluster.on(asks, async move |node| {
+        let responses = Arc::<Mutex<Vec<_>>>::default();
+        let (counted, acknowledged) = (Arc::clone(&responses), Arc::clone(&responses));
+        let request = cluster.on(requester, async move |node| {
             let (slow, lobby) = (node.namespace(SLOW), node.namespace(NAMESPACE));
             let (slow, lobby) = (slow.expect("a short path"), lobby.expect("a short path"));
             let mut acks = slow.all().emit_with_ack("?", 5 * ACK_TIME).expect("few requests are pending");
@@ -67,29 +69,33 @@ pub(super) async fn paused(cluster: &mut Cluster) {
                 counted.lock().push((count.value, count.missing));
             });
         });
-        ask.await;
+        request.await;
         pause(cluster, 0..1500).await;
         cluster.freeze(paused).await;
         // A responder that is silent for 4 s counts as dead. The requester may stall for longer.
-        let longest = if asks == paused { 12_000 } else { 3_000 };
+        let longest = if requester == paused { 12_000 } else { 3_000 };
         pause(cluster, 300..longest).await;
         cluster.thaw(paused).await;
         let all = (cluster.len() as u64, Vec::new());
         cluster
             .eventually(Duration::from_secs(20), |_| {
-                let answers = answers.lock();
+                let responses = responses.lock();
                 assert!(
-                    answers.iter().all(|answer| *answer == all),
-                    "s{asks} asked while s{paused} stood still: {answers:?}"
+                    responses.iter().all(|response| *response == all),
+                    "s{requester} asked while s{paused} stood still: {responses:?}"
                 );
-                if answers.len() == 2 { Ok(()) } else { Err(format!("answers to both questions of s{asks}")) }
+                if responses.len() == 2 {
+                    Ok(())
+                } else {
+                    Err(format!("answers to both questions of s{requester}"))
+                }
             })
             .await;
     }
 }
 
 pub(super) async fn long_frozen(cluster: &mut Cluster) {
-    let server = one(cluster);
+    let server = pick_server(cluster);
     let frozen = [server, (server + 1) % cluster.len()];
     for server in frozen {
         cluster.freeze(server).await;
@@ -103,7 +109,7 @@ pub(super) async fn long_frozen(cluster: &mut Cluster) {
 
 pub(super) async fn killed(cluster: &mut Cluster) {
     for _ in 0..4 {
-        let server = one(cluster);
+        let server = pick_server(cluster);
         cluster.kill(server).await;
         pause(cluster, 0..9000).await;
         cluster.restart(server).await;
@@ -115,21 +121,21 @@ pub(super) async fn killed(cluster: &mut Cluster) {
 pub(super) async fn gone(cluster: &mut Cluster) {
     // A server that gossip never saw alive is declared dead ten seconds later.
     pause(cluster, 3000..6000).await;
-    kill_one(cluster, NOTICED).await;
+    kill_one(cluster, DETECTION_TIMEOUTS).await;
     pause(cluster, 1000..30_000).await;
 }
 
 /// Kills a server, and asserts that all peers detect the crash in time.
 async fn kill_one(cluster: &mut Cluster, [suspected, dead]: [Duration; 2]) {
-    let server = one(cluster);
+    let server = pick_server(cluster);
     cluster.kill(server).await;
     let end = cluster.now() + dead;
-    noticed(cluster, server, suspected, &["suspect", "dead"]).await;
+    wait_for_state(cluster, server, suspected, &["suspect", "dead"]).await;
     let left = end.saturating_sub(cluster.now());
-    noticed(cluster, server, left, &["dead"]).await;
+    wait_for_state(cluster, server, left, &["dead"]).await;
 }
 
-async fn noticed(cluster: &mut Cluster, gone: usize, within: Duration, states: &[&str]) {
+async fn wait_for_state(cluster: &mut Cluster, gone: usize, within: Duration, states: &[&str]) {
     let is_noticed = |cluster: &mut Cluster| {
         for server in cluster.running() {
             let members = cluster.members(server);
@@ -144,14 +150,14 @@ async fn noticed(cluster: &mut Cluster, gone: usize, within: Duration, states: &
 }
 
 pub(super) async fn restart_in_split(cluster: &mut Cluster) {
-    let (away, others) = sides(cluster);
+    let (away, others) = pick_sides(cluster);
     cluster.partition(&away, &others).await;
     pause(cluster, 0..8000).await;
     cluster.restart(away[0]).await;
     pause(cluster, 0..8000).await;
     cluster.restart(others[0]).await;
     pause(cluster, 0..3000).await;
-    mend(cluster).await;
+    heal_and_converge(cluster).await;
 }
 
 pub(super) async fn rolling_restart(cluster: &mut Cluster) {
@@ -171,7 +177,7 @@ pub(super) async fn fleet(cluster: &mut Cluster) {
     // After ten seconds without a change, servers check the member list less often.
     let time = Duration::from_millis(cluster.pick(11_000..14_000));
     cluster.sleep(time).await;
-    kill_one(cluster, NOTICED_BY_MANY).await;
+    kill_one(cluster, LARGE_DETECTION_TIMEOUTS).await;
     for server in cluster.servers().take(REPLACED) {
         if cluster.running().any(|running| running == server) {
             cluster.shut_down(server).await;
@@ -196,7 +202,7 @@ pub(super) async fn all_at_once(cluster: &mut Cluster) {
 }
 
 pub(super) async fn new_addresses(cluster: &mut Cluster) {
-    let (away, others) = sides(cluster);
+    let (away, others) = pick_sides(cluster);
     cluster.partition(&away, &others).await;
     pause(cluster, 8_000..14_000).await;
     for server in away {
@@ -204,12 +210,12 @@ pub(super) async fn new_addresses(cluster: &mut Cluster) {
         cluster.restart(server).await;
     }
     pause(cluster, 1000..8000).await;
-    mend(cluster).await;
+    heal_and_converge(cluster).await;
 }
 
 pub(super) async fn clocks_ahead(cluster: &mut Cluster) {
     for _ in 0..6 {
-        let (server, ms) = (one(cluster), cluster.pick(100..60_000));
+        let (server, ms) = (pick_server(cluster), cluster.pick(100..60_000));
         cluster.note(format!("the clock of s{server} jumps ahead by {ms} ms"));
         cluster.simulation().jump_clock(server, Duration::from_millis(ms));
         // Until the next heartbeats, join times are converted with a stale clock offset.
@@ -221,21 +227,21 @@ pub(super) async fn clocks_ahead(cluster: &mut Cluster) {
 /// Slew rates from ntpd's limit to chrony's maximum.
 pub(super) async fn slewed_clocks(cluster: &mut Cluster) {
     for ppm in [500, 5_000, 100_000] {
-        let server = one(cluster);
+        let server = pick_server(cluster);
         cluster.note(format!("the clock of s{server} is fast by {ppm} ppm"));
         cluster.simulation().slew_clock(server, ppm);
         pause(cluster, 10_000..15_000).await;
-        links_stand(cluster);
+        assert_no_link_down(cluster);
         cluster.simulation().slew_clock(server, 0);
         pause(cluster, 1_000..3_000).await;
     }
-    links_stand(cluster);
+    assert_no_link_down(cluster);
 }
 
 /// The peers remember a higher incarnation, so the new instance raises its own above it.
 pub(super) async fn clock_back(cluster: &mut Cluster) {
     for hours in 1..4 {
-        let server = one(cluster);
+        let server = pick_server(cluster);
         cluster.kill(server).await;
         pause(cluster, 0..4000).await;
         cluster.note(format!("the wall clock of s{server} is set back"));
@@ -249,7 +255,7 @@ pub(super) async fn clock_back(cluster: &mut Cluster) {
 /// A new server is ready once it has bootstrapped with the live peers, and does not wait for a dead one that is still listed.
 pub(super) async fn start_beside_dead(cluster: &mut Cluster) {
     for _ in 0..5 {
-        let (dead, new) = (one(cluster), cluster.pick(1..cluster.len() as u64) as usize);
+        let (dead, new) = (pick_server(cluster), cluster.pick(1..cluster.len() as u64) as usize);
         let new = (dead + new) % cluster.len();
         cluster.kill(dead).await;
         cluster.kill(new).await;
@@ -266,7 +272,7 @@ pub(super) async fn start_beside_dead(cluster: &mut Cluster) {
 
 /// Broadcasts wait for the next batch while their sender stalls, is cut off, leaves or is killed.
 pub(super) async fn busy(cluster: &mut Cluster) {
-    let server = one(cluster);
+    let server = pick_server(cluster);
     make_busy(cluster, server).await;
     make_busy(cluster, (server + 1) % cluster.len()).await;
     pause(cluster, 2000..3000).await;
@@ -276,7 +282,7 @@ pub(super) async fn busy(cluster: &mut Cluster) {
     pause(cluster, 500..1000).await;
     cluster.isolate(server).await;
     pause(cluster, 100..1500).await;
-    mend(cluster).await;
+    heal_and_converge(cluster).await;
     cluster.shut_down(server).await;
     cluster.restart(server).await;
     pause(cluster, 500..1000).await;
@@ -286,7 +292,7 @@ pub(super) async fn busy(cluster: &mut Cluster) {
 
 /// The state of old incarnations does not accumulate.
 pub(super) async fn many_restarts(cluster: &mut Cluster) {
-    let server = one(cluster);
+    let server = pick_server(cluster);
     for _ in 0..100 {
         cluster.restart(server).await;
         pause(cluster, 300..1300).await;

@@ -30,14 +30,14 @@ use self::packets::Packets;
 pub use self::packets::Traffic;
 use self::platform::SimulatedOs;
 use self::socket::Socket;
-use self::worker_pool::Crew;
+use self::worker_pool::WorkerPool;
 use crate::agent::{Answer, Ask, Recorder, id};
 use crate::backend::{Backend, Configure};
 use crate::history::{Entry, What};
 use crate::network::Rule;
 
 /// The simulated time of a step. No packet arrives sooner.
-const STEP: Duration = packets::TRIP.start;
+const STEP: Duration = packets::LATENCY.start;
 /// The wall clock at the start of a cluster, in microseconds since the Unix epoch.
 const WALL_US: u64 = 1_700_000_000_000_000;
 const PORT: u16 = 7946;
@@ -52,14 +52,14 @@ pub struct Simulation {
     packets: Arc<Packets>,
     names: Arc<Names>,
     secret: ClusterSecret,
-    places: Vec<Place>,
-    crew: Crew,
-    news: Arc<Mutex<Vec<Entry>>>,
+    hosts: Vec<Host>,
+    workers: WorkerPool,
+    entries: Arc<Mutex<Vec<Entry>>>,
 }
 
 /// A simulated host: the state of a server that survives restarts.
 #[derive(Default)]
-struct Place {
+struct Host {
     is_running: bool,
     is_frozen: bool,
     /// How often the address of the server was changed.
@@ -93,15 +93,15 @@ impl Simulation {
             packets: Arc::new(Packets::new(seed)),
             names: Arc::default(),
             secret: ClusterSecret::generate().expect("the system has random numbers"),
-            places: Vec::new(),
-            crew: Crew::new(threads),
-            news: Arc::default(),
+            hosts: Vec::new(),
+            workers: WorkerPool::new(threads),
+            entries: Arc::default(),
         }
     }
 
     /// Starts or restarts a server. Its seeds are the first `servers` servers.
     pub fn start(&mut self, server: usize, servers: usize) {
-        assert!(!self.place(server).is_running, "server {server} runs already");
+        assert!(!self.host(server).is_running, "server {server} runs already");
         let (incarnation, addr) = (self.next_incarnation(server), self.address(server));
         self.names.0.lock().insert(id(server), addr);
         let mut config = Config::default();
@@ -112,9 +112,9 @@ impl Simulation {
             .seeds((0..servers).map(|seed| format!("{}:{PORT}", id(seed))))
             .config(config)
             .resolver(Arc::clone(&self.names) as Arc<dyn Resolver>);
-        let random_seed = self.seed ^ ((server as u64) << 48) ^ (self.place(server).starts << 16);
-        let wall_start_us = WALL_US.saturating_add_signed(self.place(server).wall_offset_us);
-        let is_saturated = Arc::clone(&self.place(server).is_saturated);
+        let random_seed = self.seed ^ ((server as u64) << 48) ^ (self.host(server).starts << 16);
+        let wall_start_us = WALL_US.saturating_add_signed(self.host(server).wall_offset_us);
+        let is_saturated = Arc::clone(&self.host(server).is_saturated);
         let builder = move |socket: Arc<Socket>| {
             let os = SimulatedOs {
                 socket: Arc::clone(&socket),
@@ -124,16 +124,16 @@ impl Simulation {
             };
             builder.simulated(socket, random_seed, Incarnation(incarnation)).platform(Arc::new(os))
         };
-        let news = Arc::clone(&self.news);
+        let entries = Arc::clone(&self.entries);
         let recorder = move |now| {
-            let add = Arc::new(move |entry| news.lock().push(entry));
+            let add = Arc::new(move |entry| entries.lock().push(entry));
             Recorder { run: (server, incarnation), now, add }
         };
         let (packets, now) = (Arc::clone(&self.packets), self.now);
-        self.crew.on(server, move |machines| {
+        self.workers.on(server, move |machines| {
             machines.insert(server, Machine::start(builder, addr, &packets, (server, now), recorder));
         });
-        self.place(server).is_running = true;
+        self.host(server).is_running = true;
     }
 
     /// Advances simulated time by `time`.
@@ -156,7 +156,7 @@ impl Simulation {
 
     /// Sets whether a server's CPUs are saturated. A saturated server that sends many broadcasts batches its writes.
     pub fn saturate(&mut self, server: usize, is_saturated: bool) {
-        self.place(server).is_saturated.store(is_saturated, Ordering::Relaxed);
+        self.host(server).is_saturated.store(is_saturated, Ordering::Relaxed);
     }
 
     /// Makes a server's host drop packets to a closed port instead of refusing them. A crash is then detectable only by silence.
@@ -189,12 +189,12 @@ impl Simulation {
         work: impl FnOnce(Node) -> F + Send + 'static,
     ) -> Arc<Mutex<Option<T>>> {
         let output = Arc::new(Mutex::new(None));
-        let place = Arc::clone(&output);
+        let slot = Arc::clone(&output);
         self.machine(server, |machine| {
             let work = work(machine.node());
             machine.spawn(async move {
                 let output = work.await;
-                *place.lock() = Some(output);
+                *slot.lock() = Some(output);
             });
         });
         output
@@ -209,7 +209,7 @@ impl Simulation {
     pub fn leave_together(&mut self, servers: &[usize]) {
         let mut leaving = Vec::new();
         for server in servers {
-            self.did(*server, What::Leaving);
+            self.record(*server, What::Leaving);
             leaving.push(self.begin(*server, |node| async move {
                 node.drain().await;
                 node.stop().await;
@@ -222,7 +222,7 @@ impl Simulation {
         }
         for server in servers {
             self.end(*server);
-            self.did(*server, What::Left);
+            self.record(*server, What::Left);
         }
     }
 
@@ -233,19 +233,19 @@ impl Simulation {
 
     /// Makes the clock of a server run too fast by `ppm` parts per million, as when NTP slews it.
     pub fn slew_clock(&mut self, server: usize, ppm: u32) {
-        self.place(server).fast_ppm = ppm;
+        self.host(server).fast_ppm = ppm;
     }
 
     /// Sets the error of the wall clock of a server, in milliseconds. It applies from the next start of the server.
     pub fn set_wall_clock(&mut self, server: usize, off_ms: i64) {
-        self.place(server).wall_offset_us = off_ms * 1000;
+        self.host(server).wall_offset_us = off_ms * 1000;
     }
 
-    fn place(&mut self, server: usize) -> &mut Place {
-        if self.places.len() <= server {
-            self.places.resize_with(server + 1, Place::default);
+    fn host(&mut self, server: usize) -> &mut Host {
+        if self.hosts.len() <= server {
+            self.hosts.resize_with(server + 1, Host::default);
         }
-        &mut self.places[server]
+        &mut self.hosts[server]
     }
 
     /// Calls `work` with a running server, on that server's thread.
@@ -254,17 +254,17 @@ impl Simulation {
         server: usize,
         work: impl FnOnce(&mut Machine) -> T + Send + 'static,
     ) -> T {
-        let place = self.place(server);
-        assert!(place.is_running, "server {server} does not run");
-        assert!(!place.is_frozen, "server {server} is frozen");
-        self.crew.on(server, move |machines| work(machines.get_mut(&server).expect("it runs")))
+        let host = self.host(server);
+        assert!(host.is_running, "server {server} does not run");
+        assert!(!host.is_frozen, "server {server} is frozen");
+        self.workers.on(server, move |machines| work(machines.get_mut(&server).expect("it runs")))
     }
 
     /// Terminates a server immediately, if it is running.
     fn end(&mut self, server: usize) {
-        let place = self.place(server);
-        (place.is_running, place.is_frozen) = (false, false);
-        self.crew.on(server, move |machines| drop(machines.remove(&server)));
+        let host = self.host(server);
+        (host.is_running, host.is_frozen) = (false, false);
+        self.workers.on(server, move |machines| drop(machines.remove(&server)));
     }
 
     /// Runs every server for one [`STEP`], but not beyond `end`.
@@ -272,11 +272,11 @@ impl Simulation {
         let until = (self.now + STEP).min(end);
         let time = until - self.now;
         // The drift of each server's clock during this step; `None` for a frozen server.
-        let ahead = |place: &Place| (!place.is_frozen).then(|| time * place.fast_ppm / 1_000_000);
-        let ahead: Arc<[Option<Duration>]> = self.places.iter().map(ahead).collect();
+        let ahead = |host: &Host| (!host.is_frozen).then(|| time * host.fast_ppm / 1_000_000);
+        let ahead: Arc<[Option<Duration>]> = self.hosts.iter().map(ahead).collect();
         self.packets.flush(self.now);
-        let before = self.news.lock().len();
-        self.crew.all(move |machines| {
+        let before = self.entries.lock().len();
+        self.workers.all(move |machines| {
             for (server, machine) in machines {
                 let Some(ahead) = ahead[*server] else { continue };
                 machine.run_until(until);
@@ -288,32 +288,32 @@ impl Simulation {
         self.now = until;
         self.packets.flush(until);
         // Threads add their entries in any order.
-        self.news.lock()[before..].sort_by_key(|entry| entry.run.0);
+        self.entries.lock()[before..].sort_by_key(|entry| entry.run.0);
     }
 
     /// The next instance's incarnation: its wall-clock time, plus one if that equals the previous incarnation.
     fn next_incarnation(&mut self, server: usize) -> u64 {
         let now_us = self.now.as_micros() as u64;
-        let place = self.place(server);
-        let wall = (WALL_US + now_us).saturating_add_signed(place.wall_offset_us);
-        place.incarnation = if wall == place.incarnation { wall + 1 } else { wall };
-        place.starts += 1;
-        place.incarnation
+        let host = self.host(server);
+        let wall = (WALL_US + now_us).saturating_add_signed(host.wall_offset_us);
+        host.incarnation = if wall == host.incarnation { wall + 1 } else { wall };
+        host.starts += 1;
+        host.incarnation
     }
 
     fn address(&mut self, server: usize) -> SocketAddr {
         let [high, low] = u16::try_from(server + 1).expect("a simulation has fewer servers").to_be_bytes();
-        SocketAddr::from(([10, self.place(server).moves, high, low], PORT))
+        SocketAddr::from(([10, self.host(server).moves, high, low], PORT))
     }
 
-    fn did(&self, server: usize, what: What) {
-        self.news.lock().push(Entry { at: self.now, run: (server, 0), what });
+    fn record(&self, server: usize, what: What) {
+        self.entries.lock().push(Entry { at: self.now, run: (server, 0), what });
     }
 }
 
 impl Drop for Simulation {
     fn drop(&mut self) {
-        Backend::news(self);
+        Backend::take_entries(self);
         trace::flush();
     }
 }
@@ -325,7 +325,7 @@ impl Backend for Simulation {
     }
 
     fn kill(&mut self, server: usize) {
-        self.did(server, What::Killed);
+        self.record(server, What::Killed);
         self.end(server);
     }
 
@@ -334,11 +334,11 @@ impl Backend for Simulation {
     }
 
     fn freeze(&mut self, server: usize) {
-        self.place(server).is_frozen = true;
+        self.host(server).is_frozen = true;
     }
 
     fn thaw(&mut self, server: usize) {
-        self.place(server).is_frozen = false;
+        self.host(server).is_frozen = false;
         let now = self.now;
         self.machine(server, move |machine| machine.skip_to(now));
     }
@@ -350,9 +350,9 @@ impl Backend for Simulation {
     fn readdress(&mut self, server: usize) {
         let addr = self.address(server);
         self.packets.release(addr);
-        let place = self.place(server);
-        assert!(!place.is_running, "server {server} runs and keeps its address");
-        place.moves += 1;
+        let host = self.host(server);
+        assert!(!host.is_running, "server {server} runs and keeps its address");
+        host.moves += 1;
     }
 
     fn ask(&mut self, server: usize, ask: Ask) -> Answer {
@@ -363,14 +363,14 @@ impl Backend for Simulation {
         self.now
     }
 
-    fn news(&mut self) -> Vec<Entry> {
-        let mut news = std::mem::take(&mut *self.news.lock());
+    fn take_entries(&mut self) -> Vec<Entry> {
+        let mut entries = std::mem::take(&mut *self.entries.lock());
         // Within a step, the entries of different servers are not in chronological order.
-        news.sort_by_key(|entry| entry.at);
-        for Entry { at, run, what } in &news {
+        entries.sort_by_key(|entry| entry.at);
+        for Entry { at, run, what } in &entries {
             trace::line(format_args!("{at:?} s{} {what:?}", run.0));
         }
-        news
+        entries
     }
 
     fn simulation(&mut self) -> Option<&mut Simulation> {

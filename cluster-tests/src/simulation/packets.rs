@@ -19,7 +19,7 @@ use super::trace;
 use crate::network::{Rule, between};
 
 /// The base latency of every packet, before rules add to it.
-pub(super) const TRIP: Range<Duration> = Duration::from_millis(4)..Duration::from_millis(8);
+pub(super) const LATENCY: Range<Duration> = Duration::from_millis(4)..Duration::from_millis(8);
 /// The largest UDP payload that gets through: the 1500 bytes of Ethernet less the headers of IPv4 and UDP.
 const MTU: usize = 1472;
 /// The maximum queueing delay on a bandwidth-limited path. Packets that would wait longer are dropped.
@@ -51,7 +51,7 @@ struct Inner {
     rules: HashMap<(usize, usize), Rule>,
     /// The bandwidth limit of each path that has one.
     bytes_per_second: HashMap<(usize, usize), u64>,
-    ways: HashMap<(usize, usize), Way>,
+    paths: HashMap<(usize, usize), Path>,
     /// The current or last owner of each address.
     owners: HashMap<SocketAddr, usize>,
     inboxes: HashMap<SocketAddr, Inbox>,
@@ -68,7 +68,7 @@ struct Inner {
 
 /// The directed path from one server to another.
 #[derive(Debug)]
-struct Way {
+struct Path {
     random: StdRng,
     /// The arrival time of the last packet that was not reordered. Later packets arrive no earlier.
     last: Duration,
@@ -247,26 +247,26 @@ impl Inner {
             self.traffic.lost += 1;
             return;
         };
-        let way = self.ways.entry((source, target)).or_insert_with(|| Way::new(self.seed, source, target));
+        let path = self.paths.entry((source, target)).or_insert_with(|| Path::new(self.seed, source, target));
         let rule = self.rules.entry((source, target)).or_default();
         let bytes_per_second = self.bytes_per_second.get(&(source, target)).copied().unwrap_or_default();
-        let copies: Vec<_> = rule.copies(&mut way.random).filter(|_| data.len() <= MTU).collect();
+        let copies: Vec<_> = rule.copies(&mut path.random).filter(|_| data.len() <= MTU).collect();
         self.traffic.lost += u64::from(copies.is_empty());
         let inbox = self.inboxes.entry(to).or_default();
         for copy in copies {
             let mut begins = now;
             if let Some(time) = (data.len() as u64 * 1_000_000).checked_div(bytes_per_second) {
-                begins = now.max(way.busy);
+                begins = now.max(path.busy);
                 if begins - now > QUEUE {
                     self.traffic.lost += 1;
                     continue;
                 }
-                way.busy = begins + Duration::from_micros(time);
+                path.busy = begins + Duration::from_micros(time);
             }
-            let mut at = begins + between(&TRIP, &mut way.random) + copy.delay;
+            let mut at = begins + between(&LATENCY, &mut path.random) + copy.delay;
             if !copy.is_held_back {
-                at = at.max(way.last);
-                way.last = at;
+                at = at.max(path.last);
+                path.last = at;
             }
             if inbox.bytes + data.len() > BUFFER {
                 self.traffic.lost += 1;
@@ -282,20 +282,20 @@ impl Inner {
     /// error.
     fn refuse(&mut self, addr: SocketAddr, at: Duration, packet: &Packet) {
         let (source, target) = (self.owners[&addr], self.owners[&packet.from]);
-        let way = self.ways.entry((source, target)).or_insert_with(|| Way::new(self.seed, source, target));
-        if self.firewalled.contains(&source) || way.icmp_busy > at + ICMP_PAUSE * (ICMP_BURST - 1) {
+        let path = self.paths.entry((source, target)).or_insert_with(|| Path::new(self.seed, source, target));
+        if self.firewalled.contains(&source) || path.icmp_busy > at + ICMP_PAUSE * (ICMP_BURST - 1) {
             return;
         }
-        way.icmp_busy = way.icmp_busy.max(at) + ICMP_PAUSE;
+        path.icmp_busy = path.icmp_busy.max(at) + ICMP_PAUSE;
         let Some(refused_at) = &packet.refused_at else { return };
-        let copy = self.rules.entry((source, target)).or_default().copies(&mut way.random).next();
+        let copy = self.rules.entry((source, target)).or_default().copies(&mut path.random).next();
         if let Some(copy) = copy {
-            refused_at.lock().get_or_insert(at + between(&TRIP, &mut way.random) + copy.delay);
+            refused_at.lock().get_or_insert(at + between(&LATENCY, &mut path.random) + copy.delay);
         }
     }
 }
 
-impl Way {
+impl Path {
     fn new(seed: u64, source: usize, target: usize) -> Self {
         let random = StdRng::seed_from_u64(seed ^ ((source as u64) << 40) ^ ((target as u64) << 20));
         Self { random, last: Duration::ZERO, busy: Duration::ZERO, icmp_busy: Duration::ZERO }
@@ -338,13 +338,13 @@ mod tests {
     }
 
     #[test]
-    fn packets_take_their_time_and_keep_their_order() {
+    fn packets_are_delayed_and_keep_their_order() {
         let (packets, [a, b], [one, other]) = network();
         (0..100).for_each(|number| packets.send(one, a, b, &[number], ms(10)));
-        assert_eq!(received(&packets, b, other, ms(10) + TRIP.start - ms(1)), [0; 0]);
+        assert_eq!(received(&packets, b, other, ms(10) + LATENCY.start - ms(1)), [0; 0]);
         let first = packets.next_arrival(b, ms(1000)).unwrap();
-        assert!(first >= ms(10) + TRIP.start && packets.next_arrival(b, first - ms(1)).is_none());
-        assert_eq!(received(&packets, b, other, ms(10) + TRIP.end), (0..100).collect::<Vec<_>>());
+        assert!(first >= ms(10) + LATENCY.start && packets.next_arrival(b, first - ms(1)).is_none());
+        assert_eq!(received(&packets, b, other, ms(10) + LATENCY.end), (0..100).collect::<Vec<_>>());
     }
 
     #[test]
@@ -377,7 +377,7 @@ mod tests {
         let is_refused = |at| {
             let refused_at = RefusedAt::default();
             packets.probe(one, a, b, ms(at), refused_at.clone());
-            packets.flush(ms(at) + TRIP.end);
+            packets.flush(ms(at) + LATENCY.end);
             refused_at.lock().is_some()
         };
         assert!(!is_refused(0), "a server listens");
@@ -393,11 +393,11 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_way_delays_packets_and_loses_those_that_wait_too_long() {
+    fn a_bandwidth_limit_queues_packets_and_drops_the_excess() {
         let (packets, [a, b], [one, other]) = network();
         packets.limit(0, 1, 100_000);
         (0..100).for_each(|_| packets.send(one, a, b, &[1; 1000], ms(0)));
-        assert!((9..=11).contains(&received(&packets, b, other, ms(100) + TRIP.end).len()));
+        assert!((9..=11).contains(&received(&packets, b, other, ms(100) + LATENCY.end).len()));
         assert!((9..=12).contains(&received(&packets, b, other, ms(1000)).len()));
         assert!(packets.traffic().lost >= 79);
     }

@@ -12,7 +12,7 @@ pub(super) type Machines = BTreeMap<usize, Machine>;
 type Job = Box<dyn FnOnce(&mut Machines) + Send>;
 
 /// The simulation's own thread and its workers. A server's index selects its thread.
-pub(super) struct Crew {
+pub(super) struct WorkerPool {
     own: Machines,
     others: Vec<Worker>,
 }
@@ -23,7 +23,7 @@ struct Worker {
     thread: Option<JoinHandle<()>>,
 }
 
-impl Crew {
+impl WorkerPool {
     /// A pool of `threads` threads, including the calling one.
     pub(super) fn new(threads: usize) -> Self {
         Self { own: Machines::new(), others: (1..threads).map(|_| Worker::start()).collect() }

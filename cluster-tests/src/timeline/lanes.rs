@@ -211,7 +211,7 @@ fn stack(svg: &mut Svg, cell: &Cell<'_>, row: &Row) {
 fn lane_marks(svg: &mut Svg, lane: &Lane, scale: Scale, top: usize, rows: &[Row]) {
     let mut series = BTreeMap::<(Kind, usize), Vec<&Mark>>::new();
     for mark in &lane.marks {
-        let place = match mark.kind {
+        let position = match mark.kind {
             Kind::Room => (Kind::Room, top + PROCESS + ROOMS / 2),
             Kind::Member(peer) => {
                 let Some(row) = rows.iter().find(|row| row.peers.contains(&peer)) else { continue };
@@ -221,7 +221,7 @@ fn lane_marks(svg: &mut Svg, lane: &Lane, scale: Scale, top: usize, rows: &[Row]
             Kind::Loss => (Kind::Loss, top + 2),
             kind => (kind, top + PROCESS / 2),
         };
-        series.entry(place).or_default().push(mark);
+        series.entry(position).or_default().push(mark);
     }
     for ((_, y), series) in series {
         marks(svg, &series, scale, y);

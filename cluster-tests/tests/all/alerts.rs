@@ -24,7 +24,7 @@ const ALONE: usize = 5;
 
 /// A vanished client misses nothing, although its buffer is as full as a slow reader's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_clients_that_read_again_have_missed_messages() {
+async fn client_drops_are_counted_only_for_clients_that_resume_reading() {
     let [Some(mut reads), Some(mut slow), Some(mut gone)] = [(); 3].map(|()| Clients::start()) else {
         return;
     };
@@ -74,15 +74,19 @@ async fn only_clients_that_read_again_have_missed_messages() {
     let missed = 9 * BUFFER + 2 + ALONE - slow.got("it", "said").len();
     assert!(missed > BUFFER);
     assert_eq!(drops(), missed as u64);
-    let told = |clients: &Clients| {
+    let verdicts = |clients: &Clients| {
         clients.got("it", "rejoined").iter().map(|event| event[2] == true).collect::<Vec<_>>()
     };
-    assert_eq!([told(&reads), told(&slow)], [vec![true], vec![true, false]], "whether they have everything");
+    assert_eq!(
+        [verdicts(&reads), verdicts(&slow)],
+        [vec![true], vec![true, false]],
+        "whether they have everything"
+    );
 }
 
 /// Three servers end in different ways, while a fourth broadcasts to all clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_server_counts_as_dead_and_with_what_its_clients_missed() {
+async fn metrics_count_dead_servers_and_the_messages_that_their_clients_missed() {
     let Some(mut clients) = Clients::start() else { return };
     let [a, b, c] = Server::cluster(&[]).await;
     let mut config = Config::default();
@@ -114,8 +118,8 @@ async fn a_dead_server_counts_as_dead_and_with_what_its_clients_missed() {
     for name in &names {
         clients.connect(name, b.http, json!({ "then": format!("http://{}", c.http) })).await;
     }
-    let has_told = |member: &MemberReport| member.id == "b" && member.clients == 10;
-    until("the servers have told of their clients", || report().members.iter().any(has_told)).await;
+    let has_reported = |member: &MemberReport| member.id == "b" && member.clients == 10;
+    until("the servers have told of their clients", || report().members.iter().any(has_reported)).await;
     // This server has no clients.
     a.process.signal("KILL").await;
     b.process.logs(&["another server is dead", "peer=a", "its process has ended"]).await;

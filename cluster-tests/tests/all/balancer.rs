@@ -51,10 +51,10 @@ async fn balance(
     mut all: watch::Receiver<Vec<SocketAddr>>,
     has_affinity: Arc<AtomicBool>,
 ) -> io::Result<()> {
-    let mut head = read_until(&mut client, b"\r\n\r\n").await?;
+    let mut headers = read_until(&mut client, b"\r\n\r\n").await?;
     // Disables keep-alive, so that the next request goes to the next server.
-    if let Some(at) = find(&head, b"keep-alive") {
-        head[at..at + 10].copy_from_slice(b"close     ");
+    if let Some(at) = find(&headers, b"keep-alive") {
+        headers[at..at + 10].copy_from_slice(b"close     ");
     }
     let mut servers = all.borrow().clone();
     let first = number % servers.len();
@@ -62,22 +62,22 @@ async fn balance(
     let has_affinity = has_affinity.load(Ordering::Relaxed);
     if has_affinity {
         // The cookie's server sorts first (`false < true`), and the stable sort keeps the order of the others.
-        servers.sort_by_key(|server| find(&head, format!("{COOKIE}{server}").as_bytes()).is_none());
+        servers.sort_by_key(|server| find(&headers, format!("{COOKIE}{server}").as_bytes()).is_none());
     }
     for addr in servers {
         let Ok(mut server) = TcpStream::connect(addr).await else { continue };
-        server.write_all(&head).await?;
-        let carry = async {
+        server.write_all(&headers).await?;
+        let forward = async {
             if has_affinity {
-                let mut answer = read_until(&mut server, b"\r\n").await?;
-                let at = find(&answer, b"\r\n").unwrap_or(answer.len());
-                answer.splice(at..at, format!("\r\nSet-Cookie: {COOKIE}{addr}").into_bytes());
-                client.write_all(&answer).await?;
+                let mut response = read_until(&mut server, b"\r\n").await?;
+                let at = find(&response, b"\r\n").unwrap_or(response.len());
+                response.splice(at..at, format!("\r\nSet-Cookie: {COOKIE}{addr}").into_bytes());
+                client.write_all(&response).await?;
             }
             copy_bidirectional(&mut client, &mut server).await
         };
         tokio::select! {
-            _ = carry => {}
+            _ = forward => {}
             _ = all.wait_for(|all| !all.contains(&addr)) => {}
         }
         break;

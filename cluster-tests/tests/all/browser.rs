@@ -23,7 +23,7 @@ fn script(name: &str) -> Option<impl Fn(&[(&str, std::net::SocketAddr)]) -> Proc
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn people_talk_on_the_pages_of_two_servers() {
+async fn chat_pages_on_two_servers_exchange_messages() {
     let Some(script) = script("page.mjs") else { return };
     let [a, b] = Server::cluster(&[]).await;
     let mut script = script(&[("a", a.http), ("b", b.http)]);

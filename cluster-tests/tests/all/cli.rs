@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::processes::{self, DEADLINE, JS, Process, Server, ask, get, own_ip};
+use crate::processes::{self, DEADLINE, JS, Process, Server, get, http_request, own_ip};
 use crate::socketio_clients::Clients;
 
 pub(crate) const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -93,7 +93,7 @@ async fn the_command_line_acts_on_clients_of_all_servers() {
 
 /// The values are as they come from a `docker --env-file` file, which keeps quotes, and from a YAML block.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn settings_are_taken_as_people_type_them() {
+async fn settings_tolerate_quotes_case_and_yaml_lists() {
     let free = [SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0); 3];
     let secret = format!("\"0x{}\"", processes::secret().to_uppercase());
     let same = [
@@ -160,9 +160,13 @@ async fn reserved_events_are_an_error_for_the_sender() {
     let names = ["connect", "connect_error", "disconnect", "disconnecting", "newListener", "removeListener"];
     for name in names {
         let body = json!({ "event": name, "data": 1 }).to_string();
-        let head = format!("Authorization: Bearer change-me\r\nContent-Length: {}", body.len());
-        let (code, answer) = ask(a.admin, &format!("POST /emit HTTP/1.0\r\n{head}\r\n\r\n{body}")).await;
-        assert!(code == 400 && answer.contains(&format!("{name:?} is a reserved name")), "{code} {answer}");
+        let headers = format!("Authorization: Bearer change-me\r\nContent-Length: {}", body.len());
+        let (code, response) =
+            http_request(a.admin, &format!("POST /emit HTTP/1.0\r\n{headers}\r\n\r\n{body}")).await;
+        assert!(
+            code == 400 && response.contains(&format!("{name:?} is a reserved name")),
+            "{code} {response}"
+        );
     }
     let (is_success, error) = sh(&format!("{seed}\nroomcast emit disconnect")).await;
     assert!(!is_success && error.contains("\"disconnect\" is a reserved name"), "{error}");
@@ -315,7 +319,7 @@ async fn the_tutorial_works() {
 
     let mut alone = start(alone);
     let (mut ann, mut bob) = (client(3001), client(3001));
-    hear_each_other(&mut ann, &mut bob, "alone").await;
+    exchange_messages(&mut ann, &mut bob, "alone").await;
     alone.signal("TERM").await;
     alone.end().await;
     drop(bob);
@@ -323,13 +327,13 @@ async fn the_tutorial_works() {
     let start_c = || start(c);
     let (_a, b, mut c) = (start(a), start(b), start_c());
     let mut bob = client(3003);
-    hear_each_other(&mut ann, &mut bob, "across servers").await;
+    exchange_messages(&mut ann, &mut bob, "across servers").await;
     b.signal("TERM").await;
-    hear_each_other(&mut ann, &mut bob, "without b").await;
+    exchange_messages(&mut ann, &mut bob, "without b").await;
 
     // Ctrl-Z, some lines, and `fg`. The lines are typed one at a time: a client on the same server receives each before the next.
     let mut carl = client(3001);
-    hear_each_other(&mut ann, &mut carl, "before").await;
+    exchange_messages(&mut ann, &mut carl, "before").await;
     c.signal("STOP").await;
     let lines = ["one", "two", "three"];
     for line in lines {
@@ -338,8 +342,8 @@ async fn the_tutorial_works() {
     }
     c.signal("CONT").await;
     bob.line("> three").await;
-    let heard = bob.lines_from(0);
-    assert!(heard.ends_with(&lines.map(|line| format!("> {line}"))), "{heard:?}");
+    let received = bob.lines_from(0);
+    assert!(received.ends_with(&lines.map(|line| format!("> {line}"))), "{received:?}");
 
     // With `keepUp`, a client gets the lines that were typed while its server was stopped.
     if crate::nodejs::node().await.is_some() {
@@ -350,7 +354,7 @@ async fn the_tutorial_works() {
         let added = block(page, "diff", "keepUp").replace("./roomcast", &folder);
         let script = script.clone() + &added[1..].replace("\n+", "\n");
         let mut dora = client_of(&script, 3003);
-        hear_each_other(&mut ann, &mut dora, "with replay").await;
+        exchange_messages(&mut ann, &mut dora, "with replay").await;
         // The example does not handle Ctrl-C, so it ends at once. SIGINT itself is ignored if the tests run as a background job.
         c.signal("KILL").await;
         c.end().await;
@@ -363,13 +367,13 @@ async fn the_tutorial_works() {
     fs::remove_file(secret).unwrap();
 }
 
-async fn hear_each_other(one: &mut Process, other: &mut Process, what: &str) {
-    hears(one, other, what).await;
-    hears(other, one, what).await;
+async fn exchange_messages(one: &mut Process, other: &mut Process, what: &str) {
+    send_until_received(one, other, what).await;
+    send_until_received(other, one, what).await;
 }
 
 /// A client joins the lobby only some time after it starts, so the sender repeats its line until it is received.
-async fn hears(from: &mut Process, to: &Process, what: &str) {
+async fn send_until_received(from: &mut Process, to: &Process, what: &str) {
     let end = Instant::now() + DEADLINE;
     while !to.lines_from(0).contains(&format!("> {what}")) {
         assert!(Instant::now() < end, "not within {DEADLINE:?}: a client hears {what:?}");

@@ -250,16 +250,20 @@ async fn are_one_cluster(release: Release) {
     }
     for &client in &names {
         let end = Instant::now() + DEADLINE;
-        while clients.ask(client, "people", "lobby").await != json!(names) {
+        while clients.emit_with_ack(client, "people", "lobby").await != json!(names) {
             assert!(Instant::now() < end, "not within {DEADLINE:?}: {client} sees all clients");
             sleep(Duration::from_millis(50)).await;
         }
     }
     for &client in &names {
-        assert_eq!(clients.ask(client, "ask", "lobby").await, json!(vec![true; names.len()]), "{client}");
+        assert_eq!(
+            clients.emit_with_ack(client, "ask", "lobby").await,
+            json!(vec![true; names.len()]),
+            "{client}"
+        );
         let others = names.iter().filter(|other| **other != client);
         let heard: Vec<String> = others.map(|other| format!("{other} heard hello")).collect();
-        assert_eq!(clients.ask(client, "greet", "hello").await, json!(heard), "{client}");
+        assert_eq!(clients.emit_with_ack(client, "greet", "hello").await, json!(heard), "{client}");
         clients.emit(client, "message", json!({ "room": "lobby", "text": client })).await;
     }
     for (emitter, text) in [(processes::emitter(), "new emitter"), (&released.emitter, "old emitter")] {
@@ -281,12 +285,12 @@ async fn are_one_cluster(release: Release) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_on_a_server_of_0_1_1_are_in_the_list_until_they_leave() {
+async fn presence_lists_clients_of_a_0_1_1_server_until_they_leave() {
     are_in_the_list_until_they_leave(Release::V0_1_1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_on_a_server_of_0_2_0_are_in_the_list_until_they_leave() {
+async fn presence_lists_clients_of_a_0_2_0_server_until_they_leave() {
     are_in_the_list_until_they_leave(Release::V0_2_0).await;
 }
 
@@ -325,15 +329,15 @@ async fn clients_that_move_to_a_server_of_0_1_0_get_nothing_twice() {
         let (room, moved) = (format!("room {room}"), format!("bob {room}"));
         let say = |text: &str| json!({ "room": room, "text": text });
         clients.emit("ann", "join", &room).await;
-        clients.ask("ann", "message", say("before")).await;
+        clients.emit_with_ack("ann", "message", say("before")).await;
         // A client may get messages from a few milliseconds before its join, so the first message must be older than that.
         sleep(Duration::from_millis(50)).await;
         clients.connect(&moved, older.http, json!({})).await;
         // The other server learns of the join a few milliseconds later.
         clients.emit(&moved, "join", &room).await;
-        clients.ask("ann", "ask", &room).await;
+        clients.emit_with_ack("ann", "ask", &room).await;
         until(format_args!("{moved} is in the room"), || !clients.got(&moved, "answer").is_empty()).await;
-        clients.ask("ann", "message", say("after")).await;
+        clients.emit_with_ack("ann", "message", say("after")).await;
         let texts =
             || clients.got(&moved, "message").iter().map(|got| got[0]["text"].clone()).collect::<Vec<_>>();
         until(format_args!("{moved} gets a message"), || texts().contains(&json!("after"))).await;
@@ -344,16 +348,16 @@ async fn clients_that_move_to_a_server_of_0_1_0_get_nothing_twice() {
 /// Version 0.1.0 suspects a server that is silent for 1.8 s. Today's idle server sends a heartbeat only every 2 s, but responds to its
 /// peers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_server_is_no_suspect_on_one_of_0_1_0() {
-    an_idle_server_is_no_suspect(Release::V0_1_0, "0.1.0").await;
+async fn an_idle_server_is_not_suspected_by_0_1_0() {
+    an_idle_server_is_not_suspected(Release::V0_1_0, "0.1.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_server_is_no_suspect_on_one_of_0_2_0() {
-    an_idle_server_is_no_suspect(Release::V0_2_0, "0.2.0").await;
+async fn an_idle_server_is_not_suspected_by_0_2_0() {
+    an_idle_server_is_not_suspected(Release::V0_2_0, "0.2.0").await;
 }
 
-async fn an_idle_server_is_no_suspect(release: Release, version: &str) {
+async fn an_idle_server_is_not_suspected(release: Release, version: &str) {
     let Some(released) = release.build() else { return };
     let free = SocketAddr::new(own_ip(), 0);
     let older = Server::of(&released.server, "older", [free; 3], []).await;
@@ -406,7 +410,7 @@ async fn node_js_servers_are_updated(release: Release) {
 /// The programs are compiled unchanged, because everything they use is stable API. This needs no build of a release, so it always covers
 /// all of them.
 #[test]
-fn their_programs_compile_with_todays_library() {
+fn released_programs_compile_with_todays_library() {
     let folder = folder("released");
     for source in Release::ALL.into_iter().filter_map(Release::source) {
         let examples = source.join("examples");

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::compatibility::Release;
-use crate::processes::{self, Answering, DEADLINE, Process, get, own_ip};
+use crate::processes::{self, DEADLINE, Process, RpcProcess, get, own_ip};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const A: usize = 0;
@@ -38,62 +38,62 @@ const WAVE: u32 = 250;
 const BACKLOG: u32 = 150;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn frozen_for_3_s() {
+async fn a_stall_of_3_s_loses_nothing() {
     frozen("frozen for 3 s", 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn frozen_for_10_s() {
+async fn a_stall_of_10_s_loses_nothing() {
     frozen("frozen for 10 s", 10).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cut_off_for_2_s() {
+async fn a_partition_of_2_s_loses_nothing() {
     cut_off("cut off for 2 s", 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cut_off_for_10_s() {
+async fn a_partition_of_10_s_loses_nothing() {
     cut_off("cut off for 10 s", 10).await;
 }
 
 async fn frozen(scenario: &str, seconds: u64) {
-    let Some(mut cluster) = Talking::start(&[]).await else { return };
+    let Some(mut cluster) = Workload::start(&[]).await else { return };
     cluster.signal(B, "STOP").await;
     sleep(Duration::from_secs(seconds)).await;
     cluster.signal(B, "CONT").await;
-    cluster.heard().await;
+    cluster.wait_for_delivery().await;
     cluster.judge(scenario).await;
 }
 
 async fn cut_off(scenario: &str, seconds: u64) {
-    let Some(mut cluster) = Talking::start(&[]).await else { return };
+    let Some(mut cluster) = Workload::start(&[]).await else { return };
     cluster.cut_off(B, true);
     sleep(Duration::from_secs(seconds)).await;
     cluster.cut_off(B, false);
-    cluster.heard().await;
+    cluster.wait_for_delivery().await;
     cluster.judge(scenario).await;
 }
 
 /// `a` and `c` know of each other only through `b`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn never_linked() {
-    let Some(cluster) = Talking::start(&[(A, C)]).await else { return };
+async fn servers_that_never_link_report_their_losses() {
+    let Some(cluster) = Workload::start(&[(A, C)]).await else { return };
     // How long the clients send across the partition.
     sleep(Duration::from_secs(2)).await;
     cluster.judge("never linked").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_and_started_again() {
-    let Some(mut cluster) = Talking::start(&[]).await else { return };
+async fn delivery_survives_a_crash_and_restart() {
+    let Some(mut cluster) = Workload::start(&[]).await else { return };
     cluster.restart(B, "KILL").await;
     cluster.judge("killed and started again").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rolling_restart() {
-    let Some(mut cluster) = Talking::start(&[]).await else { return };
+async fn a_rolling_restart_loses_nothing() {
+    let Some(mut cluster) = Workload::start(&[]).await else { return };
     for server in [A, B, C] {
         cluster.restart(server, "TERM").await;
     }
@@ -101,17 +101,17 @@ async fn rolling_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rolling_update_from_0_1_0() {
+async fn a_rolling_update_from_0_1_0_loses_nothing() {
     rolling_update(Release::V0_1_0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rolling_update_from_0_1_1() {
+async fn a_rolling_update_from_0_1_1_loses_nothing() {
     rolling_update(Release::V0_1_1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rolling_update_from_0_2_0() {
+async fn a_rolling_update_from_0_2_0_loses_nothing() {
     rolling_update(Release::V0_2_0).await;
 }
 
@@ -119,7 +119,7 @@ async fn rolling_update_from_0_2_0() {
 async fn rolling_update(release: Release) {
     let Some(released) = release.build() else { return };
     let today = processes::server();
-    let Some(mut cluster) = Talking::of(&released.server, &[]).await else { return };
+    let Some(mut cluster) = Workload::of(&released.server, &[]).await else { return };
     for program in [today, &released.server] {
         cluster.program = program;
         for server in [A, B, C] {
@@ -131,8 +131,8 @@ async fn rolling_update(release: Release) {
 
 /// One server is in another data centre. Its links stay up, and it finds its peers again after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_data_centres() {
-    let Some(mut cluster) = Talking::start(&[]).await else { return };
+async fn links_between_data_centres_stay_up_and_lose_nothing() {
+    let Some(mut cluster) = Workload::start(&[]).await else { return };
     for server in [A, B] {
         cluster.relay.delay(server, C, Duration::from_millis(80));
     }
@@ -140,7 +140,7 @@ async fn two_data_centres() {
     let before = cluster.metric(C, ended).await;
     // An observation period, in which no link may go down.
     sleep(Duration::from_secs(5)).await;
-    cluster.heard().await;
+    cluster.wait_for_delivery().await;
     assert_eq!(cluster.metric(C, ended).await, before, "a link ended");
     cluster.restart(C, "TERM").await;
     cluster.judge("two data centres").await;
@@ -149,15 +149,15 @@ async fn two_data_centres() {
 /// The backlog from a partition is delivered to 2,000 clients of one server at once. This does not use the `chat` example, because that
 /// also sends each new client the list of all clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn backlog_for_a_large_room() {
+async fn a_backlog_reaches_every_client_of_a_large_room() {
     let Some(()) = processes::slow() else { return };
-    let Some(mut cluster) = Talking::of(processes::server(), &[]).await else { return };
+    let Some(mut cluster) = Workload::of(processes::server(), &[]).await else { return };
     cluster.call("quiet", json!({})).await;
     for _ in 0..LISTENERS / WAVE {
         cluster.connect(B, WAVE).await;
     }
     cluster.call("join", json!({})).await;
-    cluster.heard().await;
+    cluster.wait_for_delivery().await;
     cluster.cut_off(B, true);
     cluster.call("say", json!({ "server": A, "count": BACKLOG })).await;
     sleep(Duration::from_secs(2)).await;
@@ -166,12 +166,12 @@ async fn backlog_for_a_large_room() {
 }
 
 /// The servers, each with a client that sends continuously.
-struct Talking {
+struct Workload {
     /// The program for servers that are started from now on.
     program: &'static Path,
     relay: Arc<Relay>,
     servers: Vec<Server>,
-    clients: Answering,
+    clients: RpcProcess,
     started: Instant,
 }
 
@@ -192,7 +192,7 @@ struct Row {
     lost: u64,
 }
 
-impl Talking {
+impl Workload {
     /// Returns once every client receives from every other one. The server pairs in `apart` never exchange a packet.
     async fn start(apart: &[(usize, usize)]) -> Option<Self> {
         Self::of(processes::chat(), apart).await
@@ -202,7 +202,7 @@ impl Talking {
     async fn of(program: &'static Path, apart: &[(usize, usize)]) -> Option<Self> {
         // Builds first, so that the compiler does not compete for the CPUs while thousands of clients connect.
         Release::build_enabled();
-        let clients = Answering::start("ledger.mjs")?;
+        let clients = RpcProcess::start("ledger.mjs")?;
         let relay = Relay::start().await;
         apart.iter().for_each(|&(one, other)| relay.cut(one, other, true));
         let mut cluster = Self { program, relay, servers: Vec::new(), clients, started: Instant::now() };
@@ -216,7 +216,7 @@ impl Talking {
             cluster.connect(server, 1).await;
         }
         cluster.call("join", json!({})).await;
-        cluster.heard().await;
+        cluster.wait_for_delivery().await;
         Some(cluster)
     }
 
@@ -260,27 +260,27 @@ impl Talking {
         self.call("ends", json!({ "server": server, "wasKilled": signal == "KILL" })).await;
         self.signal(server, signal).await;
         self.servers[server].process.end().await;
-        self.tell(format_args!("{} has ended", NAMES[server]));
+        self.trace(format_args!("{} has ended", NAMES[server]));
         self.connect((server + 1) % NAMES.len(), 1).await;
         self.call("join", json!({})).await;
         self.servers[server] = self.spawn(server, self.servers[server].addrs).await;
         self.formed().await;
-        self.tell(format_args!("{} runs again", NAMES[server]));
+        self.trace(format_args!("{} runs again", NAMES[server]));
         self.connect(server, 1).await;
         self.call("join", json!({})).await;
-        self.heard().await;
+        self.wait_for_delivery().await;
     }
 
     async fn signal(&self, server: usize, signal: &str) {
         self.servers[server].process.signal(signal).await;
-        self.tell(format_args!("{signal} to {}", NAMES[server]));
+        self.trace(format_args!("{signal} to {}", NAMES[server]));
     }
 
     /// Starts or ends a partition between a server and its peers. Its clients still reach it.
     fn cut_off(&self, server: usize, is_cut: bool) {
         let others = [A, B, C].into_iter().filter(|other| *other != server);
         others.for_each(|other| self.relay.cut(server, other, is_cut));
-        self.tell(format_args!("{} {} cut off", NAMES[server], if is_cut { "is" } else { "is no longer" }));
+        self.trace(format_args!("{} {} cut off", NAMES[server], if is_cut { "is" } else { "is no longer" }));
     }
 
     async fn connect(&mut self, server: usize, count: u32) {
@@ -289,11 +289,11 @@ impl Talking {
     }
 
     /// Returns once every client has received a message that was sent after this call, from each sender.
-    async fn heard(&mut self) {
+    async fn wait_for_delivery(&mut self) {
         let mut apart = vec![(A, B), (A, C), (B, C)];
         apart.retain(|(one, other)| self.relay.is_cut(*one, *other));
         self.call("heard", json!({ "apart": apart })).await;
-        self.tell("everyone hears everyone");
+        self.trace("everyone hears everyone");
     }
 
     /// Waits until every message has arrived or is reported as lost, and prints the result.
@@ -365,7 +365,7 @@ impl Talking {
     }
 
     /// Adds a line to the trace that is shown when the test fails.
-    fn tell(&self, what: impl Display) {
+    fn trace(&self, what: impl Display) {
         eprintln!("{:6.2} s: {what}", self.started.elapsed().as_secs_f64());
     }
 }
@@ -389,12 +389,12 @@ impl Relay {
         let (servers, cut, delay_ms) = Default::default();
         let relay = Arc::new(Self { sockets, servers, cut, delay_ms });
         for to in [A, B, C] {
-            tokio::spawn(Arc::clone(&relay).carry(to));
+            tokio::spawn(Arc::clone(&relay).forward(to));
         }
         relay
     }
 
-    async fn carry(self: Arc<Self>, to: usize) {
+    async fn forward(self: Arc<Self>, to: usize) {
         let (late, mut next) = mpsc::unbounded_channel::<(Instant, usize, Vec<u8>)>();
         let relay = Arc::clone(&self);
         tokio::spawn(async move {

@@ -6,7 +6,7 @@ use std::{env, fs};
 
 use crate::cli::{ROOT, block, blocks, sh};
 use crate::processes::{self, Process};
-use crate::socketio_clients::{Clients, all_is_heard_in_order};
+use crate::socketio_clients::{Clients, assert_all_received_in_order};
 
 /// The README and the manual's pages, relative to the repository root.
 fn pages() -> Vec<String> {
@@ -209,7 +209,7 @@ async fn a_split_is_tested_as_the_page_says() {
         rustc(&main, &program, &[&format!("--extern=chat={}", library.display())]);
         let server = Process::spawn(page, tokio::process::Command::new(program));
         let addr = server.line("on ").await.parse().unwrap();
-        all_is_heard_in_order(&mut clients, "split", addr).await;
+        assert_all_received_in_order(&mut clients, "split", addr).await;
     }
     fs::remove_dir_all(folder).unwrap();
 }

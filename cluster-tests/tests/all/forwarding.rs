@@ -186,8 +186,8 @@ async fn clients_of_a_server_that_dies_connect_to_others() {
         );
         sleep(Duration::from_millis(50)).await;
     }
-    let came_back = |name: &&String| clients.got(name, "connect").len() > 1;
-    until("its clients connect anew", || names.iter().filter(came_back).count() >= before[most]).await;
+    let has_reconnected = |name: &&String| clients.got(name, "connect").len() > 1;
+    until("its clients connect anew", || names.iter().filter(has_reconnected).count() >= before[most]).await;
 }
 
 /// How many clients each server has.
@@ -204,22 +204,27 @@ async fn sessions(servers: &[Server]) -> Vec<usize> {
 /// Unknown ids and ids with a wrong checksum get engineioxide's unknown-session error without any forwarding. So does the id of an instance
 /// that has ended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_ids_are_answered_at_once() {
+async fn invalid_session_ids_are_rejected_immediately() {
     let secret = ClusterSecret::generate().unwrap();
     let (a, on_a, ..) = serve("a", &secret, None).await;
     let (b, on_b, ..) = serve("b", &secret, Some(&a)).await;
     tokio::join!(a.ready(), b.ready());
     let id = open(on_b).await;
     assert_eq!(id.len(), 32, "{id}");
-    assert!(ask(on_a, &format!("transport=polling&sid={}", &id[..16])).await.contains("400 Bad Request"));
+    assert!(
+        get_socketio(on_a, &format!("transport=polling&sid={}", &id[..16])).await.contains("400 Bad Request")
+    );
     let forged = format!("{}AAAAAAAA", &id[..24]);
     let upgrade = "transport=websocket";
     for _ in 0..100 {
         for (id, transport) in
             [(&*forged, "transport=polling"), (&*forged, upgrade), ("nonsense", upgrade), ("", upgrade)]
         {
-            let answer = ask(on_a, &format!("{transport}&sid={id}")).await;
-            assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("Session ID unknown"), "{answer}");
+            let response = get_socketio(on_a, &format!("{transport}&sid={id}")).await;
+            assert!(
+                response.starts_with("HTTP/1.1 400") && response.contains("Session ID unknown"),
+                "{response}"
+            );
         }
     }
     let counters = Report::collect(&a).counters;
@@ -227,20 +232,20 @@ async fn wrong_ids_are_answered_at_once() {
 
     b.stop().await;
     until("b is gone", || a.members().len() == 1).await;
-    let answer = ask(on_a, &format!("transport=polling&sid={id}")).await;
-    assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("Session ID unknown"), "{answer}");
+    let response = get_socketio(on_a, &format!("transport=polling&sid={id}")).await;
+    assert!(response.starts_with("HTTP/1.1 400") && response.contains("Session ID unknown"), "{response}");
     assert_eq!(Report::collect(&a).counters["detours_failed"], 1);
 }
 
 /// Forwarding changes neither the request that the application sees nor the response that the client gets.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn headers_pass_unchanged() {
+async fn forwarding_preserves_headers() {
     let secret = ClusterSecret::generate().unwrap();
     let (a, on_a, ..) = serve("a", &secret, None).await;
     let (b, on_b, ..) = serve("b", &secret, Some(&a)).await;
     tokio::join!(a.ready(), b.ready());
     for method in ["OPTIONS", "POST"] {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for server in [on_b, on_a] {
             let id = open(on_b).await;
             let request = format!(
@@ -249,12 +254,12 @@ async fn headers_pass_unchanged() {
                  X-Forwarded-For: 203.0.113.7\r\nX-Forwarded-For: 10.0.0.1\r\nConnection: close\r\n\
                  Content-Length: 2\r\n\r\n40"
             );
-            let answer = send(server, &request).await;
-            let mut lines: Vec<_> = answer.lines().filter(|line| !line.starts_with("date:")).collect();
+            let response = send(server, &request).await;
+            let mut lines: Vec<_> = response.lines().filter(|line| !line.starts_with("date:")).collect();
             lines.sort_unstable();
-            answers.push(lines.join("\n"));
+            responses.push(lines.join("\n"));
         }
-        assert_eq!(answers[0], answers[1]);
+        assert_eq!(responses[0], responses[1]);
         for part in [
             "HTTP/1.1 200 OK",
             "access-control-allow-origin: https://app.example",
@@ -263,7 +268,7 @@ async fn headers_pass_unchanged() {
             "cookie=a=1; b=2 host=chat.example",
             "x-forwarded-for=10.0.0.1 x-forwarded-for=203.0.113.7",
         ] {
-            assert!(answers[1].contains(part), "{part}: {}", answers[1]);
+            assert!(responses[1].contains(part), "{part}: {}", responses[1]);
         }
     }
     assert_eq!(Report::collect(&a).counters["detours"], 2);
@@ -271,12 +276,12 @@ async fn headers_pass_unchanged() {
 
 /// Opens a session, and returns its id.
 async fn open(server: SocketAddr) -> String {
-    let opened = ask(server, "transport=polling").await;
+    let opened = get_socketio(server, "transport=polling").await;
     opened.split(r#"{"sid":""#).nth(1).unwrap().split('"').next().unwrap().to_owned()
 }
 
 /// Sends a Socket.IO request, and returns the raw response.
-async fn ask(server: SocketAddr, query: &str) -> String {
+async fn get_socketio(server: SocketAddr, query: &str) -> String {
     send(server, &format!("GET /socket.io/?EIO=4&{query} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"))
         .await
 }
@@ -284,7 +289,7 @@ async fn ask(server: SocketAddr, query: &str) -> String {
 async fn send(server: SocketAddr, request: &str) -> String {
     let mut tcp = TcpStream::connect(server).await.unwrap();
     tcp.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    timeout(Duration::from_secs(20), tcp.read_to_string(&mut answer)).await.unwrap().unwrap();
-    answer
+    let mut response = String::new();
+    timeout(Duration::from_secs(20), tcp.read_to_string(&mut response)).await.unwrap().unwrap();
+    response
 }

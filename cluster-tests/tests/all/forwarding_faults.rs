@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::balancer::Balancer;
 use crate::compatibility::Release;
 use crate::nodejs;
-use crate::processes::{self, Answering, DEADLINE, Server, get};
+use crate::processes::{self, DEADLINE, RpcProcess, Server, get};
 
 /// A server in Node.js that these clients can use.
 const NODE_JS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/nodejs/tests/roaming-server.mjs");
@@ -29,32 +29,36 @@ const B: usize = 1;
 const C: usize = 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_come_back_while_servers_are_killed_frozen_and_updated() {
-    come_back([processes::chat(); 3], "Rust").await;
+async fn clients_reconnect_while_servers_are_killed_frozen_and_updated() {
+    reconnect_during_faults([processes::chat(); 3], "Rust").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_of_servers_in_node_js_come_back_too() {
+async fn clients_of_node_js_servers_reconnect_too() {
     if nodejs::node().await.is_some() {
         if processes::slow().is_some() {
-            come_back([Path::new(NODE_JS); 3], "Node.js").await;
+            reconnect_during_faults([Path::new(NODE_JS); 3], "Node.js").await;
         }
-        come_back([Path::new(NODE_JS), processes::chat(), Path::new(NODE_JS)], "Rust and Node.js").await;
+        reconnect_during_faults(
+            [Path::new(NODE_JS), processes::chat(), Path::new(NODE_JS)],
+            "Rust and Node.js",
+        )
+        .await;
     }
 }
 
 /// One server is killed, and another is frozen and then updated. Their clients reconnect, and the clients of other servers are unaffected.
-async fn come_back(programs: [&Path; 3], scenario: &str) {
+async fn reconnect_during_faults(programs: [&Path; 3], scenario: &str) {
     let Some(mut cluster) = Roaming::start(programs, false).await else { return };
     let direct = format!("http://{}", cluster.servers[A].http);
     cluster.clients.call("connect", json!({ "url": direct, "count": DIRECT })).await;
-    cluster.all_talk(cluster.all + DIRECT).await;
+    cluster.all_sending(cluster.all + DIRECT).await;
 
     let id = cluster.session(B).await;
     cluster.restart(programs[B], B, "KILL").await;
     cluster.clients.call("killed", json!({ "id": id })).await;
     cluster.all_have_left(&id).await;
-    cluster.all_talk(cluster.all + DIRECT).await;
+    cluster.all_sending(cluster.all + DIRECT).await;
 
     let id = cluster.session(C).await;
     cluster.servers[C].process.signal("STOP").await;
@@ -63,12 +67,12 @@ async fn come_back(programs: [&Path; 3], scenario: &str) {
     cluster.balancer.set_servers([A, B].map(|server| cluster.servers[server].http));
     cluster.all_have_left(&id).await;
     cluster.servers[C].process.signal("CONT").await;
-    cluster.all_talk(cluster.all + DIRECT).await;
+    cluster.all_sending(cluster.all + DIRECT).await;
     cluster.balancer.set_servers([A, B, C].map(|server| cluster.servers[server].http));
     Server::linked(&cluster.servers).await;
 
     cluster.restart(programs[C], C, "TERM").await;
-    cluster.all_talk(cluster.all + DIRECT).await;
+    cluster.all_sending(cluster.all + DIRECT).await;
 
     assert_eq!(cluster.count(json!({ "url": direct })).await.ever, DIRECT, "no other client is disturbed");
     cluster.judge(scenario).await;
@@ -82,7 +86,7 @@ async fn affinity_ends_after_a_rolling_update() {
     let Some(mut cluster) = Roaming::start([&released.server; 3], true).await else { return };
     for server in [A, B, C] {
         cluster.restart(today, server, "TERM").await;
-        cluster.all_talk(cluster.all).await;
+        cluster.all_sending(cluster.all).await;
         if server == A {
             // This server cannot forward to the old servers' sessions, and the metric must show that to the operator.
             let session = "/socket.io/?EIO=4&transport=polling&sid=AAAAAAAAAAAAAAAA";
@@ -96,11 +100,11 @@ async fn affinity_ends_after_a_rolling_update() {
     cluster.balancer.set_affinity(false);
     // Expects a few forwarded requests for each long-polling client.
     let end = Instant::now() + DEADLINE;
-    while cluster.detours().await < cluster.all {
+    while cluster.forwarded_requests().await < cluster.all {
         assert!(Instant::now() < end, "not within {DEADLINE:?}: servers pass requests on");
         sleep(Duration::from_millis(100)).await;
     }
-    cluster.tell("the servers pass requests on");
+    cluster.trace("the servers pass requests on");
     assert_eq!(cluster.count(url).await.ever, before, "every client keeps its session");
     cluster.judge("affinity ends").await;
 }
@@ -109,7 +113,7 @@ async fn affinity_ends_after_a_rolling_update() {
 struct Roaming {
     servers: [Server; 3],
     balancer: Balancer,
-    clients: Answering,
+    clients: RpcProcess,
     /// The number of clients behind the balancer.
     all: usize,
     started: Instant,
@@ -135,7 +139,7 @@ struct Ledger {
 impl Roaming {
     /// Returns when all clients have joined their rooms.
     async fn start(programs: [&Path; 3], has_affinity: bool) -> Option<Self> {
-        let (started, clients) = (Instant::now(), Answering::start("roaming.mjs")?);
+        let (started, clients) = (Instant::now(), RpcProcess::start("roaming.mjs")?);
         let servers = Server::cluster_of(programs, &[]).await;
         let balancer = Balancer::start(servers.iter().map(|server| server.http).collect()).await;
         balancer.set_affinity(has_affinity);
@@ -145,7 +149,7 @@ impl Roaming {
         for connected in (0..all).step_by(WAVE) {
             let count = WAVE.min(all - connected);
             cluster.clients.call("connect", json!({ "url": url, "count": count })).await;
-            cluster.all_talk(connected + count).await;
+            cluster.all_sending(connected + count).await;
         }
         Some(cluster)
     }
@@ -154,13 +158,13 @@ impl Roaming {
     async fn restart(&mut self, program: &Path, server: usize, signal: &str) {
         self.servers[server].process.signal(signal).await;
         self.servers[server].process.end().await;
-        self.tell(format_args!("{signal} has ended server {server}"));
+        self.trace(format_args!("{signal} has ended server {server}"));
         let Server { http, admin, listen, .. } = self.servers[server];
         let (id, addrs) = (["a", "b", "c"][server], [http, admin, listen]);
         let seeds = [("ROOMCAST_SEEDS", Server::seeds(&self.servers))];
         self.servers[server] = Server::of(program, id, addrs, seeds).await;
         Server::linked(&self.servers).await;
-        self.tell("another one runs in its place");
+        self.trace("another one runs in its place");
     }
 
     /// Opens a session on a server, and returns its id.
@@ -174,7 +178,7 @@ impl Roaming {
     }
 
     /// Waits until `all` clients are sending in their rooms. The deadline is extended whenever their number grows.
-    async fn all_talk(&mut self, all: usize) {
+    async fn all_sending(&mut self, all: usize) {
         let (mut most, mut end) = (0, Instant::now() + DEADLINE);
         while most < all {
             let talk = self.count(json!({})).await.talk;
@@ -184,7 +188,7 @@ impl Roaming {
             assert!(Instant::now() < end, "of {all} clients {talk} talk");
             sleep(Duration::from_millis(50)).await;
         }
-        self.tell("all clients talk");
+        self.trace("all clients talk");
     }
 
     /// Waits until the clients of an unresponsive server have noticed. `id` is any session id of that server.
@@ -197,11 +201,11 @@ impl Roaming {
             );
             sleep(Duration::from_millis(50)).await;
         }
-        self.tell("its clients have left");
+        self.trace("its clients have left");
     }
 
     /// How many requests the servers have forwarded.
-    async fn detours(&self) -> usize {
+    async fn forwarded_requests(&self) -> usize {
         let mut sum = 0;
         for server in &self.servers {
             let metrics = get(server.admin, "/metrics").await.1;
@@ -212,7 +216,7 @@ impl Roaming {
     }
 
     /// Adds a line to the trace that is shown when the test fails.
-    fn tell(&self, what: impl Display) {
+    fn trace(&self, what: impl Display) {
         eprintln!("{:6.2} s: {what}", self.started.elapsed().as_secs_f64());
     }
 

@@ -150,9 +150,12 @@ async fn clients_have_namespaces_credentials_and_acknowledgements() {
     assert_eq!(eve.expect_none("sold", "next").await, Value::Null);
     // Bob is still a customer, so the same assertion fails for him.
     let wrong = tokio::spawn(async move { bob.expect_none("sold", "next").await }).await;
-    let words = wrong.unwrap_err().into_panic().downcast::<String>().unwrap();
-    assert!(words.ends_with(r#": the event "sold" came before "next", with ["a lamp","yes"]"#), "{words}");
-    assert!(words.starts_with(file!()), "{words}");
+    let message = wrong.unwrap_err().into_panic().downcast::<String>().unwrap();
+    assert!(
+        message.ends_with(r#": the event "sold" came before "next", with ["a lamp","yes"]"#),
+        "{message}"
+    );
+    assert!(message.starts_with(file!()), "{message}");
 }
 
 /// A server that reports each client's id, and delivers direct messages by id.
@@ -186,8 +189,8 @@ async fn a_client_notices_that_its_server_is_killed() {
     let ann = cluster.client(0).await;
     cluster.kill(0).await;
     let waits = tokio::spawn(async move { ann.next("said").await }).await;
-    let words = waits.unwrap_err().into_panic().downcast::<String>().unwrap();
-    assert!(words.ends_with(r#"the client has lost its connection, and waits for "said""#), "{words}");
+    let message = waits.unwrap_err().into_panic().downcast::<String>().unwrap();
+    assert!(message.ends_with(r#"the client has lost its connection, and waits for "said""#), "{message}");
 }
 
 /// The test's runtime has a single thread, which must not be blocked while a server starts.

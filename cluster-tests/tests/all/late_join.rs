@@ -31,16 +31,16 @@ async fn serve(node: Node) -> SocketAddr {
     let (layer, io) = io.build_layer();
     let entered = node.namespace("/entered").unwrap();
     if node.id().as_str() == "greeter" {
-        let (tell, mut told) = mpsc::unbounded_channel();
-        let hears = entered.connect(move |room: bytes::Bytes| _ = tell.send(room));
+        let (announce, mut announcements) = mpsc::unbounded_channel();
+        let subscriber = entered.connect(move |room: bytes::Bytes| _ = announce.send(room));
         let io = io.clone();
         tokio::spawn(async move {
-            while let Some(room) = told.recv().await {
+            while let Some(room) = announcements.recv().await {
                 let room = String::from_utf8(room.to_vec()).unwrap();
                 io.to(room.clone()).emit("heard", &("room", &room)).await.unwrap();
                 io.emit("heard", &("everybody", &room)).await.unwrap();
             }
-            drop(hears);
+            drop(subscriber);
         });
     }
     // In a middleware, because a client may send something before the connect handler has run.
@@ -75,7 +75,7 @@ async fn serve(node: Node) -> SocketAddr {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_server_says_of_a_join_is_no_news_to_the_other() {
+async fn a_reaction_to_a_join_on_another_server_reaches_the_new_member() {
     let Some(mut clients) = Clients::start() else { return };
     let secret = ClusterSecret::generate().unwrap();
     let builder = |id: &str| Node::builder().id(id).listen("127.0.0.1:0").secret(secret.clone());
@@ -93,9 +93,9 @@ async fn what_a_server_says_of_a_join_is_no_news_to_the_other() {
     };
     until("what is for everybody", || got("everybody") == ROUNDS).await;
     assert_eq!(got("room"), ROUNDS, "the messages to rooms that arrived");
-    let heard = clients.got("ann", "heard");
+    let received = clients.got("ann", "heard");
     let is_in_order = |pair: &[Value]| pair[0][0] == "room" && pair[0][1] == pair[1][1];
-    assert!(heard.chunks(2).all(is_in_order), "{heard:?}");
+    assert!(received.chunks(2).all(is_in_order), "{received:?}");
 }
 
 /// Messages are queued while the link is down. A client that connects meanwhile may already have received them on its previous server.
@@ -118,7 +118,7 @@ async fn a_client_gets_nothing_that_was_emitted_before_it_connected() {
 
 /// The server stalls briefly, and reads that period's messages only when it resumes.
 #[tokio::test]
-async fn a_client_that_moves_to_a_server_that_stood_still_gets_nothing_twice() {
+async fn a_client_that_moves_to_a_server_after_its_stall_gets_no_duplicates() {
     let mut cluster = Cluster::start(3, serve).await;
     let ann = cluster.client(0).await;
     for round in 0..5 {
@@ -141,7 +141,7 @@ async fn a_client_that_moves_to_a_server_that_stood_still_gets_nothing_twice() {
 
 /// The emitting server learns of the join from a client, long before the new member's server can notify it.
 #[tokio::test]
-async fn a_command_does_not_overtake_what_was_emitted_before() {
+async fn a_command_does_not_overtake_earlier_messages() {
     let mut cluster = Cluster::start(3, serve).await;
     let (ann, bob) = (cluster.client(0).await, cluster.client(1).await);
     cluster.delay([0], [1], Duration::from_millis(100)).await;
@@ -176,7 +176,7 @@ async fn a_new_member_gets_everything_in_order() {
 
 /// A server that has shut down can no longer learn of a join.
 #[tokio::test]
-async fn a_server_that_leaves_takes_nothing_along() {
+async fn a_shutdown_right_after_a_remote_join_loses_nothing() {
     let mut cluster = Cluster::start(2, serve).await;
     let (ann, bob) = (cluster.client(0).await, cluster.client(1).await);
     cluster.delay([0], [1], Duration::from_millis(50)).await;

@@ -163,27 +163,27 @@ async fn own_machines_are_a_cluster_behind_their_firewalls() {
     let mut clients = Clients(machines);
     for (client, server) in [("ann", "10.0.0.1:3000"), ("bob", "10.0.0.2:3000"), ("cid", "10.0.0.3:3000")] {
         clients.connect(client, server.parse().unwrap(), json!({ "then": "http://10.0.0.3:3000" })).await;
-        clients.ask(client, "join", "lobby").await;
+        clients.emit_with_ack(client, "join", "lobby").await;
     }
-    let mut said = Vec::new();
+    let mut sent = Vec::new();
     for number in 0..200 {
         if number == 50 {
             fs::write(folder.join("end"), "").unwrap();
         }
         // Until it ends, the second server has messages of its own for the others.
         let client = if number < 50 && number % 2 == 0 { "bob" } else { "ann" };
-        said.push(format!("{client} {number}"));
-        clients.ask(client, "message", json!({ "room": "lobby", "text": said[number] })).await;
+        sent.push(format!("{client} {number}"));
+        clients.emit_with_ack(client, "message", json!({ "room": "lobby", "text": sent[number] })).await;
     }
     clients.0.logs(&["s2 has ended in order"]).await;
-    let heard = || clients.got("cid", "message").into_iter().map(|message| message[0]["text"].clone());
-    until("cid hears all", || heard().count() >= said.len()).await;
+    let received = || clients.got("cid", "message").into_iter().map(|message| message[0]["text"].clone());
+    until("cid hears all", || received().count() >= sent.len()).await;
     // Messages of different servers can overtake each other.
     let by_speaker = |text: &str| text.split_once(' ').unwrap().0.to_owned();
-    let mut heard: Vec<String> = heard().map(|text| text.as_str().unwrap().to_owned()).collect();
-    heard.sort_by_key(|text| by_speaker(text));
-    said.sort_by_key(|text| by_speaker(text));
-    assert_eq!(heard, said);
+    let mut received: Vec<String> = received().map(|text| text.as_str().unwrap().to_owned()).collect();
+    received.sort_by_key(|text| by_speaker(text));
+    sent.sort_by_key(|text| by_speaker(text));
+    assert_eq!(received, sent);
     until("bob is on another server", || clients.got("bob", "connect").len() == 2).await;
     clients.0.logs(&["s2 is ready again"]).await;
     clients.0.logs(&["other servers may run, but none answers", "node=s4"]).await;
@@ -215,7 +215,7 @@ async fn a_server_that_is_cut_off_is_not_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_may_open_no_more_files_answers_probes() {
+async fn a_server_out_of_file_descriptors_answers_health_probes() {
     let [server] = Server::cluster(&[]).await;
     let process = Pid::from_raw(server.process.id().try_into().unwrap());
     let few = Rlimit { current: Some(100), maximum: Some(100) };
@@ -239,7 +239,7 @@ async fn a_server_that_may_open_no_more_files_answers_probes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_people_of_a_server_go_when_it_is_dead() {
+async fn presence_drops_the_clients_of_a_dead_server() {
     let Some(mut clients) = Clients::start() else { return };
     let [a, b] = Server::cluster(&[]).await;
     for (name, server) in [("ann", &a), ("bob", &b)] {

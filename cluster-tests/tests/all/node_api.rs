@@ -138,7 +138,7 @@ async fn a_message_for_a_thousand_rooms_arrives() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_leave_and_come_back_are_told() {
+async fn leaving_and_returning_members_raise_events_in_order() {
     let (mut nodes, secret) = cluster(3).await;
     let mut events = nodes[0].events();
     let leaver = nodes.pop().unwrap();
@@ -162,20 +162,23 @@ async fn members_that_leave_and_come_back_are_told() {
         nodes[0].members().iter().any(|member| member.incarnation == again.incarnation() && member.linked)
     })
     .await;
-    let mut said = Vec::new();
+    let mut seen = Vec::new();
     while let Ok(Some(event)) = timeout(Duration::from_millis(500), events.recv()).await {
         match event {
-            Event::MemberState { id, state, .. } => said.push(format!("{id} {}", state.name())),
-            Event::MemberLeft { id, .. } => said.push(format!("{id} left")),
+            Event::MemberState { id, state, .. } => seen.push(format!("{id} {}", state.name())),
+            Event::MemberLeft { id, .. } => seen.push(format!("{id} left")),
             Event::MemberRestarted { id, .. } | Event::MemberJoined { id, .. } => {
-                said.push(format!("{id} came"))
+                seen.push(format!("{id} came"))
             }
             _ => {}
         }
     }
-    let place =
-        |what: &str| said.iter().position(|one| one == what).unwrap_or_else(|| panic!("{what}: {said:?}"));
-    assert!(place("c leaving") < place("c left") && place("b left") < place("b came"), "{said:?}");
+    let position =
+        |what: &str| seen.iter().position(|one| one == what).unwrap_or_else(|| panic!("{what}: {seen:?}"));
+    assert!(
+        position("c leaving") < position("c left") && position("b left") < position("b came"),
+        "{seen:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -208,7 +211,7 @@ async fn a_room_opens_with_the_first_member_anywhere_and_closes_with_the_last() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_emit_to_each_other_and_those_who_are_missing_are_named() {
+async fn server_events_collect_acks_and_name_missing_servers() {
     let (nodes, _) = cluster(3).await;
     let [a, b, c] = [0, 1, 2].map(|node| chat(&nodes[node]));
     b.on_server_event("add", async |event: ServerEvent<(i32, i32)>| event.data.0 + event.data.1)
@@ -229,7 +232,7 @@ async fn servers_emit_to_each_other_and_those_who_are_missing_are_named() {
 }
 
 #[tokio::test]
-async fn a_question_that_is_dropped_for_memory_ends_before_its_time_is_over() {
+async fn an_evicted_request_fails_before_its_timeout() {
     let (nodes, _) = cluster(2).await;
     let (ns, large) = (chat(&nodes[0]), bytes::Bytes::from(vec![b'x'; 500_000]));
     let (_client, _seen) = connect(&chat(&nodes[1]));
@@ -292,7 +295,7 @@ async fn the_first_message_of_an_emitter_reaches_every_server() {
 
 /// Otherwise the new server's clients would miss the messages emitted until that heartbeat.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_emitter_does_not_wait_for_a_heartbeat_to_hear_of_a_new_server() {
+async fn an_emitter_learns_of_a_new_server_before_the_next_heartbeat() {
     let secret = ClusterSecret::generate().unwrap();
     let mut config = Config::default();
     (config.link.heartbeat, config.link.silence_limit) = (2 * DEADLINE, 4 * DEADLINE);
@@ -317,7 +320,7 @@ async fn a_server_that_drains_hands_over_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_listens_on_the_ipv6_wildcard_hears_ipv4() {
+async fn a_server_on_the_ipv6_wildcard_accepts_ipv4() {
     if processes::require("IPv6", "enable it in the system", UdpSocket::bind("[::]:0").ok()).is_none() {
         return;
     }
@@ -329,7 +332,7 @@ async fn a_server_that_listens_on_the_ipv6_wildcard_hears_ipv4() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_stay_out_and_are_told_why() {
+async fn a_wrong_secret_or_cluster_name_is_rejected() {
     let (nodes, secret) = cluster(1).await;
     let seed = [nodes[0].local_addr()];
     let other = ClusterSecret::generate().unwrap();
@@ -353,7 +356,7 @@ async fn two_secrets_are_accepted_while_the_secret_is_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_processes_with_one_id_the_older_hears_of_it() {
+async fn an_id_conflict_makes_the_older_process_unready() {
     let (nodes, secret) = cluster(2).await;
     let twin = builder("b", &secret).seeds([nodes[0].local_addr()]).start().await.unwrap();
     until("the newer run is linked", || {
@@ -421,7 +424,7 @@ async fn a_burst_of_volatile_messages_does_not_stop_gossip() {
 
 /// Otherwise only silence reveals the crash, after seconds during which requests wait.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_process_that_has_ended_is_noticed_at_its_port() {
+async fn a_crash_is_detected_by_its_closed_port() {
     let [a, b] = Server::cluster(&[]).await;
     b.process.signal("KILL").await;
     a.process.logs(&["link down", "peer=b", "the process of the other server has ended"]).await;
@@ -430,7 +433,7 @@ async fn a_process_that_has_ended_is_noticed_at_its_port() {
 
 /// Like a container that is paused briefly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_question_waits_for_a_server_that_stands_still() {
+async fn a_request_waits_for_a_stalled_server() {
     let [server] = Server::cluster(&[]).await;
     let _client = roomcast_testing::Client::connect(server.http).await;
     let secret = ClusterSecret::parse(&processes::secret()).unwrap();
@@ -439,11 +442,11 @@ async fn a_question_waits_for_a_server_that_stands_still() {
     node.ready().await;
     let everyone = node.namespace("/").unwrap();
     server.process.signal("STOP").await;
-    let asked = tokio::spawn(async move { everyone.all().timeout(DEADLINE).count().await });
+    let request = tokio::spawn(async move { everyone.all().timeout(DEADLINE).count().await });
     // The length of the stall, during which the request must stay pending.
     sleep(Duration::from_millis(2_500)).await;
-    assert!(!asked.is_finished());
+    assert!(!request.is_finished());
     server.process.signal("CONT").await;
-    let count = asked.await.unwrap().unwrap();
+    let count = request.await.unwrap().unwrap();
     assert_eq!((count.value, count.missing), (1, vec![]));
 }

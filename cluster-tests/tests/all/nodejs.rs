@@ -39,7 +39,7 @@ async fn the_npm_package_works_with_the_newest_node_js_and_the_newest_packages()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rust_server_asks_and_orders_about_the_clients_of_a_node_js_server() {
+async fn requests_and_commands_from_rust_reach_a_node_js_server() {
     let Some(node) = node().await else { return };
     let rust = Node::builder().id("rust").listen("127.0.0.1:0").secret(ClusterSecret::parse(SECRET).unwrap());
     let rust = rust.start().await.unwrap();
@@ -52,10 +52,10 @@ async fn a_rust_server_asks_and_orders_about_the_clients_of_a_node_js_server() {
     let mut js = js.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
     let mut lines = BufReader::new(js.stdout.take().unwrap()).lines();
     let line = timeout(processes::DEADLINE, lines.next_line()).await.expect("it starts").unwrap().unwrap();
-    let told: Value = serde_json::from_str(&line).unwrap();
-    assert_eq!(told["sums"], json!([6]));
+    let printed: Value = serde_json::from_str(&line).unwrap();
+    assert_eq!(printed["sums"], json!([6]));
 
-    let id = told["id"].as_str().unwrap().to_owned();
+    let id = printed["id"].as_str().unwrap().to_owned();
     let next = main.servers().emit_with_ack::<i32>("next", &1, processes::DEADLINE).await.unwrap();
     assert_eq!((next.value[0].1, &next.missing[..]), (2, &[][..]));
     assert_eq!(main.to("room").count().await.unwrap().value, 1);
@@ -85,7 +85,7 @@ fn user(client: &SocketInfo) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rust_and_node_js_see_the_same_people() {
+async fn rust_and_node_js_see_the_same_presence() {
     let Some(node) = node().await else { return };
     let rust = Node::builder().id("rust").listen("127.0.0.1:0").secret(ClusterSecret::parse(SECRET).unwrap());
     let rust = rust.start().await.unwrap();

@@ -31,22 +31,24 @@ fn people(list: &PresenceList) -> BTreeMap<String, usize> {
 pub(crate) async fn becomes(list: &mut PresenceList, expected: &[(&str, usize)]) {
     let expected: BTreeMap<_, _> =
         expected.iter().map(|(name, clients)| (name.to_string(), *clients)).collect();
-    let mut told = people(list);
-    while told != expected {
+    let mut applied = people(list);
+    while applied != expected {
         let changes = timeout(DEADLINE, list.next()).await;
-        for change in changes.unwrap_or_else(|_| panic!("{told:?}, and not {expected:?}")).unwrap() {
+        for change in changes.unwrap_or_else(|_| panic!("{applied:?}, and not {expected:?}")).unwrap() {
             let before = match &change {
                 PresenceChange::Came(person) => {
-                    assert!(!told.contains_key(&*person.key), "{change:?}");
-                    told.insert(person.key.to_string(), person.clients.len())
+                    assert!(!applied.contains_key(&*person.key), "{change:?}");
+                    applied.insert(person.key.to_string(), person.clients.len())
                 }
-                PresenceChange::Changed(person) => told.insert(person.key.to_string(), person.clients.len()),
-                PresenceChange::Left(key) => told.remove(&**key),
+                PresenceChange::Changed(person) => {
+                    applied.insert(person.key.to_string(), person.clients.len())
+                }
+                PresenceChange::Left(key) => applied.remove(&**key),
                 other => panic!("{other:?}"),
             };
             assert_eq!(before.is_none(), matches!(change, PresenceChange::Came(_)), "{change:?}");
         }
-        assert_eq!(told, people(list));
+        assert_eq!(applied, people(list));
     }
 }
 
@@ -144,7 +146,7 @@ pub(crate) fn seen(events: &[Value], room: &str) -> BTreeMap<String, Value> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_are_informed_of_who_is_in_their_room() {
+async fn presence_is_pushed_to_the_clients_in_a_room() {
     let Some(mut clients) = Clients::start() else { return };
     let (nodes, _) = cluster(3).await;
     let mut servers = Vec::new();
@@ -189,7 +191,7 @@ async fn clients_are_informed_of_who_is_in_their_room() {
 
 /// The first event after a join is the snapshot, even while other clients join and leave.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_complete_list_comes_before_its_changes() {
+async fn the_snapshot_precedes_its_deltas() {
     let Some(mut clients) = Clients::start() else { return };
     let (nodes, _) = cluster(1).await;
     let server = serve(&nodes[0]).await;
@@ -215,9 +217,9 @@ async fn the_complete_list_comes_before_its_changes() {
     .await;
     for round in 0..10 {
         let before = clients.got("ann", "people").len();
-        clients.ask("ann", "join", "hall").await;
+        clients.emit_with_ack("ann", "join", "hall").await;
         until("there are events", || clients.got("ann", "people").len() > before + 1).await;
-        clients.ask("ann", "leave", "hall").await;
+        clients.emit_with_ack("ann", "leave", "hall").await;
         let events = clients.got("ann", "people").split_off(before);
         let is_complete: Vec<bool> = events.iter().map(|event| event[1] == true).collect();
         assert!(is_complete[0] && !is_complete[1..].contains(&true), "in round {round}: {events:?}");
@@ -225,14 +227,14 @@ async fn the_complete_list_comes_before_its_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_get_the_complete_list_whenever_they_ask() {
+async fn a_resync_request_yields_a_rate_limited_snapshot() {
     const GUESTS: usize = 120;
     let Some(mut clients) = Clients::start() else { return };
     let (nodes, _) = cluster(2).await;
     let servers = [serve(&nodes[0]).await, serve(&nodes[1]).await];
     clients.connect("ann", servers[0], json!({})).await;
     clients.emit("ann", "name", "Ann").await;
-    clients.ask("ann", "join", "hall").await;
+    clients.emit_with_ack("ann", "join", "hall").await;
     until("ann has a list", || seen(&clients.got("ann", "people"), "hall").contains_key("Ann")).await;
     for guest in 0..GUESTS {
         let first = json!([["name", format!("guest {guest}")], ["join", "hall"]]);
@@ -245,7 +247,7 @@ async fn clients_get_the_complete_list_whenever_they_ask() {
     for _ in 0..200 {
         clients.emit("ann", "people?", ()).await;
     }
-    clients.ask("ann", "people?", ()).await;
+    clients.emit_with_ack("ann", "people?", ()).await;
     let read = |clients: &Clients| clients.got("ann", "people").split_off(before);
     until("ann sees everybody", || seen(&read(&clients), "hall").len() == GUESTS + 1).await;
     let lists = read(&clients).iter().filter(|event| event[1] == true && event[2] == "hall").count();

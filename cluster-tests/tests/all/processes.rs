@@ -138,13 +138,13 @@ fn is_stopped(process: u32) -> bool {
 }
 
 /// A program that responds to each input line with a line of JSON.
-pub(crate) struct Answering {
+pub(crate) struct RpcProcess {
     pub(crate) process: Process,
     /// The number of completed calls.
     calls: usize,
 }
 
-impl Answering {
+impl RpcProcess {
     /// Starts a script from [`JS`]; `None` if the test must be skipped.
     pub(crate) fn start(file: &str) -> Option<Self> {
         let mut command = Command::new(node()?);
@@ -379,21 +379,21 @@ pub(crate) fn own_ip() -> IpAddr {
 
 /// Sends an HTTP GET, and returns the status code and the body.
 pub(crate) async fn get(addr: SocketAddr, path: &str) -> (u16, String) {
-    ask(addr, &format!("GET {path} HTTP/1.0\r\nHost: {addr}\r\n\r\n")).await
+    http_request(addr, &format!("GET {path} HTTP/1.0\r\nHost: {addr}\r\n\r\n")).await
 }
 
 /// Sends a raw HTTP request, and returns the status code and the body.
-pub(crate) async fn ask(addr: SocketAddr, request: &str) -> (u16, String) {
-    let answer = async {
+pub(crate) async fn http_request(addr: SocketAddr, request: &str) -> (u16, String) {
+    let response = async {
         let mut stream = TcpStream::connect(addr).await?;
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        std::io::Result::Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        std::io::Result::Ok(response)
     };
-    let answer = timeout(DEADLINE, answer).await.expect("it answers").expect("somebody listens");
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
-    (head.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or(0), body.to_owned())
+    let response = timeout(DEADLINE, response).await.expect("it answers").expect("somebody listens");
+    let (headers, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
+    (headers.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or(0), body.to_owned())
 }
 
 /// Node.js with the packages of [`JS`]; `None` if the test must be skipped.
@@ -418,7 +418,7 @@ fn install(folder: &str) -> Result<(), String> {
     if written("node_modules/.package-lock.json") >= written("package-lock.json") {
         return Ok(());
     }
-    tell(&format!("npm installs the packages of {folder}"));
+    print_line(&format!("npm installs the packages of {folder}"));
     // With the versions of the lock file. `npm ci` would delete the packages that are there before it knows whether it can get others.
     let installed = npm_install(folder, &["--include=dev"]);
     drop(lock);
@@ -431,7 +431,7 @@ pub(crate) fn python_with(folder: &str, packages: &[&str]) -> Option<PathBuf> {
     let folder = Path::new(ROOT).join("target").join(folder);
     let [own, done] = ["bin/python", "installed"].map(|file| folder.join(file));
     if !done.is_file() {
-        tell(&format!("pip installs {}", packages.join(" ")));
+        print_line(&format!("pip installs {}", packages.join(" ")));
         let run = |program: &Path, args: &[&str]| {
             let ended = std::process::Command::new(program).args(args).stdout(Stdio::null()).status();
             ended.is_ok_and(|status| status.success())
@@ -452,7 +452,7 @@ pub(crate) fn newest_packages() -> Option<PathBuf> {
     let folder = Path::new(ROOT).join("target/newest-packages");
     let mut install = Ok(());
     if !folder.join("node_modules").is_dir() {
-        tell("npm installs the newest packages");
+        print_line("npm installs the newest packages");
         fs::create_dir_all(&folder).unwrap();
         fs::copy(Path::new(PACKAGE).join("package.json"), folder.join("package.json")).unwrap();
         let packages = ["node@latest", "socket.io@4", "socket.io-client@4"];
@@ -514,7 +514,7 @@ pub(crate) fn require<T>(what: &str, install: &str, found: Option<T>) -> Option<
 /// Reports the test as skipped, and records that for `tests/skipped.rs`.
 pub(crate) fn skip(what: &str, install: &str) {
     let test = std::thread::current().name().unwrap_or("a test").to_owned();
-    tell(&format!("{test}: skipped: needs {what}; {install}"));
+    print_line(&format!("{test}: skipped: needs {what}; {install}"));
     #[cfg(unix)]
     {
         let run = std::os::unix::process::parent_id();
@@ -538,7 +538,7 @@ pub(crate) fn slow() -> Option<()> {
 }
 
 /// Prints a line. Unlike the output of `eprintln`, it is also shown for tests that pass.
-fn tell(line: &str) {
+fn print_line(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 

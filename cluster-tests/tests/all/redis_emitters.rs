@@ -5,7 +5,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
-use crate::processes::{self, JS, Server, ask, get, own_ip, until};
+use crate::processes::{self, JS, Server, get, http_request, own_ip, until};
 use crate::socketio_clients::Clients;
 
 const TOKEN: &str = "change-me";
@@ -18,7 +18,7 @@ async fn servers() -> Option<([Server; 2], Clients, String)> {
     let servers = Server::cluster(&[("ROOMCAST_REDIS", &ports), ("ROOMCAST_EMIT_TOKEN", TOKEN)]).await;
     for (client, server) in ["ann", "bob"].into_iter().zip(&servers) {
         clients.connect(client, server.http, json!({})).await;
-        clients.ask(client, "join", "lobby").await;
+        clients.emit_with_ack(client, "join", "lobby").await;
     }
     Some((servers, clients, format!("redis://:{TOKEN}@{ip}:6379")))
 }
@@ -56,9 +56,10 @@ async fn emitters_in_node_js_need_only_another_url() {
 
     // The same over HTTP.
     let body = r#"{"rooms": ["lobby"], "event": "said", "args": ["HTTP", [2, 110.88221569573407], null]}"#;
-    let head = format!("Authorization: Bearer {TOKEN}\r\nContent-Length: {}", body.len());
-    let (code, answer) = ask(a.admin, &format!("POST /emit HTTP/1.0\r\n{head}\r\n\r\n{body}")).await;
-    assert_eq!(code, 200, "{answer}");
+    let headers = format!("Authorization: Bearer {TOKEN}\r\nContent-Length: {}", body.len());
+    let (code, response) =
+        http_request(a.admin, &format!("POST /emit HTTP/1.0\r\n{headers}\r\n\r\n{body}")).await;
+    assert_eq!(code, 200, "{response}");
     clients.gets("bob", "said", json!(["HTTP", [2, 110.882_215_695_734_07], null])).await;
 }
 
@@ -152,30 +153,30 @@ async fn a_server_with_little_memory_survives_messages_of_many_small_values() {
         ("socketio", vec![b' '; 100 << 20]),
         ("socketio", python("lobby", json!([["alive"]]))),
     ] {
-        let head =
+        let headers =
             format!("*3\r\n$7\r\nPUBLISH\r\n${}\r\n{channel}\r\n${}\r\n", channel.len(), message.len());
-        stream.write_all(&[head.as_bytes(), &message, b"\r\n"].concat()).await.unwrap();
+        stream.write_all(&[headers.as_bytes(), &message, b"\r\n"].concat()).await.unwrap();
     }
     stream.write_all(b"QUIT\r\n").await.unwrap();
-    let mut answers = String::new();
-    stream.read_to_string(&mut answers).await.unwrap();
-    let is_refused = Vec::from_iter(answers.lines().filter(|line| *line != "+OK").map(|line| line == ":0"));
-    assert_eq!(is_refused, [false, true, true, false, true, true, false], "{answers}");
+    let mut responses = String::new();
+    stream.read_to_string(&mut responses).await.unwrap();
+    let is_refused = Vec::from_iter(responses.lines().filter(|line| *line != "+OK").map(|line| line == ":0"));
+    assert_eq!(is_refused, [false, true, true, false, true, true, false], "{responses}");
     clients.gets("bob", "said", json!(["alive"])).await;
 }
 
 /// Errors are reported in the log and during the handshake, but never as an error reply to `PUBLISH`, which would crash a Node.js emitter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_wrong_is_said_where_it_does_no_harm() {
+async fn errors_are_reported_without_failing_publish() {
     let Some(([a, _b], _clients, url)) = servers().await else { return };
     let addr = url.rsplit_once('@').unwrap().1.to_owned();
-    let says = async |text: String| {
+    let exchange = async |text: String| {
         let mut stream = TcpStream::connect(&addr).await.unwrap();
         stream.write_all(text.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        let read = stream.read_to_string(&mut answer);
+        let mut response = String::new();
+        let read = stream.read_to_string(&mut response);
         tokio::time::timeout(processes::DEADLINE, read).await.expect("the connection ends").unwrap();
-        answer
+        response
     };
     let command = |args: &[&str]| {
         let args: String = args.iter().map(|arg| format!("${}\r\n{arg}\r\n", arg.len())).collect();
@@ -201,7 +202,7 @@ async fn what_is_wrong_is_said_where_it_does_no_harm() {
             "+OK\r\n:0\r\n+OK\r\n",
         ),
     ] {
-        assert_eq!(says(sent).await, expected);
+        assert_eq!(exchange(sent).await, expected);
     }
     a.process.logs(&["WARN", "an emitter for Redis", "expected a list of an id, a packet and options"]).await;
     let metrics = get(a.admin, "/metrics").await.1;

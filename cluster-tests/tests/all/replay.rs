@@ -15,7 +15,7 @@ use socketioxide::handler::ConnectHandler;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
-use crate::processes::{self, Answering, DEADLINE, until};
+use crate::processes::{self, DEADLINE, RpcProcess, until};
 
 /// Longer than the grace period of a join.
 const MOMENT: Duration = Duration::from_millis(200);
@@ -88,12 +88,12 @@ async fn connected(socket: SocketRef, Data(Auth { rooms, since }): Data<Auth>) {
     socket.extensions.insert(result);
 }
 
-struct Pages(Answering);
+struct Pages(RpcProcess);
 
 impl Pages {
     async fn start() -> Option<Self> {
         crate::nodejs::node().await?;
-        Some(Self(Answering::start("replay.mjs")?))
+        Some(Self(RpcProcess::start("replay.mjs")?))
     }
 
     /// Opens a page with `keepUp`, waits for its verdicts, and returns its id.
@@ -244,7 +244,7 @@ async fn page_server_and_metric_name_the_same_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_page_reads_nothing_from_while_it_was_no_member() {
+async fn replay_omits_messages_from_while_a_page_was_not_a_member() {
     let Some(mut pages) = Pages::start().await else { return };
     let [a, b] = Server::cluster(|_| ()).await;
     let ann = a.socket(&pages.open("ann", &a, &["board"]).await);
@@ -324,7 +324,7 @@ async fn arguments_arrive_unchanged_with_and_without_keep_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_returning_client_is_a_member_at_once_and_a_replay_that_breaks_off_repeats_nothing() {
+async fn a_rejoin_counts_at_once_and_an_interrupted_replay_repeats_nothing() {
     const MISSED: usize = 20_000;
     let Some(mut pages) = Pages::start().await else { return };
     let [a] = Server::cluster(|_| ()).await;

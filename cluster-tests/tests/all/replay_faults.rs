@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
-use crate::processes::{self, Answering, DEADLINE, Server, until};
+use crate::processes::{self, DEADLINE, RpcProcess, Server, until};
 
 const CLIENTS: usize = 24;
 const ROOMS: usize = 3;
@@ -50,10 +50,10 @@ fn programs() -> [&'static Path; 3] {
 }
 
 /// Three servers, and clients behind a proxy.
-struct Returning {
+struct ReplayCluster {
     programs: [PathBuf; 3],
     servers: [Server; 3],
-    clients: Answering,
+    clients: RpcProcess,
     all: usize,
     is_alone: bool,
     variables: Vec<(&'static str, String)>,
@@ -63,7 +63,7 @@ struct Returning {
     _turn: MutexGuard<'static, ()>,
 }
 
-impl Returning {
+impl ReplayCluster {
     async fn start(is_alone: bool, parser: &str) -> Option<Self> {
         Self::of(programs(), &[Path::new(processes::PACKAGE)], is_alone, parser).await
     }
@@ -72,7 +72,7 @@ impl Returning {
     async fn of(programs: [&Path; 3], packages: &[&Path], is_alone: bool, parser: &str) -> Option<Self> {
         crate::nodejs::node().await?;
         let turn = ONE_AT_A_TIME.lock().await;
-        let mut clients = Answering::start("returning.mjs")?;
+        let mut clients = RpcProcess::start("returning.mjs")?;
         let all = std::env::var("ROOMCAST_CLIENTS").map_or(CLIENTS, |number| number.parse().unwrap());
         let rooms = if is_alone { all } else { ROOMS };
         // 0.2.0 decides by elapsed time, so its replay fails once the servers fall seconds behind on a busy machine.
@@ -225,7 +225,7 @@ impl Returning {
 }
 
 fn addrs(servers: &[Server], but: Option<usize>) -> Vec<String> {
-    let others = servers.iter().enumerate().filter(|(place, _)| Some(*place) != but);
+    let others = servers.iter().enumerate().filter(|(index, _)| Some(*index) != but);
     others.map(|(_, server)| server.http.to_string()).collect()
 }
 
@@ -239,7 +239,7 @@ fn seed() -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_are_cut_off_miss_nothing() {
     for parser in ["json"].into_iter().chain(processes::slow().map(|()| "msgpack")) {
-        let Some(mut cluster) = Returning::start(false, parser).await else { return };
+        let Some(mut cluster) = ReplayCluster::start(false, parser).await else { return };
         for pause in [700, 1500, 300, 2000] {
             cluster.cut().await;
             sleep(Duration::from_millis(pause)).await;
@@ -251,7 +251,7 @@ async fn clients_that_are_cut_off_miss_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_of_servers_that_are_killed_and_ended_miss_nothing() {
-    let Some(mut cluster) = Returning::start(false, "json").await else { return };
+    let Some(mut cluster) = ReplayCluster::start(false, "json").await else { return };
     cluster.restart(0, "KILL").await;
     cluster.restart(1, "TERM").await;
     cluster.restart(2, "KILL").await;
@@ -259,9 +259,9 @@ async fn clients_of_servers_that_are_killed_and_ended_miss_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_of_a_server_that_stands_still_miss_nothing() {
+async fn clients_of_a_stalled_server_miss_nothing() {
     let Some(()) = processes::slow() else { return };
-    let Some(mut cluster) = Returning::start(false, "json").await else { return };
+    let Some(mut cluster) = ReplayCluster::start(false, "json").await else { return };
     for server in 0..2 {
         cluster.servers[server].process.signal("STOP").await;
         cluster.without(Some(server)).await;
@@ -284,7 +284,7 @@ async fn clients_of_a_server_that_stands_still_miss_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_alone_in_its_room_misses_nothing_of_a_killed_server() {
-    let Some(mut cluster) = Returning::start(true, "json").await else { return };
+    let Some(mut cluster) = ReplayCluster::start(true, "json").await else { return };
     cluster.restart(0, "KILL").await;
     // A gap survives a crash only if the page has a position from after the previous end.
     cluster.move_to(1).await;
@@ -306,7 +306,7 @@ async fn pages_of_0_2_0_and_today_miss_nothing_in_a_rolling_update() {
     let old_js = old_package.join("tests/returns-server.mjs");
     let (mixed, packages) =
         ([processes::returns(), old_rust, &old_js], [Path::new(processes::PACKAGE), old_package]);
-    let Some(mut cluster) = Returning::of(mixed, &packages, false, "json").await else { return };
+    let Some(mut cluster) = ReplayCluster::of(mixed, &packages, false, "json").await else { return };
     for server in [0, 1, 0, 2, 0, 1] {
         cluster.move_to(server).await;
     }
@@ -320,8 +320,8 @@ async fn pages_of_0_2_0_and_today_miss_nothing_in_a_rolling_update() {
 
 /// A client could claim an empty cursor in order to request old messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_reads_what_was_said_before_they_came() {
-    let Some(mut cluster) = Returning::start(false, "json").await else { return };
+async fn a_client_cannot_replay_messages_from_before_its_join() {
+    let Some(mut cluster) = ReplayCluster::start(false, "json").await else { return };
     // Lets the servers build up a history.
     sleep(Duration::from_secs(1)).await;
     let old = cluster.clients.call("spy", json!({})).await;

@@ -122,7 +122,7 @@ impl Write for Log {
 
 /// Servers that start at the same time dial each other at the same time.
 #[test]
-fn a_healthy_start_logs_nothing_that_alarms() {
+fn a_healthy_start_logs_no_warnings() {
     seeded::play(4..=8, |seed| {
         tracing_subscriber::fmt()
             .with_env_filter("roomcast=info")
@@ -144,7 +144,7 @@ fn a_healthy_start_logs_nothing_that_alarms() {
 
 /// With gossip alone, each server would suspect a peer about every 20 s, because servers gossip rarely in a stable cluster.
 #[test]
-fn a_calm_cluster_suspects_nobody() {
+fn a_stable_cluster_suspects_nobody() {
     const SERVERS: usize = 12;
     seeded::play([1], |seed| {
         let mut simulation = Simulation::new(seed, |_| {});
@@ -191,12 +191,12 @@ fn only_a_saturated_server_batches_its_writes() {
     seeded::play([1], |seed| {
         let mut simulation = Simulation::new(seed, |_| {});
         (0..SERVERS).for_each(|server| simulation.start(server, SERVERS));
-        let heard = Arc::new(AtomicUsize::new(0));
+        let received = Arc::new(AtomicUsize::new(0));
         for server in 1..SERVERS {
-            let heard = Arc::clone(&heard);
+            let received = Arc::clone(&received);
             simulation.on(server, Duration::from_secs(1), async move |node| {
-                let hears = move |_| _ = heard.fetch_add(1, Ordering::Relaxed);
-                std::mem::forget(node.namespace("/").unwrap().connect(hears));
+                let sink = move |_| _ = received.fetch_add(1, Ordering::Relaxed);
+                std::mem::forget(node.namespace("/").unwrap().connect(sink));
             });
         }
         simulation.run(Duration::from_secs(2));
@@ -210,7 +210,7 @@ fn only_a_saturated_server_batches_its_writes() {
                 }
             });
             simulation.run(Duration::from_millis(100));
-            assert_eq!(heard.swap(0, Ordering::Relaxed), MESSAGES * (SERVERS - 1));
+            assert_eq!(received.swap(0, Ordering::Relaxed), MESSAGES * (SERVERS - 1));
             simulation.traffic().sent - before
         });
         assert!(saturated < idle * 2 / 3, "{idle} packets with time to spare, and {saturated} without");
@@ -219,7 +219,7 @@ fn only_a_saturated_server_batches_its_writes() {
 
 /// A peer that has just started, too, accepts the new instance before it learns of the earlier one.
 #[test]
-fn a_server_whose_clock_went_back_meets_a_new_one() {
+fn a_server_whose_clock_went_back_links_with_a_new_peer() {
     seeded::play((0..60).step_by(10), |ms| {
         const SERVERS: usize = 3;
         let mut simulation = Simulation::new(ms, |_| {});
@@ -254,11 +254,11 @@ fn a_server_that_leaves_waits_for_a_lost_link() {
             let mut simulation = Simulation::new(seed, |_| {});
             (0..3).for_each(|server| simulation.start(server, 2));
             simulation.run(Duration::from_secs(2));
-            let heard = Arc::new(AtomicUsize::new(0));
-            let hears = Arc::clone(&heard);
+            let received = Arc::new(AtomicUsize::new(0));
+            let sink = Arc::clone(&received);
             simulation.on(1, LONG, async move |node| {
                 let client =
-                    node.namespace("/").unwrap().connect(move |_| _ = hears.fetch_add(1, Ordering::Relaxed));
+                    node.namespace("/").unwrap().connect(move |_| _ = sink.fetch_add(1, Ordering::Relaxed));
                 std::mem::forget(client);
             });
             simulation.run(Duration::from_secs(1));
@@ -286,7 +286,7 @@ fn a_server_that_leaves_waits_for_a_lost_link() {
             });
             simulation.run(Duration::from_secs(1));
             assert_eq!(
-                (heard.load(Ordering::Relaxed), lost),
+                (received.load(Ordering::Relaxed), lost),
                 if is_back { (1, Some(0)) } else { (0, Some(1)) }
             );
         }
@@ -302,11 +302,11 @@ fn a_join_right_before_a_pause_of_the_sender_misses_nothing() {
         (0..2).for_each(|server| simulation.start(server, 2));
         simulation.run(Duration::from_secs(2));
         simulation.rule(1, 0, &Rule::cut());
-        let heard = Arc::new(AtomicUsize::new(0));
-        let hears = Arc::clone(&heard);
+        let received = Arc::new(AtomicUsize::new(0));
+        let sink = Arc::clone(&received);
         simulation.on(1, LONG, async move |node| {
             let client =
-                node.namespace("/").unwrap().connect(move |_| _ = hears.fetch_add(1, Ordering::Relaxed));
+                node.namespace("/").unwrap().connect(move |_| _ = sink.fetch_add(1, Ordering::Relaxed));
             client.join("room").unwrap();
             std::mem::forget(client);
         });
@@ -317,7 +317,7 @@ fn a_join_right_before_a_pause_of_the_sender_misses_nothing() {
         simulation.run(Duration::from_secs(2));
         simulation.thaw(0);
         simulation.run(LONG);
-        assert_eq!(heard.load(Ordering::Relaxed), 1);
+        assert_eq!(received.load(Ordering::Relaxed), 1);
     });
 }
 
@@ -329,10 +329,10 @@ fn a_join_during_a_one_way_failure_is_overtaken_but_misses_nothing() {
     seeded::play([1], |seed| {
         let mut simulation = Simulation::new(seed, |_| {});
         (0..2).for_each(|server| simulation.start(server, 2));
-        let heard = Arc::new(Mutex::new(Vec::new()));
-        let hears = Arc::clone(&heard);
+        let received = Arc::new(Mutex::new(Vec::new()));
+        let sink = Arc::clone(&received);
         let connect =
-            async move |node: Node| node.namespace("/").unwrap().connect(move |text| hears.lock().push(text));
+            async move |node: Node| node.namespace("/").unwrap().connect(move |text| sink.lock().push(text));
         let client = simulation.on(1, LONG, connect).unwrap();
         simulation.run(Duration::from_secs(2));
         simulation.rule(1, 0, &Rule::cut());
@@ -342,15 +342,15 @@ fn a_join_during_a_one_way_failure_is_overtaken_but_misses_nothing() {
             node.namespace("/").unwrap().all().emit("second").unwrap();
         });
         simulation.run(Duration::from_secs(1));
-        assert_eq!(*heard.lock(), ["second"]);
+        assert_eq!(*received.lock(), ["second"]);
         simulation.run(Duration::from_millis(3_300));
-        assert_eq!(*heard.lock(), ["second", "first"]);
+        assert_eq!(*received.lock(), ["second", "first"]);
     });
 }
 
 /// The peer gives up on the stalled server meanwhile, and emits nothing that it could miss.
 #[test]
-fn a_watch_goes_on_after_a_long_pause_of_a_calm_cluster() {
+fn a_presence_watch_survives_a_long_stall_in_an_idle_cluster() {
     const LONG: Duration = Duration::from_secs(10);
     seeded::play([1], |seed| {
         let mut simulation = Simulation::new(seed, |_| {});
@@ -448,7 +448,7 @@ fn a_command_reaches_clients_that_have_just_joined_although_one_direction_is_slo
 }
 
 #[test]
-fn a_sender_that_waits_for_room_does_not_wait_for_a_lost_server() {
+fn backpressure_does_not_wait_for_a_lost_server() {
     seeded::play([1], |seed| {
         let mut simulation = Simulation::new(seed, |config| config.memory_bytes = 1 << 20);
         (0..3).for_each(|server| simulation.start(server, 3));

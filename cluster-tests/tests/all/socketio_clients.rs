@@ -56,7 +56,7 @@ impl Clients {
     }
 
     /// Emits an event, and returns the server's acknowledgement.
-    pub(crate) async fn ask(&mut self, client: &str, event: &str, data: impl Serialize) -> Value {
+    pub(crate) async fn emit_with_ack(&mut self, client: &str, event: &str, data: impl Serialize) -> Value {
         let before = self.got(client, "answer").len();
         self.emit(client, event, data).await;
         let answer = || self.got(client, "answer").into_iter().skip(before).find(|answer| answer[0] == event);
@@ -108,7 +108,7 @@ async fn serve(id: &str, secret: &ClusterSecret, seed: Option<&Node>, parser: &s
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn text_and_bytes_get_to_clients_of_every_kind() {
+async fn text_and_binary_arrive_with_every_transport_and_parser() {
     let Some(mut clients) = Clients::start() else { return };
     let bytes = |length: usize| json!({ "bytes": "00ff7b22".repeat(length / 4) });
     for parser in ["common", "msgpack"] {
@@ -195,7 +195,7 @@ async fn a_client_of_a_server_that_has_just_started_misses_nothing() {
 }
 
 /// Clients emit several messages as soon as they are connected. Asserts that a listener receives all of them, in order.
-pub(crate) async fn all_is_heard_in_order(clients: &mut Clients, listener: &str, server: SocketAddr) {
+pub(crate) async fn assert_all_received_in_order(clients: &mut Clients, listener: &str, server: SocketAddr) {
     clients.connect(listener, server, json!({})).await;
     let said = |speaker: usize| (0..8).map(move |number| format!("{speaker}: {number}"));
     for speaker in 0..40 {
@@ -204,27 +204,27 @@ pub(crate) async fn all_is_heard_in_order(clients: &mut Clients, listener: &str,
         let name = format!("{listener} {speaker}");
         clients.begin_to_connect(&name, server, &json!({ "first": first })).await;
     }
-    let heard = || -> Vec<String> {
+    let received = || -> Vec<String> {
         clients.got(listener, "said").iter().map(|text| text[0].as_str().unwrap().to_owned()).collect()
     };
-    until(format_args!("{listener} hears all"), || heard().len() == 40 * 8).await;
-    let heard = heard();
+    until(format_args!("{listener} hears all"), || received().len() == 40 * 8).await;
+    let received = received();
     for speaker in 0..40 {
-        let of_speaker = heard.iter().filter(|text| text.starts_with(&format!("{speaker}: ")));
-        assert!(of_speaker.eq(&said(speaker).collect::<Vec<_>>()), "{listener}: {heard:?}");
+        let of_speaker = received.iter().filter(|text| text.starts_with(&format!("{speaker}: ")));
+        assert!(of_speaker.eq(&said(speaker).collect::<Vec<_>>()), "{listener}: {received:?}");
     }
 }
 
 /// Clients receive the connect packet before the connect handler runs, and asynchronous handlers overtake each other. `hello` and the
 /// tutorial's server avoid both problems with a middleware and `in_order`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_code_that_people_copy_misses_nothing() {
+async fn the_hello_and_tutorial_servers_handle_early_events_in_order() {
     let Some(mut clients) = Clients::start() else { return };
     let mut command = Command::new(processes::hello());
     command.env("HTTP", "127.0.0.1:0").env("ROOMCAST_ID", "hello");
     let hello = Process::spawn("hello", command);
     let addr = hello.line("hello serves clients on http://").await.parse().unwrap();
-    all_is_heard_in_order(&mut clients, "hello", addr).await;
+    assert_all_received_in_order(&mut clients, "hello", addr).await;
 
     let server = block("docs/tutorial.md", "rust", "Node::from_env");
     let server = server.replace(
@@ -245,14 +245,14 @@ async fn the_first_code_that_people_copy_misses_nothing() {
     rustc(&file, &program, &[]);
     let tutorial = Process::spawn("the server of the tutorial", Command::new(program));
     let addr = tutorial.line("on ").await.parse().unwrap();
-    all_is_heard_in_order(&mut clients, "tutorial", addr).await;
+    assert_all_received_in_order(&mut clients, "tutorial", addr).await;
     std::fs::remove_dir_all(folder).unwrap();
 }
 
 /// A stopped process acts as a client that does not read: its TCP connection stays open.
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_does_not_read_is_let_go_with_its_memory() {
+async fn a_client_that_does_not_read_is_disconnected_and_its_memory_freed() {
     let (Some(mut clients), Some(mut stuck)) = (Clients::start(), Clients::start()) else { return };
     let node = Node::builder().id("a").start().await.unwrap();
     let adapter = RoomcastAdapterCtr::new(&node);
@@ -294,7 +294,7 @@ async fn a_client_that_does_not_read_is_let_go_with_its_memory() {
 /// The client's session is on another server. If the WebSocket closes in the middle of the upgrade, the official client does not fall back
 /// to long-polling, and notices only when a ping is missing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_changes_to_a_websocket_can_do_so_before_the_server_goes() {
+async fn a_drain_lets_a_forwarded_websocket_upgrade_finish() {
     let Some(mut clients) = Clients::start() else { return };
     let secret = ClusterSecret::generate().unwrap();
     let serve = async |id: &str, seeds: Vec<SocketAddr>| {

@@ -199,7 +199,7 @@ fn start(seed: u64, servers: usize, seeds: usize) -> Simulation {
     simulation
 }
 
-fn ask(simulation: &mut Simulation, server: usize) -> Arc<ClusterReport> {
+fn collect_report(simulation: &mut Simulation, server: usize) -> Arc<ClusterReport> {
     simulation
         .on(server, 3 * SECOND, async |node| ClusterReport::collect(&node).await)
         .expect("it answers in time")
@@ -218,18 +218,18 @@ fn a_split_stays_a_problem_after_the_other_side_is_forgotten() {
         let mut simulation = start(seed, 3, 1);
         set_between(&mut simulation, &[0, 1], &[2], &Rule::cut());
         let expected = [format!("unreachable {}", id(2)), format!("unreachable {} {}", id(0), id(1))];
-        assert_eq!(problems(&ask(&mut simulation, 0)), [format!("no_answer {}", id(2))]);
+        assert_eq!(problems(&collect_report(&mut simulation, 0)), [format!("no_answer {}", id(2))]);
         for time in [5 * SECOND, 100 * SECOND] {
             simulation.run(time);
             for (server, problem) in [0, 2].into_iter().zip(&expected) {
-                assert_eq!(problems(&ask(&mut simulation, server))[0], *problem, "after {time:?}");
+                assert_eq!(problems(&collect_report(&mut simulation, server))[0], *problem, "after {time:?}");
             }
         }
         assert_eq!(simulation.on(0, SECOND, async |node| node.members().len()), Some(2));
         set_between(&mut simulation, &[0, 1], &[2], &Rule::default());
         simulation.run(45 * SECOND);
-        assert_eq!(states(&ask(&mut simulation, 2)), ["ready"; 3]);
-        assert!(ask(&mut simulation, 2).healthy);
+        assert_eq!(states(&collect_report(&mut simulation, 2)), ["ready"; 3]);
+        assert!(collect_report(&mut simulation, 2).healthy);
     });
 }
 
@@ -240,9 +240,9 @@ fn a_server_that_starts_during_a_split_reports_its_silent_seed() {
         set_between(&mut simulation, &[0], &[1], &Rule::cut());
         simulation.start(1, 1);
         simulation.run(SECOND);
-        assert_eq!(problems(&ask(&mut simulation, 1)), [format!("not_ready {}", id(1))]);
+        assert_eq!(problems(&collect_report(&mut simulation, 1)), [format!("not_ready {}", id(1))]);
         simulation.run(130 * SECOND);
-        assert_eq!(problems(&ask(&mut simulation, 1)), [format!("seed {}", id(1))]);
+        assert_eq!(problems(&collect_report(&mut simulation, 1)), [format!("seed {}", id(1))]);
     });
 }
 
@@ -256,13 +256,17 @@ fn a_rollout_is_healthy_throughout_and_a_crash_when_it_is_noticed() {
                 if step == 3 {
                     simulation.leave(new - 3);
                 }
-                assert_eq!(problems(&ask(&mut simulation, 2)), [""; 0], "server {new}, step {step}");
+                assert_eq!(
+                    problems(&collect_report(&mut simulation, 2)),
+                    [""; 0],
+                    "server {new}, step {step}"
+                );
                 simulation.run(SECOND);
             }
         }
         simulation.kill(3);
         simulation.run(20 * SECOND);
-        let report = ask(&mut simulation, 2);
+        let report = collect_report(&mut simulation, 2);
         assert_eq!((states(&report), problems(&report)), (vec!["ready", "ended", "ready"], vec![]));
     });
 }
@@ -282,7 +286,7 @@ fn a_slow_link_is_a_backlog_and_rates_are_reported() {
                 sleep(SECOND / 10).await;
             }
         });
-        let report = ask(&mut simulation, 1);
+        let report = collect_report(&mut simulation, 1);
         assert_eq!(problems(&report), [format!("backlog {} {}", id(1), id(0))]);
         let metrics = report.servers[0].metrics.unwrap();
         assert!(
@@ -299,8 +303,10 @@ fn a_report_has_a_linear_size_and_serves_all_callers() {
         let servers = std::env::var("ROOMCAST_SERVERS").map_or(8, |count| count.parse().unwrap());
         let mut simulation = start(seed, servers, 3);
         let reports = simulation.on(0, 3 * SECOND, async |node| {
-            let ask = |node: roomcast::Node| async move { ClusterReport::collect(&node).await };
-            tokio::task::JoinSet::from_iter(std::iter::repeat_n(node, 100).map(ask)).join_all().await
+            let collect_report = |node: roomcast::Node| async move { ClusterReport::collect(&node).await };
+            tokio::task::JoinSet::from_iter(std::iter::repeat_n(node, 100).map(collect_report))
+                .join_all()
+                .await
         });
         let reports = reports.unwrap();
         assert!(reports.iter().all(|report| Arc::ptr_eq(report, &reports[0])), "one survey serves all");
@@ -315,7 +321,7 @@ fn a_report_has_a_linear_size_and_serves_all_callers() {
         simulation.run(8 * SECOND);
         let expected: BTreeSet<String> = far.iter().chain(&[0]).map(|server| id(*server)).collect();
         for server in [0, 1, 2] {
-            let report = ask(&mut simulation, server);
+            let report = collect_report(&mut simulation, server);
             assert_eq!(states(&report), vec!["ready"; servers]);
             let [problem] = &report.problems[..] else { panic!("{:?}", report.problems) };
             assert_eq!(

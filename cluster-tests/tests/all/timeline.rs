@@ -16,7 +16,7 @@ fn scenario(folder: &Path, arguments: &[&str]) -> (Option<i32>, String, String) 
 
 #[test]
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-fn a_seed_gives_one_timeline_and_the_same_story() {
+fn a_seed_gives_one_timeline_and_the_same_trace() {
     let folder = folder("timeline-seed");
     let plain = scenario(&folder, &["bridge", "7"]);
     assert_eq!(plain.0, Some(0), "{}", plain.2);
@@ -60,9 +60,9 @@ fn bad_arguments_are_refused_before_the_play() {
         (&["split", "--timeline", "missing/a.svg"], "cannot write the timeline to missing/a.svg: "),
     ];
     for (arguments, expected) in cases {
-        let (code, story, error) = scenario(&folder, arguments);
+        let (code, trace, error) = scenario(&folder, arguments);
         assert!(
-            code == Some(2) && story.is_empty() && error.contains(expected),
+            code == Some(2) && trace.is_empty() && error.contains(expected),
             "{arguments:?}: {code:?}, {error}"
         );
     }

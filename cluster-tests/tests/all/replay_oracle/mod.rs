@@ -183,7 +183,7 @@ fn a_gap_survives_all_servers_draining_at_once() {
 }
 
 #[test]
-fn a_handover_waits_for_heirs_that_are_all_slow() {
+fn a_handover_waits_when_all_successors_are_slow() {
     directed(async |world| {
         go_away(world).await;
         world.drain(0);
@@ -229,7 +229,7 @@ fn a_gap_that_begins_right_after_a_restart_survives_the_next_crash() {
 }
 
 #[test]
-fn an_idle_page_has_the_whole_time_and_no_more() {
+fn an_idle_page_can_replay_for_the_whole_retention_time_and_no_longer() {
     directed(async |world| {
         reconnect(world, 0).await;
         world.run(15 * SECOND).await;
@@ -305,7 +305,7 @@ fn a_message_to_two_rooms_does_not_hide_the_gap_of_the_second_one() {
 }
 
 #[test]
-fn a_connected_page_hears_of_messages_that_a_split_has_lost() {
+fn a_connected_page_is_notified_of_messages_lost_in_a_split() {
     directed(async |world| {
         reconnect(world, 0).await;
         let silence = world.isolate(world.server_of(0).unwrap()).await;

@@ -131,7 +131,13 @@ impl Witness {
     }
 
     /// Records a verdict for a room. After "incomplete", the page reloads the room.
-    pub(super) fn told(&mut self, room: &Room, reason: Option<&str>, asked: Duration, now: Duration) {
+    pub(super) fn record_verdict(
+        &mut self,
+        room: &Room,
+        reason: Option<&str>,
+        asked: Duration,
+        now: Duration,
+    ) {
         let Some(membership) = self.rooms.get_mut(room) else { return };
         let (room, reason) = (room.clone(), reason.map(str::to_owned));
         let is_incomplete = reason.is_some();

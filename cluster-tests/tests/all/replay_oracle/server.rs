@@ -153,7 +153,7 @@ async fn run(stream: DuplexStream, Connection { auth, mut send, packets }: Conne
             event = send.recv() => socket.send(Message::text(format!("42{}", json!(event?)))).await.ok()?,
             read = read => match read? {
                 (_, Message::Text(packet)) if packet == "2" => socket.send(Message::text("3")).await.ok()?,
-                (place, packet) => place.send(packet.into_text().ok()?.to_string()),
+                (permit, packet) => permit.send(packet.into_text().ok()?.to_string()),
             },
         }
     }

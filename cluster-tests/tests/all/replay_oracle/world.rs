@@ -161,13 +161,13 @@ impl<'c> World<'c> {
         let process = self.servers[server].take().unwrap().process;
         self.cluster.kill(server).await;
         self.history.crashes.insert(process, self.now());
-        self.flee(server);
+        self.reconnect_clients(server);
     }
 
     /// Closes the clients of a server, and begins to drain it. It still emits meanwhile.
     pub(super) fn drain(&mut self, server: usize) {
         self.cluster.note(format!("s{server} drains"));
-        self.flee(server);
+        self.reconnect_clients(server);
         let (is_over, receiver) = watch::channel(false);
         self.command(server, Command::Drain(is_over));
         self.servers[server].as_mut().unwrap().draining = Some((receiver, self.history.drains.len()));
@@ -185,7 +185,7 @@ impl<'c> World<'c> {
     pub(super) async fn stall(&mut self, server: usize) -> usize {
         self.cluster.freeze(server).await;
         self.servers[server].as_mut().unwrap().is_stalled = true;
-        self.flee(server);
+        self.reconnect_clients(server);
         self.silence()
     }
 
@@ -304,7 +304,7 @@ impl<'c> World<'c> {
     }
 
     /// The clients of a server reconnect, as the official client does.
-    fn flee(&mut self, server: usize) {
+    fn reconnect_clients(&mut self, server: usize) {
         for client in 0..CLIENTS {
             if self.server_of(client) == Some(server) {
                 let away = self.pick_ms(100..1_500);
@@ -395,7 +395,7 @@ impl<'c> World<'c> {
             for event in events {
                 match event[0].as_str().unwrap() {
                     "said" => witness.receive(event[1].as_u64().unwrap() as usize, &self.history, now),
-                    _ => witness.told(
+                    _ => witness.record_verdict(
                         &event[1].as_str().map(str::to_owned),
                         event[4].as_str(),
                         link.since,

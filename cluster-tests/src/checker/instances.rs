@@ -5,30 +5,30 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::Violation;
-use crate::history::{Entry, Queued, Run, What};
+use crate::history::{Entry, InstanceId, Queued, What};
 
 /// An instance without a history entry for this long counts as stalled.
-const STOOD: Duration = Duration::from_secs(1);
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(super) struct Runs {
-    pub(super) runs: BTreeMap<Run, RunLog>,
+pub(super) struct Instances {
+    pub(super) logs: BTreeMap<InstanceId, InstanceLog>,
     /// Deliveries of messages that no client emitted.
     pub(super) strange: Vec<Violation>,
 }
 
 /// The actions, deliveries and membership view of one instance.
 #[derive(Default)]
-pub(super) struct RunLog {
+pub(super) struct InstanceLog {
     pub(super) end: Option<Duration>,
-    pub(super) told_to_leave: Option<Duration>,
+    pub(super) shutdown_began: Option<Duration>,
     /// When its client was in each room. The client is in "", which addresses everyone, from the start.
     pub(super) rooms: BTreeMap<String, Vec<Window>>,
     pub(super) emits: BTreeMap<u64, Emit>,
     /// The numbers of the emitted messages, by room.
     pub(super) rooms_emitted: BTreeMap<String, Vec<u64>>,
     /// The number and delivery time of each message, by sender, in arrival order.
-    pub(super) got: BTreeMap<Run, Vec<(u64, Duration)>>,
+    pub(super) delivered: BTreeMap<InstanceId, Vec<(u64, Duration)>>,
     pub(super) gaps: Vec<Gap>,
     /// When it dropped messages for its client.
     pub(super) dropped: Vec<Duration>,
@@ -38,14 +38,14 @@ pub(super) struct RunLog {
     pub(super) open: BTreeMap<u64, Duration>,
     pub(super) answered: Vec<Answered>,
     /// When each new link to another instance came up.
-    pub(super) linked: BTreeMap<Run, Vec<Duration>>,
+    pub(super) linked: BTreeMap<InstanceId, Vec<Duration>>,
     /// When a new link to each other server was in sync.
     pub(super) synced: BTreeMap<usize, Vec<Duration>>,
     /// The time of its latest entry, and the start and end of each earlier stall.
     last: Duration,
-    stood: Vec<(Duration, Duration)>,
+    stalls: Vec<(Duration, Duration)>,
     /// Which instance of each server it listed, and since when; `None` once the server was declared dead.
-    known: BTreeMap<usize, Vec<(Duration, Option<Run>)>>,
+    known: BTreeMap<usize, Vec<(Duration, Option<InstanceId>)>>,
 }
 
 /// A time and an index into the history. The index orders entries that have the same time.
@@ -63,7 +63,7 @@ pub(super) struct Emit {
     pub(super) began: Duration,
     /// When the call returned.
     pub(super) at: Duration,
-    pub(super) place: usize,
+    pub(super) index: usize,
     pub(super) room: String,
     pub(super) queued: Vec<Queued>,
     pub(super) dropped: Vec<usize>,
@@ -88,16 +88,16 @@ pub(super) struct Gap {
 impl Window {
     /// Whether a message was emitted while the client was in the room.
     pub(super) fn has(&self, emit: &Emit) -> bool {
-        self.joined <= (emit.began, emit.place) && self.left.is_none_or(|left| (emit.at, emit.place) < left)
+        self.joined <= (emit.began, emit.index) && self.left.is_none_or(|left| (emit.at, emit.index) < left)
     }
 }
 
-impl Runs {
+impl Instances {
     pub(super) fn read(history: &[Entry]) -> Self {
         let mut entries: Vec<&Entry> = history.iter().collect();
         entries.sort_by_key(|entry| entry.at);
-        let (mut runs, mut newest) = (Self::default(), HashMap::new());
-        for (place, Entry { at, run, what }) in entries.into_iter().enumerate() {
+        let (mut instances, mut newest) = (Self::default(), HashMap::new());
+        for (index, Entry { at, run, what }) in entries.into_iter().enumerate() {
             let run = match what {
                 What::Did(_) => continue,
                 What::Started => {
@@ -110,17 +110,17 @@ impl Runs {
             };
             if let What::Strange(message) = what {
                 let text = format!("invented: {run:?} got a message of nobody: {message}");
-                runs.strange.push(Violation::new(run, *at, text));
+                instances.strange.push(Violation::new(run, *at, text));
             }
-            runs.runs.entry(run).or_default().add((*at, place), what);
+            instances.logs.entry(run).or_default().add((*at, index), what);
         }
-        runs
+        instances
     }
 }
 
-impl RunLog {
+impl InstanceLog {
     /// Whether it listed an instance before `from`, and did not declare it dead before `until`.
-    pub(super) fn knew(&self, run: Run, from: Duration, until: Duration) -> bool {
+    pub(super) fn listed_throughout(&self, run: InstanceId, from: Duration, until: Duration) -> bool {
         let known = self.known.get(&run.0).map_or(&[][..], Vec::as_slice);
         let begin = known.partition_point(|(since, _)| *since < from);
         let end = known.partition_point(|(since, _)| *since <= until);
@@ -128,27 +128,27 @@ impl RunLog {
     }
 
     /// Whether it listed an instance both before `at` and again afterwards.
-    pub(super) fn met_again(&self, run: Run, at: Duration) -> bool {
+    pub(super) fn listed_again(&self, run: InstanceId, at: Duration) -> bool {
         let known = || self.known.get(&run.0).into_iter().flatten().filter(|(_, known)| *known == Some(run));
         known().any(|(since, _)| *since < at) && known().any(|(since, _)| *since > at)
     }
 
     /// The earliest time at which it can have learned of a join: not while it was stalled.
-    pub(super) fn hears(&self, joined: Duration) -> Duration {
-        let stood = self.stood.iter().find(|(from, to)| (*from..*to).contains(&joined));
-        stood.map_or(joined, |(_, to)| *to)
+    pub(super) fn learns_of_join(&self, joined: Duration) -> Duration {
+        let stall = self.stalls.iter().find(|(from, to)| (*from..*to).contains(&joined));
+        stall.map_or(joined, |(_, to)| *to)
     }
 
     fn add(&mut self, moment: Moment, what: &What) {
-        let (at, place) = moment;
-        if at > self.last + STOOD {
-            self.stood.push((self.last, at));
+        let (at, index) = moment;
+        if at > self.last + STALL_THRESHOLD {
+            self.stalls.push((self.last, at));
         }
         self.last = at;
         match what.clone() {
             What::Started => self.join(String::new(), moment),
             What::Killed | What::Left => self.end = self.end.or(Some(at)),
-            What::Leaving => self.told_to_leave = Some(at),
+            What::Leaving => self.shutdown_began = Some(at),
             What::Joined(room) => self.join(room, moment),
             What::Quit(room) => {
                 let window = self.rooms.get_mut(&room).and_then(|windows| windows.last_mut());
@@ -156,9 +156,9 @@ impl RunLog {
             }
             What::Emitted { number, began, room, queued, dropped } => {
                 self.rooms_emitted.entry(room.clone()).or_default().push(number);
-                self.emits.insert(number, Emit { number, began, at, place, room, queued, dropped });
+                self.emits.insert(number, Emit { number, began, at, index, room, queued, dropped });
             }
-            What::Delivered { from, number } => self.got.entry(from).or_default().push((number, at)),
+            What::Delivered { from, number } => self.delivered.entry(from).or_default().push((number, at)),
             What::Ordered(room) => drop(self.ordered.entry(room).or_insert(moment)),
             What::Asked { number } => drop(self.open.insert(number, at)),
             What::Answered { number, found, missing } => {
