@@ -162,8 +162,12 @@ async fn leaving_and_returning_members_raise_events_in_order() {
         nodes[0].members().iter().any(|member| member.incarnation == again.incarnation() && member.linked)
     })
     .await;
-    let mut seen = Vec::new();
-    while let Ok(Some(event)) = timeout(Duration::from_millis(500), events.recv()).await {
+    let expected = ["c leaving", "c left", "b left", "b came"].map(String::from);
+    let mut seen: Vec<String> = Vec::new();
+    while !expected.iter().all(|event| seen.contains(event)) {
+        let Ok(Some(event)) = timeout(DEADLINE, events.recv()).await else {
+            panic!("expected all of {expected:?}, and got {seen:?}");
+        };
         match event {
             Event::MemberState { id, state, .. } => seen.push(format!("{id} {}", state.name())),
             Event::MemberLeft { id, .. } => seen.push(format!("{id} left")),
