@@ -115,7 +115,7 @@ semver:
 release: deny deny-advisories docs semver packages
     cluster-tests/release.sh
 
-# Plays one scenario with simulated servers and prints its story: `just partition split 7`; `split 7 20` takes 20 servers, and
+# Plays one scenario with simulated servers and prints its trace: `just partition split 7`; `split 7 20` takes 20 servers, and
 # `--run 'COMMAND' split` a program of yours. `--timeline FILE` also draws the play as an SVG file. Without a name it lists them.
 partition *SCENARIO:
     cargo run -q -p roomcast-testing --bin scenario -- "$@"

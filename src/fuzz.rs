@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::base::ids::{Incarnation, NodeId};
 use crate::engine::presence::room_index::RoomIndex;
 use crate::engine::presence::room_watch;
-use crate::peers::handshake::{self, LocalIdentity};
+use crate::peers::handshake::{self, ServerIdentity};
 use crate::quic::tls::ClusterName;
 use crate::quic::wire::{
     self, FrameLimits, Header, MemberRecord, RoomChange, RoomRecord, SocketRecord, WatchChange, decode_body,
@@ -61,7 +61,7 @@ fn frame(bytes: &[u8]) {
 fn hello(bytes: &[u8]) {
     let remote = SocketAddr::from(([10, 0, 0, 9], 7946));
     let (Ok(cluster), Ok(id)) = (ClusterName::new("fuzz"), NodeId::new("own")) else { return };
-    let own = LocalIdentity {
+    let own = ServerIdentity {
         cluster,
         id,
         incarnation: Incarnation(7),
@@ -69,7 +69,7 @@ fn hello(bytes: &[u8]) {
         nonce: 1,
         is_emitter: false,
     };
-    if let Ok((identity, _)) = handshake::read_card(bytes, &own, remote) {
+    if let Ok((identity, _)) = handshake::decode_hello(bytes, &own, remote) {
         assert!(identity.cluster == own.cluster && !identity.advertise.ip().is_unspecified());
     }
 }

@@ -80,7 +80,7 @@ impl InstanceId {
     }
 
     /// The replay origin for events that none of this instance's adapters emitted. Applying it twice returns the original id.
-    pub(crate) fn of_events(self) -> Self {
+    pub(crate) fn event_origin(self) -> Self {
         let Self([first, rest @ ..]) = self;
         let [a, b, c, d, e] = rest;
         Self([!first, a, b, c, d, e])

@@ -63,7 +63,7 @@ impl Connections {
     }
 
     /// Waits until a connection has ended. Returns `None` if there is no connection.
-    pub(crate) async fn end_of_one(&mut self) -> Option<()> {
+    pub(crate) async fn join_next(&mut self) -> Option<()> {
         let _ = self.tasks.join_next().await?;
         // An `AbortHandle` keeps its task's allocation alive, so handles of finished tasks are dropped.
         self.unproven.retain(|connection| !connection.proof.is_given() && !connection.task.is_finished());
@@ -77,7 +77,7 @@ impl Connections {
             oldest.task.abort();
         }
         tokio::select! {
-            Some(()) = self.end_of_one() => {}
+            Some(()) = self.join_next() => {}
             () = sleep(GRACE) => {}
         }
     }

@@ -315,7 +315,7 @@ impl JsAdapter {
         let Some((op, kind, reply)) = open else { return Ok(()) };
         let send = |body| {
             let responder = reply.clone();
-            reply.spawn(async move { responder.answer(body).await });
+            reply.spawn(async move { responder.respond(body).await });
         };
         match op {
             Op::Deliver => {
@@ -494,7 +494,7 @@ mod tests {
         handles.iter().for_each(|handle| handle.has_clients(true));
         handles[0].joined(&"general-chat-001".into(), true, None, None);
         let wires = elsewhere.each_ref().map(|engine| Wire::new(node.engine(), engine));
-        wires.iter().for_each(|wire| wire.tell(1));
+        wires.iter().for_each(|wire| wire.sync_rooms(1));
         let emit = r#"{"emit":{"kind":"SocketIoText","flags":2,"rooms":["general-chat-001"],"except":[],"attachments":[]}}"#;
         adapter.execute(emit.as_bytes(), &Bytes::from_static(br#"["said"]"#)).unwrap();
         assert_eq!(wires.each_ref().map(|wire| wire.carry(0)), [1, 0]);

@@ -43,7 +43,7 @@ pub async fn linked(emitter: &Emitter) -> Result<(), ConnectError> {
 /// Waits until a new server is linked to the others, because its clients would otherwise miss their messages. If the others reject it,
 /// stops the server, which frees its port.
 pub async fn bootstrap(node: &Node) -> Result<(), StartError> {
-    let result = node.meet().await;
+    let result = node.bootstrap().await;
     if result.is_err() {
         node.stop().await;
     }
@@ -67,7 +67,7 @@ pub fn set_event_loop_probe(node: &Node, probe: impl Fn() -> oneshot::Receiver<(
 /// once the server has ended.
 pub fn memory(node: &Node) -> impl Fn() -> Option<usize> + Send + use<> {
     let budget = Arc::downgrade(&node.engine().router.budget);
-    move || budget.upgrade().map(|budget| budget.take_most())
+    move || budget.upgrade().map(|budget| budget.take_peak())
 }
 
 /// Counts an unreadable message as dropped, if this server has clients.

@@ -99,7 +99,7 @@ impl Wire {
     }
 
     /// Sends the room interest of server `from` to the other server.
-    pub(crate) fn tell(&self, from: usize) {
+    pub(crate) fn sync_rooms(&self, from: usize) {
         let (clock, receiver) = (&self.ends[from].router.clock, &self.ends[1 - from]);
         let peer = &self.peers[1 - from];
         let (interests, complete_until_us) = interests(&self.ends[from], &mut self.sent[from].lock());
@@ -107,7 +107,7 @@ impl Wire {
         let now_us = receiver.router.clock.now_us();
         let difference_us = Some(clock.now_us().cast_signed() - now_us.cast_signed());
         let heartbeat = Heartbeat { applied: u64::MAX, clock_us: 0, complete_until_us, difference_us };
-        assert!(receiver.router.rooms.routes.heard(peer.slot, &heartbeat, now_us));
+        assert!(receiver.router.rooms.routes.on_heartbeat(peer.slot, &heartbeat, now_us));
     }
 
     /// Runs a future, and passes frames in both directions until it ends.
@@ -127,7 +127,7 @@ impl Wire {
 
 fn interests(of: &Engine, sent: &mut Option<u64>) -> (Vec<(RoomsPart, Update)>, u64) {
     of.router.rooms.flush();
-    let (update, mut interests) = (of.router.rooms.news(sent), Vec::new());
+    let (update, mut interests) = (of.router.rooms.pending_updates(sent), Vec::new());
     for frame in &update.frames {
         let frame = &frame[LENGTH_BYTES..];
         let (Header::Rooms(header), used) = decode_header(frame).unwrap() else { panic!("not rooms") };
@@ -338,7 +338,7 @@ async fn responses_beyond_the_credit_get_backpressure() {
     let body = encode_body(&7u64).unwrap();
     let responding = tokio::spawn(async move {
         for _ in 0..100 {
-            reply.answer(body.clone()).await;
+            reply.respond(body.clone()).await;
         }
     });
     let mut carried = 0;
@@ -369,11 +369,11 @@ async fn responses_do_not_wait_for_a_fast_sender() {
         router.emit(&b.handle.ns, &[], everyone("/chat", PayloadKind::Native), &message);
     }
     assert!(wire.peers[1].depth().1 > router.config.memory_bytes / 8);
-    now(reply.answer(encode_body(&7u64).unwrap()));
+    now(reply.respond(encode_body(&7u64).unwrap()));
     // Other responses do delay it.
-    now(reply.answer(message.clone()));
-    now(reply.answer(message.clone()));
-    assert!(futures_util::FutureExt::now_or_never(reply.answer(message)).is_none());
+    now(reply.respond(message.clone()));
+    now(reply.respond(message.clone()));
+    assert!(futures_util::FutureExt::now_or_never(reply.respond(message)).is_none());
 }
 
 #[tokio::test]
@@ -448,7 +448,7 @@ fn servers_of_an_older_version_get_no_old_broadcasts() {
         if is_older {
             wire.peers[0].pretend_older();
         }
-        wire.tell(1);
+        wire.sync_rooms(1);
         let (engine, ns) = (&clients.handle.engine, NamespaceId::new("/chat").unwrap());
         let to = || BroadcastHeader { rooms: smallvec!["room"], ..everyone("/chat", PayloadKind::Native) };
         let emit = || engine.router.emit(&ns, &[ns.room("room")], to(), &Bytes::new());

@@ -1,6 +1,6 @@
 //! Decides when a new server is ready for clients: when bootstrap is complete, or when it finds no other server (pure).
 //!
-//! Invariant: [`Readiness::Met`] is final.
+//! Invariant: [`Readiness::Ready`] is final.
 
 /// How long after startup to wait for dials in progress.
 pub(super) const REACHING_MS: u64 = 200;
@@ -27,7 +27,7 @@ pub(crate) enum Readiness {
     /// It has found servers, and waits for member lists from all the servers that they list.
     Bootstrap,
     /// Bootstrap is complete, or this is the first server. This state is final.
-    Met,
+    Ready,
     /// No server that it found can link to it, for this reason.
     Refused(String),
 }
@@ -63,16 +63,16 @@ impl Readiness {
         is_pod: bool,
         alone: Option<impl FnOnce() -> Alone>,
     ) -> Self {
-        if self == Self::Met || is_emitter && alone.is_none() {
+        if self == Self::Ready || is_emitter && alone.is_none() {
             return self;
         }
         let silence_ms = if is_pod { POD_SILENCE_MS } else { SILENCE_MS };
         match alone.map(|alone| alone()) {
-            None if is_bootstrapped => Self::Met,
+            None if is_bootstrapped => Self::Ready,
             None => Self::Bootstrap,
             Some(Alone::Refused(reason)) => Self::Refused(reason),
             Some(_) if is_emitter => Self::Looking,
-            Some(Alone::First) => Self::Met,
+            Some(Alone::First) => Self::Ready,
             Some(Alone::Unlisted) if now_ms < UNLISTED_MS => Self::Unlisted,
             Some(_) if now_ms < LONELY_MS => Self::Looking,
             Some(Alone::Unanswered(tried)) if now_ms < silence_ms => Self::Unanswered(format!(
@@ -80,7 +80,7 @@ impl Readiness {
                  this server starts alone and is ready {} minutes after startup",
                 silence_ms / 60_000
             )),
-            Some(_) => Self::Met,
+            Some(_) => Self::Ready,
         }
     }
 }
@@ -94,11 +94,11 @@ mod tests {
         let decide = |is_emitter, now_ms, alone| {
             Readiness::Looking.next(now_ms, false, is_emitter, false, Some(|| alone))
         };
-        assert_eq!(decide(false, 0, Alone::First), Readiness::Met);
+        assert_eq!(decide(false, 0, Alone::First), Readiness::Ready);
         assert_eq!(decide(false, LONELY_MS - 1, Alone::Looking), Readiness::Looking);
-        assert_eq!(decide(false, LONELY_MS, Alone::Looking), Readiness::Met);
+        assert_eq!(decide(false, LONELY_MS, Alone::Looking), Readiness::Ready);
         assert_eq!(decide(false, UNLISTED_MS - 1, Alone::Unlisted), Readiness::Unlisted);
-        assert_eq!(decide(false, UNLISTED_MS, Alone::Unlisted), Readiness::Met);
+        assert_eq!(decide(false, UNLISTED_MS, Alone::Unlisted), Readiness::Ready);
         assert_eq!(decide(true, 0, Alone::First), Readiness::Looking);
         assert_eq!(decide(true, LONELY_MS, Alone::Looking), Readiness::Looking);
         let refused = Readiness::Refused("another secret".into());
@@ -123,16 +123,16 @@ mod tests {
                 let limit = format!("ready {} minutes after", limit_ms / 60_000);
                 assert!(reason.contains("10.0.0.1:1 (no answer)") && reason.contains(&limit), "{reason}");
             }
-            assert_eq!(decide(Readiness::Looking, limit_ms), Readiness::Met);
+            assert_eq!(decide(Readiness::Looking, limit_ms), Readiness::Ready);
             assert_eq!(
-                decide(Readiness::Met, LONELY_MS),
-                Readiness::Met,
+                decide(Readiness::Ready, LONELY_MS),
+                Readiness::Ready,
                 "a server that was ready stays ready"
             );
             // It is now known that no server is there.
             let waiting = decide(Readiness::Looking, LONELY_MS);
             let looking = || Alone::Looking;
-            assert_eq!(waiting.next(LONELY_MS, false, false, is_pod, Some(looking)), Readiness::Met);
+            assert_eq!(waiting.next(LONELY_MS, false, false, is_pod, Some(looking)), Readiness::Ready);
             let emitter = Readiness::Looking.next(POD_SILENCE_MS, false, true, is_pod, Some(alone));
             assert_eq!(emitter, Readiness::Looking);
         }
@@ -144,7 +144,7 @@ mod tests {
             before.next(10, is_bootstrapped, false, false, None::<fn() -> Alone>)
         };
         assert_eq!(decide(Readiness::Looking, false), Readiness::Bootstrap);
-        assert_eq!(decide(Readiness::Bootstrap, true), Readiness::Met);
-        assert_eq!(decide(Readiness::Met, false), Readiness::Met, "this is final");
+        assert_eq!(decide(Readiness::Bootstrap, true), Readiness::Ready);
+        assert_eq!(decide(Readiness::Ready, false), Readiness::Ready, "this is final");
     }
 }

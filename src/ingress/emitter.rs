@@ -128,7 +128,7 @@ impl Emitter {
         let peers = || self.node.engine().router.peers();
         // A server has sent the member list, and every member is linked or presumed dead.
         let is_linked = || {
-            self.node.progress() == Readiness::Met
+            self.node.readiness() == Readiness::Ready
                 && self.node.members().len() > 1
                 && peers().iter().all(|peer| peer.state() >= LinkState::Dead)
         };

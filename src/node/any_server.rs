@@ -29,5 +29,5 @@ use crate::engine::forwarding::layer::AnyServer;
 #[doc(alias = "sticky sessions")]
 pub fn any_server(node: &Node) -> AnyServer {
     let engine = node.engine();
-    AnyServer::new(node.detours(), &engine.backlogs, engine.is_displaced.subscribe())
+    AnyServer::new(node.forwarder(), &engine.backlogs, engine.is_displaced.subscribe())
 }

@@ -68,7 +68,7 @@ pub(crate) struct Inner {
     pub(crate) gossip: Option<Arc<Gossip>>,
     pub(crate) actors: Actors,
     members: watch::Receiver<Arc<Vec<Member>>>,
-    progress: watch::Receiver<Readiness>,
+    readiness: watch::Receiver<Readiness>,
     pub(crate) discovery: Arc<Discovery>,
     /// The token for `POST /emit` on the status endpoint. `None` disables that route.
     pub(crate) emit_token: Option<String>,
@@ -173,8 +173,8 @@ impl Node {
         if let Some(conflict) = self.members().first().and_then(|own| own.conflict.clone()) {
             return Some(conflict.reason(self.id(), self.incarnation()));
         }
-        match self.progress() {
-            Readiness::Met => None,
+        match self.readiness() {
+            Readiness::Ready => None,
             Readiness::Unanswered(reason) => Some(reason),
             Readiness::Looking => Some("it has not found the other servers yet".to_owned()),
             Readiness::Unlisted => Some(Readiness::UNLISTED.to_owned()),
@@ -190,12 +190,12 @@ impl Node {
     }
 
     /// Why other servers may not receive this server's emits now. `None` if they do, which includes while it is leaving.
-    pub(crate) fn why_unheard(&self) -> Option<String> {
+    pub(crate) fn why_cannot_emit(&self) -> Option<String> {
         self.why_not_ready().filter(|_| *self.inner.stage.borrow() != Stage::Leaving)
     }
 
-    pub(crate) fn progress(&self) -> Readiness {
-        self.inner.progress.borrow().clone()
+    pub(crate) fn readiness(&self) -> Readiness {
+        self.inner.readiness.borrow().clone()
     }
 
     /// Waits until [`is_ready`](Self::is_ready). Never returns if the server leaves first, or if its id stays taken. Cancel safe.
@@ -206,12 +206,12 @@ impl Node {
     /// Waits for a condition that depends on the members, their links and readiness.
     pub(crate) async fn until(&self, holds: impl Fn() -> bool) {
         let mut events = self.inner.engine.router.events.subscribe();
-        let (mut members, mut progress) = (self.inner.members.clone(), self.inner.progress.clone());
+        let (mut members, mut readiness) = (self.inner.members.clone(), self.inner.readiness.clone());
         while !holds() {
             tokio::select! {
                 _ = events.recv() => {}
                 Ok(()) = members.changed() => {}
-                Ok(()) = progress.changed() => {}
+                Ok(()) = readiness.changed() => {}
             }
         }
     }
@@ -221,19 +221,19 @@ impl Node {
     ///
     /// # Errors
     /// [`StartError::Refused`].
-    pub(crate) async fn meet(&self) -> Result<(), StartError> {
-        let mut progress = self.inner.progress.clone();
+    pub(crate) async fn bootstrap(&self) -> Result<(), StartError> {
+        let mut readiness = self.inner.readiness.clone();
         let age = Duration::from_millis(self.engine().router.clock.now_ms());
-        let found = progress
+        let found = readiness
             .wait_for(|now| !matches!(now, Readiness::Looking | Readiness::Unlisted | Readiness::Refused(_)));
         if timeout(DISCOVERY_TIMEOUT.saturating_sub(age), found).await.is_ok() {
-            let _ = timeout(BOOTSTRAP_TIMEOUT, progress.wait_for(|now| *now != Readiness::Bootstrap)).await;
+            let _ = timeout(BOOTSTRAP_TIMEOUT, readiness.wait_for(|now| *now != Readiness::Bootstrap)).await;
         }
         self.refused()
     }
 
     pub(crate) fn refused(&self) -> Result<(), StartError> {
-        match self.progress() {
+        match self.readiness() {
             Readiness::Refused(reason) => Err(StartError::Refused(reason)),
             _ => Ok(()),
         }
@@ -313,7 +313,7 @@ impl Node {
         peers.iter().map(|peer| (peer.id.clone(), peer.incarnation, peer.last().0)).collect()
     }
 
-    pub(crate) fn detours(&self) -> &Arc<Forwarder> {
+    pub(crate) fn forwarder(&self) -> &Arc<Forwarder> {
         &self.inner.forwarder
     }
 
@@ -509,14 +509,14 @@ mod tests {
     async fn the_port_of_a_server_that_has_stopped_is_free() {
         let secret = ClusterSecret::generate().unwrap();
         let other = Node::builder().listen("127.0.0.1:0").secret(secret.clone()).start().await.unwrap();
-        let _streams = other.detours().listen();
+        let _streams = other.forwarder().listen();
         let mut listen: SocketAddr = "127.0.0.1:0".parse().unwrap();
         for _ in 0..20 {
             let builder = Node::builder().listen(listen).secret(secret.clone());
             let node = builder.seeds([other.local_addr()]).start().await.unwrap();
             listen = node.local_addr();
             node.ready().await;
-            node.detours().open(other.detours().owner(), None).await.unwrap();
+            node.forwarder().open(other.forwarder().owner(), None).await.unwrap();
             node.stop().await;
             std::net::UdpSocket::bind(listen).unwrap();
         }
@@ -573,14 +573,14 @@ mod tests {
         while stranger.refused().is_ok() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let error = stranger.meet().await.unwrap_err().to_string();
+        let error = stranger.bootstrap().await.unwrap_err().to_string();
         assert!(error.contains("another cluster secret"), "{error}");
         assert_eq!(stranger.why_not_ready(), Some(error));
 
         // One of its seeds is enough.
         let member = start("5f", vec![stranger.advertise_addr().to_string(), seed]).await;
         member.ready().await;
-        member.meet().await.unwrap();
+        member.bootstrap().await.unwrap();
         assert!(member.is_ready());
     }
 }

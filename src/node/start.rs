@@ -31,7 +31,7 @@ use crate::gossip::discovery::{Discovery, Seed};
 use crate::gossip::member::Member;
 use crate::gossip::readiness::Readiness;
 use crate::node::error::StartError;
-use crate::peers::handshake::LocalIdentity;
+use crate::peers::handshake::ServerIdentity;
 use crate::peers::link::CpuLoad;
 use crate::peers::peer::count;
 use crate::quic::endpoint::{self, Endpoint};
@@ -54,7 +54,7 @@ const CERTIFICATE_PAUSE: Duration = Duration::from_secs(10);
 struct Network {
     endpoint: Arc<Endpoint>,
     discovery: Arc<Discovery>,
-    identity: LocalIdentity,
+    identity: ServerIdentity,
     /// See [`Deps::own_ip`].
     own_ip: Option<OwnIp>,
     local: SocketAddr,
@@ -93,8 +93,8 @@ impl NodeBuilder {
         let (published, members) =
             watch::channel(Arc::new(vec![own_member(&engine, &identity, Stage::Running)]));
         let is_first = !is_emitter && discovery.only_own(|addr| [identity.advertise, local].contains(addr));
-        let (progress_tx, progress) =
-            watch::channel(if is_first { Readiness::Met } else { Readiness::Looking });
+        let (progress_tx, readiness) =
+            watch::channel(if is_first { Readiness::Ready } else { Readiness::Looking });
         let deps = Deps {
             engine: Arc::clone(&engine),
             gossip: gossip.clone(),
@@ -108,7 +108,7 @@ impl NodeBuilder {
             link: link.clone(),
             stage: stage.subscribe(),
             published,
-            progress: progress_tx,
+            readiness: progress_tx,
             random_seed,
             platform: self.platform,
         };
@@ -119,11 +119,11 @@ impl NodeBuilder {
         let now = move || {
             // The first member is this server.
             let own = &own.borrow()[0];
-            LocalIdentity { advertise: own.addr, incarnation: own.incarnation, ..first.clone() }
+            ServerIdentity { advertise: own.addr, incarnation: own.incarnation, ..first.clone() }
         };
         let (router, ids) = (Arc::clone(&engine.router), SessionIds::new(session_keys));
         let forwarder = Forwarder::new(router, Arc::clone(&endpoint), Box::new(now), ids);
-        let LocalIdentity { id, cluster, incarnation, advertise, .. } = identity.clone();
+        let ServerIdentity { id, cluster, incarnation, advertise, .. } = identity.clone();
         let mut running = vec![
             tasks::spawn(keep_certificates(Arc::clone(&endpoint), id.clone())),
             forward_member_lists(member_lists, &actors),
@@ -160,7 +160,7 @@ impl NodeBuilder {
             gossip,
             actors,
             members,
-            progress,
+            readiness,
             discovery,
             emit_token: self.emit_token,
             event_loop: Default::default(),
@@ -237,7 +237,7 @@ impl NodeBuilder {
             own_ip = Some(found);
         }
         let advertise = if is_emitter { local } else { advertised(self.advertise.as_deref(), own)? };
-        let identity = LocalIdentity { cluster, id, incarnation, advertise, nonce: 0, is_emitter };
+        let identity = ServerIdentity { cluster, id, incarnation, advertise, nonce: 0, is_emitter };
         Ok(Network { endpoint, discovery, identity, own_ip, local, random_seed })
     }
 
@@ -329,7 +329,7 @@ impl NodeBuilder {
     }
 
     /// Creates the engine, gossip (`None` for an emitter), and the channel for member lists.
-    fn engine(&mut self, identity: &LocalIdentity) -> (Arc<Engine>, Option<Arc<Gossip>>, MemberLists) {
+    fn engine(&mut self, identity: &ServerIdentity) -> (Arc<Engine>, Option<Arc<Gossip>>, MemberLists) {
         let (config, link) = (&self.config, &self.config.link);
         let limits =
             FrameLimits { max_frame_bytes: link.max_frame_bytes, max_room_bytes: link.max_room_bytes };
@@ -419,7 +419,7 @@ async fn keep_gossiping(
     gossip: Arc<Gossip>,
     #[cfg_attr(not(feature = "events"), expect(unused_variables))] engine: Arc<Engine>,
     config: GossipConfig,
-    mut identity: LocalIdentity,
+    mut identity: ServerIdentity,
     mut members: watch::Receiver<Arc<Vec<Member>>>,
 ) {
     loop {

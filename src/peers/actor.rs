@@ -58,7 +58,7 @@ pub(crate) enum Change {
     /// The link has ended, and there is no new one.
     Down(Ended),
     /// The peer is retired and its last link has ended, so its slot is free.
-    ShutdownGuard,
+    Retired,
 }
 
 impl PeerActor {
@@ -147,7 +147,7 @@ impl Handler<Ended> for PeerActor {
     fn handle(&mut self, ended: Ended, ctx: &mut Self::Context) {
         self.current = None;
         if self.is_retired {
-            self.notify(Change::ShutdownGuard);
+            self.notify(Change::Retired);
             ctx.stop();
             return;
         }
@@ -187,7 +187,7 @@ impl Handler<Retire> for PeerActor {
         match self.peer.link().filter(|_| self.current.is_some()) {
             Some(link) => link.close(code, RETIRED_REASON),
             None => {
-                self.notify(Change::ShutdownGuard);
+                self.notify(Change::Retired);
                 ctx.stop();
             }
         }

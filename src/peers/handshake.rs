@@ -15,12 +15,13 @@ use crate::quic::stream::OutStream;
 use crate::quic::tls::{self, ClusterName};
 use crate::quic::wire::extensions::{self, Extensions};
 use crate::quic::wire::{
-    FrameLimits, Header, Hello, MAX_HEAD_BYTES, PROTOCOL, Refusal, RefusalKind, decode_header, encode_header,
+    FrameLimits, Header, Hello, MAX_HEADER_BYTES, PROTOCOL, Refusal, RefusalKind, decode_header,
+    encode_header,
 };
 
 /// The identity of a server, from its [`Hello`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct LocalIdentity {
+pub(crate) struct ServerIdentity {
     pub(crate) cluster: ClusterName,
     pub(crate) id: NodeId,
     pub(crate) incarnation: Incarnation,
@@ -35,7 +36,7 @@ pub(crate) struct Established {
     pub(crate) conn: Connection,
     pub(crate) send: OutStream,
     pub(crate) reader: FrameReader,
-    pub(crate) theirs: LocalIdentity,
+    pub(crate) theirs: ServerIdentity,
     /// The protocol extensions that the peer supports.
     pub(crate) extensions: Extensions,
     pub(crate) dialled: Dialled,
@@ -43,9 +44,9 @@ pub(crate) struct Established {
 
 /// Performs the handshake on an outgoing connection. A connection that `is_for_forwarding` is not a link: see
 /// [`Extension::Forwarding`](crate::quic::wire::extensions::Extension::Forwarding).
-pub(crate) async fn greet(
+pub(crate) async fn initiate(
     connecting: Result<Connecting, ConnectError>,
-    own: &LocalIdentity,
+    own: &ServerIdentity,
     limits: FrameLimits,
     is_for_forwarding: bool,
 ) -> Result<Established, LinkError> {
@@ -77,7 +78,7 @@ pub(crate) async fn greet(
 /// responds with [`Established::welcome`] or [`Established::refuse`].
 pub(crate) async fn accept(
     incoming: Incoming,
-    own: &LocalIdentity,
+    own: &ServerIdentity,
     limits: FrameLimits,
     deadline: Instant,
 ) -> Result<Established, LinkError> {
@@ -113,7 +114,7 @@ pub(crate) async fn accept(
 
 impl Established {
     /// Accepts an incoming connection.
-    pub(crate) async fn welcome(&mut self, own: &LocalIdentity) -> Result<(), LinkError> {
+    pub(crate) async fn welcome(&mut self, own: &ServerIdentity) -> Result<(), LinkError> {
         send_hello(&mut self.send, own, false).await
     }
 
@@ -145,7 +146,7 @@ async fn refuse(conn: &Connection, send: &mut OutStream, error: &LinkError) {
 
 async fn send_hello(
     send: &mut OutStream,
-    own: &LocalIdentity,
+    own: &ServerIdentity,
     is_for_forwarding: bool,
 ) -> Result<(), LinkError> {
     let advertise = own.advertise.to_string();
@@ -166,23 +167,23 @@ async fn send_hello(
 
 async fn read_hello(
     reader: &mut FrameReader,
-    own: &LocalIdentity,
+    own: &ServerIdentity,
     remote: SocketAddr,
-) -> Result<(LocalIdentity, Extensions), LinkError> {
+) -> Result<(ServerIdentity, Extensions), LinkError> {
     // A hello is small. This lower limit keeps processes outside the cluster from exhausting memory with a large frame.
     let limits = reader.limits;
-    reader.limits.max_frame_bytes = limits.max_frame_bytes.min(MAX_HEAD_BYTES);
+    reader.limits.max_frame_bytes = limits.max_frame_bytes.min(MAX_HEADER_BYTES);
     let frame = reader.frame().await;
     reader.limits = limits;
-    read_card(&frame?, own, remote)
+    decode_hello(&frame?, own, remote)
 }
 
 /// Decodes the first frame of a connection, given without its length field.
-pub(crate) fn read_card(
+pub(crate) fn decode_hello(
     frame: &[u8],
-    own: &LocalIdentity,
+    own: &ServerIdentity,
     remote: SocketAddr,
-) -> Result<(LocalIdentity, Extensions), LinkError> {
+) -> Result<(ServerIdentity, Extensions), LinkError> {
     let (header, used) = decode_header(frame)?;
     match header {
         Header::Hello(hello) => Ok((check_hello(&hello, own, remote)?, extensions::decode(&frame[used..])?)),
@@ -199,9 +200,9 @@ pub(crate) fn read_card(
 
 fn check_hello(
     hello: &Hello<'_>,
-    own: &LocalIdentity,
+    own: &ServerIdentity,
     remote: SocketAddr,
-) -> Result<LocalIdentity, LinkError> {
+) -> Result<ServerIdentity, LinkError> {
     if hello.protocol != PROTOCOL {
         return Err(LinkError::Protocol { ours: PROTOCOL, theirs: hello.protocol });
     }
@@ -221,7 +222,7 @@ fn check_hello(
         advertise.set_ip(remote.ip());
     }
     let cluster = own.cluster.clone();
-    Ok(LocalIdentity {
+    Ok(ServerIdentity {
         cluster,
         id,
         incarnation,

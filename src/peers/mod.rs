@@ -115,7 +115,7 @@ pub enum LinkError {
 
 impl LinkError {
     /// Whether this error also occurs with a correct configuration, for example when servers start and stop.
-    pub(crate) fn is_usual(&self) -> bool {
+    pub(crate) fn is_expected(&self) -> bool {
         matches!(
             self,
             Self::Own | Self::Duplicate | Self::Lost(_) | Self::Deserted | Self::Stopping | Self::Left

@@ -53,7 +53,7 @@ impl RoomRegistry {
             tracing::warn!(node = %host.node_id(), ms = stall.as_millis(),
                 "this process stood still: its machine or container was paused or overloaded");
         }
-        if host.rooms().routes.keeps_many() {
+        if host.rooms().routes.is_buffer_filling() {
             host.wake_links();
         }
         ctx.run_later(clock.until_tick(SWEEP_INTERVAL), Self::sweep);

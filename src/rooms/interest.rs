@@ -7,14 +7,14 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::base::ids::RoomKey;
-use crate::quic::wire::{FrameError, LEAST_FRAME_BYTES, RoomsPart, encode_rooms};
+use crate::quic::wire::{FrameError, MIN_FRAME_LIMIT_BYTES, RoomsPart, encode_rooms};
 use crate::rooms::local::LocalRooms;
 
 /// The maximum bytes of retained updates. A link that needs older ones sends a snapshot instead.
 const UPDATES_BYTES: usize = 1 << 20;
 /// The maximum number of rooms in an update. If more rooms change at once, all links send a snapshot.
 const UPDATE_ROOMS: usize = 32 * 1024;
-const _: () = assert!(UPDATE_ROOMS * size_of::<RoomKey>() <= LEAST_FRAME_BYTES / 2);
+const _: () = assert!(UPDATE_ROOMS * size_of::<RoomKey>() <= MIN_FRAME_LIMIT_BYTES / 2);
 /// The maximum number of rooms in one snapshot frame. Links interleave messages with these frames.
 const SNAPSHOT_ROOMS: usize = 8 * 1024;
 

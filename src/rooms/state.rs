@@ -104,7 +104,7 @@ impl Rooms {
     }
 
     /// The updates that a link has to send: see [`InterestLog::next`].
-    pub(crate) fn news(&self, sent: &mut Option<u64>) -> InterestUpdates {
+    pub(crate) fn pending_updates(&self, sent: &mut Option<u64>) -> InterestUpdates {
         let log = self.log.lock();
         log.next(sent, self.clock.now_us())
     }

@@ -219,7 +219,7 @@ impl Simulation {
             applied: server.applied[to].0,
             clock_us,
             complete_until_us: server.local.complete_until_us(clock_us),
-            difference_us: server.differences[to].told_us(),
+            difference_us: server.differences[to].reported_us(),
         };
         self.send(from, to, Message::Heartbeat(heartbeat));
     }
@@ -271,7 +271,7 @@ impl Simulation {
                 let difference = &mut server.differences[from];
                 difference.note(clock_us, heartbeat.clock_us, heartbeat.difference_us);
                 heartbeat.difference_us = difference.theirs_us();
-                server.routes.heard(slot, &heartbeat, clock_us);
+                server.routes.on_heartbeat(slot, &heartbeat, clock_us);
             }
             Message::Rooms(part, rooms) => {
                 assert_eq!(server.routes.interest(slot, part, rooms, &queued), (Complete(true), false));
@@ -367,7 +367,7 @@ impl Simulation {
                 self.servers[server].join_commands[to] += 1;
                 let seq = Seq(self.servers[server].join_commands[to]);
                 self.send(server, to, Message::JoinCommand { room, at_us, seq });
-                self.servers[server].routes.ordered(PeerSlot(to as u16), &[room], seq, at_us);
+                self.servers[server].routes.on_join_command(PeerSlot(to as u16), &[room], seq, at_us);
                 self.memberships.push((to, room, self.now_us, END_US));
                 self.emit(server, vec![room]);
                 let pause = self.between(300_000, 900_000);
@@ -445,7 +445,7 @@ fn a_room_is_routed_as_soon_as_its_join_command_is_sent() {
     let send_heartbeat = |at_us, applied| {
         let heartbeat =
             Heartbeat { applied, clock_us: at_us, complete_until_us: at_us, difference_us: Some(0) };
-        assert!(routes.heard(peer, &heartbeat, at_us));
+        assert!(routes.on_heartbeat(peer, &heartbeat, at_us));
     };
     let is_routed = || {
         let queued = Queued::default();
@@ -455,12 +455,12 @@ fn a_room_is_routed_as_soon_as_its_join_command_is_sent() {
     };
     send_heartbeat(10, 0);
     assert!(!is_routed());
-    routes.ordered(peer, &[room], Seq(1), 20);
+    routes.on_join_command(peer, &[room], Seq(1), 20);
     assert!(is_routed() && routes.rooms(peer) == 1);
     // The peer has applied the command, and reports no member by the next heartbeat.
     [30, 40].into_iter().for_each(|at_us| send_heartbeat(at_us, 1));
     assert!(!is_routed() && routes.rooms(peer) == 0);
-    routes.ordered(peer, &[room], Seq(2), 50);
+    routes.on_join_command(peer, &[room], Seq(2), 50);
     let update = Update { since_us: 55, opened: vec![room], closed: Vec::new() };
     let result = routes.interest(peer, RoomsPart::Update, update, &Queued::default());
     assert_eq!(result, (Complete(true), false));
@@ -498,7 +498,7 @@ fn a_busy_room_leaves_memory_for_the_others() {
     let result = routes.interest(peer, SNAPSHOT, Update::default(), &Queued::default());
     assert_eq!(result, (Complete(true), false));
     let heartbeat = Heartbeat { applied: 0, clock_us: 10, complete_until_us: 10, difference_us: Some(0) };
-    assert!(routes.heard(peer, &heartbeat, 10));
+    assert!(routes.on_heartbeat(peer, &heartbeat, 10));
     let budget = Budget::new(usize::MAX);
     let send = |room, broadcast| {
         let (queued, frame) = (Queued::default(), frame(broadcast, 1000, &budget));

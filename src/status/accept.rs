@@ -60,7 +60,7 @@ async fn accept_into(
                 Err(_) => connections.make_room().await,
             },
             // Client connections may take the freed descriptor, so the spares are refilled immediately.
-            Some(()) = connections.end_of_one() => refill(&mut spares),
+            Some(()) = connections.join_next() => refill(&mut spares),
             () = sleep(GRACE), if spares.len() < SPARE_FILES => refill(&mut spares),
         }
     }

@@ -168,10 +168,10 @@ pub(super) async fn collect(
             }
             Some(payload) => Acknowledged::Given(client.0, payload),
         };
-        reply.answer(ack.encode()).await;
+        reply.respond(ack.encode()).await;
     }
     let late: Vec<u64> = waiting.into_iter().map(|client| client.0).collect();
     for part in late.chunks(RESPONSE_BYTES / 8) {
-        reply.answer(Acknowledged::Failed(AckError::TimedOut, part.to_vec()).encode()).await;
+        reply.respond(Acknowledged::Failed(AckError::TimedOut, part.to_vec()).encode()).await;
     }
 }

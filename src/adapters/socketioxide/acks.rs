@@ -108,7 +108,7 @@ impl<S: Stream> Stream for StallTolerantAcks<S> {
     type Item = S::Item;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<S::Item>> {
-        if self.reading.is_none() && self.active.since_pause().is_some_and(|since| since < STALL_GRACE) {
+        if self.reading.is_none() && self.active.since_stall().is_some_and(|since| since < STALL_GRACE) {
             self.reading = Some(Box::pin(sleep(STALL_GRACE)));
         }
         if let Some(reading) = &mut self.reading {
@@ -127,7 +127,7 @@ pub(super) async fn respond_with_acks<A: Serialize>(
     let mut acks = pin!(acks);
     while let Some((socket, ack)) = poll_fn(|cx| acks.as_mut().poll_next(cx)).await {
         match encode_ack((socket, ack.map_err(|error| reason(&error)))) {
-            Ok(body) => reply.answer(body).await,
+            Ok(body) => reply.respond(body).await,
             Err(_) => reply.end_as(EndStatus::Failed),
         }
     }

@@ -285,7 +285,7 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
         InitRes(Box::pin(async move {
             result?;
             match node {
-                Some(node) => node.meet().await,
+                Some(node) => node.bootstrap().await,
                 None => Ok(()),
             }
         }))

@@ -164,7 +164,7 @@ impl RoomMembers {
         let is_in = |sid: &Sid| self.sockets.get(sid).is_some_and(|rooms| rooms.contains_key(&room.room));
         let newcomers = newcomers.iter().filter_map(|id| id.parse().ok()).filter(is_in);
         let (mut connected, later): (Vec<Sid>, Vec<Sid>) = newcomers.partition(|sid| is_local(*sid));
-        later.iter().for_each(|sid| room.ask(sid.to_string()));
+        later.iter().for_each(|sid| room.request_resync(sid.to_string()));
         connected.retain(|sid| synced.insert(*sid));
         connected
     }
@@ -174,7 +174,7 @@ impl RoomMembers {
         for room in self.sockets.get(&sid).into_iter().flat_map(HashMap::keys) {
             for (room, synced) in self.pushed.get_mut(room).into_iter().flatten() {
                 if *room.event == *event && synced.remove(&sid) {
-                    room.ask(sid.to_string());
+                    room.request_resync(sid.to_string());
                 }
             }
         }

@@ -92,7 +92,7 @@ impl ActiveClock {
     }
 
     /// The time since the last long stall ended.
-    pub(crate) fn since_pause(&self) -> Option<Duration> {
+    pub(crate) fn since_stall(&self) -> Option<Duration> {
         self.check(|stalls, now_us| Some(Duration::from_micros(now_us - stalls.ended_us?)))
     }
 
@@ -178,21 +178,21 @@ mod tests {
             time.now_us();
         }
         assert_eq!(
-            (time.now_us(), time.stalled_for(), time.since_pause()),
+            (time.now_us(), time.stalled_for(), time.since_stall()),
             (6_000_000, Duration::ZERO, None)
         );
 
         let mut wait = std::pin::pin!(Arc::clone(&time).sleep(1_000 * MS));
         assert!(tokio::time::timeout(100 * MS, &mut wait).await.is_err());
         advance(60_000 * MS).await;
-        assert_eq!(time.since_pause(), Some(Duration::ZERO));
+        assert_eq!(time.since_stall(), Some(Duration::ZERO));
         assert_eq!((time.now_us(), time.stalled_for()), (6_400_000, 59_700 * MS));
         for _ in 0..2 {
             assert!(tokio::time::timeout(200 * MS, &mut wait).await.is_err());
             time.now_us();
         }
         wait.await;
-        assert_eq!((time.now_us(), time.since_pause()), (7_000_000, Some(600 * MS)));
+        assert_eq!((time.now_us(), time.since_stall()), (7_000_000, Some(600 * MS)));
 
         time.watch(false);
         advance(5_000 * MS).await;

@@ -18,12 +18,12 @@ pub fn while_running(node: &Node) -> impl Fn() -> Option<Node> + Send + 'static 
 
 /// The suffix for the client-facing session id, which encodes this server as the owner.
 pub fn name_session(node: &Node, id: &str) -> String {
-    node.detours().name(id).split_off(id.len())
+    node.forwarder().name(id).split_off(id.len())
 }
 
 /// Whether a session id encodes another server as its owner.
 pub fn is_elsewhere(node: &Node, id: &str) -> bool {
-    let forwarder = node.detours();
+    let forwarder = node.forwarder();
     let owner = forwarder.ids.read(id).map(|(_, owner)| owner);
     if owner.is_none() {
         forwarder.unknown();
@@ -33,7 +33,7 @@ pub fn is_elsewhere(node: &Node, id: &str) -> bool {
 
 /// Calls `take` for each forwarded connection, with a socket descriptor and the client's address. Must be called in the server's runtime.
 pub fn take_requests(node: &Node, take: impl Fn(i32, SocketAddr) + Send + 'static) {
-    let mut streams = node.detours().listen();
+    let mut streams = node.forwarder().listen();
     tasks::spawn(async move {
         while let Some((stream, client)) = streams.recv().await {
             match pair() {

@@ -25,7 +25,7 @@ use tokio::time::timeout;
 use super::sockets::{Connection, Socket, open, pair};
 use super::{JsQueue, Result};
 use crate::base::tasks;
-use crate::engine::forwarding::{STALL_TIME, count_stuck, splice};
+use crate::engine::forwarding::{STALL_TIME, count_stalled, splice};
 use crate::engine::router::Router;
 use crate::node::Node;
 use crate::peers::peer::count;
@@ -99,7 +99,7 @@ pub fn forward(
     body: Vec<u8>,
     origin: RequestOrigin,
 ) -> ForwardedRequest {
-    let forwarder = node.map(|node| Arc::clone(node.detours()));
+    let forwarder = node.map(|node| Arc::clone(node.forwarder()));
     let wants_more = Arc::<Notify>::default();
     let (request, wanted) = (request(head, body), Arc::clone(&wants_more));
     let task = tasks::spawn(async move {
@@ -164,7 +164,7 @@ pub fn forward_upgrade(
     request: Vec<u8>,
     origin: RequestOrigin,
 ) -> ForwardedRequest {
-    let forwarder = node.map(|node| Arc::clone(node.detours()));
+    let forwarder = node.map(|node| Arc::clone(node.forwarder()));
     let (client_sender, client) = oneshot::channel::<(Socket, Vec<u8>)>();
     let task = tasks::spawn(async move {
         let upgrade = async {
@@ -177,7 +177,7 @@ pub fn forward_upgrade(
             Ok((mut stream, response, router)) => {
                 origin.send(json!({ "more": true }), &[]);
                 let Ok((mut client, early)) = client.await else {
-                    router.upgrade().iter().for_each(|router| count(&router.counters.detours_failed, 1));
+                    router.upgrade().iter().for_each(|router| count(&router.counters.forwarding_failures, 1));
                     return origin.send(json!({ "failed": true }), &[]);
                 };
                 let begun = async {
@@ -185,7 +185,7 @@ pub fn forward_upgrade(
                     stream.write_all(&early).await
                 };
                 if begun.await.is_ok() && !splice(client, stream).await.unwrap_or(true) {
-                    count_stuck(&router);
+                    count_stalled(&router);
                 }
                 origin.send(json!({ "more": false }), &[]);
             }
@@ -219,7 +219,7 @@ async fn send_response(
         if is_last {
             return Ok(());
         }
-        timeout(STALL_TIME, wants_more.notified()).await.inspect_err(|_| count_stuck(router))?;
+        timeout(STALL_TIME, wants_more.notified()).await.inspect_err(|_| count_stalled(router))?;
         head = json!({});
     }
 }

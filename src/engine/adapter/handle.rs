@@ -107,7 +107,7 @@ impl AdapterHandle {
     pub(crate) fn upsert_presence(&self, room: &str, client: impl FnOnce() -> SocketRecord) {
         self.engine.presence.subscriptions.publish(&self.ns, room, || {
             let client = client();
-            (Arc::from(&*client.id), Delta::Here(Arc::new(client)))
+            (Arc::from(&*client.id), Delta::Upsert(Arc::new(client)))
         });
     }
 

@@ -23,7 +23,7 @@ use super::polls::DuplicatePollDetector;
 use crate::base::ids::InstanceId;
 use crate::base::tasks;
 use crate::engine::backlog::Backlogs;
-use crate::engine::forwarding::{Forwarder, STALL_TIME, count_stuck, splice};
+use crate::engine::forwarding::{Forwarder, STALL_TIME, count_stalled, splice};
 use crate::engine::router::Router;
 
 /// The maximum size of a handshake response, in bytes. engineioxide's has about 120.
@@ -230,7 +230,7 @@ fn with_session(uri: &Uri, id: &str, session: &str) -> Option<Uri> {
 async fn join(client: OnUpgrade, server: OnUpgrade, router: Weak<Router>) {
     let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
     if !splice(TokioIo::new(client), TokioIo::new(server)).await.unwrap_or(true) {
-        count_stuck(&router);
+        count_stalled(&router);
     }
 }
 
@@ -266,7 +266,7 @@ mod tests {
         let [a, b] = two().await;
         let (_, on_a) = serve(&a, Router::new().fallback(std::future::pending::<()>)).await;
         let (addr, on_b) = serve(&b, Router::new().fallback(async || StatusCode::BAD_REQUEST)).await;
-        let id = a.detours().name("AAAAAAAAAAAAAAAA");
+        let id = a.forwarder().name("AAAAAAAAAAAAAAAA");
         let request = format!("GET /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\n\r\n");
         let send = async || {
             let mut client = TcpStream::connect(addr).await.unwrap();
@@ -293,7 +293,7 @@ mod tests {
         send().await.read_exact(&mut response).await.unwrap();
         assert_eq!(&response, b"HTTP/1.1 400", "the response of this server to an unknown session");
         drop(all);
-        let failed = &b.engine().router.counters.detours_failed;
+        let failed = &b.engine().router.counters.forwarding_failures;
         assert_eq!(failed.load(std::sync::atomic::Ordering::Relaxed), 1);
     }
 
@@ -304,7 +304,7 @@ mod tests {
         let app = Router::new().fallback(async move |body: String| received.send(body).unwrap());
         serve(&a, app).await;
         let (addr, _) = serve(&b, Router::new()).await;
-        let id = a.detours().name("AAAAAAAAAAAAAAAA");
+        let id = a.forwarder().name("AAAAAAAAAAAAAAAA");
         for number in 0..20 {
             let mut client = TcpStream::connect(addr).await.unwrap();
             let request = format!(
@@ -336,7 +336,7 @@ mod tests {
         let (addr, _) = serve(&b, Router::new()).await;
         let mut clients = HashSet::new();
         for number in 0..12 {
-            let id = a.detours().name(["AAAAAAAAAAAAAAAA", "BBBBBBBBBBBBBBBB"][number % 2]);
+            let id = a.forwarder().name(["AAAAAAAAAAAAAAAA", "BBBBBBBBBBBBBBBB"][number % 2]);
             let method = ["GET", "POST"][number / 2 % 2];
             let request = format!(
                 "{method} /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{number:02}"
@@ -353,26 +353,26 @@ mod tests {
             clients.insert(client.to_owned());
         }
         assert_eq!((clients.len(), on_a.count()), (4, 4), "one for each session and method");
-        let detours = &b.engine().router.counters.detours;
-        assert_eq!(detours.load(std::sync::atomic::Ordering::Relaxed), 12);
+        let forwarder = &b.engine().router.counters.forwarded;
+        assert_eq!(forwarder.load(std::sync::atomic::Ordering::Relaxed), 12);
     }
 
     #[tokio::test]
     async fn an_unsent_request_is_retried_on_a_new_connection() {
         let [a, b] = two().await;
         serve(&a, Router::new().fallback(async |body: String| body)).await;
-        let (own, id) = (any_server(&b), a.detours().name("AAAAAAAAAAAAAAAA"));
+        let (own, id) = (any_server(&b), a.forwarder().name("AAAAAAAAAAAAAAAA"));
         let (near, far) = duplex(64);
         let (connection, driver) = handshake(TokioIo::new(near)).await.unwrap();
         tokio::spawn(driver);
         while !connection.is_ready() {
             tokio::task::yield_now().await;
         }
-        b.detours().pool.keep((id.clone(), None, Method::POST), connection);
+        b.forwarder().pool.keep((id.clone(), None, Method::POST), connection);
         // When the request is sent, no task has noticed yet that the connection is closed.
         drop(far);
         let request = Request::post("/").body(Body::from("hello")).unwrap();
-        let response = own.forward(a.detours().owner(), id, request).await.unwrap();
+        let response = own.forward(a.forwarder().owner(), id, request).await.unwrap();
         assert_eq!(to_bytes(response.into_body(), 100).await.unwrap(), "hello");
     }
 
@@ -386,7 +386,7 @@ mod tests {
         });
         let (on_a, _) = serve(&a, app).await;
         let (on_b, _) = serve(&b, Router::new()).await;
-        let id = a.detours().name("AAAAAAAAAAAAAAAA");
+        let id = a.forwarder().name("AAAAAAAAAAAAAAAA");
         // The response to the third request was lost.
         for (addr, method, text) in
             [(on_b, "GET", "t1"), (on_a, "POST", "t1"), (on_b, "GET", "t2"), (on_a, "GET", "t2")]
@@ -432,13 +432,13 @@ mod tests {
         let response = send(servers[0], "").await;
         let id = response.split('"').nth(3).unwrap();
         assert_eq!(
-            a.detours().ids.read(id).map(|(session, _)| session),
+            a.forwarder().ids.read(id).map(|(session, _)| session),
             Some("AAAAAAAAAAAAAAAA"),
             "{response}"
         );
         let response = send(servers[1], &format!("&sid={id}")).await;
         assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-        let detours = &b.engine().router.counters.detours;
-        assert_eq!(detours.load(std::sync::atomic::Ordering::Relaxed), 1);
+        let forwarder = &b.engine().router.counters.forwarded;
+        assert_eq!(forwarder.load(std::sync::atomic::Ordering::Relaxed), 1);
     }
 }

@@ -45,7 +45,7 @@ use crate::base::ids::InstanceId;
 use crate::engine::router::Router;
 use crate::peers::LinkError;
 use crate::peers::close::{CloseCode, connection_error};
-use crate::peers::handshake::{self, Established, LocalIdentity};
+use crate::peers::handshake::{self, Established, ServerIdentity};
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::quic::endpoint::{Endpoint, FORWARDING_WINDOW_BYTES, MAX_FORWARDED};
 use crate::quic::wire::extensions::Extension;
@@ -56,7 +56,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_QUEUE: usize = 64;
 
 /// Counts a WebSocket that was closed because its client, or the session's owner, stalled for too long.
-pub(crate) fn count_stuck(router: &Weak<Router>) {
+pub(crate) fn count_stalled(router: &Weak<Router>) {
     router.upgrade().iter().for_each(|router| count(&router.counters.stuck_clients, 1));
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct Forwarder {
     pub(crate) router: Arc<Router>,
     endpoint: Arc<Endpoint>,
     /// Returns this server's current identity for handshakes: its address and its incarnation can change.
-    pub(crate) card: Box<dyn Fn() -> LocalIdentity + Send + Sync>,
+    pub(crate) identity: Box<dyn Fn() -> ServerIdentity + Send + Sync>,
     /// The listeners for incoming streams.
     acceptors: Mutex<Vec<Acceptor>>,
     /// Whether this server has left the cluster, and accepts no more streams.
@@ -100,7 +100,7 @@ impl Forwarder {
     pub(crate) fn new(
         router: Arc<Router>,
         endpoint: Arc<Endpoint>,
-        card: Box<dyn Fn() -> LocalIdentity + Send + Sync>,
+        identity: Box<dyn Fn() -> ServerIdentity + Send + Sync>,
         ids: SessionIds,
     ) -> Arc<Self> {
         let (acceptors, has_left, has_warned, has_warned_of_legacy) = Default::default();
@@ -108,7 +108,7 @@ impl Forwarder {
             ids,
             router,
             endpoint,
-            card,
+            identity,
             acceptors,
             has_left,
             upgrades: Upgrades::default(),
@@ -121,7 +121,7 @@ impl Forwarder {
 
     /// The owner that this server encodes in its session ids.
     pub(crate) fn owner(&self) -> InstanceId {
-        InstanceId::new(&self.router.id, (self.card)().incarnation)
+        InstanceId::new(&self.router.id, (self.identity)().incarnation)
     }
 
     /// Returns the client-facing id for the Engine.IO id of a local session.
@@ -156,7 +156,7 @@ impl Forwarder {
         let opened = timeout(OPEN_TIMEOUT, self.try_open(owner, client)).await;
         let opened = opened.unwrap_or(Err(ForwardError::Late));
         let counters = &self.router.counters;
-        count(if opened.is_ok() { &counters.detours } else { &counters.detours_failed }, 1);
+        count(if opened.is_ok() { &counters.forwarded } else { &counters.forwarding_failures }, 1);
         opened
     }
 
@@ -172,7 +172,7 @@ impl Forwarder {
 
     /// Counts a forwarded request that got no response.
     pub(crate) fn failed(&self) {
-        count(&self.router.counters.detours_failed, 1);
+        count(&self.router.counters.forwarding_failures, 1);
     }
 
     /// The peer with this instance id, if it is reachable and supports forwarding.
@@ -191,9 +191,9 @@ impl Forwarder {
         }
         // The link's remote address can be dialled even if the peer's address has changed since its start.
         let addr = peer.link().map_or(peer.advertise, |link| link.remote());
-        let card = (self.card)();
-        let connecting = self.endpoint.dial_for_forwarding(addr, &card.cluster.server_name());
-        let established = handshake::greet(connecting, &card, self.router.config.limits, true).await?;
+        let identity = (self.identity)();
+        let connecting = self.endpoint.dial_for_forwarding(addr, &identity.cluster.server_name());
+        let established = handshake::initiate(connecting, &identity, self.router.config.limits, true).await?;
         if (&established.theirs.id, established.theirs.incarnation) != (&peer.id, peer.incarnation) {
             CloseCode::Stale.close(&established.conn, "another incarnation of the server was expected");
             return Err(LinkError::Lost("another server is listening at its address".into()));
@@ -213,7 +213,7 @@ impl Forwarder {
         // The limits are raised before the welcome, after which the other server opens streams. One more stream is for the handshake.
         established.conn.set_max_concurrent_bi_streams(VarInt::from_u32(MAX_FORWARDED + 1));
         established.conn.set_receive_window(VarInt::from_u32(FORWARDING_WINDOW_BYTES));
-        if established.welcome(&(self.card)()).await.is_err() || established.send.finish().is_err() {
+        if established.welcome(&(self.identity)()).await.is_err() || established.send.finish().is_err() {
             return;
         }
         let (mut left, mut streams) = (self.has_left.subscribe(), JoinSet::new());

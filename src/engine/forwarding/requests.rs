@@ -87,7 +87,7 @@ impl Forwarder {
         if let Some(mut connection) = self.pool.take(key) {
             match connection.try_send_request(request).await {
                 Ok(response) => {
-                    count(&self.router.counters.detours, 1);
+                    count(&self.router.counters.forwarded, 1);
                     return Ok((connection, response.map(Body::new)));
                 }
                 Err(mut error) => match error.take_message() {

@@ -37,7 +37,7 @@ use crate::quic::wire::{BroadcastHeader, Op};
 /// server at once, and must fit into the message memory budget. For shorter names, [`MAX_WATCHES`] is a sufficient bound.
 pub(crate) const MAX_LONG_NAMES: usize = 4 << 20;
 /// The batching delay for deltas.
-pub(crate) const GATHER: Duration = Duration::from_millis(50);
+pub(crate) const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// The presence state of a server.
 pub(crate) struct Presence {

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
 
-use super::GATHER;
+use super::BATCH_DELAY;
 use crate::base::hash::HashMap;
 use crate::base::ids::NamespaceId;
 use crate::engine::presence::roster::{Changes, Delta};
@@ -95,7 +95,7 @@ impl SnapshotSink {
     /// Adds a client, or updates its data. The caller must hold the adapter's room lock.
     pub(crate) fn add(&self, client: SocketRecord) {
         let id = Arc::from(&*client.id);
-        self.0.0.change(|state| state.changes.add(id, Delta::Here(Arc::new(client))));
+        self.0.0.change(|state| state.changes.add(id, Delta::Upsert(Arc::new(client))));
     }
 
     /// Whether only the number of clients is wanted.
@@ -301,13 +301,13 @@ impl Presence {
         let send = async {
             loop {
                 stream.wake.notified().await;
-                sleep(GATHER).await;
+                sleep(BATCH_DELAY).await;
                 stream.left.store(0, Ordering::Relaxed);
                 let changed = std::mem::take(&mut *stream.changed.lock());
                 let changes = changed.iter().filter_map(|subscription| subscription.take(&presence));
                 let changes = changes.flat_map(RoomChange::divide).collect();
                 for part in parts(changes) {
-                    reply.answer(encode_body(&part).unwrap_or_default()).await;
+                    reply.respond(encode_body(&part).unwrap_or_default()).await;
                 }
             }
         };

@@ -41,13 +41,13 @@ impl PushedRoom {
     }
 
     /// Queues a client's resync request.
-    pub(crate) fn ask(&self, client: String) {
+    pub(crate) fn request_resync(&self, client: String) {
         self.resync_clients.lock().push(client);
         self.resync_requested.notify_one();
     }
 
     /// Waits for resync requests, and returns the ids of the requesting clients. Cancel safe.
-    pub(crate) async fn asked(&self) -> Vec<String> {
+    pub(crate) async fn resync_requests(&self) -> Vec<String> {
         self.resync_requested.notified().await;
         std::mem::take(&mut *self.resync_clients.lock())
     }

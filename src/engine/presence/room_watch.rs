@@ -47,7 +47,7 @@ impl Presence {
     pub(in crate::engine) async fn serve_rooms(self: Arc<Self>, reply: Reply) {
         // Encoding cannot fail, because each part is far below the response size limit.
         let send =
-            async |update: RoomUpdate<'_>| reply.answer(encode_body(&update).unwrap_or_default()).await;
+            async |update: RoomUpdate<'_>| reply.respond(encode_body(&update).unwrap_or_default()).await;
         'snapshot: loop {
             // Subscribes before taking the snapshot, so that no change is missed.
             let mut events = self.router.room_events.listen();
@@ -124,7 +124,7 @@ impl ClusterSubscription for Watcher {
         &self.sources
     }
 
-    async fn ask(self: &Arc<Self>, source: &Source<()>) {
+    async fn subscribe(self: &Arc<Self>, source: &Source<()>) {
         // If this server is at its request limit, the subscription is retried after a pause.
         let request = OutgoingRequest::to_instance(Op::WatchRooms, ALL, source.peer.as_ref());
         let Ok(mut responses) = self.rpc.request(request, None, &Bytes::new()) else { return };

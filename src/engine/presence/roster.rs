@@ -17,9 +17,9 @@ pub(crate) type ClientKey = (ServerKey, Arc<str>);
 /// A change of one client in a room.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Delta {
-    Came(Arc<SocketRecord>),
+    Joined(Arc<SocketRecord>),
     /// The client is in the room: it has just joined, or its data may have changed.
-    Here(Arc<SocketRecord>),
+    Upsert(Arc<SocketRecord>),
     Left,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct Change {
 
 /// Coalesced changes to the clients in a room that the reader has not taken yet.
 ///
-/// Each client has at most one entry. A client that [joined](Delta::Came) after the last [`take`](Self::take) and has left again has none,
+/// Each client has at most one entry. A client that [joined](Delta::Joined) after the last [`take`](Self::take) and has left again has none,
 /// so memory is bounded by the clients present at the last call plus those present now.
 #[derive(Debug, Default)]
 pub(crate) struct Changes<K>(HashMap<K, Change>);
@@ -46,8 +46,8 @@ impl<K: Hash + Eq> Changes<K> {
         match (self.0.entry(client), delta) {
             (Entry::Occupied(entry), Delta::Left) if entry.get().is_new => _ = entry.remove(),
             (entry, Delta::Left) => _ = entry.insert(Change { has_left: true, ..Change::default() }),
-            (entry, Delta::Here(record)) => entry.or_default().now = Some(record),
-            (entry, Delta::Came(record)) => {
+            (entry, Delta::Upsert(record)) => entry.or_default().now = Some(record),
+            (entry, Delta::Joined(record)) => {
                 entry.or_insert(Change { is_new: true, ..Change::default() }).now = Some(record);
             }
         }
@@ -130,7 +130,7 @@ impl Roster {
             let (id, record) = (Arc::<str>::from(&*record.id), Arc::new(record));
             on_server.clients.insert(Arc::clone(&id), Arc::clone(&record));
             self.clients += usize::from(is_new);
-            changed((server, id), if is_new { Delta::Came(record) } else { Delta::Here(record) });
+            changed((server, id), if is_new { Delta::Joined(record) } else { Delta::Upsert(record) });
         }
         if change.is_last {
             on_server.is_known = true;
@@ -182,11 +182,11 @@ mod tests {
         let mut changes = Changes::default();
         changes.add(0, Delta::Left);
         for client in 1..1000 {
-            changes.add(client, Delta::Came(Arc::new(record("x"))));
-            changes.add(client, Delta::Here(Arc::new(record("y"))));
+            changes.add(client, Delta::Joined(Arc::new(record("x"))));
+            changes.add(client, Delta::Upsert(Arc::new(record("y"))));
             changes.add(client, Delta::Left);
         }
-        changes.add(0, Delta::Came(Arc::new(record("x"))));
+        changes.add(0, Delta::Joined(Arc::new(record("x"))));
         changes.add(0, Delta::Left);
         let left = Change { has_left: true, ..Change::default() };
         assert_eq!(changes.take().into_iter().collect::<Vec<_>>(), [(0, left)]);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::time::sleep;
 
-use super::GATHER;
+use super::BATCH_DELAY;
 use super::watches::{PendingWatches, ShutdownGuard, WatchedRoom};
 use crate::base::hash::HashMap;
 use crate::engine::presence::Presence;
@@ -35,7 +35,7 @@ impl ClusterSubscription for Presence {
         &self.watches.sources
     }
 
-    async fn ask(self: &Arc<Self>, source: &Source<PendingWatches>) {
+    async fn subscribe(self: &Arc<Self>, source: &Source<PendingWatches>) {
         // A server that does not advertise this extension is not linked yet, or runs version 0.1.0. Its clients are not listed.
         if source.peer.as_ref().is_none_or(|peer| peer.knows(Extension::Presence)) {
             self.watch(source).await;
@@ -77,7 +77,7 @@ impl Presence {
 
     /// Subscribes to the rooms on one server until the request ends, for example because messages were lost.
     async fn watch(self: &Arc<Self>, source: &Source<PendingWatches>) {
-        let (peer, pending) = (source.peer.as_ref(), &source.own);
+        let (peer, pending) = (source.peer.as_ref(), &source.state);
         // If this server is at its request limit, the subscription is retried after a pause.
         let Ok(mut responses) =
             self.rpc.request(OutgoingRequest::to_instance(Op::WatchClients, ALL, peer), None, &Bytes::new())
@@ -103,7 +103,7 @@ impl Presence {
                     }
                 }
                 () = pending.wake.notified() => {
-                    sleep(GATHER / 10).await;
+                    sleep(BATCH_DELAY / 10).await;
                     let rooms = std::mem::take(&mut *pending.rooms.lock());
                     self.send_watch_changes(peer, &responses, rooms);
                 }

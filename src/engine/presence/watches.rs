@@ -72,13 +72,13 @@ impl Watches {
     /// Queues a subscribe command for every server, or an unsubscribe command if `room` is `None`.
     fn announce(&self, number: u32, room: Option<&Arc<WatchedRoom>>) {
         for source in self.sources.all() {
-            let mut rooms = source.own.rooms.lock();
+            let mut rooms = source.state.rooms.lock();
             // An unsubscribe cancels a subscribe that has not been sent yet.
             if room.is_some() || rooms.remove(&number).is_none() {
                 rooms.insert(number, room.cloned());
             }
             drop(rooms);
-            source.own.wake.notify_one();
+            source.state.wake.notify_one();
         }
     }
 }
@@ -264,7 +264,7 @@ impl Presence {
             let mut state = watched.state.lock();
             let mut changes = user.changes.lock();
             let clients = state.roster.clients();
-            clients.for_each(|(client, record)| changes.add(client, Delta::Came(Arc::clone(record))));
+            clients.for_each(|(client, record)| changes.add(client, Delta::Joined(Arc::clone(record))));
             drop(changes);
             user.wake.notify_one();
             state.users.push(Arc::clone(&user));

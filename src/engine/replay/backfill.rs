@@ -141,8 +141,8 @@ impl Backfill {
         let servers = self.outstanding.iter().copied().chain(ledger.recently_ended(now));
         let mut waiting = late_origins(&self.queries);
         // A 0.2.0 server also has numbers without stamps, but its own response contains all its messages.
-        self.responders.iter().flat_map(|id| [*id, id.of_events()]).for_each(|id| _ = waiting.remove(&id));
-        waiting.extend(servers.flat_map(|id| [id, id.of_events()]));
+        self.responders.iter().flat_map(|id| [*id, id.event_origin()]).for_each(|id| _ = waiting.remove(&id));
+        waiting.extend(servers.flat_map(|id| [id, id.event_origin()]));
         Some(Outcome::Progress(Arc::new(Progress {
             waiting: Arc::new(waiting),
             losses: self.losses.clone(),

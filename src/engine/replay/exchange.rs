@@ -360,7 +360,7 @@ impl Replay {
         parts.extend(ledger.records(version).map(|record| Outgoing::Part(Part::Server(record))));
         let is_whole_log = queries.is_none();
         let all = |room: RoomKey| Query { room: room.0, position: 0, first_readable: 0, cursor: Vec::new() };
-        let skipped: HashSet<InstanceId> = alive.iter().flat_map(|id| [*id, id.of_events()]).collect();
+        let skipped: HashSet<InstanceId> = alive.iter().flat_map(|id| [*id, id.event_origin()]).collect();
         let mut sent = HashSet::default();
         for query in queries.unwrap_or_else(|| log.rooms().map(all).collect()) {
             let (room, cursor) = (RoomKey(query.room), query.cursor());
@@ -419,7 +419,7 @@ impl Replay {
 
 pub(super) async fn send_batch(reply: &Reply, parts: &[Part]) {
     match encode_body(&parts) {
-        Ok(body) => reply.answer(body).await,
+        Ok(body) => reply.respond(body).await,
         Err(_) => reply.end_as(EndStatus::Failed),
     }
 }

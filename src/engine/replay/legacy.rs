@@ -164,7 +164,7 @@ impl Replay {
             let is_other =
                 |origin: InstanceId| origin != id && (origin == own || alive.binary_search(&origin).is_ok());
             messages.retain(|(Message { offset, .. }, _)| {
-                !is_other(offset.origin) && !is_other(offset.origin.of_events())
+                !is_other(offset.origin) && !is_other(offset.origin.event_origin())
             });
             self.absorb(messages).await;
         }

@@ -118,7 +118,9 @@ impl Replay {
             let (mut state, now_us) = (self.state.lock(), self.router.clock.now_us());
             let offset = match source {
                 Source::Numbered(offset) => offset,
-                Source::Event => Offset { origin: state.own.of_events(), number: state.clock.next(now_us) },
+                Source::Event => {
+                    Offset { origin: state.own.event_origin(), number: state.clock.next(now_us) }
+                }
                 Source::Adapter | Source::Unkept => {
                     Offset { origin: state.own, number: state.clock.next(now_us) }
                 }

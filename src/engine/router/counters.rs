@@ -44,12 +44,12 @@ pub(crate) struct Counters {
     /// Clients that were evicted because the total client backlog exceeded its limit.
     pub(crate) slow_clients: AtomicU64,
     /// Client requests that were forwarded to the server that owns their session.
-    pub(crate) detours: AtomicU64,
+    pub(crate) forwarded: AtomicU64,
     /// Client requests that could not be forwarded.
-    pub(crate) detours_failed: AtomicU64,
+    pub(crate) forwarding_failures: AtomicU64,
     /// Commands from Redis emitters that were executed, and commands that were refused.
-    pub(crate) orders: AtomicU64,
-    pub(crate) orders_refused: AtomicU64,
+    pub(crate) commands: AtomicU64,
+    pub(crate) commands_refused: AtomicU64,
     /// Connections to the Redis port that arrived while it was full.
     pub(crate) redis_overflows: AtomicU64,
     /// Requests from other servers that were rejected because of a limit.

@@ -31,7 +31,7 @@ use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{
-    BroadcastHeader, Budget, Frame, FrameError, FrameLimits, Header, LEAST_FRAME_BYTES, header_size,
+    BroadcastHeader, Budget, Frame, FrameError, FrameLimits, Header, MIN_FRAME_LIMIT_BYTES, header_size,
 };
 use crate::rooms::Scope;
 use crate::rooms::actor::RegistryHost;
@@ -110,7 +110,7 @@ pub(crate) struct Router {
 impl Router {
     pub(crate) fn new(id: NodeId, incarnation: Incarnation, mut config: RouterConfig) -> Arc<Self> {
         let max_message_bytes = config.limits.max_frame_bytes;
-        config.limits.max_frame_bytes = max_message_bytes.max(LEAST_FRAME_BYTES);
+        config.limits.max_frame_bytes = max_message_bytes.max(MIN_FRAME_LIMIT_BYTES);
         let routes = RoutesConfig {
             max_rooms_per_peer: config.max_rooms_per_peer,
             recent_bytes: config.memory_bytes / LATE_JOIN_DIVISOR,

@@ -25,7 +25,7 @@ pub(in crate::engine) struct Source<T> {
     pub(in crate::engine) id: NodeId,
     /// None for this server.
     pub(in crate::engine) peer: Option<Arc<Peer>>,
-    pub(in crate::engine) own: T,
+    pub(in crate::engine) state: T,
 }
 
 /// The sources of a subscription, and the last assigned key.
@@ -53,7 +53,7 @@ impl<T: Default> Sources<T> {
             if sources.iter().all(|source| address(&source.peer) != address(&peer)) {
                 *last += 1;
                 let id = peer.as_ref().map_or(&rpc.router.id, |peer| &peer.id).clone();
-                sources.push(Arc::new(Source { key: *last, id, peer, own: T::default() }));
+                sources.push(Arc::new(Source { key: *last, id, peer, state: T::default() }));
             }
         }
     }
@@ -70,7 +70,7 @@ pub(in crate::engine) trait ClusterSubscription: Send + Sync + 'static {
     fn rpc(&self) -> &Rpc;
     fn sources(&self) -> &Sources<Self::State>;
     /// Sends the request to a server, and consumes its responses until the request ends, for example because messages were lost.
-    fn ask(self: &Arc<Self>, source: &Source<Self::State>) -> impl Future<Output = ()> + Send;
+    fn subscribe(self: &Arc<Self>, source: &Source<Self::State>) -> impl Future<Output = ()> + Send;
     /// Forgets a server that has gone, and removes it from [`sources`](Self::sources).
     fn gone(&self, source: &Source<Self::State>) -> impl Future<Output = ()> + Send;
 }
@@ -100,7 +100,7 @@ pub(in crate::engine) async fn subscribe_to_all<F: ClusterSubscription>(subscrip
 
 async fn subscribe_to<F: ClusterSubscription>(subscription: Arc<F>, source: Arc<Source<F::State>>) {
     loop {
-        subscription.ask(&source).await;
+        subscription.subscribe(&source).await;
         if source.peer.as_deref().is_some_and(Peer::is_dead) {
             return subscription.gone(&source).await;
         }

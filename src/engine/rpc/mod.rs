@@ -260,7 +260,7 @@ impl Rpc {
                     if let Some(joined) = &joined {
                         // Broadcasts to these rooms must not overtake earlier ones, which `catch_up` has queued only for some peers.
                         let rooms = if peer.lacks(Extension::QueuedBefore) { &[][..] } else { &joined[..] };
-                        self.router.rooms.routes.ordered(peer.slot, rooms, seq, at_us);
+                        self.router.rooms.routes.on_join_command(peer.slot, rooms, seq, at_us);
                     }
                     None
                 }

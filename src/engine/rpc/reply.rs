@@ -159,7 +159,7 @@ impl Reply {
 
     /// Sends a response, with backpressure: waits for credit from the requester and for room in its queue. Cancel safe: if the future is
     /// dropped, the response is not sent.
-    pub(crate) async fn answer(&self, body: Bytes) {
+    pub(crate) async fn respond(&self, body: Bytes) {
         let Some(responder) = &self.0 else { return };
         let Ok(permit) = responder.credit.acquire().await else {
             // The request is cancelled. `spawn` drops the task at this point.
@@ -200,7 +200,7 @@ impl Reply {
             let _held = held;
             for part in parts {
                 let Ok(body) = encode_body(&part) else { return reply.end_as(EndStatus::Failed) };
-                reply.answer(body).await;
+                reply.respond(body).await;
             }
         });
     }

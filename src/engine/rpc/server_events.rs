@@ -135,7 +135,7 @@ impl Rpc {
             let task = async move {
                 let _permit = permit;
                 match caught(|| handler(&peer, &data)).await {
-                    Ok(answer) => reply.answer(answer.into()).await,
+                    Ok(answer) => reply.respond(answer.into()).await,
                     Err(error) => {
                         // Truncated, because the text may contain long data.
                         let error = format!("{error:.512}");

@@ -48,7 +48,7 @@ fn serve(router: Arc<Router>, _: &Arc<Peer>, header: &RequestHeader<'_>, _: &Byt
     reply.spawn(async move {
         let mut batch = Batch::default();
         loop {
-            responses.answer(encode_body(&batch).unwrap_or_default()).await;
+            responses.respond(encode_body(&batch).unwrap_or_default()).await;
             let Some(first) = events.recv().await else { return };
             let (mut bytes, mut waiting) = (first.start.len(), vec![first]);
             while bytes < RESPONSE_BYTES / 2

@@ -57,7 +57,7 @@ impl Subscriber {
     }
 
     async fn report_missing(&self, source: &Source<AtomicBool>, tapped: Tapped) {
-        if !source.own.swap(true, Ordering::Relaxed) {
+        if !source.state.swap(true, Ordering::Relaxed) {
             self.send(source, tapped).await;
         }
     }
@@ -79,7 +79,7 @@ impl ClusterSubscription for Subscriber {
         &self.sources
     }
 
-    async fn ask(self: &Arc<Self>, source: &Source<AtomicBool>) {
+    async fn subscribe(self: &Arc<Self>, source: &Source<AtomicBool>) {
         let Some(peer) = &source.peer else { return };
         // An older server would hand the request to the application, and the extensions are known only after the first link.
         tokio::select! {
@@ -107,7 +107,7 @@ impl ClusterSubscription for Subscriber {
             request.next(|body| decode_body::<Batch>(body)).await
         {
             if events.is_empty() {
-                source.own.store(false, Ordering::Relaxed);
+                source.state.store(false, Ordering::Relaxed);
                 self.dedup.lock().opened(source.key);
                 self.send(source, Tapped::Opened).await;
             }

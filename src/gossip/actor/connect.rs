@@ -18,7 +18,7 @@ use crate::peers::LinkError;
 use crate::peers::actor::{NewLink, PeerActor};
 use crate::peers::close::CloseCode;
 use crate::peers::config::LinkConfig;
-use crate::peers::handshake::{self, Established, LocalIdentity};
+use crate::peers::handshake::{self, Established, ServerIdentity};
 use crate::peers::peer::count;
 use crate::platform::Platform;
 use crate::platform::port_probe::is_refused;
@@ -32,17 +32,17 @@ const PROBE_AFTER: Duration = Duration::from_millis(200);
 pub(super) async fn dial(
     endpoint: &quinn::Endpoint,
     addr: SocketAddr,
-    identity: &LocalIdentity,
+    identity: &ServerIdentity,
     router: &Router,
     limit: Duration,
     membership: &Addr<Membership>,
 ) -> Result<Instance, LinkError> {
     let connecting = endpoint.connect(addr, &identity.cluster.server_name());
-    let greeting = handshake::greet(connecting, identity, router.config.limits, false);
+    let greeting = handshake::initiate(connecting, identity, router.config.limits, false);
     let established = tokio::time::timeout(limit, greeting).await;
     let established =
         established.map_err(|_| LinkError::Lost(format!("no answer within {} s", limit.as_secs())))??;
-    let LocalIdentity { id, incarnation, advertise, .. } = established.theirs.clone();
+    let ServerIdentity { id, incarnation, advertise, .. } = established.theirs.clone();
     let refuse = |error: &LinkError| CloseCode::Refused.close(&established.conn, &error.to_string());
     let peer = offer(membership, &established).await.inspect_err(refuse)?;
     let _ = peer.send(NewLink(established)).await;
@@ -101,7 +101,7 @@ pub(crate) async fn accept_all(
         let (forwarder, membership) = (Arc::clone(&forwarder), membership.clone());
         tasks::spawn(async move {
             let (router, remote, identity) =
-                (&forwarder.router, incoming.remote_address(), (forwarder.card)());
+                (&forwarder.router, incoming.remote_address(), (forwarder.identity)());
             let deadline = Instant::now() + handshake_timeout;
             let accepted = accept(incoming, router, &identity, &membership, deadline);
             let outcome = tokio::time::timeout_at(deadline + REFUSAL, accepted).await;
@@ -113,7 +113,7 @@ pub(crate) async fn accept_all(
                 Err(_) => LinkError::Lost("the handshake took too long".into()),
             };
             count(&router.counters.rejected, 1);
-            if error.is_usual() {
+            if error.is_expected() {
                 tracing::debug!(node = %router.id, %remote, %error, "incoming connection not used");
             } else if router.counters.rejections.is_new(remote.ip(), &error) {
                 tracing::warn!(node = %router.id, %remote, %error, "rejected an incoming connection");
@@ -126,7 +126,7 @@ pub(crate) async fn accept_all(
 async fn accept(
     incoming: quinn::Incoming,
     router: &Router,
-    identity: &LocalIdentity,
+    identity: &ServerIdentity,
     membership: &Addr<Membership>,
     deadline: Instant,
 ) -> Result<Option<Established>, LinkError> {

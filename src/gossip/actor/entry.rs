@@ -13,7 +13,7 @@ use crate::gossip::table::Instance;
 use crate::peers::actor::PeerActor;
 use crate::peers::close::CloseCode;
 use crate::peers::connection::Link;
-use crate::peers::peer::IDLE_PAUSE_MS;
+use crate::peers::peer::IDLE_HEARTBEAT_MS;
 use crate::peers::peer::Peer;
 use crate::platform::Platform;
 use crate::platform::port_probe::is_refused;
@@ -91,7 +91,7 @@ impl Entry {
             self.unanswered.ticks = 0;
             return;
         };
-        let lacks_heartbeat = now_ms.saturating_sub(self.peer.heard_ms()) >= IDLE_PAUSE_MS;
+        let lacks_heartbeat = now_ms.saturating_sub(self.peer.heard_ms()) >= IDLE_HEARTBEAT_MS;
         let is_due = self.unanswered.tick(link.packets(), lacks_heartbeat);
         let addr = self.peer.advertise;
         // Behind a router, a different address may be closed to everything but the link.

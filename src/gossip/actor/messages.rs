@@ -12,7 +12,7 @@ use crate::gossip::table::{GossipEntry, Input, Instance, Unlinked};
 use crate::peers::LinkError;
 use crate::peers::actor::{Change, LinkChange, PeerActor};
 use crate::peers::close::CloseCode;
-use crate::peers::handshake::LocalIdentity;
+use crate::peers::handshake::ServerIdentity;
 use crate::peers::link::Ended;
 use crate::peers::peer::count;
 use crate::quic::wire::MemberRecord;
@@ -20,7 +20,7 @@ use crate::rooms::actor::Ping;
 
 /// A server has sent its handshake on a new connection. The response is the peer actor that adopts the connection as its link, or the
 /// reason to refuse it.
-pub(crate) struct Offer(pub(crate) LocalIdentity);
+pub(crate) struct Offer(pub(crate) ServerIdentity);
 
 impl Message for Offer {
     type Result = Result<Addr<PeerActor>, LinkError>;
@@ -33,7 +33,7 @@ impl Handler<Offer> for Membership {
         if self.stage() >= Stage::Draining {
             return Err(LinkError::Stopping);
         }
-        let LocalIdentity { id, incarnation, advertise: addr, is_emitter, .. } = identity;
+        let ServerIdentity { id, incarnation, advertise: addr, is_emitter, .. } = identity;
         let instance = Instance { id: id.clone(), incarnation, addr };
         if is_emitter {
             return self.peers.admit_emitter(instance, self.deps.link.max_emitters, ctx);
@@ -84,7 +84,7 @@ impl Handler<LinkChange> for Membership {
                 self.apply(Input::LinkDown { instance, error, was_useful, has_crashed }, ctx);
                 self.dial(ctx);
             }
-            Change::ShutdownGuard => {
+            Change::Retired => {
                 self.router().remove_peer(&peer);
                 self.apply(Input::Retired(instance), ctx);
             }
@@ -135,7 +135,7 @@ impl Handler<MemberList> for Membership {
         if self.deps.identity.is_emitter {
             self.take(Some(members.collect()), ctx);
             // Every server of the list has a peer now, with or without a link.
-            self.deps.progress.send_replace(Readiness::Met);
+            self.deps.readiness.send_replace(Readiness::Ready);
         } else if self.peers.servers.contains_key(&by) {
             self.apply(
                 Input::Members { by, members: members.map(|gossiped| gossiped.instance()).collect() },

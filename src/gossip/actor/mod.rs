@@ -34,7 +34,7 @@ use crate::gossip::readiness::Readiness;
 use crate::gossip::table::{Input, LocalNode, MemberTable, Now, Output};
 use crate::peers::LinkError;
 use crate::peers::config::LinkConfig;
-use crate::peers::handshake::LocalIdentity;
+use crate::peers::handshake::ServerIdentity;
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::platform::Platform;
 use crate::quic::endpoint::Endpoint;
@@ -56,7 +56,7 @@ pub(crate) struct Deps {
     /// `None` for an emitter.
     pub(crate) gossip: Option<Arc<Gossip>>,
     pub(crate) endpoint: Arc<Endpoint>,
-    pub(crate) identity: LocalIdentity,
+    pub(crate) identity: ServerIdentity,
     /// `None` if the advertised address is configured.
     pub(crate) own_ip: Option<OwnIp>,
     pub(crate) discovery: Arc<Discovery>,
@@ -66,7 +66,7 @@ pub(crate) struct Deps {
     pub(crate) link: LinkConfig,
     pub(crate) stage: watch::Receiver<Stage>,
     pub(crate) published: watch::Sender<Arc<Vec<Member>>>,
-    pub(crate) progress: watch::Sender<Readiness>,
+    pub(crate) readiness: watch::Sender<Readiness>,
     pub(crate) random_seed: u64,
     pub(crate) platform: Arc<dyn Platform>,
 }
@@ -171,7 +171,7 @@ impl Membership {
     fn dial_failed(&self, addr: SocketAddr, error: &LinkError, is_new: bool) {
         count(&self.router().counters.dials_failed, 1);
         let node = &self.router().id;
-        if error.is_usual() {
+        if error.is_expected() {
             tracing::debug!(%node, %addr, %error, "failed to link");
         } else if is_new {
             tracing::warn!(%node, %addr, %error, "failed to link");
@@ -279,7 +279,7 @@ impl Membership {
 }
 
 /// This server's entry in its own member list.
-pub(crate) fn own_member(engine: &Engine, identity: &LocalIdentity, stage: Stage) -> Member {
+pub(crate) fn own_member(engine: &Engine, identity: &ServerIdentity, stage: Stage) -> Member {
     let router = &engine.router;
     Member {
         id: router.id.clone(),

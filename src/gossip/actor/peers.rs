@@ -20,7 +20,7 @@ use crate::gossip::table::Instance;
 use crate::peers::LinkError;
 use crate::peers::actor::{PeerActor, Retire};
 use crate::peers::close::CloseCode;
-use crate::peers::peer::{LinkState, Memory, Peer};
+use crate::peers::peer::{LinkState, Peer, RetiredState};
 
 /// The maximum number of evicted peers remembered. Each crashed pod adds one, and most never return. The oldest is forgotten first.
 const MAX_EVICTED: usize = 1024;
@@ -43,7 +43,7 @@ struct Evicted {
     broadcasts: u64,
     /// Whether the server had open requests, which were ended without notifying it.
     waited: bool,
-    memory: Memory,
+    memory: RetiredState,
 }
 
 /// Closes the session forwarding connection to a server. Otherwise the forwarded clients would only notice that it is gone when this
@@ -143,7 +143,7 @@ impl Peers {
     fn evict(&mut self, entry: Entry) {
         let peer = Arc::clone(&entry.peer);
         let waited = self.close(entry, CloseCode::Stale);
-        if let Some(memory) = peer.take_memory() {
+        if let Some(memory) = peer.take_retired_state() {
             let (id, incarnation, broadcasts) = (peer.id.clone(), peer.incarnation, self.broadcasts());
             self.evicted.retain(|before| before.id != id);
             if self.evicted.len() >= MAX_EVICTED {
@@ -159,7 +159,7 @@ impl Peers {
         let engine = Arc::clone(&self.engine);
         let waited = engine.gone(&peer, code == CloseCode::Left);
         actix::spawn(async move {
-            // The actor reports `Change::ShutdownGuard` when its last link has ended, which frees the slot. An actor that has panicked cannot do so.
+            // The actor reports `Change::Retired` when its last link has ended, which frees the slot. An actor that has panicked cannot do so.
             if actor.send(Retire(code)).await.is_err() {
                 engine.router.remove_peer(&peer);
             }
@@ -184,7 +184,7 @@ impl Peers {
         let epoch = self.rng.random::<u64>() | 1;
         let peer = self.engine.router.add_peer(|slot| {
             let peer = Peer::new(id.clone(), incarnation, slot, addr, epoch);
-            if let Some(before) = evicted { peer.with_memory(before.memory) } else { peer }
+            if let Some(before) = evicted { peer.with_retired_state(before.memory) } else { peer }
         });
         if let Some(missed) = missed {
             // Broadcasts that were emitted before the peer was in the route table are lost, too.

@@ -40,9 +40,9 @@ impl Membership {
         let is_reaching = dialer.dials > 0 && now_ms < REACHING_MS;
         let is_bootstrapped =
             !is_alone && !is_reaching && servers.is_bootstrapped(now_ms, dialer.is_busy(now_ms));
-        let (before, identity) = (deps.progress.borrow().clone(), &deps.identity);
+        let (before, identity) = (deps.readiness.borrow().clone(), &deps.identity);
         let is_pod = deps.discovery.lists_own;
-        let progress = before.clone().next(
+        let readiness = before.clone().next(
             now_ms,
             is_bootstrapped,
             identity.is_emitter,
@@ -50,19 +50,19 @@ impl Membership {
             is_alone.then_some(alone),
         );
         let node = &identity.id;
-        if progress != before {
-            match (&before, &progress) {
+        if readiness != before {
+            match (&before, &readiness) {
                 (_, Readiness::Refused(reason)) => tracing::error!(%node, reason, "cannot join the cluster"),
-                (Readiness::Unanswered(reason), Readiness::Met) if is_alone => {
+                (Readiness::Unanswered(reason), Readiness::Ready) if is_alone => {
                     tracing::error!(%node, reason, "starts alone: its clients and those of other servers may miss each other's messages");
                 }
                 (_, Readiness::Unlisted) => tracing::info!(%node, "not ready: {}", Readiness::UNLISTED),
                 _ => {}
             }
-            if progress == Readiness::Met {
+            if readiness == Readiness::Ready {
                 self.await_absent(ctx);
             }
-            self.deps.progress.send_replace(progress);
+            self.deps.readiness.send_replace(readiness);
         }
         if is_bootstrapped {
             self.apply(Input::Bootstrapped, ctx);
@@ -87,10 +87,10 @@ impl Membership {
 
     /// Logs a warning, repeated periodically, while this server has seeds but is still alone.
     fn warn_if_alone(&mut self, now_ms: u64) {
-        let progress = self.deps.progress.borrow().clone();
+        let readiness = self.deps.readiness.borrow().clone();
         let own = self.deps.identity.advertise;
-        let waits_for_dns = progress == Readiness::Unlisted
-            || progress == Readiness::Looking && self.deps.discovery.is_behind(own.ip());
+        let waits_for_dns = readiness == Readiness::Unlisted
+            || readiness == Readiness::Looking && self.deps.discovery.is_behind(own.ip());
         if !self.peers.is_alone() && self.deps.discovery.lists_own {
             // After the others have left, the DNS lists them for a while.
             self.warn_ms = now_ms + UNLISTED_MS;
@@ -103,7 +103,7 @@ impl Membership {
         let Some(tried) = self.servers.dialer().tried(&self.deps.discovery.seeds(), own) else { return };
         self.warn_ms = now_ms + STILL_ALONE_MS;
         let node = &self.router().id;
-        if let Readiness::Unanswered(reason) = progress {
+        if let Readiness::Unanswered(reason) = readiness {
             tracing::warn!(%node, addr = %own, "not ready: {reason}");
         } else {
             tracing::warn!(%node, addr = %own, tried,

@@ -55,7 +55,7 @@ impl Membership {
         }
         silent.into_iter().for_each(|input| self.apply(input, ctx));
         // A bootstrapping server must learn of the others quickly, even if the members that it knows are stable.
-        let is_bootstrapped = *self.deps.progress.borrow() == Readiness::Met;
+        let is_bootstrapped = *self.deps.readiness.borrow() == Readiness::Ready;
         let is_stable = is_bootstrapped && self.stage() == Stage::Running && self.servers.is_stable(now_ms);
         if let Some(gossip) = &self.deps.gossip {
             if self.stage() != Stage::Running || self.ticks.is_multiple_of(FACTS_TICKS) {
@@ -135,9 +135,9 @@ impl Membership {
     /// Updates the members from `view`, if there is one, and dials the servers that are due.
     pub(super) fn take(&mut self, view: Option<Vec<GossipEntry>>, ctx: &mut Context<Self>) {
         let input = view.map_or(Input::Tick, |view| {
-            let since_pause = self.router().clock.active.since_pause();
+            let since_stall = self.router().clock.active.since_stall();
             let waking = self.deps.gossip_interval.saturating_mul(WAKING_INTERVALS);
-            let is_waking = since_pause.is_some_and(|since_pause| since_pause < waking);
+            let is_waking = since_stall.is_some_and(|since_stall| since_stall < waking);
             let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());
             let own = view.iter().filter(|gossiped| gossiped.id == self.deps.identity.id);
             let newest = own.map(|gossiped| gossiped.incarnation).max();

@@ -21,7 +21,7 @@ use crate::base::ids::{Incarnation, NodeId};
 use crate::gossip::discovery::can_be_dialled;
 use crate::gossip::member::Facts;
 use crate::gossip::table::GossipEntry;
-use crate::peers::handshake::LocalIdentity;
+use crate::peers::handshake::ServerIdentity;
 
 /// The chitchat key that holds a server's [`Facts`] and whether it is leaving. Short, because it is sent to every server.
 const KEY: &str = "f";
@@ -93,7 +93,7 @@ impl Gossip {
     ///
     /// A server that holds the cluster secret can make chitchat panic. chitchat is then restarted, and takes about a second to see that the
     /// other servers are alive. Members with a working link stay live meanwhile.
-    pub(crate) async fn run(self: Arc<Self>, config: GossipConfig, identity: LocalIdentity) {
+    pub(crate) async fn run(self: Arc<Self>, config: GossipConfig, identity: ServerIdentity) {
         let mut before = None;
         loop {
             let ended = self.run_once(&config, &identity, &mut before).await;
@@ -107,7 +107,7 @@ impl Gossip {
     async fn run_once(
         self: &Arc<Self>,
         config: &GossipConfig,
-        identity: &LocalIdentity,
+        identity: &ServerIdentity,
         before: &mut Option<(Heartbeat, u64)>,
     ) -> anyhow::Result<()> {
         let interval = config.interval.max(Duration::from_millis(10));

@@ -79,7 +79,7 @@ impl Net {
         self.queues.lock().insert(addr(port), sender);
         let gossip = Gossip::new(Box::new(Port(self.clone(), addr(port))), incoming);
         let (cluster, incarnation) = (ClusterName::new("test").unwrap(), Incarnation(incarnation));
-        let identity = LocalIdentity {
+        let identity = ServerIdentity {
             cluster,
             id: name(port),
             incarnation,

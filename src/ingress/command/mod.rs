@@ -87,8 +87,8 @@ impl Command {
 
 /// Waits for this server's bootstrap, or returns the reason why its emits may not reach the other servers.
 pub(crate) async fn wait_for_bootstrap(node: &Node) -> Result<(), String> {
-    let _ = timeout(BOOTSTRAP_TIMEOUT, node.until(|| node.why_unheard().is_none())).await;
-    node.why_unheard()
+    let _ = timeout(BOOTSTRAP_TIMEOUT, node.until(|| node.why_cannot_emit().is_none())).await;
+    node.why_cannot_emit()
         .map_or(Ok(()), |reason| Err(format!("try another server: this one is not ready, because {reason}")))
 }
 

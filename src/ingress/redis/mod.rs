@@ -73,7 +73,7 @@ fn serve(node: &Node, listener: std::net::TcpListener, max_connections: usize) -
 impl Port {
     async fn accept(self: Arc<Self>, listener: TcpListener, max_connections: usize) {
         // No connections are accepted until bootstrap is complete. Emitters queue their commands meanwhile.
-        while (self.node)().is_some_and(|node| node.why_unheard().is_some()) {
+        while (self.node)().is_some_and(|node| node.why_cannot_emit().is_some()) {
             sleep(READY_PAUSE).await;
         }
         // Dropped with the listener, which closes all connections.
@@ -85,7 +85,7 @@ impl Port {
                     // The process may have too many open files.
                     Err(_) => connections.make_room().await,
                 },
-                Some(()) = connections.end_of_one() => {}
+                Some(()) = connections.join_next() => {}
             }
         }
     }
@@ -158,7 +158,7 @@ impl Port {
         };
         let counters = &node.engine().router.counters;
         done.unwrap_or_else(|error| {
-            count(&counters.orders_refused, 1);
+            count(&counters.commands_refused, 1);
             if self.warning.is_due() {
                 tracing::warn!(node = %node.id(), error, "an emitter for Redis sent a command that cannot be executed");
             }
@@ -177,7 +177,7 @@ async fn execute(node: &Node, mut command: Command) -> Result<u64, String> {
     engine.router.has_room().await;
     let namespace = node.namespace(command.path()).map_err(|error| error.to_string())?;
     let receipt = command.execute(&namespace).map_err(|error| error.to_string())?;
-    count(&engine.router.counters.orders, 1);
+    count(&engine.router.counters.commands, 1);
     Ok(receipt.queued as u64 + 1)
 }
 

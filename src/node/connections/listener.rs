@@ -25,7 +25,7 @@ pub struct Tracked<L> {
     /// `None` when it is closed.
     listener: Option<L>,
     /// Connections forwarded by other servers, with the client addresses.
-    detours: Option<mpsc::Receiver<(Stream, SocketAddr)>>,
+    forwarded: Option<mpsc::Receiver<(Stream, SocketAddr)>>,
     closed: watch::Receiver<bool>,
     is_displaced: Option<watch::Receiver<bool>>,
     connections: Connections,
@@ -35,7 +35,7 @@ impl<L> Tracked<L> {
     pub(super) fn new(listener: L, connections: &Connections) -> Self {
         Self {
             listener: Some(listener),
-            detours: connections.detours.upgrade().map(|detours| detours.listen()),
+            forwarded: connections.forwarder.upgrade().map(|forwarded| forwarded.listen()),
             closed: connections.closed.subscribe(),
             is_displaced: connections.engine.upgrade().map(|engine| engine.is_displaced.subscribe()),
             connections: connections.clone(),
@@ -49,7 +49,7 @@ impl<L: Listener> Listener for Tracked<L> {
 
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
         loop {
-            let (listener, detours, closed) = (&mut self.listener, &mut self.detours, &mut self.closed);
+            let (listener, forwarded, closed) = (&mut self.listener, &mut self.forwarded, &mut self.closed);
             let displaced = async {
                 let is_displaced = self.is_displaced.as_mut()?;
                 is_displaced.changed().await.ok()?;
@@ -72,7 +72,7 @@ impl<L: Listener> Listener for Tracked<L> {
                     }
                     return (self.connections.track(Either::Left(io)), addr);
                 }
-                Some((mut stream, client)) = async { detours.as_mut()?.recv().await } => {
+                Some((mut stream, client)) = async { forwarded.as_mut()?.recv().await } => {
                     stream.is_served = true;
                     // If the listener has a different address type, its local address is used.
                     let addr = (Box::new(client) as Box<dyn Any>).downcast::<L::Addr>();

@@ -65,7 +65,7 @@ pub struct Connections {
     /// For the metrics.
     router: Weak<Router>,
     /// The source of forwarded connections.
-    detours: Weak<Forwarder>,
+    forwarder: Weak<Forwarder>,
     /// Holds the client backlogs, and signals when a newer process displaces this server.
     engine: Weak<Engine>,
 }
@@ -87,7 +87,7 @@ impl Default for Connections {
             closed: Arc::default(),
             write_timeout: WRITE_TIMEOUT,
             router: Weak::new(),
-            detours: Weak::new(),
+            forwarder: Weak::new(),
             engine: Weak::new(),
         }
     }
@@ -103,10 +103,10 @@ impl Connections {
     /// Connections are also closed if a newer process takes the node's id and, with [`any_server`](crate::any_server), when backlogs reach
     /// [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
     pub fn of(node: &Node) -> Self {
-        let (router, detours) = (&node.engine().router, node.detours());
+        let (router, forwarder) = (&node.engine().router, node.forwarder());
         Self {
             router: Arc::downgrade(router),
-            detours: Arc::downgrade(detours),
+            forwarder: Arc::downgrade(forwarder),
             engine: Arc::downgrade(node.engine()),
             ..Self::default()
         }
@@ -166,7 +166,7 @@ impl Connections {
     #[doc(alias = "drain")]
     #[doc(alias = "batch")]
     pub async fn close_in_slices(&self, node: &Node) {
-        node.detours().upgrades.end().await;
+        node.forwarder().upgrades.end().await;
         let mut slices = node.client_slices(self.count());
         while let Some(slice) = slices.next().await {
             let clients = self.close(slice);

@@ -112,8 +112,8 @@ impl Node {
         );
         let (unlinked, router) = (unlinked.ok().and_then(Result::ok), &self.engine().router);
         let now_ms = router.clock.now_ms();
-        let phase = match (*self.inner.stage.borrow(), self.progress()) {
-            (Stage::Running, Readiness::Met) => Phase::Running,
+        let phase = match (*self.inner.stage.borrow(), self.readiness()) {
+            (Stage::Running, Readiness::Ready) => Phase::Running,
             (Stage::Running, _) => Phase::Starting,
             (Stage::Leaving, _) => Phase::Leaving,
             (Stage::Draining | Stage::Stopped, _) => Phase::Draining,

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use crate::base::clock::Clock;
 use crate::peers::config::LinkConfig;
-use crate::peers::peer::IDLE_PAUSE_MS;
+use crate::peers::peer::IDLE_HEARTBEAT_MS;
 
 /// The interval after a link's first heartbeat. It grows with the link's age up to [`LinkConfig::heartbeat`], so that both servers learn
 /// their clock offset quickly.
@@ -28,7 +28,7 @@ impl HeartbeatSchedule {
     pub(super) fn new(config: &LinkConfig, now: Instant) -> Self {
         let longest = config.silence_limit / 2;
         let interval = config.heartbeat.min(MAX_INTERVAL).min(longest).max(Duration::from_millis(1));
-        let idle_interval = Duration::from_millis(IDLE_PAUSE_MS).min(longest).max(interval);
+        let idle_interval = Duration::from_millis(IDLE_HEARTBEAT_MS).min(longest).max(interval);
         Self { interval, idle_interval, begun: now, last: now }
     }
 

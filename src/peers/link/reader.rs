@@ -135,7 +135,7 @@ impl Reader {
                     more = self.reader.fill() => {
                         more?;
                         // Also for a partial frame, because a large frame can take long to arrive.
-                        self.peer.heard(self.host.clock().now_ms());
+                        self.peer.mark_heard(self.host.clock().now_ms());
                     }
                     () = sleep_until(self.held_until), if self.held.is_waiting() => {
                         self.abandon_barrier();
@@ -393,7 +393,7 @@ impl Reader {
             self.signals.progress.store(true, Ordering::Release);
         }
         let now_us = self.host.clock().now_us();
-        let before = self.clock_offset.told_us();
+        let before = self.clock_offset.reported_us();
         // The first clock offset is reported immediately, because the peer needs it before it can use this server's rooms.
         self.signal(if before.is_none() { &self.signals.ack } else { &self.signals.got_heartbeat });
         if let Some(by_us) = self.clock_offset.note(now_us, heartbeat.clock_us, heartbeat.difference_us) {
@@ -404,7 +404,7 @@ impl Reader {
                 self.host.jumped();
             }
         }
-        let reported = self.clock_offset.told_us();
+        let reported = self.clock_offset.reported_us();
         self.peer.difference_us.store(reported.unwrap_or(i64::MAX), Ordering::Release);
         let has_fallen = before
             .zip(reported)
@@ -423,7 +423,7 @@ impl Reader {
             difference_us: self.clock_offset.theirs_us(),
             ..*heartbeat
         };
-        if self.host.rooms().routes.heard(self.peer.slot, &adjusted, now_us) && self.peer.synced() {
+        if self.host.rooms().routes.on_heartbeat(self.peer.slot, &adjusted, now_us) && self.peer.synced() {
             self.host.synced(&self.peer);
         }
     }

@@ -18,7 +18,7 @@ use crate::engine::{Engine, everyone};
 use crate::peers::actor::{Change, LinkChange, NewLink, PeerActor, REPLACEMENT_GRACE};
 use crate::peers::connection::Link;
 use crate::peers::frame_reader::FrameReader;
-use crate::peers::handshake::LocalIdentity;
+use crate::peers::handshake::ServerIdentity;
 use crate::peers::tiebreak::Dialled;
 use crate::quic::endpoint::{Endpoint, QuicConfig};
 use crate::quic::stream::OutStream;
@@ -115,7 +115,7 @@ fn established(
     host: &Arc<Engine>,
     peer: &Arc<Peer>,
 ) -> Established {
-    let theirs = LocalIdentity {
+    let theirs = ServerIdentity {
         cluster: ClusterName::new("chat").unwrap(),
         id: peer.id.clone(),
         incarnation: peer.incarnation,

@@ -117,7 +117,7 @@ async fn read_stream(mut stream: RecvStream, shared: &Shared) -> Result<(), Link
         let Some(chunk) = chunk else { break };
         if kind[0] == VOLATILE {
             // A large message can delay the peer's heartbeats, so its data counts as a sign of life.
-            shared.peer.heard(shared.host.clock().now_ms());
+            shared.peer.mark_heard(shared.host.clock().now_ms());
         }
         message.extend_from_slice(&chunk.bytes);
         if message.len() > limit {

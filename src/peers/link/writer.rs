@@ -88,8 +88,8 @@ impl Writer {
         self.out.extend(self.host.members(is_emitter, &mut members_seen));
         loop {
             let now = Instant::now();
-            let is_idle =
-                !self.signals.has_unacked.load(Ordering::Acquire) && !self.host.rooms().routes.keeps_many();
+            let is_idle = !self.signals.has_unacked.load(Ordering::Acquire)
+                && !self.host.rooms().routes.is_buffer_filling();
             let next_heartbeat = schedule.next(is_idle, self.host.clock());
             let is_response =
                 self.signals.got_heartbeat.swap(false, Ordering::AcqRel) && schedule.may_respond(now);
@@ -111,7 +111,7 @@ impl Writer {
                 // An emitter needs the addresses of the servers.
                 self.out.extend(self.host.members(is_emitter, &mut members_seen));
             } else if snapshot.len() == 0 && (is_due || sent != Some(self.host.rooms().updates())) {
-                let interest = self.host.rooms().news(&mut sent);
+                let interest = self.host.rooms().pending_updates(&mut sent);
                 complete_until_us = interest.complete_until_us;
                 let bytes = interest.frames.iter().map(Bytes::len).sum();
                 self.peer.counters.sent[Kind::Rooms as usize].count(interest.frames.len() as u64, bytes);

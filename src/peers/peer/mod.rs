@@ -27,7 +27,7 @@ use crate::quic::wire::{Frame, Kind, Resume};
 
 /// The heartbeat interval of an idle link. A heartbeat must reach the peer within its `silence_limit`, even if this process stalls for two
 /// seconds.
-pub(crate) const IDLE_PAUSE_MS: u64 = 2_000;
+pub(crate) const IDLE_HEARTBEAT_MS: u64 = 2_000;
 
 /// Another server, or an emitter.
 pub(crate) struct Peer {
@@ -76,13 +76,13 @@ pub(crate) struct Peer {
 /// The state of a retired peer, kept in case the peer returns. Sequence numbers then continue, so both servers detect which frames were
 /// lost, and no frame arrives twice.
 #[derive(Debug)]
-pub(crate) struct Memory {
+pub(crate) struct RetiredState {
     outbox: Outbox,
     inbox: Inbox,
     counters: Arc<PeerCounters>,
 }
 
-impl Memory {
+impl RetiredState {
     /// Counts messages for the peer that were lost after its queue was closed. If the peer also `waits` for responses, it sees a gap even
     /// without lost messages, and repeats its requests.
     pub(crate) fn miss(&mut self, messages: u64, waits: bool) -> Gap {
@@ -138,15 +138,15 @@ impl Peer {
     }
 
     /// Continues with the state of an earlier queue for the same peer incarnation.
-    pub(crate) fn with_memory(self, Memory { outbox, inbox, counters }: Memory) -> Self {
+    pub(crate) fn with_retired_state(self, RetiredState { outbox, inbox, counters }: RetiredState) -> Self {
         Self { outbox: Mutex::new(outbox), inbox: Mutex::new(Some(inbox)), counters, ..self }
     }
 
     /// Takes the state of a closed queue. None while a link still uses it.
-    pub(crate) fn take_memory(&self) -> Option<Memory> {
+    pub(crate) fn take_retired_state(&self) -> Option<RetiredState> {
         let inbox = self.inbox.lock().take()?;
         let outbox = std::mem::replace(&mut *self.outbox.lock(), Outbox::new(0));
-        Some(Memory { outbox, inbox, counters: Arc::clone(&self.counters) })
+        Some(RetiredState { outbox, inbox, counters: Arc::clone(&self.counters) })
     }
 
     /// Counts messages for the peer that were lost before they were queued, and reports them to the peer.
@@ -284,7 +284,7 @@ impl Peer {
     }
 
     /// Records that data has arrived from the peer, even a partial frame.
-    pub(crate) fn heard(&self, now_ms: u64) {
+    pub(crate) fn mark_heard(&self, now_ms: u64) {
         self.heard_ms.store(now_ms, Ordering::Relaxed);
     }
 
@@ -294,12 +294,12 @@ impl Peer {
     }
 
     /// Whether the peer has sent nothing for `quiet_ms`, although a frame has waited as long for its acknowledgement. If no frame waits,
-    /// the peer may be silent for [`IDLE_PAUSE_MS`] longer, because an idle link has few heartbeats.
+    /// the peer may be silent for [`IDLE_HEARTBEAT_MS`] longer, because an idle link has few heartbeats.
     pub(crate) fn is_quiet(&self, now_ms: u64, quiet_ms: u64) -> bool {
         let silent_ms = now_ms.saturating_sub(self.heard_ms());
         let has_waited = |since_ms| now_ms.saturating_sub(since_ms) >= quiet_ms;
         silent_ms >= quiet_ms
-            && (silent_ms >= quiet_ms + IDLE_PAUSE_MS || self.depth().2.is_some_and(has_waited))
+            && (silent_ms >= quiet_ms + IDLE_HEARTBEAT_MS || self.depth().2.is_some_and(has_waited))
     }
 
     /// Records whether the peer has clients, and whether they recover missed messages on another server.
@@ -424,7 +424,7 @@ impl Peer {
             outbox.evict_unreadable(|frame| frame.is_long);
         }
         // The peer's hello has just arrived, so the link is not silent.
-        self.heard(link.since_ms);
+        self.mark_heard(link.since_ms);
         if self.state() != LinkState::Gone {
             self.state.store(LinkState::Syncing as u8, Ordering::Release);
         }

@@ -12,7 +12,7 @@ impl Peer {
     }
 
     /// Behaves as if the peer had announced the extensions of this version.
-    pub(crate) fn pretend_greeted(&self) {
+    pub(crate) fn pretend_handshake(&self) {
         let own = crate::quic::wire::extensions::encode(false);
         self.extensions.set(crate::quic::wire::extensions::decode(&own).unwrap()).unwrap();
     }
@@ -38,10 +38,10 @@ fn a_retired_peer_resumes_with_its_sequence_numbers_and_counters() {
     before.push(frame(), 0, None, || 0).unwrap();
     count(&before.counters.lost_sent, before.close().frames);
 
-    let mut memory = before.take_memory().unwrap();
-    assert!(before.take_memory().is_none());
+    let mut memory = before.take_retired_state().unwrap();
+    assert!(before.take_retired_state().is_none());
     assert_eq!(memory.miss(5, false), Gap { numbers: 2..7, frames: 5, messages: 5 });
-    let after = new(2).with_memory(memory);
+    let after = new(2).with_retired_state(memory);
     assert_eq!(after.push(frame(), 0, None, || 0), Ok(Seq(7)));
     assert_eq!(after.counters.lost_sent.load(Ordering::Relaxed), 1);
 

@@ -67,7 +67,7 @@ impl Budget {
     }
 
     /// The peak usage in bytes since the last call.
-    pub(crate) fn take_most(&self) -> usize {
+    pub(crate) fn take_peak(&self) -> usize {
         self.memory.peak.swap(0, Ordering::Relaxed).max(self.used())
     }
 }

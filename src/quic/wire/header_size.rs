@@ -3,7 +3,7 @@
 //! Servers without [`Extension::LongHeaders`](super::extensions::Extension::LongHeaders) have lower limits on the room count, the name
 //! length and the header size. A header that exceeds these limits is *long*, and is never sent to such servers.
 
-use super::{BroadcastHeader, FrameError, FrameLimits, Header, MAX_HEAD_BYTES, MAX_ROOMS, limit};
+use super::{BroadcastHeader, FrameError, FrameLimits, Header, MAX_HEADER_BYTES, MAX_ROOMS, limit};
 
 /// The maximum number of rooms, and of excluded rooms, in a short header.
 const SHORT_ROOMS: usize = 1024;
@@ -24,7 +24,7 @@ pub(crate) struct Length {
 pub(crate) fn short_bytes(to: &BroadcastHeader<'_>, limits: &FrameLimits) -> Option<usize> {
     let ([room], [], []) = (&to.rooms[..], &to.except[..], &to.attachments[..]) else { return None };
     let bytes = FIXED_BYTES + to.ns.len() + number_bytes(usize::MAX) + room.len();
-    let is_short = room.len() <= limits.max_room_bytes && bytes <= MAX_HEAD_BYTES;
+    let is_short = room.len() <= limits.max_room_bytes && bytes <= MAX_HEADER_BYTES;
     (is_short && to.server.is_none() && to.socket.is_none()).then_some(bytes)
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn measure(
     limit("attachments", to.attachments.len(), MAX_ROOMS)?;
     bytes += to.attachments.iter().map(|len| number_bytes(*len as usize)).sum::<usize>();
     bytes += [to.server, to.socket].iter().flatten().map(|name| name.len()).sum::<usize>();
-    Ok(Length { bytes, is_long: is_long || bytes > MAX_HEAD_BYTES })
+    Ok(Length { bytes, is_long: is_long || bytes > MAX_HEADER_BYTES })
 }
 
 /// The size of a varint-encoded length.

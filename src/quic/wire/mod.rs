@@ -57,10 +57,10 @@ use crate::base::ids::{NamespaceId, NodeId, RoomKey};
 /// The protocol version. Servers with different versions do not link.
 pub(crate) const PROTOCOL: u16 = 3;
 /// The largest header that every server can decode, in bytes. Only [long](header_size) headers are larger.
-pub(crate) const MAX_HEAD_BYTES: usize = 64 * 1024;
+pub(crate) const MAX_HEADER_BYTES: usize = 64 * 1024;
 /// The lower bound for a server's frame size limit, in bytes. Servers exchange their rooms and clients in frames of up to about half this
 /// size, however low the message size limit is.
-pub(crate) const LEAST_FRAME_BYTES: usize = 512 * 1024;
+pub(crate) const MIN_FRAME_LIMIT_BYTES: usize = 512 * 1024;
 /// The maximum number of rooms, of excluded rooms and of attachments in one frame. For older versions, the limits in [`header_size`] apply.
 pub(crate) const MAX_ROOMS: usize = 65_536;
 /// The maximum sequence number of the first frame on a link. This limit keeps sequence numbers from overflowing.

@@ -171,8 +171,8 @@ fn a_frame_counts_once_for_the_budget() {
     assert!((bytes..bytes * 5 / 4).contains(&budget.used()), "{} for {bytes}", budget.used());
     drop((many, shared));
     assert!(budget.used() <= one, "only the block is left that the next frames go into");
-    assert!(budget.take_most() >= bytes);
-    assert_eq!(budget.take_most(), budget.used());
+    assert!(budget.take_peak() >= bytes);
+    assert_eq!(budget.take_peak(), budget.used());
 }
 
 #[test]

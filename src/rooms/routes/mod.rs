@@ -64,7 +64,7 @@ pub(crate) trait Queues {
 /// The route table. All methods can be called from any thread.
 ///
 /// Broadcasts: [`send`](Self::send) and [`lookup`](Self::lookup). Peers: [`add`](Self::add) first and [`remove`](Self::remove) last. In
-/// between, [`interest`](Self::interest) and [`heard`](Self::heard) for their messages, and [`sweep`](Self::sweep) several times a second.
+/// between, [`interest`](Self::interest) and [`on_heartbeat`](Self::on_heartbeat) for their messages, and [`sweep`](Self::sweep) several times a second.
 ///
 /// Lock order: `peers`, then the shards by index, then the locks of [`Queues`].
 #[derive(Debug)]
@@ -244,7 +244,7 @@ impl Routes {
     }
 
     /// Applies a peer's heartbeat. Returns whether its rooms are known.
-    pub(crate) fn heard(&self, slot: PeerSlot, heartbeat: &Heartbeat, now_us: u64) -> bool {
+    pub(crate) fn on_heartbeat(&self, slot: PeerSlot, heartbeat: &Heartbeat, now_us: u64) -> bool {
         let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&slot) else { return false };
         for room in peer.apply_heartbeat(heartbeat) {
@@ -287,7 +287,7 @@ impl Routes {
 
     /// Records a command from this server that makes a peer's clients join rooms. `seq` is the sequence number of its frame. From now on,
     /// broadcasts to these rooms go to the peer.
-    pub(crate) fn ordered(&self, slot: PeerSlot, rooms: &[RoomKey], seq: Seq, now_us: u64) {
+    pub(crate) fn on_join_command(&self, slot: PeerSlot, rooms: &[RoomKey], seq: Seq, now_us: u64) {
         let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&slot) else { return };
         peer.record_join_command(seq, now_us);
@@ -361,7 +361,7 @@ impl Routes {
     }
 
     /// Whether the late-join buffer is so full that the peers should soon confirm up to when they have reported their joins.
-    pub(crate) fn keeps_many(&self) -> bool {
+    pub(crate) fn is_buffer_filling(&self) -> bool {
         self.recent_bytes() > self.config.recent_bytes / 8
     }
 

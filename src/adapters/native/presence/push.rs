@@ -16,11 +16,11 @@ use crate::base::event::RoomEvent;
 use crate::base::hash::{HashMap, HashSet};
 use crate::engine::everyone;
 use crate::engine::presence::groups::Key;
-use crate::engine::presence::{GATHER, PushedRoom};
+use crate::engine::presence::{BATCH_DELAY, PushedRoom};
 use crate::quic::wire::BroadcastHeader;
 use crate::quic::wire::events::{SocketIoParser, check_name, encode_event};
 
-/// The minimum interval between two presence events of a room is this value times the room's client count, and at least [`GATHER`]. This
+/// The minimum interval between two presence events of a room is this value times the room's client count, and at least [`BATCH_DELAY`]. This
 /// limits a room to 10,000 deltas per second across all its clients, and a client that keeps requesting a resync to 10,000 entries per
 /// second. The first snapshot for a new client is not delayed.
 const INTERVAL_PER_CLIENT: Duration = Duration::from_micros(100);
@@ -185,14 +185,14 @@ impl Inform {
                 }
                 newcomers.append(&mut resyncs);
                 let clients = u32::try_from(list.groups.clients()).unwrap_or(u32::MAX);
-                due = Instant::now() + INTERVAL_PER_CLIENT.saturating_mul(clients).max(GATHER);
+                due = Instant::now() + INTERVAL_PER_CLIENT.saturating_mul(clients).max(BATCH_DELAY);
             }
             if !newcomers.is_empty() {
                 self.push(&pushed, Some(&newcomers), &(sent.iter().collect::<Vec<_>>(), true, &*room));
             }
             tokio::select! {
                 is_running = list.watch.changed() => if !is_running { return },
-                mut clients = pushed.asked() => resyncs.append(&mut clients),
+                mut clients = pushed.resync_requests() => resyncs.append(&mut clients),
                 () = sleep_until(due), if !pending.is_empty() || !resyncs.is_empty() => {}
             }
         }

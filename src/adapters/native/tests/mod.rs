@@ -304,7 +304,7 @@ async fn a_message_goes_to_servers_with_members_only() {
     let receipt = here.to("r").emit("for all").unwrap();
     assert_eq!((receipt.targeted, receipt.queued), (1, 1), "its rooms are not known yet");
     let (_client, seen) = client(&there, &["r"]);
-    wire.tell(1);
+    wire.sync_rooms(1);
     here.to(["r", "s"]).emit("one").unwrap();
     assert_eq!(here.to("r").local().emit("here").unwrap().targeted, 0);
     assert_eq!(here.to("s").emit("nobody").unwrap().targeted, 0);
@@ -324,7 +324,7 @@ async fn a_message_goes_to_servers_with_members_only() {
     // A client that joins later misses nothing that is sent before the other server knows of the join.
     let (_late, late) = client(&there, &["s"]);
     here.to("s").emit("late").unwrap();
-    wire.tell(1);
+    wire.sync_rooms(1);
     wire.carry(0);
     assert_eq!((take(&seen), take(&late)), (vec!["for all".into(), "one".into()], vec!["late".into()]));
 }
@@ -339,12 +339,12 @@ async fn a_join_counts_from_the_earliest_command() {
     c.router.rooms.flush();
     // Timestamps include a margin for clock drift.
     tokio::time::advance(Duration::from_secs(10)).await;
-    [&from_a, &from_b].into_iter().for_each(|wire| wire.tell(0));
+    [&from_a, &from_b].into_iter().for_each(|wire| wire.sync_rooms(0));
     ns_a.all().join("lobby").unwrap();
     tokio::time::sleep(Duration::from_millis(200)).await;
     ns_b.all().join("lobby").unwrap();
     // The other servers know of every join before this time.
-    let complete_until_us = || c.router.rooms.news(&mut None).complete_until_us;
+    let complete_until_us = || c.router.rooms.pending_updates(&mut None).complete_until_us;
     from_b.carry(0);
     let since_b = complete_until_us();
     from_a.carry(0);

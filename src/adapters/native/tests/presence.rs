@@ -25,7 +25,7 @@ fn two() -> (Arc<Engine>, Arc<Engine>, Wire) {
 fn two_for(max_frame_bytes: usize) -> (Arc<Engine>, Arc<Engine>, Wire) {
     let [a, b] = ["a", "b"].map(|name| server_for(max_frame_bytes, name, 16, 16));
     let wire = Wire::new(&a, &b);
-    wire.peers.iter().for_each(|peer| peer.pretend_greeted());
+    wire.peers.iter().for_each(|peer| peer.pretend_handshake());
     for engine in [&a, &b] {
         tokio::spawn(Arc::clone(&engine.presence).run_subscriber());
     }

@@ -21,7 +21,7 @@ async fn every_selection_means_the_same_clients_on_both_servers() {
     let wire = Wire::new(&a, &b);
     let members = |ns: &Namespace| [client(ns, &["r", "s"]).0, client(ns, &["r"]).0, client(ns, &[]).0];
     let (ours, theirs) = (members(&here), members(&there));
-    wire.tell(1);
+    wire.sync_rooms(1);
     let count = async |selection: Selection<'_>| *wire.run(selection.count()).await.unwrap();
     assert_eq!(count(here.all()).await, 6);
     assert_eq!(count(here.to("r")).await, 4);

@@ -33,7 +33,7 @@ fn a_message_for_thousands_of_rooms_reaches_each_client_once() {
     let [here, there] = both(&pair, &names(0..2_000));
     both(&pair, &names(1_999..2_001));
     both(&pair, &names(60_000..60_001));
-    pair.wire.tell(1);
+    pair.wire.sync_rooms(1);
     pair.emit(to_all(names(0..60_000), names(2_000..MAX_ROOMS))).unwrap();
     assert_eq!((pair.from.reached(), pair.wire.carry(0), pair.to.reached()), (vec![here], 1, vec![there]));
     pair.emit(to_all(vec![], names(2_000..MAX_ROOMS))).unwrap();
@@ -60,7 +60,7 @@ fn commands_name_thousands_of_rooms() {
 fn a_room_that_can_be_joined_can_be_emitted_to() {
     let (pair, long) = (Pair::new(), Room::from("x".repeat(100_000)));
     let [here, there] = both(&pair, std::slice::from_ref(&long));
-    pair.wire.tell(1);
+    pair.wire.sync_rooms(1);
     pair.emit(to_all(vec![long.clone()], vec![])).unwrap();
     assert_eq!((pair.from.reached(), pair.wire.carry(0), pair.to.reached()), (vec![here], 1, vec![there]));
     pair.emit(to_all(vec![], vec![long])).unwrap();
@@ -107,7 +107,7 @@ fn clients_on_an_older_server_miss_a_message_for_thousands_of_rooms() {
     let pair = Pair::new();
     pair.wire.peers[0].pretend_older();
     let [here, there] = both(&pair, &names(4_999..5_000));
-    pair.wire.tell(1);
+    pair.wire.sync_rooms(1);
     for (flag, rooms) in [(None, 5_000), (Some(BroadcastFlags::Volatile), 5_000), (None, 1)] {
         let opts = to_all(names(5_000 - rooms..5_000), vec![]);
         pair.emit(flag.map_or(opts.clone(), |flag| flagged(opts, flag))).unwrap();

@@ -159,7 +159,7 @@ fn a_local_only_selection_sends_no_frame() {
 #[test]
 fn a_join_counts_on_every_server_from_the_moment_it_returns() {
     let pair = Pair::new();
-    pair.wire.tell(1);
+    pair.wire.sync_rooms(1);
     pair.emit(to(&["attic"])).unwrap();
     assert_eq!(pair.wire.carry(0), 0, "nobody there is in the room");
 
@@ -168,13 +168,13 @@ fn a_join_counts_on_every_server_from_the_moment_it_returns() {
     pair.emit(to(&["lobby"])).unwrap();
     pair.emit(to(&["hall"])).unwrap();
     assert_eq!(pair.wire.carry(0), 0, "the other server does not know yet");
-    pair.wire.tell(1);
+    pair.wire.sync_rooms(1);
     assert_eq!((pair.wire.carry(0), pair.to.reached()), (1, vec![sid]));
     pair.emit(to(&["hall", "lobby"])).unwrap();
     assert_eq!((pair.wire.carry(0), pair.to.reached()), (1, vec![sid]));
 
     pair.receiver.leave_all(sid);
-    pair.wire.tell(1);
+    pair.wire.sync_rooms(1);
     pair.emit(to(&["lobby"])).unwrap();
     assert_eq!(pair.wire.carry(0), 0);
     pair.emit(everyone()).unwrap();
@@ -183,7 +183,7 @@ fn a_join_counts_on_every_server_from_the_moment_it_returns() {
     // After the namespace is closed, the server receives nothing.
     join(&pair.receiver, sid, &["lobby"]);
     now(pair.receiver.close()).unwrap();
-    pair.wire.tell(1);
+    pair.wire.sync_rooms(1);
     pair.emit(everyone()).unwrap();
     assert_eq!((pair.wire.carry(0), wanted(&pair.b)), (0, (vec![], vec![])));
 }
@@ -191,13 +191,13 @@ fn a_join_counts_on_every_server_from_the_moment_it_returns() {
 #[test]
 fn a_join_that_bypasses_the_extractor_misses_no_broadcast() {
     let pair = Pair::new();
-    pair.wire.tell(1);
+    pair.wire.sync_rooms(1);
     let sid = pair.to.connect();
     // The calls that socketioxide makes.
     pair.receiver.get_local().add_all(sid, "lobby");
     pair.emit(to(&["lobby"])).unwrap();
     assert_eq!(pair.wire.carry(0), 0, "the other server does not know yet");
-    pair.wire.tell(1);
+    pair.wire.sync_rooms(1);
     assert_eq!((pair.wire.carry(0), pair.to.reached()), (1, vec![sid]));
     pair.receiver.get_local().add_all(sid, "hall");
     pair.emit(to(&["hall"])).unwrap();

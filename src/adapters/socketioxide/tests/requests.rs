@@ -149,7 +149,7 @@ async fn every_operation_selects_the_same_sockets_everywhere() {
 async fn a_commanded_join_counts_from_the_command() {
     let pair = Pair::new();
     let sid = pair.to.connect();
-    pair.wire.tell(1);
+    pair.wire.sync_rooms(1);
     now(pair.sender.add_sockets(one(sid, pair.to.server), ["r", "s"])).unwrap();
     pair.emit(to(&["r"])).unwrap();
     assert_eq!(
@@ -158,7 +158,7 @@ async fn a_commanded_join_counts_from_the_command() {
         "the command, and the message sent right after it"
     );
     assert!(wants(&pair.b, "r") && wants(&pair.b, "s"));
-    pair.wire.tell(1);
+    pair.wire.sync_rooms(1);
     assert_eq!(pair.wire.carry(0), 0);
     now(pair.sender.del_sockets(to(&["s"]), "r")).unwrap();
     pair.wire.carry(0);
@@ -178,14 +178,14 @@ async fn messages_to_a_room_keep_their_order_around_a_commanded_join() {
     let pair = Pair::new();
     let sid = pair.to.connect();
     pair.receiver.join(sid, vec!["x".into()], None);
-    pair.wire.tell(1);
+    pair.wire.sync_rooms(1);
     pair.receiver.join(sid, vec!["r".into()], None);
     pair.emit(to(&["r"])).unwrap();
     assert_eq!(pair.wire.carry(0), 0, "the other server has not advertised the join");
     now(pair.sender.add_sockets(to(&["x"]), "r")).unwrap();
     pair.emit(to(&["r"])).unwrap();
     assert_eq!(pair.wire.carry(0), 3, "the first message, the command, and the second message");
-    pair.wire.tell(1);
+    pair.wire.sync_rooms(1);
     assert_eq!(pair.wire.carry(0), 0);
 }
 
@@ -195,8 +195,8 @@ async fn an_operation_for_one_socket_goes_to_its_server_only() {
     let third = FakeSockets::new(FakeParser::Text, Behavior::Good);
     let _third = adapter(&c, &third);
     let to_c = Wire::new(&pair.a, &c);
-    pair.wire.tell(1);
-    to_c.tell(1);
+    pair.wire.sync_rooms(1);
+    to_c.sync_rooms(1);
     let sid = pair.to.connect();
     // Another Socket.IO server on that node has the same namespace, and would respond with the same socket.
     let second = FakeSockets::new(FakeParser::Text, Behavior::Good);

@@ -83,8 +83,8 @@ impl ClockOffset {
     /// link or an earlier one.
     pub(crate) fn for_next_link(&self) -> Self {
         Self {
-            before: Bounds::next(self.before, self.told_us(), self.theirs),
-            theirs_before: Bounds::next(self.theirs_before, self.theirs, self.told_us()),
+            before: Bounds::next(self.before, self.reported_us(), self.theirs),
+            theirs_before: Bounds::next(self.theirs_before, self.theirs, self.reported_us()),
             drifted_us: self.drifted_us,
             ..Self::default()
         }
@@ -110,7 +110,7 @@ impl ClockOffset {
         // A forward jump of the local clock raises the local difference, just as a delayed heartbeat does. Only the peer's difference
         // falls.
         let theirs_fell_us = theirs_us.and_then(|theirs| Some(self.theirs_before.take()?.fall_us(theirs)));
-        // If the link survives the jump, the peer's `told_us` hides most of that fall. The new measurement then shows the size of the jump.
+        // If the link survives the jump, the peer's `reported_us` hides most of that fall. The new measurement then shows the size of the jump.
         let rose_us = measured.saturating_sub(smallest);
         let by_us = sum_us.min(fell_us).min(theirs_fell_us.unwrap_or(0)).min(rose_us.saturating_neg());
         if by_us > -JUMP_US || self.jumped_us.is_some_and(is_same) {
@@ -145,7 +145,7 @@ impl ClockOffset {
     }
 
     /// The difference to report to the peer, in microseconds. `None` before the first heartbeat.
-    pub(crate) fn told_us(&self) -> Option<i64> {
+    pub(crate) fn reported_us(&self) -> Option<i64> {
         let least = self.theirs.map(|theirs| theirs.saturating_neg().saturating_sub(REPORTED_DRIFT_US));
         self.smallest.map(|smallest| smallest.max(least.unwrap_or(i64::MIN)))
     }

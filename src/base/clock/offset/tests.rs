@@ -40,7 +40,8 @@ impl Pair {
 
     fn reported(&self, side: usize) -> Option<i64> {
         let Side { difference, released, .. } = &self.sides[side];
-        released.map_or_else(|| difference.told_us(), |[a, b]| Some(a.min(b)).filter(|us| *us != i64::MAX))
+        released
+            .map_or_else(|| difference.reported_us(), |[a, b]| Some(a.min(b)).filter(|us| *us != i64::MAX))
     }
 
     /// Delivers a heartbeat to `side`. Returns its arrival time, and whether the link stays up.
@@ -155,22 +156,25 @@ fn heartbeats_behind_a_large_message_do_not_make_joins_count_earlier() {
     for second in 6..36 {
         difference.note(second * SECOND_US, (second - 4) * SECOND_US, None);
     }
-    assert!((300..35_000).contains(&difference.told_us().unwrap()), "{difference:?}");
+    assert!((300..35_000).contains(&difference.reported_us().unwrap()), "{difference:?}");
 }
 
 #[test]
 fn a_jump_is_reported_once_and_measured_at_once() {
     let mut difference = ClockOffset::default();
-    assert_eq!((difference.told_us(), difference.theirs_us()), (None, None));
+    assert_eq!((difference.reported_us(), difference.theirs_us()), (None, None));
     // The peer's clock is 5 s behind, and the one-way latency is 300 us.
     assert_eq!(difference.note(10_000_300, 5_000_000, None), None);
     assert_eq!(difference.note(10_500_300, 5_500_000, Some(300 - 5_000_000)), None);
-    assert_eq!((difference.told_us(), difference.theirs_us()), (Some(5_000_300), Some(300 - 5_000_000)));
+    assert_eq!((difference.reported_us(), difference.theirs_us()), (Some(5_000_300), Some(300 - 5_000_000)));
     // The peer's clock jumps ahead by 20 s. The peer first reports the old difference, then the new one.
     assert_eq!(difference.note(11_000_300, 26_000_000, Some(300 - 5_000_000)), Some(19_999_400));
     assert_eq!(difference.note(11_500_300, 26_500_000, Some(300 - 5_000_000)), None);
     assert_eq!(difference.note(12_000_300, 27_000_000, Some(300 + 15_000_000)), None);
-    assert_eq!((difference.told_us(), difference.theirs_us()), (Some(300 - 15_000_000), Some(15_000_300)));
+    assert_eq!(
+        (difference.reported_us(), difference.theirs_us()),
+        (Some(300 - 15_000_000), Some(15_000_300))
+    );
 }
 
 /// The initial state after a link on which the peer's clock was 5 s behind.
@@ -246,8 +250,8 @@ fn a_server_notices_a_jump_of_its_own_clock_on_a_link_that_survives() {
     for tick in 1..10 {
         let now_us = tick * 500_000;
         let own_us = now_us + if tick > 3 { 20_000_000 } else { 0 };
-        other.note(now_us + 100, own_us, own.told_us());
-        jumps.extend(own.note(own_us + 300, now_us + 200, other.told_us()));
+        other.note(now_us + 100, own_us, own.reported_us());
+        jumps.extend(own.note(own_us + 300, now_us + 200, other.reported_us()));
     }
     assert!(matches!(jumps[..], [19_900_000..=20_000_000]), "{jumps:?}");
 }

@@ -29,7 +29,7 @@ impl Server {
     fn change(&mut self, client: u8, data: Option<Vec<u8>>) {
         let id = client.to_string();
         let delta = match &data {
-            Some(data) => Delta::Here(Arc::new(record(client, data))),
+            Some(data) => Delta::Upsert(Arc::new(record(client, data))),
             None => Delta::Left,
         };
         self.changes.add(id.into(), delta);
