@@ -127,7 +127,7 @@ impl Subscription {
                 return None;
             }
             let is_snapshot = !std::mem::replace(&mut state.is_snapshot_sent, true);
-            state.changes.to_wire(self.number, is_snapshot)
+            state.changes.take_update(self.number, is_snapshot)
         };
         if self.only_size {
             let adapters = presence.adapters.of(self.ns.path());

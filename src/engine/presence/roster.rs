@@ -61,7 +61,7 @@ impl<K: Hash + Eq> Changes<K> {
 
 impl Changes<Arc<str>> {
     /// Takes all changes as a message for a subscriber: a snapshot of all clients if `is_snapshot` is true, otherwise a delta.
-    pub(crate) fn to_wire(&mut self, watch: u32, is_snapshot: bool) -> RoomChange {
+    pub(crate) fn take_update(&mut self, watch: u32, is_snapshot: bool) -> RoomChange {
         let (mut left, mut here) = (Vec::new(), Vec::new());
         for (id, change) in self.take() {
             if change.has_left && !is_snapshot {

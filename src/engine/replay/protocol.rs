@@ -169,7 +169,7 @@ impl Control {
             return true;
         }
         let is_sent = match version {
-            Version::Current => event(kind, RESERVED_EVENT, &(self.to_wire(),)).is_none_or(send),
+            Version::Current => event(kind, RESERVED_EVENT, &(self.take_update(),)).is_none_or(send),
             Version::Legacy => self.flush_legacy(kind, send),
         };
         if is_sent {
@@ -198,7 +198,7 @@ impl Control {
         true
     }
 
-    fn to_wire(&self) -> WireControl<'_> {
+    fn take_update(&self) -> WireControl<'_> {
         let mut progress = BTreeMap::<BTreeMap<String, u64>, Vec<Option<&str>>>::new();
         for (room, cursor) in &self.progress {
             let seen = cursor.iter().map(|(origin, last)| (origin_name(*origin), *last)).collect();

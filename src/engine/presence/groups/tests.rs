@@ -39,9 +39,9 @@ impl Server {
         };
     }
 
-    fn to_wire(&mut self) {
+    fn take_update(&mut self) {
         let is_snapshot = !std::mem::replace(&mut self.is_snapshot_sent, true);
-        self.sent.extend(self.changes.to_wire(1, is_snapshot).divide());
+        self.sent.extend(self.changes.take_update(1, is_snapshot).divide());
     }
 
     /// The request has ended, and the next one begins with a snapshot.
@@ -162,7 +162,7 @@ impl World {
                     }
                 }
             }
-            9..=11 => self.servers[server].to_wire(),
+            9..=11 => self.servers[server].take_update(),
             12..=15 => self.arrive(server),
             16..=17 => self.read(),
             18 => {
@@ -179,7 +179,7 @@ impl World {
     /// Delivers and reads all messages, then compares the list with the ground truth.
     fn settle(&mut self) {
         for server in 0..SERVERS {
-            self.servers[server].to_wire();
+            self.servers[server].take_update();
             while !self.servers[server].sent.is_empty() {
                 self.arrive(server);
             }
