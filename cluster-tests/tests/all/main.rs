@@ -21,6 +21,7 @@ mod nodejs;
 mod presence;
 mod processes;
 mod redis_emitters;
+mod reference;
 mod replay;
 mod replay_faults;
 mod replay_oracle;
