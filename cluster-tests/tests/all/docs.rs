@@ -85,6 +85,36 @@ fn links_of_pages_lead_to_files() {
     assert!(seen > 50, "only {seen} links are found");
 }
 
+/// The anchors that GitHub gives to the headings of a page.
+fn anchors(text: &str) -> Vec<String> {
+    let prose = text.split("\n```").step_by(2).flat_map(str::lines);
+    let headings = prose.filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim());
+    let anchor = |heading: &str| {
+        let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+        kept.collect::<String>().to_lowercase().replace(' ', "-")
+    };
+    headings.map(anchor).collect()
+}
+
+#[test]
+fn links_to_sections_lead_to_headings() {
+    let (mut seen, mut broken) = (0, Vec::new());
+    for page in pages().into_iter().chain(["src/nodejs/README.md".to_owned()]) {
+        let path = Path::new(ROOT).join(&page);
+        let text = fs::read_to_string(&path).unwrap();
+        for link in text.split("](").skip(1).filter(|link| !link.starts_with("http")) {
+            let Some((file, anchor)) = link.split(')').next().unwrap().split_once('#') else { continue };
+            let target = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
+            if !anchors(&fs::read_to_string(target).unwrap()).iter().any(|other| other == anchor) {
+                broken.push(format!("{page} links to {file}#{anchor}"));
+            }
+            seen += 1;
+        }
+    }
+    assert!(broken.is_empty(), "these headings do not exist: {broken:#?}");
+    assert!(seen > 50, "only {seen} links to sections were found");
+}
+
 #[test]
 fn the_version_is_the_same_in_all_files() {
     let (version, read) =

@@ -16,8 +16,8 @@ pub use self::context::{TraceContext, TraceError};
 pub use self::opentelemetry::OpenTelemetry;
 use crate::base::ids::NodeId;
 
-/// Connects a server to a tracing backend. It is called on the threads that emit and on the threads that read links, and never while
-/// roomcast holds a lock. It must not block, and it may emit.
+/// Connects a server to a tracing backend. It is called on the threads that emit and on the threads that read links. It must not block.
+/// With replay on, it must not emit either, because it then runs under the lock of the replay log. Otherwise roomcast holds no lock.
 pub trait Tracer: Send + Sync + 'static {
     /// The trace context of the current thread. `None` if there is none, or if its trace is not sampled. Called for every emit to
     /// other servers, so it should be fast.
