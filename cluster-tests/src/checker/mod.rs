@@ -30,7 +30,7 @@ use crate::history::{Entry, InstanceId};
 const REORDER_WINDOW: Duration = Duration::from_millis(4_200);
 /// A message that took longer than this was delayed by the network. The receiver holds newer messages back for at least this long.
 const HOLD_BACK_TIME: Duration = Duration::from_millis(180);
-/// After a hold-back has timed out, the receiver holds nothing back for this long (`ASK_AGAIN_US` in `src/peers/reorder.rs`).
+/// After a hold-back has timed out, the receiver holds nothing back for this long (`BARRIER_RETRY_US` in `src/peers/reorder.rs`).
 const NO_HOLD: Duration = Duration::from_secs(1);
 /// A link goes down if its heartbeats are delayed for longer.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
