@@ -66,7 +66,20 @@
 //!
 //! A process that is not a server publishes with an [`Emitter`].
 
-// `docs/architecture.md` in the repository lists the modules by layer, and follows an emit and a join through them.
+// The layout, from the lowest layer to the highest. `docs/architecture.md` in the repository has the state, threads and invariants.
+//
+// base      ids, events, clocks, parsers, traces
+// quic      endpoint, TLS, MTU; `wire` encodes frames
+// platform  system services that a simulation replaces
+// rooms     routing: which peers need a broadcast
+// peers     links: `outbox` retransmits and evicts, `inbox` drops duplicates, `link` batches writes
+// engine    `router`, `rpc`, `replay`, `presence`, `forwarding`, and the `backlog` of slow clients
+// gossip    discovery and membership: `table` declares servers suspect or dead
+// node      configuration, start, readiness, drain
+// adapters  the native API and socketioxide
+// ingress   commands from emitters, HTTP and the Redis port
+// status    dashboard, metrics, probes
+// bridge    the Rust half of the Node.js adapter, whose package is in `nodejs`
 
 #![warn(clippy::self_named_module_files)]
 #![cfg_attr(

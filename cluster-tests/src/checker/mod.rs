@@ -196,7 +196,7 @@ impl Pair<'_> {
         wrong
     }
 
-    /// Whether the network delayed any message while another was in flight from `emitted` to `came`, or just before.
+    /// Whether the network delayed any message while another was in flight from `emitted` to `delivered_at`, or just before.
     fn was_delayed(&self, emitted: Duration, delivered_at: Duration) -> bool {
         let during = emitted.saturating_sub(NO_HOLD)..=delivered_at;
         let is_delayed = |(number, at): &(u64, Duration)| {
@@ -230,7 +230,7 @@ impl Pair<'_> {
         None
     }
 
-    /// By how much the receiver may misjudge the age of a message that it delivers at `came`: see "exact times while clocks cannot be
+    /// By how much the receiver may misjudge the age of a message that it delivers at `delivered_at`: see "exact times while clocks cannot be
     /// compared" in `docs/contract.md`. It estimates the sender's clock offset from heartbeats, separately for each link. If the first ones
     /// are retransmitted, the estimate is off by their delay until a faster one arrives. They were sent after the link came up at the
     /// sender, and had arrived when the link was in sync at the receiver.

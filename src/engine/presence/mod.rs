@@ -66,7 +66,7 @@ impl Presence {
             reply.spawn(presence.serve_rooms(reply.clone()));
         });
         rpc.handlers.on_op(Some(Op::WatchClients), &presence, |presence, _, reply| {
-            reply.spawn(presence.serve_clients(reply.clone(), reply.more()));
+            reply.spawn(presence.serve_clients(reply.clone(), reply.follow_ups()));
         });
         presence
     }
@@ -89,7 +89,7 @@ pub(crate) trait PresenceSource: Send + Sync {
     fn size(&self, room: &str) -> u64;
 
     /// Installs the resync handler for this presence event on all connected clients. For clients that connect later, the adapter reads
-    /// `presence_events`.
+    /// [`Presence::events`].
     fn enable_resync(&self, _event: &Arc<str>) {}
 
     /// Pushes a presence event to the clients in a room. With `newcomers`, the payload is a snapshot for these clients alone. Otherwise it

@@ -57,7 +57,7 @@ pub(super) enum Kind {
     /// It responds with [`Part::Accepted`], and later with [`Part::TakenOver`].
     TakeOver { predecessors: Vec<InstanceId> },
     /// Announces that the sender has handed its log over. It has no response.
-    Farewell(End),
+    HandedOver(End),
     /// Reports that the sender, an emitter, has lost messages that no server has. It has no response.
     Stranded,
     /// Reports that the sender, an emitter, has sent messages of this origin before it knew of the receiver. It has no response.
@@ -219,7 +219,7 @@ impl Replay {
                     reply.spawn(Arc::clone(self).take_over(Arc::clone(from), predecessors, reply.clone()));
                 }
             }
-            Kind::Farewell(end) => {
+            Kind::HandedOver(end) => {
                 from.end_replica();
                 state.report_end(id, end, now);
             }

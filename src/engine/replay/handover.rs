@@ -42,7 +42,7 @@ impl Replay {
         let farewells: Vec<_> = peers
             .iter()
             .filter(|peer| peer.knows(Extension::Replay))
-            .filter_map(|peer| self.request(peer, Kind::Farewell(end)))
+            .filter_map(|peer| self.request(peer, Kind::HandedOver(end)))
             .collect();
         // The drain waits for every queued frame, so nobody has to wait for the responses.
         drop(farewells);

@@ -50,7 +50,7 @@ impl Serving {
         }
     }
 
-    /// Passes a follow-up message to a request: see [`Reply::more`]. If the channel is full, this and all further ones are dropped.
+    /// Passes a follow-up message to a request: see [`Reply::follow_ups`]. If the channel is full, this and all further ones are dropped.
     pub(in crate::engine) fn pass(&self, requester: Option<&Arc<Peer>>, id: u64, body: Bytes) {
         if let Some(responder) = self.get(requester, id) {
             let mut more = responder.more.lock();
@@ -132,7 +132,7 @@ impl Reply {
     }
 
     /// The requester's follow-up messages to this request. The channel closes if the requester sends them too fast.
-    pub(in crate::engine) fn more(&self) -> mpsc::Receiver<Bytes> {
+    pub(in crate::engine) fn follow_ups(&self) -> mpsc::Receiver<Bytes> {
         let (sender, receiver) = mpsc::channel(MAX_FOLLOW_UPS);
         if let Some(responder) = &self.0 {
             *responder.more.lock() = Some(sender);

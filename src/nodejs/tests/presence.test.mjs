@@ -203,7 +203,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     assert.deepEqual([present, isComplete, of === room], [[["ann", true]], true, true]);
     client.disconnect();
     await becomes(() => people(list), {});
-    await assert.rejects(watchPresence(servers[0].io, "r".repeat(5 << 20)), /names .* over 512 bytes have at most 4194304 together/);
+    await assert.rejects(watchPresence(servers[0].io, "r".repeat(5 << 20)), /room names over 512 bytes are limited to 4194304 bytes in total/);
   });
 
   test("who is refused is not there, and neither is a socket in its own room", async (t) => {
