@@ -30,8 +30,16 @@ async fn the_npm_package_works_with_the_newest_node_js_and_the_newest_packages()
     // Node.js resolves packages relative to the importing file.
     let copy = r#"rm -rf "$0/dist" "$0/tests" && cp -r dist tests roomcast.node "$0""#;
     run(Command::new("sh").args(["-c", copy]).arg(&newest)).await;
-    let tests = ["adapter", "any-server", "arrives", "detours", "limits", "recovery", "several"]
-        .map(|name| newest.join(format!("tests/{name}.test.mjs")));
+    let tests = [
+        "adapter",
+        "arrives",
+        "forwarding",
+        "forwarding-load-balancer",
+        "parser-limits",
+        "recovery",
+        "several",
+    ]
+    .map(|name| newest.join(format!("tests/{name}.test.mjs")));
     run(Command::new(newest.join("node_modules/node/bin/node"))
         .args(["--test", "--test-concurrency=4"])
         .args(tests))
