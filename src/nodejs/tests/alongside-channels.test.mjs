@@ -1,4 +1,4 @@
-// With sharded Redis, a server with `alongside` subscribes to a room for as long as a client is there or may come back.
+// With sharded Redis, a server with `alongside` stays subscribed to a room while it has a member or a recoverable session.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -45,7 +45,7 @@ async function visit(server) {
 }
 
 for (const mode of ["dynamic", "dynamic-private"]) {
-  test(`${mode}: channels end when the session of their client expires`, OPTIONS, async () => {
+  test(`${mode}: channels are unsubscribed when their client's session expires`, OPTIONS, async () => {
     const server = await start(mode, { maxDisconnectionDuration: 1 });
     await visit(server);
     await until("no channel is left", async () => {
@@ -55,7 +55,7 @@ for (const mode of ["dynamic", "dynamic-private"]) {
   });
 
   for (const keepMissed of [false, true]) {
-    test(`${mode}${keepMissed ? ", with keepMissed" : ""}: channels stay while a client may come back, and end with the namespace`, OPTIONS, async () => {
+    test(`${mode}${keepMissed ? ", with keepMissed" : ""}: channels stay subscribed while a client can recover, until the namespace closes`, OPTIONS, async () => {
       const server = await start(mode, { keepMissed, maxDisconnectionDuration: 3_600_000 });
       const id = await visit(server);
       const expected = [...ROOMS.map((room) => Buffer.from(String(room)).toString()), ...(mode === "dynamic-private" ? [id] : [])];
@@ -76,7 +76,7 @@ async function checkHears(target, client) {
   assert.deepEqual(got.filter((what) => what !== "first"), ["once", "last"]);
 }
 
-test("a room that closes and opens at once keeps its channel", OPTIONS, async () => {
+test("a room that closes and immediately reopens keeps its channel", OPTIONS, async () => {
   const old = await startServer("old", await createSharded());
   const both = await startUnlinked("both", await createSharded());
   await untilSubscribed(old, [both]);
@@ -88,7 +88,7 @@ test("a room that closes and opens at once keeps its channel", OPTIONS, async ()
   await checkHears(old.io.to("all"), both.client);
 });
 
-test("a namespace that opens before Redis has confirmed its closing keeps its channels", OPTIONS, async () => {
+test("a namespace that reopens before Redis has confirmed the unsubscribe keeps its channels", OPTIONS, async () => {
   const proxy = await startProxy();
   const old = await startServer("old", await createSharded());
   const both = await startUnlinked("both", await createSharded(proxy.port), {}, { cleanupEmptyChildNamespaces: true });

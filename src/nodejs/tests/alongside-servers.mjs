@@ -1,4 +1,4 @@
-// Servers for the tests of `alongside` whose links and Redis connections the test controls.
+// Servers for the `alongside` tests, with links and Redis connections that the test controls.
 
 import { once } from "node:events";
 import { createServer } from "node:http";

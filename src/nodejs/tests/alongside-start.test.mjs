@@ -30,7 +30,7 @@ async function checkRequests(senders, servers) {
 }
 
 for (const [kind, createOld] of Object.entries(KINDS)) {
-  test(`${kind}: nothing is lost or repeated before, while and after new servers link, also with a wrong secret`, TEST_OPTIONS, async () => {
+  test(`${kind}: no message is lost or duplicated before, while or after new servers link, even with a wrong secret`, TEST_OPTIONS, async () => {
     const old = await startServer("old", await createOld());
     const linking = await Promise.all(["a", "b", "c"].map(async (name) => startUnlinked(name, await createOld())));
     const stranger = await startUnlinked("stranger", await createOld(), { secret: "6e".repeat(32) });
@@ -118,7 +118,7 @@ for (const [kind, createOld] of Object.entries(KINDS).filter(([kind]) => kind.in
 }
 
 for (const [kind, createOld] of Object.entries(KINDS).filter(([kind]) => kind.includes("redis"))) {
-  test(`${kind}: messages and commands after the link reach a client that their sender has joined before it`, TEST_OPTIONS, async () => {
+  test(`${kind}: messages and commands sent after linking reach a client that their sender added to a room before linking`, TEST_OPTIONS, async () => {
     const proxy = await startProxy();
     const old = await startServer("old", await createOld());
     const sender = await startUnlinked("sender", await createOld());
@@ -160,7 +160,7 @@ test("a Redis that stalls during the cutover delays messages for a limited time,
   assert.deepEqual((await received(10)).sort((a, b) => a - b), range(1, 10));
 });
 
-test("a message has the same recovery offset on a server that is not linked", TEST_OPTIONS, async () => {
+test("a message has the same recovery offset on an unlinked server", TEST_OPTIONS, async () => {
   const createOld = KINDS["@socket.io/redis-adapter"];
   const old = await startServer("old", await createOld());
   const servers = await Promise.all(["a", "b"].map(async (name) => startUnlinked(name, await createOld(), {}, { connectionStateRecovery: {} })));
@@ -246,7 +246,7 @@ test("each message arrives once and in order, however the copies from the two cl
   }
 });
 
-test("copies stop waiting at the limits of their queue", () => {
+test("held copies are released at the queue limits", () => {
   for (const [count, bytes] of [[10_002, 1], [18, 1 << 20]]) {
     const { got, fromLegacy, fromRoomcast } = createReceiver(count);
     range(2, count - 1).forEach((number) => fromRoomcast(number, true, bytes));
@@ -258,7 +258,7 @@ test("copies stop waiting at the limits of their queue", () => {
 });
 
 for (const [kind, createOld] of Object.entries(KINDS)) {
-  test(`${kind}: a namespace that opens while its last adapter still closes hears the old cluster`, TEST_OPTIONS, async () => {
+  test(`${kind}: a namespace that reopens while its previous adapter is closing receives from the old cluster`, TEST_OPTIONS, async () => {
     const old = await startServer("old", await createOld());
     const both = await startUnlinked("both", await createOld(), {}, { cleanupEmptyChildNamespaces: true, connectionStateRecovery: {} });
     const games = both.io.of(/^\/game-/).on("connection", (socket) => socket.join("all"));

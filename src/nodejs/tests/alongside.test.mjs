@@ -1,4 +1,4 @@
-// Servers that are members of roomcast and of an older cluster, beside old servers with each of the official adapters.
+// Servers that belong to both roomcast and an old cluster, running next to old servers with each official adapter.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -56,7 +56,7 @@ async function become(what, lists, expected) {
 
 for (const [kind, createOld] of Object.entries(KINDS)) {
   for (const options of [{}, { connectionStateRecovery: {} }]) {
-    const title = `${kind}${options.connectionStateRecovery ? ", with connection state recovery" : ""}`;
+    const title = `${kind}${options.connectionStateRecovery ? ", with connection state recovery" : ""}: old and new servers act as one cluster`;
     test(title, { skip: !redis && "redis-server", timeout: 250_000 }, async () => {
       const old = [await start("old-1", await createOld()), await start("old-2", await createOld())];
       // They have no seeds: they find each other through the old cluster.
@@ -132,7 +132,7 @@ for (const [kind, createOld] of Object.entries(KINDS)) {
 }
 
 for (const kind of ["@socket.io/redis-adapter", "@socket.io/redis-adapter, sharded"]) {
-  test(`${kind}: a gap with a message of an old server is incomplete`, { skip: !redis && "redis-server", timeout: 250_000 }, async (t) => {
+  test(`${kind}: replay is incomplete if the gap contains a message from an old server`, { skip: !redis && "redis-server", timeout: 250_000 }, async (t) => {
     const old = await start("old", await KINDS[kind]());
     const adapter = alongside(createAdapter({ listen: "127.0.0.1:0", secret: SECRET, keepMissed: true }), await KINDS[kind]());
     const both = await start("both", adapter, { cleanupEmptyChildNamespaces: true });
@@ -161,7 +161,7 @@ for (const kind of ["@socket.io/redis-adapter", "@socket.io/redis-adapter, shard
   });
 }
 
-test("new servers that have not found each other say so", { skip: !redis && "redis-server", timeout: 250_000 }, async () => {
+test("new servers report that they have not discovered each other", { skip: !redis && "redis-server", timeout: 250_000 }, async () => {
   const warnings = [];
   process.on("warning", ({ message }) => warnings.push(message));
   for (const secret of [SECRET, "6e".repeat(32)]) {
@@ -170,7 +170,7 @@ test("new servers that have not found each other say so", { skip: !redis && "red
   await until("there is a warning", () => warnings.some((text) => text.includes("runs on 2 servers, but roomcast links this one to 0 others")));
 });
 
-test("a new server without `alongside` is noticed while old ones are left", { skip: !redis && "redis-server", timeout: 250_000 }, async () => {
+test("a new server without `alongside` is detected while old servers remain", { skip: !redis && "redis-server", timeout: 250_000 }, async () => {
   const warnings = [];
   process.on("warning", ({ message }) => warnings.push(message));
   await start("old", classic(await node(), await node()));
@@ -179,7 +179,7 @@ test("a new server without `alongside` is noticed while old ones are left", { sk
   await until("there is a warning", () => warnings.some((text) => text.startsWith("servers on roomcast without `alongside`: 1.")));
 });
 
-test("what is given to `alongside` in another way is named", () => {
+test("invalid arguments to `alongside` throw an error that identifies the argument", () => {
   const shared = new Node({ listen: "127.0.0.1:0", secret: SECRET });
   closing.push(() => shared.drain());
   const own = () => createAdapter(shared);

@@ -1,4 +1,4 @@
-// A server behind a load balancer without sticky sessions, started by `fork` with its options in JSON.
+// A server behind a load balancer without sticky sessions. Started by `fork`, with its options as JSON.
 
 import { once } from "node:events";
 import { createServer } from "node:http";

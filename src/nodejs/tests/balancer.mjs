@@ -1,4 +1,4 @@
-// A load balancer without sticky sessions: each request of a client goes to the next server.
+// A round-robin load balancer without sticky sessions: each request of a client goes to the next server.
 
 import { once } from "node:events";
 import { createServer, request } from "node:http";

@@ -1,3 +1,5 @@
+// A self-signed certificate for tests with TLS.
+
 import { spawnSync } from "node:child_process";
 
 /** Makes a certificate for a server with TLS. */

@@ -1,4 +1,4 @@
-// The example `chat` as a process: a server in Rust. Its path is in CHAT.
+// Runs the Rust example `chat` as a server process. CHAT holds the path of its executable.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";

@@ -1,4 +1,4 @@
-// Clients that stop reading cannot hold more than the limit for all backlogs, on servers in Node.js and in Rust.
+// The total backlog of clients that stop reading stays within its limit, on Node.js and Rust servers.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -100,7 +100,7 @@ for (const [language, start] of Object.entries(SERVERS)) {
       });
     }
 
-    test("keeps a polling client that reads more than the limit in all, and counts a message to many clients once", async (t) => {
+    test("keeps a polling client whose total traffic exceeds the limit, and counts a broadcast once", async (t) => {
       const server = await start(t);
       const [reader, polling] = [await startReader(t, server, "websocket"), await startReader(t, server, "polling")];
       while (reader.got.length * DATA.length < 1.25 * LIMIT_BYTES) {
@@ -115,7 +115,7 @@ for (const [language, start] of Object.entries(SERVERS)) {
   });
 }
 
-test("in Rust, a page with replay waits below the limit, and catches up", { skip: !CHAT && "CHAT is not set", timeout: 250_000 }, async (t) => {
+test("in Rust, replay to a client pauses below the limit and then catches up", { skip: !CHAT && "CHAT is not set", timeout: 250_000 }, async (t) => {
   const server = await SERVERS.Rust(t);
   const [reader, page] = [await startReader(t, server, "websocket"), await startReader(t, server, "websocket", keepUp)];
   const { ws } = page.client.io.engine.transport;
@@ -128,7 +128,7 @@ test("in Rust, a page with replay waits below the limit, and catches up", { skip
   assert.equal(await metric(server, "slow_clients_total"), 0);
 });
 
-test("in Node.js, the copy in the response to a poll counts", { timeout: 250_000 }, async (t) => {
+test("in Node.js, the copy in a poll response counts toward the backlog", { timeout: 250_000 }, async (t) => {
   const { io, node, url } = await startServer([], { roomcast: { clientMemoryBytes: 6 * LIMIT_BYTES } });
   t.after(() => io.close());
   const [server, ids] = [{ status: node.serveStatus("127.0.0.1:0") }, [await begin(url), await begin(url)]];
@@ -145,7 +145,7 @@ test("in Node.js, the copy in the response to a poll counts", { timeout: 250_000
   await until("a client is disconnected", async () => (await metric(server, "slow_clients_total")) > 0);
 });
 
-test("in Node.js, a long replay waits for its page", { timeout: 250_000 }, async (t) => {
+test("in Node.js, a long replay waits for its client to read", { timeout: 250_000 }, async (t) => {
   const [server] = await startReplayCluster(t, 1, { roomcast: { clientMemoryBytes: LIMIT_BYTES } });
   server.status = server.node.serveStatus("127.0.0.1:0");
   server.io.on("connection", rejoinRooms);

@@ -1,4 +1,4 @@
-// A second process starts while the first one with its name still serves clients, as after `kubectl delete pod --force` in a StatefulSet.
+// A second process starts with the id of one that still serves clients, as after `kubectl delete pod --force` in a StatefulSet.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -36,7 +36,7 @@ async function startClient(t, { url }, transport) {
 
 for (const [language, start] of Object.entries(SERVERS)) {
   describe(`a server in ${language} whose id is taken`, language === "Rust" ? RUST : LIMIT, () => {
-    test("releases its clients and refuses new ones, and the pages of other servers are told", async (t) => {
+    test("disconnects its clients and rejects new ones, and clients of other servers are notified", async (t) => {
       const witness = await startWitness(t);
       const old = await start(t, witness.node.address);
       const clients = [await startClient(t, old, "websocket"), await startClient(t, old, "polling")];
@@ -52,7 +52,7 @@ for (const [language, start] of Object.entries(SERVERS)) {
       await startClient(t, newer, "websocket");
     });
 
-    test("does so without a third server, too", async (t) => {
+    test("behaves the same without a third server", async (t) => {
       const old = await start(t);
       const end = once(await startClient(t, old, "websocket"), "disconnect");
       await start(t, old.address);
@@ -61,7 +61,7 @@ for (const [language, start] of Object.entries(SERVERS)) {
   });
 }
 
-test("two pods with one name and their own UIDs are both members, and lose nothing", RUST, async (t) => {
+test("two pods with the same name and different UIDs are both members, and lose no messages", RUST, async (t) => {
   const witness = await startWitness(t);
   const startPod = (uid) => startChat(t, { POD_NAME: "chat-0", ROOMCAST_POD_UID: uid, ROOMCAST_SEEDS: witness.node.address });
   const old = await startPod("aaaaaaaa-1111");

@@ -1,4 +1,5 @@
-// Generated values go through Redis with an official adapter, and through the port for Redis emitters. Clients and servers must get the same.
+// Differential test: generated values go through Redis with an official adapter, and through roomcast's port for Redis emitters.
+// Clients and servers must receive the same values on both paths.
 //
 // `ROOMCAST_SEED=7 node --test tests/emitters-differential.test.mjs` tries other values.
 

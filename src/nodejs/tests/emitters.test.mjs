@@ -1,4 +1,4 @@
-// Emitters for Redis at a server in Node.js: `docs/emit-from-elsewhere.md`.
+// Redis emitters that publish to a Node.js server, as described in `docs/emit-from-elsewhere.md`.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -10,7 +10,7 @@ import { listen, metrics, startClient, startServer, until } from "./cluster.mjs"
 import { startWithRedisPort } from "./redis.mjs";
 
 for (const parser of [undefined, msgpack]) {
-  test(`an emitter for Redis reaches clients and servers with ${parser ? "MessagePack" : "the default parser"}`, { timeout: 120_000 }, async () => {
+  test(`a Redis emitter reaches clients and servers with ${parser ? "MessagePack" : "the default parser"}`, { timeout: 120_000 }, async () => {
     const options = parser && { parser };
     const first = await startWithRedisPort(options);
     const servers = [first, await startServer([first.node.address], options)];

@@ -1,4 +1,4 @@
-// Clients connect through a load balancer without sticky sessions, to servers in processes of their own.
+// Session forwarding between server processes, for clients behind a load balancer without sticky sessions.
 
 import assert from "node:assert/strict";
 import { fork } from "node:child_process";
@@ -87,7 +87,7 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     url = await balance(urls);
   });
 
-  test("clients connect and talk, with each transport", async () => {
+  test("clients connect and exchange messages over each transport", async () => {
     const started = await startClients(url, 12);
     const got = started.map((client) => listen(client, "said"));
     started.forEach((client, index) => client.emit("say", index));
@@ -112,7 +112,7 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     }
   });
 
-  test("nothing is passed on for clients that begin with a WebSocket, and those that cannot use long-polling", async () => {
+  test("nothing is forwarded for clients that start with a WebSocket or cannot use long-polling", async () => {
     const detours = () => Promise.all(servers.map((server) => counter(server, "detours")));
     const connects = async (url, transport, options = { tryAllTransports: true }) => {
       const client = startConnecting(url, { transports: ["websocket", "polling"], reconnection: true, ...options });
@@ -134,7 +134,7 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     await Promise.all([connects(without, "polling"), connects(without, "polling", { timeout: 2000 })]);
   });
 
-  test("an answer has the same headers by way of another server", async () => {
+  test("a forwarded response has the same headers as a direct one", async () => {
     const [home, , other] = servers;
     const id = await begin(home.url);
     assert.equal(await (await poll(home.url, id, "40")).text(), "ok");
@@ -153,7 +153,7 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     assert.deepEqual([headers.get("content-encoding"), headers.get("access-control-allow-origin")], ["gzip", options.cors.origin]);
   });
 
-  test("a request over HTTP/2 is passed on", async () => {
+  test("an HTTP/2 request is forwarded", async () => {
     const [home, { url }] = servers;
     const id = await begin(home.url);
     const http2 = connect(url, { rejectUnauthorized: false });
@@ -170,7 +170,7 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     http2.close();
   });
 
-  test("a request that cannot be passed on is refused", async () => {
+  test("a request that cannot be forwarded is rejected", async () => {
     const [home, , { url }] = servers;
     const id = await begin(home.url);
     const client = connectTcp(new URL(url).port, "127.0.0.1");
@@ -179,7 +179,7 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     assert.equal(await (await poll(home.url, id, "1")).text(), "ok");
   });
 
-  test("wrong ids get the usual answer, and no other server is asked", async () => {
+  test("invalid session ids get the standard response without contacting another server", async () => {
     const [home, , other] = servers;
     const id = await begin(home.url);
     const before = await counter(other, "detours");
@@ -199,7 +199,7 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     assert.equal(await counter(other, "detours"), before + 2);
   });
 
-  test("a server that takes no requests is counted and logged", async () => {
+  test("a server that does not accept forwarded requests is counted and logged", async () => {
     const [{ url, address, log, status }] = servers;
     const node = new Node({ listen: "127.0.0.1:0", secret: SECRET, seeds: [address] });
     const id = `${"A".repeat(20)}${node.anyServer.nameSession("A".repeat(20))}`;
@@ -211,7 +211,7 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     await node.drain();
   });
 
-  test("a request goes out again when the connection that was kept for it has ended", async (t) => {
+  test("a request is retried when its pooled connection has closed", async (t) => {
     const [home] = servers;
     const { io, url } = await startHere([home.address]);
     t.after(() => io.close());
@@ -226,7 +226,7 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     assert.equal(await (await poll(url, id, "1")).text(), "ok");
   });
 
-  test("clients of a server that is killed or closes connect to others", async () => {
+  test("clients of a killed or closing server reconnect to other servers", async () => {
     const started = await startClients(url, 12, { reconnection: true, reconnectionDelay: 20, reconnectionDelayMax: 100 });
     const [, closing, killed] = servers;
     const leave = async ({ url, child }, end) => {
@@ -245,7 +245,7 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
   });
 });
 
-test("a frozen server holds up no others, and its clients come back", { timeout: 250_000 }, async (t) => {
+test("a stalled server does not block the others, and its clients reconnect", { timeout: 250_000 }, async (t) => {
   const options = { pingInterval: 500, pingTimeout: 4000 };
   const [home, other, frozen] = await startServers([options, options, options]);
   const closing = await startHere([home.address]);
@@ -272,7 +272,7 @@ test("a frozen server holds up no others, and its clients come back", { timeout:
   await closed;
 });
 
-test("a server whose event loop is blocked passes on what WebSockets carry", { timeout: 250_000 }, async () => {
+test("a server with a blocked event loop keeps forwarding WebSocket traffic", { timeout: 250_000 }, async () => {
   const [home, other] = await startServers([{}, {}]);
   const transportOptions = { websocket: { port: new URL(other.url).port } };
   const [, client] = await startClients(home.url, 2, { transportOptions });
@@ -285,7 +285,7 @@ test("a server whose event loop is blocked passes on what WebSockets carry", { t
   assert.equal((await once(client, "disconnect"))[0], "transport close");
 });
 
-test("several Socket.IO servers of a process, with HTTP servers that come later and ids of their own", { timeout: 250_000 }, async () => {
+test("forwarding supports several Socket.IO servers per process, HTTP servers attached later, and custom ids", { timeout: 250_000 }, async () => {
   const adapter = createAdapter({ listen: "127.0.0.1:0", secret: SECRET });
   const servers = ["one", "two"].map((name) => {
     const [io, http] = [new Server({ adapter }), createServer()];
@@ -325,7 +325,7 @@ test("@socket.io/sticky finds the worker of a session", { timeout: 250_000 }, as
   started.forEach((client) => client.disconnect());
 });
 
-test("a server on uWebSockets.js says that it needs sticky sessions", { timeout: 250_000 }, async (t) => {
+test("a server on uWebSockets.js reports that it needs sticky sessions", { timeout: 250_000 }, async (t) => {
   const warnings = [];
   t.mock.method(process, "emitWarning", (text) => warnings.push(text));
   // As much of it as Socket.IO asks for.

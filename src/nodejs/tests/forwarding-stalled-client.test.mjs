@@ -1,4 +1,4 @@
-// A client that reads nothing, and whose WebSocket JavaScript has to pass on because it uses HTTPS.
+// A client that stops reading a WebSocket that is forwarded in JavaScript because it uses HTTPS.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -11,7 +11,7 @@ import { makeCertificate } from "./certificate.mjs";
 import { SECRET, startServer, until } from "./cluster.mjs";
 import { begin } from "./polling.mjs";
 
-test("a client that reads nothing loses its connection, and its server can close", { timeout: 250_000 }, async () => {
+test("a client that stops reading is disconnected, and its server can close", { timeout: 250_000 }, async () => {
   // If the first ping came before the WebSocket is there, engine.io would wait for ever for the answer.
   const home = await startServer([], { pingInterval: 10_000, pingTimeout: 1000 });
   const https = createServer(makeCertificate());

@@ -1,4 +1,4 @@
-// Requests that do not go through the server of their session, in one process: what clients, networks and programs do to them.
+// Session forwarding within one process: edge cases caused by clients, networks and applications.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -53,7 +53,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await until("the session and its streams have ended", () => home.io.engine.clientsCount === 0 && [...forwardsOf(other.io.engine)].length === 0);
   }
 
-  test("a session ends when the connection of its client breaks", async () => {
+  test("a session ends when its client's connection breaks", async () => {
     const polling = await start(home);
     const client = connect(new URL(other.url).port, "127.0.0.1");
     client.write(`GET /socket.io/?EIO=4&transport=polling&sid=${polling} HTTP/1.1\r\nHost: a\r\n\r\n`);
@@ -68,7 +68,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await ended();
   });
 
-  test("a session ends when a proxy repeats a request whose answer was lost", async () => {
+  test("a session ends when a proxy retries a request whose response was lost", async () => {
     const ask = async (url, id, text) =>
       (await fetch(`${url}/socket.io/?EIO=4&transport=polling&t=${text}${id ? `&sid=${encodeURIComponent(id)}` : ""}`)).text();
     const open = async (text) => {
@@ -94,7 +94,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     }
   });
 
-  test("cookies and odd addresses arrive as they were sent", async (t) => {
+  test("cookies and unusual URLs are forwarded unchanged", async (t) => {
     const seen = [];
     const decorate = (headers, { headers: { cookie } }) => {
       seen.push(cookie);
@@ -114,7 +114,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await ended();
   });
 
-  test("everything that a client sends over its WebSocket arrives, also before the answer and right before the connection breaks", async () => {
+  test("all WebSocket data from a client arrives, even if sent before the response or just before the connection breaks", async () => {
     const id = await start(home);
     const asked = next();
     // Otherwise the system may still hold the last message when the connection breaks.
@@ -139,7 +139,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await ended();
   });
 
-  test("a client that leaves before the answer to its request ends it", async () => {
+  test("a client that disconnects before the response ends its request", async () => {
     const id = await start(home);
     const asked = next();
     const socket = new WebSocket(`${other.url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket&sid=${id}`);
@@ -160,7 +160,7 @@ describe("two servers", { timeout: 250_000 }, () => {
 
   const path = (id) => `/socket.io/?EIO=4&transport=polling&sid=${id}`;
 
-  test("a message arrives, also if its client does not wait for the answer", async () => {
+  test("a message arrives even if its client does not wait for the response", async () => {
     const id = await start(home);
     const [{ id: name }] = await home.io.fetchSockets();
     const said = once(home.io.sockets.sockets.get(name), "said");
@@ -170,7 +170,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await ended();
   });
 
-  test("requests of HTTP/1.0 and addresses with any characters are passed on", async () => {
+  test("HTTP/1.0 requests and URLs with arbitrary characters are forwarded", async () => {
     const id = await start(home);
     const client = send(other, `POST ${path(id)}&page=<"a"># HTTP/1.0\r\nContent-Length: 1\r\n\r\n3`);
     const [answer] = await once(client, "data");
@@ -179,7 +179,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await ended();
   });
 
-  test("a session ends when a message to it breaks off", async () => {
+  test("a session ends when a message to it is truncated", async () => {
     for (const server of [home, other]) {
       const id = await start(home);
       const client = send(server, `POST ${path(id)} HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n4`);
@@ -189,7 +189,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     }
   });
 
-  test("a server that closes does not wait for the rest of a request", async () => {
+  test("a closing server does not wait for the rest of a request", async () => {
     const closing = await startServer([home.node.address]);
     const id = await start(home);
     const client = send(closing, `POST ${path(id)} HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n4`);
@@ -200,7 +200,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await ended();
   });
 
-  test("a request that is too large gets the usual answer, and its session ends for the usual reason", async (t) => {
+  test("an oversized request gets the standard response, and its session ends with the standard reason", async (t) => {
     const { opts } = other.io.engine;
     const { maxHttpBufferSize } = opts;
     t.after(() => (opts.maxHttpBufferSize = maxHttpBufferSize));
@@ -222,7 +222,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     assert.deepEqual((await send(other, "42[1,2,3,4,5,6]"))[0], "parse error");
   });
 
-  test("a message that takes too long gets the usual answer", async () => {
+  test("a request body that times out gets the standard response", async () => {
     const { opts } = other.io.engine;
     const { httpRequestBodyTimeout } = opts;
     opts.httpRequestBodyTimeout = 50;
@@ -232,7 +232,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     opts.httpRequestBodyTimeout = httpRequestBodyTimeout;
   });
 
-  test("a program may replace the function that writes a long answer", async () => {
+  test("a long response is forwarded when the application replaces `res.write`", async () => {
     const id = await start(home);
     other.io.httpServer.prependOnceListener("request", (req, res) => {
       const { write } = res;
@@ -244,7 +244,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await ended();
   });
 
-  test("the HTTP server may get streams that are no sockets of the system", async (t) => {
+  test("forwarding works when the HTTP server is given streams that are not OS sockets", async (t) => {
     const proxy = createTcpServer((tcp) => other.io.httpServer.emit("connection", Duplex.from({ readable: tcp, writable: tcp })));
     t.after(() => proxy.close());
     await once(proxy.listen(0, "127.0.0.1"), "listening");
@@ -256,7 +256,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await ended();
   });
 
-  test("a server with HTTPS has sessions and passes requests on", async () => {
+  test("an HTTPS server owns sessions and forwards requests", async () => {
     const https = createHttpsServer(makeCertificate());
     const io = new Server(https, { adapter: createAdapter({ listen: "127.0.0.1:0", secret: SECRET, seeds: [home.node.address] }), ...options });
     await once(https.listen(0, "127.0.0.1"), "listening");
@@ -289,7 +289,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await io.close();
   });
 
-  test("a program may change the adapter and wrap what makes ids", async () => {
+  test("an application can replace the adapter and wrap the id generator", async () => {
     const http = createServer();
     const io = new Server(http, { adapter: createAdapter({ listen: "127.0.0.1:0", secret: SECRET }) });
     const first = io.of("/").adapter.node;
@@ -306,7 +306,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await Promise.all([io.close(), first.drain()]);
   });
 
-  test("a WebSocket stays open beside another server of engine.io, and as long as its socket", async () => {
+  test("a WebSocket stays open next to another engine.io server, for the lifetime of its socket", async () => {
     const shared = await startServer([home.node.address]);
     const admin = new Server(shared.io.httpServer, { path: "/admin" });
     const sockets = [];
@@ -333,7 +333,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await shared.io.close();
   });
 
-  test("closeInSlices lets clients of other servers go, too", async () => {
+  test("closeInSlices also disconnects forwarded clients", async () => {
     const closing = await startServer([home.node.address]);
     const sockets = [];
     for (let number = 0; number < 3; number++) {
@@ -346,7 +346,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await closing.io.close();
   });
 
-  test("an HTTP server that closes sends clients of long-polling to other servers", async () => {
+  test("a closing HTTP server moves long-polling clients to other servers", async () => {
     for (const isUpgrading of [false, true]) {
       const closing = await startServer([home.node.address]);
       const id = await start(home);
@@ -366,7 +366,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     }
   });
 
-  test("the callback of an HTTP server that closes comes when the sessions of its clients are elsewhere", async () => {
+  test("the close callback of an HTTP server fires when its clients have their sessions on other servers", async () => {
     const closing = await startServer([home.node.address], { connectionStateRecovery: {} });
     await startClient(closing);
     const closed = new Promise((resolve) => closing.io.httpServer.close(() => resolve(closing.node.members())));
@@ -375,7 +375,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await over;
   });
 
-  test("a connection that waits for the next request does not keep the process running", async () => {
+  test("an idle pooled connection does not keep the process alive", async () => {
     const active = () => process.getActiveResourcesInfo().filter((name) => name === "PipeWrap").length;
     const before = active();
     const id = await start(home);
@@ -390,7 +390,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await ended();
   });
 
-  test("a client whose WebSocket has just begun hears that the server goes", async () => {
+  test("a client with a newly opened WebSocket is notified of the server's shutdown", async () => {
     // Some frameworks close the HTTP server first.
     for (const close of [closeInSlices, (io) => io.close(), (io) => once(io.httpServer.close(), "close")]) {
       const closing = await startServer([home.node.address]);

@@ -15,7 +15,7 @@ test("lib has no import cycle", () => {
   assert.equal(findCycle(imports)?.join(" -> "), undefined);
 });
 
-test("a cycle is reported with its files, and a shared import is no cycle", () => {
+test("a cycle is reported with its files, and a shared import is not a cycle", () => {
   const graph = (edges) => new Map(Object.entries(edges));
   assert.deepEqual(findCycle(graph({ a: ["b"], b: ["c"], c: ["b"] })), ["b", "c", "b"]);
   assert.equal(findCycle(graph({ a: ["b", "c"], b: ["c"], c: [] })), undefined);

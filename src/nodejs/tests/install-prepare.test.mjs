@@ -1,4 +1,4 @@
-// What npm runs where it installs the package from the URL of the repository, with an `npm` that only notes how it is called.
+// The script that npm runs when it installs the package from the repository URL, tested with a stub `npm` that records its calls.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -25,7 +25,7 @@ function prepare(variables, failing = "nothing") {
   return { status, commands };
 }
 
-test("the first of the two runs of npm builds nothing, and the second one all", () => {
+test("the first of npm's two invocations builds nothing, and the second builds everything", () => {
   assert.deepEqual(prepare({ _PACOTE_NO_PREPARE_: "git+file:///a" }), { status: 0, commands: [] });
   assert.deepEqual(prepare({ npm_package_resolved: "/a" }), { status: 0, commands: BUILD });
   // As a dependency of a package that npm also installs from git.
@@ -33,7 +33,7 @@ test("the first of the two runs of npm builds nothing, and the second one all", 
   assert.deepEqual(prepare(nested), { status: 0, commands: BUILD });
 });
 
-test("the installation fails if a part of the build does", () => {
+test("the installation fails if a build step fails", () => {
   for (const command of BUILD) {
     assert.equal(prepare({}, command).status, 1, command);
   }

@@ -26,14 +26,14 @@ after(() => rm(folder, { recursive: true }));
 const read = (file) => readFileSync(join(REPOSITORY, file), "utf8");
 const installBlock = (page) => [...read(page).matchAll(/^```\w*\n(.*?)^```/gms)].find(([, code]) => code.includes("git+"))[1];
 
-test("both READMEs install in the same way", () => {
+test("both READMEs give the same installation commands", () => {
   const commands = (page) => installBlock(page).replace(/ +#.*/g, "").replace(/"?git\+.*/, "URL");
   assert.equal(commands("src/nodejs/README.md"), commands("README.md"));
 });
 
 // Not with `skip`: `ROOMCAST_REQUIRE_ALL=1` takes a skipped test for a missing tool.
 if (process.env.ROOMCAST_SLOW === "1") {
-  test("the package is built by the README, in a later `npm ci`, and by the Dockerfile", { concurrency: true }, async (t) => {
+  test("the README's commands, a later `npm ci` and the Dockerfile each build the package", { concurrency: true }, async (t) => {
     const install = installBlock("README.md").replace("<URL of this repository>", makeRepository());
     const registry = await startRegistry(t);
     await Promise.all([OLDEST, NEWEST].map((version) => t.test(`npm ${version}`, () => installsWith(version, install, registry))));

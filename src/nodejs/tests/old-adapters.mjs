@@ -1,4 +1,4 @@
-// The official adapters for the tests of `alongside`, and their Redis server.
+// The official adapters for the `alongside` tests, and their Redis server.
 
 import { once } from "node:events";
 import { after, afterEach } from "node:test";

@@ -1,4 +1,4 @@
-// Pages that reconnect on demand, for the tests of replay.
+// Clients ("pages") that reconnect on demand, for the replay tests.
 
 import { once } from "node:events";
 import { keepUp } from "../dist/client.js";

@@ -1,4 +1,4 @@
-// The documentation: its code for Node.js compiles as it stands on the pages, in the project of a user. So do programs of the releases.
+// The Node.js code in the documentation compiles unchanged in a user's project, as do programs written for released versions.
 
 import assert from "node:assert/strict";
 import { cpSync, mkdirSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
@@ -39,7 +39,7 @@ function codeOf(page) {
   ];
 }
 
-test("the code of the pages and programs of the releases compile in an ordinary project", { timeout: 250_000 }, () => {
+test("the documentation's code and programs for released versions compile in an ordinary project", { timeout: 250_000 }, () => {
   const project = makeProject();
   run(process.execPath, [join(PACKAGE, "pack.mjs"), "published"], project);
   install(project, pack(join(project, "published/roomcast"), project));

@@ -1,4 +1,4 @@
-// The parser of Socket.IO has limits for what clients send. They are not for what servers send each other.
+// The Socket.IO parser's limits apply to packets from clients, not to messages between servers.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -19,7 +19,7 @@ const large = { "many arguments": many, "many attachments": attachments, "binary
 const plain = (value) => JSON.parse(JSON.stringify(value));
 
 for (const [name, options] of Object.entries({ "the default limits": {}, "own limits": { parser: withLimits(5) } })) {
-  test(`large messages reach clients of all servers, with ${name} for what clients send`, { timeout: 250_000 }, async (t) => {
+  test(`large messages reach clients of all servers, with ${name} for client packets`, { timeout: 250_000 }, async (t) => {
     const servers = await startCluster(3, { ...options, connectionStateRecovery: {} });
     const started = await Promise.all(servers.map((server) => startClient(server, "/", { parser: withLimits(1000) })));
     t.after(() => {

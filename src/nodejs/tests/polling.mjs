@@ -1,4 +1,4 @@
-// Engine.IO by hand.
+// Raw Engine.IO requests, without a client library.
 
 import { once } from "node:events";
 import { WebSocket } from "ws";

@@ -1,4 +1,4 @@
-// Who is in a room, on all servers: for programs, and for official clients.
+// Presence: cluster-wide room member lists, for server applications and for official clients.
 
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
@@ -42,7 +42,7 @@ function becomes(actual, expected) {
   return until(`it is ${text}, not ${JSON.stringify(actual())}`, () => JSON.stringify(Object.entries(actual()).sort()) === text);
 }
 
-test("a page keeps a list for each room", () => {
+test("a client keeps one list per room", () => {
   const [socket, shown] = [new EventEmitter(), []];
   listPresence(socket, "people", (people, room) => shown.push([room, ...people]));
   // This change is in the first list, too.
@@ -53,7 +53,7 @@ test("a page keeps a list for each room", () => {
   assert.deepEqual(shown, [["lobby", ["ann", 1], ["bob", 1]], ["shop", ["eve", 2]], ["lobby", ["bob", 2]]]);
 });
 
-test("a page that begins its list late holds up no other event of its client, whatever the server knows", async (t) => {
+test("starting a list late does not delay the client's other events, whatever the server supports", async (t) => {
   const server = new Server();
   t.after(() => server.close());
   server.listen(0);
@@ -107,7 +107,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     return started;
   }
 
-  test("a list follows the clients of all servers", async (t) => {
+  test("a list tracks the clients of all servers", async (t) => {
     const ann = await connect(0, "ann", "r");
     const list = await watchPresence(servers[1].io.of("/"), "r", { key });
     const count = await watchPresenceCount(servers[2].io, "r");
@@ -166,7 +166,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     assert.throws(() => createAdapter({ presenceData: "user" }), /invalid option presenceData: expected a function, not "user"/);
   });
 
-  test("presenceData that has thrown once spoils no list", async (t) => {
+  test("an exception in presenceData does not corrupt any list", async (t) => {
     let reads = 0;
     const presenceData = ({ data: { user } }) => {
       // The first time is when the change is noticed.
@@ -188,7 +188,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     client.disconnect();
   });
 
-  test("the name of a room may be long", async (t) => {
+  test("long room names are supported", async (t) => {
     const room = "r".repeat(100_000);
     const { client } = await startClient(servers[1], "/", { auth: { user: "ann" } });
     const events = listen(client, "long people");
@@ -206,7 +206,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     await assert.rejects(watchPresence(servers[0].io, "r".repeat(5 << 20)), /room names over 512 bytes are limited to 4194304 bytes in total/);
   });
 
-  test("who is refused is not there, and neither is a socket in its own room", async (t) => {
+  test("rejected clients are not listed, and neither is a socket in its own room", async (t) => {
     const list = await watchPresence(servers[0].io, "early");
     t.after(() => list.close());
     let changes = 0;
@@ -225,7 +225,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     early.client.disconnect();
   });
 
-  test("a list begins anew when nobody has watched for a while", async () => {
+  test("a list restarts after a period without watchers", async () => {
     const { client, socket } = await connect(0, "ann", "again");
     for (const user of ["bob", "eve"]) {
       const count = await watchPresenceCount(servers[1].io, "again");
@@ -243,7 +243,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     await until("nobody watches the room", () => !servers[0].io.of("/").adapter.telling.rooms.has("again"));
   });
 
-  test("a server that does not answer is missing, and its clients come later", async (t) => {
+  test("an unresponsive server is reported as missing, and its clients are added later", async (t) => {
     const { client } = await connect(1, "late", "slow");
     const { telling } = servers[1].io.of("/").adapter;
     telling.update = () => {};
@@ -258,7 +258,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     client.disconnect();
   });
 
-  test("changes do not queue while a program does not take them", async (t) => {
+  test("changes do not queue up while the application does not consume them", async (t) => {
     const { client, socket } = await connect(1, "ann", "busy");
     const { adapter } = servers[0].io.of("/");
     const list = await watchPresence(servers[0].io, "busy", { key });
@@ -281,7 +281,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     bob.disconnect();
   });
 
-  test("the data of a bounded number of sockets is compared at a time", async (t) => {
+  test("socket data is compared in bounded batches", async (t) => {
     const crowd = servers[1].io.of("/crowd");
     let [most, now, user] = [0, 0, "nobody"];
     for (let number = 0; number < 3000; number++) {
@@ -310,7 +310,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     await becomes(() => people(list), {});
   });
 
-  test("two Socket.IO servers of one process both tell of their clients", async (t) => {
+  test("two Socket.IO servers in one process both report their clients", async (t) => {
     const adapter = createAdapter({ listen: "127.0.0.1:0", secret: SECRET, seeds: [servers[0].node.address] });
     const list = await watchPresence(servers[0].io, "both", { key });
     const count = await watchPresenceCount(servers[0].io, "both");
@@ -333,7 +333,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     await until("one is counted", () => count.count === 1);
   });
 
-  test("the clients of a killed server leave", async (t) => {
+  test("the clients of a killed server leave the list", async (t) => {
     const list = await watchPresence(servers[0].io, "hall", { key });
     t.after(() => list.close());
     await becomes(() => people(list), { ann: 1 });
@@ -347,7 +347,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     assert.ok((await waiting()) < before + 20, "frames for a dead server gather");
   });
 
-  test("errors say what was expected", async () => {
+  test("errors state what was expected", async () => {
     await assert.rejects(watchPresence({}, "r"), /expected a namespace like io.of/);
     await assert.rejects(watchPresence(servers[0].io, "r", { key: "user" }), /invalid option key: expected a function, not "user"/);
     await assert.rejects(watchPresence(servers[0].io, "r", () => "ann"), /expected options, such as/);
@@ -370,7 +370,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     return Object.fromEntries(lists.get(room));
   }
 
-  test("clients are informed of who is in their rooms", async (t) => {
+  test("member lists are pushed to the clients in each room", async (t) => {
     const rooms = (room) => room !== "quiet";
     const value = ({ key, clients }) => (key === "ghost" ? undefined : clients.length);
     const informing = servers.map(({ io }) => informPresence(io.of("/"), "people", { rooms, key, value }));
@@ -401,7 +401,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     Object.values(clients).forEach(({ client }) => client.disconnect());
   });
 
-  describe("a client that begins late", () => {
+  describe("a client that starts its list late", () => {
     let client, socket, informing;
     const lists = () => {
       const shown = {};
@@ -422,7 +422,7 @@ describe("three servers", { timeout: 250_000 }, () => {
       client.disconnect();
     });
 
-    test("shows everybody, also while 120 people come", async () => {
+    test("lists every member, even while 120 clients join", async () => {
       const names = Array.from({ length: 120 }, (_, number) => `guest ${number}`);
       const guests = names.map((user, number) => startConnecting(servers[number % 3].url, { auth: { user } }));
       const coming = guests.map((guest) => guest.emitWithAck("join", "party"));
@@ -445,7 +445,7 @@ describe("three servers", { timeout: 250_000 }, () => {
       guests.forEach((guest) => guest.disconnect());
     });
 
-    test("has a list as often as it begins one, and none that has ended", async () => {
+    test("gets a snapshot for each list that it starts, and none for a closed list", async () => {
       // React does this in its strict mode.
       const [first, ended, last] = [lists(), lists(), lists()];
       ended.end();
@@ -459,7 +459,7 @@ describe("three servers", { timeout: 250_000 }, () => {
       bob.client.disconnect();
     });
 
-    test("may begin its list before it is connected, and keeps it when it connects again", async () => {
+    test("can start its list before connecting, and keeps it across reconnects", async () => {
       const early = startConnecting(servers[1].url, { auth: { user: "early", early: ["bar"] } });
       const shown = [];
       listPresence(early, "guests", (people) => shown.push([...people.keys()].sort().join()));
@@ -471,7 +471,7 @@ describe("three servers", { timeout: 250_000 }, () => {
       [early, bob.client].forEach((client) => client.disconnect());
     });
 
-    test("may ask often, which costs few lists", async () => {
+    test("triggers few snapshots even with frequent resync requests", async () => {
       const told = listen(client, "guests");
       const begun = performance.now();
       for (let asked = 0; asked < 500; asked++) {
@@ -487,7 +487,7 @@ describe("three servers", { timeout: 250_000 }, () => {
       bob.client.disconnect();
     });
 
-    test("keeps its own events: the application hears all but the question", async () => {
+    test("delivers all its events to the application, except the resync request", async () => {
       const [heard, used] = [[], []];
       socket.onAny((event) => heard.push(event));
       socket.use(([event], next) => (used.push(event), next()));
@@ -501,7 +501,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     });
   });
 
-  test("a list has the newest data, although the client joins another room at once", async () => {
+  test("a list has the newest data even if the client immediately joins another room", async () => {
     const lists = await Promise.all(["old", "new"].map((room) => watchPresence(servers[0].io, room)));
     const { client, socket } = await connect(1, "moves", "old");
     await until("it is listed", () => lists[0].size === 1);
@@ -512,7 +512,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     client.disconnect();
   });
 
-  test("clients are informed in the selected rooms only", async (t) => {
+  test("lists are pushed in the selected rooms only", async (t) => {
     const selections = { one: "open", several: ["open", "7"], some: (room) => room !== "staff", promised: async () => true };
     const { client } = await startClient(servers[0], "/", { auth: { user: "ann" } });
     const told = {};
@@ -530,7 +530,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     client.disconnect();
   });
 
-  test("clients get their first list although a server stands still", async (t) => {
+  test("clients get their first list even if a server is stalled", async (t) => {
     const late = await connect(1, "late", "still");
     const { telling } = servers[1].io.of("/").adapter;
     const { adapter } = servers[0].io.of("/");
@@ -551,7 +551,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     [client, late.client].forEach((client) => client.disconnect());
   });
 
-  test("the first event after a join is a complete list, also while others come and go", async (t) => {
+  test("the first event after a join is a snapshot, even while others join and leave", async (t) => {
     const informing = servers.map(({ io }) => informPresence(io, "busy people", { rooms: "busy", key, value: () => true }));
     t.after(() => informing.forEach((inform) => inform.close()));
     const other = await connect(1, "other", "busy");
@@ -571,7 +571,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     [client, other.client, stays.client].forEach((client) => client.disconnect());
   });
 
-  test("a client that comes back gets a complete list, and no old changes", async (t) => {
+  test("a reconnecting client gets a snapshot and no stale deltas", async (t) => {
     const server = await startServer([servers[0].node.address], { connectionStateRecovery: {} });
     t.after(() => server.io.close());
     informPresence(server.io, "people", { rooms: "back", key, value: () => true });
@@ -596,7 +596,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     bob.client.disconnect();
   });
 
-  test("a process ends although it watches a room", async () => {
+  test("watching a room does not keep the process alive", async () => {
     const program = `
       const { createAdapter, informPresence, watchPresence } = require("./dist");
       const io = new (require("socket.io").Server)({ adapter: createAdapter({ listen: "127.0.0.1:0" }) });

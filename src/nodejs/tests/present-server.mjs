@@ -1,4 +1,4 @@
-// A server with one client, which prints who is in the hall whenever that changes. It ends with its input.
+// A server with one client. Prints the members of the room `hall` on every change, and exits when its standard input closes.
 
 import { once } from "node:events";
 import { watchPresence } from "../dist/index.js";

@@ -1,4 +1,4 @@
-// A project of a user: outside the checkout, with packages that npm installs.
+// A user's project: outside the checkout, with packages installed by npm.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";

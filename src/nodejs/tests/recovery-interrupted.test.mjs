@@ -1,4 +1,4 @@
-// A client comes back, and gets what it missed once, whatever happens meanwhile.
+// Connection state recovery delivers each missed message once, even if the recovery is interrupted or delayed.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -17,7 +17,7 @@ async function leave(client, servers) {
   await gone;
 }
 
-describe("the connection breaks while a client gets what it missed", { timeout: 250_000 }, () => {
+describe("missed messages arrive once although the connection breaks during recovery", { timeout: 250_000 }, () => {
   let servers, proxy;
   /** After so many more bytes for clients, all connections break, once. The next ones lead to the other server. */
   let left = Infinity;
@@ -75,7 +75,7 @@ describe("the connection breaks while a client gets what it missed", { timeout: 
   }
 });
 
-test("a client gets what is said while its middlewares run", { timeout: 250_000 }, async (t) => {
+test("a recovering client receives messages emitted while its middlewares run", { timeout: 250_000 }, async (t) => {
   const server = await startServer([], { connectionStateRecovery: { skipMiddlewares: false } });
   const { io } = server;
   const { client } = await startClient(server);

@@ -1,4 +1,4 @@
-// A Redis server of a test, and a server with the port for Redis emitters.
+// Starts a Redis server for a test, or a server with the port for Redis emitters.
 
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";

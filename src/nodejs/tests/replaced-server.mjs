@@ -1,5 +1,5 @@
-// A server of a cluster that is replaced, started by `fork`: with the adapter for Redis alone, or with roomcast beside it. It emits numbers to a
-// room until it is told to end, and then says how far it got.
+// A server for the rolling replacement test, started by `fork`, with the Redis adapter alone or with roomcast alongside it.
+// It emits numbers to a room until it is asked to stop, and then reports how far it counted.
 
 import { once } from "node:events";
 import { createServer } from "node:http";

@@ -1,6 +1,6 @@
-// Servers with the adapter for Redis are replaced by servers that also have roomcast, one after the other and under load, and back. With
-// `COMPARE=1`, the same happens among servers with the adapter for Redis alone. `RECONNECT_MS=1000` gives clients the usual delay, and `SEED`
-// another order.
+// Servers with the Redis adapter are replaced one by one, under load, by servers that also run roomcast, and then rolled back.
+// `COMPARE=1` repeats this with the Redis adapter alone. `RECONNECT_MS=1000` gives clients the usual reconnection delay, and `SEED`
+// selects another order.
 
 import assert from "node:assert/strict";
 import { fork } from "node:child_process";
@@ -133,7 +133,7 @@ for (const [title, kinds] of Object.entries({ ...(COMPARE && OLD), "new servers,
   });
 }
 
-test("Redis goes away and comes back, and then the last old server ends", { skip, timeout: 250_000 }, async () => {
+test("the cluster survives a Redis outage, followed by the shutdown of the last old server", { skip, timeout: 250_000 }, async () => {
   const cluster = new Cluster();
   for (const isNew of [false, true, true]) {
     await cluster.start(isNew);

@@ -208,7 +208,7 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
   describe(name, { timeout: 120_000 }, () => {
     const connect = load();
 
-    test("a reconnect resumes from the cursor, whatever listeners are removed and however often keepUp is called", async (t) => {
+    test("a reconnect resumes from the cursor, even after listeners are removed or keepUp is called repeatedly", async (t) => {
       const { url, sockets } = await serve(t, { parser });
       const client = keepUp(keepUp(connect(url, OPTIONS)));
       client.off("connect").off("rejoined").offAny().removeAllListeners();
@@ -255,7 +255,7 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
       assert.ok(roomsOf(roomcast).size > 300);
     });
 
-    test("a namespace that is opened on an existing connection gets the field before the application sees connect", async (t) => {
+    test("a namespace opened on an existing connection gets the handshake field before the application sees connect", async (t) => {
       const { io, url } = await serve(t, { parser });
       const sockets = [];
       const received = [];
@@ -352,7 +352,7 @@ test("events that arrive before connect keep their order with rejoined", async (
   assert.deepEqual(events, [["before"], ["rejoined", "a", "ticket-a", true], ["after"]]);
 });
 
-test("a socket that was connected without the field reports the first gap of each room", async (t) => {
+test("a socket that connected without the handshake field reports the first gap of each room", async (t) => {
   const warn = t.mock.method(console, "warn", () => {});
   const { url, sockets } = await serve(t);
   const client = officialClient(url, OPTIONS);
@@ -382,7 +382,7 @@ test("a namespace that is closed while it restarts stays closed", async (t) => {
   assert.deepEqual([sockets.length, client.connected, first.connected], [1, false, true]);
 });
 
-test("events of the previous socket on a connection move no cursor, end no ticket, and give no verdict `complete`", () => {
+test("events for a connection's previous socket do not move the cursor, end a ticket or give the verdict `complete`", () => {
   const state = new ReplayState();
   const receive = (control, mayBeStale) => state.receive(["~rc", control], { nowMs: 0, hasRecovery: false, mayBeStale });
   state.handshake(1000, 0);
@@ -393,7 +393,7 @@ test("events of the previous socket on a connection move no cursor, end no ticke
   assert.deepEqual(state.handshake(1000, 0), before);
 });
 
-test("the oldest tickets are left out first, and only their rooms are incomplete", () => {
+test("the oldest tickets are omitted first, and only their rooms are incomplete", () => {
   const page = offline(2000);
   const old = Array.from({ length: 200 }, (_, index) => `old-${index}`);
   page.open();
@@ -415,7 +415,7 @@ test("the oldest tickets are left out first, and only their rooms are incomplete
   assert.deepEqual(page.receive("rejoined", "old-197", "t", true), [["rejoined", "old-197", "t", false, "invalid"]]);
 });
 
-test("the field stays within the server's limits for groups and origins", () => {
+test("the handshake field stays within the server's limits for groups and origins", () => {
   const page = offline();
   const rooms = Array.from({ length: 1100 }, (_, index) => `${index}`);
   page.open();
@@ -426,7 +426,7 @@ test("the field stays within the server's limits for groups and origins", () => 
   assert.deepEqual([groups.length, Object.keys(groups[0].seen).length, more], [1024, 4096, true]);
 });
 
-test("50,000 rooms with a control each take linear time", () => {
+test("50,000 rooms with one control message each take linear time", () => {
   const page = offline(1e8);
   const rooms = Array.from({ length: 50_000 }, (_, index) => `${index}`);
   const before = process.cpuUsage();
@@ -479,7 +479,7 @@ test("a message that arrives while an `auth` function delays the next socket doe
   assert.deepEqual(page.connect().groups[0].seen, { [ORIGIN]: 5 });
 });
 
-test("a second answer of an `auth` function leaves a connected socket as it is", () => {
+test("a second callback from an `auth` function does not affect a connected socket", () => {
   const page = offline();
   page.open();
   page.socket.packet({ type: 0, data: {} });
@@ -495,7 +495,7 @@ test("a listener that throws does not hide the verdicts for other rooms", () => 
   assert.deepEqual(rooms, ["a", "b"]);
 });
 
-test("malformed controls are ignored", () => {
+test("malformed control messages are ignored", () => {
   const page = offline();
   page.open();
   const malformed = { tickets: [1, ["a"]], renewed: 1, progress: [null, { rooms: 1, seen: 1 }], live: {}, position: 1, rejoined: "a" };

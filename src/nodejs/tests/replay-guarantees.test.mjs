@@ -1,4 +1,4 @@
-// What replay guarantees: its verdicts are right in both directions, it respects memberships, and it changes nothing for the application.
+// Replay guarantees: verdicts are accurate in both directions, room memberships are respected, and the application is unaffected.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
@@ -53,7 +53,7 @@ async function settle({ io }, { client }) {
   await arrived;
 }
 
-describe("a page that is told `complete` has every message", LIMIT, () => {
+describe("a client with the verdict `complete` has every message", LIMIT, () => {
   test("after servers are replaced one by one", async (t) => {
     const [a, b, c] = await start(t, 3);
     const page = await Page.open(t, c, ["user"]);
@@ -192,7 +192,7 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
     assert.deepEqual(await page.receives(1), ["to both"]);
   });
 
-  test("although another room of the message has evicted it, and a new server knows nothing of that", async (t) => {
+  test("although another room of the message has evicted it, and a new server is unaware of the eviction", async (t) => {
     const [server] = await start(t, 1, { roomcast: { recoveryBytes: 100_000 } });
     const page = await Page.open(t, server, ["quiet", "busy"]);
     await page.drop(server);
@@ -240,7 +240,7 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
     assert.deepEqual([await page.verdictsOf(["b"]), page.texts], [[true], ["to both"]]);
   });
 
-  test("of an emitter that has sent it only to other servers", async (t) => {
+  test("from an emitter that sent it only to other servers", async (t) => {
     const [server, other] = await start(t, 2);
     const emitter = new Emitter({ seeds: [server.node.address], secret: SECRET, keepMissed: true });
     t.after(() => emitter.close());
@@ -254,7 +254,7 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
     assert.deepEqual([await page.connect(server, ["news"]), page.texts], [[true], [1, 2]]);
   });
 
-  test("of an emitter that is older than its server, while the server with the earlier ones stalls", async (t) => {
+  test("from an emitter that is older than its server, while the server with the earlier messages stalls", async (t) => {
     const program = `
       import { rejoinRooms } from "./page.mjs";
       import { startServer } from "./cluster.mjs";
@@ -291,7 +291,7 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
   });
 
   for (const [count, apart] of [[1, 1], [1, 2], [40, 1]]) {
-    test(`of an emitter that has sent ${count} while ${apart} of the servers were apart`, async (t) => {
+    test(`from an emitter that sent ${count} while ${apart} of the servers were partitioned`, async (t) => {
       const [[alone], [server]] = [await start(t, apart), await start(t, 1)];
       const page = await Page.open(t, server, ["news"]);
       const emitter = new Emitter({ seeds: [alone.node.address], secret: SECRET, keepMissed: true });
@@ -436,8 +436,8 @@ describe("a page that is told `complete` has every message", LIMIT, () => {
   }
 });
 
-describe("a page is told `lost`", LIMIT, () => {
-  test("if its server and another one have served clients before they met", async (t) => {
+describe("a client gets the verdict `lost`", LIMIT, () => {
+  test("if its server and another one served clients before they linked", async (t) => {
     const servers = [...(await start(t, 1)), ...(await start(t, 1))];
     const pages = await Promise.all(servers.map((server) => Page.open(t, server, ["lobby"])));
     servers.forEach(({ io }, index) => io.to("lobby").emit("said", index));
@@ -461,7 +461,7 @@ describe("a page is told `lost`", LIMIT, () => {
   });
 });
 
-test("a slow page that was told `evicted` is told again when it loses later messages", LIMIT, async (t) => {
+test("a slow client that got the verdict `evicted` gets it again when it loses later messages", LIMIT, async (t) => {
   const [server] = await start(t, 1, { roomcast: { recoveryBytes: 24 << 20 } });
   const page = await Page.open(t, server, ["ticker"]);
   await page.drop(server);
@@ -492,7 +492,7 @@ test("a slow page that was told `evicted` is told again when it loses later mess
   assert.deepEqual([...Array(sent).keys()].filter((number) => number >= loaded && !got.has(number)), []);
 });
 
-test("a `rejoin` that comes after the gap was given up is `expired`", LIMIT, async (t) => {
+test("a `rejoin` after the gap was abandoned gets the verdict `expired`", LIMIT, async (t) => {
   const [server] = await start(t, 1);
   const page = await Page.open(t, server, ["board"]);
   await page.drop(server);
@@ -506,7 +506,7 @@ test("a `rejoin` that comes after the gap was given up is `expired`", LIMIT, asy
   assert.deepEqual([await page.verdictsOf(["board"]), page.texts], [["expired"], []]);
 });
 
-describe("a page that has lost nothing is told `complete`", LIMIT, () => {
+describe("a client that has lost nothing gets the verdict `complete`", LIMIT, () => {
   test("after a rolling update without any message", async (t) => {
     let servers = await start(t, 2);
     const page = await Page.open(t, servers[0], ["talk"]);
@@ -519,7 +519,7 @@ describe("a page that has lost nothing is told `complete`", LIMIT, () => {
     }
   });
 
-  test("while an emitter sends through quick replacements of the only server", async (t) => {
+  test("while an emitter publishes during rapid replacements of the only server", async (t) => {
     let [server] = await start(t, 1);
     const emitter = new Emitter({ seeds: [server.node.address], secret: SECRET, keepMissed: true });
     t.after(() => emitter.close());
@@ -539,7 +539,7 @@ describe("a page that has lost nothing is told `complete`", LIMIT, () => {
     assert.deepEqual([await page.receives(count), page.verdicts.get("news")], [Array.from({ length: count }, (_, number) => number), true]);
   });
 
-  test("however long its own clock says that it was away", async (t) => {
+  test("however long it was disconnected by its own clock", async (t) => {
     const [server] = await start(t, 1);
     const page = await Page.open(t, server, ["room"]);
     await page.drop(server);
@@ -581,7 +581,7 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     },
   };
   for (const [name, remove] of Object.entries(removals)) {
-    test(`${name} ends the right to read it`, async (t) => {
+    test(`${name} revokes read access to it`, async (t) => {
       const [server] = await start(t, 1);
       const page = await Page.open(t, server, ["user", "board"]);
       await remove(server, page);
@@ -592,7 +592,7 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     });
   }
 
-  test("`since` limits what an old ticket gives", async (t) => {
+  test("`since` limits what an old ticket grants", async (t) => {
     const [server] = await start(t, 1);
     const page = await Page.open(t, server, ["board"]);
     await page.drop(server);
@@ -609,7 +609,7 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     assert.deepEqual(page.texts, ["after the new admission"]);
   });
 
-  test("a message that has excepted it is not replayed after it has left the excepted room", async (t) => {
+  test("a message that excluded it is not replayed after it leaves the excluded room", async (t) => {
     const [server] = await start(t, 1);
     const page = await Page.open(t, server, ["game", "guesser"]);
     await until("the rooms are live", () => page.live.has("game") && page.live.has("guesser"));
@@ -622,7 +622,7 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     assert.deepEqual([await page.connect(server, ["game"]), page.texts], [[true], []]);
   });
 
-  test("neither is such a message of an emitter, which no position covers", async (t) => {
+  test("an emitter's message that excluded it is not replayed either, although no position covers it", async (t) => {
     const [server] = await start(t, 1);
     const emitter = new Emitter({ seeds: [server.node.address], secret: SECRET, keepMissed: true });
     t.after(() => emitter.close());
@@ -640,7 +640,7 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     assert.deepEqual([await page.connect(server, ["game"]), page.texts], [[true], []]);
   });
 
-  test("a room still excepts it after a connection on which it was not rejoined", async (t) => {
+  test("a room still excludes it after a connection on which the room was not rejoined", async (t) => {
     const [server] = await start(t, 1);
     const page = await Page.open(t, server, ["game", "guesser"]);
     await page.drop(server);
@@ -652,7 +652,7 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     assert.deepEqual([await page.connect(server, ["game"]), page.texts], [[true], ["guess"]]);
   });
 
-  test("a room that it has not rejoined does not except it from what the connection handler emits", async (t) => {
+  test("a room that it has not rejoined does not exclude it from the connection handler's emits", async (t) => {
     const [server] = await start(t, 1);
     const page = await Page.open(t, server, ["shop", "guests"]);
     await page.drop(server);
@@ -661,7 +661,7 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     assert.deepEqual([await page.connect(server, ["shop"]), page.texts], [[true], ["welcome"]]);
   });
 
-  test("`except` follows the rooms that the server gives it, not its tickets", async (t) => {
+  test("`except` uses the rooms that the server assigns, not the client's tickets", async (t) => {
     const [server] = await start(t, 1);
     const rooms = ["game", "guesser"];
     const tickets = new Map();
@@ -676,7 +676,7 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     assert.deepEqual(page.texts, ["guess"]);
   });
 
-  test("a malformed field gets the verdict `invalid`", async (t) => {
+  test("a malformed handshake field gets the verdict `invalid`", async (t) => {
     const [server] = await start(t, 1);
     for (const roomcast of [1, "x", { tickets: 5 }, { v: 2, groups: "x" }]) {
       const client = startConnecting(server.url, { auth: { rooms: ["room"], roomcast } });
@@ -688,7 +688,7 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
   });
 });
 
-describe("replay changes nothing for the application", LIMIT, () => {
+describe("replay is transparent to the application", LIMIT, () => {
   const mark = { "~": "AAAAAAAA.9999999999999" };
 
   for (const [name, options] of Object.entries(PARSERS)) {
@@ -777,7 +777,7 @@ describe("replay changes nothing for the application", LIMIT, () => {
     }
   });
 
-  test("a returning client is a member at once", async (t) => {
+  test("a reconnecting client is a member immediately", async (t) => {
     const [a, b] = await startReplayCluster(t, 2);
     const memberships = [];
     for (const { io } of [a, b]) {
@@ -792,7 +792,7 @@ describe("replay changes nothing for the application", LIMIT, () => {
     assert.deepEqual(memberships, [true, true]);
   });
 
-  test("a page keeps its `auth`, may remove all listeners, and may have its own event `rejoined`", async (t) => {
+  test("a client keeps its `auth`, can remove all listeners, and can have its own `rejoined` event", async (t) => {
     const [server] = await start(t, 1);
     const page = await Page.open(t, server, ["room"]);
     const { client } = page;
@@ -815,7 +815,7 @@ describe("replay changes nothing for the application", LIMIT, () => {
     await until("it has the message", () => got.length === 2);
   });
 
-  test("a long replay that breaks off repeats nothing", async (t) => {
+  test("an interrupted long replay delivers no duplicates", async (t) => {
     const [server] = await start(t, 1);
     const page = await Page.open(t, server, ["ticker"]);
     await page.drop(server);
@@ -828,7 +828,7 @@ describe("replay changes nothing for the application", LIMIT, () => {
     assert.ok(page.texts.every((number, index) => number === index));
   });
 
-  test("a page reconnects although its tickets exceed the packet limit", async (t) => {
+  test("a client reconnects even if its tickets exceed the packet limit", async (t) => {
     const [server] = await startReplayCluster(t, 1, { maxHttpBufferSize: 10_000 });
     const rooms = Array.from({ length: 200 }, () => randomUUID());
     server.io.on("connection", (socket) => void rejoin(socket, rooms));

@@ -61,9 +61,9 @@ test("with certificates and no secret, replay does not start", (t) => {
   assert.throws(start, /ROOMCAST_SECRET/);
 });
 
-test("with certificates and a secret, the name of the cluster signs no ticket", async (t) => {
+test("with certificates and a secret, a ticket signed with the cluster name is rejected", async (t) => {
   useCertificates(t);
   await assertRefusesForgery(t, { secret: "5f".repeat(32) });
 });
 
-test("on a single server without a secret, the name of the cluster signs no ticket", (t) => assertRefusesForgery(t, {}));
+test("on a single server without a secret, a ticket signed with the cluster name is rejected", (t) => assertRefusesForgery(t, {}));

@@ -18,7 +18,7 @@ import { Page } from "./page.mjs";
 const parsers = { "the default parser": {}, "socket.io-msgpack-parser": { parser: msgpack } };
 
 for (const [name, options] of Object.entries(parsers)) {
-  describe(`clients that come back with ${name}`, { timeout: 120_000 }, () => {
+  describe(`reconnecting clients with ${name}`, { timeout: 120_000 }, () => {
     let servers;
 
     before(async () => {
@@ -64,7 +64,7 @@ for (const [name, options] of Object.entries(parsers)) {
       return (await joined)[0];
     }
 
-    test("a client gets what was said meanwhile, once, in order and before newer messages", async (t) => {
+    test("a client receives missed messages once, in order and before newer messages", async (t) => {
       const [a, b, c] = servers;
       const { client, got } = await start(t, a, ["lobby", "other"]);
       // By the rooms: the messages to everybody may overtake others.
@@ -107,7 +107,7 @@ for (const [name, options] of Object.entries(parsers)) {
       }
     });
 
-    test("a client that has left a room gets what is for all but its members", async (t) => {
+    test("a client that has left a room receives broadcasts that exclude that room", async (t) => {
       const [a, b, c] = servers;
       const { client, got } = await start(t, a, ["lobby", "game"]);
       await client.emitWithAck("leave", "game");
@@ -118,7 +118,7 @@ for (const [name, options] of Object.entries(parsers)) {
       await until("it has the message", () => got.length === 1);
     });
 
-    test("a client's own messages do not come back, and those of others do", async (t) => {
+    test("replay skips a client's own messages and includes those of others", async (t) => {
       const [a, b, c] = servers;
       const [ann, bob] = [await start(t, a, ["talk"]), await start(t, b, ["talk"])];
       ann.client.emit("say", "talk", "from Ann");
@@ -133,7 +133,7 @@ for (const [name, options] of Object.entries(parsers)) {
       assert.deepEqual([ann.got, bob.got], [[["from Bob"]], [["from Ann"]]]);
     });
 
-    test("nobody gets what was said before they were first in a room, whatever they say", async (t) => {
+    test("messages from before a client first joined a room are never replayed, whatever its handshake claims", async (t) => {
       const [a, b] = servers;
       const ann = await start(t, a, ["secret"]);
       a.io.to("secret").emit("said", "secret");
@@ -186,7 +186,7 @@ for (const [name, options] of Object.entries(parsers)) {
       assert.deepEqual(got, [[1], ["local"], ["volatile"], [2]]);
     });
 
-    test("what a user sends is never taken for a mark", async (t) => {
+    test("user data is never mistaken for an offset", async (t) => {
       const [a] = servers;
       const { client, got } = await start(t, a, ["room"]);
       const old = startConnecting(a.url, { ...options, auth: { rooms: ["room"], roomcast: {} } });
@@ -214,7 +214,7 @@ for (const [name, options] of Object.entries(parsers)) {
   });
 }
 
-test("it works beside connection state recovery, and says when something is missing", { timeout: 120_000 }, async (t) => {
+test("replay works together with connection state recovery, and reports missing messages", { timeout: 120_000 }, async (t) => {
   const connectionStateRecovery = { maxDisconnectionDuration: 60_000 };
   const servers = await startCluster(2, { connectionStateRecovery, roomcast: { keepMissed: true, recoveryBytes: 20_000 } });
   t.after(() => Promise.all(servers.map(({ io }) => io.close())));
@@ -295,7 +295,7 @@ test("a client that has left a room gets no late messages there", { timeout: 120
   assert.deepEqual([...got, ...rejoined].filter(([room]) => room === "room0"), []);
 });
 
-test("after a crash, a client comes back to a server that has just started", { timeout: 120_000 }, async (t) => {
+test("after a crash, a client catches up on a newly started server", { timeout: 120_000 }, async (t) => {
   const stays = await startServer([], { roomcast: { keepMissed: true } });
   t.after(() => stays.io.close());
   const start = (id) => startProcess(t, id, stays);
@@ -321,7 +321,7 @@ test("after a crash, a client comes back to a server that has just started", { t
   assert.deepEqual(got.map(([number]) => number), [1, 2]);
 });
 
-test("a connected client gets what an emitter said that has ended while its server was stalled", { timeout: 120_000 }, async (t) => {
+test("a connected client receives the messages of an emitter that exited while the client's server was stalled", { timeout: 120_000 }, async (t) => {
   const stays = await startServer([], { roomcast: { keepMissed: true } });
   t.after(() => stays.io.close());
   const stalls = await startProcess(t, "stalls", stays);
@@ -340,7 +340,7 @@ test("a connected client gets what an emitter said that has ended while its serv
   assert.deepEqual(got, [[1]]);
 });
 
-test("a page is told if the only server with a message of an emitter crashes", { timeout: 120_000 }, async (t) => {
+test("a client is notified if the only server with an emitter's message crashes", { timeout: 120_000 }, async (t) => {
   const alone = await startProcess(t, "alone", { node: { address: "" } });
   const client = keepUp(startConnecting(alone.url, { autoConnect: false, auth: { rooms: ["lobby"] } }));
   t.after(() => client.disconnect());
@@ -397,7 +397,7 @@ test("a client moves between two Socket.IO servers of one process", { timeout: 1
   }
 });
 
-test("a client gets what an emitter said meanwhile", { timeout: 120_000 }, async (t) => {
+test("an emitter's messages are replayed to a reconnecting client", { timeout: 120_000 }, async (t) => {
   const servers = await startCluster(2, { roomcast: { keepMissed: true } });
   t.after(() => Promise.all(servers.map(({ io }) => io.close())));
   servers.forEach(({ io }) => io.on("connection", (socket) => void rejoin(socket, "lobby")));
@@ -422,7 +422,7 @@ test("a client gets what an emitter said meanwhile", { timeout: 120_000 }, async
   assert.ok(rejoined.every(([, , isComplete]) => isComplete));
 });
 
-test("without `keepMissed`, messages have no mark, and `rejoin` joins", { timeout: 120_000 }, async (t) => {
+test("without `keepMissed`, messages have no offset, and `rejoin` only joins", { timeout: 120_000 }, async (t) => {
   const server = await startServer();
   t.after(() => server.io.close());
   server.io.on("connection", async (socket) => {

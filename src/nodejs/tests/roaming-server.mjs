@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-// A server for the clients of `cluster-tests/js/roaming.mjs`. Like the example `chat` in Rust, it has its addresses from the environment.
+// A server for the clients of `cluster-tests/js/roaming.mjs`. Like the Rust example `chat`, it reads its addresses from the environment.
 
 import { once } from "node:events";
 import { createServer } from "node:http";

@@ -1,4 +1,4 @@
-// Seeds from a function.
+// Discovery with a function that returns the seeds.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -26,7 +26,7 @@ function errorsOf(node) {
 
 const ids = (node) => node.members().map(({ id }) => id);
 
-test("a server is not ready before the function has answered, and linked when it is", LIMIT, async (t) => {
+test("a server is not ready until the seed function returns, and is linked once ready", LIMIT, async (t) => {
   const first = start(t, []);
   let answer;
   const second = start(t, () => new Promise((resolve) => (answer = resolve)));
@@ -37,7 +37,7 @@ test("a server is not ready before the function has answered, and linked when it
   assert.deepEqual(ids(second), [second.id, first.id]);
 });
 
-test("a server whose function lists nobody else is the first one, and finds those that it lists later", LIMIT, async (t) => {
+test("a server whose function lists no other server starts the cluster, and discovers seeds listed later", LIMIT, async (t) => {
   const listed = [];
   const node = start(t, () => [node.address, ...listed]);
   await node.ready();
@@ -47,7 +47,7 @@ test("a server whose function lists nobody else is the first one, and finds thos
   await until("they have met", () => ids(node).includes(other.id) && ids(other).includes(node.id));
 });
 
-test("errors are reported as those of the DNS are, and the function is called again", LIMIT, async (t) => {
+test("errors are reported like DNS errors, and the function is retried", LIMIT, async (t) => {
   const first = start(t, []);
   let seeds = () => Promise.reject(new Error("the database\nis down", { cause: { code: "ECONNREFUSED" } }));
   const node = start(t, () => seeds());
@@ -62,12 +62,12 @@ test("errors are reported as those of the DNS are, and the function is called ag
   assert.deepEqual(ids(node), [node.id, first.id]);
 });
 
-test("`ready` rejects when the server drains before", LIMIT, async (t) => {
+test("`ready` rejects if the server drains first", LIMIT, async (t) => {
   const node = start(t, () => new Promise(() => {}));
   await Promise.all([assert.rejects(node.ready(), /has left the cluster/), node.drain()]);
 });
 
-test("a script that only emits waits for its function", LIMIT, async (t) => {
+test("an emit-only script waits for its seed function", LIMIT, async (t) => {
   const server = await startServer();
   t.after(() => server.io.close());
   const got = listen((await startClient(server)).client, "said");

@@ -1,4 +1,4 @@
-// The oldest version of Socket.IO that works, in one cluster with the newest.
+// The oldest supported Socket.IO version, in one cluster with the newest.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -8,7 +8,7 @@ import { Server as Oldest } from "socket.io-oldest";
 import { createAdapter } from "../dist/index.js";
 import { listen, startClient, startServer, until } from "./cluster.mjs";
 
-test("servers with the oldest and the newest Socket.IO are one cluster", { timeout: 250_000 }, async (t) => {
+test("servers with the oldest and the newest Socket.IO form one cluster", { timeout: 250_000 }, async (t) => {
   const warning = once(process, "warning");
   const newest = await startServer();
   const oldest = await startServer([newest.node.address], { Server: Oldest, connectionStateRecovery: {} });
@@ -44,7 +44,7 @@ test("servers with the oldest and the newest Socket.IO are one cluster", { timeo
   await newest.io.close();
 });
 
-test("an older Socket.IO gets one sentence", async () => {
+test("an unsupported Socket.IO version fails with a one-line error", async () => {
   class Older extends Server {
     get attachApp() {
       return undefined;

@@ -1,4 +1,4 @@
-// Workers of node:cluster behind @socket.io/sticky, one of them as before any server took any request.
+// node:cluster workers behind @socket.io/sticky. One of them behaves as it did before session forwarding existed.
 
 import cluster from "node:cluster";
 import { once } from "node:events";

@@ -1,4 +1,4 @@
-// `roomcast/testing`, and the page about it.
+// `roomcast/testing` and its documentation page.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -47,7 +47,7 @@ test("a partition cuts only its paths, and a delay slows them", LIMIT, () =>
     assert.ok(performance.now() - began >= 290);
   }, PATIENT));
 
-test("a delay keeps a partition, and wrong arguments are errors", LIMIT, () =>
+test("a delay preserves a partition, and invalid arguments are errors", LIMIT, () =>
   Cluster.run(2, serve, async (cluster) => {
     await cluster.partition([0], [1]);
     await cluster.delay([0], [1], 1);
@@ -68,7 +68,7 @@ test("a condition that never settles and a server that does not close end with a
     await assert.rejects(response.text());
   }, PATIENT));
 
-test("a killed server sends nothing more, and its clients move on with replay", LIMIT, () =>
+test("a killed server stops sending, and its clients reconnect elsewhere with replay", LIMIT, () =>
   Cluster.run(3, serve, async (cluster) => {
     const verdicts = [];
     const prepare = (socket) => keepUp(socket).on("rejoined", (room, _ticket, isComplete) => room && verdicts.push(isComplete));
@@ -90,7 +90,7 @@ test("a killed server sends nothing more, and its clients move on with replay", 
     assert.match(cluster.trace(), /s0 +is killed[^]*s1 +s0 is dead[^]*s1 +shuts down/);
   }, PATIENT));
 
-test("a failure says what happened, and wrong use says what to do", LIMIT, async () => {
+test("a failure describes what happened, and a usage error describes the fix", LIMIT, async () => {
   const failing = async (cluster) => {
     await assert.rejects(cluster.isolate(2), /there is no server 2: expected a number from 0 to 1/);
     await cluster.isolate(1);
@@ -101,7 +101,7 @@ test("a failure says what happened, and wrong use says what to do", LIMIT, async
   await assert.rejects(Cluster.start(2, () => serve({}), { timeoutMs: 300 }), /have not converged.*pass its options to createAdapter/);
 });
 
-test("the test of the page is red, then green, and leaves no handle open", LIMIT, async (t) => {
+test("the documented test fails, then passes, and leaves no handle open", LIMIT, async (t) => {
   const project = mkdtempSync(join(tmpdir(), "roomcast-split-"));
   t.after(() => rmSync(project, { recursive: true }));
   mkdirSync(join(project, "node_modules"));

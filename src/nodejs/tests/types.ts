@@ -1,4 +1,4 @@
-// What programs in TypeScript may write, and what the compiler has to reject. `pages.test.mjs` compiles it.
+// TypeScript usage that the compiler must accept or reject. `pages.test.mjs` compiles it.
 
 import {
   Emitter,

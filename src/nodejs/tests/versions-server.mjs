@@ -1,5 +1,5 @@
-// A server of a cluster whose servers have different versions of roomcast: tests run this file with the released version and with
-// today's. `cluster-tests/tests/released/server.rs` answers the same events in Rust.
+// A server for mixed-version clusters: tests run this file with both the released and the current version of roomcast.
+// `cluster-tests/tests/released/server.rs` handles the same events in Rust.
 
 import { startServer } from "./cluster.mjs";
 

@@ -1,7 +1,8 @@
-// What servers of the released version say to each other in JSON: a server of today reads it, and says the same, with new fields at most.
+// Compatibility of the JSON messages between servers: the current version reads those of the released version, and sends the same
+// messages, at most with additional fields.
 //
-// `released/messages.json` was recorded between two servers of that version, and is never edited. Ann is a client of the second server and comes
-// back to the first one. Bob is a client of the second server, which closes.
+// `released/messages.json` was recorded between two servers of that version, and is never edited. Ann is a client of the second server and
+// reconnects to the first one. Bob is a client of the second server, which closes.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -87,7 +88,7 @@ async function restore(adapter, { pid }, offset) {
   return { ...session, missed: missed().map((args) => args.slice(0, -1)) };
 }
 
-test("questions of the released version get the same answers", async (t) => {
+test("requests from the released version get the same responses", async (t) => {
   let answer;
   let end;
   const { io, adapter, hear } = await start(t, (head, payload) => {
@@ -155,7 +156,7 @@ async function startAsking(t) {
   return { ...server, asked };
 }
 
-test("the released version gets the same questions, and its answers are read", async (t) => {
+test("the released version is sent the same requests, and its responses are understood", async (t) => {
   const { io, adapter, asked } = await startAsking(t);
   const ask = (...event) => new Promise((resolve) => io.serverSideEmit(...event, (error, answers) => resolve(error ?? answers)));
   assert.deepEqual([await ask("greet", "Ann"), await ask("sum", 1, 2), await ask("nothing")], [["hello Ann"], [{ sum: 3 }], [null]]);
@@ -170,7 +171,7 @@ test("the released version gets the same questions, and its answers are read", a
   assert.equal(asked.size, 10);
 });
 
-test("the released version gets the sessions of a server that closes", async (t) => {
+test("a closing server hands its sessions over to the released version", async (t) => {
   const { io, adapter, hear, asked } = await startAsking(t);
   RECORDED.filter(({ emit }) => emit).forEach(hear);
   adapter.persistSession(bob);
