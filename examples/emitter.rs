@@ -1,4 +1,4 @@
-//! Publishes to a running cluster from a process that is no server:
+//! Publishes to a running cluster from a process that is not a server:
 //!
 //! ```text
 //! ROOMCAST_SECRET=... cargo run --example emitter -- 127.0.0.1:7946 lobby "the shop opens"
@@ -20,7 +20,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let emitter = Emitter::connect([seed], ClusterSecret::from_env("ROOMCAST_SECRET")?).await?;
     let message = json!({ "room": room, "text": text, "from": "a script", "node": "none" });
     emitter.of("/")?.to(&room).emit_event("message", &message)?;
-    // Until the servers have it: a process that ends earlier may lose the message.
+    // Waits until the servers have received the message. Exiting earlier could lose it.
     emitter.close().await?;
     Ok(())
 }

@@ -1,10 +1,10 @@
-//! A Socket.IO server that is one of many. Alone it needs no settings:
+//! A Socket.IO server that can join a cluster. A single server needs no configuration:
 //!
 //! ```text
 //! cargo run --example hello
 //! ```
 //!
-//! `docs/tutorial.md` in the repository makes a cluster of it.
+//! `docs/tutorial.md` in the repository shows how to run it as a cluster.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -19,18 +19,18 @@ use socketioxide::handler::ConnectHandler;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    tracing_subscriber::fmt().log_internal_errors(false).init(); // a full disk under the log does no harm
-    roomcast::raise_file_limit(); // each client takes a file
+    tracing_subscriber::fmt().log_internal_errors(false).init(); // keep running if the log's disk is full
+    roomcast::raise_file_limit(); // each client needs a file descriptor
     let node = Node::from_env()?.start().await?;
     let (layer, io) = SocketIo::builder()
-        .max_buffer_size(4096) // messages that may wait for one client
+        .max_buffer_size(4096) // send queue per client, in messages
         .with_adapter::<RoomcastAdapter<_>>(RoomcastAdapterCtr::new(&node).keep_missed())
         .build_layer();
-    // A middleware runs before the client hears that it is connected: its first message is not missed.
+    // Middleware runs before the connection is confirmed, so the handlers see the client's first event.
     let prepare = async |socket: SocketRef| {
-        socket.rejoin("lobby").await; // a client that was away gets what it missed
+        socket.rejoin("lobby").await; // replays the messages that a reconnecting client missed
         socket.on("say", |socket: SocketRef, Data(text): Data<String>| {
-            // Without `in_order`, two events of one client can overtake each other.
+            // Without `in_order`, two events from one client can be handled out of order.
             in_order(async move {
                 // To everyone else in the room, on every server.
                 let _ = socket.to("lobby").emit("said", &text).await;
@@ -43,18 +43,18 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let listener = tokio::net::TcpListener::bind(&addr).await;
     let listener = listener.map_err(|error| format!("cannot listen on {addr}: {error}"))?;
     println!("{} serves clients on http://{}", node.id(), listener.local_addr()?);
-    let listener = listener.tap_io(|tcp| tcp.set_nodelay(true).unwrap_or_default()); // small messages leave at once
+    let listener = listener.tap_io(|tcp| tcp.set_nodelay(true).unwrap_or_default()); // no delay for small messages
     let connections = Connections::of(&node);
-    let listener = connections.listener(listener); // ends connections of clients that do not read
+    let listener = connections.listener(listener); // disconnects clients that stop reading
     let app = axum::Router::new().layer(layer).layer(any_server(&node)); // needs no sticky sessions
     tokio::spawn(async { axum::serve(listener, app).await });
     #[cfg(unix)]
     tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?.recv().await;
     #[cfg(not(unix))]
     tokio::signal::ctrl_c().await?;
-    node.leave(); // not ready any more
+    node.leave(); // stop reporting ready
     connections.stop_accepting();
-    connections.close_in_slices(&node).await; // the clients connect to other servers
-    node.drain().await; // the other servers get what is queued
+    connections.close_in_slices(&node).await; // clients reconnect to other servers
+    node.drain().await; // flush the messages queued for other servers
     Ok(())
 }

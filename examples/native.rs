@@ -1,7 +1,7 @@
-//! Rooms without Socket.IO: a chat over plain TCP, one line for each message. Talk to it with `nc 127.0.0.1 4001`:
-//! `/join lobby` joins a room, everything else goes to the rooms that you are in, on all servers.
+//! Rooms without Socket.IO: a chat over plain TCP, with one message per line. Connect with `nc 127.0.0.1 4001`.
+//! `/join lobby` joins a room. Any other line is sent to the rooms that you have joined, on all servers.
 //!
-//! Settings come from the environment, as for `hello`; `LINES` is the address for clients.
+//! The configuration comes from the environment, as for `hello`. `LINES` is the listen address for clients.
 
 use std::error::Error;
 
@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
-/// Messages that wait for a slow client; further ones are dropped.
+/// Send queue capacity per client, in messages. Further messages to a slow client are dropped.
 const QUEUE: usize = 1024;
 
 #[tokio::main]
@@ -30,7 +30,7 @@ async fn serve(mut stream: TcpStream, chat: Namespace) -> std::io::Result<()> {
     let (read, mut write) = stream.split();
     let mut lines = BufReader::new(read).lines();
     let (queue, mut queued) = mpsc::channel(QUEUE);
-    // Runs where messages arrive, so it must not wait.
+    // The callback runs on the delivery path, so it must not block.
     let client = chat.connect(move |message| drop(queue.try_send(message)));
     loop {
         tokio::select! {

@@ -1,9 +1,9 @@
 //! A chat whose rooms span all servers of a cluster.
 //!
 //! * `chat`: three servers in this process, on `http://127.0.0.1:3001/` to `3003`, each with its status on `9001` to `9003`.
-//!   Type the name of a server to stop it, and again to start it.
-//! * `chat --node`: one server, as the environment describes it: `ROOMCAST_HTTP` and `ROOMCAST_ADMIN` for its addresses, and what
-//!   `roomcast::Node::from_env` reads.
+//!   Type a server's name to stop it, and again to restart it.
+//! * `chat --node`: one server, configured by the environment: `ROOMCAST_HTTP` and `ROOMCAST_ADMIN` for its addresses, plus the
+//!   variables that `roomcast::Node::from_env` reads.
 
 mod rooms;
 mod server;
@@ -47,21 +47,21 @@ async fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // One write: `eprintln!` writes in pieces, between which other processes can write to a shared log.
+            // A single write: `eprintln!` writes in pieces, which can interleave with other processes in a shared log.
             let _ = std::io::stderr().write_all(format!("chat: {error}\n").as_bytes());
             ExitCode::FAILURE
         }
     }
 }
 
-/// Prints a line. Whoever started the program may have read enough and closed the pipe: it serves all the same.
+/// Prints a line. Ignores errors, so that the server keeps running if the parent process closes the pipe.
 fn say(line: std::fmt::Arguments<'_>) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-/// Three servers in this process.
+/// Runs three servers in this process.
 async fn three() -> Result<(), BoxError> {
-    // With a secret of yours, `roomcast emit` and other emitters can reach them.
+    // If you set a secret, `roomcast emit` and other emitters can connect to the servers.
     let secret = match ClusterSecret::from_env("ROOMCAST_SECRET") {
         Err(SecretError::NotSet { .. }) => ClusterSecret::generate()?,
         secret => secret?,
@@ -108,7 +108,7 @@ async fn three() -> Result<(), BoxError> {
     or_at_once(stop).await
 }
 
-/// Starts one of the three servers. The others that run are its seeds.
+/// Starts one of the three servers, with the running ones as its seeds.
 async fn start(
     number: usize,
     others: &[Option<Server>],
@@ -122,7 +122,7 @@ async fn start(
     Server::start(builder.seeds(seeds), &http, &admin).await
 }
 
-/// The lines that somebody types. On a thread of its own, because a task that reads them would keep the process from ending.
+/// Reads lines from standard input on a dedicated thread, because a task blocked on it would prevent the process from exiting.
 fn typed() -> mpsc::UnboundedReceiver<String> {
     let (lines, typed) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
@@ -131,7 +131,7 @@ fn typed() -> mpsc::UnboundedReceiver<String> {
     typed
 }
 
-/// One server of a cluster of processes.
+/// Runs one server of a multi-process cluster.
 async fn one() -> Result<(), BoxError> {
     let address = |name: &str| {
         let text = std::env::var(name).map_err(|_| format!("set {name}, for example to 127.0.0.1:3001"))?;
@@ -151,7 +151,7 @@ async fn one() -> Result<(), BoxError> {
     or_at_once(server.stop()).await
 }
 
-/// Waits for Ctrl-C, or for the signal by which Kubernetes and others ask a process to end.
+/// Waits for Ctrl-C or SIGTERM, which Kubernetes and other supervisors send to stop a process.
 async fn signalled() -> Result<(), BoxError> {
     #[cfg(unix)]
     {
@@ -165,10 +165,10 @@ async fn signalled() -> Result<(), BoxError> {
     Ok(tokio::signal::ctrl_c().await?)
 }
 
-/// Stops in order, unless somebody asks once more.
+/// Shuts down gracefully, or immediately on a second signal.
 async fn or_at_once(stop: impl Future<Output = ()>) -> Result<(), BoxError> {
     let again = async {
-        // Some programs, such as `timeout`, send two signals in the same moment.
+        // Some programs, such as `timeout`, send two signals at once.
         tokio::time::sleep(Duration::from_millis(300)).await;
         signalled().await
     };

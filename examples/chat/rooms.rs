@@ -1,4 +1,4 @@
-//! Tells clients which rooms are open in the cluster.
+//! Sends clients the list of open rooms in the cluster.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,33 +10,33 @@ use serde::Serialize;
 use socketioxide::SocketIo;
 use tokio::time::{Instant, sleep_until};
 
-/// The least time between two lists.
+/// The minimum interval between two list updates.
 const PAUSE: Duration = Duration::from_millis(200);
-/// The most rooms that are listed.
+/// The maximum number of rooms in the list.
 const MAX_LISTED: usize = 100;
 
 /// The rooms that have clients on any server. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Rooms(Arc<Mutex<BTreeSet<Arc<str>>>>);
 
-/// The event `rooms`.
+/// The payload of the `rooms` event.
 #[derive(PartialEq, Serialize)]
 struct List {
     rooms: Vec<Arc<str>>,
-    /// How many rooms are not listed.
+    /// The number of rooms omitted from the list.
     more: usize,
 }
 
 impl Rooms {
     /// Sends the list to a new client.
     pub(crate) fn greet(&self, socket: &SocketRef) {
-        // A client that has gone again needs no list.
+        // Sending fails if the client has already disconnected.
         let _ = socket.emit("rooms", &self.list());
     }
 
     /// Sends each new list to all clients of this server, until the server stops.
     pub(crate) async fn tell(self, node: Node, io: SocketIo<Adapter>) {
-        // The first events are about the rooms that are open.
+        // The watch starts with an event for each room that is already open.
         let mut watch = node.watch_rooms();
         drop(node);
         let (mut told, mut next) = (self.list(), None);

@@ -1,4 +1,4 @@
-//! One server: the page, Socket.IO on a node, and the status endpoint.
+//! One chat server: the web page, Socket.IO on a roomcast node, and the status endpoint.
 
 use std::convert::Infallible;
 use std::future::{poll_fn, ready};
@@ -31,22 +31,22 @@ use tokio::time::timeout;
 use crate::BoxError;
 use crate::rooms::Rooms;
 
-/// The most rooms of one client. Every server holds the rooms of all clients, so a client must not choose how many.
+/// The maximum number of rooms per client. Every server stores the rooms of all clients, so the number must be bounded.
 const MAX_ROOMS: usize = 100;
-/// The longest name of a room, in bytes.
+/// The maximum length of a room name, in bytes.
 const MAX_ROOM_BYTES: usize = 128;
-/// The longest name of a client, in bytes.
+/// The maximum length of a client name, in bytes.
 const MAX_NAME_BYTES: usize = 100;
-/// The longest text, in bytes.
+/// The maximum length of a message text, in bytes.
 const MAX_TEXT_BYTES: usize = 4 * 1024;
-/// The largest attachment, in bytes.
+/// The maximum size of an attachment, in bytes.
 const MAX_DATA_BYTES: usize = 1 << 20;
-/// How many messages may wait for one client; further ones are dropped. After a short failure between two servers, all that was
-/// said meanwhile comes at once. They take memory only while they wait.
+/// Send queue capacity per client, in messages; further ones are dropped. After a short outage between two servers, the backlog
+/// arrives in one burst. Messages use memory only while they are queued.
 const CLIENT_BUFFER: usize = 4096;
-/// How long clients may take to say that they have seen a message.
+/// How long clients have to acknowledge that they have seen a message.
 const SEEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long clients may take to be disconnected when the server stops.
+/// The timeout for disconnecting clients at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const PAGE: &str = include_str!("index.html");
@@ -54,20 +54,20 @@ const PAGE: &str = include_str!("index.html");
 /// A running server.
 pub(crate) struct Server {
     pub(crate) node: Node,
-    /// Where clients connect.
+    /// The listen address for clients.
     pub(crate) http: SocketAddr,
-    /// Where the status is.
+    /// The address of the status endpoint.
     pub(crate) admin: SocketAddr,
     _status: StatusServer,
     io: SocketIo<Adapter>,
     connections: Connections,
-    /// They tell clients who is there, and end before Socket.IO does.
+    /// Tasks that push member and room lists to clients. They are stopped before Socket.IO.
     telling: JoinSet<()>,
-    /// They end with the server.
+    /// Tasks that run until the server stops.
     tasks: JoinSet<()>,
 }
 
-/// What a client sends.
+/// A message from a client.
 #[derive(Deserialize)]
 struct Message {
     room: String,
@@ -75,11 +75,11 @@ struct Message {
     text: String,
     #[serde(default, with = "attachment")]
     data: Option<Bytes>,
-    /// With an id, the sender is told who has seen the message.
+    /// If set, the sender is notified of how many members have seen the message.
     id: Option<u32>,
 }
 
-/// What every member of the room gets, the sender included.
+/// A message as delivered to every room member, including the sender.
 #[derive(Serialize)]
 struct Relayed<'a> {
     room: &'a str,
@@ -92,20 +92,20 @@ struct Relayed<'a> {
     id: Option<u32>,
 }
 
-/// What members of a room see of each other.
+/// An entry in a room's member list.
 #[derive(Serialize)]
 struct Person {
     name: String,
     node: String,
 }
 
-/// Who has seen a message: told to its sender.
+/// A read receipt, sent to the message's sender.
 #[derive(Serialize)]
 struct Seen {
     room: String,
     id: u32,
     by: u64,
-    /// Members of the room that were asked, without the sender.
+    /// The number of room members that were asked, excluding the sender.
     of: u64,
 }
 
@@ -119,7 +119,7 @@ struct Reply {
 
 impl Person {
     fn of(present: &Present) -> Self {
-        // Without a key, each client is an entry of its own.
+        // Without a grouping key, each entry has exactly one client.
         let client = &present.clients[0];
         Self { name: String::from_utf8_lossy(&client.data).into_owned(), node: client.node.to_string() }
     }
@@ -128,7 +128,7 @@ impl Person {
 impl Server {
     /// Starts a node, and serves clients and its status.
     pub(crate) async fn start(builder: NodeBuilder, http: &str, admin: &str) -> Result<Self, BoxError> {
-        // Before the other servers hear of this one: a port that is taken must not be noticed later.
+        // Bind before joining the cluster, so that a port conflict fails before other servers discover this one.
         let bind = async |addr: &str| {
             TcpListener::bind(addr).await.map_err(|error| format!("cannot listen on {addr}: {error}"))
         };
@@ -140,8 +140,8 @@ impl Server {
             .with_adapter::<RoomcastAdapter<_>>(RoomcastAdapterCtr::new(&node).keep_missed())
             .build_layer();
         let id = Arc::<str>::from(node.id().as_str());
-        // In a middleware, because it runs before the client hears that it is connected: a handler that is set after that could
-        // miss the client's first event.
+        // Register handlers in a middleware, which runs before the connection is confirmed to the client. A handler registered later
+        // could miss the client's first event.
         let prepare = async move |socket: SocketRef| {
             set_handlers(&socket, &id);
             Ok::<(), Infallible>(())
@@ -163,7 +163,7 @@ impl Server {
         let app =
             Router::new().route("/", get(async move || Html(page))).layer(layer).layer(any_server(&node));
         let connections = Connections::of(&node);
-        // Small messages leave at once.
+        // Send small messages without delay.
         let clients = clients.tap_io(|tcp| tcp.set_nodelay(true).unwrap_or_default());
         let clients = connections.listener(clients);
         tasks.spawn(async move {
@@ -174,9 +174,9 @@ impl Server {
         Ok(Self { node, http, admin, _status: status, io, connections, telling, tasks })
     }
 
-    /// Lets clients go, hands over what is queued for the other servers, and stops.
+    /// Disconnects clients, flushes the messages queued for other servers, and stops.
     pub(crate) async fn stop(mut self) {
-        // No new clients; those that are here go, a few at a time, and come back on another server.
+        // Stop accepting clients, then disconnect the current ones in batches. They reconnect to other servers.
         self.node.leave();
         self.connections.stop_accepting();
         self.connections.close_in_slices(&self.node).await;
@@ -188,10 +188,10 @@ impl Server {
     }
 }
 
-/// socketioxide runs the futures of handlers as tasks, in which two events of one client can overtake each other. So these
-/// handlers are no `async` closures: each has done its work when it returns.
+/// socketioxide runs handler futures as separate tasks, which can reorder two events from one client. These handlers are
+/// therefore not `async` closures: each does its work before it returns.
 fn set_handlers(socket: &SocketRef, node: &Arc<str>) {
-    // A client that comes back first gets what it missed in the room. Only then this takes time.
+    // A reconnecting client first gets a replay of the room's missed messages. Only that case has to wait.
     socket.on("join", |socket: SocketRef, room: TryData<String>, ack: AckSender<Adapter>| {
         in_order(async move {
             let joined = match check_room(room) {
@@ -221,7 +221,7 @@ fn set_handlers(socket: &SocketRef, node: &Arc<str>) {
             Err(error) => (Err(error), None),
         };
         reply(ack, result);
-        // The message is on its way. Only who has seen it takes time; meanwhile the sender may go and nobody must keep it.
+        // The message has been sent; only the read receipt is awaited. The future holds no socket, as the sender may disconnect.
         async move {
             if let Some(asked) = asked {
                 asked.tell(&io, from).await;
@@ -231,7 +231,7 @@ fn set_handlers(socket: &SocketRef, node: &Arc<str>) {
     socket.on("message", message);
 }
 
-/// Sets the name of a client. All members of its rooms hear of it.
+/// Sets a client's name. All members of its rooms are notified.
 fn rename(socket: &SocketRef, name: TryData<String>) -> Result<(), String> {
     let name = name.0.map_err(|error| unreadable(&error))?;
     if name.len() > MAX_NAME_BYTES {
@@ -240,36 +240,36 @@ fn rename(socket: &SocketRef, name: TryData<String>) -> Result<(), String> {
     socket.set_data(name).map_err(|error| error.to_string())
 }
 
-/// Joins a room, if the client is not in too many.
+/// Joins a room, unless the client has reached its room limit.
 async fn join(socket: &SocketRef, room: String) -> Result<(), String> {
     let rooms = socket.rooms();
     if rooms.len() >= MAX_ROOMS && !rooms.iter().any(|joined| *joined == room) {
         return Err(format!("already in {} rooms, the limit is {MAX_ROOMS}: leave one first", rooms.len()));
     }
-    // The page hears whether something is missing.
+    // The client is notified if the replay is incomplete.
     let _ = socket.rejoin(room).await;
     Ok(())
 }
 
-/// Sends a message to everyone in its room, on every server. If it has an id, its sender is to be told who has seen it.
+/// Sends a message to everyone in its room, on every server. If it has an id, also requests acknowledgements for a read receipt.
 fn relay(io: &SocketIo<Adapter>, from: Sid, node: &str, message: Message) -> Result<Option<Asked>, String> {
     let Message { room, text, data, id } = message;
     let relayed = Relayed { room: &room, text: &text, from: from.as_str(), node, data, id };
-    // An emit waits for nobody: it is done when it was polled once.
+    // An emit never waits: it completes on the first poll.
     match io.to(room.clone()).emit("message", &relayed).now_or_never() {
-        // One member whose connection is full or closing is not the sender's concern.
+        // A member whose connection is full or closing is not an error for the sender.
         None | Some(Ok(()) | Err(socketioxide::BroadcastError::Socket(_))) => {}
         Some(Err(error)) => return Err(error.to_string()),
     }
     let Some(id) = id else { return Ok(None) };
-    // An event of its own, because messages with acknowledgements are not kept for members that come back.
+    // A separate event, because messages with acknowledgements are not replayed to reconnecting members.
     let members = io.to(room.clone()).timeout(SEEN_TIMEOUT);
     let asked = members.emit_with_ack("seen?", &room).now_or_never();
     let acks = asked.transpose().map_err(|error| error.to_string())?;
     Ok(acks.map(|acks| Asked { room, id, acks }))
 }
 
-/// A message whose sender wants to know who has seen it.
+/// A pending read receipt.
 struct Asked {
     room: String,
     id: u32,
@@ -278,7 +278,7 @@ struct Asked {
 }
 
 impl Asked {
-    /// Tells the sender when all members have answered.
+    /// Collects the members' acknowledgements, then sends the read receipt to the sender.
     async fn tell(self, io: &SocketIo<Adapter>, from: Sid) {
         let Self { room, id, acks } = self;
         let (mut by, mut of) = (0, 0);
@@ -323,12 +323,11 @@ fn unreadable(error: &ParserError) -> String {
 
 fn reply(ack: AckSender<Adapter>, result: Result<(), String>) {
     let error = result.err();
-    // A client that has gone needs no answer.
+    // Sending fails if the client has already disconnected.
     let _ = ack.send(&Reply { ok: error.is_none(), error });
 }
 
-/// Binary data that may be missing. The common parser turns bytes into attachments of the packet and back, but not inside an
-/// `Option`.
+/// Optional binary data. The common parser converts bytes to and from packet attachments, but not inside an `Option`.
 mod attachment {
     use bytes::Bytes;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
