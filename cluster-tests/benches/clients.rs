@@ -1,8 +1,8 @@
-//! `cargo bench -p roomcast-testing --bench clients`: messages from client to client over several servers of socketioxide, with roomcast
-//! and with socketioxide-redis. To measure what they cost, also with roomcast where servers keep messages for clients that come back, where
-//! each request arrives at another server than that of its session, and where it only goes through a process that copies all data.
+//! `cargo bench -p roomcast-testing --bench clients`: client-to-client messages across several socketioxide servers, with roomcast
+//! and with socketioxide-redis. Further roomcast variants measure the overhead of replay, of forwarding every request, and of a plain
+//! TCP relay.
 //!
-//! Each server is a process, and all clients are one (`cluster-tests/bench-worker`).
+//! Each server is a process, and all clients share one process (`cluster-tests/bench-worker`).
 
 mod common;
 mod servers;
@@ -13,17 +13,17 @@ use common::{Comparison, Outcome, free, output};
 use serde_json::json;
 use servers::{listening_broker, start};
 
-/// A number of servers, and how many members each of 100 rooms has on how many of them.
+/// The number of servers, the members in each of 100 rooms, and the number of servers that a room spans.
 struct Case {
     servers: usize,
     members: usize,
     spread: usize,
-    /// By long-polling, and not over WebSockets.
+    /// Long-polling instead of WebSockets.
     polling: bool,
 }
 
-/// What the clients of each server say a second, where it is measured how long messages take and what they cost. The same in all cases:
-/// what a message costs depends on how busy a server is, because a busy one does more each time it wakes up.
+/// Messages per second from each server's clients while latency and CPU time are measured. The same in all cases, because the cost
+/// of a message depends on the load: a busy server does more work per wakeup.
 const RATE: usize = 70;
 
 const CASES: [Case; 5] = [
@@ -34,11 +34,11 @@ const CASES: [Case; 5] = [
     Case { servers: 30, members: 4, spread: 2, polling: false },
 ];
 
-/// roomcast, where servers keep messages for clients that come back.
+/// roomcast with replay.
 const MISSED: &str = "roomcast-missed";
-/// roomcast, where servers pass on every request.
+/// roomcast with every request forwarded.
 const DETOUR: &str = "roomcast-detour";
-/// roomcast, where a process stands before each server that only copies all data.
+/// roomcast with a TCP relay in front of each server.
 const RELAYED: &str = "roomcast-relay";
 
 fn main() -> Outcome<()> {

@@ -2,7 +2,7 @@
 //! all at once, receive broadcasts, send messages to the rooms of single users, and disconnect all at once. CPU time and memory are
 //! those of all servers and Redis.
 //!
-//! Each server is a process, and all clients are one (`cluster-tests/bench-worker`). The Node.js servers use the npm package as it was last built.
+//! Each server is a process, and all clients share one (`cluster-tests/bench-worker`). Node.js servers use the last build of the npm package.
 
 mod common;
 mod servers;

@@ -1,7 +1,7 @@
-//! `cargo bench -p roomcast-testing --bench presence [-- 3 10]`: what it costs to know who is in a room.
+//! `cargo bench -p roomcast-testing --bench presence [-- 3 10]`: the cost of presence.
 //!
-//! Whole servers in one thread, in simulated time with a simulated network. Each server watches every room, as `inform` does. Frames and
-//! bytes are those of requests and answers. The CPU time is that of all servers, less that of as many idle seconds.
+//! Complete servers run on one thread, with simulated time and network. Each server watches every room, as `inform` does. Frame and
+//! byte counts cover requests and responses. CPU time is the total of all servers, minus that of an equally long idle period.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use roomcast_testing::backend::Backend;
 use roomcast_testing::simulation::Simulation;
 
 const JOINS: usize = 10_000;
-/// The joins come in so many steps, each of which takes so long.
+/// The number and duration of the steps that the joins are spread over.
 const STEPS: usize = 100;
 const STEP: Duration = Duration::from_millis(100);
-/// Changes are gathered for 50 ms.
+/// Changes are batched for 50 ms.
 const SETTLE: Duration = Duration::from_secs(1);
-/// The longest that anything may take.
+/// The timeout for any operation.
 const DEADLINE: Duration = Duration::from_secs(120);
 
 fn main() {
@@ -42,11 +42,11 @@ struct Watching {
     simulation: Simulation,
     servers: usize,
     rooms: usize,
-    /// What each server knows.
+    /// Each server's view of the rooms.
     known: Vec<Arc<Known>>,
 }
 
-/// The watches of a server that have begun, and the number of clients in all its lists.
+/// A server's started watches, and the total number of clients in its lists.
 #[derive(Default)]
 struct Known {
     watches: AtomicUsize,
@@ -69,7 +69,7 @@ impl Watching {
         Self { simulation, servers, rooms, known: Vec::new() }
     }
 
-    /// Measures the joins beside clients that are there before.
+    /// Measures joins to rooms that already have clients.
     fn measure(mut self, before: usize) {
         self.join(before, 1);
         for server in 0..self.servers {
@@ -92,7 +92,7 @@ impl Watching {
         println!("| {servers} | {rooms} | {before} | {frames:.3} | {bytes:.0} | {cpu_us:.1} µs |");
     }
 
-    /// Lets clients join the rooms in turn, on all servers in turn.
+    /// Joins clients round-robin across rooms and servers.
     fn join(&mut self, joins: usize, steps: usize) {
         for step in 0..steps {
             let end = self.simulation.now() + STEP;
@@ -128,7 +128,7 @@ impl Watching {
         self.simulation.on(server, DEADLINE, work).expect("it does not take long");
     }
 
-    /// Waits until every server watches every room and lists so many clients.
+    /// Waits until every server watches every room and lists this many clients.
     fn until_known(&mut self, clients: usize) {
         let (end, expected) = (self.simulation.now() + DEADLINE, (self.rooms, clients));
         let known = |known: &Arc<Known>| {
@@ -140,7 +140,7 @@ impl Watching {
         }
     }
 
-    /// The frames of requests and answers that all servers have sent, and their bytes.
+    /// The request and response frames that all servers have sent, and their size in bytes.
     fn sent(&mut self) -> (u64, u64) {
         let sum = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
         for server in 0..self.servers {

@@ -1,8 +1,8 @@
-//! `cargo bench -p roomcast-testing --bench scale [-- 3 10 30 100]`: what a cluster costs as it grows. With `--replace`, all servers are
+//! `cargo bench -p roomcast-testing --bench scale [-- 3 10 30 100]`: overhead by cluster size. With `--replace`, all servers are
 //! replaced at the end, a quarter at a time.
 //!
-//! Whole servers on all processors, in simulated time with a simulated network: bytes and times are nearly the same in each run,
-//! whatever else the machine has to do.
+//! Complete servers run on all processors, with simulated time and network. Byte counts and times are nearly reproducible,
+//! regardless of other load on the machine.
 
 use std::time::Duration;
 
@@ -10,18 +10,18 @@ use roomcast_testing::agent::{Answer, Ask, Listed};
 use roomcast_testing::backend::Backend;
 use roomcast_testing::simulation::Simulation;
 
-/// The time between two looks at a cluster.
+/// The interval for polling the cluster's state.
 const LOOK: Duration = Duration::from_millis(50);
-/// From the last change until the cluster counts as idle, and how long it is measured then.
+/// The settling time after the last change, and the duration of the idle measurement.
 const SETTLE: Duration = Duration::from_secs(7);
 const IDLE: Duration = Duration::from_secs(6);
-/// The longest that anything may take.
+/// The timeout for any operation.
 const DEADLINE: Duration = Duration::from_secs(120);
-/// A rolling update replaces this many parts of the servers, one after the other, as Kubernetes does by default.
+/// A rolling update replaces the servers in this many batches, as Kubernetes does by default.
 const PARTS: usize = 4;
-/// The time from one part to the next. Gossip remembers those that have left for a minute.
+/// The interval between batches. Gossip remembers departed servers for a minute.
 const PART_PAUSE: Duration = Duration::from_secs(30);
-/// Bytes of the headers of UDP and IPv4.
+/// The size of the UDP and IPv4 headers, in bytes.
 const HEADERS: u64 = 28;
 
 fn main() {
@@ -36,7 +36,7 @@ fn main() {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     for servers in sizes {
         let mut cluster = Growing { simulation: Simulation::with_threads(1, |_| {}, threads), servers };
-        // One seed, as the name of a service is.
+        // One seed, as with a service name.
         (0..servers).for_each(|server| cluster.simulation.start(server, 1));
         let linked = cluster.until(|member| member.linked && member.state == "live");
         cluster.simulation.run(SETTLE);
@@ -52,7 +52,7 @@ fn main() {
         let suspected = cluster.until(|member| member.run.0 != killed || member.state != "live");
         let dead = suspected + cluster.until(|member| member.run.0 != killed || member.state == "dead");
 
-        // A rolling update: the killed one comes back, then others are replaced.
+        // A rolling update: the killed server restarts, then others are replaced.
         cluster.servers += 1;
         let mut new: f64 = 0.0;
         for server in [killed, 0, 1] {
@@ -74,12 +74,12 @@ fn main() {
 
 struct Growing {
     simulation: Simulation,
-    /// Those that run: the first ones.
+    /// The running servers, which come first.
     servers: usize,
 }
 
 impl Growing {
-    /// Replaces all servers, and prints how long the new ones of each part need until all are linked.
+    /// Replaces all servers, and prints how long each batch takes to become fully linked.
     fn replace(&mut self) {
         for part in 0..PARTS {
             self.simulation.run(PART_PAUSE);
@@ -95,7 +95,7 @@ impl Growing {
         }
     }
 
-    /// Lets time pass until it holds for every other member that every server lists; returns the seconds.
+    /// Advances time until the condition holds for every peer that any server lists; returns the elapsed seconds.
     fn until(&mut self, holds: impl Fn(&Listed) -> bool) -> f64 {
         let begun = self.simulation.now();
         while !(0..self.servers).all(|server| match self.simulation.ask(server, Ask::Members) {

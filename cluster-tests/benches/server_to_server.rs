@@ -1,7 +1,7 @@
-//! `cargo bench -p roomcast-testing --bench server_to_server`: messages from server to server, with roomcast and with others.
+//! `cargo bench -p roomcast-testing --bench server_to_server`: server-to-server messages, with roomcast and with other systems.
 //!
 //! Each system has two processes, one that emits and one that receives, with the same loop around it (`cluster-tests/bench-worker`).
-//! With `ROOMCAST_LOOPBACK=1` they run on loopback, also where a [`network`] can be made.
+//! With `ROOMCAST_LOOPBACK=1` they run on loopback, even if a [`network`] could be created.
 
 mod common;
 mod network;
@@ -11,7 +11,7 @@ use std::process::Stdio;
 use common::{Comparison, Outcome, Running, broker, output};
 use network::{Host, Network};
 
-/// Bytes of a message.
+/// Message sizes, in bytes.
 const SIZES: [usize; 3] = [256, 4096, 65536];
 
 fn main() -> Outcome<()> {

@@ -1,7 +1,7 @@
-//! `cargo bench -p roomcast-testing --bench start [-- 30 60]`: what it costs to start many servers at once, and what idle ones cost.
+//! `cargo bench -p roomcast-testing --bench start [-- 30 60]`: the cost of starting many servers at once, and of idle servers.
 //!
-//! Each server is a process of its own on this machine. All know the first one as their seed. The machine has to do the work of all of
-//! them, so the times say more about its speed than about roomcast. The CPU time does not depend on other programs as much.
+//! Each server is a separate process, with the first one as its seed. All share this machine, so wall-clock times reflect its speed
+//! more than roomcast's. CPU time is less sensitive to other load.
 
 #![expect(
     clippy::disallowed_methods,
@@ -18,10 +18,10 @@ use tracing_subscriber::EnvFilter;
 
 type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
-/// From the last link until the cluster counts as idle, and how long it is measured then.
+/// The settling time after the last link, and the duration of the idle measurement.
 const SETTLE: Duration = Duration::from_secs(20);
 const IDLE: Duration = Duration::from_secs(20);
-/// How often a server looks whether it is linked to all others.
+/// How often a server checks whether it is linked to all others.
 const LOOK: Duration = Duration::from_millis(50);
 /// The unit of CPU time in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -56,7 +56,7 @@ fn measure(servers: usize) -> Outcome<()> {
     for process in &mut cluster.0 {
         let mut lines = BufReader::new(process.stdout.take().ok_or("no output")?).lines();
         let mut next = || -> Outcome<String> { Ok(lines.next().ok_or("a server has ended")??) };
-        // Lines of a server: when it became ready, its links at that time, and that it has all links.
+        // A server prints when it became ready, its links at that time, and when it is fully linked.
         ready.push((next()?.parse()?, next()?.split(' ').map(str::to_owned).collect()));
         next()?;
     }
@@ -81,7 +81,7 @@ fn measure(servers: usize) -> Outcome<()> {
     Ok(())
 }
 
-/// A server. It ends when its standard input does.
+/// Runs a server until its standard input closes.
 fn serve(number: &str, servers: usize, seed: &str, secret: &str) -> Outcome<()> {
     // Shows nothing without `RUST_LOG`.
     tracing_subscriber::fmt()

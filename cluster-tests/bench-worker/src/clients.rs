@@ -1,4 +1,4 @@
-//! All clients of the bench `clients`, in one process: they say what they are told to, and count what comes.
+//! All clients of the `clients` benchmark, in one process: they send messages according to a plan and count deliveries.
 
 mod client;
 mod packets;
@@ -15,32 +15,32 @@ use self::packets::Packets;
 use crate::measure::quantile;
 use crate::{DEADLINE, Outcome, REST, print};
 
-/// Messages that are on their way at once while it is measured how many can be sent.
+/// Messages in flight during the throughput measurement.
 const WINDOW: u64 = 128;
-/// Bytes of the text of a message.
+/// Message text size, in bytes.
 const BYTES: usize = 256;
 
 #[derive(Deserialize)]
 pub(crate) struct Plan {
-    /// Where clients connect to each server, `host:port`.
+    /// The client address of each server, `host:port`.
     servers: Vec<String>,
     /// The servers, and the broker if there is one.
     processes: Vec<u32>,
-    /// Rooms, their members, and on how many servers the members of each are.
+    /// The number of rooms, of members per room, and of servers that each room spans.
     rooms: usize,
     members: usize,
     spread: usize,
-    /// Whether they use long-polling, and not a WebSocket.
+    /// Whether clients use long-polling instead of WebSockets.
     polling: bool,
-    /// Whether each of their requests arrives at another server than that of their session.
+    /// Whether every request goes to a server that does not own the session.
     detour: bool,
-    /// Messages a second where it is measured how long they take.
+    /// Messages per second during the latency measurement.
     rate: f64,
-    /// How long each measurement takes.
+    /// The duration of each measurement.
     seconds: f64,
 }
 
-/// Raises the limit of open files as far as it may be raised.
+/// Raises the open file limit to its maximum.
 pub(crate) fn many_files() -> Outcome<()> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let maximum = getrlimit(Resource::Nofile).maximum;
@@ -53,7 +53,7 @@ pub(crate) async fn run(plan: &Plan) -> Outcome<()> {
     let counted = Arc::new(Counted::default());
     let mut clients = Vec::new();
     for room in 0..plan.rooms {
-        // The members of a room are on the servers from that of its number on.
+        // A room's members are on consecutive servers, starting at the room's index.
         let server = |number| &plan.servers[number % plan.servers.len()];
         let members = (0..plan.members).map(async |member| {
             let own = room + member % plan.spread;
@@ -66,7 +66,7 @@ pub(crate) async fn run(plan: &Plan) -> Outcome<()> {
     let mut talk = Talk { plan, clients, counted, next: 0 };
     talk.until_all_hear().await?;
 
-    // What servers do without any message is not the cost of a message.
+    // Idle CPU time does not count toward the cost of a message.
     let before = plan.cpu_us()?;
     sleep(Duration::from_secs_f64(plan.seconds)).await;
     let idle = (plan.cpu_us()? - before) / plan.seconds;
@@ -92,7 +92,7 @@ pub(crate) async fn run(plan: &Plan) -> Outcome<()> {
 }
 
 impl Plan {
-    /// User and system time of the servers and the broker until now.
+    /// Cumulative user and system time of the servers and the broker.
     fn cpu_us(&self) -> Outcome<f64> {
         let of = |process: &u32| -> Outcome<f64> {
             cpu_us(&std::fs::read_to_string(format!("/proc/{process}/stat"))?)
@@ -115,12 +115,12 @@ struct Talk<'a> {
     plan: &'a Plan,
     clients: Vec<Client>,
     counted: Arc<Counted>,
-    /// Who speaks next.
+    /// Selects the next sender.
     next: usize,
 }
 
 impl Talk<'_> {
-    /// The next member of the next room says `number`. Its delay counts from `due`.
+    /// The next member of the next room sends `number`. Its latency is measured from `due`.
     fn speak(&mut self, number: u64, due: Instant) -> Outcome<()> {
         self.counted.expect(due);
         let (rooms, members) = (self.plan.rooms, self.plan.members);
@@ -129,12 +129,12 @@ impl Talk<'_> {
         self.clients[room * members + member].say(room, number, BYTES)
     }
 
-    /// What comes when so many have been sent.
+    /// The number of deliveries expected for this many sent messages.
     fn due(&self, sent: u64) -> u64 {
         sent * (self.plan.members as u64 - 1)
     }
 
-    /// Servers may not have found each other yet: tries until one message of each member comes to all.
+    /// Retries until one message from each member reaches all others, as the servers may not have discovered each other yet.
     async fn until_all_hear(&mut self) -> Outcome<()> {
         let begun = Instant::now();
         while begun.elapsed() < DEADLINE {
@@ -150,7 +150,7 @@ impl Talk<'_> {
         Err("the members of a room do not all hear each other".into())
     }
 
-    /// As many as there can be; returns how many, when the last of them has come to all.
+    /// Sends at maximum throughput. Returns the message count once the last message has reached all members.
     async fn as_fast_as_they_go(&mut self, seconds: f64) -> Outcome<u64> {
         self.counted.begin();
         let (end, mut sent) = (Instant::now() + Duration::from_secs_f64(seconds), 0);
@@ -163,8 +163,7 @@ impl Talk<'_> {
         Ok(sent)
     }
 
-    /// So many a second, whatever comes. Returns how long each took to each member from when it was due, in microseconds,
-    /// sorted.
+    /// Sends at a fixed rate (open loop). Returns the sorted latency of each delivery, in microseconds from the scheduled send time.
     async fn at_a_rate(&mut self) -> Outcome<Vec<f64>> {
         let every = Duration::from_secs_f64(1.0 / self.plan.rate);
         let all = (self.plan.seconds * self.plan.rate) as u64;

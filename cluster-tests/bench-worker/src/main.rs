@@ -1,8 +1,8 @@
-//! The processes of the benches `server_to_server`, `clients` and `many_clients`, which build and start this.
+//! The worker processes of the benchmarks `server_to_server`, `clients` and `many_clients`, which build and start this program.
 //!
 //! `bench-worker emit SYSTEM ADDRESS BYTES SECONDS` sends messages to `bench-worker receive SYSTEM ADDRESS`. `ADDRESS` is the
-//! broker, or where the emitter listens. `bench-worker serve SYSTEM NAME ADDRESS` is a Socket.IO server, and
-//! `bench-worker clients PLAN` or `many-clients PLAN` all clients of some. `bench-worker relay SERVER` stands between clients and a
+//! broker's or the emitter's listen address. `bench-worker serve SYSTEM NAME ADDRESS` is a Socket.IO server, and
+//! `bench-worker clients PLAN` or `many-clients PLAN` runs all clients. `bench-worker relay SERVER` is a TCP proxy in front of a
 //! server. Results are printed as lines: name, tab, value.
 
 #[cfg(feature = "clients")]
@@ -20,13 +20,13 @@ mod wires;
 
 use std::time::Duration;
 
-/// What ends the program when something is not as it must be.
+/// A fatal error.
 pub(crate) type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// How long anything may take that should take moments.
+/// The timeout for operations that should complete almost immediately.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Lets servers and the system settle after full load, before it is measured how long a message takes.
+/// Lets the servers and the OS settle after full load, before latency is measured.
 pub(crate) const REST: Duration = Duration::from_secs(1);
 
 fn main() {
@@ -36,12 +36,12 @@ fn main() {
         eprintln!("bench-worker {}: {error}", words.join(" "));
         std::process::exit(1);
     }
-    // What a system has running in the background has no say in how this ends.
+    // Background tasks of the measured system must not affect the exit.
     std::process::exit(0);
 }
 
 fn run(words: &[&str]) -> Outcome<()> {
-    // Else timers are up to 50 microseconds late.
+    // Otherwise timers fire up to 50 microseconds late.
     #[cfg(target_os = "linux")]
     rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1))?;
     // On one thread, the clients take the least CPU time from the servers.
@@ -51,7 +51,7 @@ fn run(words: &[&str]) -> Outcome<()> {
         return tokio::task::LocalSet::new()
             .block_on(&runtime, many_clients::run(&serde_json::from_str(plan)?));
     }
-    // What sends and measures is on the thread of `main`, all else on two others. A relay costs least with one.
+    // Sending and measuring run on the main thread, everything else on two others. A relay is cheapest with one thread.
     let workers = if words.first() == Some(&"relay") { 1 } else { 2 };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()?;
     runtime.block_on(async {

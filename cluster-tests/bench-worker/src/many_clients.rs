@@ -29,7 +29,7 @@ const IDLE_SHARE: f64 = 0.1;
 
 #[derive(Deserialize)]
 pub(crate) struct Plan {
-    /// Where clients connect to each server, `host:port`.
+    /// The client address of each server, `host:port`.
     servers: Vec<String>,
     /// The servers, and the broker if there is one.
     processes: Vec<u32>,
@@ -121,7 +121,7 @@ struct Crowd {
     progress: Rc<Progress>,
     /// Direct messages in flight.
     window: usize,
-    /// Deliveries that were asked for since the start.
+    /// Deliveries expected since the start.
     due: usize,
     /// The state of [`Self::pick`].
     random: u64,

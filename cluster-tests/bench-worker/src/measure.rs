@@ -1,13 +1,13 @@
-//! Quantiles of times.
+//! Latency quantiles.
 
-/// The value at this share of the sorted values; NaN when there is none.
+/// The given quantile of the sorted values; NaN if there are none.
 pub(crate) fn quantile(sorted: &[f64], share: f64) -> f64 {
     let last = sorted.len().saturating_sub(1);
     sorted.get((last as f64 * share).round() as usize).copied().unwrap_or(f64::NAN)
 }
 
-/// How long each took, in microseconds, sorted: from when it was due, not from when it was sent. `arrived` is in
-/// nanoseconds from when the first one was due. A sender that is held up makes those behind it late, which counts.
+/// Sorted latencies in microseconds, measured from the scheduled send time to avoid coordinated omission: when the sender stalls,
+/// the delay of later messages counts. `arrived` is in nanoseconds since the first message was due.
 pub(crate) fn from_due(arrived: &[u64], interval_ns: u64) -> Vec<f64> {
     let late = |(number, at): (usize, &u64)| at.saturating_sub(number as u64 * interval_ns) as f64 / 1e3;
     let mut took: Vec<f64> = arrived.iter().enumerate().map(late).collect();
@@ -21,7 +21,7 @@ mod tests {
 
     #[test]
     fn what_waits_behind_a_slow_one_is_late_too() {
-        // Due each microsecond. The third is held up until the ninth is due, and so are those behind it.
+        // One message is due per microsecond. The third stalls until the ninth is due, and delays those behind it.
         let arrived = [100, 1_100, 9_000, 9_000, 9_000, 9_000];
         assert_eq!(from_due(&arrived, 1_000), [0.1, 0.1, 4.0, 5.0, 6.0, 7.0]);
     }

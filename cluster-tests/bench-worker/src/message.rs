@@ -1,29 +1,29 @@
-//! What is sent: a number with marks, a length, and filler up to the size that is measured.
+//! The message format: a sequence number with flags, a length, and padding up to the measured size.
 
 use crate::Outcome;
 
-/// Bytes in front of the filler: the word and the length.
+/// Header size in bytes: the word and the length.
 pub(crate) const HEAD: usize = 12;
-/// The receiver sends it back at once.
+/// The receiver echoes the message immediately.
 pub(crate) const BACK: u64 = 1 << 63;
-/// Part of a stream, whose numbers have no gap.
+/// Part of a stream with consecutive sequence numbers.
 pub(crate) const STREAM: u64 = 1 << 62;
-/// To see whether there is a receiver.
+/// Probes whether a receiver is listening.
 pub(crate) const PROBE: u64 = 1 << 61;
-/// The largest message, in bytes. What says it is longer is none of ours.
+/// The maximum message size, in bytes. A larger length is invalid.
 const MAX: usize = 1 << 20;
 
-/// One message, without its filler.
+/// One message, without its padding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Message {
-    /// The number and the marks.
+    /// The sequence number and the flags.
     pub(crate) word: u64,
-    /// All bytes of it, head included.
+    /// The total size in bytes, including the header.
     pub(crate) bytes: usize,
 }
 
 impl Message {
-    /// Appends its bytes.
+    /// Appends the encoded message.
     pub(crate) fn write(self, to: &mut Vec<u8>) {
         let end = to.len() + self.bytes.max(HEAD);
         to.extend_from_slice(&self.word.to_le_bytes());
@@ -31,14 +31,14 @@ impl Message {
         to.resize(end, 7);
     }
 
-    /// Its bytes.
+    /// The encoded message.
     pub(crate) fn encode(self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.bytes);
         self.write(&mut bytes);
         bytes
     }
 
-    /// From a whole message; nothing when it is not one.
+    /// Decodes a complete message; `None` if it is invalid.
     pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
         Self::head(bytes).filter(|message| message.bytes == bytes.len())
     }
@@ -49,29 +49,29 @@ impl Message {
         Some(Self { word, bytes: length })
     }
 
-    /// The number without the marks.
+    /// The sequence number without the flags.
     pub(crate) fn number(self) -> u64 {
         self.word & (PROBE - 1)
     }
 
-    /// Whether it has this mark.
+    /// Whether this flag is set.
     pub(crate) fn is(self, mark: u64) -> bool {
         self.word & mark != 0
     }
 }
 
-/// Cuts messages out of a stream of bytes.
+/// Splits a byte stream into messages.
 #[derive(Default)]
 pub(crate) struct Cutter {
-    /// A message that has not come whole.
+    /// A partially received message.
     rest: Vec<u8>,
 }
 
 impl Cutter {
-    /// Hands over each message that is whole with these bytes.
+    /// Yields each message that these bytes complete.
     ///
     /// # Errors
-    /// A length that no message has.
+    /// An invalid message length.
     pub(crate) fn feed(&mut self, mut bytes: &[u8], sink: &dyn Fn(Message)) -> Outcome<()> {
         while !self.rest.is_empty() && !bytes.is_empty() {
             let wanted = Message::head(&self.rest).map_or(Ok(HEAD), size)?;

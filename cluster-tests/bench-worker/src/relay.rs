@@ -1,11 +1,11 @@
-//! The least that passing something on can cost: a process that copies what comes over TCP, and does nothing else.
+//! The lower bound for the cost of forwarding: a process that only copies TCP data.
 
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::Outcome;
 
-/// Prints where it listens, and connects each client with `server`.
+/// Prints its listen address, and connects each client to `server`.
 pub(crate) async fn run(server: &str) -> Outcome<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     println!("{}", listener.local_addr()?);

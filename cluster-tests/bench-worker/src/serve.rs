@@ -1,5 +1,5 @@
-//! A Socket.IO server of the benches `clients` and `many_clients`: a client joins the room that it names, what it says in a room goes
-//! to the others there, and what it announces goes to all. With every adapter the server is the same but for the types.
+//! The Socket.IO server of the benchmarks `clients` and `many_clients`. A client joins the room that it names; `say` goes to the
+//! room's other members, and `announce` to all clients. The server is identical for every adapter, except for the types.
 
 use std::net::SocketAddr;
 
@@ -17,9 +17,9 @@ use tokio::net::TcpListener;
 use crate::Outcome;
 use crate::wires::roomcast::SECRET;
 
-/// Messages that wait for one client.
+/// Send queue capacity per client, in messages.
 const BUFFER: usize = 4096;
-/// The same for what waits between the client of Redis and the adapter, which is for all clients. Its default of 1,024 drops
+/// Capacity of the queue between the Redis client and the adapter, which all clients share. The default of 1,024 drops
 /// messages here.
 const STREAM: usize = 1 << 16;
 
@@ -36,20 +36,20 @@ macro_rules! layer {
                 },
             );
             socket.on("say", async |socket: $SocketRef, Data((room, text)): Data<(String, String)>| {
-                // What is lost is missed by the clients.
+                // The clients detect lost messages.
                 let _ = socket.to(room).emit("said", &text).await;
             });
             socket.on("announce", async |io: SocketIo<$Adapter>, Data(text): Data<String>| {
                 let _ = io.emit("said", &text).await;
             });
-            // What comes before the handlers are there is dropped.
+            // Events that arrive before the handlers are registered are dropped.
             let _ = socket.emit("ready", &());
         });
         (Router::new().layer(layer), opened)
     }};
 }
 
-/// Runs a server until the bench has gone. `address` is the broker's, or where the first server of roomcast listens.
+/// Runs a server until the benchmark exits. `address` is that of the broker or of the first roomcast server.
 pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcome<()> {
     crate::clients::many_files()?;
     let (app, connections) = match system {

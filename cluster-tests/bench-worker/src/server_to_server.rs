@@ -13,11 +13,11 @@ use crate::message::{BACK, Message, PROBE, STREAM};
 use crate::wires::{self, Place, Sink, Wire};
 use crate::{DEADLINE, Outcome, REST, print};
 
-/// Bytes on the way; no system drops messages below that.
+/// Maximum bytes in flight; no system drops messages below this.
 const WINDOW_BYTES: usize = 4 << 20;
-/// The most messages that are handed over at once, where the system has a way to do so.
+/// The maximum batch size, for systems that support batching.
 const BATCH: u64 = 100;
-/// Messages a second where it is measured how long they take there and back.
+/// Messages per second during the round-trip measurement.
 const RATE: u64 = 1000;
 
 pub(crate) async fn run(role: &str, system: &str, address: SocketAddr, plan: &[&str]) -> Outcome<()> {
@@ -42,7 +42,7 @@ pub(crate) async fn run(role: &str, system: &str, address: SocketAddr, plan: &[&
     }
 }
 
-/// Waits until the broker listens. The bench cannot see that from outside the network.
+/// Waits until the broker listens. The benchmark cannot check that from outside the network namespace.
 async fn broker(address: SocketAddr) {
     while TcpStream::connect(address).await.is_err() {
         sleep(Duration::from_millis(10)).await;
@@ -56,7 +56,7 @@ async fn play<W: Wire>(address: SocketAddr, job: Option<(usize, f64)>) -> Outcom
     let wire = W::open(Place { address, emits: true }, Arc::new(move |message| sink.take(message))).await?;
     let mut emitter = Emitter { wire, back, bytes, sent: 0 };
     emitter.find_receiver().await?;
-    // Windows, caches and the estimate of the path settle; this does not count.
+    // Unmeasured warm-up for windows, caches and path estimates.
     emitter.stream(seconds / 4.0).await?;
     print("messages a second", emitter.stream(seconds).await?);
     sleep(REST).await;
@@ -66,7 +66,7 @@ async fn play<W: Wire>(address: SocketAddr, job: Option<(usize, f64)>) -> Outcom
     Ok(())
 }
 
-/// Sends back what asks for it, and checks that nothing of a stream is missing or out of order.
+/// Echoes messages that request it, and checks that a stream has no gaps or reordering.
 async fn receive<W: Wire>(address: SocketAddr) -> Outcome<()> {
     let (back, mut asked) = mpsc::unbounded_channel();
     let next = Mutex::new(0);
@@ -91,7 +91,7 @@ async fn receive<W: Wire>(address: SocketAddr) -> Outcome<()> {
     Ok(())
 }
 
-/// What came back to the emitter.
+/// The echoes that the emitter has received.
 #[derive(Default)]
 struct Back {
     state: Mutex<State>,
@@ -100,11 +100,11 @@ struct Back {
 
 #[derive(Default)]
 struct State {
-    /// A probe came back.
+    /// A probe was echoed.
     found: bool,
-    /// Messages of the stream that the receiver has.
+    /// Stream messages that the receiver has confirmed.
     arrived: u64,
-    /// When the first round trip was due, the nanoseconds from then until each came back, and how many did not.
+    /// When the first round trip was due, the nanoseconds from then until each echo, and the number still outstanding.
     begun: Option<Instant>,
     took: Vec<u64>,
     missing: usize,
@@ -144,7 +144,7 @@ impl Back {
 struct Emitter<W> {
     wire: W,
     back: Arc<Back>,
-    /// Bytes of a message.
+    /// Message size, in bytes.
     bytes: usize,
     /// Messages of the stream so far.
     sent: u64,
@@ -160,15 +160,15 @@ impl<W: Wire> Emitter<W> {
             self.wire.send_now(Message { word: BACK | PROBE, bytes: self.bytes }).await?;
             sleep(Duration::from_millis(20)).await;
         }
-        // Late probes are gone, and roomcast knows the rooms of the receiver.
+        // By now late probes have arrived, and roomcast knows the receiver's rooms.
         sleep(Duration::from_secs(2)).await;
         Ok(())
     }
 
-    /// As many as go: messages a second until the last has arrived.
+    /// Maximum throughput in messages per second, measured until the last message has arrived.
     async fn stream(&mut self, seconds: f64) -> Outcome<f64> {
         let window = (WINDOW_BYTES / self.bytes).clamp(8, 1 << 15) as u64;
-        // The receiver says eight times in a window how far it is.
+        // The receiver reports its progress eight times per window.
         let part = window / 8;
         let size = part.min(BATCH);
         let (first, begun) = (self.sent, Instant::now());
@@ -191,8 +191,8 @@ impl<W: Wire> Emitter<W> {
         Ok((sent - first) as f64 / begun.elapsed().as_secs_f64())
     }
 
-    /// Each message is sent when it is due, whether or not those before it are back. Returns how long they took, in
-    /// microseconds, sorted.
+    /// Sends each message on schedule, without waiting for earlier echoes (open loop). Returns the sorted round-trip times, in
+    /// microseconds.
     async fn round_trips(&mut self, seconds: f64) -> Outcome<Vec<f64>> {
         let count = (RATE as f64 * seconds) as usize;
         let interval = Duration::from_secs(1) / RATE as u32;

@@ -1,4 +1,4 @@
-//! What the benches `server_to_server`, `clients` and `many_clients` share: rounds that take turns, a table of medians, and the programs that they start.
+//! Shared by the benchmarks `server_to_server`, `clients` and `many_clients`: interleaved rounds, a table of medians, and child processes.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
@@ -19,27 +19,27 @@ cargo bench -p roomcast-testing --bench server_to_server|clients|many_clients --
 /// The column of `--baseline`.
 const BASELINE: &str = "baseline";
 
-/// What is compared.
+/// The systems and cases to compare.
 pub(crate) struct Comparison {
     /// roomcast is the first.
     pub(crate) systems: &'static [&'static str],
     pub(crate) cases: Vec<String>,
     /// The feature of the worker that a system needs, if any.
     pub(crate) feature: fn(&str) -> Option<&str>,
-    /// How long each measurement takes, in seconds.
+    /// The duration of each measurement, in seconds.
     pub(crate) seconds: f64,
 }
 
 impl Comparison {
-    /// Measures each case with each system in rounds, and prints the medians. `measure` gets the worker, the system, the number
-    /// of the case, and the seconds; it returns what the worker printed.
+    /// Measures each case with each system in rounds, and prints the medians. `measure` gets the worker, the system, the case index
+    /// and the duration in seconds; it returns the worker's output.
     pub(crate) fn run(mut self, measure: impl Fn(&Path, &str, usize, f64) -> Outcome<String>) -> Outcome<()> {
         let (mut systems, mut case, mut rounds) = (self.systems.to_vec(), String::new(), 3);
         let (mut args, mut baseline) = (std::env::args().skip(1), None);
         while let Some(arg) = args.next() {
             let mut value = || args.next().ok_or(format!("{arg} needs a value"));
             match &*arg {
-                // cargo says so to each bench.
+                // Cargo passes this flag to every benchmark.
                 "--bench" => {}
                 "--quick" => (rounds, self.seconds) = (1, self.seconds / 4.0),
                 "--systems" => {
@@ -47,7 +47,7 @@ impl Comparison {
                     systems.retain(|system| wanted.split(',').any(|name| name == *system));
                 }
                 "--baseline" => baseline = Some(std::fs::canonicalize(value()?)?),
-                // `many_clients` has made its cases of it.
+                // `many_clients` has already built its cases from this option.
                 "--clients" => _ = value()?,
                 "--case" => case = value()?,
                 "--rounds" => rounds = value()?.parse()?,
@@ -88,7 +88,7 @@ impl Comparison {
     }
 }
 
-/// Builds the worker in a directory of its own below that of this program. In the same one, the two builds would replace each other.
+/// Builds the worker in a subdirectory of this program's target directory. In a shared one, the two builds would overwrite each other.
 fn build<'a>(features: impl Iterator<Item = &'a str>) -> Outcome<std::path::PathBuf> {
     let program = std::env::current_exe()?;
     let target =
@@ -111,7 +111,7 @@ struct Table {
 }
 
 impl Table {
-    /// Adds lines of the worker: name, tab, value.
+    /// Adds the worker's output lines: name, tab, value.
     fn add(&mut self, case: &str, system: usize, results: &str) -> Outcome<()> {
         for line in results.lines() {
             let (name, value) = line.split_once('\t').ok_or("the worker printed something else")?;
@@ -146,25 +146,25 @@ impl Table {
     }
 }
 
-/// The value in the middle; NaN when there is none.
+/// The median; NaN if there are no values.
 fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// A program that ends with the bench.
+/// A child process that ends with the benchmark.
 pub(crate) struct Running(pub(crate) Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It fails when the program has ended by itself.
+        // Fails if the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Runs a program to its end; returns what it printed.
+/// Runs a program to completion and returns its output.
 pub(crate) fn output(command: &mut Command) -> Outcome<String> {
     let output = command.stderr(Stdio::inherit()).output()?;
     if output.status.success() {
@@ -174,7 +174,7 @@ pub(crate) fn output(command: &mut Command) -> Outcome<String> {
     }
 }
 
-/// Starts the broker of a system, if it has one. `command` makes the command for its program. It listens a moment later.
+/// Starts a system's broker, if it has one, without waiting for it to listen. `command` builds the command for its program.
 pub(crate) fn broker(
     system: &str,
     address: SocketAddr,

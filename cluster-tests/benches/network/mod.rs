@@ -1,6 +1,6 @@
 //! The network of the bench `server_to_server`: three hosts on a bridge with an MTU of 1,500 bytes, or else loopback.
 //!
-//! Loopback takes packets of 64 KiB, which no cluster has, and which favour QUIC.
+//! Loopback carries 64 KiB packets, which no real cluster network does, and which favour QUIC.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use crate::common::{Outcome, Running, free};
 
-/// Runs in new namespaces, which end when its input is closed. So nothing is left behind, however the bench ends.
+/// Runs in new namespaces, which are removed when its input closes, so nothing is left behind however the benchmark exits.
 const SETUP: &str = r#"
 PATH="$PATH:/usr/sbin:/sbin"
 mount -t tmpfs none /run
@@ -39,12 +39,12 @@ pub(crate) enum Host {
 pub(crate) enum Network {
     /// The process that holds the namespaces.
     Namespaces(Running),
-    /// With the reason.
+    /// Holds the reason for the fallback.
     Loopback(String),
 }
 
 impl Network {
-    /// Makes namespaces where the system allows it.
+    /// Creates the namespaces if the OS allows it.
     pub(crate) fn start() -> Self {
         Self::namespaces().unwrap_or_else(|error| {
             Self::Loopback(format!("network namespaces cannot be made here: {error}"))

@@ -21,7 +21,7 @@ pub(crate) fn listening_broker(system: &str, address: SocketAddr) -> Outcome<Opt
     Ok(broker)
 }
 
-/// Starts a process that prints where it listens first.
+/// Starts a process whose first output is its listen address.
 pub(crate) fn start(program: &Path, args: &[&str]) -> Outcome<(Running, String)> {
     let mut process =
         Running(Command::new(program).args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);

@@ -1,6 +1,6 @@
-//! A program for plain socketioxide that was moved to roomcast: only its imports and the lines that build the server have changed.
+//! A plain socketioxide program migrated to roomcast: only its imports and the lines that build the server have changed.
 //!
-//! It names every type that has an adapter, in the signatures of its functions. Clients have to log in.
+//! Its function signatures name every type that is generic over the adapter. Clients have to log in.
 
 use std::error::Error;
 use std::time::Duration;
@@ -70,7 +70,7 @@ fn serve(builder: SocketIoBuilder) -> (SocketIoLayer, SocketIo) {
     builder.build_layer()
 }
 
-/// Other frameworks than axum take a service.
+/// Frameworks other than axum take a service.
 pub fn service<S: Clone>(builder: SocketIoBuilder, inner: S) -> (SocketIoService<S>, SocketIo) {
     builder.build_with_inner_svc(inner)
 }

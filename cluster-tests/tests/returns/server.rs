@@ -1,4 +1,4 @@
-//! A server for clients that come back: it says numbered messages in some rooms, and to everybody.
+//! A server for replay tests: emits numbered messages to several rooms and to all clients.
 
 use std::convert::Infallible;
 use std::env;
@@ -16,7 +16,7 @@ use socketioxide::{ParserConfig, SocketIo};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, interval};
 
-/// One in so many messages is for everybody.
+/// One in this many messages goes to all clients.
 const TO_ALL: u64 = 10;
 
 #[derive(Deserialize)]
@@ -54,12 +54,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let began = Instant::now();
         let mut is_whole = true;
         for room in rooms {
-            // Two parts of an application do the same.
+            // Two parts of an application may rejoin the same room concurrently.
             is_whole &= tokio::join!(socket.rejoin(room.clone()), socket.rejoin(room)).0;
         }
         let _ = socket.emit("joined", &(is_whole, began.elapsed().as_micros() as u64));
     };
-    // A client that comes back gets nothing that is said to everybody before what it missed.
+    // A reconnecting client receives no namespace-wide broadcast before its missed messages.
     let prepare = async |_: SocketRef| Ok::<_, Infallible>(());
     io.ns("/", connected.with(prepare)).await?;
     let connections = Connections::of(&node);
@@ -70,7 +70,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("ready http={http} admin={} listen={}", status.local_addr(), node.local_addr());
 
     let main = node.namespace("/")?;
-    // Each run has its own name, because it counts from 0.
+    // Each incarnation has its own name, because it counts from 0.
     let name = format!("{}:{}", node.id(), std::process::id());
     let talk = tokio::spawn(async move {
         let (mut ticks, mut to_room, mut to_all) = (interval(pause), 0, 0);
@@ -78,14 +78,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
             ticks.tick().await;
             let is_to_all = (to_room + to_all) % TO_ALL == TO_ALL - 1;
             let count = if is_to_all { &mut to_all } else { &mut to_room };
-            // The messages to each room have numbers without gaps.
+            // Each room's messages are numbered consecutively.
             let (room, number) = (format!("room{}", *count % rooms), *count / rooms);
             let data = Bytes::from(vec![7; (number % 3) as usize * 10]);
             if is_to_all {
                 let _ = io.broadcast().emit("said", &("all", &name, *count, data)).await;
                 println!("said all {name} {count}");
             } else if room == "room0" {
-                // As events that programs emit over HTTP.
+                // Like the events that external publishers emit over HTTP.
                 let _ = main.to(&room).parser(parser).emit_event("said", &(&room, &name, number, data));
                 println!("said {room} {name} {number}");
             } else {

@@ -1,4 +1,4 @@
-//! One client: as much of Socket.IO as the bench needs.
+//! A minimal Socket.IO client for the benchmark.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,30 +9,30 @@ use tokio::time::Instant;
 use super::packets::Packets;
 use crate::Outcome;
 
-/// What the server says to those who hear a message: the event, then the round and the number, then filler.
+/// The prefix of a delivered message: the event name. The round, the sequence number and padding follow.
 const SAID: &str = r#""said",""#;
-/// Every client asks for replay. Where servers keep messages, an offset precedes each event.
+/// Every client requests replay. On servers with replay enabled, an offset precedes each event.
 const CONNECT: &str = r#"40{"roomcast":{"v":2,"was":[],"tickets":[],"groups":[]}}"#;
 /// Hexadecimal digits of a round and of a number.
 const DIGITS: usize = 8;
 
-/// What all clients have got.
+/// The deliveries to all clients.
 #[derive(Default)]
 pub(super) struct Counted {
-    /// What comes of another round is late and not counted.
+    /// Deliveries from another round are late and not counted.
     round: AtomicU64,
     count: AtomicU64,
-    /// From so many on somebody wants to know.
+    /// The delivery count at which the waiter is notified.
     wanted: AtomicU64,
     enough: Notify,
-    /// When each message of this round was due, by its number.
+    /// The scheduled send time of each message in this round, by sequence number.
     due: Mutex<Vec<Instant>>,
-    /// How long each took to each member, in microseconds.
+    /// The latency of each delivery, in microseconds.
     late: Mutex<Vec<f64>>,
 }
 
 impl Counted {
-    /// A new round begins.
+    /// Starts a new round.
     pub(super) fn begin(&self) {
         self.due.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.late.lock().unwrap_or_else(PoisonError::into_inner).clear();
@@ -44,19 +44,19 @@ impl Counted {
         self.count.load(Ordering::SeqCst)
     }
 
-    /// Notes when the next message is due.
+    /// Records the scheduled send time of the next message.
     pub(super) fn expect(&self, due: Instant) {
         self.due.lock().unwrap_or_else(PoisonError::into_inner).push(due);
     }
 
-    /// How long the messages of this round took, in microseconds, sorted.
+    /// The sorted latencies of this round, in microseconds.
     pub(super) fn latencies(&self) -> Vec<f64> {
         let mut late = self.late.lock().unwrap_or_else(PoisonError::into_inner).clone();
         late.sort_by(f64::total_cmp);
         late
     }
 
-    /// Waits until so many have come.
+    /// Waits for this many deliveries.
     pub(super) async fn reach(&self, count: u64) {
         self.wanted.store(count, Ordering::SeqCst);
         while self.count() < count {
@@ -78,7 +78,7 @@ impl Counted {
     }
 }
 
-/// A client in its room. It ends when this is dropped.
+/// A client in its room. Disconnects on drop.
 pub(super) struct Client {
     say: mpsc::UnboundedSender<String>,
     counted: Arc<Counted>,
@@ -103,7 +103,7 @@ impl Client {
         Ok(Self { say: to, counted: Arc::clone(counted) })
     }
 
-    /// Says a number in a room, in so many bytes.
+    /// Sends a sequence number to a room, padded to the given size.
     pub(super) fn say(&self, room: usize, number: u64, bytes: usize) -> Outcome<()> {
         let round = self.counted.round.load(Ordering::SeqCst);
         let text = format!("{round:0DIGITS$x}{number:0DIGITS$x}");
@@ -113,7 +113,7 @@ impl Client {
     }
 }
 
-/// Reads until a packet comes that begins so.
+/// Skips packets until one has this prefix.
 async fn expect(packets: &mut Packets, begin: &str) -> Outcome<()> {
     while let Some(packet) = packets.from.recv().await {
         if packet.starts_with(begin) {
@@ -126,7 +126,7 @@ async fn expect(packets: &mut Packets, begin: &str) -> Outcome<()> {
     Err("a server disconnected a client".into())
 }
 
-/// The round and the number of what was said.
+/// Parses the round and the sequence number of a message.
 fn read(packet: &str) -> Option<(u64, u64)> {
     let event = packet.strip_prefix("42[")?;
     let event = event.strip_prefix(r#""~rc","#).map_or(Some(event), |rest| Some(rest.split_once(',')?.1))?;

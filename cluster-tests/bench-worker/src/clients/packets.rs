@@ -1,4 +1,4 @@
-//! The packets of a client and its server, over a WebSocket or by long-polling.
+//! Packet transport between a client and its server, over a WebSocket or long-polling.
 
 use futures_util::{SinkExt, StreamExt};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -9,7 +9,7 @@ use tokio_tungstenite::{WebSocketStream, client_async};
 
 use crate::Outcome;
 
-/// Between two packets in one body.
+/// Separates two packets in one body.
 const SEPARATOR: char = '\x1e';
 
 /// Both directions. The connection ends when `to` is dropped.
@@ -83,7 +83,7 @@ async fn poll(
 
 async fn post(mut http: Http, id: String, mut told: mpsc::UnboundedReceiver<String>) -> Outcome<()> {
     while let Some(mut body) = told.recv().await {
-        // With all that waits, as the official client does.
+        // Batch all queued packets, as the official client does.
         while let Ok(packet) = told.try_recv() {
             body.push(SEPARATOR);
             body.push_str(&packet);
@@ -93,7 +93,7 @@ async fn post(mut http: Http, id: String, mut told: mpsc::UnboundedReceiver<Stri
     Ok(())
 }
 
-/// A connection for one request after the other.
+/// A keep-alive connection for sequential requests.
 struct Http(BufReader<TcpStream>, String);
 
 impl Http {
@@ -103,7 +103,7 @@ impl Http {
         Ok(Self(BufReader::new(stream), host.to_owned()))
     }
 
-    /// Returns the body of the answer.
+    /// Returns the response body.
     async fn ask(&mut self, method: &str, id: &str, body: &str) -> Outcome<String> {
         let Self(stream, host) = self;
         let session = if id.is_empty() { String::new() } else { format!("&sid={id}") };

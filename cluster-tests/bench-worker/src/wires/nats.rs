@@ -1,4 +1,4 @@
-//! NATS core with the crate `async-nats` and its own settings: publish, and a flush behind many messages.
+//! Core NATS with the crate `async-nats` and its default settings: publish, with a flush after each batch.
 
 use async_nats::Client;
 use futures_util::StreamExt;
@@ -33,7 +33,7 @@ impl Wire for Nats {
         Ok(self.client.flush().await?)
     }
 
-    /// The task of the client writes it at once when it has nothing else to do.
+    /// The client's task writes the message immediately if it is otherwise idle.
     async fn send_now(&mut self, message: Message) -> Outcome<()> {
         Ok(self.client.publish(self.to, message.encode().into()).await?)
     }

@@ -1,4 +1,4 @@
-//! One stream of quinn in each direction, with the windows that servers of roomcast have and packets as quinn makes them. Many messages are one write.
+//! One quinn stream in each direction, with roomcast's flow control windows and quinn's own packetization. A batch is one write.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::{Place, Sink, Wire};
 use crate::Outcome;
 use crate::message::{Cutter, Message};
 
-/// What comes before the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, section 7).
+/// The PKCS #8 prefix of a 32-byte Ed25519 key (RFC 8410, section 7).
 const PKCS8: [u8; 16] = *b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 const NAME: &str = "bench";
 
@@ -40,7 +40,7 @@ impl Wire for Quic {
             endpoint = start(place.receiver_address())?;
             let connection = endpoint.connect(place.address, NAME)?.await?;
             let (mut to, back) = connection.open_bi().await?;
-            // The other side learns of a stream when something is in it.
+            // The peer sees a stream only once it carries data.
             to.write_all(&Message { word: 0, bytes: 64 }.encode()).await?;
             (stream, from) = (to, back);
         }
@@ -67,7 +67,7 @@ async fn read(mut from: RecvStream, sink: Sink) -> Outcome<()> {
 }
 
 fn start(own: SocketAddr) -> Outcome<Endpoint> {
-    // Both sides have the same key, and so the same certificate to trust. It guards nothing.
+    // Both sides have the same key, and so trust the same certificate. The key protects nothing.
     let key = [PKCS8.as_slice(), &[7; 32]].concat();
     let key = PrivatePkcs8KeyDer::from(key);
     let pair = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519)?;

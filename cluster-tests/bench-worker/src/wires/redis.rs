@@ -1,4 +1,4 @@
-//! Redis pub/sub with the crate `redis`: a pipeline of PUBLISH commands for many messages.
+//! Redis pub/sub with the crate `redis`: a batch is a pipeline of PUBLISH commands.
 
 use futures_util::StreamExt;
 use redis::aio::MultiplexedConnection;
@@ -33,10 +33,10 @@ impl Wire for Redis {
         Ok(self.pipeline(messages).query_async::<()>(&mut self.connection).await?)
     }
 
-    /// Without waiting for the answer: the next one may be due before.
+    /// Does not wait for the response, as the next message may be due earlier.
     async fn send_now(&mut self, message: Message) -> Outcome<()> {
         let (pipeline, mut connection) = (self.pipeline(&[message]), self.connection.clone());
-        // What fails is missed by the emitter, which ends this.
+        // The emitter detects a failed publish as a lost message, and exits.
         tokio::spawn(async move { pipeline.query_async::<()>(&mut connection).await });
         Ok(())
     }

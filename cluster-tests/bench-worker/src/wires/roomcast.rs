@@ -7,7 +7,7 @@ use super::{Place, Sink, Wire};
 use crate::Outcome;
 use crate::message::Message;
 
-/// It guards nothing: these servers run for some seconds, on loopback or a network of their own.
+/// The secret protects nothing: these servers run for seconds, on loopback or a private network.
 pub(crate) const SECRET: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
 
 pub(crate) struct Roomcast {

@@ -1,5 +1,5 @@
-//! Zenoh, peers that are linked directly over TCP. Many messages go through a publisher that gathers them, single ones through
-//! one that does not (express); both wait rather than drop.
+//! Zenoh, with peers linked directly over TCP. Batches go through a batching publisher, and single messages through an express
+//! one. Both block instead of dropping.
 
 use zenoh::bytes::Encoding;
 use zenoh::pubsub::{Publisher, Subscriber};
