@@ -407,8 +407,9 @@ fn a_login_ends_older_ones_and_no_newer_one() {
                     client
                 };
                 let client = simulation.on(random.random_range(0..SERVERS), SECOND, login).unwrap();
-                // Later than the fastest packet would arrive, so that the next server is certain of the order.
-                simulation.run(Duration::from_millis(random.random_range(22..44)));
+                // Later than the contract's bound: 15 ms of latency, 2 ms of drift, and 1 ms for each second in which all heartbeats are slow.
+                // A reordered command takes up to 58 ms, so many still arrive after the next login.
+                simulation.run(Duration::from_millis(random.random_range(28..44)));
                 client
             });
             logins.collect::<Vec<_>>()
