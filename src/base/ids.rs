@@ -185,7 +185,7 @@ pub enum IdError {
         limit: usize,
     },
     /// The server has reached its namespace limit. This namespace was not opened, and the others are not affected.
-    #[error("too many open namespaces: the limit is {limit}")]
+    #[error("{limit} namespaces are open, which is the limit")]
     TooManyNamespaces {
         /// [`crate::Config::max_namespaces`].
         limit: usize,

@@ -163,7 +163,7 @@ impl Node {
     /// Why this server is not ready. `None` when it is.
     pub fn why_not_ready(&self) -> Option<String> {
         if *self.inner.stage.borrow() != Stage::Running {
-            return Some("it is leaving or has stopped".to_owned());
+            return Some("it leaves, or has stopped".to_owned());
         }
         if let Some(part) = self.ended() {
             return Some(format!(

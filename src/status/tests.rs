@@ -101,7 +101,7 @@ async fn probes_follow_the_server() {
     }
     node.drain().await;
     let (headers, body) = get(server.addr, "/readyz").await;
-    assert!(headers.starts_with("http/1.0 503") && body.contains("is leaving"), "{headers} {body}");
+    assert!(headers.starts_with("http/1.0 503") && body.contains("leaves"), "{headers} {body}");
     assert_eq!(get(server.addr, "/livez").await.1, "ok", "a restart would not help");
     node.stop().await;
     let (headers, body) = get(server.addr, "/livez").await;
