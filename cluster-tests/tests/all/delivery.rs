@@ -21,8 +21,8 @@ use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::compatibility::Release;
 use crate::processes::{self, DEADLINE, Process, RpcProcess, get, own_ip};
+use crate::released::Release;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const A: usize = 0;

@@ -1,4 +1,7 @@
 //! The integration tests with complete servers, in one binary.
+//!
+//! Tests start in alphabetical order. Keep `released`, which compiles old versions, and the `*_faults` modules, which need real time, away from
+//! `addon`, which loads the machine first. Keep `gap_oracle` away from the `*_faults` modules for the same reason.
 
 #![expect(clippy::unwrap_used, reason = "these are tests, also the functions that help them")]
 
@@ -7,11 +10,10 @@ mod alerts;
 mod balancer;
 mod browser;
 mod cli;
-mod compatibility;
 mod delivery;
 mod docs;
 mod forwarding;
-mod forwarding_faults;
+mod gap_oracle;
 mod harness;
 mod late_join;
 #[cfg(target_os = "linux")]
@@ -22,9 +24,10 @@ mod presence;
 mod processes;
 mod redis_emitters;
 mod reference;
+mod released;
 mod replay;
 mod replay_faults;
-mod replay_oracle;
+mod request_forwarding_faults;
 mod scenarios;
 mod seeded;
 mod socketio_clients;

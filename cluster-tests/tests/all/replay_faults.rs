@@ -299,7 +299,7 @@ async fn a_client_alone_in_its_room_misses_nothing_of_a_killed_server() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_of_0_2_0_and_today_miss_nothing_in_a_rolling_update() {
     let Some(()) = processes::slow() else { return };
-    let Some(released) = crate::compatibility::Release::V0_2_0.build() else { return };
+    let Some(released) = crate::released::Release::V0_2_0.build() else { return };
     let Some(node) = crate::nodejs::node().await else { return };
     let old_rust = released.returns.as_deref().expect("0.2.0 has a replay server");
     let old_package = released.package(&node).await;

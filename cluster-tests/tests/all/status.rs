@@ -16,8 +16,8 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::sh;
-use crate::compatibility::Release;
 use crate::processes::{self, DEADLINE, Process, Server, get, until};
+use crate::released::Release;
 use crate::seeded;
 use crate::socketio_clients::Clients;
 

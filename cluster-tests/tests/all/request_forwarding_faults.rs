@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::balancer::Balancer;
-use crate::compatibility::Release;
 use crate::nodejs;
 use crate::processes::{self, DEADLINE, RpcProcess, Server, get};
+use crate::released::Release;
 
 /// A server in Node.js that these clients can use.
 const NODE_JS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/nodejs/tests/roaming-server.mjs");

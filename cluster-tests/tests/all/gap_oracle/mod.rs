@@ -1,6 +1,6 @@
 //! Replay in simulated clusters: servers drain, crash, stall and are partitioned, and an [`oracle`] judges every reconnect.
 //!
-//! `ROOMCAST_SEEDS=1000 cargo test --release -p roomcast-testing --test all replay_oracle::every_verdict` is the sweep.
+//! `ROOMCAST_SEEDS=1000 cargo test --release -p roomcast-testing --test all gap_oracle::every_verdict` is the sweep.
 
 mod oracle;
 mod page;
