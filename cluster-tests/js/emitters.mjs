@@ -2,7 +2,6 @@
 
 import { Emitter } from "@socket.io/redis-emitter";
 import { createRequire } from "node:module";
-import { setTimeout as sleep } from "node:timers/promises";
 
 const require = createRequire(import.meta.url);
 const [url] = process.argv.slice(2);
@@ -38,15 +37,16 @@ function quitting(client) {
 
 for (const [name, connect] of Object.entries(CLIENTS)) {
   const [client, end] = await connect();
-  const io = new Emitter(client);
+  const replies = [];
+  const io = new Emitter({ publish: (...args) => replies.push(client.publish(...args)) });
   io.to("lobby").emit("said", name, 2, Buffer.from([1, 255]));
   io.to(["lobby", "nobody"]).except("lobby").emit("said", "nobody hears this");
   io.in("lobby").socketsJoin(name);
   io.to(name).emit("said", `${name} in a room`);
   io.in(name).socketsLeave(name);
   io.to(name).emit("said", "nobody is here");
-  // A client for a cluster chooses a server only after `emit` has returned.
-  await sleep(100);
+  // `quit` can overtake the commands of a client that is still connecting, or that has not yet chosen a server of its cluster.
+  await Promise.all(replies);
   await end();
   console.log(name);
 }

@@ -1,7 +1,7 @@
 //! The integration tests with complete servers, in one binary.
 //!
-//! Tests start in alphabetical order. Keep `released`, which compiles old versions, and the `*_faults` modules, which need real time, away from
-//! `addon`, which loads the machine first. Keep `gap_oracle` away from the `*_faults` modules for the same reason.
+//! Tests start in alphabetical order. Keep the `*_faults` modules, which need real time, away from `addon`, which loads the machine first.
+//! Simulations and builds run with a lower priority.
 
 #![expect(clippy::unwrap_used, reason = "these are tests, also the functions that help them")]
 

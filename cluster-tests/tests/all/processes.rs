@@ -49,6 +49,23 @@ pub(crate) fn until(
     }
 }
 
+/// Lowers the CPU priority of this thread and of the processes that it starts. For work without deadlines, such as simulations and builds,
+/// which would otherwise starve the tests that run in real time.
+pub(crate) fn lower_priority() {
+    // Only Linux has a priority for each thread. The call fails if the priority is lower already.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::setpriority_process(None, 10);
+}
+
+/// Runs `work` on a thread with a [lower priority](lower_priority), because a thread cannot raise its priority again.
+fn with_lower_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    let work = || {
+        lower_priority();
+        work()
+    };
+    std::thread::scope(|scope| scope.spawn(work).join().unwrap())
+}
+
 /// A running program. Dropping it kills it, and shows its output if the test has failed.
 pub(crate) struct Process {
     name: String,
@@ -353,7 +370,7 @@ pub(crate) fn cargo_build(workspace: &str, name: &str, what: &[&str]) -> Vec<(St
             cargo.env_remove(variable);
         }
     }
-    let output = cargo.output().unwrap();
+    let output = with_lower_priority(|| cargo.output()).unwrap();
     assert!(output.status.success(), "{name} does not build: {}", String::from_utf8_lossy(&output.stderr));
     let messages =
         output.stdout.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok());
@@ -438,7 +455,8 @@ pub(crate) fn python_with(folder: &str, packages: &[&str]) -> Option<PathBuf> {
         };
         let install = ["-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check"];
         let pip = [&install, packages].concat();
-        if run(&python, &["-m", "venv", folder.to_str().unwrap()]) && run(&own, &pip) {
+        if with_lower_priority(|| run(&python, &["-m", "venv", folder.to_str().unwrap()]) && run(&own, &pip))
+        {
             fs::write(&done, "").unwrap();
         }
     }

@@ -17,10 +17,11 @@ use crate::processes::{self, DEADLINE, RpcProcess, Server, until};
 
 const CLIENTS: usize = 24;
 const ROOMS: usize = 3;
-/// The interval between a server's messages, multiplied by the number of clients.
-const PAUSE_US: usize = 400;
+/// The interval between a server's messages, for each client. The servers do not wait for the clients, so the rate must leave a slow machine
+/// with spare CPU time: clients that fall behind for longer than the retention time rightly get an incomplete verdict.
+const PAUSE_US: usize = 1600;
 
-/// Each of these tests keeps two CPUs busy. With several at the same time, the clients fall far behind the senders.
+/// With several of these tests at the same time, the clients fall behind the senders.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 /// A server that is killed may not have sent its last messages.
@@ -76,7 +77,7 @@ impl ReplayCluster {
         let all = std::env::var("ROOMCAST_CLIENTS").map_or(CLIENTS, |number| number.parse().unwrap());
         let rooms = if is_alone { all } else { ROOMS };
         // 0.2.0 decides by elapsed time, so its replay fails once the servers fall seconds behind on a busy machine.
-        let pause_us = if packages.len() > 1 { 8 * PAUSE_US } else { PAUSE_US };
+        let pause_us = if packages.len() > 1 { 2 * PAUSE_US } else { PAUSE_US };
         let variables = vec![
             ("ROOMS", rooms.to_string()),
             ("PAUSE_US", (pause_us * all).to_string()),

@@ -83,6 +83,7 @@ fn passes_and_repeats(scenario: &Scenario, servers: usize, seed: u64) {
     if LONG.contains(&scenario.name) && processes::slow().is_none() {
         return;
     }
+    processes::lower_priority();
     let repeat = scenario.repeat(servers, seed);
     if processes::runs_slow_tests() || ["split", "clock_back"].contains(&scenario.name) {
         seeded::assert_repeats(command, seed, &repeat);

@@ -11,6 +11,8 @@ use std::thread;
 use roomcast_testing::simulation::{entropy, trace};
 use tracing_subscriber::EnvFilter;
 
+use crate::processes;
+
 roomcast_testing::seeded_getrandom!();
 
 const SEED: &str = "ROOMCAST_SEED";
@@ -70,6 +72,7 @@ fn repeat(seed: u64) -> String {
 
 /// The seeds that each need a child process. `None` if this is such a process, in which case it has played its seed.
 fn to_spawn(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) + Sync) -> Option<Vec<u64>> {
+    processes::lower_priority();
     let number = |name: &str| env::var(name).ok().map(|number| number.parse::<u64>().expect(name));
     match (number(SEED), number(SEEDS)) {
         (None, None) => Some(seeds.into_iter().collect()),

@@ -8,6 +8,7 @@ import { after, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { balance } from "./balancer.mjs";
 import { startConnecting, until } from "./cluster.mjs";
+import { stablePort } from "./ports.mjs";
 
 const IDS = ["a", "b", "c"];
 const program = fileURLToPath(new URL("rolling-server.mjs", import.meta.url));
@@ -23,7 +24,8 @@ after(() => {
 async function start(id, file = program) {
   const { url, address } = servers.get(id) ?? {};
   const seeds = [...servers].filter(([other]) => other !== id).map(([, { address }]) => address);
-  const child = fork(file, [id, url ? new URL(url).port : 0, address ?? "127.0.0.1:0", ...seeds]);
+  const port = url ? new URL(url).port : await stablePort();
+  const child = fork(file, [id, port, address ?? `127.0.0.1:${port}`, ...seeds]);
   servers.set(id, { child, ...(await once(child, "message"))[0] });
 }
 
