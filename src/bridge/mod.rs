@@ -143,7 +143,7 @@ struct Socket {
 }
 
 impl JsAdapter {
-    /// Adds a namespace to the cluster. `keeps` enables replay for reconnecting clients. Fails if the path is invalid, or if there are too
+    /// Adds a namespace to the cluster. `has_replay` enables replay for reconnecting clients. Fails if the path is invalid, or if there are too
     /// many namespaces.
     pub fn open(
         node: &Node,
@@ -151,10 +151,10 @@ impl JsAdapter {
         server: &str,
         receiver: u32,
         is_binary: bool,
-        keeps: bool,
+        has_replay: bool,
         js_queue: Arc<dyn JsQueue>,
     ) -> Result<Arc<Self>> {
-        if keeps {
+        if has_replay {
             node.engine().replay.keep()?;
         }
         let handle = AdapterHandle::new(node.engine(), &NamespaceId::of_user(ns)?)?;
@@ -173,7 +173,7 @@ impl JsAdapter {
             cache: Mutex::default(),
             requesting_thread: Mutex::default(),
         });
-        if keeps && !adapter.handle.others().is_empty() {
+        if has_replay && !adapter.handle.others().is_empty() {
             adapter.use_own_origin();
         }
         adapter.handle.begin(Arc::<Self>::downgrade(&adapter));

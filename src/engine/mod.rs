@@ -156,7 +156,7 @@ impl Engine {
     /// Closes the queue of a peer that is permanently gone, and stops waiting for its responses. The queued frames count as lost, unless
     /// the peer `has_left` voluntarily, because then it has no clients any more. Returns whether the peer was still waiting for responses
     /// from this server.
-    pub(crate) fn gone(&self, peer: &Arc<Peer>, has_left: bool) -> bool {
+    pub(crate) fn close_peer(&self, peer: &Arc<Peer>, has_left: bool) -> bool {
         #[cfg(feature = "events")]
         if !peer.is_dead() {
             self.replay.check_stranded(peer);

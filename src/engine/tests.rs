@@ -159,9 +159,9 @@ struct Clients {
 }
 
 impl Clients {
-    fn open(engine: &Arc<Engine>, keeps: bool) -> Arc<Self> {
+    fn open(engine: &Arc<Engine>, has_replay: bool) -> Arc<Self> {
         let handle = AdapterHandle::new(engine, &NamespaceId::new("/chat").unwrap()).unwrap();
-        let clients = Arc::new(Self { handle, kept: keeps.then(Mutex::default) });
+        let clients = Arc::new(Self { handle, kept: has_replay.then(Mutex::default) });
         clients.handle.begin(Arc::downgrade(&clients) as Weak<dyn Adapter>);
         clients.handle.has_clients(true);
         clients
@@ -217,9 +217,9 @@ fn number(body: &Bytes) -> Result<u64, FrameError> {
     decode_body(body)
 }
 
-fn two(keeps: bool) -> (Wire, Arc<Clients>, Arc<Clients>) {
+fn two(has_replay: bool) -> (Wire, Arc<Clients>, Arc<Clients>) {
     let (a, b) = (server("a", 4, 8), server("b", 4, 8));
-    let clients = (Clients::open(&a, false), Clients::open(&b, keeps));
+    let clients = (Clients::open(&a, false), Clients::open(&b, has_replay));
     (Wire::new(&a, &b), clients.0, clients.1)
 }
 
@@ -243,10 +243,10 @@ async fn a_server_that_goes_is_reported_as_missing() {
     let stream = a.request_count(None);
     wire.carry(0);
     assert_eq!(b.kept.as_ref().unwrap().lock().len(), 1);
-    a.handle.engine.gone(&wire.peers[0], false);
+    a.handle.engine.close_peer(&wire.peers[0], false);
     assert_eq!(collect_responses(stream).await, (0, vec![missing("b", MissingReason::Left)]));
     // Its own request is cancelled.
-    b.handle.engine.gone(&wire.peers[1], false);
+    b.handle.engine.close_peer(&wire.peers[1], false);
     assert!(!b.kept.as_ref().unwrap().lock()[0].is_wanted());
 }
 

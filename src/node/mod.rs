@@ -374,7 +374,7 @@ impl Inner {
         let has_drained = self.has_drained.try_lock().is_ok_and(|drained| *drained);
         for peer in self.engine.router.peers() {
             // After `drain`, only shutdown messages are queued. They do not count as lost.
-            self.engine.gone(&peer, has_drained);
+            self.engine.close_peer(&peer, has_drained);
             // The forwarding connection's handle would keep the socket open.
             drop(peer.for_forwarding.try_lock().map(|mut for_forwarding| for_forwarding.take()));
         }

@@ -351,7 +351,7 @@ impl NativeNode {
     }
 
     /// Adds a namespace of the Socket.IO server with the id `server`, whose parser may be binary. Messages for the namespace contain the
-    /// number `receiver`. `keeps` enables replay for reconnecting clients.
+    /// number `receiver`. `has_replay` enables replay for reconnecting clients.
     #[napi]
     pub fn open(
         &self,
@@ -359,10 +359,10 @@ impl NativeNode {
         server: String,
         receiver: u32,
         is_binary: bool,
-        keeps: bool,
+        has_replay: bool,
     ) -> Result<Namespace> {
         let js_queue = Arc::<Queue>::clone(&self.queue);
-        let opened = JsAdapter::open(self.node()?, &ns, &server, receiver, is_binary, keeps, js_queue);
+        let opened = JsAdapter::open(self.node()?, &ns, &server, receiver, is_binary, has_replay, js_queue);
         let adapter = opened.map_err(failed)?;
         Ok(Namespace { adapter })
     }

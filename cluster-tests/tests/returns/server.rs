@@ -29,12 +29,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
     let number = |name: &str| -> Result<u64, Box<dyn Error>> { Ok(env::var(name)?.parse()?) };
     let (rooms, pause) = (number("ROOMS")?, Duration::from_micros(number("PAUSE_US")?));
-    let keeps = env::var("KEEP").as_deref() != Ok("0");
+    let has_replay = env::var("KEEP").as_deref() != Ok("0");
     let clients = TcpListener::bind(env::var("ROOMCAST_HTTP")?).await?;
     let http = clients.local_addr()?;
     let node = Node::from_env()?.start().await?;
     let mut adapter = RoomcastAdapterCtr::new(&node);
-    if keeps {
+    if has_replay {
         adapter = adapter.keep_missed();
     }
     let mut builder = SocketIo::builder().max_buffer_size(4096).with_adapter::<RoomcastAdapter<_>>(adapter);

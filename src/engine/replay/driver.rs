@@ -108,7 +108,7 @@ impl Schedule {
 impl Replay {
     /// Runs until the server stops.
     pub(crate) async fn drive(self: Arc<Self>) {
-        while !self.keeps() || self.state.lock().is_emitter {
+        while !self.is_enabled() || self.state.lock().is_emitter {
             self.wake.notified().await;
         }
         self.activate(&mut self.state.lock());

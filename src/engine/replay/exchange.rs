@@ -40,7 +40,7 @@ const MESSAGES_PER_TURN: usize = 256;
 pub(super) struct Request {
     stamp: u64,
     horizon: Horizon,
-    keeps: bool,
+    has_replay: bool,
     /// See [`State::was_apart_from`].
     was_apart: bool,
     /// Whether the sender has emitter messages from before it knew of the receiver: see [`State::first_direct_us`].
@@ -59,9 +59,9 @@ pub(super) enum Kind {
     /// Announces that the sender has handed its log over. It has no response.
     HandedOver(End),
     /// Reports that the sender, an emitter, has lost messages that no server has. It has no response.
-    Stranded,
+    EmitterLoss,
     /// Reports that the sender, an emitter, has sent messages of this origin before it knew of the receiver. It has no response.
-    Earlier(InstanceId),
+    EmittedBeforeLink(InstanceId),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -83,7 +83,7 @@ pub(super) struct Status {
     /// The sender has queued all its messages up to this stamp before this response.
     watermark: u64,
     horizon: Horizon,
-    keeps: bool,
+    has_replay: bool,
     epoch: i64,
     version: u64,
     /// The servers that the sender has declared lost.
@@ -158,11 +158,11 @@ impl Replay {
 
     /// Sends a request to one server.
     pub(super) fn request(self: &Arc<Self>, peer: &Arc<Peer>, kind: Kind) -> Option<ResponseStream> {
-        let (keeps, ns) = (self.keeps(), servers());
+        let (has_replay, ns) = (self.is_enabled(), servers());
         let request = self.with_state(|state, stamp| Request {
             stamp,
             horizon: state.ledger.horizon,
-            keeps,
+            has_replay,
             was_apart: state.was_apart_from(peer, self.time_ms()),
             has_strays: state.first_direct_us.is_some_and(|since_us| since_us < peer.added_us),
             kind,
@@ -175,15 +175,16 @@ impl Replay {
 
     /// Responds to a request of another server.
     pub(super) fn serve(self: &Arc<Self>, from: &Arc<Peer>, payload: &[u8], reply: &Reply) {
-        let Ok(Request { stamp, horizon, keeps, was_apart, has_strays, kind }) = decode_body(payload) else {
+        let Ok(Request { stamp, horizon, has_replay, was_apart, has_strays, kind }) = decode_body(payload)
+        else {
             return reply.end_as(EndStatus::Failed);
         };
         let (mut state, now_us, id) = (self.state.lock(), self.router.clock.now_us(), instance_of(from));
-        if matches!(kind, Kind::Stranded) {
+        if matches!(kind, Kind::EmitterLoss) {
             state.ledger.horizon.lost_until = state.clock.next(now_us);
             return self.report_gap(&mut state);
         }
-        if let Kind::Earlier(origin) = kind {
+        if let Kind::EmittedBeforeLink(origin) = kind {
             if state.mark_known(origin) {
                 return self.fetch_earlier(&mut state, origin);
             }
@@ -194,9 +195,9 @@ impl Replay {
         state.observe(stamp, now_us);
         self.activate(&mut state);
         let now = state.clock.now(now_us);
-        if self.keeps() {
+        if self.is_enabled() {
             state.ledger.set_linked(id, is_linked(from), now);
-            state.ledger.describe(id, Some(keeps), None);
+            state.ledger.describe(id, Some(has_replay), None);
             state.ledger.merge_horizon(id, horizon);
             if has_strays && state.mark_known(id) {
                 state.refetch();
@@ -208,14 +209,14 @@ impl Replay {
         }
         match kind {
             Kind::Fetch { version, alive, queries } => {
-                from.set_replica(keeps);
+                from.set_replica(has_replay);
                 let parts = self.response(&state, now, version, &alive, queries);
                 drop(state);
                 reply.spawn(Arc::clone(self).send_parts(parts, reply.clone()));
             }
             Kind::TakeOver { predecessors } => {
                 from.end_replica();
-                if self.keeps() && !state.is_draining {
+                if self.is_enabled() && !state.is_draining {
                     reply.spawn(Arc::clone(self).take_over(Arc::clone(from), predecessors, reply.clone()));
                 }
             }
@@ -223,7 +224,7 @@ impl Replay {
                 from.end_replica();
                 state.report_end(id, end, now);
             }
-            Kind::Stranded | Kind::Earlier(_) => {}
+            Kind::EmitterLoss | Kind::EmittedBeforeLink(_) => {}
         }
     }
 
@@ -331,7 +332,7 @@ impl Replay {
         if let Some(status) = status {
             fetched.watermark =
                 Some(fetched.watermark.map_or(status.watermark, |first| first.min(status.watermark)));
-            peer.set_replica(status.keeps);
+            peer.set_replica(status.has_replay);
             self.state.lock().merge(id, status, records, self.router.clock.now_us());
         }
         self.absorb(messages).await;
@@ -351,7 +352,7 @@ impl Replay {
             stamp: now,
             watermark: state.watermark(now),
             horizon: ledger.horizon,
-            keeps: self.keeps(),
+            has_replay: self.is_enabled(),
             epoch: state.clock.epoch.cast_signed(),
             version: ledger.version,
             lost: ledger.lost().collect(),
@@ -430,7 +431,7 @@ impl State {
         self.observe(status.stamp, now_us);
         let now = self.clock.now(now_us);
         self.ledger.merge_horizon(from, status.horizon);
-        self.ledger.describe(from, Some(status.keeps), Some(status.epoch));
+        self.ledger.describe(from, Some(status.has_replay), Some(status.epoch));
         self.merged.insert(from, status.version);
         // The rule for crashes depends on the order of the ends.
         records.sort_by_key(|record| record.ended.map(|(_, stamp)| stamp));
@@ -447,8 +448,10 @@ impl State {
         if let End::HandedOver { successor, .. } = end
             && successor != self.own
         {
-            self.ledger
-                .merge(Record { id: successor, ended: None, gone: 0, keeps: Some(true), epoch: None }, now);
+            self.ledger.merge(
+                Record { id: successor, ended: None, gone: 0, has_replay: Some(true), epoch: None },
+                now,
+            );
         }
         self.ledger.farewell(id, end, now);
     }

@@ -56,7 +56,7 @@ struct Instance {
     /// Its own [`Horizon::single_copy_until`].
     single_copy_until: u64,
     /// Whether it has a log. `None` until it has reported that.
-    keeps: Option<bool>,
+    has_replay: Option<bool>,
     /// The stamp at which its monotonic clock was 0, for tickets in the format of 0.2.0.
     epoch: Option<i64>,
     /// The version of the ledger at the last change.
@@ -70,7 +70,7 @@ pub(super) struct Record {
     pub(super) ended: Option<(End, u64)>,
     /// For an instance that has ended: the stamp by which it was gone.
     pub(super) gone: u64,
-    pub(super) keeps: Option<bool>,
+    pub(super) has_replay: Option<bool>,
     pub(super) epoch: Option<i64>,
 }
 
@@ -186,17 +186,18 @@ impl Ledger {
     }
 
     /// Records the properties that an instance has reported about itself.
-    pub(super) fn describe(&mut self, id: InstanceId, keeps: Option<bool>, epoch: Option<i64>) {
+    pub(super) fn describe(&mut self, id: InstanceId, has_replay: Option<bool>, epoch: Option<i64>) {
         let Some(instance) = self.instances.get_mut(&id) else { return };
-        let before = (instance.keeps, instance.epoch.is_some());
-        (instance.keeps, instance.epoch) = (instance.keeps.max(keeps), epoch.or(instance.epoch));
-        if (instance.keeps, instance.epoch.is_some()) != before {
+        let before = (instance.has_replay, instance.epoch.is_some());
+        (instance.has_replay, instance.epoch) =
+            (instance.has_replay.max(has_replay), epoch.or(instance.epoch));
+        if (instance.has_replay, instance.epoch.is_some()) != before {
             self.touch(id);
         }
     }
 
     /// Merges a record from another server's ledger. That server's horizon already reflects ends that this one has not witnessed.
-    pub(super) fn merge(&mut self, Record { id, ended, gone, keeps, epoch }: Record, now: u64) {
+    pub(super) fn merge(&mut self, Record { id, ended, gone, has_replay, epoch }: Record, now: u64) {
         let known = self.instances.get(&id);
         let (is_new, epoch) = (known.is_none(), known.and_then(|known| known.epoch).or(epoch));
         if is_new && !self.make_room() {
@@ -206,11 +207,11 @@ impl Ledger {
         if ended.is_some() && instance.status == Status::Alive {
             instance.gone = instance.gone.max(gone);
         }
-        self.describe(id, keeps, epoch);
+        self.describe(id, has_replay, epoch);
         match ended {
             Some((end, stamp)) if is_new => {
                 self.instance(id).status = Status::Ended(end, stamp);
-                self.last_end = self.last_end.max(if keeps == Some(false) { 0 } else { gone });
+                self.last_end = self.last_end.max(if has_replay == Some(false) { 0 } else { gone });
             }
             Some((end, _)) => self.report(id, end, now),
             None => {}
@@ -230,7 +231,7 @@ impl Ledger {
                     id: *id,
                     ended,
                     gone: instance.gone,
-                    keeps: instance.keeps,
+                    has_replay: instance.has_replay,
                     epoch: instance.epoch,
                 })
             },
@@ -271,7 +272,7 @@ impl Ledger {
 
     /// Whether another server with a log is linked.
     pub(super) fn has_replica(&self) -> bool {
-        self.instances.values().any(|instance| instance.is_linked && instance.keeps == Some(true))
+        self.instances.values().any(|instance| instance.is_linked && instance.has_replay == Some(true))
     }
 
     pub(super) fn is_lost(&self, id: InstanceId) -> bool {
@@ -300,9 +301,9 @@ impl Ledger {
         else {
             return;
         };
-        let Instance { keeps, has_sent_farewell, single_copy_until, gone, .. } = *instance;
+        let Instance { has_replay, has_sent_farewell, single_copy_until, gone, .. } = *instance;
         let is_handed_over = matches!(end, End::HandedOver { began, .. } if !self.has_crash_since(began));
-        match keeps {
+        match has_replay {
             _ if is_handed_over => {}
             Some(true) => {
                 let previous_end = self.last_end.max(single_copy_until);
@@ -311,10 +312,10 @@ impl Ledger {
             Some(false) => self.horizon.unkept_until = now,
             None => self.horizon.lost_until = now,
         }
-        tracing::debug!(?id, ?end, ?keeps, now, horizon = ?self.horizon, "an instance has ended");
+        tracing::debug!(?id, ?end, ?has_replay, now, horizon = ?self.horizon, "an instance has ended");
         self.instance(id).status = Status::Ended(end, now);
         self.crashes += u64::from(!has_sent_farewell);
-        if keeps != Some(false) {
+        if has_replay != Some(false) {
             self.last_end = self.last_end.max(gone);
             self.horizon.last_end = self.horizon.last_end.max(gone);
         }
@@ -356,7 +357,7 @@ impl Ledger {
             has_diverged: false,
             is_linked: false,
             single_copy_until: 0,
-            keeps: None,
+            has_replay: None,
             epoch: None,
             version,
         };
@@ -441,8 +442,10 @@ mod tests {
         }
         ledger.expire(20);
         assert!(ledger.has_unlinked() && ledger.alive().count() == 3);
-        ledger
-            .merge(Record { id: A, ended: Some((handover(9), 10)), gone: 12, keeps: None, epoch: None }, 30);
+        ledger.merge(
+            Record { id: A, ended: Some((handover(9), 10)), gone: 12, has_replay: None, epoch: None },
+            30,
+        );
         ledger.set_linked(A, true, 40);
         assert_eq!((ledger.is_alive(A), ledger.horizon.lost_until, ledger.crashes), (false, 0, 1));
         ledger.expire(10 + FAREWELL_US);
@@ -509,7 +512,7 @@ mod tests {
                     id: id(number),
                     ended: Some((End::Crashed, number)),
                     gone: number,
-                    keeps: None,
+                    has_replay: None,
                     epoch: None,
                 },
                 0,

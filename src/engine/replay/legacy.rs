@@ -92,14 +92,14 @@ impl Replay {
     /// Records the properties of an older server that are known without a request.
     pub(super) fn describe_legacy(&self, state: &mut State, peer: &Peer) {
         let version = peer.extensions().and_then(|extensions| extensions.version.as_deref());
-        let keeps = version.is_some_and(|version| version.starts_with("0.2."));
-        peer.set_replica(keeps);
-        state.ledger.describe(instance_of(peer), Some(keeps), self.legacy_epoch(state, peer));
+        let has_replay = version.is_some_and(|version| version.starts_with("0.2."));
+        peer.set_replica(has_replay);
+        state.ledger.describe(instance_of(peer), Some(has_replay), self.legacy_epoch(state, peer));
     }
 
     /// Responds to a backfill of a 0.2.0 server. A loss in the room and the horizon both count as evicted there.
     pub(super) fn serve_legacy(&self, payload: &[u8], reply: &Reply) {
-        if !self.keeps() {
+        if !self.is_enabled() {
             return;
         }
         let Ok((room, cursor)) = decode_body::<(u64, Vec<(InstanceId, u64)>)>(payload) else {
@@ -248,7 +248,7 @@ impl Replay {
                         id,
                         ended,
                         gone,
-                        keeps: Some(true),
+                        has_replay: Some(true),
                         epoch: Some(epoch.saturating_sub(ahead_us)),
                     },
                     now,

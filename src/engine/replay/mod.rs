@@ -113,7 +113,7 @@ pub(crate) struct Replay {
     /// The limits, and the keys for tickets. Set at the start of the server.
     settings: OnceLock<(MissedConfig, Vec<hmac::Key>)>,
     /// Whether this server has a log, or this emitter gives its events offsets.
-    keeps: AtomicBool,
+    is_enabled: AtomicBool,
     /// Whether this server has a log, or another one has sent it a replay request. Until then, a broadcast takes no lock.
     is_active: AtomicBool,
     /// Whether this server has emitted an event before it was active.
@@ -225,7 +225,7 @@ impl Replay {
             link,
             state: Mutex::new(State { own, clock, log, ..State::default() }),
             settings: OnceLock::new(),
-            keeps: AtomicBool::new(false),
+            is_enabled: AtomicBool::new(false),
             is_active: AtomicBool::new(false),
             has_unrecorded: AtomicBool::new(false),
             has_stranded: AtomicBool::new(false),
@@ -257,19 +257,19 @@ impl Replay {
         if self.settings.get().is_some_and(|(_, keys)| keys.is_empty()) && !self.state.lock().is_emitter {
             return Err(NO_KEY);
         }
-        if !self.keeps.swap(true, Ordering::AcqRel) {
+        if !self.is_enabled.swap(true, Ordering::AcqRel) {
             self.wake.notify_one();
         }
         Ok(())
     }
 
-    pub(crate) fn keeps(&self) -> bool {
-        self.keeps.load(Ordering::Acquire)
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_enabled.load(Ordering::Acquire)
     }
 
     /// The bytes that a broadcast must reserve for its offset.
     pub(crate) fn offset_bytes(&self) -> usize {
-        if self.keeps() { offset::OFFSET_BYTES } else { 0 }
+        if self.is_enabled() { offset::OFFSET_BYTES } else { 0 }
     }
 
     /// The origin of the messages of this server's adapters.
@@ -345,7 +345,7 @@ impl Replay {
                         id,
                         ended: Some((End::Crashed, now)),
                         gone: now,
-                        keeps: Some(true),
+                        has_replay: Some(true),
                         epoch,
                     },
                     now,
@@ -356,7 +356,7 @@ impl Replay {
 
     /// The process of a peer has ended. Without a handover before, that is a crash.
     pub(crate) fn peer_ended(&self, peer: &Peer) {
-        if self.keeps() {
+        if self.is_enabled() {
             self.with_state(|state, now| {
                 state.ledger.set_linked(instance_of(peer), is_linked(peer), now);
                 state.ledger.process_ended(instance_of(peer), now);
@@ -367,7 +367,7 @@ impl Replay {
 
     /// Messages from another server, or on the way to Node.js, were lost. Every page is notified before it gets a later message.
     pub(crate) fn on_gap(&self) {
-        if self.keeps() {
+        if self.is_enabled() {
             self.report_gap(&mut self.state.lock());
         }
     }
@@ -384,7 +384,7 @@ impl Replay {
     /// A peer has died or left, and will not get the frames in its queue. An emitter keeps no log, and sends every message to every server. So
     /// those from before it knew of any of the remaining servers are lost.
     pub(crate) fn check_stranded(&self, peer: &Arc<Peer>) {
-        let Some(oldest_ms) = peer.depth().2.filter(|_| self.keeps()) else { return };
+        let Some(oldest_ms) = peer.depth().2.filter(|_| self.is_enabled()) else { return };
         let has_copies = |other: &Arc<Peer>| {
             !Arc::ptr_eq(other, peer)
                 && !other.is_dead()
@@ -399,7 +399,7 @@ impl Replay {
     /// Notifies each server that this emitter discovered only after its first message, once the other servers have acknowledged the
     /// messages up to then. To be called regularly, and before the links close.
     pub(crate) fn report_earlier(self: &Arc<Self>) {
-        let Some(emitted) = self.keeps().then(|| self.state.lock().emitted.clone()) else {
+        let Some(emitted) = self.is_enabled().then(|| self.state.lock().emitted.clone()) else {
             return;
         };
         for (origin, first_us) in emitted {
@@ -416,7 +416,7 @@ impl Replay {
                 let is_due =
                     !peer.lacks(Extension::Replay) && !self.state.lock().known_origins.contains(&pair);
                 if is_due && peers.iter().all(has_confirmed) && self.state.lock().mark_known(pair) {
-                    drop(self.request(peer, exchange::Kind::Earlier(origin)));
+                    drop(self.request(peer, exchange::Kind::EmittedBeforeLink(origin)));
                 }
             }
         }
@@ -437,7 +437,7 @@ impl Replay {
         }
         for peer in self.router.peers().iter().filter(|peer| is_linked(peer)) {
             self.has_stranded.store(false, Ordering::Relaxed);
-            drop(self.request(peer, exchange::Kind::Stranded));
+            drop(self.request(peer, exchange::Kind::EmitterLoss));
         }
     }
 

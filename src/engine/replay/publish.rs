@@ -114,7 +114,7 @@ impl Replay {
         self.router.taps.copy(None, header, payload);
         let encoded = Encoded { kind: header.kind, attachments: &header.attachments, payload };
         let with_trailer = || BroadcastHeader { flags: header.flags | HAS_TRAILER, ..header.clone() };
-        if is_replayable(header) && self.keeps() && !matches!(source, Source::Unkept) {
+        if is_replayable(header) && self.is_enabled() && !matches!(source, Source::Unkept) {
             let (mut state, now_us) = (self.state.lock(), self.router.clock.now_us());
             let offset = match source {
                 Source::Numbered(offset) => offset,
@@ -154,7 +154,7 @@ impl Replay {
             self.record_unkept(ns, &header.rooms);
         }
         let delivered = deliver(None);
-        let receipt = match self.keeps().then(|| encoded.escaped()).flatten() {
+        let receipt = match self.is_enabled().then(|| encoded.escaped()).flatten() {
             Some(escaped) => self.router.emit(ns, route, with_trailer(), &escaped),
             None => self.router.emit(ns, route, header.clone(), payload),
         };
@@ -170,8 +170,8 @@ impl Replay {
         late_us: Option<u64>,
         deliver: impl FnOnce(&Bytes, Option<&mut Gate<'_>>) -> T,
     ) -> T {
-        let keeps = self.keeps();
-        if header.kind == PayloadKind::Native || !(keeps || header.flags & HAS_TRAILER != 0) {
+        let has_replay = self.is_enabled();
+        if header.kind == PayloadKind::Native || !(has_replay || header.flags & HAS_TRAILER != 0) {
             return deliver(payload, None);
         }
         // 0.2.0 sets no flag.
@@ -179,7 +179,7 @@ impl Replay {
         let encoded = Encoded { kind: header.kind, attachments: &header.attachments, payload };
         let (offset, plain) =
             has_trailer.then(|| encoded.without_trailer()).flatten().unwrap_or((None, payload.clone()));
-        let is_loggable = keeps && is_replayable(header) && check_encoded(header.kind, &plain).is_ok();
+        let is_loggable = has_replay && is_replayable(header) && check_encoded(header.kind, &plain).is_ok();
         let Some(ns) = is_loggable.then(|| NamespaceId::new(header.ns).ok()).flatten() else {
             return deliver(&plain, None);
         };
@@ -224,7 +224,7 @@ impl Replay {
     /// Records a broadcast that no log has, so that a replay across it is [`Unkept`](Incomplete::Unkept). An empty `rooms` means the whole
     /// namespace.
     pub(crate) fn record_unkept(&self, ns: &NamespaceId, rooms: &[&str]) {
-        if !self.keeps() && !self.is_active.load(Ordering::SeqCst) {
+        if !self.is_enabled() && !self.is_active.load(Ordering::SeqCst) {
             if !self.has_unrecorded.load(Ordering::SeqCst) {
                 self.has_unrecorded.store(true, Ordering::SeqCst);
             }

@@ -157,7 +157,7 @@ impl Peers {
     fn close(&self, entry: Entry, code: CloseCode) -> bool {
         let Entry { actor, peer, .. } = entry;
         let engine = Arc::clone(&self.engine);
-        let waited = engine.gone(&peer, code == CloseCode::Left);
+        let waited = engine.close_peer(&peer, code == CloseCode::Left);
         actix::spawn(async move {
             // The actor reports `Change::Retired` when its last link has ended, which frees the slot. An actor that has panicked cannot do so.
             if actor.send(Retire(code)).await.is_err() {

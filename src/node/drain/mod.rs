@@ -111,7 +111,7 @@ impl Node {
             if let Some(link) = peer.link() {
                 link.close(CloseCode::Left, "the server leaves");
             }
-            engine.gone(peer, false);
+            engine.close_peer(peer, false);
         }
         *has_drained = true;
     }
