@@ -159,6 +159,9 @@ impl Replay {
     /// Sends a request to one server.
     pub(super) fn request(self: &Arc<Self>, peer: &Arc<Peer>, kind: Kind) -> Option<ResponseStream> {
         let (has_replay, ns) = (self.is_enabled(), servers());
+        // Nobody waits for the reports of an emitter. Without a timeout, they count as messages if the link loses them.
+        let is_report = matches!(kind, Kind::EmitterLoss | Kind::EmittedBeforeLink(_));
+        let timeout = (!is_report).then_some(self.link.resume_window);
         let request = self.with_state(|state, stamp| Request {
             stamp,
             horizon: state.ledger.horizon,
@@ -170,7 +173,7 @@ impl Replay {
         let (names, to) = (smallvec![REQUEST], everyone(ns.path(), PayloadKind::Native));
         let outgoing =
             OutgoingRequest { op: Op::ServerEvent, names, to, targets: Targets::Instance(peer), here: false };
-        self.rpc.request(outgoing, Some(self.link.resume_window), &encode_body(&request).ok()?).ok()
+        self.rpc.request(outgoing, timeout, &encode_body(&request).ok()?).ok()
     }
 
     /// Responds to a request of another server.

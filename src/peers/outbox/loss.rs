@@ -7,11 +7,15 @@ use crate::quic::wire::{Frame, Header, Kind, LENGTH_BYTES, Op, decode_header};
 
 /// The prefix of internal names, which only servers use.
 const RESERVED: char = '\0';
+/// The prefix of the names of replay requests.
+const REPLAY: char = '\x01';
 
 pub(super) fn is_message(frame: &Frame) -> bool {
     let is_internal = |header: &Header<'_>| match header {
         Header::Request(request) if request.op == Op::ServerEvent => {
-            request.names.iter().any(|name| name.starts_with(RESERVED))
+            // A replay request without a timeout reports messages that are missing, and is never retried. Its loss must cause a gap.
+            let is_replay = |name: &str| name.starts_with(REPLAY) && request.timeout_ms > 0;
+            request.names.iter().any(|name| name.starts_with(RESERVED) || is_replay(name))
         }
         Header::Request(request) => !request.op.is_for_clients(),
         _ => false,

@@ -277,6 +277,20 @@ fn only_messages_count_as_lost() {
     assert_eq!(gap, Gap { numbers: 1..8, frames: 0, messages: 2 });
 }
 
+#[test]
+fn a_lost_backfill_request_is_no_lost_message_but_the_report_of_an_emitter_is() {
+    let budget = Budget::new(usize::MAX);
+    let lost = |name, timeout_ms| {
+        let (op, names, to) = (Operation::ServerEvent, [name].into(), BroadcastHeader::default());
+        let header = Header::Request(RequestHeader { id: 1, op, timeout_ms, credit: 0, at_us: 0, names, to });
+        let mut outbox = Outbox::new(EPOCH);
+        outbox.push(Frame::new(&header, &Bytes::new(), &LIMITS, &budget).unwrap(), 0, None, || 0);
+        outbox.clear().frames
+    };
+    assert_eq!([lost("\x01replay", 15_000), lost("\x01missed", 15_000)], [0, 0]);
+    assert_eq!([lost("\x01replay", 0), lost("vote", 15_000)], [1, 1]);
+}
+
 /// A server has died, and its clients are on other servers one second later.
 #[test]
 fn clients_of_a_dead_server_miss_only_messages_before_their_reconnect() {
