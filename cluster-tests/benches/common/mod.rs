@@ -1,5 +1,7 @@
 //! Shared by the benchmarks `server_to_server`, `clients` and `many_clients`: interleaved rounds, a table of medians, and child processes.
 
+mod steal;
+
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -62,7 +64,7 @@ impl Comparison {
             systems.insert(systems.len().min(1), BASELINE);
         }
         let mut table = Table { systems, rows: Vec::new() };
-        let mut failures = Vec::new();
+        let (mut failures, mut stolen) = (Vec::new(), Vec::new());
         for round in 1..=rounds {
             for (number, name) in self.cases.iter().enumerate().filter(|(_, name)| name.contains(&case)) {
                 for at in 0..table.systems.len() {
@@ -72,8 +74,11 @@ impl Comparison {
                         Some(baseline) if system == BASELINE => (baseline, "roomcast"),
                         _ => (&worker, system),
                     };
-                    match measure(worker, measured, number, self.seconds) {
-                        Ok(results) => table.add(name, at, &results)?,
+                    match steal::least_disturbed(|| measure(worker, measured, number, self.seconds)) {
+                        Ok((results, share)) => {
+                            table.add(name, at, &results)?;
+                            stolen.push(share);
+                        }
                         Err(error) => failures
                             .push(format!("round {round}: {name}: {system} was not measured: {error}")),
                     }
@@ -81,8 +86,8 @@ impl Comparison {
             }
         }
         table.print();
-        for failure in failures {
-            println!("\n{failure}");
+        for remark in steal::summary(&stolen).into_iter().chain(failures) {
+            println!("\n{remark}");
         }
         Ok(())
     }
