@@ -1,9 +1,9 @@
-// What one client got of the numbered messages of another one.
+// Tracks the numbered messages that one client receives from one sender: duplicates, reordering and losses.
 export class Account {
   got = 0;
   twice = 0;
   disordered = 0;
-  // Numbers that a later one has overtaken, and that may still come.
+  // Sequence numbers that were overtaken by a later one and may still arrive.
   skipped = new Set();
 
   constructor(first) {

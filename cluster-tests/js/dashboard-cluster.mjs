@@ -8,7 +8,7 @@ import { accessible, end, open, options } from "./browser.mjs";
 const IDS = ["n1", "n2", "n3", "n4", "n5"];
 const MARKUP = "<img src=x onerror=alert(1)><b>n6</b>";
 
-/** Prints a line after each check, so that each has the whole deadline of the test. */
+/** Prints a line after each check, so that the test's deadline applies to each check separately. */
 async function checkClusterViews() {
   // axe needs `bypassCSP`. It also means that only the page's own escaping keeps markup out.
   const page = await open(options.a, { viewport: { width: 1280, height: 1000 }, bypassCSP: true });
@@ -101,7 +101,7 @@ async function alternatingServersRepeatNoEvents(page) {
   await serve(page, ["n1", "n2"].map((node) => ({ ...cluster(ids), node })));
   await event(page, "n8 joined").first().waitFor();
   for (let answers = 0; answers < 3; answers += 1) await page.waitForResponse("**/status");
-  // The page adopts the view of another server once the first one no longer answers.
+  // The page adopts the view of another server once the first one stops responding.
   await serve(page, [{ ...cluster(ids), node: "n3" }]);
   await page.clock.fastForward(10_000);
   await page.getByRole("heading", { name: "Links of n3" }).waitFor();
@@ -109,7 +109,7 @@ async function alternatingServersRepeatNoEvents(page) {
 }
 
 /**
- * Answers with the given reports in turn. Playwright uses the newest route, so no request reaches the real server in between.
+ * Responds with the given reports in rotation. Playwright uses the newest route, so no request reaches the real server in between.
  * @param {Page} page
  * @param {Fixture[]} reports
  */
@@ -122,7 +122,7 @@ async function serve(page, reports, { hangs = false } = {}) {
 }
 
 /**
- * The report of the first server.
+ * A cluster report as the first server would return it.
  * @param {string[]} ids
  * @param {Record<string, Partial<ServerReport>>} changes How servers differ from a healthy one.
  * @param {Problem[]} problems

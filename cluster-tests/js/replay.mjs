@@ -9,7 +9,7 @@ import { keepUp } from "../../src/nodejs/dist/client.js";
 const pages = new Map();
 
 const operations = {
-  // A page that is `plain` has no `keepUp`. One with `dropAfter` breaks its connection once, when it has so many messages.
+  // A `plain` client does not use `keepUp`. With `dropAfter`, a client drops its connection once, after receiving that many messages.
   open({ page, url, nsp = "/", auth, plain, dropAfter }) {
     const manager = new Manager(url, { transports: ["websocket"], autoConnect: false, reconnection: false });
     const socket = manager.socket(nsp, { auth });
@@ -38,7 +38,7 @@ const operations = {
     socket.io.engine.close();
     await gone;
   },
-  // Stops reading from the connection, or goes on.
+  // Pauses or resumes reading from the connection.
   pause({ page, isPaused }) {
     pages.get(page).socket.io.engine.transport.ws[isPaused ? "pause" : "resume"]();
   },

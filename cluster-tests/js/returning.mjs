@@ -1,4 +1,4 @@
-// Clients of the official Socket.IO library that are cut off and come back, and what each of them missed.
+// Official Socket.IO clients that are disconnected and reconnect, with a ledger of the messages that each of them missed.
 //
 // They connect through a proxy, which sends each connection to the next server, as a load balancer does. Each line of standard input is a call
 // `{op, ...}`, answered by one line of JSON.
@@ -15,7 +15,7 @@ const clients = [];
 const pairs = new Set();
 let servers = [];
 let turn = 0;
-// The first message of each server that counts, by room and server.
+// The baseline per room and server: the ledger only expects messages with a higher number.
 let from = new Map();
 let returns = 0;
 let incomplete = 0;
@@ -31,14 +31,14 @@ const proxy = net.createServer((client) => {
 });
 
 class Client {
-  // What it got of each server in each room.
+  // The received sequence numbers, per room and server.
   got = new Map();
   own = 0;
   others = [];
   tickets = new Map();
   // The rooms that have a verdict on this connection.
   decided = new Set();
-  // Messages whose data was changed on the way.
+  // The number of messages with a corrupted payload.
   broken = 0;
 
   constructor(number, url, rooms, options, keepUp) {
@@ -83,7 +83,7 @@ function newest() {
   return until;
 }
 
-// Numbers that a seed repeats.
+// A seeded pseudorandom number generator.
 function random(seed) {
   let state = seed;
   return () => {
@@ -97,7 +97,7 @@ const operations = {
     servers = list;
     if (!proxy.listening) await new Promise((done) => proxy.listen(0, "127.0.0.1", done));
   },
-  // Each is in two of the rooms, or alone in its own one. They take turns with the `keepUp` of these packages.
+  // Each client joins two of the rooms, or with `isAlone` a room of its own. Clients take `keepUp` from `packages` in rotation.
   connect({ count, rooms, isAlone, parser, packages }) {
     const options = parser === "msgpack" ? { parser: msgpack } : {};
     const url = `http://127.0.0.1:${proxy.address().port}`;
@@ -114,7 +114,7 @@ const operations = {
   decided() {
     return clients.filter(({ joined, decided, rooms }) => joined && [null, ...rooms].every((room) => decided.has(room))).length;
   },
-  // `said` has the last message to each room, which perhaps nobody was there to get.
+  // `said` holds the number of the last message sent to each room, which may have had no recipient.
   begin({ said }) {
     from = newest();
     for (const [key, last] of Object.entries(said)) from.set(key, Math.max(from.get(key) ?? -1, last));
@@ -123,7 +123,7 @@ const operations = {
   cut() {
     [...pairs].forEach((pair) => pair());
   },
-  // Cuts off single clients at any moment, also while they come back.
+  // Cuts random connections at random times, including those of clients that are reconnecting.
   async storm({ seed, ms }) {
     const next = random(seed);
     for (const end = Date.now() + ms; Date.now() < end; await sleep(next() * 40))
@@ -134,11 +134,11 @@ const operations = {
       if (socket.connected) socket.emit("say", [rooms[0], `${number} ${Math.random()}`]);
     });
   },
-  // A client that was never here says that it has been away, with tickets that are not its own, or of another room. Returns the messages that
-  // all others had when it came.
+  // New clients claim to be reconnecting, with tickets that are not their own or are for another room. Returns, for each attempt, whether
+  // the client received a message that all other clients already had before it connected.
   async spy() {
     const known = newest();
-    // A message that is still on its way to a server is not from before.
+    // A message that is still in flight to a server does not count as old.
     const hasKnown = ({ got }) => [...got].every(([key, list]) => list.at(-1) >= known.get(key));
     while (!clients.every(hasKnown)) await sleep(5);
     const url = `http://127.0.0.1:${proxy.address().port}`;
@@ -157,7 +157,7 @@ const operations = {
       await listen({ seen: {}, away, was: [], tickets: [] }),
       await listen({ seen, away, was: [], tickets: [[room, forged], [null, forged]] }),
     ];
-    // A true ticket, but for another room, and one of this client, which says when it came.
+    // Genuine tickets, first presented for the wrong rooms and then for the right ones, where they limit replay to the time of the join.
     const own = io(url, { forceNew: true, auth: { rooms: [other, room], roomcast: { tickets: [] } }, transports: ["websocket"] });
     const tickets = new Map();
     own.on("rejoined", (to, its) => tickets.set(to, its));
@@ -165,11 +165,11 @@ const operations = {
     own.disconnect();
     old.push(await listen({ seen: {}, away, was: [], tickets: [[room, tickets.get(other)], [null, tickets.get(room)]] }));
     old.push(await listen({ seen: {}, away, was: [], tickets: [...tickets] }));
-    // Tickets are what counts: with those of another client, it gets everything.
+    // Only the tickets grant access: with another client's tickets, the history is replayed.
     old.push(await listen({ seen: {}, away, was: [], tickets: [...clients[0].tickets] }));
     return old.map((messages) => messages.length > 0);
   },
-  // What the clients should have, unless the caller knows better.
+  // The highest received number per room and server, which all clients should reach unless the caller knows what was sent.
   newest() {
     return Object.fromEntries(newest());
   },
@@ -188,7 +188,7 @@ const operations = {
           (missedFrom[key] ??= []).push(`${count} (up to ${list.at(-1)})`);
         }
         ledger.twice += list.length - set.size;
-        // A message from just before the first join can come behind newer ones.
+        // A message from just before the first join can arrive after newer ones.
         const late = list.findIndex((count, place) => count > (from.get(key) ?? -1) && count < list[place - 1]);
         if (late > 0) {
           ledger.disordered += 1;

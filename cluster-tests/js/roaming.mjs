@@ -1,8 +1,8 @@
-// Clients of the official Socket.IO library behind a balancer, and a ledger of what each of them got.
+// Official Socket.IO clients behind a load balancer, with a ledger of the messages that each of them received.
 //
-// A client connects by long-polling, most go on with a WebSocket, and all come back by themselves when their connection is lost. Each
-// time a client joins its room, a session begins, which ends with the connection. From then on it must get what the other sessions in
-// the room say, once and in order; of a session that has ended, what the server had acknowledged.
+// Clients connect by long-polling, most upgrade to a WebSocket, and all reconnect automatically. A session lasts from a client's join of
+// its room until the end of that connection. It must receive the messages of the room's other sessions exactly once and in order. From
+// a session that has ended, only the messages that the server had acknowledged are required.
 //
 // Each line of standard input is a call `{op, ...}`, answered by one line of JSON before the next call is read.
 import { createInterface } from "node:readline";
@@ -11,19 +11,19 @@ import { Account } from "./account.mjs";
 
 const MEMBERS = 10;
 const PAUSE_MS = 20;
-// One client in so many uses long-polling alone.
+// One in this many clients uses long-polling only.
 const POLLING = 4;
 
 let clients = 0;
 // The open sessions of each room.
 const rooms = new Map();
-// Every session, by the id of its socket.
+// All sessions, by socket id.
 const sessions = new Map();
 let isTalking = true;
 let next = 0;
 
 class Session {
-  // Whether it has ended, and whether its server was killed: what that had acknowledged last may be lost then.
+  // Whether the session has ended, and whether its server was killed, in which case the last acknowledged messages may be lost.
   mayEnd = false;
   wasKilled = false;
   sent = 0;
@@ -43,7 +43,7 @@ class Session {
   }
 }
 
-// Where any server takes any request, the id of a session names its server, before a checksum.
+// With session forwarding, a session id ends with the id of its server and a checksum.
 function serverOf(id) {
   return id.slice(-16, -8);
 }
@@ -62,15 +62,15 @@ function connect(url, number) {
   const room = `room ${Math.floor(number / MEMBERS)}`;
   const socket = io(url, {
     forceNew: true,
-    // It keeps the cookies of the balancer.
+    // Keeps the load balancer's cookies.
     withCredentials: true,
-    // Sooner than by default, to save time.
+    // Shorter than the defaults, to save time.
     reconnectionDelay: 200,
     reconnectionDelayMax: 1000,
     ...(number % POLLING === 0 && { transports: ["polling"] }),
   });
   let session;
-  // In the callback: the first message may come together with the acknowledgement.
+  // The session starts in the callback, because the first message may arrive together with the acknowledgement.
   socket.on("connect", () => socket.emit("join", room, () => (session = begin(socket, room))));
   socket.on("message", ({ from, text }) => {
     const [id, number] = text.split(" ");
@@ -88,12 +88,12 @@ const operations = {
   connect({ url, count }) {
     for (let number = 0; number < count; number += 1) connect(url, clients++);
   },
-  // The server that had this session was killed.
+  // Records that the server that owned this session was killed.
   killed({ id }) {
     for (const session of sessions.values()) session.wasKilled ||= session.server === serverOf(id);
   },
-  // How many sessions have said something that came back to them, how many are on the server that has the session `id`, and how many
-  // clients of `url` ever had.
+  // Counts the open sessions that have received one of their own messages, the open sessions on the server that owns the session `id`,
+  // and all sessions that clients of `url` have ever had.
   count({ id = "", url }) {
     const all = [...sessions.values()];
     const open = all.filter((session) => !session.mayEnd);
@@ -120,7 +120,7 @@ const operations = {
 
 setInterval(() => {
   const open = [...rooms.values()].flatMap((members) => [...members]);
-  // Each says something at least every 5 s.
+  // Each session sends a message at least every 5 s.
   for (let said = 0; isTalking && said < open.length; said += 5000 / PAUSE_MS) open[next++ % open.length].say();
 }, PAUSE_MS);
 

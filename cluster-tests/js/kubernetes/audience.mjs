@@ -1,4 +1,4 @@
-// Official clients with `keepUp` that send each other numbered messages through the service, and the check of what they got.
+// Official clients with `keepUp` that exchange numbered messages through the service, and verify their delivery.
 
 import { io } from "socket.io-client";
 import { keepUp } from "../../../src/nodejs/dist/client.js";
@@ -6,9 +6,9 @@ import { until } from "./site.mjs";
 
 const TRANSPORTS = [["websocket"], ["polling"], ["polling", "websocket"]];
 const CLIENTS = 12;
-/** The pause between two messages of a client, in milliseconds. */
+/** The interval between a client's messages, in milliseconds. */
 const PAUSE_MS = 600;
-/** A server that is killed may not have sent what it has acknowledged within this time before, in milliseconds. */
+/** A killed server may not have sent the messages that it acknowledged this shortly before its death, in milliseconds. */
 const UNSENT_MS = 300;
 
 /** The events of the two examples. */
@@ -27,7 +27,7 @@ const PROTOCOLS = {
 
 export class Audience {
   #clients = [];
-  /** The messages that a server has acknowledged, and that are not judged yet. */
+  /** Acknowledged messages whose delivery has not been verified yet. */
   #accepted = [];
   #faults = [];
   #reconnects = 0;
@@ -46,7 +46,7 @@ export class Audience {
     const socket = keepUp(io(url, { transports, forceNew: true, autoConnect: false, reconnectionDelayMax: 2000, timeout: 5000 }));
     const name = `client ${number} (${transports})`;
     const client = { name, socket, got: new Set(), isLive: false, connection: 0, ends: [] };
-    /** The highest number from each connection of each sender: only the messages of one server have an order. */
+    /** The highest sequence number per sender connection: order is only guaranteed among messages from the same server. */
     const newest = new Map();
     let count = 0;
     client.say = () => {
@@ -83,7 +83,7 @@ export class Audience {
   /** Waits for every acknowledged message, and returns the faults and figures since the last call. `killedAt` is the time of a crash. */
   async judge(killedAt) {
     await this.#allLive();
-    // So that a round of messages has passed the servers that are left.
+    // Lets a round of messages pass through the remaining servers.
     const before = this.#accepted.length;
     await until("the clients go on talking", () => this.#accepted.length >= before + CLIENTS);
     const mayBeUnsent = ({ at, client, connection }) => at > killedAt - UNSENT_MS && at < killedAt + UNSENT_MS && connection in client.ends;

@@ -1,11 +1,11 @@
-// Plays the scenes for each example, and prints a line for each. `kubernetes/e2e.sh` runs it inside its cluster.
+// Runs the scenes against each example, and prints one line per scene. `kubernetes/e2e.sh` runs it inside its cluster.
 
 import { parseArgs } from "node:util";
 import { Audience } from "./audience.mjs";
 import { SCENES, firstStart } from "./scenes.mjs";
 import { Site } from "./site.mjs";
 
-/** How many faults of a scene are printed. */
+/** The maximum number of faults printed per scene. */
 const SHOWN = 12;
 
 const { values, positionals } = parseArgs({
@@ -34,7 +34,7 @@ for (const language of values.language) {
   const { note } = await firstStart(site, options);
   report(site, "first-start", site.takeWarnings(), note);
   const audience = await Audience.start(language, await site.url());
-  // A warning can come after the end of its scene: a loss is reported when the link has been down for 15 s.
+  // A warning can be logged after its scene has ended: a loss is reported when the link has been down for 15 s.
   const expected = [];
   for (const [name, { play, warnings = [] }] of scenes.filter(([, { languages }]) => languages?.includes(language) ?? true)) {
     const { note, killedAt } = (await play(site, options)) ?? {};

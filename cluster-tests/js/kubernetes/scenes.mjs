@@ -1,4 +1,4 @@
-// What happens to the pods, in this order. A scene may return `{ note, killedAt }`, and names the warnings that are true in it.
+// The scenes that the pods go through, in order. A scene may return `{ note, killedAt }`, and lists the warnings that it expects.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -11,7 +11,7 @@ const CRASH = [
   /another server is dead.*its process (has ended|is stalled or was restarted)/,
   /messages to another server were lost: its clients have missed them, unless/,
 ];
-/** After the end of a server, pages get their next position within this time, in milliseconds. A crash before that is rightly `lost`. */
+/** After a server exits, clients get their next position within this time, in milliseconds. An earlier crash correctly yields `lost`. */
 const POSITION_MS = 2000;
 
 async function seconds(action) {
@@ -33,7 +33,7 @@ async function deleteByForce(site) {
   await site.settled();
 }
 
-/** The first scene, before there are clients. */
+/** The first scene, which runs before any client connects. */
 export async function firstStart(site, { isShort }) {
   const time = await seconds(async () => {
     await site.apply(isShort ? { pause: SHORT_PAUSE } : {});
@@ -44,7 +44,7 @@ export async function firstStart(site, { isShort }) {
 }
 
 export const SCENES = {
-  // The old pods have the manifests as they are shipped, with their long pause.
+  // The old pods use the shipped manifests, with their long `preStop` pause.
   "shipped-rollout": {
     async play(site) {
       await site.apply({ pause: SHORT_PAUSE });
@@ -87,7 +87,7 @@ export const SCENES = {
     play: deleteByForce,
   },
   "dns-down": {
-    // New pods wait for the DNS, and say so.
+    // New pods wait for the DNS, and log a warning about it.
     warnings: [/not ready: other servers may run, but none answers.*(the DNS gives no answer|no answer within)/],
     async play(site) {
       const scaleDns = (replicas) => run("kubectl", ["--namespace", "kube-system", "scale", "deployment/coredns", `--replicas=${replicas}`]);

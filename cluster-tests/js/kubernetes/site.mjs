@@ -1,4 +1,4 @@
-// One example in a namespace of its own: its manifests, its pods and their logs.
+// One example deployed in its own namespace: its manifests, its pods and their logs.
 
 import { execFile } from "node:child_process";
 import { randomBytes } from "node:crypto";
@@ -46,7 +46,7 @@ export class Site {
     await until("the namespace can have pods", () => this.kubectl("get", "serviceaccount", "default").catch(() => false));
   }
 
-  /** Applies the shipped manifests, with another `pause` and other `limits` if given. */
+  /** Applies the shipped manifests, overriding `pause` and `limits` if they are given. */
   async apply({ pause, limits, kind = this.kind } = {}) {
     const container = "/spec/template/spec/containers/0";
     const changes = Object.entries(limits ?? {}).map(([name, value]) => ({ op: "add", path: `${container}/resources/limits/${name}`, value }));
@@ -81,7 +81,7 @@ export class Site {
     return JSON.parse(await this.kubectl("get", "pods", "--output", "json")).items;
   }
 
-  /** The ids of the containers of servers that run, also of pods that were deleted by force. */
+  /** The ids of the running server containers, including those of force-deleted pods. */
   async containers() {
     const ctr = (...args) => run("ctr", ["--namespace", "k8s.io", ...args]);
     const filter = `labels."io.kubernetes.pod.namespace"==${this.namespace},labels."io.kubernetes.container.name"==chat`;
@@ -89,7 +89,7 @@ export class Site {
     return own.split("\n").filter((id) => id && new RegExp(`^${id} .*RUNNING`, "m").test(tasks));
   }
 
-  /** Waits until exactly so many servers run, and all are ready and up to date. */
+  /** Waits until exactly `count` servers are running, and all are ready and up to date. */
   async settled(count = 3) {
     await this.kubectl("rollout", "status", this.workload, "--timeout=400s");
     const isReady = ({ metadata, status }) => !metadata.deletionTimestamp && status.containerStatuses?.[0].ready;
@@ -115,7 +115,7 @@ export class Site {
     return (await Promise.all((await this.pods()).map(read))).map((text) => Number(new RegExp(`^roomcast_${name} (\\S+)`, "m").exec(text)[1]));
   }
 
-  /** The most resident memory that one of the running servers has had, in MiB. */
+  /** The highest peak resident memory among the running servers, in MiB. */
   async peakMemory() {
     const [ids, tasks] = [await this.containers(), await run("ctr", ["--namespace", "k8s.io", "tasks", "list"])];
     const peak = (id) => /VmHWM:\s*(\d+)/.exec(readFileSync(`/proc/${new RegExp(`^${id}\\s+(\\d+)`, "m").exec(tasks)[1]}/status`, "utf8"))[1] >> 10;

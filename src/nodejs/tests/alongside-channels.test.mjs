@@ -36,7 +36,7 @@ async function start(subscriptionMode, { keepMissed = false, maxDisconnectionDur
   return { io, adapter, channels, url: `http://127.0.0.1:${http.address().port}` };
 }
 
-/** Connects a client and cuts its connection. Returns the id of its socket. */
+/** Connects a client and cuts its connection. Returns its socket id. */
 async function visit(server) {
   const { client, socket } = await startClient(server, "/chat");
   client.io.engine.close();
@@ -66,7 +66,7 @@ for (const mode of ["dynamic", "dynamic-private"]) {
   }
 }
 
-/** Emits until a client gets the event, and checks that it gets the next one once. */
+/** Emits until a client receives the event, and then checks that the next one arrives exactly once. */
 async function checkHears(target, client) {
   const got = [];
   client.on("heard", (what) => got.push(what));
@@ -124,7 +124,7 @@ for (const isHandover of [false, true]) {
     const { subClient } = to.adapter.legacy.responder;
     const { sSubscribe } = subClient;
     subClient.sSubscribe = (channel, ...rest) => sSubscribe(channel, ...rest).then(() => channel.endsWith("#from#") && steps.push("subscribed"));
-    // Without the time limit, which a busy machine can reach.
+    // Bypasses the timeout, which a busy machine can reach.
     const { sharded } = to.adapter.legacy;
     const { subscribed } = sharded;
     let waiting;

@@ -12,7 +12,7 @@ export const TEST_OPTIONS = { skip: !redis && "redis-server", timeout: 250_000 }
 /** A timeout that no test reaches, in milliseconds. */
 export const NEVER_MS = 600_000;
 
-/** A server with one client in the rooms "all" and `name`. `got` has the events "n" of the client, and `heard` those of the server. */
+/** A server with one client in the rooms "all" and `name`. The "n" events go to `got` on the client and to `heard` on the server. */
 export async function startServer(name, adapter, options) {
   const http = createServer();
   const io = new Server(http, { adapter, ...options });
@@ -31,7 +31,7 @@ export async function startServer(name, adapter, options) {
   return Object.assign(server, { client, socket });
 }
 
-/** A server with `alongside` that dials nobody until `link` is called. */
+/** A server with `alongside` that dials no peer until `link` is called. */
 export async function startUnlinked(name, old, roomcast = {}, options = {}) {
   const node = new Node({ listen: "127.0.0.1:0", secret: SECRET, requestsTimeout: NEVER_MS, ...roomcast });
   closing.push(() => node.drain());
@@ -45,7 +45,7 @@ export function untilLinked(servers) {
   return until("the servers are linked", () => servers.every(({ adapter }) => adapter.native.servers() === servers.length));
 }
 
-/** Waits until a server takes the messages of a linked one from roomcast alone. */
+/** Waits until `receiver` has cut over, and accepts the messages of `sender` from roomcast only. */
 export function untilCutOver(sender, receiver) {
   return until("the cutover is over", () => {
     sender.adapter.probeIfLinked();
@@ -54,7 +54,7 @@ export function untilCutOver(sender, receiver) {
   });
 }
 
-/** Waits until all servers hear an old server, in their rooms and in requests. The official adapters do not say when they have subscribed. */
+/** Waits until an old server's broadcasts and requests reach all servers. The official adapters do not signal when they have subscribed. */
 export async function untilSubscribed(old, servers) {
   const subscribed = new Set();
   servers.forEach(({ client }) => client.once("subscribed", () => subscribed.add(client)));

@@ -53,7 +53,7 @@ for (const [kind, createOld] of Object.entries(KINDS)) {
     const linkedAt = last;
     await until("more is emitted", () => (emit(), last > linkedAt + 20));
     await checkRequests([linking[0], stranger], servers);
-    // A late second copy would arrive before this one.
+    // A late duplicate would arrive before this message.
     emit();
     for (const server of servers) {
       for (const sender of senders) {
@@ -68,7 +68,7 @@ for (const [kind, createOld] of Object.entries(KINDS)) {
   });
 }
 
-/** Two new servers. Messages 1 to 5 are stuck in Redis, and 6 to 10 have come over roomcast. */
+/** Two new servers. Messages 1 to 5 are stuck in Redis, and 6 to 10 have arrived over roomcast. */
 async function startWithStalledRedis(createOld, roomcast) {
   const proxy = await startProxy();
   const old = await startServer("old", await createOld());
@@ -152,7 +152,7 @@ test("a Redis that stalls during the cutover delays messages for a limited time,
   await until("the roomcast copies are delivered", () => numbersFrom(receiver.got, sender).includes(10));
   let hasPassed = false;
   receiver.client.on("end", () => (hasPassed = true));
-  // Without a stamp, it comes through Redis alone, behind the other copies.
+  // A marker without a stamp travels through Redis only, behind the other copies.
   sender.adapter.legacy.responder.uid = "old";
   sender.adapter.legacy.send("broadcast", { type: 2, data: ["end"] }, { rooms: new Set(), except: new Set(), flags: {} });
   proxy.resume();
@@ -195,7 +195,7 @@ for (const [kind, createOld] of Object.entries(KINDS).filter(([kind]) => kind.in
     await sender.node.drain();
     sender.io.emit("n", "sender", 1);
     await check([old, receiver], 1);
-    // A second copy for the client of the sender would arrive before this message.
+    // A duplicate for the sender's client would arrive before this message.
     old.io.emit("n", "sender", 2);
     await check([old, sender, receiver], 2);
     await sender.io.close();
@@ -217,7 +217,7 @@ function createReceiver(count) {
   return { got, fromLegacy, fromRoomcast };
 }
 
-/** All ways to merge two lists. */
+/** All interleavings of two lists. */
 function* merges(left, right) {
   if (left.length === 0 || right.length === 0) {
     return yield [...left, ...right];

@@ -13,7 +13,7 @@ import { SECRET, startConnecting, until } from "./cluster.mjs";
 import { KINDS, closing, node, redis } from "./old-adapters.mjs";
 import { Page, rejoinRooms } from "./page.mjs";
 
-/** A server with one client. Both keep what they get. */
+/** A server with one client. Both record the events that they receive. */
 async function start(name, adapter, options) {
   const http = createServer();
   const io = new Server(http, { adapter, ...options });
@@ -48,7 +48,7 @@ async function start(name, adapter, options) {
   return { name, io, url, client, got, heard };
 }
 
-/** Waits until there are as many as expected, in lists that are emptied. One too many is found here or the next time. */
+/** Waits until the lists have the expected lengths, then compares and empties them. An extra event fails this call or the next one. */
 async function become(what, lists, expected) {
   await until(what, () => lists.every((list, index) => list.length >= expected[index].length));
   assert.deepEqual(lists.map((list) => list.splice(0).sort()), expected.map((list) => [...list].sort()), what);
@@ -59,7 +59,7 @@ for (const [kind, createOld] of Object.entries(KINDS)) {
     const title = `${kind}${options.connectionStateRecovery ? ", with connection state recovery" : ""}: old and new servers act as one cluster`;
     test(title, { skip: !redis && "redis-server", timeout: 250_000 }, async () => {
       const old = [await start("old-1", await createOld()), await start("old-2", await createOld())];
-      // They have no seeds: they find each other through the old cluster.
+      // The new servers have no seeds: they discover each other through the old cluster.
       const joined = async (name) => start(name, alongside(createAdapter({ listen: "127.0.0.1:0", secret: SECRET }), await createOld()), options);
       const first = await joined("new-1");
       const servers = [...old, first, await joined("new-2")];
@@ -106,7 +106,7 @@ for (const [kind, createOld] of Object.entries(KINDS)) {
         await clientsGet("what an emitter emits", () => ["emitter"]);
       }
       if (options.connectionStateRecovery) {
-        // A client comes back, once to its server and once to another one.
+        // A client reconnects, first to the same server and then to another one.
         for (const { url } of [first, servers[3]]) {
           first.io.in("new-1").socketsJoin("alone");
           await until("it has joined", async () => (await old[0].io.in("alone").fetchSockets()).length === 1);
@@ -137,7 +137,7 @@ for (const kind of ["@socket.io/redis-adapter", "@socket.io/redis-adapter, shard
     const adapter = alongside(createAdapter({ listen: "127.0.0.1:0", secret: SECRET, keepMissed: true }), await KINDS[kind]());
     const both = await start("both", adapter, { cleanupEmptyChildNamespaces: true });
     [both.io, both.io.of(/^\/tenant-/)].forEach((namespace) => namespace.on("connection", rejoinRooms));
-    /** Emits on the old server, and waits until the new one has heard what it can. */
+    /** Emits on the old server, and waits until a marker sent after the message has reached the new server. */
     const emitOld = async (path, room) => {
       old.io.of(path).to(room).emit("said", "old");
       await until("the new server has heard it", () => (old.io.emit("end"), both.got.includes("end")));
@@ -145,7 +145,7 @@ for (const kind of ["@socket.io/redis-adapter", "@socket.io/redis-adapter, shard
     };
 
     const page = await Page.open(t, both, ["lobby", "quiet"]);
-    // Until the page has a position, its gap includes the subscription.
+    // Until the client has a position, its gap includes the subscription.
     await until("the rooms are live", () => page.live.has("quiet") && page.live.has("lobby"));
     await page.drop(both);
     await emitOld("/", "lobby");

@@ -11,10 +11,10 @@ import { SECRET } from "./cluster.mjs";
 const { kind, tls, roomcast, ...options } = JSON.parse(process.argv[2]);
 const http = kind === "https" ? createSecureServer({ ...tls, allowHTTP1: true }) : createServer({ insecureHTTPParser: true }, kind === "express" ? express() : undefined);
 const io = new Server(http, { maxHttpBufferSize: 1e8, ...options });
-// After the HTTP server, as NestJS does it.
+// The adapter is set after the HTTP server is attached, as in NestJS.
 io.adapter(createAdapter({ listen: "127.0.0.1:0", secret: SECRET, ...roomcast }));
 const { node } = io.of("/").adapter;
-/** The addresses of clients, as the application finds them, and whether they use HTTPS. */
+/** The client addresses as the application sees them, and whether they use HTTPS. */
 const seen = new Set();
 const connections = new Set();
 io.engine.use((req, _, next) => {

@@ -5,10 +5,10 @@ import { createServer, request } from "node:http";
 import { request as requestTls } from "node:https";
 import { pipeline } from "node:stream";
 
-/** Where its connections come from: as far as the system has more than one address, from none that a server has. */
+/** The source address of upstream connections. It differs from the servers' address if the system has several loopback addresses. */
 export const ADDRESS = process.platform === "linux" ? "127.0.0.9" : "127.0.0.1";
 
-/** Starts one for servers with these URLs, and returns its own. The list may change later. Some never answer a WebSocket. */
+/** Starts a load balancer and returns its URL. `urls` may change later. Without `takesWebSockets`, upgrades get no response. */
 export async function balance(urls, takesWebSockets = true) {
   let next = 0;
   const ask = ({ method, url, rawHeaders }) => {
@@ -28,7 +28,7 @@ export async function balance(urls, takesWebSockets = true) {
   });
   server.on("upgrade", (req, socket) => {
     if (!takesWebSockets) {
-      // Longer than clients wait. A client that leaves before that waits for the end.
+      // Longer than the clients' timeout. A client that gives up earlier still waits for the connection to close.
       setTimeout(() => socket.destroy(), 5000).unref();
       return;
     }

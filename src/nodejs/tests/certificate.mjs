@@ -2,7 +2,7 @@
 
 import { spawnSync } from "node:child_process";
 
-/** Makes a certificate for a server with TLS. */
+/** Creates a key and a certificate for a TLS server. */
 export function makeCertificate() {
   const args = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=a -keyout -";
   const text = spawnSync("openssl", args.split(" ")).stdout.toString();

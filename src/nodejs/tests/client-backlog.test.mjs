@@ -14,11 +14,11 @@ import { begin, poll, upgrade } from "./polling.mjs";
 
 const LIMIT_BYTES = 4 << 20;
 const DATA = Buffer.alloc(256 << 10, 7);
-/** The kernel buffers some megabytes for each connection. */
+/** The kernel buffers a few megabytes per connection. */
 const MOST_MESSAGES = 200;
 const JOIN = '421["join","lobby"]';
 
-/** Both servers have the events `join` and `message` of the chat. */
+/** Both servers handle the chat example's `join` and `message` events. */
 const SERVERS = {
   "Node.js": async (t) => {
     const { io, node, url } = await startServer([], { roomcast: { clientMemoryBytes: LIMIT_BYTES, keepMissed: true } });
@@ -32,7 +32,7 @@ const SERVERS = {
   Rust: (t) => startChat(t, { ROOMCAST_CLIENT_MEMORY_BYTES: String(LIMIT_BYTES) }),
 };
 
-/** Each joins the lobby and stops reading. It returns a function that reads again, and resolves when the session turns out to be closed. */
+/** Clients that join the lobby and stop reading. Each returns a function that resumes reading and waits until the session is closed. */
 const PAUSED = {
   "a WebSocket": async (url) => {
     const socket = new WebSocket(`${url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket`);
@@ -68,7 +68,7 @@ async function metric({ status }, name) {
   return Number(new RegExp(`^roomcast_${name} (\\S+)`, "m").exec(await metrics(status))[1]);
 }
 
-/** A member of the lobby that reads everything. `say` returns when it has got its own message. */
+/** A lobby member that keeps reading. `say` resolves when the client has received its own message. */
 async function startReader(t, { url }, transport, prepare = (socket) => socket) {
   const client = prepare(startConnecting(url, { transports: [transport], autoConnect: false })).connect();
   t.after(() => client.disconnect());
@@ -136,7 +136,7 @@ test("in Node.js, the copy in a poll response counts toward the backlog", { time
     await poll(url, id, "40");
     await (await poll(url, id)).text();
   }
-  // More than the kernel takes for a connection, and within the limit as long as both share it.
+  // More than the kernel buffers for a connection, but within the limit as long as both clients share the payloads.
   for (let count = 0; count < 40; count++) io.emit("said", DATA);
   for (const id of ids) {
     const request = get(`${url}/socket.io/?EIO=4&transport=polling&sid=${id}`, (response) => response.pause().on("error", () => {})).on("error", () => {});

@@ -20,7 +20,7 @@ const SERVERS = {
   Rust: (t, seed) => startChat(t, { ROOMCAST_ID: "chat-0", ROOMCAST_SEEDS: seed }),
 };
 
-/** A server that stays, with a page in the lobby. */
+/** A server that keeps running, with a `keepUp` client in the lobby. */
 async function startWitness(t) {
   const [server] = await startReplayCluster(t, 1);
   server.io.on("connection", rejoinRooms);

@@ -23,7 +23,7 @@ const EVENTS = 400;
 const redis = await startRedis();
 after(() => redis?.kill());
 
-/** Returns a function that makes the name and the arguments of an event. */
+/** Returns a function that generates the name and the arguments of an event. */
 function generator(seed, isJson, hasMsgpackParser) {
   let state = seed;
   // mulberry32
@@ -40,7 +40,7 @@ function generator(seed, isJson, hasMsgpackParser) {
   const length = () => pick([0, 1, 2, 3, 8, 15, 16, 31, 32, 255, 256]);
   const pieces = ["a", "~", "7", " ", '"', "\\", "\n", "\0", "\x7f", "é", "\u2028", "\ufeff", "漢", "😀", "\\ud83d", "_placeholder"];
   const text = () => Array.from({ length: length() }, () => pick(pieces)).join("");
-  // A client takes at most ten binary values in one event.
+  // A client accepts at most ten binary values per event.
   let binaries;
   const binary = (make) => (isJson || binaries-- <= 0 ? text() : make(new Uint8Array(bytes(length() || 1))));
   const scalars = [
@@ -59,7 +59,7 @@ function generator(seed, isJson, hasMsgpackParser) {
     const items = () => Array.from({ length: depth > 2 ? pick([0, 3, 16]) : below(4) }, () => value(depth - 1));
     const containers = [items, () => Object.fromEntries(items().map((item) => [pick([text, () => below(9)])(), item]))];
     const made = pick(depth > 0 && random() < 0.6 ? containers : scalars)();
-    // socket.io-msgpack-parser cuts whole numbers to 64 bits, and roomcast does not.
+    // socket.io-msgpack-parser truncates integers to 64 bits, and roomcast does not.
     return hasMsgpackParser && typeof made === "number" && Math.abs(made) > 2 ** 62 ? 1 / made : made;
   };
   const nested = (depth) => (depth === 0 ? text() : pick([(inner) => [inner], (inner) => ({ inner })])(nested(depth - 1)));
@@ -77,7 +77,7 @@ function withBuffers(value) {
   return value?.constructor === Object ? Object.fromEntries(Object.entries(value).map(([key, item]) => [key, withBuffers(item)])) : value;
 }
 
-/** A server with an official adapter, once it has subscribed. */
+/** Starts a server with an official adapter. */
 async function startOfficial(t, options, isStream) {
   const url = `redis://127.0.0.1:${redis.port}`;
   const [pub, sub] = [await createClient({ url }).connect(), await createClient({ url }).connect()];
@@ -91,7 +91,7 @@ async function startOfficial(t, options, isStream) {
   return { io, url: `http://127.0.0.1:${http.address().port}`, redisUrl: url };
 }
 
-/** What `@socket.io/redis-streams-emitter` adds to the stream for data without binary values. */
+/** Adds the same stream entries as `@socket.io/redis-streams-emitter` does for data without binary values. */
 function streamsEmitter(client) {
   const add = (type, data) => client.xAdd("socket.io", "*", { uid: "emitter", nsp: "/", type, data: JSON.stringify(data) });
   return { emit: (...data) => add("3", { packet: { type: 2, data, nsp: "/" }, opts: { rooms: [], except: [], flags: {} } }) };
@@ -128,7 +128,7 @@ for (const [name, createEmitter] of Object.entries(EMITTERS)) {
         await until("all have arrived", () => !client.connected || (atClient.length === EVENTS && atServer.length === forServers.length));
         assert.ok(client.connected);
         await publisher.close();
-        // In a server event, roomcast restores a `Buffer`, of which the official adapter has the JSON.
+        // In a server event, roomcast restores a `Buffer`, whereas the official adapter delivers its JSON form.
         results.push([...withBuffers(atClient), ...JSON.parse(JSON.stringify(atServer))]);
       }
       results[0].forEach((expected, index) => assert.deepEqual(results[1][index], expected, `event ${index} of seed ${SEED}`));

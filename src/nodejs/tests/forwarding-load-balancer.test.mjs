@@ -33,7 +33,7 @@ async function startServer(options) {
   return { child, log, ...(await once(child, "message"))[0] };
 }
 
-/** Servers that are linked, each with options of its own. */
+/** Starts linked servers, each with its own options. */
 async function startServers([first, ...others]) {
   const seed = await startServer(first);
   const started = others.map((options) => startServer({ ...options, roomcast: { seeds: [seed.address] } }));
@@ -53,7 +53,7 @@ async function ask({ child }) {
   return (await once(child, "message"))[0];
 }
 
-/** Clients that use their best transport. One whose WebSocket breaks before that hears nothing until the ping times out. */
+/** Starts clients and waits for their upgrades. A client whose WebSocket breaks mid-upgrade receives nothing until its ping times out. */
 async function startClients(url, count, options = {}) {
   const started = Array.from({ length: count }, (_, index) => startConnecting(url, { transports: TRANSPORTS[index % 3], ...options }));
   clients.push(...started);
@@ -67,7 +67,7 @@ async function startClients(url, count, options = {}) {
   return started;
 }
 
-/** Asks for a WebSocket, and returns the status of the answer. */
+/** Requests a WebSocket upgrade, and returns the response status. */
 async function upgrade(url, id) {
   const headers = { connection: "upgrade", upgrade: "websocket", "sec-websocket-version": 13, "sec-websocket-key": "A".repeat(22) + "==" };
   const asked = request(new URL(`/socket.io/?EIO=4&transport=websocket&sid=${encodeURIComponent(id)}`, url), { headers }).end();
@@ -101,7 +101,7 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     }
     assert.ok(started.every(({ connected }) => connected));
     for (const server of servers) {
-      // Also of requests that came by way of other servers.
+      // Forwarded requests also show the original address and protocol.
       assert.deepEqual((await ask(server)).seen, [`${ADDRESS} ${server.url.startsWith("https")}`]);
       assert.ok((await counter(server, "detours")) > 0);
       assert.equal(await counter(server, "detours_failed"), 0);
@@ -191,7 +191,7 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     }
     assert.equal(await counter(other, "detours"), before);
     assert.equal(await counter(other, "detours_failed"), 0);
-    // The session has ended, but not its server.
+    // The session has ended, but its server is still running.
     assert.equal(await (await poll(home.url, id, "1")).text(), "ok");
     await until("the session has ended", async () => (await ask(home)).sessions === 0);
     assert.equal((await poll(other.url, id)).status, 400);
@@ -219,7 +219,7 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     assert.equal(await (await poll(url, id, "40")).text(), "ok");
     io.httpServer.prependOnceListener("request", () => {
       home.child.send("cut");
-      // This process does not hear of it meanwhile.
+      // Blocks the event loop, so that this process does not notice the closed connection yet.
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 300);
     });
     assert.match(await (await poll(url, id)).text(), /^40/);
@@ -254,14 +254,14 @@ test("a stalled server does not block the others, and its clients reconnect", { 
   const urls = [frozen.url];
   const url = await balance(urls);
   const moving = await startClients(url, 6, { reconnection: true, reconnectionDelay: 20, reconnectionDelayMax: 100 });
-  // What they ask next goes through others.
+  // From here on, their requests are forwarded by other servers.
   urls.splice(0, 1, home.url, other.url);
   const staying = await startClients(url, 6);
   const ids = moving.map(({ id }) => id);
   await Promise.all(moving.map((client) => client.emitWithAck("echo", 1)));
 
   frozen.child.kill("SIGSTOP");
-  // It waits until the frozen server has this.
+  // `close` waits for the frozen server to receive this broadcast.
   closing.io.emit("news");
   const closed = closing.io.close();
   await until("its clients are back", async () => {
@@ -309,8 +309,8 @@ test("@socket.io/sticky finds the worker of a session", { timeout: 250_000 }, as
   const primary = fork(fileURLToPath(new URL("sticky-server.mjs", import.meta.url)));
   children.push(primary);
   const [url] = await once(primary, "message");
-  // The second request of a client may come before the primary process knows the session. Then the client connects anew. If that request
-  // asks for the WebSocket, the client would go on without one, so it has to be told.
+  // A client's second request may arrive before the primary process knows the session, and the client then reconnects. If that request
+  // is the WebSocket upgrade, the client would stay on long-polling instead, so the test forces the reconnect.
   const starting = startClients(url, 6, { reconnection: true, reconnectionDelay: 20 });
   for (const { io } of clients.slice(-6)) {
     io.on("open", () => io.engine.once("upgradeError", () => io.engine.close()));
@@ -328,7 +328,7 @@ test("@socket.io/sticky finds the worker of a session", { timeout: 250_000 }, as
 test("a server on uWebSockets.js reports that it needs sticky sessions", { timeout: 250_000 }, async (t) => {
   const warnings = [];
   t.mock.method(process, "emitWarning", (text) => warnings.push(text));
-  // As much of it as Socket.IO asks for.
+  // A stub with only the methods that Socket.IO calls.
   const app = { any: () => app, get: () => app, ws: () => app };
   for (const [anyServer, transports] of [[true], [false], [true, ["websocket"]]]) {
     const io = new Server({ ...(transports && { transports }), adapter: createAdapter({ listen: "127.0.0.1:0", anyServer }) });

@@ -12,7 +12,7 @@ import { SECRET, startServer, until } from "./cluster.mjs";
 import { begin } from "./polling.mjs";
 
 test("a client that stops reading is disconnected, and its server can close", { timeout: 250_000 }, async () => {
-  // If the first ping came before the WebSocket is there, engine.io would wait for ever for the answer.
+  // If the first ping were sent before the upgrade, engine.io would wait forever for the pong.
   const home = await startServer([], { pingInterval: 10_000, pingTimeout: 1000 });
   const https = createServer(makeCertificate());
   const io = new Server(https, { adapter: createAdapter({ listen: "127.0.0.1:0", secret: SECRET, seeds: [home.node.address] }) });

@@ -18,7 +18,7 @@ import { SECRET, listen, startClient, startCluster, startConnecting, startServer
 import { begin, poll, upgrade } from "./polling.mjs";
 
 describe("two servers", { timeout: 250_000 }, () => {
-  // No session ends because its client is silent.
+  // Sessions never time out during the tests.
   const options = { pingInterval: 600_000, cors: { origin: "http://page.example" } };
   let home, other;
 
@@ -28,7 +28,7 @@ describe("two servers", { timeout: 250_000 }, () => {
 
   after(() => Promise.all([home, other].map(({ io }) => io.close())));
 
-  /** Begins a session with a client, and returns its id. */
+  /** Opens a long-polling session, connects it to the main namespace, and returns the session id. */
   async function start({ url }) {
     const id = await begin(url);
     assert.equal(await (await poll(url, id, "40")).text(), "ok");
@@ -36,7 +36,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     return id;
   }
 
-  /** The next request to the first server, with a function that lets it go on. */
+  /** Intercepts the next request to the first server. Resolves with the request and a function that resumes it. */
   function next() {
     const { engine } = home.io;
     return new Promise((resolve) =>
@@ -78,11 +78,12 @@ describe("two servers", { timeout: 250_000 }, () => {
     };
     const id = await open("t0");
     assert.match(await ask(other.url, id, "t1"), /^40/);
+    // A poll only counts as a retry if it comes at least 5 ms after the original.
     await sleep(20);
     assert.match(await ask(home.url, id, "t1"), /Session ID unknown/);
     await ended();
 
-    // Some clients put the same text into all requests, or the time in seconds.
+    // Some clients send the same cache-busting token with every request, or the time in seconds.
     for (const [first, text] of [["t", "t"], ["1700000000", "1700000001"]]) {
       const same = await open(first);
       assert.match(await ask(other.url, same, text), /^40/);
@@ -117,7 +118,7 @@ describe("two servers", { timeout: 250_000 }, () => {
   test("all WebSocket data from a client arrives, even if sent before the response or just before the connection breaks", async () => {
     const id = await start(home);
     const asked = next();
-    // Otherwise the system may still hold the last message when the connection breaks.
+    // Without `noDelay`, the kernel may still be buffering the last message when the connection breaks.
     const client = connect({ port: new URL(other.url).port, host: "127.0.0.1", noDelay: true });
     const say = (text) => client.write(Buffer.from([0x81, 0x80 + text.length, 0, 0, 0, 0, ...Buffer.from(text)]));
     client.write(
@@ -151,7 +152,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     await ended();
   });
 
-  /** Sends the beginning of a request to a server, as it is. */
+  /** Writes raw, possibly incomplete request text to a server. */
   function send({ url }, text) {
     const client = connect(new URL(url).port, "127.0.0.1").on("error", () => {});
     client.write(text);
@@ -271,7 +272,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     }
     assert.deepEqual(secure, [true, false]);
 
-    // What a client sends right before its connection ends arrives.
+    // Messages that a client sends right before closing its connection are delivered.
     const id = await start(home);
     const address = `${urls[0].replace("http", "ws")}/socket.io/?EIO=4&transport=websocket&sid=${id}`;
     const client = new WebSocket(address, { rejectUnauthorized: false });
@@ -313,13 +314,13 @@ describe("two servers", { timeout: 250_000 }, () => {
     shared.io.httpServer.on("connection", (socket) => sockets.push(socket));
     const id = await start(home);
     const first = await upgrade(shared.url, id);
-    // engine.io ends sockets that nobody has written to, after a second.
+    // After one second, engine.io closes upgrade sockets that nothing has been written to.
     await sleep(1200);
     const [{ id: name }] = await home.io.fetchSockets();
     const said = once(home.io.sockets.sockets.get(name), "said");
     first.send('42["said",1]');
     assert.deepEqual(await said, [1]);
-    // As programs do before they end.
+    // Applications close their sockets in these ways during shutdown.
     for (const end of ["end", "destroy"]) {
       const id = await start(home);
       const client = await upgrade(shared.url, id);
@@ -351,7 +352,7 @@ describe("two servers", { timeout: 250_000 }, () => {
       const closing = await startServer([home.node.address]);
       const id = await start(home);
       if (isUpgrading) {
-        // Then requests are still answered for a second.
+        // With a recent upgrade, the server keeps serving requests for one more second.
         await upgrade(closing.url, await start(home));
       }
       const waiting = poll(closing.url, id);
@@ -397,7 +398,7 @@ describe("two servers", { timeout: 250_000 }, () => {
       const transportOptions = { websocket: { port: new URL(closing.url).port } };
       const client = startConnecting(home.url, { transports: ["polling", "websocket"], transportOptions });
       await once(client, "connect");
-      // If the WebSocket ends now, the client does not go on with long-polling, and would notice that only when a ping is missing.
+      // If the WebSocket closes now, the client does not resume long-polling, and would only notice at the ping timeout.
       await once(client.io.engine, "upgrading");
       const gone = once(client, "disconnect");
       await close(closing.io);

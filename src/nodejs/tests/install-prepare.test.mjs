@@ -10,7 +10,7 @@ import { REPOSITORY, readJson } from "./project.mjs";
 
 const BUILD = ["install --include=dev --no-audit --no-fund", "run addon", "run build -- --noCheck"];
 
-/** Runs the script, where one of the commands of npm may fail. Returns its status and these commands. */
+/** Runs the script, optionally with one npm command failing. Returns the exit status and the npm commands that were called. */
 function prepare(variables, failing = "nothing") {
   const folder = mkdtempSync(join(tmpdir(), "roomcast-prepare-"));
   const notes = join(folder, "notes");

@@ -31,7 +31,7 @@ test("both READMEs give the same installation commands", () => {
   assert.equal(commands("src/nodejs/README.md"), commands("README.md"));
 });
 
-// Not with `skip`: `ROOMCAST_REQUIRE_ALL=1` takes a skipped test for a missing tool.
+// `skip` is not used, because `ROOMCAST_REQUIRE_ALL=1` treats a skipped test as a missing tool.
 if (process.env.ROOMCAST_SLOW === "1") {
   test("the README's commands, a later `npm ci` and the Dockerfile each build the package", { concurrency: true }, async (t) => {
     const install = installBlock("README.md").replace("<URL of this repository>", makeRepository());
@@ -64,7 +64,7 @@ async function installsWith(version, install, registry) {
   await isBuilt(image);
 }
 
-/** Makes a repository with the real manifest and `prepare` script, and a stub for what that builds. Returns its URL. */
+/** Creates a repository with the real manifest and `prepare` script, and a stub for the build. Returns its URL. */
 function makeRepository() {
   const real = ["package.json", ".gitignore", "src/nodejs/prepare.mjs", "src/nodejs/from-source.cjs"];
   const scripts = { build: "sh build.sh", addon: "echo built > roomcast.node" };
@@ -108,7 +108,7 @@ async function getNpm(version) {
   return bin;
 }
 
-/** Unpacks a package from the real registry into `target`, unless it is there. Returns its folder. */
+/** Unpacks a package from the real registry into `target`, unless it is already cached. Returns its folder. */
 async function download(spec) {
   const to = join(REPOSITORY, "target/npm-versions", spec);
   if (!existsSync(to)) {
@@ -122,7 +122,7 @@ async function download(spec) {
   return to;
 }
 
-/** Runs commands as a new user: with the default settings of npm, and an empty cache. Returns what they printed. */
+/** Runs commands as a new user: with npm's default settings and an empty cache. Returns their standard output. */
 async function shell(script, cwd, PATH, registry) {
   const HOME = makeFolder({ ".npmrc": `registry=${registry}\naudit=false\nupdate-notifier=false\n` });
   const env = { PATH, HOME, npm_config_globalconfig: join(HOME, "none") };

@@ -19,7 +19,7 @@ afterEach(async () => {
   }
 });
 
-/** A connected client of the package `redis`. */
+/** A connected client from the `redis` package. */
 export async function node(port = redis.port) {
   const client = createClient({ url: `redis://127.0.0.1:${port}` });
   client.on("error", () => {});
@@ -35,21 +35,21 @@ async function io(port = redis.port) {
   return client;
 }
 
-/** For each official adapter, a function that returns the second argument of `alongside`. Those for Redis take another port. */
+/** For each official adapter, a function that returns the second argument of `alongside`. The Redis ones take an optional port. */
 export const KINDS = {
   "@socket.io/redis-adapter": async (port) => classic(await node(port), await node(port)),
   "@socket.io/redis-adapter with ioredis": async (port) => classic(await io(port), await io(port), { publishOnSpecificResponseChannel: true }),
   "@socket.io/redis-adapter, sharded": async (port) => sharded(await node(port), await node(port)),
   "@socket.io/redis-streams-adapter": async (port) => streams(await node(port)),
   "@socket.io/cluster-adapter": () => {
-    // All workers are in this process, and so is the primary process, which tells each what the others say.
+    // This process acts as all workers and as the primary, which relays messages between them.
     process.setMaxListeners(Infinity);
     closing.push(() => process.removeAllListeners("message"));
     process.send = (message) => void setImmediate((copy) => process.emit("message", copy), structuredClone(message));
     return worker();
   },
 };
-// The recipe `alongside` of the justfile sets these.
+// The justfile's `alongside` recipe sets these.
 const { POSTGRES, MONGO } = process.env;
 if (POSTGRES) {
   const { createAdapter } = await import("@socket.io/postgres-adapter");

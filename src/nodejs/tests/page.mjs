@@ -19,11 +19,11 @@ export async function rejoinRooms(socket) {
   socket.data.verdict = isComplete || reason;
 }
 
-/** An official client with `keepUp`, or with what `prepare` makes of it. `got` has the arguments of its events `said`. */
+/** An official client, wrapped by `prepare` (`keepUp` by default). `got` collects the arguments of its `said` events. */
 export class Page {
   /** The newest verdict for each room on this connection: `true`, the reason, or `false` if there is none. */
   verdicts = new Map();
-  /** The rooms that a control has made live. Only recorded with the default parser, in the main namespace. */
+  /** The rooms that a control message has marked as live. Only recorded with the default parser, in the main namespace. */
   live = new Set();
 
   constructor(t, { url }, rooms, { path = "", prepare = keepUp, create = startConnecting, ...options } = {}) {
@@ -42,7 +42,7 @@ export class Page {
     return page;
   }
 
-  /** The first argument of each event `said`. */
+  /** The first argument of each `said` event. */
   get texts() {
     return this.got.map(([text]) => text);
   }
@@ -77,7 +77,7 @@ export class Page {
   }
 }
 
-/** The client of the tutorial of 0.2.0, which speaks version 1 of the protocol and removes nothing from events. */
+/** The client from the 0.2.0 tutorial. It uses protocol version 1, and does not strip offsets from events. */
 export function tutorialPage(socket) {
   const { auth } = socket;
   const [seen, was, tickets] = [{}, [], new Map()];

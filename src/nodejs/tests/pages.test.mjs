@@ -8,7 +8,7 @@ import ts from "typescript";
 import { PACKAGE, REPOSITORY, install, makeProject, pack, run } from "./project.mjs";
 
 const PAGES = ["README.md", "src/nodejs/README.md", ...readdirSync(join(REPOSITORY, "docs"), { recursive: true }).map((page) => `docs/${page}`)];
-/** What a piece of code may take from the program around it. */
+/** The names that a snippet may use without declaring them. */
 const AROUND = `
   declare const { Server }: typeof import("socket.io");
   declare const { createAdapter }: typeof import("roomcast");
@@ -21,14 +21,14 @@ const AROUND = `
   declare const socket: { on(event: string, listener: (...data: any[]) => void): void; emit(event: string): void };
 `;
 const { ModuleKind, ModuleResolutionKind } = ts;
-/** The settings that projects have. With `skipLibCheck`, the compiler checks less. */
+/** Common compiler settings. `skipLibCheck` stays off, because it would only remove checks. */
 const SETTINGS = [
   { module: ModuleKind.ESNext, moduleResolution: ModuleResolutionKind.Node10 },
   { module: ModuleKind.Node16, moduleResolution: ModuleResolutionKind.Node16, exactOptionalPropertyTypes: true },
   { module: ModuleKind.ESNext, moduleResolution: ModuleResolutionKind.Bundler },
 ].map((options) => ({ ...options, target: ts.ScriptTarget.ES2022, lib: ["lib.es2022.d.ts"], types: ["node"], strict: true, noEmit: true }));
 
-/** The code on a page: whole blocks, and what a diff makes of a program. */
+/** The snippets on a page: whole code blocks, and the new side of diffs. */
 function codeOf(page) {
   const text = readFileSync(join(REPOSITORY, page), "utf8");
   const blocks = [...text.matchAll(/^```(\w+)\n(.*?)^```/gms)].map(([, language, code]) => ({ language, code }));

@@ -6,7 +6,7 @@ import { test } from "node:test";
 import { Decoder, Encoder } from "socket.io-parser";
 import { listen, startClient, startCluster, until } from "./cluster.mjs";
 
-/** A parser with other limits. Its decoder takes no options. */
+/** A parser with custom limits. Its decoder takes no options. */
 const withLimits = (limit) => {
   const limits = { maxAttachments: limit, maxPayloadElements: limit, maxBinaryDepth: limit };
   return { Encoder, Decoder: class extends Decoder { constructor() { super(limits); } } };
@@ -28,7 +28,7 @@ for (const [name, options] of Object.entries({ "the default limits": {}, "own li
     });
     const seen = started.map(({ socket }) => {
       const seen = [];
-      // Whoever listens has each server read the arguments.
+      // An outgoing listener forces each server to decode the arguments.
       socket.onAnyOutgoing((event, ...args) => seen.push(args));
       return seen;
     });
@@ -43,7 +43,7 @@ for (const [name, options] of Object.entries({ "the default limits": {}, "own li
       seen.forEach((seen) => assert.deepEqual(plain(seen[index].slice(0, args.length)), plain(args)));
     }
 
-    // A client that comes back gets what it missed.
+    // A reconnecting client receives the message that it missed.
     const { client, socket } = started[2];
     const gone = once(socket, "disconnect");
     client.io.engine.close();
@@ -54,7 +54,7 @@ for (const [name, options] of Object.entries({ "the default limits": {}, "own li
     await until("it has what it missed", () => got[2].length === all + 1);
     assert.ok(client.recovered);
 
-    // What a client sends is limited as before.
+    // The limits still apply to packets from clients.
     const refused = once(started[1].socket, "disconnect");
     started[1].client.emit("large", ...many);
     await assert.rejects(refused, /^Error: invalid payload$/);

@@ -14,12 +14,12 @@ import { SECRET, listen, startClient, startCluster, startConnecting, startServer
 
 const key = (client) => client.data.user;
 
-/** Who is in a room, with the number of clients of each. */
+/** The keys in a presence list, each with its client count. */
 function people(list) {
   return Object.fromEntries(list.list().map(({ key, clients }) => [key, clients.length]));
 }
 
-/** Applies the changes of a list to what it has now. After each, the result has to be the list itself. */
+/** Mirrors a list by applying its deltas to a snapshot, and checks after each batch that the mirror equals the list. */
 function follow(list) {
   const told = people(list);
   list.on("change", (changes) => {
@@ -45,7 +45,7 @@ function becomes(actual, expected) {
 test("a client keeps one list per room", () => {
   const [socket, shown] = [new EventEmitter(), []];
   listPresence(socket, "people", (people, room) => shown.push([room, ...people]));
-  // This change is in the first list, too.
+  // This delta is already included in the first snapshot.
   socket.emit("people", [["bob", 1]], false, "lobby");
   socket.emit("people", [["ann", 1], ["bob", 1]], true, "lobby");
   socket.emit("people", [["eve", 2]], true, "shop");
@@ -58,7 +58,7 @@ test("starting a list late does not delay the client's other events, whatever th
   t.after(() => server.close());
   server.listen(0);
   const { port } = server.httpServer.address();
-  // Such a client sends one event after the other, as soon as the last one is acknowledged. This server does not.
+  // With `retries`, a client sends each event only after the previous one is acknowledged. This server acknowledges nothing.
   const client = startConnecting(`http://127.0.0.1:${port}`, { retries: 1, ackTimeout: 600_000 });
   t.after(() => client.disconnect());
   const [[socket]] = await Promise.all([once(server, "connection"), once(client, "connect")]);
@@ -78,14 +78,14 @@ describe("three servers", { timeout: 250_000 }, () => {
   before(async () => {
     process.on("warning", ({ message }) => warnings.push(message));
     servers = await startCluster(3, { roomcast: { maxDataBytes: 100 } });
-    // Now, because servers notice sooner that another one has died when they have known it for some seconds.
+    // Started early, because the failure detector reacts faster to a peer that it has known for a few seconds.
     const program = fileURLToPath(new URL("present-server.mjs", import.meta.url));
     killed = spawn(process.execPath, [program, servers[0].node.address]);
     await once(killed.stdout, "data");
     for (const { io } of servers) {
       io.use((socket, next) => {
         socket.data.user = socket.handshake.auth.user;
-        // Some are in a room before they are connected, or never connect.
+        // Some sockets join rooms before they are connected, and some never connect.
         [socket.handshake.auth.early ?? []].flat().forEach((room) => socket.join(room));
         next(socket.handshake.auth.refused ? new Error("refused") : undefined);
       });
@@ -127,7 +127,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     nobody.client.disconnect();
     await becomes(() => told, { ann: 1, bob: 1 });
 
-    // Nobody tells of this.
+    // No event signals a change of `socket.data`.
     bob.socket.data.user = "bert";
     await becomes(() => told, { ann: 1, bert: 1 });
     bob.socket.data.user = "x".repeat(200);
@@ -169,7 +169,7 @@ describe("three servers", { timeout: 250_000 }, () => {
   test("an exception in presenceData does not corrupt any list", async (t) => {
     let reads = 0;
     const presenceData = ({ data: { user } }) => {
-      // The first time is when the change is noticed.
+      // The first read is the one that detects the change.
       if (user === "bob" && ++reads === 2) {
         throw new Error("only once");
       }
@@ -217,7 +217,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     await becomes(() => people(list), { [early.socket.id]: 1 });
     assert.equal(changes, 1);
     const own = await watchPresence(servers[2].io, early.socket.id);
-    // A room has one name on all servers.
+    // The number 7 and the string "7" name the same room across the cluster.
     const seven = await watchPresence(servers[2].io, "7");
     assert.deepEqual([own.size, seven.size], [0, 1]);
     own.close();
@@ -300,7 +300,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     t.after(() => list.close());
     assert.deepEqual([people(list), most], [{ nobody: 3000 }, 3000]);
     [most, user] = [0, "all"];
-    // The changes of each second are read once more, to tell of them.
+    // Each second, one batch of sockets is read, and its changes are reported.
     await becomes(() => people(list), { all: 3000 });
     assert.ok(most > 0 && most <= 2000, `${most} at a time`);
     for (const id of [...crowd.sockets.keys()]) {
@@ -339,7 +339,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     await becomes(() => people(list), { ann: 1 });
     killed.kill("SIGKILL");
     await becomes(() => people(list), {});
-    // The dead server is asked nothing any more.
+    // No more requests are sent to the dead server.
     const url = `http://${servers[0].node.serveStatus("127.0.0.1:0")}/metrics`;
     const waiting = async () => Number(/roomcast_outbox_frames\{peer="js"\} (\d+)/.exec(await (await fetch(url)).text())?.[1] ?? 0);
     const before = await waiting();
@@ -361,7 +361,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     }
   });
 
-  /** What a client knows after these events of a room. */
+  /** A client's list for a room after these events. */
   function seen(events, room) {
     const [lists, socket] = [new Map([[room, new Map()]]), new EventEmitter()];
     listPresence(socket, "people", (people, room) => lists.set(room, people));
@@ -392,7 +392,7 @@ describe("three servers", { timeout: 250_000 }, () => {
       await becomes(() => seen(clients[name].events, "hall"), { ann: 1, bob: 1 });
     }
     assert.equal(clients.eve.events.length, before);
-    // Who comes back gets a complete list again.
+    // A client that rejoins gets a new snapshot.
     await clients.eve.client.emitWithAck("join", "hall");
     await until("a list comes", () => clients.eve.events.length > before);
     assert.deepEqual(clients.eve.events[before].slice(1), [true, "hall"]);
@@ -428,7 +428,7 @@ describe("three servers", { timeout: 250_000 }, () => {
       const coming = guests.map((guest) => guest.emitWithAck("join", "party"));
       await coming[10];
       const { shown, end } = lists();
-      // Reads the event itself.
+      // A second consumer, which handles the raw event without `listPresence`.
       const read = new Set();
       client.on("guests", (people, isComplete, room) => {
         if (room === "party") {
@@ -578,7 +578,7 @@ describe("three servers", { timeout: 250_000 }, () => {
     const { client, socket } = await startClient(server);
     t.after(() => client.disconnect());
     const events = listen(client, "people");
-    // Something to recover from.
+    // Recovery needs the offset of a received message.
     const said = once(client, "said");
     server.io.emit("said");
     await said;

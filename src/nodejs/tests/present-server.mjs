@@ -10,7 +10,7 @@ const { io } = server;
 socket.data.user = "ann";
 socket.join("hall");
 
-// Rust servers set the name itself.
+// On Rust servers, the data is just the name.
 const people = await watchPresence(io.of("/"), "hall", { key: ({ data }) => data.user ?? data });
 const print = () => console.log(JSON.stringify(Object.fromEntries(people.list().map(({ key, clients }) => [key, clients.length]).sort())));
 people.on("change", print);

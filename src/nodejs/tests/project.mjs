@@ -12,10 +12,10 @@ import { fileURLToPath } from "node:url";
 export const PACKAGE = fileURLToPath(new URL("..", import.meta.url));
 export const REPOSITORY = join(PACKAGE, "../..");
 
-/** Makes a project that has what this package is tested with. Its folder goes at the end of the test file. */
+/** Creates a project with this package's development dependencies. Its folder is removed after the test file has run. */
 export function makeProject() {
   const folder = mkdtempSync(join(tmpdir(), "roomcast-project-"));
-  // Not with `rmSync`, which takes ten times as long.
+  // `rmSync` would take ten times as long.
   after(() => rm(folder, { recursive: true }));
   const { devDependencies } = readJson(join(PACKAGE, "package.json"));
   writeFileSync(join(folder, "package.json"), JSON.stringify({ type: "module", dependencies: devDependencies }));
@@ -23,26 +23,26 @@ export function makeProject() {
   return folder;
 }
 
-/** Installs packages, each given as a path. The others are there, so no registry is asked. */
+/** Installs packages, each given as a path. Their dependencies are already installed, so no registry is contacted. */
 export function install(project, ...paths) {
   run("npm", ["install", "--offline", "--no-audit", "--no-fund", ...paths], project);
 }
 
-/** Packs a folder as it is, without its scripts: they would build the addon. Returns the path of the file. */
+/** Packs a folder as it is, without its scripts: they would build the addon. Returns the path of the tarball. */
 export function pack(folder, to) {
   // npm 12 prints an object, and older versions an array.
   const [{ filename }] = Object.values(JSON.parse(run("npm", ["pack", "--ignore-scripts", "--json", "--pack-destination", to], folder)));
   return join(to, filename);
 }
 
-/** Runs a program to its end, and returns what it printed. */
+/** Runs a program, asserts that it succeeds, and returns its standard output. */
 export function run(command, args, cwd) {
   const { error, status, stdout, stderr } = end(command, args, cwd);
   assert.deepEqual({ error, status }, { error: undefined, status: 0 }, `${command} ${args.join(" ")}\n${stdout}${stderr}`);
   return stdout;
 }
 
-/** Runs a program to its end, which may be a failure. */
+/** Runs a program and returns the result, even if it fails. */
 export function end(command, args, cwd) {
   // On Windows, only a shell finds npm.
   const shell = process.platform === "win32" && ["npm", "npx"].includes(command);

@@ -9,7 +9,7 @@ import { startClient, startCluster, startConnecting, startServer, until } from "
 
 const upTo = (last) => Array.from({ length: last }, (_, index) => index + 1);
 
-/** Ends the connection of a client, and waits until its server knows. */
+/** Closes a client's connection, and waits until its server has noticed. */
 async function leave(client, servers) {
   const [socket] = servers.flatMap(({ io }) => io.sockets.sockets.get(client.id) ?? []);
   const gone = once(socket, "disconnect");
@@ -19,7 +19,7 @@ async function leave(client, servers) {
 
 describe("missed messages arrive once although the connection breaks during recovery", { timeout: 250_000 }, () => {
   let servers, proxy;
-  /** After so many more bytes for clients, all connections break, once. The next ones lead to the other server. */
+  /** The bytes that the proxy still passes to clients before it breaks all connections, once. Later connections go to the other server. */
   let left = Infinity;
 
   before(async () => {
@@ -61,7 +61,7 @@ describe("missed messages arrive once although the connection breaks during reco
       const emit = () => servers[1].io.emit("n", ++last);
       emit();
       await until("the first message is there", () => got.length === 1);
-      // With less, the official client waits for 20 s: its new connection is not open yet.
+      // With fewer bytes, the new connection breaks before it is open, and the official client waits for 20 s.
       for (let bytes = 300; bytes < 2500; bytes += 100) {
         await leave(client, servers);
         upTo(10).forEach(emit);

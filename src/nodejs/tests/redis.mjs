@@ -13,7 +13,7 @@ async function freePort() {
   return port;
 }
 
-/** A server as `startServer` makes it, with `redisUrl` for emitters. */
+/** Like `startServer`, and also returns the `redisUrl` for emitters. */
 export async function startWithRedisPort(options) {
   const port = await freePort();
   Object.assign(process.env, { ROOMCAST_REDIS: `127.0.0.1:${port}`, ROOMCAST_EMIT_TOKEN: "change-me" });
@@ -23,7 +23,7 @@ export async function startWithRedisPort(options) {
   return { ...(await starting), redisUrl: `redis://:change-me@127.0.0.1:${port}` };
 }
 
-/** Starts it, by default on a free port; `undefined` where none is installed. */
+/** Starts Redis, by default on a free port. Returns `undefined` if it is not installed. */
 export async function startRedis(port) {
   if (spawnSync("redis-server", ["--version"]).status !== 0) {
     return undefined;

@@ -28,7 +28,7 @@ http.listen(0, "127.0.0.1");
 await once(http, "listening");
 
 if (!isNew) {
-  // When Redis goes away, the adapter for Redis leaves errors unhandled. A server with roomcast beside it needs no such line.
+  // During a Redis outage, the Redis adapter leaves rejections unhandled. A server with `alongside` does not need this handler.
   process.on("unhandledRejection", () => {});
 }
 let last = 0;

@@ -18,7 +18,7 @@ const ending = new Set([() => redis?.kill()]);
 after(() => ending.forEach((end) => end()));
 
 let state = Number(SEED);
-/** A whole number below `end`. */
+/** A pseudorandom integer below `end`. */
 function random(end) {
   state = (Math.imul(state, 1_103_515_245) + 12_345) >>> 0;
   return (state >>> 8) % end;
@@ -27,7 +27,7 @@ function random(end) {
 class Cluster {
   servers = [];
   clients = [];
-  /** How far each server got that has ended. */
+  /** The last sequence number of each stopped server. */
   last = new Map();
 
   async start(isNew) {
@@ -41,7 +41,7 @@ class Cluster {
     this.servers.push({ child, url, address, log });
   }
 
-  /** Clients that are connected should get everything that the server emits from now on. */
+  /** Makes a server start emitting. Clients that are connected now must receive all its messages. */
   emit({ child }) {
     this.clients.forEach(({ client, starts, returns }) => client.connected && starts.set(child.pid, returns));
     child.send("emit");
@@ -59,11 +59,11 @@ class Cluster {
     await until("its clients are back", () => this.clients.every(({ client }) => client.connected));
   }
 
-  /** A client that goes to any other server when its own has gone. */
+  /** Connects a client that reconnects to a random server when its own has stopped. */
   async connect({ url }) {
     const client = startConnecting(url, { reconnection: true, reconnectionDelay: Number(RECONNECT_MS) });
     ending.add(() => client.disconnect());
-    // For each message, how many times the client had begun anew when it came.
+    // `returns` counts the connections without recovery, and `got` stores its value at the arrival of each message.
     const one = { client, returns: 0, starts: new Map(), got: new Map(), twice: 0 };
     client.io.on("reconnect_attempt", () => (client.io.uri = this.servers[random(this.servers.length)].url));
     client.on("connect", () => (one.returns += !client.recovered));
@@ -84,7 +84,7 @@ class Cluster {
     await Promise.all([...this.servers].map((server) => this.end(server)));
   }
 
-  /** What clients missed until now, of the servers that have ended. */
+  /** Counts the messages from stopped servers that clients have missed so far. */
   missed() {
     const sum = { messages: 0, away: 0, connected: 0, twice: 0 };
     for (const { returns, starts, got, twice } of this.clients) {
@@ -143,7 +143,7 @@ test("the cluster survives a Redis outage, followed by the shutdown of the last 
   }
   cluster.servers.forEach((server) => cluster.emit(server));
   const [old, ...others] = cluster.servers;
-  /** Waits until clients have 50 more messages of each of these servers. */
+  /** Waits until clients have received 50 more messages from each of these servers. */
   const hear = async (what, clients, servers) => {
     const counts = () => clients.flatMap(({ got }) => servers.map(({ child }) => got.get(child.pid)?.size ?? 0));
     const before = counts();
@@ -161,7 +161,7 @@ test("the cluster survives a Redis outage, followed by the shutdown of the last 
   redis = await startRedis(redis.port);
   await hear("all hear all again", cluster.clients, cluster.servers);
 
-  // The client of the old server has missed something.
+  // The old server's client has missed messages during the outage.
   cluster.clients.shift().client.disconnect();
   await cluster.end(old);
   for (const { log } of others) {

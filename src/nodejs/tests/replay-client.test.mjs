@@ -22,7 +22,7 @@ import { PACKAGE, REPOSITORY, readJson, run } from "./project.mjs";
 const ORIGIN = "AAAAAAAA";
 const POSITION = `${ORIGIN}.1000`;
 const OPTIONS = { transports: ["websocket"], forceNew: true, reconnectionDelay: 10, reconnectionDelayMax: 10 };
-/** Builds of the client. Those of `client-dist` run as in a page. */
+/** Builds of the client. The `client-dist` bundles run in a browser-like context. */
 const CLIENTS = [
   { name: "socket.io-client", load: () => officialClient },
   { name: "socket.io-client with msgpack", load: () => (url, options) => officialClient(url, { ...options, parser: msgpack }), parser: msgpack },
@@ -47,7 +47,7 @@ function makePage(script) {
 }
 
 /**
- * Copies a value as JSON, also from another realm.
+ * Copies a value through JSON, which also works across realms.
  *
  * @param {unknown} value
  * @returns {any}
@@ -122,7 +122,7 @@ async function reconnect(client, sockets) {
 }
 
 /**
- * The control for a first join.
+ * The control message for a first join.
  *
  * @param {(string | null)[]} rooms
  * @param {string | null} [reason]
@@ -147,7 +147,7 @@ function roomsOf({ tickets, groups }) {
 }
 
 /**
- * An official socket whose packets are played by hand.
+ * An official socket without a connection, driven by the test.
  *
  * @param {number} [maxPayload]
  */
@@ -160,19 +160,19 @@ function offline(maxPayload = 1e6) {
   const write = (text) => (written = text);
   return {
     socket,
-    /** Returns the field of the CONNECT packet on a new connection. */
+    /** Returns the handshake field of the CONNECT packet on a new connection. */
     connect() {
       socket.onclose("transport close");
       manager.engine = { write, on() {}, off() {}, [Symbol.for("roomcast.maxPayload")]: maxPayload };
       return this.connectAgain();
     },
-    /** Returns the field of another CONNECT packet on the same connection. */
+    /** Returns the handshake field of another CONNECT packet on the same connection. */
     connectAgain() {
       socket.onopen();
       assert.ok(Buffer.byteLength(written) < maxPayload);
       return JSON.parse(written.slice(1)).roomcast;
     },
-    /** Connects, and returns the field. */
+    /** Connects, and returns the handshake field. */
     open() {
       const field = this.connect();
       socket.onconnect(randomUUID());
@@ -276,7 +276,7 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
       assert.deepEqual((await reconnect(client, sockets)).handshake.auth.roomcast.tickets, [["a", "ticket-a"]]);
     });
 
-    // Connection state recovery exists since 4.6.
+    // Connection state recovery was added in 4.6.
     if (isOldest) return;
     test("connection state recovery resumes from its own last offset", async (t) => {
       const { io, url, sockets } = await serve(t, { parser, connectionStateRecovery: {} });
@@ -378,6 +378,7 @@ test("a namespace that is closed while it restarts stays closed", async (t) => {
   const client = keepUp(first.io.socket("/second"));
   first.io.once("packet", () => client.disconnect());
   await until(() => sockets[0]?.disconnected);
+  // Longer than the delay of the restart, which must not happen.
   await sleep(200);
   assert.deepEqual([sockets.length, client.connected, first.connected], [1, false, true]);
 });
@@ -410,7 +411,7 @@ test("the oldest tickets are omitted first, and only their rooms are incomplete"
   page.open();
   assert.deepEqual(page.receive("~rc", { rejoined: [["old-198", null]] }), [["rejoined", "old-198", "t", false, "invalid"]]);
 
-  // A 0.2.0 server takes a missing ticket for a first join.
+  // A 0.2.0 server treats a missing ticket as a first join.
   page.open();
   assert.deepEqual(page.receive("rejoined", "old-197", "t", true), [["rejoined", "old-197", "t", false, "invalid"]]);
 });
@@ -542,7 +543,7 @@ test("the client loads with require, as an ES module without imports, and from a
   const names = Object.keys(createRequire(import.meta.url)("roomcast/client")).sort();
   assert.deepEqual(names, ["isMark", "keepUp", "listPresence"]);
 
-  // The context has no globals of Node.js, and linking an import fails.
+  // The context has no Node.js globals, and linking an import fails.
   const program = `
     const module = new vm.SourceTextModule(fs.readFileSync("client.mjs", "utf8"), { context: vm.createContext() });
     module.link(assert.fail).then(() => module.evaluate()).then(() => console.log(Object.keys(module.namespace).join()));

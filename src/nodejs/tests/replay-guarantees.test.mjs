@@ -19,14 +19,14 @@ const LIMIT = { timeout: 250_000 };
 const OFFSET = /^[\w-]{8}\.\d+$/;
 const PARSERS = { "the default parser": {}, "socket.io-msgpack-parser": { parser: msgpack } };
 
-/** Servers that rejoin the rooms which a client names. */
+/** Starts servers that rejoin each client to the rooms in its `auth.rooms`. */
 async function start(t, count, options) {
   const servers = await startReplayCluster(t, count, options);
   servers.forEach(({ io }) => io.on("connection", rejoinRooms));
   return servers;
 }
 
-/** One more such server, once it is linked to all of `others`. */
+/** Adds another such server, and waits until it is linked to all of `others`. */
 async function add(t, others) {
   const server = await startServer([others[0].node.address], { roomcast: { keepMissed: true } });
   t.after(() => server.io.close());
@@ -36,17 +36,17 @@ async function add(t, others) {
   return server;
 }
 
-/** Keeps the event loop busy, while the engine goes on. */
+/** Blocks the event loop, while the engine keeps running. */
 function block(ms) {
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 }
 
-/** The socket of a page on its server. */
+/** A client's server-side socket. */
 function socketOf({ io }, { client }) {
   return io.of(client.nsp).sockets.get(client.id);
 }
 
-/** Waits until a page has received everything that a server has emitted so far. */
+/** Waits until a client has received everything that a server has emitted so far. */
 async function settle({ io }, { client }) {
   const arrived = once(client, "settled");
   io.to(client.id).emit("settled");
@@ -103,7 +103,7 @@ describe("a client with the verdict `complete` has every message", LIMIT, () => 
     const [server] = await start(t, 1);
     server.io.engine.once("connection", ({ transport }) => {
       const { socket } = transport;
-      // The transport of engine.io for uWebSockets.js, over a socket of `ws`.
+      // Emulates engine.io's uWebSockets.js transport on top of a `ws` socket.
       transport.socket = {
         getBufferedAmount: () => 0,
         close: () => socket.close(),
@@ -278,7 +278,7 @@ describe("a client with the verdict `complete` has every message", LIMIT, () => 
     emitter.to("news").emit("said", "late");
     await until("the new server has an entry in its log", async () => /^roomcast_missed_bytes [1-9]/m.test(await metrics(fresh.node.serveStatus("127.0.0.1:0"))));
     child.kill("SIGSTOP");
-    // The server gives up waiting for all answers, and then delivers its own message.
+    // The server stops waiting for the backfill responses, and then delivers its own message.
     fresh.io.to("news").emit("said", "own");
     page.client.io.uri = fresh.url;
     page.client.connect();
@@ -312,7 +312,7 @@ describe("a client with the verdict `complete` has every message", LIMIT, () => 
         clearInterval(timer);
       }
       await page.receives(sent.length);
-      // The order is not promised: the emitter can reach the server before the other one does.
+      // The order is not guaranteed: the emitter can reach the server before the other one does.
       assert.deepEqual([page.texts.sort((a, b) => a - b), page.verdicts.get("news")], [sent, true]);
     });
   }
@@ -474,14 +474,14 @@ test("a slow client that got the verdict `evicted` gets it again when it loses l
     }
   }
   await overfillLog();
-  // The page loads from its database after each verdict, so it has all that was sent before the last one.
+  // The application reloads from its database after each verdict, so it has every message that was sent before the last verdict.
   let loaded;
   page.client.on("rejoined", (room) => {
     if (room !== "ticker") return;
     if (loaded === undefined) page.client.io.engine.transport.ws.pause();
     loaded = sent;
   });
-  // The verdict for the namespace can be behind the pause.
+  // The verdict for the namespace may not be read before the client pauses.
   page.verdicts.clear();
   page.client.connect();
   assert.deepEqual(await page.verdictsOf(["ticker"]), ["evicted"]);
@@ -597,7 +597,7 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     const page = await Page.open(t, server, ["board"]);
     await page.drop(server);
     server.io.to("board").emit("said", "while removed");
-    // Longer than the allowance for the clocks of other servers.
+    // Longer than the tolerance for clock differences between servers.
     await sleep(100);
     const since = new Date();
     server.io.to("board").emit("said", "after the new admission");
@@ -705,7 +705,7 @@ describe("replay is transparent to the application", LIMIT, () => {
       pages.forEach((each, index) => socketOf(a, each).onAnyOutgoing((_, ...args) => outgoing[index].push(args)));
       pages.forEach(({ client }) => client.on("said", (...args) => typeof args.at(-1) === "function" && args.at(-1)("ok")));
 
-      /** Emits to all three, and returns what the tutorial's page gets after the arguments. */
+      /** Emits to all three clients, and returns the extra arguments that the tutorial client receives. */
       const check = async (args, emit) => {
         const result = emit();
         await Promise.all([result, ...pages.map((each) => each.receives(1))]);
@@ -739,7 +739,7 @@ describe("replay is transparent to the application", LIMIT, () => {
         assert.deepEqual(await each.connect(b, ["room"]), [true]);
         assert.deepEqual(each.got.map(([text, bytes]) => [text, String(Buffer.from(bytes))]), [["in the gap", "bytes"]]);
       }
-      // If a room was not live yet, its replay also has earlier messages, which the page drops.
+      // If a room was not live yet, its replay also has earlier messages, which the client drops.
       assert.deepEqual(replayed.filter(([event, text]) => event !== "said" || text === "in the gap"), Array(2).fill(["said", "in the gap", 1]));
     });
   }

@@ -13,7 +13,7 @@ import { Server } from "socket.io";
 import { io as connect } from "socket.io-client";
 import { createAdapter, rejoin } from "../dist/index.js";
 
-/** Gives the servers of a test a certificate from files. */
+/** Configures the test's servers with certificate files. */
 function useCertificates(t) {
   const cwd = mkdtempSync(join(tmpdir(), "roomcast-tickets-"));
   const make = (more) => execFileSync("openssl", `req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes ${more}`.split(" "), { cwd, stdio: "ignore" });
@@ -28,7 +28,7 @@ function useCertificates(t) {
   });
 }
 
-/** A ticket of a client for the room "board", moved back to the start of its server and signed with the name of the cluster. */
+/** Backdates a client's ticket for the room "board" to the start of its server, and signs it with the cluster name. */
 function forge(ticket) {
   const signed = Buffer.concat([Buffer.from(ticket, "base64url").subarray(0, 6), Buffer.alloc(8)]);
   const text = Buffer.concat([Buffer.from("\0ticket\0"), signed, Buffer.from("/\0\x01board")]);

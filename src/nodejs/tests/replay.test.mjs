@@ -39,7 +39,7 @@ for (const [name, options] of Object.entries(parsers)) {
 
     after(() => Promise.all(servers?.map(({ io }) => io.close()) ?? []));
 
-    /** A client in rooms, with what it gets. */
+    /** Connects a client that joins these rooms, and records its events. */
     async function start(t, { url }, rooms, auth = {}) {
       const client = keepUp(startConnecting(url, { ...options, autoConnect: false }));
       client.auth = { rooms, ...auth };
@@ -67,7 +67,7 @@ for (const [name, options] of Object.entries(parsers)) {
     test("a client receives missed messages once, in order and before newer messages", async (t) => {
       const [a, b, c] = servers;
       const { client, got } = await start(t, a, ["lobby", "other"]);
-      // By the rooms: the messages to everybody may overtake others.
+      // Numbered per target, because broadcasts to the whole namespace may overtake those to a room.
       const counts = { lobby: 0, all: 0 };
       const senders = { lobby: [], all: [] };
       const say = (server, to = "lobby") => {
@@ -92,10 +92,11 @@ for (const [name, options] of Object.entries(parsers)) {
       await sleep(50);
       clearInterval(talk);
       await until("everything is there", () => got.length >= counts.lobby + counts.all);
+      // Leaves time for a duplicate to arrive.
       await sleep(100);
       for (const [to, count] of Object.entries(counts)) {
         const numbers = got.filter(([room]) => room === to).map(([, number]) => number);
-        // The order holds for each origin: the messages of a server that answers late come after those of the others.
+        // Order is guaranteed per origin: messages from a server that responds late arrive after those from the others.
         for (const server of servers) {
           const own = numbers.filter((number) => senders[to][number] === server);
           assert.deepEqual(own, own.toSorted((a, b) => a - b));
@@ -152,7 +153,7 @@ for (const [name, options] of Object.entries(parsers)) {
       assert.equal(await spy([["secret", all], [null, ticket]]), 0);
       assert.equal(await spy([["secret", "A".repeat(32)]]), 0);
       assert.equal(await spy([["secret", ticket]]), 1, "a ticket is what counts");
-      // What a client says must not end the server.
+      // A malformed handshake field must not crash the server.
       for (const roomcast of [1, "x", [], { seen: [] }, { tickets: 5 }, JSON.parse("[".repeat(500) + "]".repeat(500))]) {
         const client = startConnecting(b.url, { ...options, auth: { rooms: [], roomcast } });
         await Promise.race([once(client, "joined"), once(client, "disconnect"), once(client, "connect_error")]);
@@ -196,7 +197,7 @@ for (const [name, options] of Object.entries(parsers)) {
       a.io.to("room").emit("said", 1);
       await until("the mark is known", () => seen.length === 1);
       const [run, number] = seen[0][1]["~"].split(".");
-      // The mark of the next message, one that would hide all later ones, and one without a text.
+      // The offset of the next message, an offset that would hide all later messages, and an empty one.
       const forged = [{ "~": `${run}.${+number + 1}` }, { "~": `${run}.9999999999999` }, { "~": "" }];
       for (const mark of forged) {
         for (const io of [a.io.volatile, a.io.local, a.io]) {
@@ -232,7 +233,7 @@ test("replay works together with connection state recovery, and reports missing 
     client.io.uri = to.url;
     client.connect();
     const [verdicts, connections] = [rejoined.length, returns.length];
-    // One verdict is for broadcasts to the whole namespace. The page can have both before `rejoin` resolves.
+    // One verdict is for broadcasts to the whole namespace. The client can have both before `rejoin` resolves.
     await until("it is back", () => rejoined.length === verdicts + 2 && returns.length === connections + 1);
   };
 
@@ -257,7 +258,7 @@ test("replay works together with connection state recovery, and reports missing 
   assert.equal(new Set(numbers()).size, got.length, "nothing comes twice");
 });
 
-/** A server in a process of its own, which says something in `room0` after each pause. */
+/** Starts a server in a separate process, which emits every `pauseUs` microseconds, mostly to `room0`. */
 async function startProcess(t, id, { node }, pauseUs = 1e12) {
   const own = Object.fromEntries(["HTTP", "ADMIN", "LISTEN"].map((name) => [`ROOMCAST_${name}`, "127.0.0.1:0"]));
   const cluster = { ROOMCAST_ID: id, ROOMCAST_SEEDS: node.address, ROOMCAST_SECRET: SECRET };
@@ -333,7 +334,7 @@ test("a connected client receives the messages of an emitter that exited while t
   stalls.server.kill("SIGSTOP");
   const emitter = new Emitter({ seeds: [stays.node.address], secret: SECRET, keepMissed: true });
   emitter.to("lobby").emit("other", 1);
-  // It may report the server that it has not reached.
+  // `close` may reject because of the unreachable server. The stall lasts at least 2.5 s.
   await Promise.allSettled([emitter.close(), sleep(2500)]);
   stalls.server.kill("SIGCONT");
   await until("it has the message", () => got.length > 0);
@@ -350,7 +351,7 @@ test("a client is notified if the only server with an emitter's message crashes"
   emitter.to("lobby").emit("other", 1);
   await emitter.close();
   const next = await startProcess(t, "next", { node: alone });
-  // Once a room is live there, the new server has the ledger of the old one.
+  // Once a room is live there, the new server has the old server's ledger.
   const witness = await Page.open(t, next, ["other"]);
   await until("the room is live", () => witness.live.has("other"));
   alone.server.kill("SIGKILL");
@@ -367,7 +368,7 @@ test("a client moves between two Socket.IO servers of one process", { timeout: 1
   for (let count = 0; count < 2; count++) {
     const http = createServer();
     const io = new Server(http, { adapter });
-    // Two parts of an application do the same.
+    // Two parts of an application call `rejoin` for the same room.
     io.on("connection", (socket) => [1, 2].forEach(() => void rejoin(socket, "lobby")));
     http.listen(0, "127.0.0.1");
     await once(http, "listening");
@@ -417,7 +418,7 @@ test("an emitter's messages are replayed to a reconnecting client", { timeout: 1
   client.io.uri = servers[1].url;
   client.connect();
   await until("it has what it missed", () => got.length === 3);
-  // Messages to everybody may come first.
+  // Broadcasts to the whole namespace may arrive first.
   assert.deepEqual(got.flat().toSorted(), [1, 2, 3]);
   assert.ok(rejoined.every(([, , isComplete]) => isComplete));
 });

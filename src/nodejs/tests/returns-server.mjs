@@ -7,7 +7,7 @@ import msgpack from "socket.io-msgpack-parser";
 import { closeInSlices, createAdapter, rejoin } from "../dist/index.js";
 
 const { ROOMS, PAUSE_US, PARSER, ROOMCAST_HTTP, ROOMCAST_ADMIN, ROOMCAST_ID } = process.env;
-/** One in so many messages is for everybody. */
+/** One in this many messages is broadcast to the whole namespace. */
 const TO_ALL = 10;
 
 const http = createServer();
@@ -29,18 +29,18 @@ http.listen(Number(port), host, () => {
   console.log(`ready http=${host}:${http.address().port} admin=${node.serveStatus(ROOMCAST_ADMIN)} listen=${node.address}`);
 });
 
-// Each run has its own name, because it counts from 0.
+// Each incarnation has its own name, because its sequence numbers start at 0.
 const name = `${ROOMCAST_ID}:${process.pid}`;
 const counts = { room: 0, all: 0 };
 let began;
 const talk = setInterval(() => {
-  // Before it has found the others, it speaks to nobody.
+  // Emitting starts once the server has discovered its peers and is ready.
   if (began === undefined && node.whyNotReady() !== null) return;
   began ??= performance.now();
   while ((counts.room + counts.all) * PAUSE_US < (performance.now() - began) * 1000) {
     const isToAll = (counts.room + counts.all) % TO_ALL === TO_ALL - 1;
     const count = isToAll ? counts.all++ : counts.room++;
-    // The messages to each room have numbers without gaps.
+    // Each room has its own gapless sequence numbers.
     const [room, number] = isToAll ? ["all", count] : [`room${count % ROOMS}`, Math.floor(count / ROOMS)];
     io.to(isToAll ? [] : room).emit("said", room, name, number, Buffer.alloc((number % 3) * 10, 7));
     console.log(`said ${room} ${name} ${number}`);

@@ -8,7 +8,7 @@ import { createAdapter } from "../dist/index.js";
 
 const [host, port] = process.env.ROOMCAST_HTTP.split(":");
 const http = createServer();
-// A client of a frozen server notices that soon.
+// Short ping intervals let clients detect a frozen server quickly.
 const io = new Server(http, { adapter: createAdapter(), pingInterval: 2000, pingTimeout: 3000 });
 io.on("connection", (socket) => {
   socket.on("join", (room, ack) => {

@@ -15,7 +15,7 @@ function start(t, seeds) {
   return node;
 }
 
-/** Returns a function that waits until the status of a server has an error of its seed function. */
+/** Returns a function that waits until a server's status reports the given error from its seed function. */
 function errorsOf(node) {
   const url = `http://${node.serveStatus("127.0.0.1:0")}/status`;
   return async (error) => {

@@ -34,7 +34,7 @@ test("servers with the oldest and the newest Socket.IO form one cluster", { time
   clients.forEach((client) => client.on("ask", (answer) => answer("here")));
   assert.deepEqual(await newest.io.timeout(20_000).emitWithAck("ask"), ["here", "here"]);
 
-  // Nobody answers that fast. The sockets here are in the error all the same.
+  // No server responds that fast. The error still includes the local sockets.
   const { adapter } = oldest.io.of("/");
   adapter.requestsTimeout = 0;
   await assert.rejects(oldest.io.fetchSockets(), ({ missing, sockets }) => missing.length === 1 && ids.includes(sockets[0].id));

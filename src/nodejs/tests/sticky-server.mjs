@@ -17,7 +17,7 @@ if (cluster.isPrimary) {
   }
   http.listen(0, "127.0.0.1", () => process.send(`http://127.0.0.1:${http.address().port}`));
 } else {
-  // Alone, so none can pass a request on.
+  // The workers are not linked, so neither can forward a request.
   const adapter = createAdapter({ listen: "127.0.0.1:0", anyServer: JSON.parse(process.env.ANY_SERVER) });
   const io = new Server(createServer(), { adapter });
   sticky.setupWorker(io);

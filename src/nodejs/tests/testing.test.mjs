@@ -110,7 +110,7 @@ test("the documented test fails, then passes, and leaves no handle open", LIMIT,
   const [, red, change] = /```js\n(.*?)```.*?```diff\n(.*?)```/s.exec(readFileSync(join(REPOSITORY, "docs/test-a-split.md"), "utf8"));
   const side = (other) => change.replace(new RegExp(`^[${other}].*\\n`, "gm"), "").replace(/^[-+ ]/gm, "");
   assert.ok(red.includes(side("+")));
-  // A process that keeps a handle open never ends.
+  // A process that leaks a handle never exits.
   const play = (name, code) =>
     new Promise((resolve) => {
       writeFileSync(join(project, name), code);

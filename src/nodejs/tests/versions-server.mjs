@@ -22,7 +22,7 @@ io.on("connection", (socket) => {
   });
   socket.on("people", async (room, ack) => {
     const sockets = await io.in(room).fetchSockets();
-    // Servers in Rust set the name of a client as text.
+    // On Rust servers, the data is just the client's name.
     ack(sockets.map(({ data }) => data.name ?? data).sort());
   });
   socket.on("ask", async (room, ack) => ack(await io.to(room).timeout(ANSWER_MS).emitWithAck("question")));

@@ -23,7 +23,7 @@ function find(name) {
   return RECORDED.find(({ names }) => names?.[0] === RECOVERY + name);
 }
 
-/** A server of today that is linked to this test alone. `take` gets what the server sends, and returns the answer to a question. */
+/** Starts a current server whose only peer is the test. `take` receives each outgoing record, and returns the response to a request. */
 async function start(t, take) {
   const { io } = await startServer([], { connectionStateRecovery: { maxDisconnectionDuration: 60_000 } });
   t.after(() => io.close());
@@ -54,7 +54,7 @@ async function start(t, take) {
   return { io, adapter, hear };
 }
 
-/** The released version has to find what it reads. Times and the names of parcels differ. */
+/** Asserts that every field that the released version reads is present. Times and transfer batch names only need the same type. */
 function assertReadable(value, recorded) {
   if (typeof recorded !== "object") {
     return assert.equal(value, recorded);
@@ -69,7 +69,7 @@ function assertReadable(value, recorded) {
   }
 }
 
-/** Compares what is said. A message that the client has already, `had`, may come without its body. */
+/** Compares a payload with the recorded one. The message at the offset `had`, which the client already has, may lack its body. */
 function assertSame(text, recorded, [name] = [], had) {
   if (name?.length < 2 || !name?.startsWith(RECOVERY)) {
     return assert.equal(text, recorded);
@@ -82,7 +82,7 @@ function assertSame(text, recorded, [name] = [], had) {
   assertReadable(value, expected);
 }
 
-/** A client comes back. Returns the session, and the missed messages without their offsets. */
+/** Recovers a client's session. Returns the session, and the missed messages without their offsets. */
 async function restore(adapter, { pid }, offset) {
   const { missed, ...session } = await adapter.recovery.restore(pid, offset);
   return { ...session, missed: missed().map((args) => args.slice(0, -1)) };
@@ -134,13 +134,13 @@ test("requests from the released version get the same responses", async (t) => {
   assert.deepEqual(await restore(adapter, bob, offsets[2]), { ...bob, missed: [["news", "four"]] });
 });
 
-/** A server of today that gets the recorded answers, and says what was recorded. */
+/** Starts a current server that gets the recorded responses, and whose outgoing messages must match the recording. */
 async function startAsking(t) {
   const asked = new Set();
   const server = await start(t, ({ emit, ask }, payload) => {
     const names = ask?.[3] ?? [];
     const said = RECORDED.find((said) => (emit ? said.emit && said.payload === payload : said.ask === ask[2] && said.names[0] === names[0]));
-    // Servers of the released version say nothing to questions that they do not know.
+    // The released version does not respond to unknown requests.
     if (said) {
       assertSame(payload, said.payload, names);
       assert.deepEqual(names, said.names ?? []);
