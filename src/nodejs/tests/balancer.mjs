@@ -11,20 +11,20 @@ export const ADDRESS = process.platform === "linux" ? "127.0.0.9" : "127.0.0.1";
 /** Starts a load balancer and returns its URL. `urls` may change later. Without `takesWebSockets`, upgrades get no response. */
 export async function balance(urls, takesWebSockets = true) {
   let next = 0;
-  const ask = ({ method, url, rawHeaders }) => {
+  const forward = ({ method, url, rawHeaders }) => {
     const to = new URL(url, urls[next++ % urls.length]);
     const options = { method, headers: rawHeaders, localAddress: ADDRESS, agent: false, rejectUnauthorized: false };
     return (to.protocol === "https:" ? requestTls : request)(to, options);
   };
   const server = createServer((req, res) => {
-    const there = ask(req);
-    there.on("response", (answer) => {
-      res.writeHead(answer.statusCode, answer.rawHeaders);
-      pipeline(answer, res, () => {});
+    const upstream = forward(req);
+    upstream.on("response", (response) => {
+      res.writeHead(response.statusCode, response.rawHeaders);
+      pipeline(response, res, () => {});
     });
-    there.on("error", () => res.destroy());
-    res.on("close", () => there.destroy());
-    req.pipe(there);
+    upstream.on("error", () => res.destroy());
+    res.on("close", () => upstream.destroy());
+    req.pipe(upstream);
   });
   server.on("upgrade", (req, socket) => {
     if (!takesWebSockets) {
@@ -32,17 +32,17 @@ export async function balance(urls, takesWebSockets = true) {
       setTimeout(() => socket.destroy(), 5000).unref();
       return;
     }
-    const there = ask(req);
-    there.on("upgrade", (answer, far, head) => {
-      const headers = answer.rawHeaders.map((text, index) => text + (index % 2 ? "\r\n" : ": ")).join("");
+    const upstream = forward(req);
+    upstream.on("upgrade", (response, upstreamSocket, head) => {
+      const headers = response.rawHeaders.map((text, index) => text + (index % 2 ? "\r\n" : ": ")).join("");
       socket.write(`HTTP/1.1 101 Switching Protocols\r\n${headers}\r\n`);
       socket.write(head);
-      pipeline(socket, far, () => {});
-      pipeline(far, socket, () => {});
+      pipeline(socket, upstreamSocket, () => {});
+      pipeline(upstreamSocket, socket, () => {});
     });
-    there.on("response", () => socket.destroy());
-    [there, socket].forEach((end) => end.on("error", () => socket.destroy()));
-    there.end();
+    upstream.on("response", () => socket.destroy());
+    [upstream, socket].forEach((end) => end.on("error", () => socket.destroy()));
+    upstream.end();
   });
   server.listen(0, "127.0.0.1").unref();
   await once(server, "listening");

@@ -48,7 +48,7 @@ async function counter({ status }, name) {
   return Number(new RegExp(`^roomcast_${name}_total (\\d+)`, "m").exec(await metrics(status))[1]);
 }
 
-async function ask({ child }) {
+async function stateOf({ child }) {
   child.send("ask");
   return (await once(child, "message"))[0];
 }
@@ -70,9 +70,9 @@ async function startClients(url, count, options = {}) {
 /** Requests a WebSocket upgrade, and returns the response status. */
 async function upgrade(url, id) {
   const headers = { connection: "upgrade", upgrade: "websocket", "sec-websocket-version": 13, "sec-websocket-key": "A".repeat(22) + "==" };
-  const asked = request(new URL(`/socket.io/?EIO=4&transport=websocket&sid=${encodeURIComponent(id)}`, url), { headers }).end();
-  const [{ statusCode }] = await Promise.race([once(asked, "response"), once(asked, "upgrade")]);
-  asked.destroy();
+  const req = request(new URL(`/socket.io/?EIO=4&transport=websocket&sid=${encodeURIComponent(id)}`, url), { headers }).end();
+  const [{ statusCode }] = await Promise.race([once(req, "response"), once(req, "upgrade")]);
+  req.destroy();
   return statusCode;
 }
 
@@ -102,13 +102,13 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     assert.ok(started.every(({ connected }) => connected));
     for (const server of servers) {
       // Forwarded requests also show the original address and protocol.
-      assert.deepEqual((await ask(server)).seen, [`${ADDRESS} ${server.url.startsWith("https")}`]);
+      assert.deepEqual((await stateOf(server)).seen, [`${ADDRESS} ${server.url.startsWith("https")}`]);
       assert.ok((await counter(server, "detours")) > 0);
       assert.equal(await counter(server, "detours_failed"), 0);
     }
     started.forEach((client) => client.disconnect());
     for (const server of servers) {
-      await until("its sessions have ended", async () => (await ask(server)).sessions === 0);
+      await until("its sessions have ended", async () => (await stateOf(server)).sessions === 0);
     }
   });
 
@@ -157,16 +157,16 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     const [home, { url }] = servers;
     const id = await begin(home.url);
     const http2 = connect(url, { rejectUnauthorized: false });
-    const ask = async (method, body) => {
-      const asked = http2.request({ ":path": `/socket.io/?EIO=4&transport=polling&sid=${id}`, ":method": method });
-      const answered = once(asked, "response");
-      asked.end(body);
+    const send = async (method, body) => {
+      const stream = http2.request({ ":path": `/socket.io/?EIO=4&transport=polling&sid=${id}`, ":method": method });
+      const answered = once(stream, "response");
+      stream.end(body);
       const [headers] = await answered;
-      return [headers[":status"], (await asked.toArray()).join("")];
+      return [headers[":status"], (await stream.toArray()).join("")];
     };
-    assert.deepEqual(await ask("POST", "40"), [200, "ok"]);
-    assert.match((await ask("GET")).join(), /^200,40/);
-    assert.deepEqual(await ask("POST", "1"), [200, "ok"]);
+    assert.deepEqual(await send("POST", "40"), [200, "ok"]);
+    assert.match((await send("GET")).join(), /^200,40/);
+    assert.deepEqual(await send("POST", "1"), [200, "ok"]);
     http2.close();
   });
 
@@ -193,7 +193,7 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     assert.equal(await counter(other, "detours_failed"), 0);
     // The session has ended, but its server is still running.
     assert.equal(await (await poll(home.url, id, "1")).text(), "ok");
-    await until("the session has ended", async () => (await ask(home)).sessions === 0);
+    await until("the session has ended", async () => (await stateOf(home)).sessions === 0);
     assert.equal((await poll(other.url, id)).status, 400);
     assert.equal(await upgrade(other.url, id), 400);
     assert.equal(await counter(other, "detours"), before + 2);

@@ -40,9 +40,9 @@ describe("two servers", { timeout: 250_000 }, () => {
   function next() {
     const { engine } = home.io;
     return new Promise((resolve) =>
-      engine.use((req, res, answer) => {
+      engine.use((req, res, resume) => {
         engine.middlewares.pop();
-        resolve([req, answer]);
+        resolve([req, resume]);
       }),
     );
   }
@@ -69,27 +69,27 @@ describe("two servers", { timeout: 250_000 }, () => {
   });
 
   test("a session ends when a proxy retries a request whose response was lost", async () => {
-    const ask = async (url, id, text) =>
+    const pollWithToken = async (url, id, text) =>
       (await fetch(`${url}/socket.io/?EIO=4&transport=polling&t=${text}${id ? `&sid=${encodeURIComponent(id)}` : ""}`)).text();
     const open = async (text) => {
-      const id = JSON.parse((await ask(home.url, undefined, text)).slice(1)).sid;
+      const id = JSON.parse((await pollWithToken(home.url, undefined, text)).slice(1)).sid;
       await poll(home.url, id, "40");
       return id;
     };
     const id = await open("t0");
-    assert.match(await ask(other.url, id, "t1"), /^40/);
+    assert.match(await pollWithToken(other.url, id, "t1"), /^40/);
     // A poll only counts as a retry if it comes at least 5 ms after the original.
     await sleep(20);
-    assert.match(await ask(home.url, id, "t1"), /Session ID unknown/);
+    assert.match(await pollWithToken(home.url, id, "t1"), /Session ID unknown/);
     await ended();
 
     // Some clients send the same cache-busting token with every request, or the time in seconds.
     for (const [first, text] of [["t", "t"], ["1700000000", "1700000001"]]) {
       const same = await open(first);
-      assert.match(await ask(other.url, same, text), /^40/);
+      assert.match(await pollWithToken(other.url, same, text), /^40/);
       home.io.emit("said");
       await sleep(100);
-      assert.match(await ask(home.url, same, text), /said/);
+      assert.match(await pollWithToken(home.url, same, text), /said/);
       await poll(home.url, same, "1");
       await ended();
     }
@@ -117,7 +117,7 @@ describe("two servers", { timeout: 250_000 }, () => {
 
   test("all WebSocket data from a client arrives, even if sent before the response or just before the connection breaks", async () => {
     const id = await start(home);
-    const asked = next();
+    const intercepted = next();
     // Without `noDelay`, the kernel may still be buffering the last message when the connection breaks.
     const client = connect({ port: new URL(other.url).port, host: "127.0.0.1", noDelay: true });
     const say = (text) => client.write(Buffer.from([0x81, 0x80 + text.length, 0, 0, 0, 0, ...Buffer.from(text)]));
@@ -125,9 +125,9 @@ describe("two servers", { timeout: 250_000 }, () => {
       `GET /socket.io/?EIO=4&transport=websocket&sid=${id} HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n` +
         `Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: ${"A".repeat(22)}==\r\n\r\n`,
     );
-    const [, answer] = await asked;
+    const [, resume] = await intercepted;
     say("2probe");
-    answer();
+    resume();
     const texts = [];
     client.on("data", (text) => texts.push(text));
     await until("the probe is answered", () => texts.join("").includes("3probe"));
@@ -142,10 +142,10 @@ describe("two servers", { timeout: 250_000 }, () => {
 
   test("a client that disconnects before the response ends its request", async () => {
     const id = await start(home);
-    const asked = next();
+    const intercepted = next();
     const socket = new WebSocket(`${other.url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket&sid=${id}`);
-    const [{ socket: there }] = await asked;
-    const closed = once(there, "close");
+    const [{ socket: forwarded }] = await intercepted;
+    const closed = once(forwarded, "close");
     socket.on("error", () => {}).terminate();
     await closed;
     await poll(home.url, id, "1");

@@ -81,13 +81,13 @@ export class Page {
 export function tutorialPage(socket) {
   const { auth } = socket;
   const [seen, was, tickets] = [{}, [], new Map()];
-  let heard = Date.now();
-  socket.auth = (say) => say({ ...auth, roomcast: { seen, was, tickets: [...tickets], away: Date.now() - heard } });
+  let lastEventAt = Date.now();
+  socket.auth = (send) => send({ ...auth, roomcast: { seen, was, tickets: [...tickets], away: Date.now() - lastEventAt } });
   socket.on("connect", () => was.push(socket.id));
   socket.on("rejoined", (room, ticket) => tickets.set(room, ticket));
   socket.onAny((...data) => {
-    const [run, number] = data.at(-1)?.["~"]?.split(".") ?? [];
-    if (run) [seen[run], heard] = [Number(number), Date.now()];
+    const [origin, number] = data.at(-1)?.["~"]?.split(".") ?? [];
+    if (origin) [seen[origin], lastEventAt] = [Number(number), Date.now()];
   });
   return socket;
 }

@@ -21,20 +21,20 @@ function people(list) {
 
 /** Mirrors a list by applying its deltas to a snapshot, and checks after each batch that the mirror equals the list. */
 function follow(list) {
-  const told = people(list);
+  const mirror = people(list);
   list.on("change", (changes) => {
     for (const { type, key, clients } of changes) {
-      assert.equal(type === "came", !(key in told), `${key} ${type}`);
+      assert.equal(type === "came", !(key in mirror), `${key} ${type}`);
       assert.equal(type === "left", clients.length === 0);
       if (type === "left") {
-        delete told[key];
+        delete mirror[key];
       } else {
-        told[key] = clients.length;
+        mirror[key] = clients.length;
       }
     }
-    assert.deepEqual(told, people(list));
+    assert.deepEqual(mirror, people(list));
   });
-  return told;
+  return mirror;
 }
 
 function becomes(actual, expected) {
@@ -116,31 +116,31 @@ describe("three servers", { timeout: 250_000 }, () => {
     const [{ clients }] = list.list();
     assert.deepEqual(clients, [{ id: ann.socket.id, node: servers[0].node.id, data: { user: "ann" } }]);
 
-    const told = follow(list);
+    const mirror = follow(list);
     // Two tabs of one person, on two servers.
     const second = await connect(2, "ann", "r");
     const bob = await connect(1, "bob", "r");
     const nobody = await connect(1, undefined, "r");
-    await becomes(() => told, { ann: 2, bob: 1 });
+    await becomes(() => mirror, { ann: 2, bob: 1 });
     await until("the number is right", () => count.count === 4);
     ann.client.disconnect();
     nobody.client.disconnect();
-    await becomes(() => told, { ann: 1, bob: 1 });
+    await becomes(() => mirror, { ann: 1, bob: 1 });
 
     // No event signals a change of `socket.data`.
     bob.socket.data.user = "bert";
-    await becomes(() => told, { ann: 1, bert: 1 });
+    await becomes(() => mirror, { ann: 1, bert: 1 });
     bob.socket.data.user = "x".repeat(200);
-    await becomes(() => told, { ann: 1 });
+    await becomes(() => mirror, { ann: 1 });
     await warned(/the limit is 100, the option maxDataBytes; the option presenceData selects/);
     bob.socket.data = { user: "bob", self: 1n };
     await until("the number is still right", () => count.count === 2);
     bob.socket.data = { user: "bob" };
-    await becomes(() => told, { ann: 1, bob: 1 });
+    await becomes(() => mirror, { ann: 1, bob: 1 });
 
     second.socket.leave("r");
     bob.client.disconnect();
-    await becomes(() => told, {});
+    await becomes(() => mirror, {});
     await until("nobody is counted", () => count.count === 0);
   });
 
@@ -411,9 +411,9 @@ describe("three servers", { timeout: 250_000 }, () => {
     before(async () => {
       informing = servers.map(({ io }) => informPresence(io, "guests", { rooms: ["party", "bar"], key, value: () => true }));
       ({ client, socket } = await startClient(servers[0], "/", { auth: { user: "host" } }));
-      const told = listen(client, "guests");
+      const pushed = listen(client, "guests");
       socket.join(["party", "bar", "quiet"]);
-      await until("nobody listens to the first lists", () => told.length === 2);
+      await until("nobody listens to the first lists", () => pushed.length === 2);
       client.off("guests");
     });
 
@@ -472,15 +472,15 @@ describe("three servers", { timeout: 250_000 }, () => {
     });
 
     test("triggers few snapshots even with frequent resync requests", async () => {
-      const told = listen(client, "guests");
+      const pushed = listen(client, "guests");
       const begun = performance.now();
       for (let asked = 0; asked < 500; asked++) {
         client.emit("guests?");
       }
       await client.emitWithAck("guests?");
       const bob = await connect(1, "bob", "bar");
-      await until("there is a change, or a list with it", () => told.some(([people]) => people.some(([name]) => name === "bob")));
-      const listsOfBar = told.filter(([, isComplete, room]) => isComplete && room === "bar").length;
+      await until("there is a change, or a list with it", () => pushed.some(([people]) => people.some(([name]) => name === "bob")));
+      const listsOfBar = pushed.filter(([, isComplete, room]) => isComplete && room === "bar").length;
       const most = (performance.now() - begun) / 50 + 2;
       assert.ok(listsOfBar >= 1 && listsOfBar <= most, `${listsOfBar} lists, and not at most ${most}`);
       client.off("guests");
@@ -488,8 +488,8 @@ describe("three servers", { timeout: 250_000 }, () => {
     });
 
     test("delivers all its events to the application, except the resync request", async () => {
-      const [heard, used] = [[], []];
-      socket.onAny((event) => heard.push(event));
+      const [received, used] = [[], []];
+      socket.onAny((event) => received.push(event));
       socket.use(([event], next) => (used.push(event), next()));
       await client.emitWithAck("guests?");
       client.emit("people?");
@@ -497,7 +497,7 @@ describe("three servers", { timeout: 250_000 }, () => {
       informing[0].close();
       client.emit("guests?");
       await until("it hears what is no list any more", () => used.length > 1);
-      assert.deepEqual([heard, used], [["people?", "guests?"], ["people?", "guests?"]]);
+      assert.deepEqual([received, used], [["people?", "guests?"], ["people?", "guests?"]]);
     });
   });
 
@@ -515,16 +515,16 @@ describe("three servers", { timeout: 250_000 }, () => {
   test("lists are pushed in the selected rooms only", async (t) => {
     const selections = { one: "open", several: ["open", "7"], some: (room) => room !== "staff", promised: async () => true };
     const { client } = await startClient(servers[0], "/", { auth: { user: "ann" } });
-    const told = {};
+    const pushed = {};
     for (const [event, rooms] of Object.entries(selections)) {
       const informing = informPresence(servers[0].io, event, { rooms, key, value: () => true });
       t.after(() => informing.close());
-      told[event] = listen(client, event);
+      pushed[event] = listen(client, event);
     }
     for (const room of ["staff", 7, "open"]) {
       await client.emitWithAck("join", room);
     }
-    const rooms = () => Object.entries(told).map(([event, events]) => [event, events.map(([, , room]) => room).sort().join()]);
+    const rooms = () => Object.entries(pushed).map(([event, events]) => [event, events.map(([, , room]) => room).sort().join()]);
     await becomes(() => Object.fromEntries(rooms()), { one: "open", several: "7,open", some: "7,open", promised: "" });
     await warned(/`rooms` must return true or false, not a value of type object/);
     client.disconnect();

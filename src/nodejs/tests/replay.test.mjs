@@ -57,7 +57,7 @@ for (const [name, options] of Object.entries(parsers)) {
       await gone;
     }
 
-    async function comeBack(client, { url }) {
+    async function reconnect(client, { url }) {
       client.io.uri = url;
       const joined = once(client, "joined");
       client.connect();
@@ -88,7 +88,7 @@ for (const [name, options] of Object.entries(parsers)) {
         server.io.to("lobby").except("other").emit("said", "not for this client");
       }
       const talk = setInterval(() => servers.forEach((server, turn) => say(server, turn ? "lobby" : "all")), 1);
-      assert.equal(await comeBack(client, b), true);
+      assert.equal(await reconnect(client, b), true);
       await sleep(50);
       clearInterval(talk);
       await until("everything is there", () => got.length >= counts.lobby + counts.all);
@@ -115,7 +115,7 @@ for (const [name, options] of Object.entries(parsers)) {
       await leave(client);
       c.io.to("lobby").except("game").emit("said", "for the lobby");
       client.auth = { rooms: ["lobby"] };
-      assert.equal(await comeBack(client, b), true);
+      assert.equal(await reconnect(client, b), true);
       await until("it has the message", () => got.length === 1);
     });
 
@@ -128,7 +128,7 @@ for (const [name, options] of Object.entries(parsers)) {
       bob.client.emit("say", "talk", "from Bob");
       await leave(bob.client);
       for (const { client } of [ann, bob]) {
-        assert.equal(await comeBack(client, c), true);
+        assert.equal(await reconnect(client, c), true);
       }
       await until("both know all", () => ann.rejoined.length === 4 && bob.rejoined.length === 4);
       assert.deepEqual([ann.got, bob.got], [[["from Bob"]], [["from Ann"]]]);
@@ -161,7 +161,7 @@ for (const [name, options] of Object.entries(parsers)) {
       }
       await leave(ann.client);
       a.io.to("secret").emit("said", "more");
-      assert.equal(await comeBack(ann.client, b), true);
+      assert.equal(await reconnect(ann.client, b), true);
       assert.deepEqual(ann.got, [["secret"], ["more"]]);
     });
 
@@ -182,7 +182,7 @@ for (const [name, options] of Object.entries(parsers)) {
       assert.deepEqual(seen.slice(1), [["local"], ["volatile"]]);
       await leave(client);
       a.io.to("early").emit("said", 2);
-      await comeBack(client, b);
+      await reconnect(client, b);
       await until("it has what it missed", () => got.length === 4);
       assert.deepEqual(got, [[1], ["local"], ["volatile"], [2]]);
     });
@@ -196,9 +196,9 @@ for (const [name, options] of Object.entries(parsers)) {
       await once(old, "joined");
       a.io.to("room").emit("said", 1);
       await until("the mark is known", () => seen.length === 1);
-      const [run, number] = seen[0][1]["~"].split(".");
+      const [origin, number] = seen[0][1]["~"].split(".");
       // The offset of the next message, an offset that would hide all later messages, and an empty one.
-      const forged = [{ "~": `${run}.${+number + 1}` }, { "~": `${run}.9999999999999` }, { "~": "" }];
+      const forged = [{ "~": `${origin}.${+number + 1}` }, { "~": `${origin}.9999999999999` }, { "~": "" }];
       for (const mark of forged) {
         for (const io of [a.io.volatile, a.io.local, a.io]) {
           const before = got.length;
@@ -208,7 +208,7 @@ for (const [name, options] of Object.entries(parsers)) {
       }
       await leave(client);
       a.io.to("room").emit("said", 2);
-      assert.equal(await comeBack(client, a), true);
+      assert.equal(await reconnect(client, a), true);
       await until("it has what it missed", () => got.length === 11);
       assert.deepEqual(got, [[1], ...forged.flatMap((mark) => [[mark], [mark], [mark]]), [2]]);
     });

@@ -41,17 +41,17 @@ async function start(t, take) {
         question.end([]);
       };
       const read = (head, payload) => {
-        const said = take(head, payload.toString());
+        const response = take(head, payload.toString());
         if (head.ask?.[0] > 0) {
-          setImmediate(answer, head.ask[0], said);
+          setImmediate(answer, head.ask[0], response);
         }
       };
       while (reader.next(read));
       return [];
     },
   };
-  const hear = ({ emit, payload }) => adapter.deliver({ ...emit, flags: 0, socket: null }, Buffer.from(payload), Infinity);
-  return { io, adapter, hear };
+  const deliver = ({ emit, payload }) => adapter.deliver({ ...emit, flags: 0, socket: null }, Buffer.from(payload), Infinity);
+  return { io, adapter, deliver };
 }
 
 /** Asserts that every field that the released version reads is present. Times and transfer batch names only need the same type. */
@@ -91,7 +91,7 @@ async function restore(adapter, { pid }, offset) {
 test("requests from the released version get the same responses", async (t) => {
   let answer;
   let end;
-  const { io, adapter, hear } = await start(t, (head, payload) => {
+  const { io, adapter, deliver } = await start(t, (head, payload) => {
     if (head.answer) {
       answer = payload;
     } else if (head.end) {
@@ -101,63 +101,63 @@ test("requests from the released version get the same responses", async (t) => {
   io.on("greet", (name, ack) => ack(`hello ${name}`));
   io.on("sum", (one, other, ack) => ack({ sum: one + other }));
   io.on("nothing", (ack) => ack());
-  const told = [];
-  io.on("tell", (what) => told.push(what));
+  const received = [];
+  io.on("tell", (what) => received.push(what));
   const { sockets } = io.of("/");
   sockets.set(ann.sid, { ...shown, id: ann.sid, pid: ann.pid, rooms: new Set(ann.rooms) });
   adapter.addAll(ann.sid, new Set(ann.rooms));
 
-  for (const said of RECORDED) {
-    const { ask: op, names, payload } = said;
-    if (said.emit) {
+  for (const recorded of RECORDED) {
+    const { ask: op, names, payload } = recorded;
+    if (recorded.emit) {
       if (sockets.delete(ann.sid)) {
         adapter.delAll(ann.sid);
         adapter.persistSession(ann);
       }
-      hear(said);
+      deliver(recorded);
       continue;
     }
     const ended = new Promise((resolve) => (end = resolve));
     const to = { kind: "Native", flags: 2, rooms: [], except: [], socket: null, attachments: [] };
     const request = { op, names, timeout_ms: 5000, to };
     answer = undefined;
-    adapter.serve({ reply: 1, request, beforeUs: Infinity, wanted: "answer" in said }, Buffer.from(payload));
+    adapter.serve({ reply: 1, request, beforeUs: Infinity, wanted: "answer" in recorded }, Buffer.from(payload));
     await ended;
     if (op === "Sockets") {
       [{ data: answer }] = JSON.parse(answer);
     } else if (names[0] === `${RECOVERY}heir`) {
-      answer = answer.replace(adapter.node.serverId(io), JSON.parse(said.answer));
+      answer = answer.replace(adapter.node.serverId(io), JSON.parse(recorded.answer));
     }
-    assertSame(answer, said.answer, names, names[0] === `${RECOVERY}take` && offsets[0]);
+    assertSame(answer, recorded.answer, names, names[0] === `${RECOVERY}take` && offsets[0]);
   }
-  assert.deepEqual(told, ["all"]);
+  assert.deepEqual(received, ["all"]);
   assert.deepEqual(await restore(adapter, bob, offsets[2]), { ...bob, missed: [["news", "four"]] });
 });
 
 /** Starts a current server that gets the recorded responses, and whose outgoing messages must match the recording. */
-async function startAsking(t) {
-  const asked = new Set();
+async function startRequester(t) {
+  const matched = new Set();
   const server = await start(t, ({ emit, ask }, payload) => {
     const names = ask?.[3] ?? [];
-    const said = RECORDED.find((said) => (emit ? said.emit && said.payload === payload : said.ask === ask[2] && said.names[0] === names[0]));
+    const recorded = RECORDED.find((recorded) => (emit ? recorded.emit && recorded.payload === payload : recorded.ask === ask[2] && recorded.names[0] === names[0]));
     // The released version does not respond to unknown requests.
-    if (said) {
-      assertSame(payload, said.payload, names);
-      assert.deepEqual(names, said.names ?? []);
-      asked.add(said);
+    if (recorded) {
+      assertSame(payload, recorded.payload, names);
+      assert.deepEqual(names, recorded.names ?? []);
+      matched.add(recorded);
     }
     if (emit) {
       const [kind, , rooms, except, attachments] = emit;
       assert.match(except.pop(), /^\0[0-9a-z]+@[\w-]{16}$/);
-      assert.deepEqual({ kind, rooms, except, attachments }, { ...said.emit, except: said.emit.except.slice(0, -1) });
+      assert.deepEqual({ kind, rooms, except, attachments }, { ...recorded.emit, except: recorded.emit.except.slice(0, -1) });
     }
-    return said?.ask === "Sockets" ? JSON.stringify([{ ...socket, server: "b", data: said.answer }]) : said?.answer;
+    return recorded?.ask === "Sockets" ? JSON.stringify([{ ...socket, server: "b", data: recorded.answer }]) : recorded?.answer;
   });
-  return { ...server, asked };
+  return { ...server, matched };
 }
 
 test("the released version is sent the same requests, and its responses are understood", async (t) => {
-  const { io, adapter, asked } = await startAsking(t);
+  const { io, adapter, matched } = await startRequester(t);
   const ask = (...event) => new Promise((resolve) => io.serverSideEmit(...event, (error, answers) => resolve(error ?? answers)));
   assert.deepEqual([await ask("greet", "Ann"), await ask("sum", 1, 2), await ask("nothing")], [["hello Ann"], [{ sum: 3 }], [null]]);
   const [{ id, rooms, data, handshake }] = await io.fetchSockets();
@@ -168,13 +168,13 @@ test("the released version is sent the same requests, and its responses are unde
   io.serverSideEmit("tell", "all");
   io.in("lobby").disconnectSockets(true);
   adapter.node.outgoing.flush();
-  assert.equal(asked.size, 10);
+  assert.equal(matched.size, 10);
 });
 
 test("a closing server hands its sessions over to the released version", async (t) => {
-  const { io, adapter, hear, asked } = await startAsking(t);
-  RECORDED.filter(({ emit }) => emit).forEach(hear);
+  const { io, adapter, deliver, matched } = await startRequester(t);
+  RECORDED.filter(({ emit }) => emit).forEach(deliver);
   adapter.persistSession(bob);
   await io.close();
-  assert.deepEqual([...asked], ["heir", "hold", "inherit"].map(find));
+  assert.deepEqual([...matched], ["heir", "hold", "inherit"].map(find));
 });
