@@ -143,13 +143,17 @@ const operations = {
     while (!clients.every(hasKnown)) await sleep(5);
     const url = `http://127.0.0.1:${proxy.address().port}`;
     const [room, other] = clients[0].rooms;
-    const listen = (roomcast) =>
-      new Promise((done) => {
-        const socket = io(url, { forceNew: true, auth: { rooms: [room], roomcast }, transports: ["websocket"] });
-        const old = [];
-        socket.on("said", (to, name, count) => count <= (known.get(`${to} ${name}`) ?? -1) && old.push([to, name, count]));
-        socket.on("joined", () => setTimeout(() => done(socket.disconnect() && old), 500));
-      });
+    const listen = async (roomcast, { expectsReplay = false } = {}) => {
+      const socket = io(url, { forceNew: true, auth: { rooms: [room], roomcast }, transports: ["websocket"] });
+      const old = [];
+      socket.on("said", (to, name, count) => count <= (known.get(`${to} ${name}`) ?? -1) && old.push([to, name, count]));
+      await new Promise((done) => socket.once("joined", done));
+      // The caller has a deadline for the expected replay. The fixed time is for a replay that must not happen.
+      if (expectsReplay) while (old.length === 0) await sleep(5);
+      else await sleep(500);
+      socket.disconnect();
+      return old;
+    };
     const away = 60000;
     const seen = Object.fromEntries([...known.keys()].map((key) => [key.slice(-8), 0]));
     const forged = "A".repeat(32);
@@ -166,7 +170,7 @@ const operations = {
     old.push(await listen({ seen: {}, away, was: [], tickets: [[room, tickets.get(other)], [null, tickets.get(room)]] }));
     old.push(await listen({ seen: {}, away, was: [], tickets: [...tickets] }));
     // Only the tickets grant access: with another client's tickets, the history is replayed.
-    old.push(await listen({ seen: {}, away, was: [], tickets: [...clients[0].tickets] }));
+    old.push(await listen({ seen: {}, away, was: [], tickets: [...clients[0].tickets] }, { expectsReplay: true }));
     return old.map((messages) => messages.length > 0);
   },
   // The highest received number per room and server, which all clients should reach unless the caller knows what was sent.

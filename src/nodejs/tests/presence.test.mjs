@@ -588,6 +588,11 @@ describe("three servers", { timeout: 250_000 }, () => {
     client.io.engine.close();
     await once(socket, "disconnect");
     const bob = await connect(0, "bob", "back");
+    // A first snapshot waits only briefly for other servers, so this watch keeps Bob in the server's list.
+    const list = await watchPresence(server.io, "back", { key });
+    t.after(() => list.close());
+    await becomes(() => people(list), { bob: 1 });
+    // Leaves time for a stale delta, which must not be sent.
     await sleep(200);
     client.connect();
     await until("there is another list", () => events.length > 1);

@@ -430,7 +430,11 @@ describe("a client with the verdict `complete` has every message", LIMIT, () => 
       await page.drop(a);
       await once(page.client.connect(), "connect_error");
       assert.deepEqual(await page.connect(a, ["early"]), [true]);
-      assert.deepEqual(page.texts.toSorted(), [0, 1].flatMap((from) => [1, 2, 3].map((round) => `${from} in middleware ${round}`)));
+      const expected = [0, 1].flatMap((from) => [1, 2, 3].map((round) => `${from} in middleware ${round}`));
+      // The other server's last message is not part of the gap, so it may arrive after the verdict.
+      const inFlight = expected.at(-1);
+      assert.deepEqual(page.texts.filter((text) => text !== inFlight).sort(), expected.slice(0, -1));
+      assert.deepEqual((await page.receives(expected.length)).toSorted(), expected);
       assert.deepEqual(verdicts, [true, true, true]);
     });
   }
@@ -455,7 +459,7 @@ describe("a client gets the verdict `lost`", LIMIT, () => {
     await first.io.close();
     await until("the emitter is alone", () => emitter.node.members().length === 1);
     emitter.to("news").emit("said", "to nobody");
-    await sleep(0);
+    await until("the engine has the message", () => emitter.node.outgoing.isEmpty());
     emitter.node.lookAt("test", [second.node.address]);
     await until("the page is told", () => page.verdicts.get("news") === "lost");
   });
