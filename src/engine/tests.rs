@@ -263,6 +263,31 @@ async fn unreachable_and_dead_servers_are_reported_as_missing() {
     }
 }
 
+#[tokio::test]
+async fn messages_with_acknowledgements_reach_a_server_that_returns() {
+    for (state, reason) in
+        [(LinkState::Unreachable, MissingReason::Unreachable), (LinkState::Dead, MissingReason::Left)]
+    {
+        let (wire, a, b) = two(true);
+        wire.peers[0].link_down(0);
+        assert!(wire.peers[0].without_link(state));
+        let requests =
+            [(Op::Deliver, ""), (Op::ServerEvent, "own"), (Op::ServerEvent, "\0internal"), (Op::Count, "")];
+        for (op, name) in requests {
+            let to = everyone("/chat", PayloadKind::Native);
+            let outgoing =
+                OutgoingRequest { op, names: smallvec![name], to, targets: Targets::All, here: false };
+            let stream = a.handle.engine.rpc.request(outgoing, None, &Bytes::new()).unwrap();
+            assert_eq!(now(collect_responses(stream)), (0, vec![missing("b", reason)]));
+        }
+        wire.peers[0].pretend_link();
+        // The first two requests, each followed by its cancellation.
+        assert_eq!(wire.carry(0), 4);
+        let served = b.kept.as_ref().unwrap().lock();
+        assert_eq!(served.iter().map(Reply::is_wanted).collect::<Vec<_>>(), [false, false]);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_request_waits_for_a_link_that_is_briefly_down() {
     let (wire, a, _b) = two(false);

@@ -178,20 +178,29 @@ impl Rpc {
         let servers = here.then_some(None).into_iter().chain(peers.iter().cloned().map(Some));
         let longest = timeout.map(|timeout| timeout.saturating_add(grace));
         let mut stream = ResponseStream::new(self, servers, missing, longest, credit)?;
+        let timeout_ms = timeout.map_or(0, |t| u32::try_from(t.as_millis()).unwrap_or(u32::MAX).max(1));
+        let at_us = self.router.clock.now_us();
+        let header = RequestHeader { id: stream.id, op, timeout_ms, credit, at_us, names, to };
+        // The outage may be short, so an application's message is queued like any other, although its responses are not awaited.
+        let survives_outage = header.is_message() && !matches!(targets, Targets::Instance(_));
+        let mut not_awaited = Vec::new();
         // The states are checked after the request was registered, so that `fail_responses` reports all later changes. A server whose link
         // has just ended receives the request over the next link.
         peers.retain(|peer| {
-            let reason = match peer.state() {
+            let state = peer.state();
+            let reason = match state {
                 LinkState::Unreachable => MissingReason::Unreachable,
                 LinkState::Dead | LinkState::Gone => MissingReason::Left,
                 LinkState::New | LinkState::Down | LinkState::Syncing | LinkState::Up => return true,
             };
-            stream.skip(peer.slot, reason);
-            false
+            let is_queued = survives_outage && state != LinkState::Gone;
+            if is_queued {
+                not_awaited.push((peer.slot, reason));
+            } else {
+                stream.skip(peer.slot, reason);
+            }
+            is_queued
         });
-        let timeout_ms = timeout.map_or(0, |t| u32::try_from(t.as_millis()).unwrap_or(u32::MAX).max(1));
-        let at_us = self.router.clock.now_us();
-        let header = RequestHeader { id: stream.id, op, timeout_ms, credit, at_us, names, to };
         // This server first, because it does not depend on the others.
         first();
         if op == Op::Deliver && !matches!(targets, Targets::Nobody) {
@@ -203,6 +212,9 @@ impl Rpc {
         for (peer, reason) in self.push(&peers, header, payload) {
             let has_left = reason == DropReason::PeerGone;
             stream.end(peer.slot, Some(if has_left { MissingReason::Left } else { MissingReason::Failed }));
+        }
+        for (slot, reason) in not_awaited {
+            stream.end(slot, Some(reason));
         }
         Ok(stream)
     }

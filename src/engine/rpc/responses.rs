@@ -22,10 +22,10 @@ use crate::quic::wire::Header;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum MissingReason {
-    /// The server left, died or restarted before it had sent all responses.
+    /// The server left, died or restarted before it had sent all responses. One that only seemed dead may still execute the request.
     #[error("it left or died")]
     Left,
-    /// There was no link to the server for some seconds, or when the timeout expired. It may have executed the request.
+    /// There was no link to the server for some seconds, or when the timeout expired. It may have executed the request, or do so later.
     #[error("it is unreachable")]
     Unreachable,
     /// The server did not respond in time. It may have executed the request.

@@ -47,6 +47,21 @@ test("a partition cuts only its paths, and a delay slows them", LIMIT, () =>
     assert.ok(performance.now() - began >= 290);
   }, PATIENT));
 
+test("messages with acknowledgements reach a server that seemed dead, in order", LIMIT, () =>
+  Cluster.run(2, serve, async (cluster) => {
+    const [client, { io }] = [await cluster.client(1), cluster.server(0)];
+    const events = [];
+    cluster.server(1).io.on("asked", (text, ack) => ack(events.push(text)));
+    await cluster.partition([0], [1]);
+    await cluster.eventually(() => stateOf(cluster, 0, "s1") === "dead");
+    assert.deepEqual(await io.to("lobby").timeout(60_000).emitWithAck("said", "first"), []);
+    assert.deepEqual(await io.serverSideEmitWithAck("asked", "question"), []);
+    io.to("lobby").emit("said", "second");
+    await cluster.heal();
+    assert.deepEqual([await client.next("said"), await client.next("said")], ["first", "second"]);
+    assert.deepEqual(events, ["question"]);
+  }, PATIENT));
+
 test("a delay preserves a partition, and invalid arguments are errors", LIMIT, () =>
   Cluster.run(2, serve, async (cluster) => {
     await cluster.partition([0], [1]);

@@ -3,23 +3,11 @@
 //! Broadcasts, commands for clients and application events are messages. The other frames are responses and internal requests. When one of
 //! those is lost, the request reports the server as missing, or is retried.
 
-use crate::quic::wire::{Frame, Header, Kind, LENGTH_BYTES, Op, decode_header};
-
-/// The prefix of internal names, which only servers use.
-const RESERVED: char = '\0';
-/// The prefix of the names of replay requests.
-const REPLAY: char = '\x01';
+use crate::quic::wire::{Frame, Header, Kind, LENGTH_BYTES, RESERVED, decode_header};
 
 pub(super) fn is_message(frame: &Frame) -> bool {
-    let is_internal = |header: &Header<'_>| match header {
-        Header::Request(request) if request.op == Op::ServerEvent => {
-            // A replay request without a timeout reports messages that are missing, and is never retried. Its loss must cause a gap.
-            let is_replay = |name: &str| name.starts_with(REPLAY) && request.timeout_ms > 0;
-            request.names.iter().any(|name| name.starts_with(RESERVED) || is_replay(name))
-        }
-        Header::Request(request) => !request.op.is_for_clients(),
-        _ => false,
-    };
+    let is_internal =
+        |header: &Header<'_>| matches!(header, Header::Request(request) if !request.is_message());
     match frame.kind() {
         Kind::Broadcast => true,
         Kind::Request => !header_matches(frame, is_internal),

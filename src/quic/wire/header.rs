@@ -308,7 +308,23 @@ pub(crate) struct RequestHeader<'a> {
     pub(crate) to: BroadcastHeader<'a>,
 }
 
+/// The prefix of internal names, which only servers use.
+pub(crate) const RESERVED: char = '\0';
+/// The prefix of the names of replay requests.
+const REPLAY: char = '\x01';
+
 impl RequestHeader<'_> {
+    /// Whether this is a message, whose loss is reported: a broadcast with acknowledgements, a command for clients, or an application's
+    /// server event. Queries and internal requests are not.
+    pub(crate) fn is_message(&self) -> bool {
+        if self.op != Op::ServerEvent {
+            return self.op.is_for_clients();
+        }
+        // A replay request without a timeout reports messages that are missing, and is never retried. Its loss must cause a gap.
+        let is_replay = |name: &str| name.starts_with(REPLAY) && self.timeout_ms > 0;
+        !self.names.iter().any(|name| name.starts_with(RESERVED) || is_replay(name))
+    }
+
     /// How long clients or handlers may take to respond. `None` for no limit.
     pub(crate) fn timeout(&self) -> Option<Duration> {
         (self.timeout_ms > 0).then(|| Duration::from_millis(self.timeout_ms.into()))
