@@ -4,6 +4,7 @@ use std::sync::Once;
 
 use crate::base::ids::NodeId;
 use crate::base::parse::{bytes, closest, list, plain};
+use crate::node::builder::IdSource;
 use crate::node::error::StartError;
 use crate::node::{Node, NodeBuilder};
 use crate::quic::tls::{ClusterSecret, PemFiles};
@@ -61,8 +62,12 @@ impl NodeBuilder {
             Some(plain(&value).to_owned()).filter(|value| !value.is_empty())
         };
         let mut builder = Self::new();
-        builder.id = get("ROOMCAST_ID").or_else(|| Some(pod_id(get("POD_NAME")?, get("ROOMCAST_POD_UID"))));
-        builder.has_env_id = builder.id.is_some();
+        if let Some(id) = get("ROOMCAST_ID") {
+            (builder.id, builder.id_source) = (Some(id), IdSource::Variable);
+        } else if let Some(name) = get("POD_NAME") {
+            (builder.id, builder.id_source) =
+                (Some(pod_id(name, get("ROOMCAST_POD_UID"))), IdSource::PodName);
+        }
         builder.advertise = get("ROOMCAST_ADVERTISE").or_else(|| get("POD_IP"));
         builder.is_pod = get("POD_IP").is_some();
         builder.cluster = get("ROOMCAST_CLUSTER").unwrap_or(builder.cluster);
@@ -194,6 +199,18 @@ mod tests {
         assert_eq!([id(("POD_NAME", "chat-0")), id(("ROOMCAST_ID", "own"))], ["chat-0.3f2a9c", "own"]);
         let long = id(("POD_NAME", &"x".repeat(63)));
         assert!(long.ends_with("x.3f2a9c") && NodeId::new(long).is_ok());
+    }
+
+    #[tokio::test]
+    async fn processes_of_one_pod_get_different_ids_from_a_port_range() {
+        // The first port stays taken, as if by another worker.
+        let taken = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let first = taken.local_addr().unwrap().port();
+        let listen = format!("127.0.0.1:{first}-{}", first.saturating_add(63));
+        let start = async |id| from(&[id, ("ROOMCAST_LISTEN", &listen)]).unwrap().start().await.unwrap();
+        let (worker, named) = (start(("POD_NAME", "chat-0")).await, start(("ROOMCAST_ID", "own")).await);
+        assert_eq!(worker.id().as_str(), format!("chat-0.{}", worker.local_addr().port()));
+        assert_eq!(named.id().as_str(), "own");
     }
 
     #[tokio::test]

@@ -17,13 +17,22 @@ use crate::quic::tls::{ClusterSecret, PemFiles};
 /// A hook that runs once the server has started.
 pub(crate) type OnStart = Box<dyn FnOnce(&Node) -> Result<(), StartError> + Send + Sync>;
 
+/// Where the server id comes from. Several processes can share one environment, so an id from there may need a suffix.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IdSource {
+    Code,
+    /// `ROOMCAST_ID`.
+    Variable,
+    PodName,
+}
+
 /// Builds a [`Node`](crate::Node). See the crate documentation for an example.
 pub struct NodeBuilder {
     pub(crate) cluster: String,
     pub(crate) id: Option<String>,
+    pub(crate) id_source: IdSource,
     pub(crate) listen: String,
-    /// Whether `id` and `listen` come from the environment. An emitter may share its environment with a server on the same machine.
-    pub(crate) has_env_id: bool,
+    /// Whether `listen` comes from the environment. An emitter may share its environment with a server on the same machine.
     pub(crate) has_env_listen: bool,
     pub(crate) advertise: Option<String>,
     pub(crate) seeds: Vec<String>,
@@ -49,7 +58,7 @@ impl NodeBuilder {
             cluster: "roomcast".into(),
             id: None,
             listen: "0.0.0.0:0".into(),
-            has_env_id: false,
+            id_source: IdSource::Code,
             has_env_listen: false,
             advertise: None,
             seeds: Vec::new(),
@@ -78,7 +87,7 @@ impl NodeBuilder {
     /// replaces its previous incarnation immediately.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.id = Some(id.into());
-        self.has_env_id = false;
+        self.id_source = IdSource::Code;
         self
     }
 

@@ -6,7 +6,7 @@ mod actors;
 mod advertise;
 #[cfg(feature = "status")]
 pub(crate) mod any_server;
-mod builder;
+pub(crate) mod builder;
 pub mod config;
 #[cfg(feature = "status")]
 pub mod connections;

@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 
 use super::actors::Actors;
 use super::advertise::{advertised, wait_to_be_found};
-use super::builder::NodeBuilder;
+use super::builder::{IdSource, NodeBuilder};
 use super::files::warn_at_limit;
 use super::{Inner, Node};
 use crate::base::hash::HashSet;
@@ -197,15 +197,7 @@ impl NodeBuilder {
         let started = wall_clock();
         let tls_identity = self.identity(&cluster, seeds.is_empty())?;
         let (socket, random_seed, incarnation) = self.socket(started, is_emitter)?;
-        let random = format!("{:08x}", random_seed >> 32);
-        let id = match self.id.as_deref().map(plain) {
-            Some(id) if is_emitter && self.has_env_id => {
-                format!("{id:.*}-{random}", NodeId::MAX_LEN - random.len() - 1)
-            }
-            Some(id) => id.to_owned(),
-            None => format!("node-{random}"),
-        };
-        let id = NodeId::new(id)?;
+        let id = self.unique_id(socket.local_addr()?.port(), random_seed, is_emitter)?;
         let endpoint = Endpoint::new(
             socket,
             self.platform.mtu(),
@@ -239,6 +231,25 @@ impl NodeBuilder {
         let advertise = if is_emitter { local } else { advertised(self.advertise.as_deref(), own)? };
         let identity = ServerIdentity { cluster, id, incarnation, advertise, nonce: 0, is_emitter };
         Ok(Network { endpoint, discovery, identity, own_ip, local, random_seed })
+    }
+
+    /// The id of this process, which has bound `port`. An id from a shared environment gets a suffix.
+    fn unique_id(&self, port: u16, random_seed: u64, is_emitter: bool) -> Result<NodeId, StartError> {
+        let with_suffix =
+            |id: &str, suffix: String| format!("{id:.*}{suffix}", NodeId::MAX_LEN - suffix.len());
+        let random = format!("-{:08x}", random_seed >> 32);
+        // The workers of a pod share its name and a port range. The one on the first port keeps the name.
+        let is_further_worker =
+            || own_addresses(&self.listen).first().is_some_and(|first| ![0, port].contains(&first.port()));
+        let id = match self.id.as_deref().map(plain) {
+            Some(id) if is_emitter && self.id_source != IdSource::Code => with_suffix(id, random),
+            Some(id) if self.id_source == IdSource::PodName && is_further_worker() => {
+                with_suffix(id, format!(".{port}"))
+            }
+            Some(id) => id.to_owned(),
+            None => with_suffix("node", random),
+        };
+        Ok(NodeId::new(id)?)
     }
 
     /// This server's certificate, and the certificate authorities that it trusts.
