@@ -71,8 +71,11 @@ enum ClusterCommand {
         /// Encode the event for servers that use the MessagePack parser
         #[arg(long)]
         msgpack: bool,
+        /// Let servers with replay log the event for clients that are reconnecting
+        #[arg(long)]
+        keep_missed: bool,
         /// Emit the event to the servers instead of their clients
-        #[arg(long, conflicts_with_all = ["room", "except", "volatile", "msgpack"])]
+        #[arg(long, conflicts_with_all = ["room", "except", "volatile", "msgpack", "keep_missed"])]
         servers: bool,
         #[command(flatten)]
         target: Target,
@@ -229,7 +232,10 @@ impl ClusterCommand {
         | Self::Disconnect { target, .. }
         | Self::Sockets { target }
         | Self::Rooms { target }) = self;
-        let emitter = target.cluster.connect().await?;
+        let mut emitter = target.cluster.connect().await?;
+        if matches!(self, Self::Emit { keep_missed: true, .. }) {
+            emitter = emitter.keep_missed();
+        }
         // A script may pass an unset variable.
         let namespace = if target.namespace.is_empty() { "/" } else { &target.namespace };
         let missing = match self.action()? {

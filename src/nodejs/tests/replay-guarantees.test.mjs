@@ -1,19 +1,21 @@
 // Replay guarantees: verdicts are accurate in both directions, room memberships are respected, and the application is unaffected.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execFile, spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { createRequire } from "node:module";
 import { dirname, join } from "node:path";
 import { describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
 import { Server as Oldest } from "socket.io-oldest";
 import msgpack from "socket.io-msgpack-parser";
 import { WebSocket } from "ws";
 import { Emitter, rejoin } from "../dist/index.js";
 import { SECRET, listen, metrics, startConnecting, startServer, until } from "./cluster.mjs";
 import { Page, rejoinRooms, startReplayCluster, tutorialPage } from "./page.mjs";
+import { PACKAGE } from "./project.mjs";
 
 const LIMIT = { timeout: 250_000 };
 const OFFSET = /^[\w-]{8}\.\d+$/;
@@ -252,6 +254,16 @@ describe("a client with the verdict `complete` has every message", LIMIT, () => 
     emitter.to("news").emit("said", 2);
     await Promise.all(witnesses.map((witness) => witness.receives(2)));
     assert.deepEqual([await page.connect(server, ["news"]), page.texts], [[true], [1, 2]]);
+  });
+
+  test("from the command line with --keep-missed", async (t) => {
+    const [server] = await start(t, 1);
+    const [page, witness] = [await Page.open(t, server, ["news"]), await Page.open(t, server, ["news"])];
+    await page.drop(server);
+    const args = [join(PACKAGE, "dist/cli.js"), "emit", "--keep-missed", "--seed", server.node.address, "--room", "news", "said", "1"];
+    await promisify(execFile)(process.execPath, args, { env: { ...process.env, ROOMCAST_SECRET: SECRET } });
+    await witness.receives(1);
+    assert.deepEqual([await page.connect(server, ["news"]), page.texts], [[true], [1]]);
   });
 
   test("from an emitter that is older than its server, while the server with the earlier messages stalls", async (t) => {
