@@ -12,7 +12,7 @@ const INTERVAL_FACTOR = 20;
 /** The memory of a queued packet beside its data, in bytes. */
 const PACKET_BYTES = 96;
 
-/** An engine.io packet. All recipients of a broadcast share its `options`, and its data if that is binary. */
+/** An engine.io packet. All recipients of a broadcast share its `options` and its data. */
 interface Packet {
   data?: string | ArrayBufferView | ArrayBuffer;
   options?: { wsPreEncodedFrame?: object };
@@ -37,11 +37,14 @@ interface Response {
 interface Flush {
   packets: Packet[];
   response: Response | undefined;
+  /** Whether the server has `perMessageDeflate`. A WebSocket then copies every packet. */
+  compresses: boolean;
   /** Whether a measurement has found it unfinished. */
   isSeen: boolean;
 }
 
 interface Engine {
+  opts?: { perMessageDeflate?: unknown };
   on(event: "flush", listener: (connection: Connection, packets: Packet[]) => void): unknown;
   /** Follows each `flush` synchronously, when the transport has been given the packets. */
   on(event: "drain", listener: () => void): unknown;
@@ -103,7 +106,7 @@ export class Backlogs {
         return;
       }
       const response = connection.transport.name === "polling" ? connection.transport.res : undefined;
-      this.track(connection, packets, response);
+      this.track(connection, packets, response, Boolean(engine.opts?.perMessageDeflate));
       // Many polls in one turn of the event loop would copy far more than the limit before the timer runs.
       this.copiedBytes += response ? unread(packets).reduce((bytes, { data }) => bytes + sizeOf(data), 0) : 0;
       if (this.copiedBytes > this.limit / 8) {
@@ -122,13 +125,14 @@ export class Backlogs {
 
   private trackWriting(): void {
     if (this.writing) {
-      this.track(this.writing, this.writingPackets, undefined);
+      // The first message of a flush is not counted, so compression makes no difference.
+      this.track(this.writing, this.writingPackets, undefined, false);
       this.writing = undefined;
     }
   }
 
-  private track(connection: Connection, packets: Packet[], response: Response | undefined): void {
-    this.flushed.set(connection, { packets, response, isSeen: false });
+  private track(connection: Connection, packets: Packet[], response: Response | undefined, compresses: boolean): void {
+    this.flushed.set(connection, { packets, response, compresses, isSeen: false });
     this.schedule(MIN_INTERVAL_MS);
   }
 
@@ -190,13 +194,12 @@ export class Backlogs {
 }
 
 /** A transport holds its last flush until all of it is written. */
-function measure(connection: Connection, { packets, response }: Flush, shared: Map<object, Shared>): Size {
+function measure(connection: Connection, { packets, response, compresses }: Flush, shared: Map<object, Shared>): Size {
   const backlog: Size = { bytes: 0, ownBytes: 0, shared: [] };
-  const add = ({ data, options }: Packet): void => {
-    const frame = options?.wsPreEncodedFrame;
+  const add = ({ data, options }: Packet, isCopy: boolean): void => {
     // A pre-encoded frame is a second copy of the text.
-    const bytes = sizeOf(data) * (frame ? 2 : 1);
-    const key = typeof data === "object" ? data : frame;
+    const bytes = sizeOf(data) * (options?.wsPreEncodedFrame && !isCopy ? 2 : 1);
+    const key = isCopy ? undefined : typeof data === "object" ? data : options;
     backlog.bytes += bytes + PACKET_BYTES;
     backlog.ownBytes += (key ? 0 : bytes) + PACKET_BYTES;
     if (key) {
@@ -207,14 +210,16 @@ function measure(connection: Connection, { packets, response }: Flush, shared: M
     }
   };
   if (connection.transport.name !== "polling") {
-    unread(packets).forEach(add);
+    // A WebSocket encodes text for each client, unless it is pre-encoded.
+    const isEncoded = ({ data, options }: Packet): boolean => typeof data !== "object" && !options?.wsPreEncodedFrame;
+    unread(packets).forEach((packet) => add(packet, compresses || isEncoded(packet)));
   } else if (isOpen(response)) {
     // The text of the response, and its encoded form.
     const bytes = 2 * unread(packets).reduce((sum, { data }) => sum + sizeOf(data), 0);
     backlog.bytes += bytes;
     backlog.ownBytes += bytes;
   }
-  connection.writeBuffer.forEach(add);
+  connection.writeBuffer.forEach((packet) => add(packet, false));
   return backlog;
 }
 

@@ -1,6 +1,7 @@
 // The total backlog of clients that stop reading stays within its limit, on Node.js and Rust servers.
 
 import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { get } from "node:http";
 import { describe, test } from "node:test";
@@ -142,6 +143,36 @@ test("in Node.js, the copy in a poll response counts toward the backlog", { time
     const request = get(`${url}/socket.io/?EIO=4&transport=polling&sid=${id}`, (response) => response.pause().on("error", () => {})).on("error", () => {});
     t.after(() => request.destroy());
   }
+  await until("a client is disconnected", async () => (await metric(server, "slow_clients_total")) > 0);
+});
+
+/** Starts a server, and 8 WebSockets that have stopped reading. */
+async function startPaused(t, options) {
+  const { io, node, url } = await startServer([], { ...options, roomcast: { clientMemoryBytes: 6 * LIMIT_BYTES } });
+  io.on("connection", (socket) => socket.on("join", (_room, ack) => ack()));
+  for (let count = 0; count < 8; count++) await PAUSED["a WebSocket"](url);
+  t.after(() => {
+    Object.values(io.engine.clients).forEach(({ transport }) => transport.socket.terminate());
+    return io.close();
+  });
+  return { io, status: node.serveStatus("127.0.0.1:0") };
+}
+
+test("in Node.js, the queued text of a binary event counts once", { timeout: 250_000 }, async (t) => {
+  const server = await startPaused(t, {});
+  // More than the kernel buffers, so that the following messages stay in the queues.
+  server.io.emit("said", Buffer.alloc(15 << 20));
+  await until("the transports are blocked", () => Object.values(server.io.engine.clients).every(({ writeBuffer }) => writeBuffer.length === 0));
+  for (let count = 0; count < 40; count++) server.io.emit("said", "a".repeat(DATA.length), Buffer.alloc(1));
+  await until("the backlog is measured", async () => (await metric(server, "client_backlog_bytes")) >= 40 * DATA.length);
+  assert.ok((await metric(server, "client_backlog_bytes")) < 41 * DATA.length);
+  assert.equal(await metric(server, "slow_clients_total"), 0);
+});
+
+test("in Node.js, the copies of perMessageDeflate count toward the backlog", { timeout: 250_000 }, async (t) => {
+  const server = await startPaused(t, { perMessageDeflate: true });
+  // Incompressible, more than the kernel buffers, and within the limit as long as the clients share it.
+  for (let count = 0; count < 40; count++) server.io.emit("said", randomBytes(DATA.length));
   await until("a client is disconnected", async () => (await metric(server, "slow_clients_total")) > 0);
 });
 
