@@ -14,7 +14,8 @@ const here = fileURLToPath(new URL(".", import.meta.url));
 const folder = process.argv[2] ?? join(here, "dist");
 const code = SOURCES.map(compile).join("");
 mkdirSync(folder, { recursive: true });
-writeFileSync(join(folder, "client.mjs"), `${code}export ${EXPORTS};\n`);
+// The default export is what bundlers and Node.js offer for the CommonJS file.
+writeFileSync(join(folder, "client.mjs"), `${code}export ${EXPORTS};\nexport default ${EXPORTS};\n`);
 writeFileSync(join(folder, "client.global.js"), `(() => {\n"use strict";\n${code}globalThis.roomcast = ${EXPORTS};\n})();\n`);
 
 /**

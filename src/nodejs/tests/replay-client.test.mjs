@@ -546,9 +546,9 @@ test("the client loads with require, as an ES module without imports, and from a
   // The context has no Node.js globals, and linking an import fails.
   const program = `
     const module = new vm.SourceTextModule(fs.readFileSync("client.mjs", "utf8"), { context: vm.createContext() });
-    module.link(assert.fail).then(() => module.evaluate()).then(() => console.log(Object.keys(module.namespace).join()));
+    module.link(assert.fail).then(() => module.evaluate()).then(() => console.log([module.namespace, module.namespace.default].map(Object.keys).join()));
   `;
-  assert.equal(run(process.execPath, ["--experimental-vm-modules", "-e", program], folder).trim(), names.join());
+  assert.equal(run(process.execPath, ["--experimental-vm-modules", "-e", program], folder).trim(), ["default", ...names, ...names].join());
 
   const page = makePage("socket.io/client-dist/socket.io.min.js");
   const globals = Object.keys(page);
