@@ -102,6 +102,8 @@ impl Connections {
     /// Creates an empty tracker for `node`. Stalled clients are logged, and counted in its `roomcast_stuck_clients_total` metric.
     /// Connections are also closed if a newer process takes the node's id and, with [`any_server`](crate::any_server), when backlogs reach
     /// [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
+    ///
+    /// Each call creates another tracker. Keep the one that wraps your listener, or a clone of it, for the shutdown.
     pub fn of(node: &Node) -> Self {
         let (router, forwarder) = (&node.engine().router, node.forwarder());
         Self {
@@ -179,7 +181,13 @@ impl Connections {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let _ = timeout(HANDLERS_TIME, gone).await;
+        if timeout(HANDLERS_TIME, gone).await.is_err() && self.open.lock().next == 0 {
+            tracing::warn!(
+                node = %node.id(), clients = node.engine().clients(),
+                "clients are still connected and may miss messages, because this `Connections` has never tracked a connection: \
+                 call `close_in_slices` on the one that wraps the listener",
+            );
+        }
     }
 
     fn track<I: AsyncRead + AsyncWrite>(&self, io: Either<I, Stream>) -> Connection<I> {

@@ -108,6 +108,9 @@ export async function closeInSlices(io: { engine: any; of(name: string): { adapt
       throw new TypeError(`invalid ${name}: expected a number that is not negative, not ${value}`);
     }
   }
+  if (typeof io?.of !== "function") {
+    throw new TypeError("expected a Socket.IO server: for a namespace, write `closeInSlices(namespace.server)`");
+  }
   const { adapter } = io.of("/");
   if (adapter instanceof RoomcastAdapter) {
     adapter.node.leave();

@@ -318,6 +318,7 @@ describe("a server that stays", { timeout: 250_000 }, () => {
     assert.equal(await countSockets(closes.io.local), 0);
     await closes.io.close();
     await assert.rejects(closeInSlices(closes.io, { intervalMs: -1 }), /invalid intervalMs: expected a number that is not negative, not -1/);
+    await assert.rejects(closeInSlices(closes.io.of("/")), /expected a Socket.IO server/);
   });
 
   test("a server that has closed takes clients again when it listens again", async () => {

@@ -58,7 +58,8 @@ test("messages with acknowledgements reach a server that seemed dead, in order",
     assert.deepEqual(await io.serverSideEmitWithAck("asked", "question"), []);
     io.to("lobby").emit("said", "second");
     await cluster.heal();
-    assert.deepEqual([await client.next("said"), await client.next("said")], ["first", "second"]);
+    const [[first, ack], second] = [await client.next("said"), await client.next("said")];
+    assert.deepEqual([first, typeof ack, second], ["first", "function", "second"]);
     assert.deepEqual(events, ["question"]);
   }, PATIENT));
 
