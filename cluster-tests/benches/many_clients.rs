@@ -34,6 +34,8 @@ const NODEJS_SERVER: &str =
 const REDIS: &str = "redis";
 /// `@socket.io/redis-streams-adapter`. Rust has no counterpart.
 const REDIS_STREAMS: &str = "redis-streams";
+/// The sharded mode of `@socket.io/redis-adapter`, which subscribes to each room. Rust has no counterpart.
+const REDIS_SHARDED: &str = "redis-sharded";
 /// The limit: a single server, with as many clients as each server of a cluster.
 const NO_ADAPTER: &str = "no-adapter";
 
@@ -50,23 +52,27 @@ fn main() -> Outcome<()> {
         Language::NodeJs => format!("Node.js, {} clients per server", case.clients),
     };
     let comparison = Comparison {
-        systems: &["roomcast", REDIS, REDIS_STREAMS, NO_ADAPTER],
+        systems: &["roomcast", REDIS, REDIS_SHARDED, REDIS_STREAMS, NO_ADAPTER],
         cases: cases.iter().map(name).collect(),
         feature: |_| Some("clients"),
         seconds: 2.0,
     };
-    comparison.run(|worker, system, case, seconds| measure(worker, system, &cases[case], seconds))
+    comparison.run(|worker, system, case, seconds| measure(worker, system, &cases[case], seconds))?;
+    println!(
+        "\nNetwork: loopback. {NO_ADAPTER} is one server with a third of the clients: compare only its CPU time and memory."
+    );
+    Ok(())
 }
 
 fn measure(worker: &Path, system: &str, case: &Case, seconds: f64) -> Outcome<String> {
     let (program, command, adapter) = match (case.language, system) {
-        (Language::Rust, REDIS_STREAMS) => return Ok(String::new()),
+        (Language::Rust, REDIS_SHARDED | REDIS_STREAMS) => return Ok(String::new()),
         (Language::Rust, REDIS) => (worker, "serve", "socketioxide-redis"),
         (Language::Rust, _) => (worker, "serve", system),
         (Language::NodeJs, _) => (Path::new("node"), NODEJS_SERVER, system),
     };
     let address = free()?;
-    let broker = listening_broker(if system == REDIS_STREAMS { REDIS } else { system }, address)?;
+    let broker = listening_broker(if system.starts_with(REDIS) { REDIS } else { system }, address)?;
     let (mut servers, mut http) = (Vec::new(), Vec::new());
     for name in 0..if system == NO_ADAPTER { 1 } else { SERVERS } {
         let (server, listens) = start(program, &[command, adapter, &name.to_string(), &address.to_string()])?;

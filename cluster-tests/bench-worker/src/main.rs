@@ -11,6 +11,8 @@ mod clients;
 mod many_clients;
 mod measure;
 mod message;
+#[cfg(any(feature = "clients", feature = "redis"))]
+mod redis_client;
 #[cfg(feature = "clients")]
 mod relay;
 #[cfg(feature = "clients")]

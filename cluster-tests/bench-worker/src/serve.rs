@@ -2,6 +2,7 @@
 //! room's other members, and `announce` to all clients. The server is identical for every adapter, except for the types.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use axum::Router;
 use roomcast::connections::Connections;
@@ -10,7 +11,6 @@ use roomcast::{ClusterSecret, Node, any_server};
 use socketioxide::SocketIo;
 use socketioxide::adapter::{Emitter, LocalAdapter};
 use socketioxide::extract::{AckSender, Data, SocketRef};
-use socketioxide_redis::drivers::redis::redis_client as redis;
 use socketioxide_redis::{RedisAdapter, RedisAdapterConfig, RedisAdapterCtr};
 use tokio::net::TcpListener;
 
@@ -22,11 +22,13 @@ const BUFFER: usize = 4096;
 /// Capacity of the queue between the Redis client and the adapter, which all clients share. The default of 1,024 drops
 /// messages here.
 const STREAM: usize = 1 << 16;
+/// The clients connect at once, so all their heartbeats would fall into one measurement.
+const PING_INTERVAL: Duration = Duration::from_secs(600);
 
 macro_rules! layer {
     ($adapter:expr, $Adapter:ty, $SocketRef:ty) => {{
-        let (layer, io) =
-            SocketIo::builder().max_buffer_size(BUFFER).with_adapter::<$Adapter>($adapter).build_layer();
+        let builder = SocketIo::builder().max_buffer_size(BUFFER).ping_interval(PING_INTERVAL);
+        let (layer, io) = builder.with_adapter::<$Adapter>($adapter).build_layer();
         let opened = io.ns("/", async |socket: $SocketRef| {
             socket.on(
                 "join",
@@ -71,7 +73,7 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
             served
         }
         "socketioxide-redis" => {
-            let client = redis::Client::open(format!("redis://{address}?protocol=resp3"))?;
+            let client = crate::redis_client::open(address, "resp3")?;
             let config = RedisAdapterConfig::new().with_stream_buffer(STREAM);
             let adapter = RedisAdapterCtr::new_with_redis_config(&client, config).await?;
             let (app, opened) = layer!(adapter, RedisAdapter<Emitter>, SocketRef<RedisAdapter<Emitter>>);

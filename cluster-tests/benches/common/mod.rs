@@ -131,7 +131,7 @@ impl Table {
     }
 
     fn print(&self) {
-        println!("\nMedians; in brackets what roomcast has of it.\n");
+        println!("\nMedians. In brackets: the ratio of roomcast to that system.\n");
         println!("| | {} |\n|---|{}", self.systems.join(" | "), "---:|".repeat(self.systems.len()));
         for (name, values) in &self.rows {
             let medians: Vec<f64> = values.iter().map(|values| median(values)).collect();
@@ -155,7 +155,8 @@ impl Table {
 fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
-    sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
+    let Some(last) = sorted.len().checked_sub(1) else { return f64::NAN };
+    sorted[last / 2].midpoint(sorted[sorted.len() / 2])
 }
 
 /// A child process that ends with the benchmark.

@@ -23,6 +23,10 @@ const ADAPTERS = {
     const { createAdapter } = await import("@socket.io/redis-adapter");
     return createAdapter(await connectToRedis(), await connectToRedis());
   },
+  async "redis-sharded"() {
+    const { createShardedAdapter } = await import("@socket.io/redis-adapter");
+    return createShardedAdapter(await connectToRedis(), await connectToRedis());
+  },
   async "redis-streams"() {
     const { createAdapter } = await import("@socket.io/redis-streams-adapter");
     return createAdapter(await connectToRedis());
