@@ -1,4 +1,4 @@
-# A server of your own looks like this. Of all this, the component `roomcast` only needs the label `roomcast: server`.
+# A server of your own looks like this. The component `roomcast` needs the label `roomcast: server`, and the status on port 9001.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -24,6 +24,7 @@ spec:
         - name: chat
           image: roomcast-chat
           imagePullPolicy: IfNotPresent
+          # For the chat example only. A server of your own needs no arguments, and sets ROOMCAST_STATUS to 0.0.0.0:9001 instead.
           args:
             - --node
           env:
