@@ -120,7 +120,8 @@ impl Back {
         if message.is(PROBE) {
             state.found = true;
         } else if message.is(STREAM) {
-            state.arrived = message.number() + 1;
+            // With Redis, each echo is sent by its own task, so echoes can overtake each other.
+            state.arrived = state.arrived.max(message.number() + 1);
         } else if let Some(begun) = state.begun {
             state.took[message.number() as usize] = begun.elapsed().as_nanos() as u64;
             state.missing -= 1;
