@@ -267,6 +267,26 @@ mod tests {
         assert!(TcpStream::connect(addr).await.is_err());
     }
 
+    #[tokio::test]
+    async fn draining_a_tracker_that_never_had_a_connection_warns_of_remaining_clients() {
+        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        let chat = node.namespace("/").unwrap();
+        let _client = chat.connect(|_| ());
+        tokio::time::pause();
+        let warns = async |connections: Connections| {
+            let (reader, writer) = io::pipe().unwrap();
+            let log = tracing_subscriber::fmt().with_writer(move || writer.try_clone().unwrap());
+            let guard = tracing::subscriber::set_default(log.finish());
+            connections.close_in_slices(&node).await;
+            drop(guard);
+            io::read_to_string(reader).unwrap().contains("has never tracked a connection")
+        };
+        assert!(warns(Connections::of(&node)).await);
+        let used = Connections::of(&node);
+        let _connection = used.track(Either::Left(duplex(4).0));
+        assert!(!warns(used).await);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_stalled_client_is_disconnected_after_the_write_timeout() {
         let engine = crate::engine::tests::server("a", 100, 100);
