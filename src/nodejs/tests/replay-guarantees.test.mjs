@@ -435,18 +435,18 @@ describe("a client with the verdict `complete` has every message", LIMIT, () => 
         verdicts.push(await rejoin(socket, "early"));
         const round = verdicts.length;
         [a, b].forEach(({ io }, from) => io.to("early").emit("said", `${from} in middleware ${round}`));
-        await sleep(50);
+        // This event follows the broadcast of `b`, so `a` has that broadcast while the middleware still runs.
+        await new Promise((resolve) => {
+          a.io.once("emitted", resolve);
+          b.io.serverSideEmit("emitted");
+        });
         next(round === 2 ? new Error("rejected") : undefined);
       });
       const page = await Page.open(t, a, ["early"]);
       await page.drop(a);
       await once(page.client.connect(), "connect_error");
       assert.deepEqual(await page.connect(a, ["early"]), [true]);
-      const expected = [0, 1].flatMap((from) => [1, 2, 3].map((round) => `${from} in middleware ${round}`));
-      // The other server's last message is not part of the gap, so it may arrive after the verdict.
-      const inFlight = expected.at(-1);
-      assert.deepEqual(page.texts.filter((text) => text !== inFlight).sort(), expected.slice(0, -1));
-      assert.deepEqual((await page.receives(expected.length)).toSorted(), expected);
+      assert.deepEqual(page.texts.toSorted(), [0, 1].flatMap((from) => [1, 2, 3].map((round) => `${from} in middleware ${round}`)));
       assert.deepEqual(verdicts, [true, true, true]);
     });
   }
