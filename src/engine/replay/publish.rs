@@ -22,7 +22,7 @@ use crate::engine::router::{Copies, Receipt, VOLATILE};
 use crate::peers::peer::Peer;
 use crate::quic::wire::events::check_encoded;
 use crate::quic::wire::extensions::Extension;
-use crate::quic::wire::{BroadcastHeader, PayloadKind};
+use crate::quic::wire::{BroadcastHeader, PayloadKind, RESERVED};
 
 /// The bit in the flags of a broadcast whose last argument is an offset, or an empty one. Older servers ignore it.
 const HAS_TRAILER: u8 = 0x80;
@@ -315,7 +315,7 @@ fn message(
 ) -> Message {
     let is_broadcast = header.flags & BroadcastFlags::Broadcast as u8 != 0;
     // Connection state recovery puts its offset among the excepted rooms.
-    let except = header.except.iter().filter(|room| !room.starts_with('\0'));
+    let except = header.except.iter().filter(|room| !room.starts_with(RESERVED));
     Message {
         offset,
         stamp,
