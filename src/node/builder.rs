@@ -20,9 +20,11 @@ pub(crate) type OnStart = Box<dyn FnOnce(&Node) -> Result<(), StartError> + Send
 /// Where the server id comes from. Several processes can share one environment, so an id from there may need a suffix.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IdSource {
+    /// [`NodeBuilder::id`], or the random default.
     Code,
     /// `ROOMCAST_ID`.
     Variable,
+    /// `POD_NAME`.
     PodName,
 }
 
