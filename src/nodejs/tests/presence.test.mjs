@@ -478,13 +478,14 @@ describe("three servers", { timeout: 250_000 }, () => {
         client.emit("guests?");
       }
       await client.emitWithAck("guests?");
-      const bob = await connect(1, "bob", "bar");
-      await until("there is a change, or a list with it", () => pushed.some(([people]) => people.some(([name]) => name === "bob")));
+      // A new name, because deltas about the clients of earlier tests may still arrive. This one arrives only with or after the snapshot.
+      const kim = await connect(1, "kim", "bar");
+      await until("there is a change, or a list with it", () => pushed.some(([people]) => people.some(([name]) => name === "kim")));
       const listsOfBar = pushed.filter(([, isComplete, room]) => isComplete && room === "bar").length;
       const most = (performance.now() - begun) / 50 + 2;
       assert.ok(listsOfBar >= 1 && listsOfBar <= most, `${listsOfBar} lists, and not at most ${most}`);
       client.off("guests");
-      bob.client.disconnect();
+      kim.client.disconnect();
     });
 
     test("delivers all its events to the application, except the resync request", async () => {
