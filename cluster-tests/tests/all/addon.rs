@@ -10,7 +10,11 @@ async fn the_npm_package_passes_its_tests() {
     let Some(node) = nodejs::node().await else { return };
     // Four files at a time, because most tests wait. The timeout reports a file that hangs as failed.
     let test = ["--test", "--test-concurrency=4", "--test-timeout=480000", "--test-reporter=tap"];
-    let printed = nodejs::run(Command::new(&node).args(test).env("CHAT", processes::chat())).await;
+    // The second reporter repeats the failures at the end of the output, so the tail of a log shows their errors.
+    let summary =
+        ["--test-reporter-destination=stdout", "--test-reporter=dot", "--test-reporter-destination=stderr"];
+    let printed =
+        nodejs::run(Command::new(&node).args(test).args(summary).env("CHAT", processes::chat())).await;
     // Tests with further requirements name them when they skip themselves.
     for (test, what) in printed.lines().filter_map(|line| line.split_once(" # SKIP")) {
         processes::require(what.trim(), &format!("see {}", test.trim()), None::<()>);
