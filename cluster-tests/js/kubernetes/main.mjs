@@ -2,7 +2,7 @@
 
 import { parseArgs } from "node:util";
 import { Audience } from "./audience.mjs";
-import { SCENES, firstStart } from "./scenes.mjs";
+import { CRASH, SCENES, firstStart } from "./scenes.mjs";
 import { Site } from "./site.mjs";
 
 /** The maximum number of faults printed per scene. */
@@ -39,7 +39,7 @@ for (const language of values.language) {
   for (const [name, { play, warnings = [] }] of scenes.filter(([, { languages }]) => languages?.includes(language) ?? true)) {
     const { note, killedAt } = (await play(site, options)) ?? {};
     const { faults, figures } = await audience.judge(killedAt);
-    expected.push(...warnings.map((pattern) => ({ pattern, until: Date.now() + 20_000 })));
+    expected.push(...[...warnings, ...(killedAt ? CRASH : [])].map((pattern) => ({ pattern, until: Date.now() + 20_000 })));
     const isExpected = (line) => expected.some(({ pattern, until }) => pattern.test(line) && Date.parse(line.split(" ")[1]) < until);
     const restarts = (await site.pods()).reduce((sum, { status }) => sum + Number(status.containerStatuses[0].lastState.terminated?.reason === "OOMKilled"), 0);
     report(site, name, [...faults, ...site.takeWarnings().filter((line) => !isExpected(line)), ...(restarts > 0 ? ["a pod ran out of memory"] : [])], figures, note);

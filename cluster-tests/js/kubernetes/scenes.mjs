@@ -1,4 +1,5 @@
-// The scenes that the pods go through, in order. A scene may return `{ note, killedAt }`, and lists the warnings that it expects.
+// The scenes that the pods go through, in order. A scene may return `{ note, killedAt }`, and lists the warnings that it expects. With
+// `killedAt`, those of a crash are expected too.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -7,7 +8,7 @@ import { io } from "socket.io-client";
 import { SHORT_PAUSE, run, until } from "./site.mjs";
 
 /** The warnings after a crash. The kubelet can restart a container before the others find its port closed. */
-const CRASH = [
+export const CRASH = [
   /another server is dead.*its process (has ended|is stalled or was restarted)/,
   /messages to another server were lost: its clients have missed them, unless/,
 ];
@@ -20,17 +21,25 @@ async function seconds(action) {
   return `${((performance.now() - began) / 1000).toFixed(1)} s`;
 }
 
+function containerId({ containerStatuses }) {
+  return containerStatuses[0].containerID.split("//")[1];
+}
+
 /** The pod with the most clients. */
 async function busiest(site) {
   const [pods, clients] = [await site.pods(), await site.metric("clients")];
   return pods[clients.indexOf(Math.max(...clients))];
 }
 
+/** The kubelet kills the process 2 s after SIGTERM. On a busy machine, it may still be draining then. */
 async function deleteByForce(site) {
-  const [{ metadata }, before] = [await busiest(site), await site.containers()];
+  await sleep(POSITION_MS);
+  const [{ metadata, status }, before] = [await busiest(site), await site.containers()];
   await site.kubectl("delete", "pod", metadata.name, "--force");
   await until("a new container runs", async () => (await site.containers()).some((id) => !before.includes(id)), 300);
   await site.settled();
+  const killedAt = site.killedAt(containerId(status));
+  return { killedAt, note: killedAt && "killed while it drained" };
 }
 
 /** The first scene, which runs before any client connects. */
@@ -70,12 +79,11 @@ export const SCENES = {
   },
   "killed-container": {
     isShort: true,
-    warnings: CRASH,
     async play(site) {
       await sleep(POSITION_MS);
       const { metadata, status } = await busiest(site);
       const tasks = await run("ctr", ["--namespace", "k8s.io", "tasks", "list"]);
-      const [, pid] = new RegExp(`^${status.containerStatuses[0].containerID.split("//")[1]}\\s+(\\d+)`, "m").exec(tasks);
+      const [, pid] = new RegExp(`^${containerId(status)}\\s+(\\d+)`, "m").exec(tasks);
       const killedAt = Date.now();
       process.kill(Number(pid), "SIGKILL");
       await site.kubectl("wait", `pod/${metadata.name}`, "--for=jsonpath={.status.containerStatuses[0].restartCount}=1", "--timeout=120s");

@@ -9,6 +9,7 @@ import { promisify } from "node:util";
 const OUT = "target/kubernetes-e2e";
 /** Where the kubelet keeps the logs, until it removes a pod. */
 const LOGS = "/var/log/pods";
+const RUNTIME_LOG = "/var/log/containerd";
 const MANIFESTS = { rust: "examples/kubernetes", nodejs: "examples/nodejs/kubernetes" };
 /** The `preStop` pause in most scenes, in seconds. kube-proxy is the only load balancer here. */
 export const SHORT_PAUSE = 3;
@@ -87,6 +88,12 @@ export class Site {
     const filter = `labels."io.kubernetes.pod.namespace"==${this.namespace},labels."io.kubernetes.container.name"==chat`;
     const [own, tasks] = await Promise.all([ctr("containers", "list", "--quiet", filter), ctr("tasks", "list")]);
     return own.split("\n").filter((id) => id && new RegExp(`^${id} .*RUNNING`, "m").test(tasks));
+  }
+
+  /** When the runtime killed a container at the end of its grace period. `undefined` if it did not. */
+  killedAt(id) {
+    const line = readFileSync(RUNTIME_LOG, "utf8").split("\n").find((line) => line.includes("Kill container") && line.includes(id));
+    return line && Date.parse(/time="(.*?)"/.exec(line)[1]);
   }
 
   /** Waits until exactly `count` servers are running, and all are ready and up to date. */
