@@ -22,8 +22,16 @@ interface Packet {
 interface Connection {
   readyState: string;
   writeBuffer: Packet[];
-  transport: { name: string; writable: boolean; socket?: { bufferedAmount?: number; terminate?(): void }; res?: Response };
+  transport: { name: string; writable: boolean; socket?: WebSocket; res?: Response };
   close(discard: boolean): unknown;
+}
+
+/** A WebSocket of `ws`, or of another library. */
+interface WebSocket {
+  bufferedAmount?: number;
+  /** The TCP socket, in `ws` only. */
+  _socket?: { writableLength: number };
+  terminate?(): void;
 }
 
 /** The response to a poll. It holds its own copy of the packets until the client has read them. */
@@ -37,7 +45,7 @@ interface Response {
 interface Flush {
   packets: Packet[];
   response: Response | undefined;
-  /** Whether the server has `perMessageDeflate`. A WebSocket then copies every packet. */
+  /** Whether the server has `perMessageDeflate`. A WebSocket then holds a compressed copy of each packet that the kernel has not taken. */
   compresses: boolean;
   /** Whether a measurement has found it unfinished. */
   isSeen: boolean;
@@ -53,7 +61,7 @@ interface Engine {
 /** The messages that wait for one client. */
 interface Backlog extends Size {
   connection: Connection;
-  /** Whether the same flush was unfinished at the previous measurement. Otherwise the client may only be busy with a burst. */
+  /** Whether the same flush was unfinished at the previous measurement, and waits for the client. Otherwise the client may only be busy with a burst. */
   isStalled: boolean;
 }
 
@@ -155,20 +163,27 @@ export class Backlogs {
       if (connection.readyState === "closed" || connection.transport.writable) {
         this.flushed.delete(connection);
       } else {
-        backlogs.push({ ...measure(connection, flush, shared), connection, isStalled: flush.isSeen });
+        backlogs.push({ ...measure(connection, flush, shared), connection, isStalled: flush.isSeen && !isCompressing(connection) });
         flush.isSeen = true;
       }
     }
     let total = backlogs.reduce((sum, { ownBytes }) => sum + ownBytes, 0);
     shared.forEach(({ bytes }) => (total += bytes));
     const evicted: number[] = [];
-    for (const backlog of total > this.limit ? backlogs.filter(({ isStalled }) => isStalled).sort((a, b) => b.bytes - a.bytes) : []) {
-      if (total <= this.limit) {
+    let sparedBytes = 0;
+    for (const backlog of total > this.limit ? backlogs.sort((a, b) => b.bytes - a.bytes) : []) {
+      if (total - sparedBytes <= this.limit) {
         break;
       }
-      total -= backlog.shared.reduce((freed, part) => freed + (--part.holders === 0 ? part.bytes : 0), backlog.ownBytes);
-      evicted.push(backlog.bytes);
-      this.evict(backlog.connection);
+      const bytes = backlog.shared.reduce((freed, part) => freed + (--part.holders === 0 ? part.bytes : 0), backlog.ownBytes);
+      if (backlog.isStalled) {
+        total -= bytes;
+        evicted.push(backlog.bytes);
+        this.evict(backlog.connection);
+      } else {
+        // It gets until the next measurement, and no client with a shorter backlog is disconnected in its place.
+        sparedBytes += bytes;
+      }
     }
     this.native.reportBacklog(total, evicted);
     if (this.flushed.size > 0) {
@@ -212,7 +227,8 @@ function measure(connection: Connection, { packets, response, compresses }: Flus
   if (connection.transport.name !== "polling") {
     // A WebSocket encodes text for each client, unless it is pre-encoded.
     const isEncoded = ({ data, options }: Packet): boolean => typeof data !== "object" && !options?.wsPreEncodedFrame;
-    unread(packets).forEach((packet) => add(packet, compresses || isEncoded(packet)));
+    const hasCopies = compresses && !isCompressing(connection);
+    unread(packets).forEach((packet) => add(packet, hasCopies || isEncoded(packet)));
   } else if (isOpen(response)) {
     // The text of the response, and its encoded form.
     const bytes = 2 * unread(packets).reduce((sum, { data }) => sum + sizeOf(data), 0);
@@ -221,6 +237,11 @@ function measure(connection: Connection, { packets, response, compresses }: Flus
   }
   connection.writeBuffer.forEach((packet) => add(packet, false));
   return backlog;
+}
+
+/** Whether the kernel has taken all that a busy WebSocket has written. Its packets then wait for this server's zlib, not for the client. */
+function isCompressing({ transport }: Connection): boolean {
+  return transport.socket?._socket?.writableLength === 0;
 }
 
 /** A flush without its first message, which any client may be reading. */

@@ -176,6 +176,18 @@ test("in Node.js, the copies of perMessageDeflate count toward the backlog", { t
   await until("a client is disconnected", async () => (await metric(server, "slow_clients_total")) > 0);
 });
 
+test("in Node.js, clients that wait for perMessageDeflate stay connected", { timeout: 250_000 }, async (t) => {
+  const { io, url } = await startServer([], { perMessageDeflate: true, roomcast: { clientMemoryBytes: LIMIT_BYTES } });
+  t.after(() => io.close());
+  const clients = Array.from({ length: 30 }, () => startConnecting(url));
+  const got = clients.map((client) => listen(client, "said"));
+  await Promise.all(clients.map((client) => once(client, "connect")));
+  // A copy for each client would exceed the limit. Compressed, the kernel takes all of it.
+  for (let count = 0; count < 100; count++) io.emit("said", "a".repeat(10_000));
+  await until("all have arrived", () => clients.every((client, index) => client.disconnected || got[index].length === 100));
+  assert.equal(clients.filter((client) => client.disconnected).length, 0);
+});
+
 test("in Node.js, a long replay waits for its client to read", { timeout: 250_000 }, async (t) => {
   const [server] = await startReplayCluster(t, 1, { roomcast: { clientMemoryBytes: LIMIT_BYTES } });
   server.status = server.node.serveStatus("127.0.0.1:0");
