@@ -15,7 +15,7 @@ const AROUND = `
   declare const { createServer }: typeof import("node:http");
   declare const io: import("socket.io").Server;
   declare const node: import("roomcast").Node;
-  declare class IoAdapter { createIOServer(port: number, options?: any): any }
+  declare class IoAdapter { forceCloseConnections: boolean; createIOServer(port: number, options?: any): any }
   declare function createClient(options: object): any;
   declare const pubClient: any, subClient: any;
   declare function redisAdapter(pubClient: any, subClient: any): (nsp: any) => any;
