@@ -211,6 +211,9 @@ mod tests {
         let (worker, named) = (start(("POD_NAME", "chat-0")).await, start(("ROOMCAST_ID", "own")).await);
         assert_eq!(worker.id().as_str(), format!("chat-0.{}", worker.local_addr().port()));
         assert_eq!(named.id().as_str(), "own");
+        let long = format!("{}-x7k2p", "a".repeat(NodeId::MAX_LEN - 6));
+        let worker = start(("POD_NAME", &long)).await;
+        assert!(worker.id().as_str().ends_with(&format!("-x7k2p.{}", worker.local_addr().port())));
     }
 
     #[tokio::test]

@@ -244,7 +244,9 @@ impl NodeBuilder {
         let id = match self.id.as_deref().map(plain) {
             Some(id) if is_emitter && self.id_source != IdSource::Code => with_suffix(id, random),
             Some(id) if self.id_source == IdSource::PodName && is_further_worker() => {
-                with_suffix(id, format!(".{port}"))
+                // Pod names differ in their last characters, so a long one loses its first ones.
+                let id = format!("{id}.{port}");
+                id.chars().skip(id.len().saturating_sub(NodeId::MAX_LEN)).collect()
             }
             Some(id) => id.to_owned(),
             None => with_suffix("node", random),
