@@ -18,7 +18,7 @@ use crate::base::event::DropReason;
 use crate::base::ids::{Incarnation, NamespaceId, RoomKey};
 use crate::engine::Gate;
 use crate::engine::presence::PresenceSource;
-use crate::engine::router::{Pushes, RouterConfig};
+use crate::engine::router::{Pushes, RouterConfig, VOLATILE};
 use crate::peers::link::LinkHost;
 use crate::peers::peer::LinkState;
 use crate::quic::wire::{
@@ -280,6 +280,10 @@ async fn messages_with_acknowledgements_reach_a_server_that_returns() {
             let stream = a.handle.engine.rpc.request(outgoing, None, &Bytes::new()).unwrap();
             assert_eq!(now(collect_responses(stream)), (0, vec![missing("b", reason)]));
         }
+        let to = BroadcastHeader { flags: VOLATILE, ..everyone("/chat", PayloadKind::Native) };
+        let volatile =
+            OutgoingRequest { op: Op::Deliver, names: smallvec![], to, targets: Targets::All, here: false };
+        drop(a.handle.engine.rpc.request(volatile, None, &Bytes::new()).unwrap());
         wire.peers[0].pretend_link();
         // The first two requests, each followed by its cancellation.
         assert_eq!(wire.carry(0), 4);

@@ -13,6 +13,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use roomcast::{Client, Event, Member, MemberState, Node};
 use roomcast_testing::backend::Backend;
+use roomcast_testing::history::What;
 use roomcast_testing::scenarios::{ALL, Scenario};
 use roomcast_testing::simulation::Simulation;
 use roomcast_testing::{Cluster, Rule, Setup};
@@ -509,5 +510,27 @@ fn reordered_packets_do_not_delay_a_large_message() {
         let [in_order, reordered] = [0.0, 0.02].map(takes);
         println!("in order {in_order:?}, reordered {reordered:?}");
         assert!(reordered < 2 * in_order);
+    });
+}
+
+/// By then the other server has no queue any more.
+#[test]
+fn every_kind_of_message_is_reported_as_lost_after_a_long_split() {
+    seeded::play([1], |seed| {
+        Cluster::simulate(Setup { servers: 5, seed, ..Setup::default() }, async |cluster: &mut Cluster| {
+            cluster.isolate(4).await;
+            cluster.sleep(Duration::from_secs(30)).await;
+            let (other, timeout) = (|node: Node| node.namespace("/other").unwrap(), Duration::from_secs(1));
+            cluster.on(0, async move |node| _ = other(node).all().emit_with_ack("?", timeout).unwrap()).await;
+            cluster.on(1, async move |node| _ = other(node).all().disconnect().unwrap()).await;
+            cluster.on(2, async move |node| _ = other(node).servers().emit("news", &1).unwrap()).await;
+            cluster.heal().await;
+            cluster.converged().await;
+            let is_report = |what: &What| matches!(what, What::Gap { peer: 4, outgoing: true, .. });
+            let reports = |server| {
+                cluster.history().iter().any(|entry| entry.run.0 == server && is_report(&entry.what))
+            };
+            assert_eq!([0, 1, 2, 3].map(reports), [true, true, true, false]);
+        });
     });
 }

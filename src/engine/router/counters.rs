@@ -31,6 +31,8 @@ pub(crate) struct Counters {
     pub(crate) ordinary: AtomicU64,
     /// Volatile broadcasts from this server.
     pub(crate) volatile: AtomicU64,
+    /// The other messages from this server: broadcasts with acknowledgements, commands for clients, and server events.
+    pub(crate) request_messages: AtomicU64,
     /// Messages that were too large for a peer.
     pub(crate) drops: AtomicU64,
     /// Messages from other servers that were delivered to adapters.

@@ -27,7 +27,7 @@ use self::server_events::ServerEvents;
 use crate::base::event::DropReason;
 use crate::base::hash::HashMap;
 use crate::base::ids::{NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
-use crate::engine::router::{Pushes, Receipt, Router};
+use crate::engine::router::{Pushes, Receipt, Router, VOLATILE};
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{
@@ -182,7 +182,7 @@ impl Rpc {
         let at_us = self.router.clock.now_us();
         let header = RequestHeader { id: stream.id, op, timeout_ms, credit, at_us, names, to };
         // The outage may be short, so an application's message is queued like any other, although its responses are not awaited.
-        let survives_outage = header.is_message() && !matches!(targets, Targets::Instance(_));
+        let survives_outage = self.count_message(&header, targets);
         let mut not_awaited = Vec::new();
         // The states are checked after the request was registered, so that `fail_responses` reports all later changes. A server whose link
         // has just ended receives the request over the next link.
@@ -233,6 +233,7 @@ impl Rpc {
     ) -> Receipt {
         let OutgoingRequest { op, names, to, targets, here } = outgoing;
         let header = RequestHeader { id: 0, op, timeout_ms: 0, credit: 0, at_us, names, to };
+        self.count_message(&header, targets);
         if here {
             self.receive(None, &header, payload, None);
         }
@@ -243,6 +244,16 @@ impl Rpc {
         let dropped = dropped.into_iter().map(|(peer, reason)| (peer.id.clone(), reason));
         let dropped: Vec<_> = gone.chain(dropped).collect();
         Receipt { targeted, queued: targeted - dropped.len(), dropped }
+    }
+
+    /// Counts a request if it is a non-volatile message for other servers, and returns whether it is. An evicted peer has no queue, so its
+    /// loss is computed from this count.
+    fn count_message(&self, header: &RequestHeader<'_>, targets: Targets<'_>) -> bool {
+        let is_counted = header.is_message()
+            && header.to.flags & VOLATILE == 0
+            && !matches!(targets, Targets::Nobody | Targets::Instance(_));
+        count(&self.router.counters.request_messages, u64::from(is_counted));
+        is_counted
     }
 
     /// Queues a request or command for some peers. Returns the peers for which it was dropped.

@@ -39,8 +39,8 @@ pub(super) struct Peers {
 struct Evicted {
     id: NodeId,
     incarnation: Incarnation,
-    /// The count of non-volatile broadcasts at the time of eviction.
-    broadcasts: u64,
+    /// The count of non-volatile messages at the time of eviction.
+    messages: u64,
     /// Whether the server had open requests, which were ended without notifying it.
     waited: bool,
     memory: RetiredState,
@@ -144,12 +144,12 @@ impl Peers {
         let peer = Arc::clone(&entry.peer);
         let waited = self.close(entry, CloseCode::Stale);
         if let Some(memory) = peer.take_retired_state() {
-            let (id, incarnation, broadcasts) = (peer.id.clone(), peer.incarnation, self.broadcasts());
+            let (id, incarnation, messages) = (peer.id.clone(), peer.incarnation, self.messages());
             self.evicted.retain(|before| before.id != id);
             if self.evicted.len() >= MAX_EVICTED {
                 self.evicted.pop_front();
             }
-            self.evicted.push_back(Evicted { id, incarnation, broadcasts, waited, memory });
+            self.evicted.push_back(Evicted { id, incarnation, messages, waited, memory });
         }
     }
 
@@ -174,21 +174,20 @@ impl Peers {
         &Instance { ref id, incarnation, addr }: &Instance,
         ctx: &mut Context<Membership>,
     ) -> Entry {
-        let now = self.broadcasts();
+        let now = self.messages();
         let index = self.evicted.iter().position(|before| before.id == *id);
         let mut evicted = index.and_then(|index| self.evicted.remove(index));
         evicted.take_if(|before| before.incarnation != incarnation);
-        // An upper bound, because it is unknown how many of the broadcasts targeted that server's rooms.
-        let missed =
-            evicted.as_mut().map(|before| before.memory.miss(now - before.broadcasts, before.waited));
+        // An upper bound, because it is unknown how many of the messages were for that server.
+        let missed = evicted.as_mut().map(|before| before.memory.miss(now - before.messages, before.waited));
         let epoch = self.rng.random::<u64>() | 1;
         let peer = self.engine.router.add_peer(|slot| {
             let peer = Peer::new(id.clone(), incarnation, slot, addr, epoch);
             if let Some(before) = evicted { peer.with_retired_state(before.memory) } else { peer }
         });
         if let Some(missed) = missed {
-            // Broadcasts that were emitted before the peer was in the route table are lost, too.
-            let late = peer.miss(self.broadcasts() - now, self.engine.router.clock.now_ms());
+            // Messages that were emitted before the peer was in the route table are lost, too.
+            let late = peer.miss(self.messages() - now, self.engine.router.clock.now_ms());
             [missed, late].iter().for_each(|gap| self.engine.router.lost(&peer, gap, None));
         }
         self.entry(peer, ctx)
@@ -201,7 +200,9 @@ impl Peers {
         Entry::new(actor, peer, router.clock.now_ms())
     }
 
-    fn broadcasts(&self) -> u64 {
-        self.engine.router.counters.ordinary.load(Ordering::Relaxed)
+    /// How many non-volatile messages this server has emitted.
+    fn messages(&self) -> u64 {
+        let counters = &self.engine.router.counters;
+        counters.ordinary.load(Ordering::Relaxed) + counters.request_messages.load(Ordering::Relaxed)
     }
 }
