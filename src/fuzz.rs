@@ -80,6 +80,7 @@ fn response(bytes: &[u8]) {
     let _ = decode_body::<Vec<SocketRecord>>(bytes).map(|records| list(records.len()));
     let _ = decode_body::<Vec<RoomRecord>>(bytes).map(|records| list(records.len()));
     let _ = decode_body::<Vec<MemberRecord>>(bytes).map(|records| list(records.len()));
+    let _ = decode_body::<Vec<(MemberRecord, Option<u64>)>>(bytes).map(|records| list(records.len()));
     let _ = decode_body::<Vec<RoomChange>>(bytes).map(|changes| list(changes.len()));
     let _ = decode_body::<Vec<WatchChange<'_>>>(bytes).map(|changes| list(changes.len()));
     let _ = wire::Acknowledged::decode(&Bytes::copy_from_slice(bytes));

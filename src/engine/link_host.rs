@@ -144,7 +144,7 @@ impl LinkHost for Engine {
         self.replay.on_clock_jump();
     }
 
-    fn members(&self, for_emitter: bool, seen: &mut u64) -> Option<Bytes> {
-        self.directory.frame(for_emitter, seen)
+    fn members(&self, to: &Peer, seen: &mut u64) -> Option<Bytes> {
+        self.directory.frame(to, seen, self.router.clock.now_ms())
     }
 }

@@ -10,7 +10,7 @@ mod adapter;
     expect(dead_code, reason = "adapters charge, and listeners credit")
 )]
 pub(crate) mod backlog;
-mod directory;
+pub(crate) mod directory;
 pub(crate) mod forwarding;
 mod link_host;
 pub(crate) mod presence;

@@ -21,6 +21,7 @@ use crate::base::ids::{Incarnation, NodeId};
 use crate::base::parse::{MAX_PORTS, own_addresses, plain};
 use crate::base::tasks;
 use crate::engine::Engine;
+use crate::engine::directory::ListedMember;
 use crate::engine::forwarding::Forwarder;
 use crate::engine::forwarding::session_id::SessionIds;
 use crate::engine::router::{Router, RouterConfig};
@@ -37,7 +38,7 @@ use crate::peers::peer::count;
 use crate::quic::endpoint::{self, Endpoint};
 use crate::quic::own_address::OwnIp;
 use crate::quic::tls::{ClusterName, ClusterSecret, Identity};
-use crate::quic::wire::{FrameLimits, MemberRecord};
+use crate::quic::wire::FrameLimits;
 
 /// The error for a server that has seeds but no secret.
 const NO_SECRET: &str = "a server with seeds needs the secret of its cluster: set ROOMCAST_SECRET or `secret`; \
@@ -62,7 +63,7 @@ struct Network {
 }
 
 /// Member lists received from other servers, each with its sender's id.
-type MemberLists = mpsc::Receiver<(NodeId, Vec<MemberRecord>)>;
+type MemberLists = mpsc::Receiver<(NodeId, Vec<ListedMember>)>;
 
 impl NodeBuilder {
     /// Starts a server or an emitter. An emitter has no gossip and accepts no connections. It learns the members from the servers.
@@ -455,8 +456,10 @@ pub(super) fn wall_clock() -> SystemTime {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::ids::PeerSlot;
     use crate::node::config::Config;
     use crate::peers::link::LinkHost;
+    use crate::peers::peer::Peer;
 
     #[tokio::test]
     async fn a_bind_error_names_the_address() {
@@ -574,6 +577,8 @@ mod tests {
     async fn a_lone_server_sends_its_member_list_to_emitters() {
         let node =
             NodeBuilder::new().listen("127.0.0.1:0".parse::<SocketAddr>().unwrap()).start().await.unwrap();
-        assert!(node.engine().members(true, &mut 0).is_some());
+        let emitter =
+            Peer::new(NodeId::new("e").unwrap(), Incarnation(1), PeerSlot::EMITTER, node.local_addr(), 1);
+        assert!(node.engine().members(&emitter, &mut 0).is_some());
     }
 }

@@ -18,6 +18,7 @@ mod harness;
 mod late_join;
 #[cfg(target_os = "linux")]
 mod machines;
+mod new_servers;
 mod node_api;
 mod nodejs;
 mod presence;

@@ -27,6 +27,8 @@ pub(super) struct Entry {
     pub(super) peer: Arc<Peer>,
     /// When the server last had a link or was a member.
     pub(super) needed_ms: u64,
+    /// Set while the server is known only from the member lists of others: until when this server lists it, too.
+    pub(super) listed_until_ms: Option<u64>,
     unanswered: Unanswered,
     /// Whether [`probe_port`] has closed the link.
     has_crashed: Arc<AtomicBool>,
@@ -60,7 +62,7 @@ impl Unanswered {
 impl Entry {
     pub(super) fn new(actor: Addr<PeerActor>, peer: Arc<Peer>, now_ms: u64) -> Self {
         let (unanswered, has_crashed, is_firewalled) = Default::default();
-        Self { actor, peer, needed_ms: now_ms, unanswered, has_crashed, is_firewalled }
+        Self { actor, peer, needed_ms: now_ms, listed_until_ms: None, unanswered, has_crashed, is_firewalled }
     }
 
     pub(super) fn instance(&self) -> Instance {

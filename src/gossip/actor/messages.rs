@@ -7,6 +7,7 @@ use super::peers::end_forwarding;
 use super::{GOSSIP_READ_DELAY, Membership, Stage};
 use crate::base::event::Event;
 use crate::base::ids::{NodeId, PeerSlot};
+use crate::engine::directory::ListedMember;
 use crate::gossip::readiness::Readiness;
 use crate::gossip::table::{GossipEntry, Input, Instance, Unlinked};
 use crate::peers::LinkError;
@@ -15,7 +16,6 @@ use crate::peers::close::CloseCode;
 use crate::peers::handshake::ServerIdentity;
 use crate::peers::link::Ended;
 use crate::peers::peer::count;
-use crate::quic::wire::MemberRecord;
 use crate::rooms::actor::Ping;
 
 /// A server has sent its handshake on a new connection. The response is the peer actor that adopts the connection as its link, or the
@@ -120,7 +120,7 @@ impl Membership {
 /// The member list that another server sends when its link comes up. An emitter receives it again after each change.
 pub(crate) struct MemberList {
     pub(crate) by: NodeId,
-    pub(crate) members: Vec<MemberRecord>,
+    pub(crate) members: Vec<ListedMember>,
 }
 
 impl Message for MemberList {
@@ -131,16 +131,19 @@ impl Handler<MemberList> for Membership {
     type Result = ();
 
     fn handle(&mut self, MemberList { by, members }: MemberList, ctx: &mut Self::Context) {
-        let members = members.into_iter().filter_map(GossipEntry::from_record);
+        let members = members
+            .into_iter()
+            .filter_map(|(record, ttl_ms)| Some((GossipEntry::from_record(record)?, ttl_ms)));
         if self.deps.identity.is_emitter {
-            self.take(Some(members.collect()), ctx);
+            self.take(Some(members.map(|(gossiped, _)| gossiped).collect()), ctx);
             // Every server of the list has a peer now, with or without a link.
             self.deps.readiness.send_replace(Readiness::Ready);
         } else if self.peers.servers.contains_key(&by) {
-            self.apply(
-                Input::Members { by, members: members.map(|gossiped| gossiped.instance()).collect() },
-                ctx,
-            );
+            let (now_ms, window_ms) = (self.now_ms(), self.resume_window_ms());
+            let until_ms =
+                |ttl_ms: Option<u64>| now_ms.saturating_add(ttl_ms.unwrap_or(window_ms).min(window_ms));
+            let members = members.map(|(gossiped, ttl_ms)| (gossiped.instance(), until_ms(ttl_ms))).collect();
+            self.apply(Input::Members { by, members }, ctx);
             self.check_ready(ctx);
             self.dial(ctx);
         }

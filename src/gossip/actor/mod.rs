@@ -117,6 +117,10 @@ impl Membership {
         self.router().clock.now_ms()
     }
 
+    fn resume_window_ms(&self) -> u64 {
+        u64::try_from(self.deps.link.resume_window.as_millis()).unwrap_or(u64::MAX)
+    }
+
     fn stage(&self) -> Stage {
         *self.deps.stage.borrow()
     }
@@ -267,7 +271,10 @@ impl Membership {
         members.push(record(&identity.id, identity.incarnation, identity.advertise));
         // A server that is merely partitioned or stalled looks dead too.
         let away = dead.into_iter().filter(|entry| !entry.has_crashed(entry.peer.incarnation));
-        self.deps.engine.directory.set(members, away.map(known).collect());
+        let until_ms = |entry: &Entry| {
+            entry.listed_until_ms.unwrap_or(entry.needed_ms.saturating_add(self.resume_window_ms()))
+        };
+        self.deps.engine.directory.set(members, away.map(|entry| (known(entry), until_ms(entry))).collect());
         // Emitters get the new list at once: until an emitter has a link to a new server, the clients there miss its messages.
         self.peers.emitters.values().for_each(|emitter| emitter.peer.wake.notify_one());
     }

@@ -73,14 +73,14 @@ impl Membership {
     /// Queues messages for servers that others have listed but that have not responded. They may be partitioned only briefly, and their
     /// clients must not miss what this new server's clients emit meanwhile.
     fn await_absent(&mut self, ctx: &mut Context<Self>) {
-        for instance in self.servers.named() {
+        for (instance, until_ms) in self.servers.named() {
             if !self.peers.servers.contains_key(&instance.id) {
                 self.peers.expect(&instance, ctx);
-                // Requests do not wait for it.
-                self.peers
-                    .servers
-                    .get(&instance.id)
-                    .inspect(|entry| _ = entry.peer.without_link(LinkState::Dead));
+                if let Some(entry) = self.peers.servers.get_mut(&instance.id) {
+                    entry.listed_until_ms = Some(until_ms);
+                    // Requests do not wait for it.
+                    entry.peer.without_link(LinkState::Dead);
+                }
             }
         }
     }

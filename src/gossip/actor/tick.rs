@@ -11,6 +11,7 @@ use crate::engine::servers;
 use crate::gossip::chitchat::Gossip;
 use crate::gossip::readiness::Readiness;
 use crate::gossip::table::{GossipEntry, Input};
+use crate::peers::LinkError;
 use crate::peers::close::CloseCode;
 use crate::quic::wire::extensions::Extension;
 use crate::rooms::peer_set::PeerSet;
@@ -166,7 +167,7 @@ impl Membership {
 
     /// Drops messages that have been queued too long for a peer without a link, and retires peers that are no longer members.
     fn expire(&mut self, now_ms: u64) {
-        let window_ms = u64::try_from(self.deps.link.resume_window.as_millis()).unwrap_or(u64::MAX);
+        let window_ms = self.resume_window_ms();
         let mut gone = Vec::new();
         for entry in self.peers.servers.values_mut().chain(self.peers.emitters.values_mut()) {
             let peer = &entry.peer;
@@ -174,6 +175,14 @@ impl Membership {
                 let back_ms = peer.heard_ms() + RECONNECT_MS;
                 if entry.has_crashed(peer.incarnation) && now_ms >= back_ms {
                     peer.ended(back_ms);
+                }
+                // A listed server that was draining, or whose port is closed, had no clients any more when this one became ready.
+                let failed = || self.servers.dialer().failed(&peer.advertise);
+                if entry.listed_until_ms.is_some()
+                    && matches!(failed(), Some(LinkError::Left | LinkError::Deserted))
+                {
+                    peer.ended(0);
+                    entry.listed_until_ms = Some(0);
                 }
                 if entry.has_crashed(peer.incarnation) || self.servers.has_instance_ended(&entry.instance()) {
                     self.deps.engine.peer_ended(peer);
@@ -190,7 +199,7 @@ impl Membership {
                 })
             };
             if entry.is_linked() || is_member() {
-                entry.needed_ms = now_ms;
+                (entry.needed_ms, entry.listed_until_ms) = (now_ms, None);
             } else if now_ms.saturating_sub(entry.needed_ms) >= window_ms {
                 gone.push((peer.id.clone(), peer.incarnation));
             }

@@ -111,13 +111,11 @@ impl MemberTable {
         named.peek().is_some() && named.all(is_over)
     }
 
-    /// The servers in the bootstrap set, except those that have terminated.
-    pub(crate) fn named(&self) -> impl Iterator<Item = Instance> {
+    /// The servers in the bootstrap set, except those that have terminated, and until when each may be passed on.
+    pub(crate) fn named(&self) -> impl Iterator<Item = (Instance, u64)> {
         let named = self.servers.iter().filter(|(_, it)| it.bootstrap.is_some() && it.end.is_none());
-        let instance = |(id, it): (&NodeId, &MemberEntry)| Instance {
-            id: id.clone(),
-            incarnation: it.incarnation,
-            addr: it.addr,
+        let instance = |(id, it): (&NodeId, &MemberEntry)| {
+            (Instance { id: id.clone(), incarnation: it.incarnation, addr: it.addr }, it.listed_until_ms)
         };
         named.take(MAX_LISTED).map(instance)
     }

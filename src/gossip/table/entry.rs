@@ -61,6 +61,8 @@ pub(super) struct MemberEntry {
     pub(super) end: Option<End>,
     /// Bootstrap progress with this server. `None` if it is not part of bootstrap.
     pub(super) bootstrap: Option<Bootstrap>,
+    /// Until when the member lists of other servers allow passing the incarnation on.
+    pub(super) listed_until_ms: u64,
     /// The listed member. It is an older incarnation while the newest one is unconfirmed.
     pub(super) member: Option<Member>,
 }
@@ -80,6 +82,7 @@ impl MemberEntry {
             forgotten: false,
             end: None,
             bootstrap: None,
+            listed_until_ms: 0,
             member: None,
         }
     }

@@ -57,8 +57,8 @@ pub(crate) enum Input {
     Tick,
     /// Whether a link has been silent for longer than usual. Ignored if the link is not up.
     Silent(Instance, bool),
-    /// A server has sent its member list.
-    Members { by: NodeId, members: Vec<Instance> },
+    /// A server has sent its member list. Each member may be passed on until its time.
+    Members { by: NodeId, members: Vec<(Instance, u64)> },
     /// Bootstrap is complete.
     Bootstrapped,
     /// Dials may begin. If the seeds are due for a check, holds their addresses and the remote addresses of all links.
@@ -230,8 +230,11 @@ impl MemberTable {
             }
             Input::Members { by, members } => {
                 self.own.accepted_ms.get_or_insert(now.ms);
-                for instance in members.iter().take(MAX_LISTED) {
+                for (instance, until_ms) in members.iter().take(MAX_LISTED) {
                     self.add_to_bootstrap(instance, (now.is_linked)(&instance.id), now);
+                    if let Some(server) = self.known(instance) {
+                        server.listed_until_ms = server.listed_until_ms.max(*until_ms);
+                    }
                 }
                 self.listed(&by, now.ms);
             }

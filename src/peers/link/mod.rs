@@ -62,7 +62,7 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     /// The CPU load of this server. `None` before the server has started.
     fn load(&self) -> Option<&CpuLoad>;
     /// The member list frame for an emitter or a server, if the list has changed since version `seen`, which is updated.
-    fn members(&self, for_emitter: bool, seen: &mut u64) -> Option<Bytes>;
+    fn members(&self, to: &Peer, seen: &mut u64) -> Option<Bytes>;
 }
 
 /// The state that a link's tasks share.

@@ -85,7 +85,7 @@ impl Writer {
         let (is_emitter, mut members_seen) = (self.peer.slot == PeerSlot::EMITTER, 0);
         let knows_queued_before = self.peer.knows(Extension::QueuedBefore);
         // A new server needs the member list, because it links to all members before it accepts clients.
-        self.out.extend(self.host.members(is_emitter, &mut members_seen));
+        self.out.extend(self.host.members(&self.peer, &mut members_seen));
         loop {
             let now = Instant::now();
             let is_idle = !self.signals.has_unacked.load(Ordering::Acquire)
@@ -109,7 +109,7 @@ impl Writer {
             self.out.extend(snapshot.by_ref().take(SNAPSHOT_PARTS));
             if is_emitter {
                 // An emitter needs the addresses of the servers.
-                self.out.extend(self.host.members(is_emitter, &mut members_seen));
+                self.out.extend(self.host.members(&self.peer, &mut members_seen));
             } else if snapshot.len() == 0 && (is_due || sent != Some(self.host.rooms().updates())) {
                 let interest = self.host.rooms().pending_updates(&mut sent);
                 complete_until_us = interest.complete_until_us;

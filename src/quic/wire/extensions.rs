@@ -32,6 +32,8 @@ pub(crate) enum Extension {
     Survey = 10,
     /// The server responds to requests for copies of a room's events.
     Tap = 11,
+    /// In [`Header::Members`](super::Header::Members), each server is followed by the time for which it may still be listed.
+    MemberTtl = 12,
 }
 
 /// The value of [`Extension::Forwarding`] on a forwarding connection.
@@ -77,6 +79,7 @@ pub(crate) fn encode(is_for_forwarding: bool) -> Vec<u8> {
         #[cfg(feature = "status")]
         (Extension::Survey, b""),
         (Extension::Tap, b""),
+        (Extension::MemberTtl, b""),
     ] {
         if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
             out.extend_from_slice(&encoded);

@@ -40,7 +40,8 @@ pub(crate) enum Header<'a> {
     Credit { id: u64, answers: u32 },
     /// The sender accepts no more responses to its request. Numbered.
     Cancel { id: u64 },
-    /// The cluster's member list, for emitters and new servers. The payload is a list of [`super::MemberRecord`].
+    /// The cluster's member list, for emitters and new servers. The payload is a list of [`super::MemberRecord`], each with its
+    /// time to live if both sides support that extension.
     Members,
     /// The next numbered frames were queued before this time on the sender's clock. Only for servers that support
     /// [`Extension::QueuedBefore`](super::extensions::Extension::QueuedBefore).
