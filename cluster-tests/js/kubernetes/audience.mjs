@@ -30,6 +30,8 @@ export class Audience {
   /** Acknowledged messages whose delivery has not been verified yet. */
   #accepted = [];
   #faults = [];
+  /** The incomplete verdicts. */
+  #reloads = [];
   #reconnects = 0;
   #longestDelayMs = 0;
 
@@ -65,7 +67,7 @@ export class Audience {
     socket.on("connect", () => protocol.join(socket));
     socket.on("rejoined", (room, _ticket, isComplete, reason) => {
       client.isLive ||= room === "lobby";
-      if (!isComplete) this.#faults.push(`${name} was told to reload ${room} at ${new Date().toISOString()}: ${reason}`);
+      if (!isComplete) this.#reloads.push({ name, room, reason, at: new Date().toISOString() });
     });
     socket.on("disconnect", () => {
       client.isLive = false;
@@ -80,19 +82,27 @@ export class Audience {
     return until("all clients are in the lobby", () => this.#clients.every(({ isLive }) => isLive), 100, 90_000);
   }
 
-  /** Waits for every acknowledged message, and returns the faults and figures since the last call. `killedAt` is the time of a crash. */
-  async judge(killedAt) {
+  /**
+   * Waits for every acknowledged message, and returns the faults and figures since the last call. `killedAt` is the time of a crash. With
+   * `mayBeLost`, a client may get the verdict `lost` instead of all messages.
+   */
+  async judge(killedAt, mayBeLost) {
     await this.#allLive();
     // Lets a round of messages pass through the remaining servers.
     const before = this.#accepted.length;
     await until("the clients go on talking", () => this.#accepted.length >= before + CLIENTS);
     const mayBeUnsent = ({ at, client, connection }) => at > killedAt - UNSENT_MS && at < killedAt + UNSENT_MS && connection in client.ends;
     const owed = this.#accepted.splice(0).filter((message) => !mayBeUnsent(message));
-    const missed = () => this.#clients.flatMap(({ name, got }) => owed.filter(({ text }) => !got.has(text)).map(({ text }) => `${name} missed "${text}"`));
+    const isAllowed = ({ reason }) => mayBeLost && reason === "lost";
+    const told = new Set(this.#reloads.filter((reload) => isAllowed(reload) && reload.room === "lobby").map(({ name }) => name));
+    const complete = this.#clients.filter(({ name }) => !told.has(name));
+    const missed = () => complete.flatMap(({ name, got }) => owed.filter(({ text }) => !got.has(text)).map(({ text }) => `${name} missed "${text}"`));
     await until("all messages have arrived", () => missed().length === 0, 200, 30_000).catch(() => {});
     const figures = `${owed.length * CLIENTS} deliveries, ${this.#reconnects} reconnects, longest delay ${(this.#longestDelayMs / 1000).toFixed(1)} s`;
     [this.#reconnects, this.#longestDelayMs] = [0, 0];
-    return { faults: [...this.#faults.splice(0), ...missed()], figures };
+    const reloads = this.#reloads.splice(0).filter((reload) => !isAllowed(reload));
+    const verdicts = reloads.map(({ name, room, reason, at }) => `${name} was told to reload ${room} at ${at}: ${reason}`);
+    return { faults: [...this.#faults.splice(0), ...verdicts, ...missed()], figures };
   }
 
   stop() {

@@ -37,8 +37,8 @@ for (const language of values.language) {
   // A warning can be logged after its scene has ended: a loss is reported when the link has been down for 15 s.
   const expected = [];
   for (const [name, { play, warnings = [] }] of scenes.filter(([, { languages }]) => languages?.includes(language) ?? true)) {
-    const { note, killedAt } = (await play(site, options)) ?? {};
-    const { faults, figures } = await audience.judge(killedAt);
+    const { note, killedAt, mayBeLost } = (await play(site, options)) ?? {};
+    const { faults, figures } = await audience.judge(killedAt, mayBeLost);
     expected.push(...[...warnings, ...(killedAt ? CRASH : [])].map((pattern) => ({ pattern, until: Date.now() + 20_000 })));
     const isExpected = (line) => expected.some(({ pattern, until }) => pattern.test(line) && Date.parse(line.split(" ")[1]) < until);
     const restarts = (await site.pods()).reduce((sum, { status }) => sum + Number(status.containerStatuses[0].lastState.terminated?.reason === "OOMKilled"), 0);

@@ -1,5 +1,5 @@
-// The scenes that the pods go through, in order. A scene may return `{ note, killedAt }`, and lists the warnings that it expects. With
-// `killedAt`, those of a crash are expected too.
+// The scenes that the pods go through, in order. A scene may return `{ note, killedAt, mayBeLost }`, and lists the warnings that it
+// expects. With `killedAt`, those of a crash are expected too.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -14,6 +14,8 @@ export const CRASH = [
 ];
 /** After a server exits, clients get their next position within this time, in milliseconds. An earlier crash correctly yields `lost`. */
 const POSITION_MS = 2000;
+/** Clients get their verdict within this time after a server has fallen silent, in milliseconds. */
+const SILENCE_MS = 30_000;
 
 async function seconds(action) {
   const began = performance.now();
@@ -39,7 +41,10 @@ async function deleteByForce(site) {
   await until("a new container runs", async () => (await site.containers()).some((id) => !before.includes(id)), 300);
   await site.settled();
   const killedAt = site.killedAt(containerId(status));
-  return { killedAt, note: killedAt && "killed while it drained" };
+  if (!killedAt) return {};
+  // The pod's address goes with it, so the other servers may see only silence, as from a failed machine.
+  await sleep(SILENCE_MS);
+  return { killedAt, mayBeLost: true, note: "killed while it drained" };
 }
 
 /** The first scene, which runs before any client connects. */
