@@ -2,6 +2,7 @@
 
 import { Emitter } from "@socket.io/redis-emitter";
 import { createRequire } from "node:module";
+import { promisify } from "node:util";
 
 const require = createRequire(import.meta.url);
 const [url] = process.argv.slice(2);
@@ -11,7 +12,8 @@ const { hostname, port, password } = new URL(url);
 const CLIENTS = {
   redis3: async () => {
     const client = require("redis3").createClient({ url });
-    return [client, () => client.quit()];
+    // This version has callbacks instead of promises.
+    return [client, promisify(client.quit.bind(client))];
   },
   redis4: () => connected(require("redis4").createClient({ url })),
   redis5: () => connected(require("redis5").createClient({ url })),
