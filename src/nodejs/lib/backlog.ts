@@ -61,7 +61,7 @@ interface Engine {
 /** The messages that wait for one client. */
 interface Backlog extends Size {
   connection: Connection;
-  /** Whether the same flush was unfinished at the previous measurement, and waits for the client. Otherwise the client may only be busy with a burst. */
+  /** Whether the same flush was unfinished at the previous measurement. Otherwise the client may only be busy with a burst. */
   isStalled: boolean;
 }
 
@@ -163,7 +163,7 @@ export class Backlogs {
       if (connection.readyState === "closed" || connection.transport.writable) {
         this.flushed.delete(connection);
       } else {
-        backlogs.push({ ...measure(connection, flush, shared), connection, isStalled: flush.isSeen && !isCompressing(connection) });
+        backlogs.push({ ...measure(connection, flush, shared), connection, isStalled: flush.isSeen });
         flush.isSeen = true;
       }
     }

@@ -176,7 +176,7 @@ test("in Node.js, the copies of perMessageDeflate count toward the backlog", { t
   await until("a client is disconnected", async () => (await metric(server, "slow_clients_total")) > 0);
 });
 
-test("in Node.js, clients that wait for perMessageDeflate stay connected", { timeout: 250_000 }, async (t) => {
+test("in Node.js, a burst that waits for perMessageDeflate counts once", { timeout: 250_000 }, async (t) => {
   const { io, url } = await startServer([], { perMessageDeflate: true, roomcast: { clientMemoryBytes: LIMIT_BYTES } });
   t.after(() => io.close());
   const clients = Array.from({ length: 30 }, () => startConnecting(url));
@@ -186,6 +186,18 @@ test("in Node.js, clients that wait for perMessageDeflate stay connected", { tim
   for (let count = 0; count < 100; count++) io.emit("said", "a".repeat(10_000));
   await until("all have arrived", () => clients.every((client, index) => client.disconnected || got[index].length === 100));
   assert.equal(clients.filter((client) => client.disconnected).length, 0);
+});
+
+test("in Node.js, the backlog has its limit if compression is what falls behind", { timeout: 250_000 }, async (t) => {
+  const { io, url } = await startServer([], { perMessageDeflate: true, roomcast: { clientMemoryBytes: LIMIT_BYTES } });
+  t.after(() => io.close());
+  const client = startConnecting(url);
+  await once(client, "connect");
+  // Compression never finishes.
+  const [{ transport }] = Object.values(io.engine.clients);
+  transport.socket._extensions["permessage-deflate"].compress = () => {};
+  for (let count = 0; count < 40; count++) io.emit("said", Buffer.from(DATA));
+  await once(client, "disconnect");
 });
 
 test("in Node.js, a long replay waits for its client to read", { timeout: 250_000 }, async (t) => {
