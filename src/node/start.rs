@@ -10,6 +10,7 @@ use quinn::AsyncUdpSocket;
 use ring::hmac;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use super::actors::Actors;
 use super::advertise::{advertised, wait_to_be_found};
@@ -80,9 +81,11 @@ impl NodeBuilder {
         #[cfg(feature = "events")]
         let ticket_keys = self.ticket_keys()?;
         let has_secret = self.secret.is_some() || self.pem.is_some();
+        let begun = Instant::now();
         let Network { endpoint, discovery, identity, own_ip, local, random_seed } =
             self.network(is_emitter).await?;
         let (engine, gossip, member_lists) = self.engine(&identity);
+        let setup_time = begun.elapsed();
         let _ = engine.links.load.set(CpuLoad::new(Arc::clone(&self.platform)));
         let config = self.config;
         engine.backlogs.limit.store(config.client_memory_bytes, std::sync::atomic::Ordering::Relaxed);
@@ -111,6 +114,7 @@ impl NodeBuilder {
             published,
             readiness: progress_tx,
             random_seed,
+            setup_time,
             platform: self.platform,
         };
         let actors = Actors::start(deps, is_simulated).await?;
@@ -457,6 +461,7 @@ pub(super) fn wall_clock() -> SystemTime {
 mod tests {
     use super::*;
     use crate::base::ids::PeerSlot;
+    use crate::gossip::discovery::Resolver;
     use crate::node::config::Config;
     use crate::peers::link::LinkHost;
     use crate::peers::peer::Peer;
@@ -570,6 +575,29 @@ mod tests {
             let node = builder.start_as(is_emitter).await.unwrap();
             assert_eq!(node.inner.discovery.is_behind([10, 0, 0, 1].into()), !is_emitter);
         }
+    }
+
+    /// The first lookup of the seeds comes between the choice of the incarnation and the start of the server's clock.
+    #[tokio::test]
+    async fn a_server_with_a_slow_start_yields_its_id_to_a_newer_process() {
+        struct Silent;
+        #[async_trait::async_trait]
+        impl Resolver for Silent {
+            async fn resolve(&self, _: &str, _: u16) -> io::Result<Vec<SocketAddr>> {
+                std::future::pending().await
+            }
+        }
+
+        let secret = ClusterSecret::generate().unwrap();
+        let builder = || NodeBuilder::new().id("twin").secret(secret.clone());
+        let older = builder().listen("0.0.0.0:0").seeds(["slow:1"]).resolver(Arc::new(Silent));
+        let older = older.start().await.unwrap();
+        let first = older.members()[0].incarnation;
+        let seed = format!("127.0.0.1:{}", older.local_addr().port());
+        let _newer = builder().listen("127.0.0.1:0").seeds([seed]).start().await;
+        let own = || older.members()[0].clone();
+        older.until(|| own().conflict.is_some() || own().incarnation != first).await;
+        assert_eq!(own().incarnation, first);
     }
 
     /// Otherwise an emitter would wait for 10 s.

@@ -68,6 +68,8 @@ pub(crate) struct Deps {
     pub(crate) published: watch::Sender<Arc<Vec<Member>>>,
     pub(crate) readiness: watch::Sender<Readiness>,
     pub(crate) random_seed: u64,
+    /// The time from the choice of the incarnation to the start of the engine's clock.
+    pub(crate) setup_time: Duration,
     pub(crate) platform: Arc<dyn Platform>,
 }
 
@@ -98,8 +100,12 @@ pub(crate) enum Stage {
 
 impl Membership {
     pub(crate) fn new(deps: Deps) -> Self {
-        let own =
-            LocalNode::new(deps.identity.id.clone(), deps.identity.incarnation, deps.identity.is_emitter);
+        let own = LocalNode::new(
+            deps.identity.id.clone(),
+            deps.identity.incarnation,
+            deps.identity.is_emitter,
+            deps.setup_time,
+        );
         let interval_ms = u64::try_from(deps.gossip_interval.as_millis()).unwrap_or(u64::MAX);
         let servers = MemberTable::new(own, deps.config.clone(), interval_ms, deps.random_seed);
         let peers = Peers::new(&deps);

@@ -3,6 +3,7 @@
 //! Invariant: the local incarnation only increases.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use rand::RngExt;
 
@@ -27,6 +28,8 @@ pub(crate) struct LocalNode {
     pub(super) id: NodeId,
     pub(super) incarnation: Incarnation,
     pub(super) is_emitter: bool,
+    /// The age of the incarnation at the time 0, in microseconds.
+    setup_us: u64,
     /// When another server first accepted this one. `None` until then.
     pub(super) accepted_ms: Option<u64>,
     /// When a newer incarnation of this server was last noticed.
@@ -34,8 +37,9 @@ pub(crate) struct LocalNode {
 }
 
 impl LocalNode {
-    pub(crate) fn new(id: NodeId, incarnation: Incarnation, is_emitter: bool) -> Self {
-        Self { id, incarnation, is_emitter, accepted_ms: None, conflict_seen_ms: 0 }
+    pub(crate) fn new(id: NodeId, incarnation: Incarnation, is_emitter: bool, setup_time: Duration) -> Self {
+        let setup_us = u64::try_from(setup_time.as_micros()).unwrap_or(u64::MAX);
+        Self { id, incarnation, is_emitter, setup_us, accepted_ms: None, conflict_seen_ms: 0 }
     }
 }
 
@@ -91,7 +95,8 @@ impl MemberTable {
     fn refute(&mut self, known: Incarnation, now: &Now<'_>) -> bool {
         let is_new = self.own.accepted_ms.is_none_or(|accepted_ms| now.ms - accepted_ms < NEW_MS);
         // Another process has been running for at least 1 ms when this one learns of it.
-        let is_future = known.0 > self.own.incarnation.0.saturating_add(now.ms.max(1) * 1000);
+        let age_us = self.own.setup_us.saturating_add(now.ms.max(1) * 1000);
+        let is_future = known.0 > self.own.incarnation.0.saturating_add(age_us);
         if !is_new || !is_future || known.0 > u64::MAX - STEP_US || self.own.is_emitter {
             return false;
         }

@@ -19,7 +19,12 @@ pub(super) fn at(port: u16) -> SocketAddr {
 }
 
 pub(super) fn servers() -> MemberTable {
-    MemberTable::new(LocalNode::new(id("me"), Incarnation(5), false), MembersConfig::default(), 0, 0)
+    MemberTable::new(
+        LocalNode::new(id("me"), Incarnation(5), false, std::time::Duration::ZERO),
+        MembersConfig::default(),
+        0,
+        0,
+    )
 }
 
 pub(super) fn instance(name: &str, incarnation: u64, port: u16) -> Instance {
