@@ -106,16 +106,19 @@ fn a_server_that_starts_while_another_one_drains_reports_no_loss() {
     });
 }
 
+/// The stalled server still had its clients.
 #[test]
-fn a_server_that_starts_right_after_a_crash_reports_no_loss() {
+fn a_server_that_starts_during_a_stall_reports_its_loss_after_the_crash() {
     seeded::play([1], |seed| {
         play(seed, async |cluster| {
-            cluster.shut_down(0).await;
+            cluster.freeze(AWAY).await;
+            replace(cluster, 0).await;
+            cluster.sleep(Duration::from_secs(5)).await;
+            let new = cluster.members(0)[0].run;
             cluster.kill(AWAY).await;
-            let since = cluster.now();
-            cluster.restart(0).await;
             cluster.sleep(PAST_THE_WINDOW).await;
-            assert_no_loss_report(cluster, since);
+            let mut of_new = cluster.history().iter().filter(|entry| entry.run == new);
+            assert!(of_new.any(|entry| matches!(entry.what, What::Gap { peer: AWAY, .. })));
         });
     });
 }

@@ -74,7 +74,9 @@ impl Membership {
     /// clients must not miss what this new server's clients emit meanwhile.
     fn await_absent(&mut self, ctx: &mut Context<Self>) {
         for (instance, until_ms) in self.servers.named() {
-            if !self.peers.servers.contains_key(&instance.id) {
+            // A draining server has no clients any more. A closed port proves less, because a firewall may reject the packets.
+            let is_draining = self.servers.dialer().failed(&instance.addr) == Some(&LinkError::Left);
+            if !is_draining && !self.peers.servers.contains_key(&instance.id) {
                 self.peers.expect(&instance, ctx);
                 if let Some(entry) = self.peers.servers.get_mut(&instance.id) {
                     entry.listed_until_ms = Some(until_ms);

@@ -11,7 +11,6 @@ use crate::engine::servers;
 use crate::gossip::chitchat::Gossip;
 use crate::gossip::readiness::Readiness;
 use crate::gossip::table::{GossipEntry, Input};
-use crate::peers::LinkError;
 use crate::peers::close::CloseCode;
 use crate::quic::wire::extensions::Extension;
 use crate::rooms::peer_set::PeerSet;
@@ -175,14 +174,6 @@ impl Membership {
                 let back_ms = peer.heard_ms() + RECONNECT_MS;
                 if entry.has_crashed(peer.incarnation) && now_ms >= back_ms {
                     peer.ended(back_ms);
-                }
-                // A listed server that was draining, or whose port is closed, had no clients any more when this one became ready.
-                let failed = || self.servers.dialer().failed(&peer.advertise);
-                if entry.listed_until_ms.is_some()
-                    && matches!(failed(), Some(LinkError::Left | LinkError::Deserted))
-                {
-                    peer.ended(0);
-                    entry.listed_until_ms = Some(0);
                 }
                 if entry.has_crashed(peer.incarnation) || self.servers.has_instance_ended(&entry.instance()) {
                     self.deps.engine.peer_ended(peer);
