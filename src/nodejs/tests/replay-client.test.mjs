@@ -394,7 +394,9 @@ test("events for a connection's previous socket do not move the cursor, end a ti
   assert.deepEqual(state.handshake(1000, 0), before);
 });
 
-test("the oldest tickets are omitted first, and only their rooms are incomplete", () => {
+test("the oldest tickets are omitted first, and only their rooms are incomplete", (t) => {
+  // With a coarse clock, the rooms of two connections are in one group.
+  t.mock.method(Date, "now", () => 0);
   const page = offline(2000);
   const old = Array.from({ length: 200 }, (_, index) => `old-${index}`);
   page.open();

@@ -114,20 +114,19 @@ function jsonBytes(value: unknown): number {
   return textBytes(JSON.stringify(value));
 }
 
-/** Groups rooms by the content of their resume points, the most recent group first. */
+/** Groups rooms by the content of their resume points. The most recent group comes first, and so does the most recent room of a group. */
 function groupRooms(rooms: FrozenRoom[]): RoomGroup[] {
   const byPoint = new Map<ResumePoint, RoomGroup>();
   const byContent = new Map<string, RoomGroup>();
-  for (const { room, ticket, point } of rooms) {
+  for (const { room, ticket, point } of [...rooms].sort((a, b) => b.point.recency - a.point.recency)) {
     let group = byPoint.get(point);
     if (!group) {
       const content = JSON.stringify([point.position, point.seen, point.isLegacy, point.heardAtMs]);
       group = byContent.get(content) ?? { point, tickets: [] };
-      if (point.recency > group.point.recency) group.point = point;
       byContent.set(content, group);
       byPoint.set(point, group);
     }
     group.tickets.push([room, ticket]);
   }
-  return [...byContent.values()].sort((a, b) => b.point.recency - a.point.recency);
+  return [...byContent.values()];
 }
