@@ -1,5 +1,5 @@
 //! New servers and the member lists that they get: they queue messages for a listed server that may return, and report no loss for one that
-//! had gone before.
+//! is draining or has long been dead.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const AWAY: usize = 2;
 /// Longer than messages are queued for a server without a link.
 const PAST_THE_WINDOW: Duration = Duration::from_secs(20);
 
-/// Plays a scenario with three servers, of which the first two emit to all the time.
+/// Plays a scenario with three servers, of which the first two emit to the lobby throughout.
 fn play(seed: u64, scenario: impl AsyncFnOnce(&mut Cluster)) {
     Cluster::simulate(Setup { seed, ..Setup::default() }, async |cluster: &mut Cluster| {
         for server in cluster.servers() {
