@@ -41,8 +41,11 @@ pub fn take_requests(node: &Node, take: impl Fn(i32, SocketAddr) + Send + 'stati
                     tasks::spawn(async move { _ = splice(stream, near).await });
                     take(far, client);
                 }
-                Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
-                Err(error) => tracing::warn!(%error, "refused a request that another server forwarded"),
+                Err(error) if error.kind() == io::ErrorKind::Unsupported => stream.refuse(),
+                Err(error) => {
+                    tracing::warn!(%error, "refused a request that another server forwarded");
+                    stream.refuse();
+                }
             }
         }
     });

@@ -83,7 +83,7 @@ pub(crate) struct Forwarder {
     endpoint: Arc<Endpoint>,
     /// Returns this server's current identity for handshakes: its address and its incarnation can change.
     pub(crate) identity: Box<dyn Fn() -> ServerIdentity + Send + Sync>,
-    /// The listeners for incoming streams.
+    /// The listeners for incoming streams. Empty only if there has never been one.
     acceptors: Mutex<Vec<Acceptor>>,
     /// Whether this server has left the cluster, and accepts no more streams.
     has_left: watch::Sender<bool>,
@@ -204,7 +204,9 @@ impl Forwarder {
     /// Registers a listener for incoming streams, until the receiver is dropped.
     pub(crate) fn listen(&self) -> mpsc::Receiver<(Stream, SocketAddr)> {
         let (acceptor, streams) = mpsc::channel(ACCEPT_QUEUE);
-        self.acceptors.lock().push(acceptor);
+        let mut acceptors = self.acceptors.lock();
+        acceptors.retain(|acceptor| !acceptor.is_closed());
+        acceptors.push(acceptor);
         streams
     }
 
@@ -236,8 +238,7 @@ impl Forwarder {
     }
 
     fn acceptors(&self) -> Vec<Acceptor> {
-        let mut acceptors = self.acceptors.lock();
-        acceptors.retain(|acceptor| !acceptor.is_closed());
+        let acceptors = self.acceptors.lock();
         if acceptors.is_empty() && !self.has_warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 node = %self.router.id,
@@ -253,9 +254,13 @@ impl Forwarder {
     }
 }
 
-/// Hands a stream to the first open listener. Without a listener the stream is reset.
+/// Hands a stream to the first open listener. A server that has never had a listener refuses the stream. One whose listeners have closed
+/// is shutting down, and only resets it.
 async fn dispatch(stream: (SendStream, RecvStream), server: SocketAddr, acceptors: Vec<Acceptor>) {
-    if let (Ok((stream, client)), Some(acceptor)) = (Stream::accept(stream).await, acceptors.first()) {
+    let Ok((stream, client)) = Stream::accept(stream).await else { return };
+    if acceptors.is_empty() {
+        stream.refuse();
+    } else if let Some(acceptor) = acceptors.iter().find(|acceptor| !acceptor.is_closed()) {
         let _ = acceptor.send((stream, client.unwrap_or(server))).await;
     }
 }

@@ -81,7 +81,7 @@ impl Forwarder {
         mut request: Request,
     ) -> Result<(SendRequest<Body>, Response), String> {
         let failed = |error: hyper::Error| {
-            self.refused(error.source().and_then(|cause| cause.downcast_ref()));
+            self.unanswered(error.source().and_then(|cause| cause.downcast_ref()));
             error.to_string()
         };
         if let Some(mut connection) = self.pool.take(key) {
@@ -122,22 +122,21 @@ impl Forwarder {
         match exchange.await {
             Ok(1..) => Ok((stream, response)),
             Ok(0) => {
-                self.refused(None);
+                self.unanswered(None);
                 Err("the other server closed the connection".into())
             }
             Err(error) => {
-                self.refused(Some(&error));
+                self.unanswered(Some(&error));
                 Err(error.to_string())
             }
         }
     }
 
-    /// Counts a forwarded request that got no response. Logs once per process if the other server resets the stream, which is how it
-    /// refuses requests.
-    fn refused(&self, cause: Option<&io::Error>) {
+    /// Counts a forwarded request that got no response. Logs once per process if the other server has refused it.
+    fn unanswered(&self, cause: Option<&io::Error>) {
         static WARNED: Once = Once::new();
         self.failed();
-        if cause.is_some_and(|cause| cause.kind() == io::ErrorKind::ConnectionReset) {
+        if cause.is_some_and(Stream::is_refusal) {
             WARNED.call_once(|| {
                 tracing::warn!(
                     "another server refuses requests of its clients that this server forwards: see its log for the reason. \

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use quinn::RecvStream;
+use quinn::{ReadError, RecvStream, VarInt, WriteError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, split};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
@@ -18,6 +18,8 @@ const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one side of a connection may stall without reading. Longer than a client may take for a ping by default (45 s), so that its
 /// session has ended by then. Without this limit, the connection would keep its stream and its memory.
 pub(crate) const STALL_TIME: Duration = Duration::from_secs(60);
+/// The error code of a refused stream. One that is merely cut, as by a server that shuts down, has the code 0.
+const REFUSED: VarInt = VarInt::from_u32(1);
 
 /// A forwarded client connection. If the stream is dropped before it is shut down, it is reset.
 #[derive(Debug)]
@@ -59,6 +61,21 @@ impl Stream {
         let client = header.split_first().and_then(|(length, rest)| rest.get(..usize::from(*length)));
         let client = client.and_then(|client| std::str::from_utf8(client).ok());
         Ok((stream, client.and_then(|client| client.parse().ok())))
+    }
+
+    /// Tells the forwarding server that this server cannot serve the stream. The caller logs why.
+    pub(crate) fn refuse(mut self) {
+        // Both fail if the other server has already closed the stream.
+        let _ = self.recv.stop(REFUSED);
+        let _ = self.send.reset(REFUSED);
+    }
+
+    /// Whether a read or write has failed because the other server [refused](Self::refuse) the stream.
+    pub(super) fn is_refusal(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(|cause| {
+            cause.downcast_ref() == Some(&ReadError::Reset(REFUSED))
+                || cause.downcast_ref() == Some(&WriteError::Stopped(REFUSED))
+        })
     }
 }
 

@@ -91,6 +91,25 @@ async fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
     assert_eq!(counters.forwarding_failures.load(Ordering::Relaxed), 2);
 }
 
+#[tokio::test]
+async fn a_stream_that_is_cut_does_not_count_as_refused() {
+    let [a, b] = two().await;
+    let open = async || b.forwarder().open(a.forwarder().owner(), None).await.unwrap();
+    let is_refused = async |mut stream: Stream| {
+        let read = stream.read_u8().await.unwrap_err();
+        let write = tokio::io::copy(&mut tokio::io::repeat(0), &mut stream).await.unwrap_err();
+        [read, write].map(|error| Stream::is_refusal(&error))
+    };
+    assert_eq!(is_refused(open().await).await, [true; 2], "there has never been a listener");
+
+    let mut streams = a.forwarder().listen();
+    let near = open().await;
+    drop(streams.recv().await.unwrap());
+    assert_eq!(is_refused(near).await, [false; 2], "the server closes its connections");
+    drop(streams);
+    assert_eq!(is_refused(open().await).await, [false; 2], "its HTTP server has shut down");
+}
+
 /// The new process has the id of the old one. Only then is the old one immediately known to be gone.
 #[tokio::test]
 async fn a_stream_ends_when_its_server_restarts() {
