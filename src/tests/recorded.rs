@@ -2,11 +2,9 @@
 //!
 //! `recorded.txt` has one line for each kind of frame, response and gossip message, with its name and its bytes in hexadecimal. It also
 //! has the first byte of each kind of stream, which the link tests use. Lines are never changed. New messages get new lines when they are
-//! released.
+//! released. The lines for replay, surveys and taps are checked beside their private types, with a [`Recording`].
 //!
 //! The JSON messages between Node.js servers are recorded in `src/nodejs/tests/released/messages.json`.
-
-use std::fmt::Write;
 
 use bytes::Bytes;
 use chitchat::Serializable;
@@ -17,9 +15,9 @@ use crate::base::trace::TraceContext;
 use crate::engine::presence::room_watch::RoomUpdate;
 use crate::gossip::chitchat::transport::read as read_gossip;
 use crate::quic::wire::acks::{NoAck, decode_ack, encode_ack};
+use crate::quic::wire::extensions::Extension;
+use crate::quic::wire::recorded::{RECORDED, Recording, line};
 use crate::quic::wire::*;
-
-const RECORDED: &str = include_str!("recorded.txt");
 
 fn broadcast() -> BroadcastHeader<'static> {
     BroadcastHeader {
@@ -139,12 +137,6 @@ fn responses() -> Vec<(&'static str, Vec<u8>)> {
     responses.into_iter().map(|(name, bytes)| (name, bytes.to_vec())).collect()
 }
 
-fn line(kind: &str, name: &str, bytes: &[u8]) -> String {
-    let mut line = format!("{kind} {name}: ");
-    bytes.iter().for_each(|byte| write!(line, "{byte:02x}").unwrap());
-    line
-}
-
 fn encode(header: &Header<'_>, payload: &[u8]) -> Vec<u8> {
     let mut frame = Vec::new();
     encode_header(header, payload.len(), &mut frame).unwrap();
@@ -211,6 +203,65 @@ fn released_gossip_survives_a_round_trip() {
     for message in messages {
         let read = read_gossip(&message, |_| true).expect("a valid chitchat message");
         assert_eq!(read.serialize_to_vec(), message);
+    }
+}
+
+#[test]
+fn presence_matches_the_released_bytes() {
+    let mut recording = Recording::of("presence");
+    recording.check_body("operation", &Op::WatchClients);
+    let watches = vec![
+        WatchChange::End { watch: 7 },
+        WatchChange::Begin { watch: 300, ns: "/chat", room: "grün", only_size: false },
+        WatchChange::Begin { watch: 301, ns: "/", room: "lobby", only_size: true },
+    ];
+    let recorded = recording.check_bytes("watches", encode_body(&watches).unwrap());
+    assert_eq!(decode_body(&recorded), Ok(watches));
+    let here = vec![SocketRecord {
+        id: "AAAAAAAAAAAAAAHs".into(),
+        server: Some("BBBBBBBBBBBBBBBB".into()),
+        rooms: Vec::new(),
+        data: b"ann".to_vec(),
+    }];
+    let empty = || RoomChange { watch: 300, ..RoomChange::default() };
+    for (name, change) in [
+        ("snapshot start", RoomChange { is_first: true, here: here.clone(), ..empty() }),
+        ("snapshot end", RoomChange { is_last: true, ..empty() }),
+        ("delta", RoomChange { left: vec!["7".into()], here, ..empty() }),
+        ("count", RoomChange { size: 70_000, ..empty() }),
+    ] {
+        recording.check_body(name, &vec![change]);
+    }
+}
+
+#[test]
+fn extensions_match_the_released_bytes() {
+    let mut recording = Recording::of("extension");
+    let numbers = [
+        Extension::Version,
+        Extension::LongHeaders,
+        Extension::QueuedBefore,
+        Extension::Forwarding,
+        Extension::JoinBarrier,
+        Extension::Presence,
+        Extension::DatagramSeq,
+        Extension::LostCount,
+        Extension::Replay,
+        Extension::Survey,
+        Extension::Tap,
+        Extension::MemberTtl,
+    ];
+    recording.check_bytes("numbers", numbers.map(|extension| extension as u8));
+    for (name, header) in [
+        ("frame queued before", Header::QueuedBefore { before_us: 1 << 33 }),
+        ("frame barrier", Header::Barrier { until_us: 1 << 33 }),
+        ("frame barrier ack", Header::BarrierAck { until_us: 1 << 33 }),
+        ("frame backdated", Header::Backdated { than: 300, place: 7 }),
+        ("frame lost count", Header::LostCount { messages: 300 }),
+    ] {
+        let recorded = recording.check_bytes(name, encode(&header, b""));
+        let (read, _) = decode_header(&recorded[LENGTH_BYTES..]).unwrap();
+        assert_eq!(format!("{read:?}"), format!("{header:?}"));
     }
 }
 

@@ -29,7 +29,7 @@ const PARALLEL: usize = 64;
 const MAX_CLOCKS: usize = 1024;
 
 #[derive(Serialize, Deserialize)]
-enum Part {
+pub(super) enum Part {
     About {
         /// The time of the newest message that was evicted, in any room.
         dropped_us: Option<i64>,
@@ -40,7 +40,7 @@ enum Part {
 
 /// The monotonic clock of another server.
 #[derive(Serialize, Deserialize)]
-struct Clock {
+pub(super) struct Clock {
     ahead_us: i64,
     /// When the server was last known.
     known_us: i64,
@@ -48,7 +48,7 @@ struct Clock {
 
 /// A [`Message`] with a time instead of a stamp, and with its offset in the payload.
 #[derive(Serialize, Deserialize)]
-struct LegacyMessage {
+pub(super) struct LegacyMessage {
     offset: Offset,
     at_us: i64,
     #[serde(deserialize_with = "list::read")]

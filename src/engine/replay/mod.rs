@@ -30,6 +30,8 @@ mod log;
 pub(crate) mod offset;
 mod protocol;
 mod publish;
+#[cfg(test)]
+mod recorded;
 mod session;
 mod ticket;
 mod verdict;

@@ -25,9 +25,9 @@ use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{BroadcastHeader, PayloadKind, RESERVED};
 
 /// The bit in the flags of a broadcast whose last argument is an offset, or an empty one. Older servers ignore it.
-const HAS_TRAILER: u8 = 0x80;
+pub(super) const HAS_TRAILER: u8 = 0x80;
 /// The bit in the flags of an emitter's first replayable message. A server that receives another one first has missed some.
-const IS_FIRST: u8 = 0x40;
+pub(super) const IS_FIRST: u8 = 0x40;
 
 /// The source of a broadcast.
 #[derive(Debug, Clone, Copy)]

@@ -61,3 +61,34 @@ fn serve(router: Arc<Router>, _: &Arc<Peer>, header: &RequestHeader<'_>, _: &Byt
         }
     });
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::wire::PayloadKind;
+    use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn batches_match_the_released_bytes() {
+        let mut recording = Recording::of("tap");
+        recording.check_bytes("event", REQUEST);
+        recording.check_body("opened", &Batch::default());
+        let own = TappedEvent {
+            emitter: None,
+            kind: PayloadKind::SocketIoText,
+            is_volatile: true,
+            bytes: 10,
+            start: br#"["said",7]"#.to_vec(),
+            is_cut: false,
+        };
+        let truncated = TappedEvent {
+            emitter: Some("job".into()),
+            kind: PayloadKind::SocketIoBytes,
+            is_volatile: false,
+            bytes: 70_000,
+            start: b"\x92\xa4said".to_vec(),
+            is_cut: true,
+        };
+        recording.check_body("batch", &Batch { events: vec![own, truncated], left_out: 300 });
+    }
+}

@@ -28,15 +28,16 @@ const SUMMARY_TIME: Duration = Duration::from_millis(250);
 
 /// Sent as JSON.
 #[derive(Serialize, Deserialize)]
-struct Message {
+#[cfg_attr(test, derive(Debug, PartialEq))]
+pub(super) struct Message {
     /// The requester's survey number.
-    survey: u64,
-    from: String,
-    to: String,
+    pub(super) survey: u64,
+    pub(super) from: String,
+    pub(super) to: String,
     /// In a query: the requester's [`digest`].
-    digest: Option<u64>,
+    pub(super) digest: Option<u64>,
     /// In a response. A relay does not decode it.
-    summary: Option<serde_json::Value>,
+    pub(super) summary: Option<serde_json::Value>,
 }
 
 type ServerResponse = (String, Response);
@@ -159,7 +160,7 @@ impl Node {
     }
 }
 
-fn respond(query: Message, mut summary: Summary) -> Message {
+pub(super) fn respond(query: Message, mut summary: Summary) -> Message {
     summary.linked.take_if(|linked| Some(digest(linked)) == query.digest);
     let summary = Some(serde_json::to_value(summary).unwrap_or_default());
     Message { survey: query.survey, from: query.to, to: query.from, digest: None, summary }

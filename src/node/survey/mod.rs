@@ -7,6 +7,8 @@ mod assemble;
 mod evidence;
 mod exchange;
 mod problems;
+#[cfg(test)]
+mod recorded;
 mod report;
 mod summary;
 

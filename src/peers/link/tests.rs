@@ -179,6 +179,10 @@ async fn streams_and_datagrams_match_the_released_version() {
         stream.write_all(&bytes).await.unwrap();
         stream.finish().unwrap();
     }
+    link.send_survey(Bytes::from_static(b"{}")).await.unwrap();
+    let mut stream = timeout(LONG, older.accept_uni()).await.unwrap().unwrap();
+    let survey = timeout(LONG, stream.read_to_end(1 << 20)).await.unwrap().unwrap();
+    assert_eq!(survey, [&recorded("a survey")[..], b"{}"].concat());
     // There is no gossip receiver here, so the message counts as dropped.
     let counts = [&peers[0].counters.volatile_received, &hosts[0].router.counters.gossip_drops];
     let all_arrived = async {

@@ -36,6 +36,8 @@ mod header;
 pub(crate) mod header_size;
 pub(crate) mod list;
 mod presence;
+#[cfg(test)]
+pub(crate) mod recorded;
 mod response;
 
 use bincode::config::Configuration;

@@ -1,0 +1,237 @@
+//! Wire compatibility of replay with 0.3.0: the current code must write the bytes in `src/tests/recorded.txt`, and read them to the same values.
+//!
+//! Fields of the same type have different values, so that a change of their order is detected.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use smallvec::smallvec;
+use socketioxide_core::Value;
+
+use super::backfill::Query;
+use super::exchange::{Kind, Part, REQUEST, Request};
+use super::ledger::{End, Record};
+use super::log::Message;
+use super::offset::{Encoded, Offset};
+use super::protocol::{Control, ResumeRequest, Version};
+use super::publish::{HAS_TRAILER, IS_FIRST};
+use super::ticket::{Since, Ticket};
+use super::verdict::{Cursor, Horizon, Incomplete, Loss};
+use super::{client_hash, legacy};
+use crate::base::ids::{Incarnation, InstanceId, NodeId};
+use crate::quic::tls::ClusterSecret;
+use crate::quic::wire::PayloadKind;
+use crate::quic::wire::recorded::Recording;
+
+const A: InstanceId = InstanceId([1, 2, 3, 4, 5, 6]);
+const B: InstanceId = InstanceId([250, 251, 252, 253, 254, 255]);
+const STAMP: u64 = 1_797_000_000_000_000;
+const ROOM: u64 = 0x1122_3344_5566_7788;
+const OFFSET: Offset = Offset { origin: B, number: STAMP };
+const HORIZON: Horizon =
+    Horizon { lost_until: 11, unkept_until: 12, single_copy_until: 13, last_end: 14, clock_jump: STAMP };
+const HANDED_OVER: End = End::HandedOver { successor: B, began: STAMP };
+const REASONS: [Incomplete; 6] = [
+    Incomplete::Expired,
+    Incomplete::Evicted,
+    Incomplete::Lost,
+    Incomplete::Unkept,
+    Incomplete::Invalid,
+    Incomplete::Pending,
+];
+const TEXT: Encoded<'_> =
+    Encoded { kind: PayloadKind::SocketIoText, attachments: &[], payload: br#"["said",7]"# };
+const MSGPACK: Encoded<'_> =
+    Encoded { kind: PayloadKind::SocketIoBytes, attachments: &[], payload: b"\x92\xa4said\x07" };
+const ATTACHED: Encoded<'_> =
+    Encoded { attachments: &[2], payload: br#"["said",{"_placeholder":true,"num":0}]xy"#, ..TEXT };
+const EVENTS: [(&str, Encoded<'_>); 3] = [("text", TEXT), ("MessagePack", MSGPACK), ("attachment", ATTACHED)];
+
+#[test]
+fn names_flags_and_hashes_match_the_released_bytes() {
+    let mut recording = Recording::of("replay constant");
+    recording.check_bytes("event", REQUEST);
+    recording.check_bytes("trailer flag", [HAS_TRAILER]);
+    recording.check_bytes("first message flag", [IS_FIRST]);
+    recording.check_body("client hash", &client_hash("AAAAAAAAAAAAAAHs"));
+    let instance = InstanceId::new(&NodeId::new("a").unwrap(), Incarnation(STAMP));
+    recording.check_body("instance", &instance);
+    recording.check_body("event origin", &instance.event_origin());
+}
+
+#[test]
+fn requests_match_the_released_bytes() {
+    let mut recording = Recording::of("replay request");
+    let query = Query { room: ROOM, position: STAMP, first_readable: 300, cursor: vec![(A, 7), (B, STAMP)] };
+    let fetch = |queries| Kind::Fetch { version: 9, alive: vec![A, B], queries };
+    let request = |kind: Kind, flag: &str| -> Request {
+        from_fields(json!({
+            "stamp": STAMP + 1, "horizon": HORIZON, "kind": kind,
+            "has_replay": flag == "replay", "was_apart": flag == "apart", "has_strays": flag == "strays",
+        }))
+    };
+    for (name, kind) in [
+        ("fetch", fetch(Some(vec![query]))),
+        ("fetch of all rooms", fetch(None)),
+        ("take over", Kind::TakeOver { predecessors: vec![A, B] }),
+        ("handed over", Kind::HandedOver(HANDED_OVER)),
+        ("not handed over", Kind::HandedOver(End::Crashed)),
+        ("emitter loss", Kind::EmitterLoss),
+        ("emitted before link", Kind::EmittedBeforeLink(A)),
+    ] {
+        recording.check_body(name, &request(kind, "replay"));
+    }
+    for flag in ["apart", "strays"] {
+        recording.check_body(&format!("flag {flag}"), &request(fetch(Some(Vec::new())), flag));
+    }
+}
+
+#[test]
+fn response_parts_match_the_released_bytes() {
+    let mut recording = Recording::of("replay part");
+    let mut check = |name: &str, part: Part| recording.check_body(name, &vec![part]);
+    let status = json!({
+        "stamp": STAMP + 1, "watermark": STAMP + 2, "horizon": HORIZON, "has_replay": true, "epoch": -70_000, "version": 9, "lost": [A, B],
+    });
+    check("status", Part::Status(from_fields(status)));
+    check("live server", Part::Server(Record { id: A, ended: None, gone: 0, has_replay: None, epoch: None }));
+    for (name, end) in [("crashed server", End::Crashed), ("drained server", HANDED_OVER)] {
+        let ended = Some((end, STAMP + 1));
+        check(
+            name,
+            Part::Server(Record {
+                id: A,
+                ended,
+                gone: STAMP + 2,
+                has_replay: Some(true),
+                epoch: Some(-70_000),
+            }),
+        );
+    }
+    for reason in REASONS {
+        let offset = (reason == Incomplete::Evicted).then_some(OFFSET);
+        check(
+            &format!("loss {}", reason.name()),
+            Part::Loss(ROOM, Loss { stamp: STAMP + 1, offset, reason }),
+        );
+    }
+    for (name, event) in EVENTS {
+        check(&format!("message {name}"), Part::Message(message(event), 1_500));
+    }
+    check("accepted", Part::Accepted);
+    check("taken over", Part::TakenOver(STAMP));
+}
+
+#[test]
+fn the_exchange_with_0_2_0_matches_the_released_bytes() {
+    let mut recording = Recording::of("replay legacy");
+    recording.check_bytes("event", legacy::LEGACY_REQUEST);
+    let query = Query { room: ROOM, position: 0, first_readable: 0, cursor: vec![(A, 7), (B, STAMP)] };
+    recording.check_body("request", &(query.room, query.cursor));
+    let about = json!({ "dropped_us": 300, "clocks": [[A, { "ahead_us": -70_000, "known_us": 5 }]] });
+    recording.check_body("about", &from_fields::<Vec<legacy::Part>>(json!([{ "About": about }])));
+    let message = json!({
+        "offset": OFFSET, "at_us": 70_000, "rooms": [ROOM, 21], "except": [22], "sender": 23,
+        "kind": ATTACHED.kind, "attachments": ATTACHED.attachments, "payload": ATTACHED.with_trailer(Some(OFFSET)),
+    });
+    recording.check_body("message", &from_fields::<Vec<legacy::Part>>(json!([{ "Message": message }])));
+}
+
+#[test]
+fn tickets_match_the_released_bytes() {
+    let mut recording = Recording::of("replay ticket");
+    let keys = [ClusterSecret::parse(&"5e".repeat(32)).unwrap().session_key().unwrap()];
+    for (time, since) in [("stamp", Since::Stamp(STAMP)), ("issuer clock", Since::IssuerClock(-70_000))] {
+        for (scope, room) in [("room", Some("grün")), ("namespace", None)] {
+            let ticket = Ticket { issuer: B, since };
+            let recorded =
+                recording.check_bytes(&format!("{scope} with {time}"), ticket.sign(&keys, "/chat", room));
+            assert_eq!(Ticket::read(&keys, str::from_utf8(&recorded).unwrap(), "/chat", room), Some(ticket));
+        }
+    }
+}
+
+#[test]
+fn trailers_and_wrapped_events_match_the_released_bytes() {
+    let mut recording = Recording::of("replay event");
+    for (name, event) in EVENTS {
+        for (trailer, offset) in [("trailer", Some(OFFSET)), ("empty trailer", None)] {
+            let recorded =
+                recording.check_bytes(&format!("{name} with {trailer}"), event.with_trailer(offset).unwrap());
+            let read = Encoded { payload: &recorded, ..event }.without_trailer();
+            assert_eq!(read, Some((offset, Bytes::from_static(event.payload))));
+        }
+        recording.check_bytes(&format!("{name} wrapped"), event.wrapped(OFFSET).unwrap());
+    }
+}
+
+/// Only pages read these.
+#[test]
+fn control_events_match_the_released_bytes() {
+    let mut recording = Recording::of("replay control");
+    let room = |name: &str| Some(name.into());
+    let update = || Control {
+        is_hello: false,
+        tickets: [(None, Some("new".into())), (room("attic"), None)].into(),
+        renewed: [(room("lobby"), "renewed".into())].into(),
+        progress: [(room("lobby"), Cursor::from_iter([(A, 7), (B, STAMP)]))].into(),
+        live: vec![None, room("lobby")],
+        position: Some(OFFSET),
+        rejoined: [(None, None), (room("lobby"), Some(Incomplete::Evicted))].into(),
+    };
+    for (parser, kind) in [("text", TEXT.kind), ("MessagePack", MSGPACK.kind)] {
+        for (name, version, mut control) in [
+            ("hello", Version::Current, Control { is_hello: true, ..Control::default() }),
+            ("update", Version::Current, update()),
+            ("legacy events", Version::Legacy, update()),
+        ] {
+            let sent = Cell::new(Vec::new());
+            control.flush(version, kind, |event| {
+                let bytes = match &event {
+                    Value::Str(text, _) => text.as_bytes(),
+                    Value::Bytes(bytes) => &bytes[..],
+                };
+                sent.set([&sent.take()[..], bytes].concat());
+                true
+            });
+            recording.check_bytes(&format!("{name} in {parser}"), sent.take());
+        }
+    }
+}
+
+/// Only pages write it, so it has no recorded line.
+#[test]
+fn the_resume_request_of_a_released_page_is_read() {
+    let request = ResumeRequest::read(&json!({
+        "v": 2, "was": ["earlier"], "more": true, "tickets": [[null, "x"], ["lobby", "y"]], "seen": {}, "away": 9,
+        "groups": [{ "rooms": 1, "position": "-vv8_f7_.1797000000000000", "seen": { "AQIDBAUG": 7 } }, { "rooms": 1, "away": 300 }],
+    }));
+    assert!(request.version == Version::Current && request.is_partial && !request.is_malformed);
+    assert_eq!(request.was, ["earlier"]);
+    let [namespace, lobby] = &request.groups[..] else { panic!("two groups") };
+    assert_eq!(namespace.position, Some(OFFSET));
+    assert_eq!(*namespace.cursor, Cursor::from_iter([(A, 7)]));
+    assert_eq!(namespace.tickets, [(None, "x".into())]);
+    assert_eq!(lobby.away_ms, Some(300));
+    assert_eq!(lobby.tickets, [(Some("lobby".into()), "y".into())]);
+}
+
+fn message(event: Encoded<'static>) -> Message {
+    Message {
+        offset: OFFSET,
+        stamp: STAMP + 1,
+        rooms: smallvec![ROOM, 21],
+        except: smallvec![22],
+        sender: 23,
+        kind: event.kind,
+        attachments: event.attachments.into(),
+        payload: Bytes::from_static(event.payload),
+    }
+}
+
+/// Builds a value whose fields are private to its module. The field names are not on the wire.
+fn from_fields<T: DeserializeOwned>(fields: serde_json::Value) -> T {
+    serde_json::from_value(fields).unwrap()
+}

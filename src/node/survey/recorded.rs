@@ -1,0 +1,95 @@
+//! Wire compatibility of surveys with 0.3.0: the current code must write the bytes in `src/tests/recorded.txt`, and read them to the same values.
+
+use super::ServerMetrics;
+use super::exchange::{Message, respond};
+use super::summary::{Linked, Phase, Summary, digest};
+use crate::gossip::table::{Absence, Unlinked};
+use crate::quic::wire::recorded::Recording;
+
+#[test]
+fn queries_and_responses_match_the_released_bytes() {
+    let mut recording = Recording::of("survey message");
+    let mut check = |name: &str, message: Message| {
+        let recorded = recording.check_bytes(name, serde_json::to_vec(&message).unwrap());
+        let read: Message = serde_json::from_slice(&recorded).unwrap();
+        assert_eq!(read, message);
+        read.summary.map(|summary| serde_json::from_value::<Summary>(summary).unwrap())
+    };
+    let query =
+        |digest| Message { survey: 7, from: "a".into(), to: "b".into(), digest: Some(digest), summary: None };
+    let same_links = digest(&linked());
+    assert_eq!(check("query", query(same_links)), None);
+    assert_eq!(check("response", respond(query(0), summary())), Some(summary()));
+    let healthy = Summary {
+        phase: Phase::Running,
+        not_ready: None,
+        losses: None,
+        drops: None,
+        slowest: None,
+        unlinked: Vec::new(),
+        ..summary()
+    };
+    let response = respond(query(same_links), healthy.clone());
+    assert_eq!(check("healthy response", response), Some(Summary { linked: None, ..healthy }));
+}
+
+#[test]
+fn states_match_the_released_bytes() {
+    let mut recording = Recording::of("survey states");
+    let phases = [Phase::Starting, Phase::Leaving, Phase::Draining, Phase::Running];
+    let recorded = recording.check_bytes("phases", serde_json::to_vec(&phases).unwrap());
+    assert_eq!(serde_json::from_slice::<Vec<Phase>>(&recorded).unwrap(), phases);
+    let absences = [Absence::Connecting, Absence::Leaving, Absence::Ended, Absence::Silent, Absence::Down];
+    let recorded = recording.check_bytes("absences", serde_json::to_vec(&absences).unwrap());
+    assert_eq!(serde_json::from_slice::<Vec<Absence>>(&recorded).unwrap(), absences);
+}
+
+fn summary() -> Summary {
+    Summary {
+        address: "[fd00::7]:7946".parse().unwrap(),
+        version: "0.3.0".into(),
+        phase: Phase::Starting,
+        not_ready: Some(("why".into(), 1)),
+        clients: 2,
+        rooms: 3,
+        metrics: ServerMetrics {
+            uptime_ms: 4,
+            emits_per_second: 5.5,
+            delivered_per_second: 6.0,
+            backlog_frames: 7,
+            backlog_bytes: 8,
+            backlog_age_ms: 9,
+            lost: 10,
+            dropped: 11,
+            memory_bytes: 12,
+            memory_limit_bytes: 13,
+            resident_bytes: Some(14),
+        },
+        losses: Some((15, 16)),
+        drops: Some((17, 18)),
+        slowest: Some(("a".into(), 19)),
+        unlinked: vec![Unlinked {
+            id: Some("c".into()),
+            address: "10.0.0.9:7946".parse().unwrap(),
+            absence: Absence::Silent,
+            age_ms: 20,
+            error: Some("timed out".into()),
+        }],
+        linked: Some(linked()),
+    }
+}
+
+fn linked() -> Vec<Linked> {
+    let server = |id: &str| Linked {
+        id: id.into(),
+        address: "10.0.0.7:7946".parse().unwrap(),
+        version: "0.3.0".into(),
+        can_answer: true,
+        is_leaving: false,
+        age_ms: 21,
+        silence_ms: 22,
+        clients: 23,
+        rooms: 24,
+    };
+    vec![server("b"), server("a")]
+}
