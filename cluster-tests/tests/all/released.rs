@@ -1,6 +1,6 @@
 //! Backward compatibility: released servers form one cluster with today's, and programs for a release compile with today's library.
 //!
-//! Only the newest release is built by default. `ROOMCAST_SLOW=1` builds and tests all of them, as CI does.
+//! Building a release takes minutes, so every test that runs one needs `ROOMCAST_SLOW=1`, as in CI.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -32,8 +32,8 @@ const COPY: &str = r#"
 set -e
 mkdir -p "$1/today/src"
 git archive "$0" | tar -x -C "$1"
-sed -i.old '/^\[profile.dev.package\]/,/^$/d' "$1/Cargo.toml"
-sed -n '/^\[profile.dev.package\]/,/^$/p' Cargo.toml >> "$1/Cargo.toml"
+sections() { awk -v dev="$1" '/^\[/ { is_dev = /^\[profile\.dev/ } is_dev == dev'; }
+{ git show "$0:Cargo.toml" | sections 0; sections 1 < Cargo.toml; } > "$1/Cargo.toml"
 sed -i.old 's/^default = \[/released = []\
 &"released", /' "$1/Cargo.toml"
 bytes() { grep -A1 -E '^name = "(bincode|chitchat|quinn|quinn-proto|rmp-serde|rustls|serde_json|socketioxide|zstd)"' "$1"; }
@@ -48,7 +48,16 @@ cp "$1/examples/emitter.rs" "$1/examples/emitter_$0.rs"
 returns="$1/cluster-tests/tests/returns/server.rs"
 if [ -f "$returns" ]; then cp "$returns" "$1/examples/returns_$0.rs"; fi
 printf '\n[[example]]\nname = "nodejs_%s"\npath = "addon.rs"\ncrate-type = ["cdylib"]\n' "$0" >> "$1/src/nodejs/Cargo.toml"
+printf '\n[[example]]\nname = "chat_%s"\npath = "examples/chat/main.rs"\n' "$0" >> "$1/Cargo.toml"
 "#;
+
+/// A release is built once and never debugged. These settings name its own packages, so that its dependencies remain those of today's build.
+const PROFILE: [&str; 4] = [
+    "--config=profile.dev.package.roomcast.debug=false",
+    "--config=profile.dev.package.roomcast.incremental=false",
+    "--config=profile.dev.package.roomcast-nodejs.debug=false",
+    "--config=profile.dev.package.roomcast-nodejs.incremental=false",
+];
 
 /// A server that is built with both versions, and its counterpart in the npm package.
 const SERVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/server.rs");
@@ -60,6 +69,7 @@ pub(crate) enum Release {
     V0_1_0,
     V0_1_1,
     V0_2_0,
+    V0_3_0,
 }
 
 /// The programs of a released version.
@@ -68,6 +78,8 @@ pub(crate) struct Released {
     pub(crate) server: PathBuf,
     /// The release's own replay server, `tests/returns/server.rs`. Releases before 0.2.0 have none.
     pub(crate) returns: Option<PathBuf>,
+    /// The release's example `chat`, which forwards requests. It is built for 0.3.0 and newer.
+    pub(crate) chat: Option<PathBuf>,
     emitter: PathBuf,
     addon: PathBuf,
     library: PathBuf,
@@ -77,20 +89,21 @@ pub(crate) struct Released {
 }
 
 impl Release {
-    const ALL: [Self; 3] = [Self::V0_1_0, Self::V0_1_1, Self::V0_2_0];
+    const ALL: [Self; 4] = [Self::V0_1_0, Self::V0_1_1, Self::V0_2_0, Self::V0_3_0];
     const NEWEST: Self = Self::ALL[Self::ALL.len() - 1];
 
     /// Builds this release's programs once; `None` if the test must be skipped.
     pub(crate) fn build(self) -> Option<&'static Released> {
-        if !self.is_enabled() {
-            processes::slow()?;
-        }
+        processes::slow()?;
         Some(self.build_from(self.source()?))
     }
 
     /// Builds every release that this run tests, without marking the calling test as skipped.
     pub(crate) fn build_enabled() {
-        for release in Self::ALL.into_iter().filter(|release| release.is_enabled()) {
+        if !processes::runs_slow_tests() {
+            return;
+        }
+        for release in Self::ALL {
             if let Some(source) = release.copy() {
                 release.build_from(source);
             }
@@ -102,11 +115,8 @@ impl Release {
             Self::V0_1_0 => "82a755f",
             Self::V0_1_1 => "7396061",
             Self::V0_2_0 => "a758daa",
+            Self::V0_3_0 => "d7dbae1",
         }
-    }
-
-    fn is_enabled(self) -> bool {
-        self == Self::NEWEST || processes::runs_slow_tests()
     }
 
     /// The folder with this release's source; `None` if the test must be skipped.
@@ -145,10 +155,14 @@ impl Release {
         BUILT[self as usize].get_or_init(|| {
             let commit = self.commit();
             let has_replay = self >= Self::V0_2_0;
-            let names = ["server", "emitter", "nodejs"].into_iter().chain(has_replay.then_some("returns"));
+            let has_chat = self >= Self::V0_3_0;
+            let names = ["server", "emitter", "nodejs"]
+                .into_iter()
+                .chain(has_replay.then_some("returns"))
+                .chain(has_chat.then_some("chat"));
             let examples: Vec<String> = names.map(|name| format!("--example={name}_{commit}")).collect();
-            let examples: Vec<&str> = examples.iter().map(String::as_str).collect();
-            let built = cargo_build(source.to_str().unwrap(), commit, &examples);
+            let options: Vec<&str> = examples.iter().map(String::as_str).chain(PROFILE).collect();
+            let built = cargo_build(source.to_str().unwrap(), commit, &options);
             let artifact = |target: &str| {
                 built.iter().find(|(_, name, _)| name == target).expect("cargo names the artifact").2.clone()
             };
@@ -156,6 +170,7 @@ impl Release {
             Released {
                 server: example("server"),
                 returns: has_replay.then(|| example("returns")),
+                chat: has_chat.then(|| example("chat")),
                 emitter: example("emitter"),
                 addon: example("nodejs"),
                 library: artifact("roomcast"),
@@ -179,8 +194,8 @@ impl Released {
                 std::os::unix::fs::symlink(modules, package.join("node_modules")).unwrap();
                 fs::copy(&self.addon, package.join("roomcast.node")).unwrap();
                 let mut compiler = tokio::process::Command::new(node);
-                nodejs::run(compiler.args(nodejs::COMPILER).args(["--skipLibCheck", "-p"]).arg(&package))
-                    .await;
+                compiler.args(nodejs::COMPILER).args(["--noCheck", "--declaration", "false", "-p"]);
+                nodejs::run(compiler.arg(&package)).await;
             }
             fs::copy(Path::new(PACKAGE).join(SERVER_JS), package.join(SERVER_JS)).unwrap();
             package
@@ -213,6 +228,12 @@ async fn servers_of_0_1_1_and_today_are_one_cluster_in_both_languages() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_of_0_2_0_and_today_are_one_cluster_in_both_languages() {
     are_one_cluster(Release::V0_2_0).await;
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_of_0_3_0_and_today_are_one_cluster_in_both_languages() {
+    are_one_cluster(Release::V0_3_0).await;
 }
 
 /// Servers of both versions, in Rust and in Node.js: each receives acknowledgements from all other servers and their clients, and
@@ -294,6 +315,11 @@ async fn presence_lists_clients_of_a_0_2_0_server_until_they_leave() {
     are_in_the_list_until_they_leave(Release::V0_2_0).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn presence_lists_clients_of_a_0_3_0_server_until_they_leave() {
+    are_in_the_list_until_they_leave(Release::V0_3_0).await;
+}
+
 async fn are_in_the_list_until_they_leave(release: Release) {
     let Some(released) = release.build() else { return };
     let Some(mut clients) = Clients::start() else { return };
@@ -318,7 +344,16 @@ async fn are_in_the_list_until_they_leave(release: Release) {
 /// the room, including clients that have moved from another server and already have them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_move_to_a_server_of_0_1_0_get_nothing_twice() {
-    let Some(released) = Release::V0_1_0.build() else { return };
+    moved_clients_get_nothing_twice(Release::V0_1_0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_that_move_to_a_server_of_0_3_0_get_nothing_twice() {
+    moved_clients_get_nothing_twice(Release::V0_3_0).await;
+}
+
+async fn moved_clients_get_nothing_twice(release: Release) {
+    let Some(released) = release.build() else { return };
     let Some(mut clients) = Clients::start() else { return };
     let free = [SocketAddr::new(own_ip(), 0); 3];
     let older = Server::of(&released.server, "older", free, []).await;
@@ -355,6 +390,11 @@ async fn an_idle_server_is_not_suspected_by_0_1_0() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_server_is_not_suspected_by_0_2_0() {
     an_idle_server_is_not_suspected(Release::V0_2_0, "0.2.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_server_is_not_suspected_by_0_3_0() {
+    an_idle_server_is_not_suspected(Release::V0_3_0, "0.3.0").await;
 }
 
 async fn an_idle_server_is_not_suspected(release: Release, version: &str) {
@@ -395,6 +435,12 @@ async fn node_js_servers_are_updated_from_0_2_0_and_back() {
     node_js_servers_are_updated(Release::V0_2_0).await;
 }
 
+#[cfg(unix)]
+#[tokio::test]
+async fn node_js_servers_are_updated_from_0_3_0_and_back() {
+    node_js_servers_are_updated(Release::V0_3_0).await;
+}
+
 /// Clients move from one version's servers to the other's, and recover their sessions. For 0.1.1 and newer, the update is also rolled back.
 #[cfg(unix)]
 async fn node_js_servers_are_updated(release: Release) {
@@ -407,26 +453,54 @@ async fn node_js_servers_are_updated(release: Release) {
     nodejs::run(test.env("ROLLING_FROM", from).env("ROLLING_BACK", goes_back)).await;
 }
 
-/// The programs are compiled unchanged, because everything they use is stable API. This needs no build of a release, so it always covers
-/// all of them.
+/// The programs are compiled unchanged, because everything they use is stable API.
 #[test]
 fn released_programs_compile_with_todays_library() {
     let folder = folder("released");
-    for source in Release::ALL.into_iter().filter_map(Release::source) {
-        let examples = source.join("examples");
-        for example in ["hello.rs", "native.rs", "emitter.rs", "chat/main.rs"] {
-            let to = folder.join("program.rmeta");
-            rustc(&examples.join(example), &to, &["--crate-type=bin", "--emit=metadata"]);
-        }
-        let pages = fs::read_dir(source.join("docs")).unwrap().map(|entry| entry.unwrap().path());
-        let pages = pages
-            .chain([source.join("README.md")])
-            .filter(|file| file.extension().is_some_and(|it| it == "md"));
-        compile_code(pages.map(|page| page.to_str().unwrap().to_owned()), &folder);
-    }
-    for program in ["api.rs", "kit.rs", "api_0_2_0.rs", "kit_0_2_0.rs"] {
+    for program in ["api.rs", "kit.rs", "api_0_2_0.rs", "kit_0_2_0.rs", "api_0_3_0.rs"] {
         let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(program);
         rustc(&program, &folder.join("program.rmeta"), &["--crate-type=lib", "--emit=metadata"]);
     }
     fs::remove_dir_all(folder).unwrap();
+    compile_examples_and_pages(Release::NEWEST);
+}
+
+#[test]
+fn examples_and_pages_of_older_releases_compile_with_todays_library() {
+    let Some(()) = processes::slow() else { return };
+    for release in Release::ALL.into_iter().filter(|release| *release < Release::NEWEST) {
+        compile_examples_and_pages(release);
+    }
+}
+
+fn compile_examples_and_pages(release: Release) {
+    let Some(source) = release.source() else { return };
+    let folder = folder(release.commit());
+    let examples = source.join("examples");
+    for example in ["hello.rs", "native.rs", "emitter.rs", "chat/main.rs"] {
+        let to = folder.join("program.rmeta");
+        rustc(&examples.join(example), &to, &["--crate-type=bin", "--emit=metadata"]);
+    }
+    let pages = fs::read_dir(source.join("docs")).unwrap().map(|entry| entry.unwrap().path());
+    let pages =
+        pages.chain([source.join("README.md")]).filter(|file| file.extension().is_some_and(|it| it == "md"));
+    compile_code(pages.map(|page| page.to_str().unwrap().to_owned()), &folder);
+    fs::remove_dir_all(folder).unwrap();
+}
+
+/// `reference.rs` and `reference.test.mjs` compare the reference with the code, so a name that it lists exists.
+#[test]
+fn released_variables_routes_metrics_and_flags_are_still_in_the_reference() {
+    fn words(cell: &str) -> impl Iterator<Item = &str> {
+        cell.split([' ', ',', '`']).filter(|word| !word.is_empty())
+    }
+    let reference = fs::read_to_string(Path::new(ROOT).join("docs/reference.md")).unwrap();
+    let rows: Vec<&str> = reference.lines().filter_map(|line| line.strip_prefix('|')).collect();
+    // A cell may gain words, such as another command for a flag.
+    let covers = |cell: &str, released: &str| words(released).all(|word| words(cell).any(|it| it == word));
+    for line in include_str!("../released/names_0_3_0.txt").lines().filter(|line| !line.starts_with('#')) {
+        let is_match =
+            |row: &&str| row.split('|').zip(line.split('|')).all(|(cell, released)| covers(cell, released));
+        assert!(rows.iter().any(is_match), "docs/reference.md has no row for the released `{line}`");
+    }
 }

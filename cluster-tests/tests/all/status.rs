@@ -157,6 +157,45 @@ async fn a_server_of_0_2_0_is_listed_as_too_old_and_is_no_problem() {
     report_of(&a, |report| has(report, "unreachable b")).await;
 }
 
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_and_command_lines_of_0_3_0_and_today_survey_and_watch_each_other() {
+    let Some(released) = Release::V0_3_0.build() else { return };
+    let Some(mut clients) = Clients::start() else { return };
+    let Some(node) = crate::nodejs::node().await else { return };
+    let old_cli = released.package(&node).await.join("dist/cli.js");
+    let old_roomcast = format!("'{}' '{}'", node.display(), old_cli.display());
+    let [new, old] = Server::cluster_of([processes::server(), &released.server], &[]).await;
+    for server in [&new, &old] {
+        let report = report_of(server, |report| report.healthy && states(report) == ["ready"; 2]).await;
+        assert_eq!(report.servers[1].version.as_deref(), Some("0.3.0"));
+        assert!(report.servers.iter().all(|server| server.metrics.is_some()), "{report:?}");
+    }
+    succeeds(&format!("roomcast status --check {}", old.admin)).await;
+    succeeds(&format!("{old_roomcast} status --check {}", new.admin)).await;
+
+    let mut old_watch = Command::new(&node);
+    old_watch.arg(&old_cli).args(["watch", "lobby", "--seed", &new.listen.to_string()]);
+    old_watch.env("ROOMCAST_SECRET", processes::secret());
+    let watches = [watch(&old, "lobby"), Process::spawn("roomcast watch of 0.3.0", old_watch)];
+    for watch in &watches {
+        watch.logs(&["roomcast: watching a"]).await;
+        watch.logs(&["roomcast: watching b"]).await;
+    }
+    for (client, server) in [("ann", &new), ("bob", &old)] {
+        clients.connect(client, server.http, json!({})).await;
+        clients.emit(client, "message", json!({ "room": "lobby", "text": format!("{client} says") })).await;
+    }
+    let (is_success, printed) =
+        sh(&format!("{old_roomcast} emit --seed {} --room lobby job 1", new.listen)).await;
+    assert!(is_success, "{printed}");
+    for watch in &watches {
+        for event in ["ann says", "bob says", r#"["job",1]"#] {
+            watch.logs(&[event]).await;
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_prints_each_event_of_a_room_once_and_is_no_client() {
     let Some(mut clients) = Clients::start() else { return };
