@@ -114,6 +114,14 @@ impl NodeBuilder {
                 ))
             })?;
         }
+        #[cfg(feature = "events")]
+        if let Some(text) = get("ROOMCAST_MISSED_TIME") {
+            builder.config.missed.time = crate::base::parse::duration(&text).ok_or_else(|| {
+                StartError::Config(format!(
+                    "invalid ROOMCAST_MISSED_TIME={text:?}: expected a duration, like 90s or 2m"
+                ))
+            })?;
+        }
         let origin = |name: &str| format!("environment variable {name}");
         builder.secret = match (get("ROOMCAST_SECRET"), get("ROOMCAST_SECRET_FILE")) {
             (Some(text), _) => Some(ClusterSecret::parse_from(&text, origin("ROOMCAST_SECRET"))?),
@@ -264,6 +272,12 @@ mod tests {
         from(&vars).unwrap().start().await.expect("it takes the next port");
     }
 
+    #[cfg(feature = "events")]
+    #[test]
+    fn a_variable_sets_the_retention_of_the_replay_log() {
+        assert_eq!(from(&[("ROOMCAST_MISSED_TIME", "2m")]).unwrap().config.missed.time.as_secs(), 120);
+    }
+
     #[test]
     fn an_unknown_variable_gets_a_warning_with_a_suggestion() {
         let ignored = |name: &str, value: &str| unknown(&format!("ROOMCAST_{name}"), value);
@@ -310,6 +324,8 @@ mod tests {
             (&[("ROOMCAST_SECRET_FILE", "/does/not/exist")], "/does/not/exist"),
             (&[("ROOMCAST_CERT", "/a")], "ROOMCAST_CERT_CA"),
             (&[("ROOMCAST_MEMORY_BYTES", "much")], "number of bytes"),
+            #[cfg(feature = "events")]
+            (&[("ROOMCAST_MISSED_TIME", "60")], "like 90s"),
             #[cfg(feature = "status")]
             (&[("ROOMCAST_STATUS", "9001")], "ROOMCAST_STATUS=9001"),
             #[cfg(all(feature = "events", feature = "status"))]

@@ -37,7 +37,8 @@
 //! # }
 //! ```
 //!
-//! [`connections`] closes the connections of stalled clients, and [`status`] serves a dashboard and metrics.
+//! [`connections`] closes the connections of stalled clients, [`status`] serves a dashboard and metrics, and [`client`] has the browser
+//! client for replay and presence.
 //!
 //! # With another server
 //!
@@ -69,6 +70,7 @@
 // The layout, from the lowest layer to the highest. `docs/architecture.md` in the repository has the state, threads and invariants.
 //
 // base      ids, events, clocks, parsers, traces
+// client    the built browser client
 // quic      endpoint, TLS, MTU; `wire` encodes frames
 // platform  system services that a simulation replaces
 // rooms     routing: which peers need a broadcast
@@ -95,6 +97,7 @@ pub mod bridge;
 #[cfg(any(feature = "cli", feature = "nodejs"))]
 #[doc(hidden)]
 pub mod cli;
+pub mod client;
 mod engine;
 mod env;
 #[cfg(any(test, fuzzing))]

@@ -20,8 +20,11 @@ const OLDER = [
   "src/status/page/{page,picture,tables,words}.js",
 ];
 
+/** Build output. `src/client` holds the committed output of `src/nodejs/bundle.mjs`. */
+const GENERATED = ["**/dist", "**/target", "src/client"];
+
 export default defineConfig(
-  globalIgnores(["**/dist", "**/target", ...OLDER]),
+  globalIgnores([...GENERATED, ...OLDER]),
   js.configs.recommended,
   ts.configs.recommended,
   {

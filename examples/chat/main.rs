@@ -1,7 +1,8 @@
 //! A chat whose rooms span all servers of a cluster.
 //!
 //! * `chat`: three servers in this process, on `http://127.0.0.1:3001/` to `3003`, each with its status on `9001` to `9003`.
-//!   Type a server's name to stop it, and again to restart it.
+//!   Type a server's name to stop it, and again to restart it. `ROOMCAST_MISSED_TIME=5s` shortens the replay log, so that a short
+//!   absence already ends in an incomplete replay.
 //! * `chat --node`: one server, configured by the environment: `ROOMCAST_HTTP` and `ROOMCAST_ADMIN` for its addresses, plus the
 //!   variables that `roomcast::Node::from_env` reads.
 
@@ -13,7 +14,7 @@ use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use roomcast::{ClusterSecret, Node, SecretError};
+use roomcast::{ClusterSecret, Config, Node, SecretError};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::Level;
@@ -83,7 +84,13 @@ async fn three() -> Result<(), BoxError> {
             node.id()
         ));
     }
-    say(format_args!("type a, b or c to stop that server, and again to start it: its page misses nothing"));
+    say(format_args!("type a, b or c to stop that server, and again to start it"));
+    if let Some(server) = &servers[0] {
+        let kept = server.node.config().missed.time;
+        say(format_args!(
+            "running servers keep messages for {kept:?}: a page that reconnects gets those it missed, or a warning"
+        ));
+    }
     let mut typed = typed();
     let mut end = std::pin::pin!(signalled());
     loop {
@@ -119,7 +126,19 @@ async fn start(
         Node::builder().id(IDS[number]).listen("127.0.0.1:0").secret(secret.clone()).emit_token(token);
     let seeds = others.iter().flatten().map(|server| server.node.local_addr());
     let [http, admin] = [3001, 9001].map(|port| format!("127.0.0.1:{}", port + number));
-    Server::start(builder.seeds(seeds), &http, &admin).await
+    Server::start(builder.seeds(seeds).config(config()?), &http, &admin).await
+}
+
+/// The settings of the three servers. `Node::from_env` does not suit them: the addresses and seeds in the environment describe one server.
+fn config() -> Result<Config, BoxError> {
+    let mut config = Config::default();
+    let time = std::env::var("ROOMCAST_MISSED_TIME").unwrap_or_default();
+    if !time.is_empty() {
+        config.missed.time = roomcast::parse::duration(&time).ok_or_else(|| {
+            format!("invalid ROOMCAST_MISSED_TIME={time:?}: expected a duration, like 90s or 2m")
+        })?;
+    }
+    Ok(config)
 }
 
 /// Reads lines from standard input on a dedicated thread, because a task blocked on it would prevent the process from exiting.

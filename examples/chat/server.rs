@@ -160,8 +160,11 @@ impl Server {
 
         let status = roomcast::status::serve_on(&node, status)?;
         let page = PAGE.replace("{{node}}", node.id().as_str());
-        let app =
-            Router::new().route("/", get(async move || Html(page))).layer(layer).layer(any_server(&node));
+        let app = Router::new()
+            .route("/", get(async move || Html(page)))
+            .nest("/roomcast", roomcast::client::router())
+            .layer(layer)
+            .layer(any_server(&node));
         let connections = Connections::of(&node);
         // Send small messages without delay.
         let clients = clients.tap_io(|tcp| tcp.set_nodelay(true).unwrap_or_default());

@@ -2,6 +2,7 @@
 //! Node.js and the command line. Cluster names and secrets are parsed in `quic/tls/secret.rs`.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 /// The maximum number of ports in a range. While a server has no peers, it redials all of its seeds continually.
 pub(crate) const MAX_PORTS: usize = 64;
@@ -67,10 +68,7 @@ pub(crate) fn bind(addr: &str) -> std::io::Result<std::net::TcpListener> {
 /// Parses a byte size such as `67108864`, `64MiB` or `1.5 gb`, ignoring case. As in Kubernetes and Redis, `M` alone is a million, and with
 /// `i` or `B` it is 1024 * 1024.
 pub fn bytes(text: &str) -> Option<usize> {
-    let text = plain(text);
-    let (number, unit) =
-        text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
-    let unit = unit.trim().to_ascii_lowercase();
+    let (number, unit) = number_and_unit(text);
     if matches!(&*unit, "" | "b") {
         return number.parse().ok();
     }
@@ -82,6 +80,27 @@ pub fn bytes(text: &str) -> Option<usize> {
     };
     // The cast saturates on overflow.
     Some((number.parse::<f64>().ok()? * step.powi(power as i32)) as usize)
+}
+
+/// Parses a duration such as `500ms`, `90s` or `1.5 min`, ignoring case. The unit is required: a bare number means milliseconds in Node.js,
+/// and seconds in Kubernetes.
+pub fn duration(text: &str) -> Option<Duration> {
+    let (number, unit) = number_and_unit(text);
+    let unit_seconds = match &*unit {
+        "ms" => 0.001,
+        "s" => 1.0,
+        "m" | "min" => 60.0,
+        _ => return None,
+    };
+    Duration::try_from_secs_f64(number.parse::<f64>().ok()? * unit_seconds).ok()
+}
+
+/// Splits a quantity into its number and its unit in lower case.
+fn number_and_unit(text: &str) -> (&str, String) {
+    let text = plain(text);
+    let (number, unit) =
+        text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
+    (number, unit.trim().to_ascii_lowercase())
 }
 
 /// The known name closest to a misspelled one, for "did you mean" suggestions.
@@ -193,6 +212,17 @@ mod tests {
         assert_eq!(bytes(&usize::MAX.to_string()), Some(usize::MAX));
         for text in ["", "M", "much", "-1", "1.5", "64 MiB/s", "64e6", "1.2.3M", "64 %", "64é"] {
             assert_eq!(bytes(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn durations_need_a_unit() {
+        for (text, ms) in [("500ms", 500), ("90s", 90_000), ("'2M'", 120_000), ("1.5 min", 90_000), ("0s", 0)]
+        {
+            assert_eq!(duration(text), Some(Duration::from_millis(ms)), "{text}");
+        }
+        for text in ["", "60", "s", "-1s", "1m30s", "1.2.3s", "5é", "99999999999999999999999s"] {
+            assert_eq!(duration(text), None, "{text}");
         }
     }
 

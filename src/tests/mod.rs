@@ -27,7 +27,7 @@ pub(crate) fn cases(count: u32, mut test: impl FnMut(&mut Unstructured<'_>) -> R
 
 /// The module layers, lowest first. Modules of the same layer do not use each other.
 const LAYERS: &[&[&str]] = &[
-    &["base"],
+    &["base", "client"],
     &["quic"],
     &["platform", "rooms"],
     &["peers"],

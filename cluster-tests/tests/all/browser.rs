@@ -4,8 +4,12 @@ use std::path::Path;
 
 use serde_json::json;
 use tokio::process::Command;
+use tokio::sync::Mutex;
 
 use crate::processes::{self, JS, Process, Server};
+
+/// One browser runs at a time. Several of them starve each other on two cores, until a script misses its deadline.
+static BROWSER: Mutex<()> = Mutex::const_new(());
 
 /// Returns a launcher that runs a script with the servers' page URLs; `None` if the test must be skipped.
 fn script(name: &str) -> Option<impl Fn(&[(&str, std::net::SocketAddr)]) -> Process> {
@@ -25,8 +29,49 @@ fn script(name: &str) -> Option<impl Fn(&[(&str, std::net::SocketAddr)]) -> Proc
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chat_pages_on_two_servers_exchange_messages() {
     let Some(script) = script("page.mjs") else { return };
+    let _browser = BROWSER.lock().await;
     let [a, b] = Server::cluster(&[]).await;
     let mut script = script(&[("a", a.http), ("b", b.http)]);
+    let status = script.end().await;
+    assert!(status.success(), "{status}");
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn the_demo_replays_a_message_that_was_sent_while_its_server_was_stopped() {
+    follow_the_readme(None).await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn the_demo_warns_after_an_absence_longer_than_the_replay_log() {
+    follow_the_readme(Some("2s")).await;
+}
+
+/// Types into the chat's terminal while `demo.mjs` uses its pages. With a `missed_time`, server `a` stays away for longer than that.
+#[cfg(target_os = "linux")]
+async fn follow_the_readme(missed_time: Option<&str>) {
+    let tools = || Some((processes::node()?, processes::chromium()?, processes::tool("nsenter")?));
+    let Some((node, chromium, nsenter)) = tools() else { return };
+    let Some(mut chat) = crate::cli::first_command().await else { return };
+    chat.env("ROOMCAST_MISSED_TIME", missed_time.unwrap_or_default());
+    let _browser = BROWSER.lock().await;
+    let mut chat = Process::spawn("chat", chat);
+    chat.line(&format!("running servers keep messages for {}:", missed_time.unwrap_or("60s"))).await;
+
+    let screenshot = format!("{}/demo-{}.png", env!("CARGO_TARGET_TMPDIR"), missed_time.unwrap_or("default"));
+    let options = json!({ "chromium": chromium, "expires": missed_time.is_some(), "screenshot": screenshot });
+    // The browser joins the chat's network namespace.
+    let mut script = Command::new(nsenter);
+    script.args(["--target", &chat.id().to_string(), "--user", "--net", "--preserve-credentials"]);
+    script.arg(node).arg(Path::new(JS).join("demo.mjs")).arg(options.to_string());
+    let mut script = Process::spawn("demo.mjs", script);
+    for (request, response) in [("stop a", "a has stopped"), ("start a", "a runs again")] {
+        script.line(request).await;
+        chat.write("a").await;
+        chat.line(response).await;
+        script.write(response).await;
+    }
     let status = script.end().await;
     assert!(status.success(), "{status}");
 }
@@ -34,6 +79,7 @@ async fn chat_pages_on_two_servers_exchange_messages() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_dashboard_shows_that_a_server_is_killed() {
     let Some(script) = script("dashboard.mjs") else { return };
+    let _browser = BROWSER.lock().await;
     let [a, b, _c] = Server::cluster(&[]).await;
     let mut script = script(&[("a", a.admin)]);
     for step in ["light", "dark", "shown"] {
@@ -47,6 +93,7 @@ async fn the_dashboard_shows_that_a_server_is_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_dashboard_shows_partitions_splits_and_rollouts() {
     let Some(script) = processes::slow().and_then(|()| script("dashboard-cluster.mjs")) else { return };
+    let _browser = BROWSER.lock().await;
     let [a] = Server::cluster(&[]).await;
     let mut script = script(&[("a", a.admin)]);
     for check in 0..7 {

@@ -181,6 +181,7 @@ async fn reserved_events_are_an_error_for_the_sender() {
 /// Plays a scenario with user programs: unmodified, with authentication, and with losses that no server reports.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scenario_is_played_with_any_program() {
+    let Some(()) = processes::slow() else { return };
     let page = block("docs/test-a-split.md", "sh", "just partition --run target/debug/examples/hello");
     let line = page.lines().find_map(|line| line.strip_prefix("just partition --run ")).unwrap();
     let (program, name) = line.split_once(' ').unwrap();
@@ -252,10 +253,9 @@ fn commands_name_examples_and_variables_that_exist() {
     assert!(seen >= 6, "only {seen} commands are found");
 }
 
-/// The README's first command. Its ports are fixed, so it runs in its own network namespace.
+/// The README's first command; `None` if the test must be skipped. Its ports are fixed, so it runs in its own network namespace.
 #[cfg(target_os = "linux")]
-#[tokio::test]
-async fn the_first_command_starts_three_servers() {
+pub(crate) async fn first_command() -> Option<Command> {
     let run = |program: &Path| {
         let mut command = Command::new("unshare");
         command
@@ -265,11 +265,16 @@ async fn the_first_command_starts_three_servers() {
     };
     let has_own_network = run(Path::new("true")).output().await.is_ok_and(|output| output.status.success());
     let install = "install `unshare` and `ip`, or run it as root";
-    if processes::require("a network of its own", install, has_own_network.then_some(())).is_none() {
-        return;
-    }
+    processes::require("a network of its own", install, has_own_network.then_some(()))?;
     assert!(block("README.md", "sh", "cargo test").starts_with("cargo run --example chat "));
-    let mut chat = Process::spawn("chat", run(processes::chat()));
+    Some(run(processes::chat()))
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn the_first_command_starts_three_servers() {
+    let Some(command) = first_command().await else { return };
+    let mut chat = Process::spawn("chat", command);
     for line in [
         "three servers found each other in ",
         "a  chat http://127.0.0.1:3001/  status http://127.0.0.1:9001/ ",
@@ -346,24 +351,22 @@ async fn the_tutorial_works() {
     assert!(received.ends_with(&lines.map(|line| format!("> {line}"))), "{received:?}");
 
     // With `keepUp`, a client gets the lines that were typed while its server was stopped.
-    if crate::nodejs::node().await.is_some() {
-        let folder = secret.with_extension("client").display().to_string();
-        let bundle = block(page, "sh", "bundle.mjs").replace("~/hello-client/roomcast", &folder);
-        let (is_success, printed) = sh(&format!("cd '{ROOT}'\n{}", bundle.split_once('\n').unwrap().1)).await;
-        assert!(is_success, "{printed}");
-        let added = block(page, "diff", "keepUp").replace("./roomcast", &folder);
-        let script = script.clone() + &added[1..].replace("\n+", "\n");
-        let mut dora = client_of(&script, 3003);
-        exchange_messages(&mut ann, &mut dora, "with replay").await;
-        // The example does not handle Ctrl-C, so it ends at once. SIGINT itself is ignored if the tests run as a background job.
-        c.signal("KILL").await;
-        c.end().await;
-        ann.write("while away").await;
-        carl.line("> while away").await;
-        let _c = start_c();
-        dora.line("> while away").await;
-        fs::remove_dir_all(folder).unwrap();
-    }
+    let folder = secret.with_extension("client").display().to_string();
+    let copy = block(page, "sh", "cp src/client/").replace("~/hello-client/roomcast", &folder);
+    let (is_success, printed) = sh(&format!("cd '{ROOT}'\n{copy}")).await;
+    assert!(is_success, "{printed}");
+    let added = block(page, "diff", "keepUp").replace("./roomcast", &folder);
+    let script = script.clone() + &added[1..].replace("\n+", "\n");
+    let mut dora = client_of(&script, 3003);
+    exchange_messages(&mut ann, &mut dora, "with replay").await;
+    // The example does not handle Ctrl-C, so it ends at once. SIGINT itself is ignored if the tests run as a background job.
+    c.signal("KILL").await;
+    c.end().await;
+    ann.write("while away").await;
+    carl.line("> while away").await;
+    let _c = start_c();
+    dora.line("> while away").await;
+    fs::remove_dir_all(folder).unwrap();
     fs::remove_file(secret).unwrap();
 }
 

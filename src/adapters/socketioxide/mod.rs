@@ -138,7 +138,7 @@ impl RoomcastAdapterCtr {
     }
 
     /// Enables replay: a client that reconnects to any server receives the broadcasts that it has missed. Enable it on all servers. Join
-    /// rooms with [`SocketRef::rejoin`], and use `keepUp` from the npm package `roomcast` on the client. Other clients are unaffected.
+    /// rooms with [`SocketRef::rejoin`], and use `keepUp` from the [browser client](crate::client). Other clients are unaffected.
     ///
     /// [`Config::missed`](crate::Config::missed) sets the retention time and size of the replay log. Messages to a single socket,
     /// volatile messages, `.local()` messages and messages with acknowledgements are not replayed.

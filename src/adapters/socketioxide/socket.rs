@@ -97,9 +97,11 @@ impl<A: Adapter> SocketRef<A> {
     /// one. They arrive in order and before newer ones. Returns whether the replay is complete; [`rejoin_since`](Self::rejoin_since) also
     /// returns the reason if it is not.
     ///
-    /// This requires [`keep_missed`](super::RoomcastAdapterCtr::keep_missed) and a client that uses `keepUp` from the npm package
-    /// `roomcast`; otherwise it is a plain join. The socket is a member as soon as the future is polled. In a middleware, the future
-    /// resolves to the verdict, and the messages follow once the client is connected. Dropping the future does not cancel the replay.
+    /// This requires [`keep_missed`](super::RoomcastAdapterCtr::keep_missed) and a client that uses `keepUp` from the
+    /// [browser client](crate::client); otherwise it is a plain join.
+    ///
+    /// The socket is a member as soon as the future is polled. In a middleware, the future resolves to the verdict, and the messages follow
+    /// once the client is connected. Dropping the future does not cancel the replay.
     ///
     /// A client never receives messages from before it first joined a room, whatever cursor it presents.
     #[doc(alias = "replay")]

@@ -1,0 +1,517 @@
+const OFFSET = /^([\w-]{8})\.(\d{1,20})$/;
+const MAX_ORIGINS = 4096;
+const MAX_RECENT_OFFSETS = 16384;
+const RETENTION_MS = 600000;
+function isMark(value) {
+    const text = value?.["~"];
+    return typeof text === "string" && (text === "" || OFFSET.test(text)) && Object.keys(value).length === 1;
+}
+function parseOffset(text) {
+    const match = OFFSET.exec(text);
+    return match && Number.isSafeInteger(Number(match[2])) ? [match[1], Number(match[2])] : undefined;
+}
+class Cursor {
+    constructor(entries = new Map()) {
+        this.entries = entries;
+    }
+    copy() {
+        return new Cursor(new Map(this.entries));
+    }
+    raise(origin, number, nowMs) {
+        this.put(origin, { number, raisedAtMs: nowMs });
+    }
+    merge(other) {
+        other.entries.forEach((entry, origin) => this.put(origin, entry));
+    }
+    intersect(other) {
+        for (const [origin, entry] of this.entries) {
+            const theirs = other.entries.get(origin);
+            if (!theirs)
+                this.entries.delete(origin);
+            else if (theirs.number < entry.number)
+                this.entries.set(origin, theirs);
+        }
+    }
+    pruneByStamp(stampUs) {
+        for (const [origin, entry] of this.entries) {
+            if (entry.stampUs === undefined)
+                this.entries.set(origin, { ...entry, stampUs });
+            else if (stampUs - entry.stampUs > RETENTION_MS * 1000)
+                this.entries.delete(origin);
+        }
+    }
+    pruneByClock(nowMs) {
+        for (const [origin, { raisedAtMs }] of this.entries) {
+            if (nowMs - raisedAtMs > RETENTION_MS)
+                this.entries.delete(origin);
+        }
+    }
+    toJSON() {
+        return Object.fromEntries([...this.entries].map(([origin, { number }]) => [origin, number]));
+    }
+    put(origin, entry) {
+        if (entry.number <= (this.entries.get(origin)?.number ?? -1))
+            return;
+        this.entries.delete(origin);
+        this.entries.set(origin, entry);
+        if (this.entries.size > MAX_ORIGINS)
+            this.entries.delete(this.entries.keys().next().value);
+    }
+}
+class RecentOffsets {
+    constructor() {
+        this.offsets = new Set();
+        this.ring = [];
+        this.next = 0;
+    }
+    add(offset) {
+        if (this.offsets.has(offset))
+            return false;
+        this.offsets.delete(this.ring[this.next]);
+        this.offsets.add(offset);
+        this.ring[this.next] = offset;
+        this.next = (this.next + 1) % MAX_RECENT_OFFSETS;
+        return true;
+    }
+}
+const MAX_GROUPS = 1024;
+const LEGACY_SPREAD_MS = 30000;
+function buildHandshake(rooms, was, maxBytes, nowMs) {
+    const groups = groupRooms(rooms);
+    const newestMs = groups.reduce((newest, { point }) => Math.max(newest, point.heardAtMs), -Infinity);
+    const isRecent = ({ point }) => newestMs - point.heardAtMs <= LEGACY_SPREAD_MS;
+    const awayMs = ({ point }) => Math.max(0, Math.ceil(nowMs - point.heardAtMs));
+    const field = { v: 2, was: [...was], tickets: [], groups: [], seen: {}, away: 0 };
+    const covered = groups.filter(isRecent);
+    const legacySeen = covered[0]?.point.seen.copy() ?? new Cursor();
+    for (const group of covered) {
+        legacySeen.intersect(group.point.seen);
+        field.away = Math.max(field.away, awayMs(group));
+    }
+    if (jsonBytes(legacySeen) <= maxBytes / 4)
+        field.seen = legacySeen.toJSON();
+    const omitted = new Set();
+    const uncovered = new Set();
+    let freeBytes = maxBytes - jsonBytes({ ...field, more: true });
+    for (const group of groups) {
+        const { point, tickets } = group;
+        const header = { rooms: tickets.length, position: point.position, seen: point.seen.toJSON() };
+        if (point.isLegacy)
+            header.away = awayMs(group);
+        const headerBytes = jsonBytes(header) + 1;
+        header.rooms = 0;
+        for (const entry of tickets) {
+            const bytes = jsonBytes(entry) + 1 + (header.rooms === 0 ? headerBytes : 0);
+            if (bytes > freeBytes || field.groups.length === MAX_GROUPS) {
+                omitted.add(entry[0]);
+                continue;
+            }
+            freeBytes -= bytes;
+            header.rooms += 1;
+            field.tickets.push(entry);
+            if (!isRecent(group))
+                uncovered.add(entry[0]);
+        }
+        if (header.rooms > 0)
+            field.groups.push(header);
+    }
+    if (omitted.size > 0)
+        field.more = true;
+    return { field, omitted, uncovered };
+}
+function textBytes(text) {
+    return text.length + 2 * (text.match(/[\u0080-\uffff]/g)?.length ?? 0);
+}
+function jsonBytes(value) {
+    return textBytes(JSON.stringify(value));
+}
+function groupRooms(rooms) {
+    const byPoint = new Map();
+    const byContent = new Map();
+    for (const { room, ticket, point } of [...rooms].sort((a, b) => b.point.recency - a.point.recency)) {
+        let group = byPoint.get(point);
+        if (!group) {
+            const content = JSON.stringify([point.position, point.seen, point.isLegacy, point.heardAtMs]);
+            group = byContent.get(content) ?? { point, tickets: [] };
+            byContent.set(content, group);
+            byPoint.set(point, group);
+        }
+        group.tickets.push([room, ticket]);
+    }
+    return [...byContent.values()];
+}
+const REPLAY_EVENT = "~rc";
+const MAX_SOCKET_IDS = 16;
+class ReplayState {
+    constructor() {
+        this.rooms = new Map();
+        this.recent = new RecentOffsets();
+        this.socketIds = [];
+        this.position = null;
+        this.seen = new Cursor();
+        this.heardAtMs = 0;
+        this.connectedAtMs = 0;
+        this.recency = 0;
+        this.isLegacy = true;
+        this.firstJoins = new Set();
+        this.unreportedGaps = new Set();
+    }
+    connectedUntracked() {
+        this.reportedSinceUntracked = new Set();
+    }
+    handshake(maxBytes, nowMs) {
+        if (this.isLegacy)
+            this.seen.pruneByClock(nowMs);
+        const live = this.livePoint();
+        const rooms = [];
+        for (const [room, membership] of this.rooms) {
+            membership.frozen ?? (membership.frozen = live);
+            rooms.push({ room, ticket: membership.ticket, point: membership.frozen });
+        }
+        this.position = null;
+        this.seen = new Cursor();
+        this.heardAtMs = this.connectedAtMs = nowMs;
+        this.isLegacy = true;
+        this.firstJoins.clear();
+        this.sent = buildHandshake(rooms, this.socketIds, maxBytes, nowMs);
+        return this.sent.field;
+    }
+    connected(socketId, nowMs) {
+        this.heard(nowMs);
+        if (!this.socketIds.includes(socketId) && this.socketIds.push(socketId) > MAX_SOCKET_IDS)
+            this.socketIds.shift();
+    }
+    heard(nowMs) {
+        this.heardAtMs = nowMs;
+    }
+    receive(event, arrival) {
+        if (event[0] !== REPLAY_EVENT) {
+            return this.isLegacy ? this.receiveLegacy(event, arrival) : [event];
+        }
+        this.isLegacy = false;
+        this.heard(arrival.nowMs);
+        const [, head] = event;
+        if (typeof head === "string") {
+            const isNew = () => (arrival.mayBeStale ? this.recent.add(head) : this.accept(head, arrival.nowMs));
+            return event.length > 2 && isNew() ? [event.slice(2)] : [];
+        }
+        return this.applyControl(head ?? {}, arrival);
+    }
+    accept(offset, nowMs) {
+        const parsed = parseOffset(offset);
+        if (!parsed)
+            return true;
+        if (this.isLegacy)
+            this.seen.raise(...parsed, nowMs);
+        if (!this.recent.add(offset))
+            return false;
+        this.seen.raise(...parsed, nowMs);
+        return true;
+    }
+    applyControl(control, { nowMs, mayBeStale }) {
+        const events = [];
+        let start;
+        for (const [room, ticket] of pairsOf(control.tickets)) {
+            if (ticket === null) {
+                if (!mayBeStale)
+                    events.push(this.leave(room));
+            }
+            else {
+                start ?? (start = { position: null, seen: new Cursor(), recency: ++this.recency, heardAtMs: this.connectedAtMs, isLegacy: false });
+                this.join(room, { ticket, frozen: start });
+            }
+        }
+        for (const [room, ticket] of pairsOf(control.renewed)) {
+            const membership = this.rooms.get(room);
+            if (membership && ticket !== null)
+                membership.ticket = ticket;
+        }
+        if (!mayBeStale) {
+            for (const progress of listOf(control.progress)) {
+                this.applyProgress(listOf(progress?.rooms), progress?.seen ?? {}, nowMs);
+            }
+            this.makeLive(listOf(control.live));
+            if (typeof control.position === "string")
+                this.moveTo(control.position);
+        }
+        for (const [room, reason] of pairsOf(control.rejoined)) {
+            if (!mayBeStale || reason !== null)
+                events.push(this.verdict(room, reason));
+        }
+        return events;
+    }
+    applyProgress(rooms, seen, nowMs) {
+        const progress = new Cursor();
+        for (const [origin, number] of Object.entries(seen)) {
+            if (Number.isSafeInteger(number))
+                progress.raise(origin, number, nowMs);
+        }
+        const raised = new Map();
+        for (const room of rooms) {
+            const membership = this.rooms.get(room);
+            if (!membership)
+                continue;
+            let point = raised.get(membership.frozen);
+            if (!point) {
+                const before = membership.frozen ?? this.livePoint();
+                point = { ...before, seen: before.seen.copy(), recency: ++this.recency };
+                point.seen.merge(progress);
+                raised.set(membership.frozen, point);
+            }
+            membership.frozen = point;
+        }
+    }
+    makeLive(rooms) {
+        const points = new Set();
+        for (const room of rooms) {
+            const membership = this.rooms.get(room);
+            if (!membership?.frozen)
+                continue;
+            points.add(membership.frozen);
+            membership.frozen = undefined;
+        }
+        points.forEach(({ seen }) => this.seen.merge(seen));
+    }
+    moveTo(position) {
+        this.position = position;
+        const parsed = parseOffset(position);
+        if (parsed)
+            this.seen.pruneByStamp(parsed[1]);
+    }
+    livePoint() {
+        const { position, heardAtMs, isLegacy } = this;
+        return { position, seen: this.seen.copy(), recency: ++this.recency, heardAtMs, isLegacy };
+    }
+    join(room, membership) {
+        if (!this.rooms.has(room))
+            this.firstJoins.add(room);
+        if (this.sent?.omitted.delete(room))
+            this.unreportedGaps.add(room);
+        this.rooms.set(room, membership);
+    }
+    leave(room) {
+        this.rooms.delete(room);
+        this.firstJoins.delete(room);
+        this.unreportedGaps.delete(room);
+        this.sent?.omitted.delete(room);
+        this.sent?.uncovered.delete(room);
+        return ["rejoined", room, null, true];
+    }
+    verdict(room, serverReason) {
+        const isFirstJoin = this.firstJoins.delete(room);
+        const isExcused = isFirstJoin && serverReason === "invalid" && this.sent?.field.more;
+        const hasGap = this.takeGap(room);
+        const reason = (isExcused ? null : serverReason) ?? (hasGap ? "invalid" : null);
+        const ticket = this.rooms.get(room)?.ticket ?? null;
+        return reason === null ? ["rejoined", room, ticket, true] : ["rejoined", room, ticket, false, reason];
+    }
+    takeGap(room) {
+        const isUntracked = this.reportedSinceUntracked?.has(room) === false;
+        this.reportedSinceUntracked?.add(room);
+        return this.unreportedGaps.delete(room) || isUntracked || this.sent?.omitted.has(room) === true;
+    }
+    receiveLegacy(marked, { nowMs, hasRecovery }) {
+        const last = marked.length - 1;
+        const markIndex = hasRecovery && typeof marked[last] === "string" ? last - 1 : last;
+        let event = marked;
+        if (isMark(marked[markIndex])) {
+            this.heard(nowMs);
+            if (!this.accept(marked[markIndex]["~"], nowMs))
+                return [];
+            event = marked.filter((_, index) => index !== markIndex);
+        }
+        const [name, room, ticket, isComplete] = event;
+        if (name !== "rejoined" || !isTextOrNull(room) || !isTextOrNull(ticket) || typeof isComplete !== "boolean")
+            return [event];
+        if (ticket === null)
+            return [this.leave(room)];
+        const isUncovered = this.sent?.uncovered.delete(room);
+        this.makeLive([room]);
+        this.join(room, { ticket });
+        const verdict = this.verdict(room, isUncovered ? "expired" : null);
+        return [isComplete ? verdict : ["rejoined", room, ticket, false]];
+    }
+}
+function isTextOrNull(value) {
+    return value === null || typeof value === "string";
+}
+function listOf(value) {
+    return Array.isArray(value) ? value : [];
+}
+function pairsOf(value) {
+    return listOf(value).filter((pair) => Array.isArray(pair) && isTextOrNull(pair[0]) && isTextOrNull(pair[1]));
+}
+const CONNECT = 0;
+const DISCONNECT = 1;
+const EVENT = 2;
+const DEFAULT_MAX_PAYLOAD = 100000;
+const FRAMING_BYTES = 64;
+const RESTART_PAUSE_MS = 50;
+const HOOKED = Symbol.for("roomcast.keepUp");
+const MAX_PAYLOAD = Symbol.for("roomcast.maxPayload");
+function hookSocket(socket) {
+    if (typeof socket.packet !== "function" || typeof socket.onevent !== "function") {
+        console.warn("keepUp: expected a socket of socket.io-client 4.4 or later; missed messages are not replayed");
+    }
+    else if (markHooked(socket)) {
+        watchMaxPayload(socket.io);
+        new SocketHooks(socket).install();
+    }
+}
+class SocketHooks {
+    constructor(socket) {
+        this.socket = socket;
+        this.state = new ReplayState();
+        this.hasRecovery = false;
+        this.onPing = () => {
+            if (this.socket.connected)
+                this.state.heard(Date.now());
+        };
+        const { packet, onopen, onconnect, onevent } = socket;
+        this.original = { packet: packet.bind(socket), onopen: onopen.bind(socket), onconnect: onconnect.bind(socket), onevent: onevent.bind(socket) };
+    }
+    install() {
+        const { socket, state } = this;
+        socket.packet = (packet) => this.send(packet);
+        socket.onopen = () => this.opened();
+        socket.onconnect = (id, recoveryId) => this.acknowledged(id, recoveryId);
+        socket.onevent = (packet) => this.receive(packet);
+        if (socket.connected) {
+            console.warn("keepUp: call it before the client connects, as in `keepUp(io(url))`: the next reconnect is reported as incomplete");
+            state.connectedUntracked();
+            state.connected(socket.id, Date.now());
+            this.hasRecovery = true;
+        }
+    }
+    opened() {
+        if (this.socket.io.engine === this.engine)
+            this.disconnectedOn = this.engine;
+        this.original.onopen();
+    }
+    send(packet) {
+        const { engine } = this.socket.io;
+        if (packet.type === CONNECT && this.socket.connected)
+            return;
+        if ((packet.type === DISCONNECT || packet.type === CONNECT) && engine === this.engine)
+            this.disconnectedOn = engine;
+        if (packet.type !== CONNECT)
+            return this.original.packet(packet);
+        this.engine?.off("ping", this.onPing);
+        this.engine = engine;
+        engine?.on("ping", this.onPing);
+        const data = { ...(typeof packet.data?.toJSON === "function" ? packet.data.toJSON() : packet.data) };
+        const isOffsetOfSocketIo = "pid" in data && "offset" in data && (data.offset === undefined || data.offset === this.apparentOffset);
+        if (isOffsetOfSocketIo && this.recoveryOffset !== undefined)
+            data.offset = this.recoveryOffset;
+        data.roomcast = this.state.handshake(this.freeBytes(data), Date.now());
+        this.original.packet({ ...packet, data });
+    }
+    freeBytes(data) {
+        const { io, nsp } = this.socket;
+        const maxPayload = io.engine?.[MAX_PAYLOAD] ?? DEFAULT_MAX_PAYLOAD;
+        const [encoded] = io.encoder.encode({ type: CONNECT, nsp, data });
+        const free = typeof encoded === "string" ? maxPayload - textBytes(encoded) : maxPayload * 0.75 - encoded.byteLength;
+        return free - FRAMING_BYTES;
+    }
+    acknowledged(id, recoveryId) {
+        const { engine } = this.socket.io;
+        if (engine && !this.engine && !this.socket.connected)
+            return this.restart(engine);
+        this.abandonedOn = this.disconnectedOn = undefined;
+        this.hasRecovery = Boolean(recoveryId);
+        this.state.connected(id, Date.now());
+        this.original.onconnect(id, recoveryId);
+    }
+    restart(engine) {
+        this.abandonedOn = engine;
+        this.original.packet({ type: DISCONNECT });
+        const queued = engine.writeBuffer[engine.writeBuffer.length - 1];
+        const connect = () => {
+            if (this.engine || !this.socket.active || engine.readyState !== "open")
+                return;
+            if (engine.writeBuffer.includes(queued))
+                setTimeout(connect, RESTART_PAUSE_MS);
+            else
+                this.socket.onopen();
+        };
+        setTimeout(connect, RESTART_PAUSE_MS);
+    }
+    receive(packet) {
+        const { engine } = this.socket.io;
+        const event = packet.data ?? [];
+        if (event[0] === REPLAY_EVENT)
+            this.abandonedOn = undefined;
+        if (this.abandonedOn && this.abandonedOn === engine)
+            return;
+        this.recoveryOffset = recoveryOffsetOf(event, packet.id) ?? this.recoveryOffset;
+        const mayBeStale = this.disconnectedOn !== undefined && this.disconnectedOn === engine;
+        const events = this.state.receive(event, { nowMs: Date.now(), hasRecovery: this.hasRecovery, mayBeStale });
+        const errors = [];
+        for (const data of events) {
+            this.apparentOffset = recoveryOffsetOf(data, packet.id) ?? this.apparentOffset;
+            try {
+                this.original.onevent({ ...packet, type: EVENT, data });
+            }
+            catch (error) {
+                errors.push(error);
+            }
+        }
+        if (errors.length > 0)
+            throw errors[0];
+    }
+}
+function recoveryOffsetOf(event, ackId) {
+    const last = event[event.length - 1];
+    return typeof last === "string" && typeof ackId !== "number" ? last : undefined;
+}
+function watchMaxPayload(manager) {
+    if (!markHooked(manager))
+        return;
+    const watch = (engine) => {
+        if (engine && markHooked(engine))
+            engine.on("handshake", (handshake) => (engine[MAX_PAYLOAD] = handshake.maxPayload));
+    };
+    const open = manager.open.bind(manager);
+    manager.open = (...args) => {
+        const result = open(...args);
+        watch(manager.engine);
+        return result;
+    };
+    watch(manager.engine);
+}
+function markHooked(target) {
+    return !(HOOKED in target) && Reflect.defineProperty(target, HOOKED, { value: true });
+}
+function listPresence(socket, event, show) {
+    const rooms = new Map();
+    const listen = (changes, isComplete, room) => {
+        if (!isComplete && !rooms.has(room)) {
+            return;
+        }
+        const people = new Map(isComplete ? [] : rooms.get(room));
+        for (const [key, value] of changes) {
+            if (value === null)
+                people.delete(key);
+            else
+                people.set(key, value);
+        }
+        rooms.set(room, people);
+        show(people, room);
+    };
+    socket.on(event, listen);
+    const client = socket;
+    if (client.connected) {
+        Object.assign(client.flags ?? {}, { fromQueue: true });
+        client.emit?.(`${event}?`);
+    }
+    return () => {
+        show = () => { };
+        client.off?.(event, listen);
+    };
+}
+function keepUp(socket) {
+    hookSocket(socket);
+    return socket;
+}
+export { isMark, keepUp, listPresence };
+export default { isMark, keepUp, listPresence };
