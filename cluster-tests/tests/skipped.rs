@@ -8,13 +8,16 @@ fn main() {
     for (what, test) in skipped.lines().filter_map(|line| line.split_once('\t')) {
         by_reason.entry(what).or_default().insert(test);
     }
-    let count = by_reason.values().flatten().collect::<BTreeSet<_>>().len();
-    let name = |(what, tests): (&str, BTreeSet<&str>)| {
-        format!("{what} is missing for {}", tests.into_iter().collect::<Vec<_>>().join(", "))
-    };
-    let reasons: Vec<_> = by_reason.into_iter().map(name).collect();
-    if count > 0 {
-        println!("\n{count} tests were skipped: {}", reasons.join("; "));
+    if !by_reason.is_empty() {
+        println!("\nThis run left out tests:");
+    }
+    for (what, tests) in by_reason {
+        let mut modules = BTreeMap::<&str, usize>::new();
+        for test in &tests {
+            *modules.entry(test.split("::").next().unwrap_or(test)).or_default() += 1;
+        }
+        let modules: Vec<_> = modules.iter().map(|(module, count)| format!("{module} ({count})")).collect();
+        println!("- {} that need {what}: {}", tests.len(), modules.join(", "));
     }
 }
 

@@ -44,6 +44,7 @@ async fn a_stall_of_3_s_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stall_of_10_s_loses_nothing() {
+    let Some(()) = processes::slow() else { return };
     frozen("frozen for 10 s", 10).await;
 }
 
@@ -54,6 +55,7 @@ async fn a_partition_of_2_s_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partition_of_10_s_loses_nothing() {
+    let Some(()) = processes::slow() else { return };
     cut_off("cut off for 10 s", 10).await;
 }
 
@@ -78,6 +80,7 @@ async fn cut_off(scenario: &str, seconds: u64) {
 /// `a` and `c` know of each other only through `b`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_that_never_link_report_their_losses() {
+    let Some(()) = processes::slow() else { return };
     let Some(cluster) = Workload::start(&[(A, C)]).await else { return };
     // How long the clients send across the partition.
     sleep(Duration::from_secs(2)).await;
@@ -115,6 +118,11 @@ async fn a_rolling_update_from_0_2_0_loses_nothing() {
     rolling_update(Release::V0_2_0).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rolling_update_from_0_3_0_loses_nothing() {
+    rolling_update(Release::V0_3_0).await;
+}
+
 /// Updates a release's servers to today's version one at a time, and rolls them back. Both versions run the same small program.
 async fn rolling_update(release: Release) {
     let Some(released) = release.build() else { return };
@@ -132,6 +140,7 @@ async fn rolling_update(release: Release) {
 /// One server is in another data centre. Its links stay up, and it finds its peers again after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn links_between_data_centres_stay_up_and_lose_nothing() {
+    let Some(()) = processes::slow() else { return };
     let Some(mut cluster) = Workload::start(&[]).await else { return };
     for server in [A, B] {
         cluster.relay.delay(server, C, Duration::from_millis(80));
@@ -151,6 +160,8 @@ async fn links_between_data_centres_stay_up_and_lose_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backlog_reaches_every_client_of_a_large_room() {
     let Some(()) = processes::slow() else { return };
+    // Builds first, so that the compiler does not compete for the CPUs while thousands of clients connect.
+    Release::build_enabled();
     let Some(mut cluster) = Workload::of(processes::server(), &[]).await else { return };
     cluster.call("quiet", json!({})).await;
     for _ in 0..LISTENERS / WAVE {
@@ -195,13 +206,13 @@ struct Row {
 impl Workload {
     /// Returns once every client receives from every other one. The server pairs in `apart` never exchange a packet.
     async fn start(apart: &[(usize, usize)]) -> Option<Self> {
+        // Builds first, so that the compiler does not compete with the servers for the CPUs.
+        Release::build_enabled();
         Self::of(processes::chat(), apart).await
     }
 
     /// Like [`start`](Self::start), with another program.
     async fn of(program: &'static Path, apart: &[(usize, usize)]) -> Option<Self> {
-        // Builds first, so that the compiler does not compete for the CPUs while thousands of clients connect.
-        Release::build_enabled();
         let clients = RpcProcess::start("ledger.mjs")?;
         let relay = Relay::start().await;
         apart.iter().for_each(|&(one, other)| relay.cut(one, other, true));

@@ -201,6 +201,7 @@ impl Split {
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_split_is_tested_as_the_page_says() {
+    let Some(()) = processes::slow() else { return };
     let page = "docs/test-a-split.md";
     let folder = folder("split");
     std::os::unix::fs::symlink(ROOT, folder.join("roomcast")).unwrap();
@@ -242,4 +243,13 @@ async fn a_split_is_tested_as_the_page_says() {
         assert_all_received_in_order(&mut clients, "split", addr).await;
     }
     fs::remove_dir_all(folder).unwrap();
+}
+
+/// Cargo itself would run them last, after the list of skipped tests.
+#[test]
+fn the_examples_in_the_api_documentation_pass() {
+    processes::lower_priority();
+    let output = processes::cargo(ROOT, "test").args(["--doc"]).output().unwrap();
+    let text = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat();
+    assert!(output.status.success() && text.matches("Doc-tests").count() == 2, "{text}");
 }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::processes::{self, Process};
 
 /// Longer than all Node.js tests take on a busy machine.
-const DEADLINE: Duration = Duration::from_secs(600);
+const DEADLINE: Duration = Duration::from_secs(1_500);
 /// The arguments of Node.js that compile TypeScript. The run is so short that it is faster without the optimiser of Node.js.
 pub(crate) const COMPILER: [&str; 2] = ["--no-opt", "node_modules/typescript/bin/tsc"];
 /// The same secret as in `src/nodejs/tests/cluster.mjs`.
@@ -23,6 +23,7 @@ const SECRET: &str = "5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f5f
 /// The other tests run with the Node.js of the system, which is older in most places, and with the packages of the lock file.
 #[tokio::test]
 async fn the_npm_package_works_with_the_newest_node_js_and_the_newest_packages() {
+    let Some(()) = processes::slow() else { return };
     if node().await.is_none() {
         return;
     }
@@ -137,7 +138,9 @@ pub(crate) async fn node() -> Option<PathBuf> {
     let node = processes::node_with(processes::PACKAGE)?;
     let build = async {
         std::fs::copy(processes::addon(), format!("{}/roomcast.node", processes::PACKAGE)).unwrap();
-        run(Command::new(&node).args(COMPILER)).await;
+        // Checking the types takes three times as long as compiling.
+        let check = (!processes::runs_slow_tests()).then_some("--noCheck");
+        run(Command::new(&node).args(COMPILER).args(check)).await;
     };
     BUILT.get_or_init(|| build).await;
     Some(node)

@@ -33,6 +33,9 @@ const INSTALL_TIME: Duration = Duration::from_secs(300);
 /// How many output lines of a program a failed test shows. Thousands would bury the reason for the failure.
 const SHOWN_LINES: usize = 25;
 
+/// The setting that slow tests need.
+pub(crate) const SLOW: &str = "ROOMCAST_SLOW=1";
+
 /// Waits until a condition holds.
 #[track_caller]
 pub(crate) fn until(
@@ -281,69 +284,74 @@ impl Server {
 
 /// The example `chat`, built once with the profile of the running test.
 pub(crate) fn chat() -> &'static Path {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| build("example", "chat", &["--example", "chat"]))
+    program("example", "chat")
 }
 
 /// The server that is also built with the released version: `tests/released/server.rs`.
 pub(crate) fn server() -> &'static Path {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| build("example", "server", &["--example", "server"]))
+    program("example", "server")
 }
 
 /// The replay server: `tests/returns/server.rs`.
 pub(crate) fn returns() -> &'static Path {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| build("example", "returns", &["--example", "returns"]))
+    program("example", "returns")
 }
 
 /// A plain socketioxide program that was migrated to roomcast: `tests/moved/server.rs`.
 pub(crate) fn moved() -> &'static Path {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| build("example", "moved", &["--example", "moved"]))
+    program("example", "moved")
 }
 
 /// The example `hello`.
 pub(crate) fn hello() -> &'static Path {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| build("example", "hello", &["--example", "hello"]))
+    program("example", "hello")
 }
 
 /// The example `emitter`.
 pub(crate) fn emitter() -> &'static Path {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| build("example", "emitter", &["--example", "emitter"]))
+    program("example", "emitter")
 }
 
 /// The command line.
 pub(crate) fn roomcast() -> &'static Path {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| build("bin", "roomcast", &["--bin", "roomcast", "--example", "chat"]))
+    program("bin", "roomcast")
 }
 
 /// The addon of the npm package.
 pub(crate) fn addon() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    // Includes an example, so that the dependencies have the same features as for tests.
-    BUILT.get_or_init(|| build("cdylib", "roomcast_nodejs", &["--lib", "--example", "chat"]))
+    // `cargo test` does not build it. With an example, the dependencies have the same features as for tests.
+    let build = || cargo_build(ROOT, "the addon", &["--lib", "--example", "chat"]);
+    BUILT.get_or_init(|| find(&build(), "cdylib", "roomcast_nodejs").to_owned())
 }
 
 /// The names and files of the workspace's libraries and all their dependencies.
 pub(crate) fn libraries() -> &'static [(String, PathBuf)] {
     static BUILT: OnceLock<Vec<(String, PathBuf)>> = OnceLock::new();
     BUILT.get_or_init(|| {
-        let built = cargo_build(ROOT, "the test kit", &["--bin", "scenario", "--example", "chat"]);
-        let libraries = built
-            .into_iter()
+        let libraries = programs()
+            .iter()
             .filter(|(kind, _, file)| kind == "lib" && file.extension().is_some_and(|it| it == "rlib"));
-        libraries.map(|(_, name, file)| (name.replace('-', "_"), file)).collect()
+        libraries.map(|(_, name, file)| (name.replace('-', "_"), file.clone())).collect()
     })
 }
 
-fn build(kind: &str, name: &str, what: &[&str]) -> PathBuf {
-    let mut built = cargo_build(ROOT, name, what).into_iter();
-    let found = built.find(|(of_kind, of_name, _)| of_kind == kind && of_name == name);
-    found.expect("cargo names the program").2
+fn program(kind: &str, name: &str) -> &'static Path {
+    find(programs(), kind, name)
+}
+
+/// The workspace's programs and their libraries, from one run of cargo.
+fn programs() -> &'static [(String, String, PathBuf)] {
+    static BUILT: OnceLock<Vec<(String, String, PathBuf)>> = OnceLock::new();
+    BUILT.get_or_init(|| cargo_build(ROOT, "the workspace", &["--bins", "--examples"]))
+}
+
+fn find<'a>(built: &'a [(String, String, PathBuf)], kind: &str, name: &str) -> &'a Path {
+    &built
+        .iter()
+        .find(|(of_kind, of_name, _)| of_kind == kind && of_name == name)
+        .expect("cargo names the program")
+        .2
 }
 
 /// `<target>/<profile>` of the running test.
@@ -354,22 +362,8 @@ pub(crate) fn profile() -> PathBuf {
 
 /// Builds targets of a workspace, and returns the kind, name and file of each artifact, including the dependencies.
 pub(crate) fn cargo_build(workspace: &str, name: &str, what: &[&str]) -> Vec<(String, String, PathBuf)> {
-    let profile = profile();
-    let mut cargo = std::process::Command::new(env!("CARGO"));
-    // The whole workspace, because `cargo test --workspace` has built it with the same features, so nothing is rebuilt.
-    cargo.current_dir(workspace);
-    cargo.args(["build", "--workspace", "--message-format=json"]).args(what);
-    cargo.arg("--target-dir").arg(profile.parent().unwrap());
-    if profile.ends_with("release") {
-        cargo.arg("--release");
-    }
-    // Cargo passes package variables to a test. Some packages would be rebuilt whenever their values change.
-    for (variable, _) in env::vars_os() {
-        let text = variable.to_string_lossy();
-        if ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_"].iter().any(|start| text.starts_with(start)) {
-            cargo.env_remove(variable);
-        }
-    }
+    let mut cargo = cargo(workspace, "build");
+    cargo.arg("--message-format=json").args(what);
     let output = with_lower_priority(|| cargo.output()).unwrap();
     assert!(output.status.success(), "{name} does not build: {}", String::from_utf8_lossy(&output.stderr));
     let messages =
@@ -382,6 +376,27 @@ pub(crate) fn cargo_build(workspace: &str, name: &str, what: &[&str]) -> Vec<(St
         Some((kind, name, file.into()))
     };
     messages.filter_map(artifact).collect()
+}
+
+/// A cargo command with the profile and the target folder of the running test.
+pub(crate) fn cargo(workspace: &str, command: &str) -> std::process::Command {
+    let profile = profile();
+    let mut cargo = std::process::Command::new(env!("CARGO"));
+    // The whole workspace, because `cargo test --workspace` has built it with the same features, so nothing is rebuilt.
+    cargo.current_dir(workspace);
+    cargo.args([command, "--workspace"]);
+    cargo.arg("--target-dir").arg(profile.parent().unwrap());
+    if profile.ends_with("release") {
+        cargo.arg("--release");
+    }
+    // Cargo passes package variables to a test. Some packages would be rebuilt whenever their values change.
+    for (variable, _) in env::vars_os() {
+        let text = variable.to_string_lossy();
+        if ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_"].iter().any(|start| text.starts_with(start)) {
+            cargo.env_remove(variable);
+        }
+    }
+    cargo
 }
 
 /// A loopback address that no other test uses, on systems that have more than one.
@@ -529,10 +544,15 @@ pub(crate) fn require<T>(what: &str, install: &str, found: Option<T>) -> Option<
     found
 }
 
-/// Reports the test as skipped, and records that for `tests/skipped.rs`.
+/// Reports the test as skipped.
 pub(crate) fn skip(what: &str, install: &str) {
     let test = std::thread::current().name().unwrap_or("a test").to_owned();
     print_line(&format!("{test}: skipped: needs {what}; {install}"));
+    record_skip(what, &test);
+}
+
+/// Records for `tests/skipped.rs` that a test was skipped for lack of `what`.
+pub(crate) fn record_skip(what: &str, test: &str) {
     #[cfg(unix)]
     {
         let run = std::os::unix::process::parent_id();
@@ -550,7 +570,7 @@ pub(crate) fn runs_slow_tests() -> bool {
 /// Marks a slow test; `None` if it must be skipped. `ROOMCAST_REQUIRE_ALL=1` does not require slow tests.
 pub(crate) fn slow() -> Option<()> {
     if !runs_slow_tests() {
-        skip("ROOMCAST_SLOW=1", "set it to run the slow tests, too");
+        skip(SLOW, "set it to run the slow tests, too");
     }
     runs_slow_tests().then_some(())
 }

@@ -65,6 +65,7 @@ async fn emitters_in_node_js_need_only_another_url() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn emitters_in_python_need_only_another_url() {
+    let Some(()) = processes::slow() else { return };
     let packages = ["python-socketio==5.20.0", "redis==8.2.1", "socket.io-emitter==0.1.5.1"];
     let Some(python) = processes::python_with("emitters", &packages) else { return };
     // Needs an older Redis client.

@@ -14,6 +14,8 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
 use crate::processes::{self, DEADLINE, RpcProcess, Server, until};
+#[cfg(unix)]
+use crate::released::Release;
 
 const CLIENTS: usize = 24;
 const ROOMS: usize = 3;
@@ -239,7 +241,8 @@ fn seed() -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_are_cut_off_miss_nothing() {
-    for parser in ["json"].into_iter().chain(processes::slow().map(|()| "msgpack")) {
+    let Some(()) = processes::slow() else { return };
+    for parser in ["json", "msgpack"] {
         let Some(mut cluster) = ReplayCluster::start(false, parser).await else { return };
         for pause in [700, 1500, 300, 2000] {
             cluster.cut().await;
@@ -285,6 +288,7 @@ async fn clients_of_a_stalled_server_miss_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_alone_in_its_room_misses_nothing_of_a_killed_server() {
+    let Some(()) = processes::slow() else { return };
     let Some(mut cluster) = ReplayCluster::start(true, "json").await else { return };
     cluster.restart(0, "KILL").await;
     // A gap survives a crash only if the page has a position from after the previous end.
@@ -294,19 +298,29 @@ async fn a_client_alone_in_its_room_misses_nothing_of_a_killed_server() {
     cluster.judge("alone").await;
 }
 
-/// Half of the pages have the `keepUp` of 0.2.0. They move in both directions between today's server and those of 0.2.0 in Rust and Node.js.
-/// Then these are replaced.
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_of_0_2_0_and_today_miss_nothing_in_a_rolling_update() {
-    let Some(()) = processes::slow() else { return };
-    let Some(released) = crate::released::Release::V0_2_0.build() else { return };
+    rolling_update(Release::V0_2_0, "with 0.2.0").await;
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pages_of_0_3_0_and_today_miss_nothing_in_a_rolling_update_and_back() {
+    rolling_update(Release::V0_3_0, "with 0.3.0").await;
+}
+
+/// Half of the pages have the release's `keepUp`. They move in both directions between today's server and the release's servers in Rust and
+/// Node.js. Then these are replaced. For 0.3.0 and newer, which can take over a replay log, all servers are also rolled back.
+#[cfg(unix)]
+async fn rolling_update(release: Release, scenario: &str) {
+    let Some(released) = release.build() else { return };
     let Some(node) = crate::nodejs::node().await else { return };
-    let old_rust = released.returns.as_deref().expect("0.2.0 has a replay server");
+    let old_rust = released.returns.as_deref().expect("the release has a replay server");
     let old_package = released.package(&node).await;
     let old_js = old_package.join("tests/returns-server.mjs");
-    let (mixed, packages) =
-        ([processes::returns(), old_rust, &old_js], [Path::new(processes::PACKAGE), old_package]);
+    let mixed = [processes::returns(), old_rust, &old_js];
+    let packages = [Path::new(processes::PACKAGE), old_package];
     let Some(mut cluster) = ReplayCluster::of(mixed, &packages, false, "json").await else { return };
     for server in [0, 1, 0, 2, 0, 1] {
         cluster.move_to(server).await;
@@ -316,7 +330,15 @@ async fn pages_of_0_2_0_and_today_miss_nothing_in_a_rolling_update() {
     cluster.move_to(2).await;
     cluster.restart(2, "TERM").await;
     cluster.move_to(1).await;
-    cluster.judge("with 0.2.0").await;
+    if release >= Release::V0_3_0 {
+        cluster.programs = [old_rust, &old_js, old_rust].map(Path::to_owned);
+        // Each server has all clients when it is replaced.
+        for (server, next) in [(1, 2), (2, 0), (0, 1)] {
+            cluster.restart(server, "TERM").await;
+            cluster.move_to(next).await;
+        }
+    }
+    cluster.judge(scenario).await;
 }
 
 /// A client could claim an empty cursor in order to request old messages.

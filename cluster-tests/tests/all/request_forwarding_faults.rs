@@ -30,21 +30,33 @@ const C: usize = 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_reconnect_while_servers_are_killed_frozen_and_updated() {
+    let Some(()) = processes::slow() else { return };
     reconnect_during_faults([processes::chat(); 3], "Rust").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_of_node_js_servers_reconnect_too() {
+    let Some(()) = processes::slow() else { return };
     if nodejs::node().await.is_some() {
-        if processes::slow().is_some() {
-            reconnect_during_faults([Path::new(NODE_JS); 3], "Node.js").await;
-        }
+        reconnect_during_faults([Path::new(NODE_JS); 3], "Node.js").await;
         reconnect_during_faults(
             [Path::new(NODE_JS), processes::chat(), Path::new(NODE_JS)],
             "Rust and Node.js",
         )
         .await;
     }
+}
+
+/// The last server is the one that drains, so each version takes that place once.
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_of_0_3_0_and_today_forward_to_each_other_in_both_languages() {
+    let Some(released) = Release::V0_3_0.build() else { return };
+    let Some(node) = nodejs::node().await else { return };
+    let old_rust = released.chat.as_deref().expect("it is built for 0.3.0");
+    let old_js = released.package(&node).await.join("tests/roaming-server.mjs");
+    reconnect_during_faults([old_rust, &old_js, processes::chat()], "mostly 0.3.0").await;
+    reconnect_during_faults([processes::chat(), Path::new(NODE_JS), old_rust], "one of 0.3.0").await;
 }
 
 /// One server is killed, and another is frozen and then updated. Their clients reconnect, and the clients of other servers are unaffected.

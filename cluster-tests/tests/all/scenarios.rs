@@ -20,8 +20,9 @@ use roomcast_testing::{Cluster, Rule, Setup};
 
 use crate::{processes, seeded};
 
-/// The scenarios that belong to the slow tests.
-const LONG: [&str; 3] = ["fleet", "many_restarts", "minutes"];
+/// One scenario for each kind of fault. The others belong to the slow tests.
+const QUICK: [&str; 8] =
+    ["split", "long_split", "bridge", "disorder", "long_frozen", "gone", "rolling_restart", "clock_back"];
 
 macro_rules! simulated {
     ($($name:ident),* $(,)?) => {
@@ -81,7 +82,7 @@ fn passes_and_repeats(scenario: &Scenario, servers: usize, seed: u64) {
         command.args([scenario.name, &seed.to_string(), &servers.to_string()]);
         command
     };
-    if LONG.contains(&scenario.name) && processes::slow().is_none() {
+    if !QUICK.contains(&scenario.name) && processes::slow().is_none() {
         return;
     }
     processes::lower_priority();
@@ -147,6 +148,7 @@ fn a_healthy_start_logs_no_warnings() {
 /// With gossip alone, each server would suspect a peer about every 20 s, because servers gossip rarely in a stable cluster.
 #[test]
 fn a_stable_cluster_suspects_nobody() {
+    let Some(()) = processes::slow() else { return };
     const SERVERS: usize = 12;
     seeded::play([1], |seed| {
         let mut simulation = Simulation::new(seed, |_| {});
@@ -388,6 +390,7 @@ fn a_presence_watch_survives_a_long_stall_in_an_idle_cluster() {
 /// An application that allows each user one connection: a login disconnects the room of the user on all servers, and then joins it.
 #[test]
 fn a_login_ends_older_ones_and_no_newer_one() {
+    let Some(()) = processes::slow() else { return };
     const SERVERS: usize = 3;
     const SECOND: Duration = Duration::from_secs(1);
     seeded::play([1], |seed| {
