@@ -54,8 +54,11 @@ if (options.expires) {
 await request("start a");
 await reaches(ann, "connected");
 const verdict = await ann.getByTestId("verdict").nth(1).textContent();
+assert.equal(await ann.locator("#text:focus").count(), 1, "a disconnect does not interrupt typing");
+await join(ann, "lobby");
 await send(ann, "after");
 await received(bob, "after");
+assert.equal(await ann.getByTestId("verdict").count(), 2, "joining again gives no new verdict");
 if (options.screenshot) await ann.screenshot({ path: options.screenshot });
 
 if (options.expires) {

@@ -103,8 +103,13 @@ async fn three() -> Result<(), BoxError> {
             server.stop().await;
             say(format_args!("{} has stopped", IDS[number]));
         } else {
-            servers[number] = Some(start(number, &servers, &secret, &token).await?);
-            say(format_args!("{} runs again", IDS[number]));
+            match start(number, &servers, &secret, &token).await {
+                Ok(server) => {
+                    servers[number] = Some(server);
+                    say(format_args!("{} runs again", IDS[number]));
+                }
+                Err(error) => say(format_args!("{} cannot start: {error}", IDS[number])),
+            }
         }
     }
     let stop = async {
