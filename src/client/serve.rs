@@ -12,7 +12,8 @@ use super::{CONTENT_TYPE, MODULE, SCRIPT};
 
 /// Serves [`MODULE`] at `/client.mjs`, and [`SCRIPT`] at `/client.global.js`, below the path where you nest it. Needs the feature `status`.
 ///
-/// Browsers revalidate their copy by its `ETag` on each page load, so they get a new client as soon as the server is updated.
+/// Browsers revalidate their copy by its `ETag` on each page load, so they get a new client as soon as the server is updated. Pages of
+/// any origin may import the module.
 ///
 /// ```
 /// let app: axum::Router = axum::Router::new().nest("/roomcast", roomcast::client::router());
@@ -27,11 +28,15 @@ fn file<S: Clone + Send + Sync + 'static>(code: &'static str) -> MethodRouter<S>
 }
 
 fn respond(code: &'static str, etag: &str, request: &HeaderMap) -> Response {
-    let caching = [(header::ETAG, etag), (header::CACHE_CONTROL, "no-cache")];
+    let headers = [
+        (header::ETAG, etag),
+        (header::CACHE_CONTROL, "no-cache"),
+        (header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"),
+    ];
     if is_cached(etag, request) {
-        return (StatusCode::NOT_MODIFIED, caching).into_response();
+        return (StatusCode::NOT_MODIFIED, headers).into_response();
     }
-    (caching, [(header::CONTENT_TYPE, CONTENT_TYPE)], code).into_response()
+    (headers, [(header::CONTENT_TYPE, CONTENT_TYPE)], code).into_response()
 }
 
 /// Whether `If-None-Match` matches. The comparison is weak, because a proxy that compresses the response prefixes the tag with `W/`.
@@ -69,6 +74,7 @@ mod tests {
             assert_eq!((status, &*body), (200, code));
             assert_eq!(headers[header::CONTENT_TYPE], CONTENT_TYPE);
             assert_eq!(headers[header::CACHE_CONTROL], "no-cache");
+            assert_eq!(headers[header::ACCESS_CONTROL_ALLOW_ORIGIN], "*");
             let etag = headers[header::ETAG].to_str().unwrap();
             for cached in [etag, &format!("\"old\", W/{etag}"), "*"] {
                 let (status, headers, body) = fetch(path, Some(cached)).await;
