@@ -5,8 +5,8 @@ use tokio::process::Command;
 
 use crate::{nodejs, processes};
 
-/// The files that belong to the slow tests: long variants of what other files test, and those that pack or compile.
-const SLOW_FILES: [&str; 12] = [
+/// The files that belong to the slow tests: long variants of what other files test, and those that pack, install or check types.
+const SLOW_FILES: [&str; 13] = [
     "alongside-start",
     "alongside-timeouts",
     "costs",
@@ -14,6 +14,7 @@ const SLOW_FILES: [&str; 12] = [
     "emitters-differential",
     "forwarding-load-balancer",
     "forwarding-stalled-client",
+    "install",
     "pack",
     "pages",
     "replaced",
