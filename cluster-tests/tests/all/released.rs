@@ -51,14 +51,6 @@ printf '\n[[example]]\nname = "nodejs_%s"\npath = "addon.rs"\ncrate-type = ["cdy
 printf '\n[[example]]\nname = "chat_%s"\npath = "examples/chat/main.rs"\n' "$0" >> "$1/Cargo.toml"
 "#;
 
-/// A release is built once and never debugged. These settings name its own packages, so that its dependencies remain those of today's build.
-const PROFILE: [&str; 4] = [
-    "--config=profile.dev.package.roomcast.debug=false",
-    "--config=profile.dev.package.roomcast.incremental=false",
-    "--config=profile.dev.package.roomcast-nodejs.debug=false",
-    "--config=profile.dev.package.roomcast-nodejs.incremental=false",
-];
-
 /// A server that is built with both versions, and its counterpart in the npm package.
 const SERVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/server.rs");
 const SERVER_JS: &str = "tests/versions-server.mjs";
@@ -161,7 +153,7 @@ impl Release {
                 .chain(has_replay.then_some("returns"))
                 .chain(has_chat.then_some("chat"));
             let examples: Vec<String> = names.map(|name| format!("--example={name}_{commit}")).collect();
-            let options: Vec<&str> = examples.iter().map(String::as_str).chain(PROFILE).collect();
+            let options: Vec<&str> = examples.iter().map(String::as_str).collect();
             let built = cargo_build(source.to_str().unwrap(), commit, &options);
             let artifact = |target: &str| {
                 built.iter().find(|(_, name, _)| name == target).expect("cargo names the artifact").2.clone()
