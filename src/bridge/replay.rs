@@ -106,9 +106,10 @@ impl ReplaySession {
         self.session.version as u32
     }
 
-    /// Reports that the client has received its CONNECT packet.
-    pub fn connected(&self) {
-        self.session.connected();
+    /// Reports that the client has received its CONNECT packet. If the gate of the whole namespace opens at once, returns the broadcasts
+    /// that the client has missed there, as records.
+    pub fn connected(&self) -> Option<Vec<(String, Bytes)>> {
+        Some(self.session.connected()?.into_iter().map(|event| self.target.record(event)).collect())
     }
 
     /// The client is about to join rooms, now or since a time of [`JsAdapter::now_us`].

@@ -54,8 +54,7 @@ pub async fn bootstrap(node: &Node) -> Result<(), StartError> {
 pub async fn flushed(node: &Node) {
     let router = &node.engine().router;
     router.rooms.routes.leave(&Pushes::new(router));
-    // Lost messages are reported as events.
-    let _ = Emitter { node: node.clone() }.flush().await;
+    router.flushed().await;
 }
 
 /// Makes `/livez` also probe the event loop, which responds by dropping the sender.

@@ -4,6 +4,8 @@ const OFFSET = /^([\w-]{8})\.(\d{1,20})$/;
 const MAX_ORIGINS = 4096;
 const MAX_RECENT_OFFSETS = 16384;
 const RETENTION_MS = 600000;
+const FIRST_STAMP = 2 ** 48;
+const ALL_EMITTERS = "________";
 function isMark(value) {
     const text = value?.["~"];
     return typeof text === "string" && (text === "" || OFFSET.test(text)) && Object.keys(value).length === 1;
@@ -33,6 +35,14 @@ class Cursor {
             else if (theirs.number < entry.number)
                 this.entries.set(origin, theirs);
         }
+    }
+    retireEmitters(until, keep, nowMs) {
+        const kept = new Set(keep);
+        for (const [origin, { number }] of this.entries) {
+            if (number < FIRST_STAMP && !kept.has(origin))
+                this.entries.delete(origin);
+        }
+        this.raise(ALL_EMITTERS, until, nowMs);
     }
     pruneByStamp(stampUs) {
         for (const [origin, entry] of this.entries) {
@@ -235,6 +245,8 @@ class ReplayState {
             this.makeLive(listOf(control.live));
             if (typeof control.position === "string")
                 this.moveTo(control.position);
+            if (Number.isSafeInteger(control.emitters?.until))
+                this.seen.retireEmitters(control.emitters.until, listOf(control.emitters.keep), nowMs);
         }
         for (const [room, reason] of pairsOf(control.rejoined)) {
             if (!mayBeStale || reason !== null)

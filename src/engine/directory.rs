@@ -9,13 +9,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use super::router::retention::Retention;
 use crate::base::ids::{NodeId, PeerSlot};
 use crate::peers::peer::Peer;
 use crate::quic::wire::extensions::Extension;
-use crate::quic::wire::{Header, MemberRecord, decode_body, encode_frame};
-
-/// A server in a member list. If it seems dead, this includes how long it may still be listed, in milliseconds.
-pub(crate) type ListedMember = (MemberRecord, Option<u64>);
+use crate::quic::wire::{Header, ListedMember, MemberRecord, decode_body, encode_frame};
 
 #[derive(Default)]
 pub(crate) struct Directory {
@@ -30,7 +28,8 @@ pub(crate) struct Directory {
 struct List {
     /// Incremented on each change.
     version: u64,
-    members: Vec<MemberRecord>,
+    /// Each with whether it has connected to this server.
+    members: Vec<(MemberRecord, bool)>,
     /// The servers that seem dead but may return, for which a new server has to queue messages, and until when each is listed.
     away: Vec<(MemberRecord, u64)>,
 }
@@ -46,8 +45,8 @@ impl Directory {
         self.emitters.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Sets the member list. Only servers get the members that are `away`, each until its time.
-    pub(crate) fn set(&self, mut members: Vec<MemberRecord>, mut away: Vec<(MemberRecord, u64)>) {
+    /// Sets the member list. The members that are `away` are listed until their time.
+    pub(crate) fn set(&self, mut members: Vec<(MemberRecord, bool)>, mut away: Vec<(MemberRecord, u64)>) {
         members.sort_unstable();
         away.sort_unstable();
         let before = self.list.load();
@@ -62,10 +61,17 @@ impl Directory {
         if std::mem::replace(seen, list.version) == list.version {
             return None;
         }
-        let away =
-            list.away.iter().filter(|(_, until_ms)| to.slot != PeerSlot::EMITTER && now_ms < *until_ms);
+        // An older emitter would take them for live servers.
+        let gets_away = to.slot != PeerSlot::EMITTER || to.knows(Extension::Retention);
+        let away = list.away.iter().filter(|(_, until_ms)| gets_away && now_ms < *until_ms);
         let away = away.map(|(member, until_ms)| (member, Some(until_ms - now_ms)));
-        let listed = list.members.iter().map(|member| (member, None)).chain(away);
+        // An emitter must not wait for a server that is known only from hearsay, because it may have left.
+        let hearsay_ttl = (gets_away && to.slot == PeerSlot::EMITTER).then_some(0);
+        let members = list
+            .members
+            .iter()
+            .map(|(member, has_connected)| (member, hearsay_ttl.filter(|_| !has_connected)));
+        let listed = members.chain(away);
         if to.knows(Extension::MemberTtl) {
             encode_frame(&Header::Members, &listed.collect::<Vec<_>>()).ok()
         } else {
@@ -74,14 +80,18 @@ impl Directory {
     }
 
     /// Forwards a peer's member list to membership.
-    pub(super) fn receive(&self, from: &Peer, payload: &Bytes) {
+    pub(super) fn receive(&self, from: &Arc<Peer>, payload: &Bytes, retention: Option<&Retention>) {
         let members = if from.knows(Extension::MemberTtl) {
             decode_body(payload)
         } else {
             let without_ttl = |members: Vec<_>| members.into_iter().map(|member| (member, None)).collect();
             decode_body(payload).map(without_ttl)
         };
-        if let (Some(received), Ok(members)) = (self.received.get(), members) {
+        if let (Some(received), Ok(mut members)) = (self.received.get(), members) {
+            if let Some(retention) = retention {
+                // An emitter must not miss a list, so the channel only wakes membership.
+                retention.receive_list(from, std::mem::take(&mut members));
+            }
             // If the channel is full, the list is dropped, because gossip brings the same information later.
             let _ = received.try_send((from.id.clone(), members));
         }

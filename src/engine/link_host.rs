@@ -82,7 +82,7 @@ impl LinkHost for Engine {
             Header::Barrier { until_us } => {
                 self.rpc.send_header(Some(from), &Header::BarrierAck { until_us: *until_us })
             }
-            Header::Members => self.directory.receive(from, &payload),
+            Header::Members => self.directory.receive(from, &payload, self.router.retention.as_ref()),
             _ => self.rpc.on_message(Some(from), header, &payload),
         }
         false
@@ -119,6 +119,12 @@ impl LinkHost for Engine {
         }
     }
 
+    fn acknowledged(&self, by: &Arc<Peer>, seq: Seq) {
+        if let Some(retention) = &self.router.retention {
+            retention.acknowledged(&self.router, by, seq);
+        }
+    }
+
     fn synced(&self, peer: &Peer) {
         self.router.event(Event::LinkSynced { peer: peer.id.clone() });
     }
@@ -132,7 +138,7 @@ impl LinkHost for Engine {
         if outgoing {
             self.replay.on_copies_lost();
         } else if gap.frames > 0 {
-            self.replay.on_gap();
+            self.replay.on_gap(peer);
         }
         if !outgoing {
             let _ = self.rpc.serving.cancel_all(peer);

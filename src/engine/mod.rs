@@ -157,10 +157,6 @@ impl Engine {
     /// the peer `has_left` voluntarily, because then it has no clients any more. Returns whether the peer was still waiting for responses
     /// from this server.
     pub(crate) fn close_peer(&self, peer: &Arc<Peer>, has_left: bool) -> bool {
-        #[cfg(feature = "events")]
-        if !peer.is_dead() {
-            self.replay.check_stranded(peer);
-        }
         let gap = peer.close();
         if has_left {
             self.peer_ended(peer);

@@ -40,8 +40,13 @@ pub(crate) fn server_for(
     max_namespaces: usize,
 ) -> Arc<Engine> {
     let limits = FrameLimits { max_frame_bytes, max_room_bytes: 512 };
-    let router =
-        RouterConfig { limits, memory_bytes: 64 << 20, max_rooms_per_peer: 1 << 20, event_buffer: 1 << 16 };
+    let router = RouterConfig {
+        limits,
+        memory_bytes: 64 << 20,
+        max_rooms_per_peer: 1 << 20,
+        event_buffer: 1 << 16,
+        is_emitter: false,
+    };
     let router = Router::new(NodeId::new(name).unwrap(), Incarnation(1), router);
     let config = RequestsConfig { max_requests, ..Default::default() };
     Engine::new(router, config, LinkConfig::default(), max_namespaces)

@@ -3,8 +3,6 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::timeout;
-
 use crate::adapters::native::Namespace;
 use crate::base::event::Events;
 use crate::base::ids::IdError;
@@ -37,8 +35,9 @@ const NO_SEEDS: &str = "an emitter needs the address of a server, like 10.0.0.7:
 /// An emitter links to every server of the cluster and sends each message to all of them, because learning every server's rooms would
 /// cost more traffic than most emitters send. It is not a cluster member, accepts no connections, and needs no inbound port.
 ///
-/// Each server receives an emitter's messages once and in order. Nothing is lost during a short link outage. [`flush`](Self::flush) and
-/// [`Event::Gap`](crate::Event::Gap) report lost messages.
+/// Each server receives an emitter's messages once and in order. The emitter retains each message until the servers have acknowledged it,
+/// and sends it to every server that it meets meanwhile. So nothing is lost in a short outage, or if the servers are replaced while its
+/// process is paused. [`flush`](Self::flush) and [`Event::Gap`](crate::Event::Gap) report lost messages.
 ///
 /// Cheap to clone. Dropping the last clone closes the links immediately, so call [`close`](Self::close) first.
 #[derive(Clone, Debug)]
@@ -102,14 +101,13 @@ impl Emitter {
         self.node.events()
     }
 
-    /// Waits until every server has received all previously emitted messages. Cancel safe.
+    /// Waits until every server has received all previously emitted messages. Call it before the process may be paused, as at the end of
+    /// a call on a function platform. Without a server, it fails after [`resume_window`](crate::config::LinkConfig::resume_window). Cancel safe.
     ///
     /// # Errors
     /// [`Lost`] if any message was lost since the emitter connected.
     pub async fn flush(&self) -> Result<(), Lost> {
-        for peer in self.node.engine().router.peers() {
-            peer.flushed().await;
-        }
+        self.node.engine().router.flushed().await;
         self.lost()
     }
 
@@ -132,7 +130,8 @@ impl Emitter {
                 && self.node.members().len() > 1
                 && peers().iter().all(|peer| peer.state() >= LinkState::Dead)
         };
-        if timeout(CONNECT_TIMEOUT, self.node.until(is_linked)).await.is_err() && peers().is_empty() {
+        let clock = &self.node.engine().router.clock.active;
+        if clock.timeout(CONNECT_TIMEOUT, self.node.until(is_linked)).await.is_none() && peers().is_empty() {
             self.node.refused()?;
             let tried =
                 self.node.inner.actors.tried().await.map(|tried| format!("{tried}; ")).unwrap_or_default();

@@ -222,13 +222,8 @@ impl Node {
     /// # Errors
     /// [`StartError::Refused`].
     pub(crate) async fn bootstrap(&self) -> Result<(), StartError> {
-        let mut readiness = self.inner.readiness.clone();
         let age = Duration::from_millis(self.engine().router.clock.now_ms());
-        let found = readiness
-            .wait_for(|now| !matches!(now, Readiness::Looking | Readiness::Unlisted | Readiness::Refused(_)));
-        if timeout(DISCOVERY_TIMEOUT.saturating_sub(age), found).await.is_ok() {
-            let _ = timeout(BOOTSTRAP_TIMEOUT, readiness.wait_for(|now| *now != Readiness::Bootstrap)).await;
-        }
+        await_bootstrap(self.inner.readiness.clone(), age).await;
         self.refused()
     }
 
@@ -344,6 +339,15 @@ impl Node {
     }
 }
 
+/// The wait of [`Node::bootstrap`], for a server of this age.
+async fn await_bootstrap(mut readiness: watch::Receiver<Readiness>, age: Duration) {
+    let found = readiness
+        .wait_for(|now| !matches!(now, Readiness::Looking | Readiness::Unlisted | Readiness::Refused(_)));
+    if timeout(DISCOVERY_TIMEOUT.saturating_sub(age), found).await.is_ok() {
+        let _ = timeout(BOOTSTRAP_TIMEOUT, readiness.wait_for(|now| *now != Readiness::Bootstrap)).await;
+    }
+}
+
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Node").field("id", self.id()).field("incarnation", &self.incarnation()).finish()
@@ -377,6 +381,9 @@ impl Inner {
             self.engine.close_peer(&peer, has_drained);
             // The forwarding connection's handle would keep the socket open.
             drop(peer.for_forwarding.try_lock().map(|mut for_forwarding| for_forwarding.take()));
+        }
+        if let Some(retention) = &self.engine.router.retention {
+            retention.close(&self.engine.router);
         }
         self.engine.router.log_lost(u64::MAX, |_| None);
     }

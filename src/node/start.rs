@@ -16,13 +16,12 @@ use super::actors::Actors;
 use super::advertise::{advertised, wait_to_be_found};
 use super::builder::{IdSource, NodeBuilder};
 use super::files::warn_at_limit;
-use super::{Inner, Node};
+use super::{Inner, Node, await_bootstrap};
 use crate::base::hash::HashSet;
 use crate::base::ids::{Incarnation, NodeId};
 use crate::base::parse::{MAX_PORTS, own_addresses, plain};
 use crate::base::tasks;
 use crate::engine::Engine;
-use crate::engine::directory::ListedMember;
 use crate::engine::forwarding::Forwarder;
 use crate::engine::forwarding::session_id::SessionIds;
 use crate::engine::router::{Router, RouterConfig};
@@ -40,6 +39,7 @@ use crate::quic::endpoint::{self, Endpoint};
 use crate::quic::own_address::OwnIp;
 use crate::quic::tls::{ClusterName, ClusterSecret, Identity};
 use crate::quic::wire::FrameLimits;
+use crate::quic::wire::ListedMember;
 
 /// The error for a server that has seeds but no secret.
 const NO_SECRET: &str = "a server with seeds needs the secret of its cluster: set ROOMCAST_SECRET or `secret`; \
@@ -119,7 +119,7 @@ impl NodeBuilder {
         };
         let actors = Actors::start(deps, is_simulated).await?;
         #[cfg(feature = "events")]
-        engine.replay.configure(config.missed.clone(), ticket_keys, is_emitter);
+        engine.replay.configure(config.missed.clone(), ticket_keys);
         let (first, own) = (identity.clone(), members.clone());
         let now = move || {
             // The first member is this server.
@@ -143,7 +143,13 @@ impl NodeBuilder {
                 members,
             )));
             let (forwarder, membership) = (Arc::clone(&forwarder), actors.membership.clone());
-            running.push(tasks::spawn(accept_all(forwarder, endpoint.quinn(), membership, link)));
+            running.push(tasks::spawn(accept_all(
+                forwarder,
+                endpoint.quinn(),
+                membership,
+                link,
+                watch_bootstrap(readiness.clone()),
+            )));
         }
         running.push(tasks::spawn(Arc::clone(&engine.presence).run_subscriber()));
         #[cfg(feature = "events")]
@@ -356,6 +362,7 @@ impl NodeBuilder {
             memory_bytes: config.memory_bytes,
             max_rooms_per_peer: config.max_rooms_per_peer,
             event_buffer: config.event_buffer,
+            is_emitter: identity.is_emitter,
         };
         let router = Router::new(identity.id.clone(), identity.incarnation, router);
         if let Some(tracer) = self.tracer.take() {
@@ -376,6 +383,16 @@ impl NodeBuilder {
 
 fn unusable(error: anyhow::Error) -> StartError {
     StartError::Config(format!("{error:#}"))
+}
+
+/// Turns true when a server that starts now would accept clients.
+fn watch_bootstrap(readiness: watch::Receiver<Readiness>) -> watch::Receiver<bool> {
+    let (sender, is_bootstrapped) = watch::channel(false);
+    tasks::spawn(async move {
+        await_bootstrap(readiness, Duration::ZERO).await;
+        sender.send_replace(true);
+    });
+    is_bootstrapped
 }
 
 /// Forwards received member lists to `Membership`.

@@ -304,6 +304,18 @@ impl NativeNode {
         Ok(())
     }
 
+    /// Responds to the request `id` when the servers have this emitter's messages, or with an error if any was lost.
+    #[napi]
+    pub fn flush(&self, id: f64) -> Result<()> {
+        let emitter = self.running.as_ref().and_then(|running| running.emitter.clone());
+        let emitter = emitter.ok_or_else(|| failed("the emitter is closed"))?;
+        let queue = Arc::clone(&self.queue);
+        runtime()?.spawn(async move {
+            queue.respond(id, emitter.flush().await.err().map(|lost| lost.to_string()))
+        });
+        Ok(())
+    }
+
     /// Moves all queued records into `memory`, and returns their length in bytes. If `memory` is too small, they stay in the queue.
     #[napi]
     pub fn take(&self, mut memory: BufferSlice<'_>) -> f64 {
@@ -524,6 +536,8 @@ impl NativeNode {
                 node.drain().await;
                 node.stop().await;
                 drop(status);
+                // The events of the last losses go ahead of the response, after which the process may exit.
+                tokio::task::yield_now().await;
             }
             queue.respond(id, None);
         });
@@ -744,8 +758,9 @@ impl Session {
 
     /// Reports that the client has received its CONNECT packet.
     #[napi]
-    pub fn connected(&self) {
-        self.session.connected();
+    pub fn connected(&self) -> Option<Vec<DirectRecord>> {
+        let records = self.session.connected()?.into_iter();
+        Some(records.map(|(head, payload)| DirectRecord { head, payload: payload.to_vec().into() }).collect())
     }
 
     /// The client is about to join rooms.

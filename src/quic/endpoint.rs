@@ -51,6 +51,8 @@ const INCOMING_TOTAL_BYTES: u64 = 2 << 20;
 
 /// How long [`Endpoint::closed`] waits for peers to be notified of the close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for an emitter. It skips the rest of QUIC's closing period, about 80 ms: a server that misses the close only keeps its state longer.
+const EMITTER_CLOSE_TIMEOUT: Duration = Duration::from_millis(3);
 /// The interval at which it then checks whether the socket has been released.
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -255,13 +257,14 @@ impl Endpoint {
     /// Waits until the connections of a closed endpoint have notified their peers. Then closes the socket and waits until the port is free.
     pub(crate) async fn closed(&self) {
         let quinn = self.quinn();
-        let _ = timeout(CLOSE_TIMEOUT, quinn.wait_idle()).await;
+        let _ = timeout(if self.accepts { CLOSE_TIMEOUT } else { EMITTER_CLOSE_TIMEOUT }, quinn.wait_idle())
+            .await;
         // Rebind twice, because quinn also retains the previous socket.
         for _ in 0..2 {
             let _ = quinn.rebind_abstract(Arc::new(NoSocket));
         }
         // A closed connection holds the socket until its last handle is dropped.
-        while self.socket.strong_count() > 0 {
+        while self.accepts && self.socket.strong_count() > 0 {
             sleep(CLOSE_POLL_INTERVAL).await;
         }
     }

@@ -30,6 +30,19 @@ impl Machine {
         (index, now): (usize, Duration),
         recorder: impl FnOnce(Arc<dyn Fn() -> Duration + Send + Sync>) -> Recorder,
     ) -> Self {
+        let mut machine = Self::boot(addr, packets, index, now);
+        let socket = machine.socket();
+        let recorder = recorder(Arc::new(move || socket.clock.now()));
+        let agent = machine.tasks().block_on(&machine.runtime, async {
+            let node = builder(machine.socket()).start().await;
+            Agent::new(node.expect("a simulated node starts"), recorder)
+        });
+        machine.agent = Some(agent);
+        machine
+    }
+
+    /// Starts a machine with a socket and no program.
+    pub(super) fn boot(addr: SocketAddr, packets: &Arc<Packets>, index: usize, now: Duration) -> Self {
         // No I/O driver: a simulation must never wait for the operating system.
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("the runtime can be created");
@@ -39,14 +52,11 @@ impl Machine {
         };
         let number = packets.bind(addr, index, now);
         let socket = Arc::new(Socket { packets: Arc::clone(packets), clock, addr, number });
-        let clock = Arc::clone(&socket);
-        let recorder = recorder(Arc::new(move || clock.clock.now()));
-        let tasks = LocalSet::new();
-        let agent = tasks.block_on(&runtime, async {
-            let node = builder(Arc::clone(&socket)).start().await;
-            Agent::new(node.expect("a simulated node starts"), recorder)
-        });
-        Self { agent: Some(agent), tasks: Some(tasks), socket, runtime }
+        Self { agent: None, tasks: Some(LocalSet::new()), socket, runtime }
+    }
+
+    pub(super) fn socket(&self) -> Arc<Socket> {
+        Arc::clone(&self.socket)
     }
 
     /// Runs the server until the given simulation time.
@@ -80,11 +90,11 @@ impl Machine {
 
     pub(super) fn ask(&mut self, ask: Ask) -> Answer {
         let _on = self.runtime.enter();
-        self.agent.as_mut().expect("the agent is set until the drop").ask(ask)
+        self.agent.as_mut().expect("a server has an agent").ask(ask)
     }
 
     pub(super) fn node(&self) -> Node {
-        self.agent.as_ref().expect("the agent is set until the drop").node().clone()
+        self.agent.as_ref().expect("a server has an agent").node().clone()
     }
 
     /// Spawns a task on the server's runtime.

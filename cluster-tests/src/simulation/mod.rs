@@ -23,7 +23,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use roomcast::Resolver;
-use roomcast::{ClusterSecret, Config, Incarnation, Node};
+use roomcast::{ClusterSecret, Config, Incarnation, Node, NodeBuilder};
 
 use self::machine::Machine;
 use self::packets::Packets;
@@ -104,26 +104,7 @@ impl Simulation {
         assert!(!self.host(server).is_running, "server {server} runs already");
         let (incarnation, addr) = (self.next_incarnation(server), self.address(server));
         self.names.0.lock().insert(id(server), addr);
-        let mut config = Config::default();
-        (self.configure)(&mut config);
-        let builder = Node::builder()
-            .id(id(server))
-            .secret(self.secret.clone())
-            .seeds((0..servers).map(|seed| format!("{}:{PORT}", id(seed))))
-            .config(config)
-            .resolver(Arc::clone(&self.names) as Arc<dyn Resolver>);
-        let random_seed = self.seed ^ ((server as u64) << 48) ^ (self.host(server).starts << 16);
-        let wall_start_us = WALL_US.saturating_add_signed(self.host(server).wall_offset_us);
-        let is_saturated = Arc::clone(&self.host(server).is_saturated);
-        let builder = move |socket: Arc<Socket>| {
-            let os = SimulatedOs {
-                socket: Arc::clone(&socket),
-                wall_start_us,
-                is_saturated,
-                cpu: Mutex::default(),
-            };
-            builder.simulated(socket, random_seed, Incarnation(incarnation)).platform(Arc::new(os))
-        };
+        let builder = self.builder(server, incarnation, servers);
         let entries = Arc::clone(&self.entries);
         let recorder = move |now| {
             let add = Arc::new(move |entry| entries.lock().push(entry));
@@ -134,6 +115,62 @@ impl Simulation {
             machines.insert(server, Machine::start(builder, addr, &packets, (server, now), recorder));
         });
         self.host(server).is_running = true;
+    }
+
+    /// Starts a program on a host that is not a server. It gets a builder whose seeds are the first `servers` servers, to connect an
+    /// emitter. The host can be frozen and partitioned like a server.
+    pub fn start_emitter<F: Future<Output = ()> + 'static>(
+        &mut self,
+        host: usize,
+        servers: usize,
+        program: impl FnOnce(NodeBuilder) -> F + Send + 'static,
+    ) {
+        assert!(!self.host(host).is_running, "host {host} runs already");
+        let incarnation = self.next_incarnation(host);
+        let builder = self.builder(host, incarnation, servers);
+        let addr = self.address(host);
+        let packets = Arc::clone(&self.packets);
+        let now = self.now;
+        self.workers.on(host, move |machines| {
+            let machine = Machine::boot(addr, &packets, host, now);
+            machine.spawn(program(builder(machine.socket())));
+            machines.insert(host, machine);
+        });
+        self.host(host).is_running = true;
+    }
+
+    /// Terminates the program of [`start_emitter`](Self::start_emitter) immediately.
+    pub fn kill_emitter(&mut self, host: usize) {
+        self.end(host);
+    }
+
+    /// Returns a function that builds the node of a host on its socket.
+    fn builder(
+        &mut self,
+        host: usize,
+        incarnation: u64,
+        servers: usize,
+    ) -> impl FnOnce(Arc<Socket>) -> NodeBuilder + use<> {
+        let mut config = Config::default();
+        (self.configure)(&mut config);
+        let builder = Node::builder()
+            .id(id(host))
+            .secret(self.secret.clone())
+            .seeds((0..servers).map(|seed| format!("{}:{PORT}", id(seed))))
+            .config(config)
+            .resolver(Arc::clone(&self.names) as Arc<dyn Resolver>);
+        let random_seed = self.seed ^ ((host as u64) << 48) ^ (self.host(host).starts << 16);
+        let wall_start_us = WALL_US.saturating_add_signed(self.host(host).wall_offset_us);
+        let is_saturated = Arc::clone(&self.host(host).is_saturated);
+        move |socket: Arc<Socket>| {
+            let os = SimulatedOs {
+                socket: Arc::clone(&socket),
+                wall_start_us,
+                is_saturated,
+                cpu: Mutex::default(),
+            };
+            builder.simulated(socket, random_seed, Incarnation(incarnation)).platform(Arc::new(os))
+        }
     }
 
     /// Advances simulated time by `time`.

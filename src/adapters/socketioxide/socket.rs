@@ -314,7 +314,7 @@ async fn wait_until_connected<A: Adapter>(socket: Weak<Socket<A>>) {
     // `None` if a middleware has rejected the client.
     while let Some(socket) = socket.upgrade().filter(|_| began.elapsed() < CONNECT_TIMEOUT) {
         if socket.connected() {
-            socket.extensions.get::<Arc<Session>>().inspect(|session| session.connected());
+            socket.extensions.get::<Arc<Session>>().inspect(|session| drop(session.connected()));
             return;
         }
         drop(socket);

@@ -5,6 +5,7 @@
 //! monotonic time.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -97,12 +98,25 @@ impl ActiveClock {
     }
 
     /// Sleeps for this much active time.
-    pub(crate) fn sleep(self: std::sync::Arc<Self>, time: Duration) -> impl Future<Output = ()> {
+    pub(crate) fn sleep(self: Arc<Self>, time: Duration) -> impl Future<Output = ()> {
         let end_us = self.now_us().saturating_add(micros(time));
         async move {
             while let left_us @ 1.. = end_us.saturating_sub(self.now_us()) {
                 sleep(Duration::from_micros(left_us)).await;
             }
+        }
+    }
+
+    /// Waits for a future for at most this much active time.
+    pub(crate) async fn timeout<T>(
+        self: &Arc<Self>,
+        time: Duration,
+        future: impl Future<Output = T>,
+    ) -> Option<T> {
+        tokio::select! {
+            biased;
+            output = future => Some(output),
+            () = Arc::clone(self).sleep(time) => None,
         }
     }
 

@@ -8,12 +8,14 @@ use std::sync::Arc;
 use socketioxide_core::Value;
 
 use super::Context;
+use super::clock::{FIRST_STAMP, Stamp};
 use super::log::{Entry, Message};
 use super::offset::Offset;
 use super::protocol::{RoomName, Version};
-use super::session::{Gate, Room, SessionState, Stage, Waiter};
+use super::session::{Lack, Report, Room, RoomGate, SessionState, Stage, Waiter};
 use super::ticket::Since;
 use super::verdict::{Horizon, Incomplete, judge, judge_again};
+use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, RoomKey};
 
 /// The most messages that one step sends, because it holds the replay lock.
@@ -23,6 +25,11 @@ const REPORT_EVERY: usize = 1024;
 /// For this time after the client has connected, namespace-wide broadcasts that exclude some rooms are held back, while the application
 /// joins these rooms.
 const EXCEPT_GRACE_MS: u64 = 250;
+/// An emitter stays in a cursor for this much longer, in microseconds. Its message may have reached another server later, which would
+/// replay it.
+const ARRIVAL_SPREAD_US: u64 = 1_000_000;
+/// The most bytes that [`SessionState::resume_namespace`] replays, because it does so without flow control.
+const RESUME_BYTES: usize = 64 << 10;
 
 /// When a session needs its next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +48,48 @@ impl SessionState {
         let next = if self.connected_ms.is_some() { self.advance(&ready, cx) } else { Next::Idle };
         self.wake_waiters(cx);
         next
+    }
+
+    /// Replays the broadcasts to the whole namespace from this server's log as the client connects, and opens their gate. Otherwise every
+    /// other message would overtake them until the backfill ends. The verdict and the `held` origins still wait for that.
+    ///
+    /// Returns `None` if the replay is left to the steps. An adapter with a local origin gets the events, and writes them itself.
+    pub(super) fn resume_namespace(
+        &mut self,
+        held: HashSet<InstanceId>,
+        cx: &Context<'_>,
+    ) -> Option<Vec<Value>> {
+        let key = self.ns.everyone();
+        let room = self.rooms.get(&key).filter(|room| matches!(room.gate, RoomGate::Closed))?;
+        let catch_up = room.catch_up.as_ref()?;
+        let is_plain =
+            catch_up.unresolved.is_none() && catch_up.reason.is_none() && self.version.has_controls();
+        if !is_plain || judge(&room.range, &cx.ledger.horizon, cx.log.losses(key)).is_some() {
+            return None;
+        }
+        let backlog = self.backlog(&[key], BATCH, |_, origin| !held.contains(&origin), cx);
+        let wanted: Vec<_> =
+            backlog.iter().map(|entry| &entry.message).filter(|it| self.wants(&[key], it, cx)).collect();
+        let is_long =
+            backlog.len() == BATCH || wanted.iter().map(|it| it.payload.len()).sum::<usize>() > RESUME_BYTES;
+        // See `EXCEPT_GRACE_MS`.
+        if is_long || wanted.iter().any(|message| !message.except.is_empty()) || !self.flush() {
+            return None;
+        }
+        let room = self.rooms.get_mut(&key)?;
+        let mut events = Vec::new();
+        for message in wanted {
+            let event = form(message, self.version);
+            if self.target.local_origin().is_some() {
+                events.extend(event);
+            } else if event.is_some_and(|event| !self.target.send(event, false)) {
+                return None;
+            }
+            room.range.advance(message.offset);
+        }
+        room.gate = RoomGate::Partial(Arc::new(held));
+        self.target.opened(&[None]);
+        Some(events)
     }
 
     /// Returns the messages of the adapter's local origin that it has published since the gates of these rooms opened. It delivers all
@@ -70,15 +119,13 @@ impl SessionState {
             let Some(progress) = room.progress.clone() else { continue };
             room.follow_log(*key, cx.log, local);
             let Some(catch_up) = &mut room.catch_up else { continue };
-            if catch_up.is_for_emitters && !progress.is_complete {
+            if catch_up.lack == Lack::Emitters && !progress.is_complete {
                 // The server that has not responded may be the one with the earlier messages.
                 continue;
             }
             if let Some(ticket) = catch_up.unresolved {
                 let since = match (ticket.since, cx.epoch(ticket.issuer)) {
-                    (Since::IssuerClock(time_us), Some(epoch)) => {
-                        epoch.saturating_add(time_us).max(0).cast_unsigned()
-                    }
+                    (Since::IssuerClock(time_us), Some(epoch)) => Stamp::of_clock(time_us, epoch),
                     _ if progress.is_complete => {
                         catch_up.reason = Some(Incomplete::Lost);
                         cx.now
@@ -88,7 +135,7 @@ impl SessionState {
                 (room.range.since, catch_up.unresolved) = (room.range.since.max(since), None);
             }
             let losses = progress.losses.get(key).into_iter().flatten().copied().chain(cx.log.losses(*key));
-            let is_for_emitters = catch_up.is_for_emitters;
+            let is_for_emitters = catch_up.lack == Lack::Emitters;
             let losses =
                 losses.filter(|loss| !is_for_emitters || loss.offset.is_some_and(|it| it.stamp().is_none()));
             let horizon = if is_for_emitters { Horizon::default() } else { cx.ledger.horizon };
@@ -99,7 +146,12 @@ impl SessionState {
                     // The horizon can grow with every step, so it counts once. After that, the page learns of lost servers like all
                     // connected ones.
                     let is_due = progress.is_complete && !catch_up.is_judged;
-                    judge_again(&room.range, reported, if is_due { horizon.lost_until } else { 0 }, losses)
+                    judge_again(
+                        &room.range,
+                        reported,
+                        if is_due { horizon.lost_until } else { Stamp::ZERO },
+                        losses,
+                    )
                 }
                 None => (catch_up.reason)
                     .or_else(|| judge(&room.range, &horizon, losses))
@@ -108,7 +160,7 @@ impl SessionState {
             catch_up.is_judged |= progress.is_complete;
             catch_up.reason = catch_up.reason.or(new_reason);
             room.has_holes |= catch_up.reason.is_some();
-            if new_reason.is_some() && self.version == Version::Current {
+            if new_reason.is_some() && self.version.has_controls() {
                 catch_up.reported = Some(cx.now);
                 self.control.rejoined.insert(room.name.clone(), new_reason);
             }
@@ -147,7 +199,7 @@ impl SessionState {
     ) -> Vec<Arc<Entry>> {
         let mut found = Vec::new();
         for (key, room) in keys.iter().filter_map(|key| Some((*key, self.rooms.get(key)?))) {
-            let floor = room.range.position.max(room.range.first_readable().saturating_sub(1));
+            let floor = room.range.floor();
             for list in cx.log.lists(key).iter().filter(|list| is_next(room, list.origin)) {
                 found.extend(list.after(room.range.cursor(list.origin), floor).take(limit));
             }
@@ -155,7 +207,7 @@ impl SessionState {
         found.sort_unstable_by_key(|entry| entry.message.offset);
         found.dedup_by_key(|entry| entry.message.offset);
         // Estimated stamps need not grow with the numbers.
-        let mut last = (InstanceId::default(), 0);
+        let mut last = (InstanceId::default(), Stamp::ZERO);
         let mut stamped: Vec<_> = (found.into_iter())
             .map(|entry| {
                 let Message { offset, stamp, .. } = entry.message;
@@ -204,18 +256,18 @@ impl SessionState {
         for key in ready {
             let Some(room) = self.rooms.get_mut(key) else { continue };
             let (Some(progress), Some(catch_up)) = (&room.progress, &mut room.catch_up) else { continue };
-            if matches!(room.gate, Gate::Closed) {
+            if matches!(room.gate, RoomGate::Closed) {
                 catch_up.awaits_local = local.is_some();
                 opened.push(room.name.clone());
             }
             room.gate = match &room.gate {
-                _ if progress.is_complete => Gate::Open,
-                Gate::Open => Gate::Open,
+                _ if progress.is_complete => RoomGate::Open,
+                RoomGate::Open => RoomGate::Open,
                 // A gate never closes for an origin that it has passed.
-                Gate::Partial(held) => {
-                    Gate::Partial(Arc::new(held.intersection(&progress.waiting).copied().collect()))
+                RoomGate::Partial(held) => {
+                    RoomGate::Partial(Arc::new(held.intersection(&progress.waiting).copied().collect()))
                 }
-                Gate::Closed => Gate::Partial(Arc::clone(&progress.waiting)),
+                RoomGate::Closed => RoomGate::Partial(Arc::clone(&progress.waiting)),
             };
             room.follow_log(*key, cx.log, local);
         }
@@ -230,13 +282,13 @@ impl SessionState {
         let renews = std::mem::take(&mut self.wants_checkpoint);
         for (key, room) in &mut self.rooms {
             let is_done = room.progress.as_ref().is_some_and(|progress| progress.is_complete);
-            if !is_done || !matches!(room.gate, Gate::Open) || awaits_local(room) {
+            if !is_done || !matches!(room.gate, RoomGate::Open) || awaits_local(room) {
                 // A 0.2.0 server has joined, and needs tickets in its format.
                 if renews
                     && cx.has_legacy_peer
                     && room.has_ticket
                     && room.stage == Stage::Live
-                    && self.version == Version::Current
+                    && self.version.has_controls()
                 {
                     self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
                 }
@@ -251,12 +303,12 @@ impl SessionState {
                 {
                     waiter.reason = catch_up.reason;
                 }
-                if catch_up.is_requested || catch_up.reason.is_some() {
+                if catch_up.report == Report::Verdict || catch_up.reason.is_some() {
                     cx.count(catch_up.reason);
                 }
                 if room.has_ticket
                     && catch_up.reported.is_none()
-                    && (catch_up.is_requested || catch_up.reason.is_some())
+                    && (catch_up.report == Report::Verdict || catch_up.reason.is_some())
                 {
                     self.control.rejoined.insert(room.name.clone(), catch_up.reason);
                 }
@@ -267,8 +319,25 @@ impl SessionState {
         }
         if has_new_live_room || renews {
             self.position = self.position.max(cx.settled);
-            self.control.position = Some(Offset { origin: cx.own, number: self.position });
+            self.control.position = Some(Offset { origin: cx.own, number: self.position.0 });
+            self.control.emitters = cx.covered.map(|until| (until, self.retire_emitters(until, cx)));
         }
+    }
+
+    /// Drops the emitters whose messages a stamp covers from the cursors of the live rooms. Returns the others.
+    fn retire_emitters(&mut self, covered: Stamp, cx: &Context<'_>) -> Vec<InstanceId> {
+        let lists = self.rooms.keys().flat_map(|key| cx.log.lists(*key));
+        let recent = lists.filter(|list| list.emitter_arrival() > Some(covered.minus_us(ARRIVAL_SPREAD_US)));
+        let mut keep: Vec<_> = recent.map(|list| list.origin).collect();
+        keep.sort_unstable();
+        keep.dedup();
+        for room in self.rooms.values_mut().filter(|room| room.stage == Stage::Live) {
+            room.range
+                .sent
+                .retain(|origin, number| *number >= FIRST_STAMP || keep.binary_search(origin).is_ok());
+            room.range.sent.shrink_to_fit();
+        }
+        keep
     }
 
     /// Reports the page's cursor in the rooms that are not live.
@@ -290,7 +359,7 @@ impl SessionState {
                 let progress = room.progress.as_ref()?;
                 let is_decided = progress.is_complete || progress.is_overdue || catch_up.reason.is_some();
                 if !is_decided
-                    || (is_connected && (progress.is_complete || matches!(room.gate, Gate::Closed)))
+                    || (is_connected && (progress.is_complete || matches!(room.gate, RoomGate::Closed)))
                 {
                     return None;
                 }
@@ -319,9 +388,10 @@ impl SessionState {
 /// Encodes a message for a client with replay.
 pub(super) fn form(message: &Message, version: Version) -> Option<Value> {
     let encoded = message.encoded();
-    let payload = match version {
-        Version::Legacy => encoded.with_trailer(Some(message.offset)),
-        Version::Current => encoded.wrapped(message.offset),
+    let payload = if version.has_legacy_formats() {
+        encoded.with_trailer(Some(message.offset))
+    } else {
+        encoded.wrapped(message.offset)
     };
     encoded.value_of(&payload?)
 }

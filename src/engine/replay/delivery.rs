@@ -5,12 +5,12 @@ use std::sync::Arc;
 use socketioxide_core::Value;
 
 use super::Context;
+use super::backfill::Need;
 use super::log::{List, Message};
 use super::offset::Offset;
-use super::protocol::Version;
-use super::session::{CatchUp, Claim, Gate, Room, SessionState, Stage};
+use super::session::{CatchUp, Claim, Lack, Room, RoomGate, SessionState, Stage};
 use super::ticket::Since;
-use super::verdict::Incomplete;
+use super::verdict::{Floor, Incomplete};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, RoomKey};
 
@@ -66,7 +66,7 @@ impl SessionState {
             room.passes(message.offset.origin)
                 && message.stamp >= room.range.first_readable()
                 && !is_checked
-                && !room.range.was_settled(message.offset)
+                && !room.range.was_settled(message.offset, message.arrival)
         };
         let mut rooms = message.rooms().filter_map(|key| self.rooms.get(&key));
         self.connected_ms.is_some() && rooms.any(is_lacking) && self.is_addressed(message)
@@ -92,26 +92,27 @@ impl SessionState {
     /// duplicate.
     pub(super) fn has_through_any_room(&self, message: &Message, cx: &Context<'_>) -> bool {
         let (offset, local) = (message.offset, self.target.local_origin());
-        // Such a page has one cursor for all rooms, and remembers no offsets.
-        let is_legacy = self.version == Version::Legacy;
+        // Such a page also has one cursor for all rooms.
+        let is_legacy = !self.version.drops_duplicates();
         // An adapter that delivers by itself selects the clients later, when this one may have left the room.
         let may_be_queued = local.is_some() && self.gap_end.is_some_and(|end| message.stamp >= end);
         let has = |key: RoomKey| match (self.claims.get(&key), self.rooms.get(&key)) {
             (Some(Claim { range, ticket, .. }), _) => {
                 is_legacy
                     && matches!(ticket.since, Since::Stamp(since) if since <= message.stamp)
-                    && range.has(offset)
+                    && range.has(offset, message.arrival)
             }
             (None, Some(room)) => {
                 let awaits_local =
                     local == Some(offset.origin) && room.catch_up.as_ref().is_some_and(|it| it.awaits_local);
                 let was_passed = room.passes(offset.origin) && !awaits_local;
                 // The state from an earlier connection may have passed the message in an incomplete replay.
-                let is_certain = is_legacy || !(may_be_queued || room.range.was_settled(offset));
+                let is_certain =
+                    is_legacy || !(may_be_queued || room.range.was_settled(offset, message.arrival));
                 is_certain
                     && !room.has_holes
                     && room.range.since.max(room.joined) <= message.stamp
-                    && (was_passed || room.range.has(offset))
+                    && (was_passed || room.range.has(offset, message.arrival))
             }
             (None, None) => false,
         };
@@ -129,13 +130,13 @@ impl SessionState {
             room.has_holes = true;
             if let Some(catch_up) = &mut room.catch_up {
                 catch_up.reason.get_or_insert(reason);
-                if self.version == Version::Legacy {
+                if !self.version.has_controls() {
                     // Such a page would mistake the event for the end of the replay.
                     continue;
                 }
                 catch_up.reported = Some(cx.now);
             }
-            if self.version == Version::Legacy {
+            if !self.version.has_controls() {
                 self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
             }
             self.control.rejoined.insert(room.name.clone(), Some(reason));
@@ -147,32 +148,32 @@ impl SessionState {
     pub(super) fn hold(&mut self, first: Offset, cx: &Context<'_>) {
         self.expire_claims(u64::MAX, cx);
         self.suspend(cx, |room| {
-            if matches!(room.gate, Gate::Closed) {
+            if matches!(room.gate, RoomGate::Closed) {
                 return false;
             }
             let has_passed = room.passes(first.origin);
             if let Some(last) = room.range.sent.get_mut(&first.origin).filter(|_| has_passed) {
                 *last = (*last).min(first.number.saturating_sub(1));
             }
-            room.gate = Gate::Closed;
-            room.catch_up.get_or_insert_default().is_for_emitters = false;
+            room.gate = RoomGate::Closed;
+            room.catch_up.get_or_insert_default().lack = Lack::Any;
             true
         });
     }
 
-    /// Gates all rooms for one origin, until a backfill has brought its earlier messages.
-    pub(super) fn hold_origin(&mut self, origin: InstanceId, cx: &Context<'_>) {
+    /// Gates all rooms for some emitters, until a backfill has brought their earlier messages.
+    pub(super) fn hold_origins(&mut self, origins: &Arc<HashSet<InstanceId>>, cx: &Context<'_>) {
         self.suspend(cx, |room| {
             if matches!(room.stage, Stage::Unredeemed(_)) {
                 return false;
             }
             match &mut room.gate {
-                Gate::Open => room.gate = Gate::Partial(Arc::new(HashSet::from_iter([origin]))),
-                Gate::Partial(held) => _ = Arc::make_mut(held).insert(origin),
-                Gate::Closed => {}
+                RoomGate::Open => room.gate = RoomGate::Partial(Arc::clone(origins)),
+                RoomGate::Partial(held) => Arc::make_mut(held).extend(origins.iter()),
+                RoomGate::Closed => {}
             }
             room.catch_up
-                .get_or_insert_with(|| Box::new(CatchUp { is_for_emitters: true, ..CatchUp::default() }));
+                .get_or_insert_with(|| Box::new(CatchUp { lack: Lack::Emitters, ..CatchUp::default() }));
             true
         });
     }
@@ -181,7 +182,9 @@ impl SessionState {
     fn suspend(&mut self, cx: &Context<'_>, gate: impl Fn(&mut Room) -> bool) {
         let local = self.target.local_origin();
         // The page must no longer treat these rooms as live.
-        (self.control.live, self.control.position) = (Vec::new(), None);
+        self.control.live.clear();
+        self.control.position = None;
+        self.control.emitters = None;
         for (key, room) in &mut self.rooms {
             room.follow_log(*key, cx.log, local);
             if !gate(room) {
@@ -196,18 +199,19 @@ impl SessionState {
             room.progress = None;
             self.control.progress.entry(room.name.clone()).or_default();
         }
-        self.due = Some(true);
+        self.need = Some(Need::Replay);
     }
 
     /// Moves the page's cursor past the messages that excluded it. Otherwise a replay after it has left a room would send them.
     pub(super) fn pass_excepted(&mut self, cx: &Context<'_>) {
-        if cx.log.last_except <= self.position || self.version == Version::Legacy {
+        if cx.log.last_except <= self.position || !self.version.has_controls() {
             return;
         }
         let is_settled = |room: &Room| room.has_ticket && room.catch_up.is_none();
         for (key, room) in self.rooms.iter_mut().filter(|(_, room)| is_settled(room)) {
+            let floor = Floor { servers: self.position.max(room.range.since), ..room.range.floor() };
             let excepts = |list: &List| {
-                let after = list.after(room.range.cursor(list.origin), self.position.max(room.range.since));
+                let after = list.after(room.range.cursor(list.origin), floor);
                 after
                     .filter(|entry| !entry.message.except.is_empty())
                     .last()

@@ -7,11 +7,13 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::SessionId;
+use super::clock::Stamp;
 use super::protocol::{ResumeRequest, RoomName, Version};
 use super::session::{ReplayTarget, SessionState, Waiter};
 use super::verdict::Incomplete;
 use super::{Context, State};
-use crate::base::ids::{NamespaceId, RoomKey};
+use crate::base::hash::HashSet;
+use crate::base::ids::{InstanceId, NamespaceId};
 use crate::engine::replay::Replay;
 use crate::peers::peer::count;
 
@@ -41,14 +43,9 @@ impl Session {
         }
         let version = request.version;
         let id = replay.with_state(|state, _| {
-            state.last_session += 1;
             state.note_activity(replay.router.clock.now_us());
-            let (id, session) = (
-                SessionId(state.last_session),
-                SessionState::new(ns, client, request, target, &replay.context(state)),
-            );
-            state.sessions.insert(id, session);
-            id
+            let (sessions, cx) = replay.sessions(state);
+            sessions.insert(SessionState::new(ns, client, request, target, &cx))
         });
         let session = Self { replay: Arc::clone(replay), id, version };
         let is_gated = !session.rejoin(&[None], None, |_| ()).is_empty();
@@ -68,16 +65,25 @@ impl Session {
         self.change(&[], |session, cx| session.report_gap(Incomplete::Unkept, cx));
     }
 
-    /// The client has received its CONNECT packet.
-    pub(crate) fn connected(&self) {
-        self.change(&[], |session, cx| session.connect(cx));
+    /// The client has received its CONNECT packet. Returns the result of [`SessionState::resume_namespace`]. An adapter with a local origin
+    /// must have published everything that it has emitted.
+    pub(crate) fn connected(&self) -> Option<Vec<socketioxide_core::Value>> {
+        let events = self.replay.with_state(|state, now| {
+            let held = state.held_at_connect(self.id, now);
+            self.replay.with_session(state, self.id, |session, cx| {
+                session.connect(cx);
+                session.flush();
+                session.resume_namespace(held?, cx)
+            })
+        });
         self.step();
+        events.flatten()
     }
 
     /// The client joins rooms, now or since an earlier time on the monotonic clock of this server.
     pub(crate) fn join(&self, rooms: &[RoomName], since_us: Option<u64>) {
         self.change(rooms, |session, cx| {
-            let since = since_us.map_or(cx.now, |since_us| cx.now.min(cx.epoch.saturating_add(since_us)));
+            let since = since_us.map_or(cx.now, |since_us| cx.now.min(cx.epoch.plus_us(since_us)));
             rooms.iter().for_each(|room| session.join(room, since, cx));
         });
     }
@@ -93,8 +99,9 @@ impl Session {
         let age = since.map(|since| wall_clock().duration_since(since).unwrap_or(Duration::ZERO));
         let mut end = Some(Box::new(end));
         let gated = self.change(rooms, |session, cx| {
-            let earliest = age
-                .map_or(0, |age| cx.now.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX)));
+            let earliest = age.map_or(Stamp::ZERO, |age| {
+                cx.now.minus_us(u64::try_from(age.as_micros()).unwrap_or(u64::MAX))
+            });
             let (mut gated, mut reason) = (Vec::new(), None);
             for room in rooms {
                 match session.rejoin(room, earliest, cx) {
@@ -158,12 +165,12 @@ impl Session {
     /// Ends the session. Further calls do nothing.
     pub(crate) fn close(&self) {
         // The session may hold the last reference to its adapter, so it is dropped without the lock.
-        let session = self.replay.state.lock().remove_session(self.id);
+        let session = self.replay.state.lock().sessions.remove(self.id);
         drop(session);
     }
 
     fn step(&self) {
-        self.replay.state.lock().schedule.step(self.id);
+        self.replay.state.lock().sessions.request_step(self.id);
         self.replay.wake.notify_one();
     }
 
@@ -181,7 +188,7 @@ impl Session {
             (result, keys.map(|key| (key, session.rooms.contains_key(&key))).collect::<Vec<_>>())
         })?;
         for (room, is_member) in memberships {
-            state.set_member(room, self.id, is_member);
+            state.sessions.set_member(room, self.id, is_member);
         }
         Some(result)
     }
@@ -196,20 +203,17 @@ impl Drop for Session {
 }
 
 impl State {
-    pub(super) fn remove_session(&mut self, id: SessionId) -> Option<SessionState> {
-        let mut session = self.sessions.remove(&id)?;
-        session.rooms.keys().for_each(|room| self.set_member(*room, id, false));
-        session.waiters.drain(..).for_each(|waiter| (waiter.end)(Err(Incomplete::Pending)));
-        Some(session)
-    }
-
-    fn set_member(&mut self, room: RoomKey, id: SessionId, is_member: bool) {
-        if is_member {
-            self.members.entry(room).or_default().insert(id);
-        } else if self.members.get_mut(&room).is_some_and(|members| members.remove(&id) && members.is_empty())
-        {
-            self.members.remove(&room);
+    /// The origins whose broadcasts to the whole namespace only a backfill can replay for a client that connects. `None` if it needs no
+    /// replay, or if this server does not know the cluster yet.
+    fn held_at_connect(&mut self, id: SessionId, now: Stamp) -> Option<HashSet<InstanceId>> {
+        let session = self.sessions.get_mut(id).filter(|session| session.connected_ms.is_none())?;
+        let key = session.ns.everyone();
+        let range = &session.rooms.get(&key).filter(|room| room.is_resumed)?.range;
+        if range.position.max(range.since) >= self.log.whole_after.max(self.clock.epoch) {
+            return Some(HashSet::default());
         }
+        (self.rounds.settled() > Stamp::ZERO)
+            .then(|| self.waiting(self.ledger.alive().collect(), HashSet::from_iter([key]), now))
     }
 }
 

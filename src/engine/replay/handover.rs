@@ -30,10 +30,18 @@ const PREDECESSOR_PAUSE: Duration = Duration::from_millis(10);
 /// The number of most recent predecessors that a server remembers, which is more than a cluster has servers.
 const MAX_PREDECESSORS: usize = 1024;
 
+#[derive(Default)]
+pub(super) struct Handover {
+    /// Set when the handover begins. From then on, this server accepts no handover, and sends its own messages to every other server.
+    pub(super) is_draining: bool,
+    /// The servers whose log this one has taken over, directly or through another one.
+    predecessors: Vec<InstanceId>,
+}
+
 impl Replay {
     /// Hands the log over, and notifies the other servers. `is_leaving` returns whether a server has announced that it leaves.
     pub(crate) async fn hand_over(self: &Arc<Self>, is_leaving: impl Fn(&NodeId) -> bool, deadline: Instant) {
-        self.state.lock().is_draining = true;
+        self.state.lock().handover.is_draining = true;
         if !self.is_active.load(Ordering::SeqCst) {
             return;
         }
@@ -63,11 +71,14 @@ impl Replay {
         let began = self.with_state(|_, now| now);
         let is_taken_over = self.fetch_log(&from).await
             && self.with_state(|state, _| {
-                if !state.is_draining {
-                    state.predecessors.extend(predecessors.into_iter().chain([instance_of(&from)]));
-                    state.predecessors.drain(..state.predecessors.len().saturating_sub(MAX_PREDECESSORS));
+                if !state.handover.is_draining {
+                    state.handover.predecessors.extend(predecessors.into_iter().chain([instance_of(&from)]));
+                    state
+                        .handover
+                        .predecessors
+                        .drain(..state.handover.predecessors.len().saturating_sub(MAX_PREDECESSORS));
                 }
-                !state.is_draining
+                !state.handover.is_draining
             });
         if is_taken_over {
             send_batch(&reply, &[Part::TakenOver(began)]).await;
@@ -108,7 +119,7 @@ impl Replay {
 
     /// Returns this server's [`End`], if the successor has received everything. `accepted` counts the successors that are fetching the log.
     async fn offer_log(self: Arc<Self>, successor: Arc<Peer>, accepted: Arc<AtomicUsize>) -> Option<End> {
-        let predecessors = self.state.lock().predecessors.clone();
+        let predecessors = self.state.lock().handover.predecessors.clone();
         let mut request = self.request(&successor, Kind::TakeOver { predecessors })?;
         let read = |body: &bytes::Bytes| decode_body::<Vec<Part>>(body);
         request.next(read).await?;

@@ -8,6 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::clock::Stamp;
 use super::verdict::Horizon;
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::InstanceId;
@@ -27,16 +28,16 @@ pub(super) enum End {
     /// Its process has ended without a handover.
     Crashed,
     /// `successor` has its log, except for the messages of servers that were alive at the stamp `began`.
-    HandedOver { successor: InstanceId, began: u64 },
+    HandedOver { successor: InstanceId, began: Stamp },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Status {
     Alive,
     /// With the stamp at which the end was detected.
-    Ended(End, u64),
+    Ended(End, Stamp),
     /// It had not responded by this stamp. Each server decides this for itself.
-    Lost(u64),
+    Lost(Stamp),
 }
 
 #[derive(Debug)]
@@ -45,16 +46,16 @@ struct Instance {
     /// A reported end. It takes effect when the link has closed, because frames may still arrive until then.
     reported: Option<End>,
     /// The stamp from which it counts as crashed, unless another end is reported.
-    crashed_from: Option<u64>,
+    crashed_from: Option<Stamp>,
     /// The stamp by which it was gone: its link here had ended, and its end was first noticed. The wait for a farewell does not count.
-    gone: u64,
+    gone: Stamp,
     /// Whether its farewell has arrived here, and with it all its messages for this server.
     has_sent_farewell: bool,
     /// See [`Ledger::diverge`].
     has_diverged: bool,
     is_linked: bool,
     /// Its own [`Horizon::single_copy_until`].
-    single_copy_until: u64,
+    single_copy_until: Stamp,
     /// Whether it has a log. `None` until it has reported that.
     has_replay: Option<bool>,
     /// The stamp at which its monotonic clock was 0, for tickets in the format of 0.2.0.
@@ -67,9 +68,9 @@ struct Instance {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) id: InstanceId,
-    pub(super) ended: Option<(End, u64)>,
+    pub(super) ended: Option<(End, Stamp)>,
     /// For an instance that has ended: the stamp by which it was gone.
-    pub(super) gone: u64,
+    pub(super) gone: Stamp,
     pub(super) has_replay: Option<bool>,
     pub(super) epoch: Option<i64>,
 }
@@ -84,14 +85,14 @@ pub(super) struct Ledger {
     /// Counts the ends after which messages of the instance may be missing on some servers.
     pub(super) crashes: u64,
     /// The stamp of the last end of a server with a log, as this server knows it.
-    last_end: u64,
+    last_end: Stamp,
     /// The latest [`Horizon::single_copy_until`] of any other instance.
-    last_single_copy: u64,
+    last_single_copy: Stamp,
 }
 
 impl Ledger {
     /// Notes whether this server has a link to an instance.
-    pub(super) fn set_linked(&mut self, id: InstanceId, is_linked: bool, now: u64) {
+    pub(super) fn set_linked(&mut self, id: InstanceId, is_linked: bool, now: Stamp) {
         if !is_linked && !self.instances.contains_key(&id) {
             return;
         }
@@ -109,23 +110,24 @@ impl Ledger {
             // Positions were given out without its messages.
             (instance.status, instance.reported) = (Status::Alive, None);
             self.horizon.lost_until = now;
-            tracing::debug!(?id, now, "an instance is back after it had ended or was declared lost");
+            tracing::debug!(?id, ?now, "an instance is back after it had ended or was declared lost");
             self.touch(id);
         }
         self.settle(id, now);
     }
 
     /// Notes that the process of an instance has ended. [`expire`](Self::expire) makes that a crash, unless a handover is reported.
-    pub(super) fn process_ended(&mut self, id: InstanceId, now: u64) {
+    pub(super) fn process_ended(&mut self, id: InstanceId, now: Stamp) {
         if let Some(instance) =
             self.instances.get_mut(&id).filter(|it| it.status == Status::Alive && it.crashed_from.is_none())
         {
-            (instance.crashed_from, instance.gone) = (Some(now + FAREWELL_US), now);
+            instance.crashed_from = Some(now.plus_us(FAREWELL_US));
+            instance.gone = now;
         }
     }
 
     /// Notes the end that an instance has announced to this server.
-    pub(super) fn farewell(&mut self, id: InstanceId, end: End, now: u64) {
+    pub(super) fn farewell(&mut self, id: InstanceId, end: End, now: Stamp) {
         if let Some(instance) = self.instances.get_mut(&id) {
             (instance.has_sent_farewell, instance.gone) = (true, now);
         }
@@ -133,7 +135,7 @@ impl Ledger {
     }
 
     /// Marks instances as crashed if their farewell is overdue.
-    pub(super) fn expire(&mut self, now: u64) {
+    pub(super) fn expire(&mut self, now: Stamp) {
         let is_due = |id: &InstanceId| self.instances[id].crashed_from.is_some_and(|from| from <= now);
         for id in self.alive().filter(is_due).collect::<Vec<_>>() {
             self.report(id, End::Crashed, now);
@@ -146,7 +148,7 @@ impl Ledger {
     }
 
     /// Notes the end of an instance. A handover replaces a crash.
-    fn report(&mut self, id: InstanceId, end: End, now: u64) {
+    fn report(&mut self, id: InstanceId, end: End, now: Stamp) {
         let Some(instance) = self.instances.get_mut(&id) else { return };
         if instance.reported.is_none_or(|before| before == End::Crashed) {
             instance.reported = Some(end);
@@ -155,19 +157,19 @@ impl Ledger {
     }
 
     /// Declares an unresponsive instance lost.
-    pub(super) fn lose(&mut self, id: InstanceId, now: u64) {
+    pub(super) fn lose(&mut self, id: InstanceId, now: Stamp) {
         if self.is_alive(id) {
             self.instance(id).status = Status::Lost(now);
             (self.horizon.lost_until, self.horizon.last_end, self.last_end) = (now, now, now);
             self.crashes += 1;
-            tracing::debug!(?id, now, "an instance is declared lost");
+            tracing::debug!(?id, ?now, "an instance is declared lost");
             self.touch(id);
         }
     }
 
     /// Notes that an instance has accepted messages or clients in isolation from this server: before they first linked, or after a newer
     /// process took its id. Returns whether this is new information.
-    pub(super) fn diverge(&mut self, id: InstanceId, now: u64) -> bool {
+    pub(super) fn diverge(&mut self, id: InstanceId, now: Stamp) -> bool {
         let Some(instance) = self.instances.get_mut(&id) else { return false };
         let is_new = !instance.has_sent_farewell && !std::mem::replace(&mut instance.has_diverged, true);
         if is_new {
@@ -197,7 +199,7 @@ impl Ledger {
     }
 
     /// Merges a record from another server's ledger. That server's horizon already reflects ends that this one has not witnessed.
-    pub(super) fn merge(&mut self, Record { id, ended, gone, has_replay, epoch }: Record, now: u64) {
+    pub(super) fn merge(&mut self, Record { id, ended, gone, has_replay, epoch }: Record, now: Stamp) {
         let known = self.instances.get(&id);
         let (is_new, epoch) = (known.is_none(), known.and_then(|known| known.epoch).or(epoch));
         if is_new && !self.make_room() {
@@ -211,7 +213,7 @@ impl Ledger {
         match ended {
             Some((end, stamp)) if is_new => {
                 self.instance(id).status = Status::Ended(end, stamp);
-                self.last_end = self.last_end.max(if has_replay == Some(false) { 0 } else { gone });
+                self.last_end = self.last_end.max(if has_replay == Some(false) { Stamp::ZERO } else { gone });
             }
             Some((end, _)) => self.report(id, end, now),
             None => {}
@@ -250,10 +252,10 @@ impl Ledger {
     }
 
     /// The instances that are not alive, and whose messages other servers may still have.
-    pub(super) fn recently_ended(&self, now: u64) -> HashSet<InstanceId> {
+    pub(super) fn recently_ended(&self, now: Stamp) -> HashSet<InstanceId> {
         let is_recent = |instance: &Instance| match instance.status {
             Status::Alive => false,
-            Status::Ended(_, stamp) | Status::Lost(stamp) => stamp.saturating_add(RECENT_US) > now,
+            Status::Ended(_, stamp) | Status::Lost(stamp) => stamp.plus_us(RECENT_US) > now,
         };
         self.instances.iter().filter(|(_, instance)| is_recent(instance)).map(|(id, _)| *id).collect()
     }
@@ -289,13 +291,13 @@ impl Ledger {
     }
 
     /// A position before this stamp would not survive the next crash, or is too old already.
-    pub(super) fn safe_position(&self) -> u64 {
+    pub(super) fn safe_position(&self) -> Stamp {
         let Horizon { lost_until, unkept_until, single_copy_until, last_end, .. } = self.horizon;
         last_end.max(lost_until).max(unkept_until).max(single_copy_until).max(self.last_single_copy)
     }
 
     /// Applies a reported end.
-    fn settle(&mut self, id: InstanceId, now: u64) {
+    fn settle(&mut self, id: InstanceId, now: Stamp) {
         let instance = self.instance(id);
         let (Status::Alive, false, Some(end)) = (instance.status, instance.is_linked, instance.reported)
         else {
@@ -312,7 +314,7 @@ impl Ledger {
             Some(false) => self.horizon.unkept_until = now,
             None => self.horizon.lost_until = now,
         }
-        tracing::debug!(?id, ?end, ?has_replay, now, horizon = ?self.horizon, "an instance has ended");
+        tracing::debug!(?id, ?end, ?has_replay, ?now, horizon = ?self.horizon, "an instance has ended");
         self.instance(id).status = Status::Ended(end, now);
         self.crashes += u64::from(!has_sent_farewell);
         if has_replay != Some(false) {
@@ -322,7 +324,7 @@ impl Ledger {
         self.touch(id);
     }
 
-    fn has_crash_since(&self, began: u64) -> bool {
+    fn has_crash_since(&self, began: Stamp) -> bool {
         self.instances.values().any(|instance| match instance.status {
             Status::Ended(End::Crashed, stamp) | Status::Lost(stamp) => stamp >= began,
             Status::Alive | Status::Ended(End::HandedOver { .. }, _) => false,
@@ -352,11 +354,11 @@ impl Ledger {
             status: Status::Alive,
             reported: None,
             crashed_from: None,
-            gone: 0,
+            gone: Stamp::ZERO,
             has_sent_farewell: false,
             has_diverged: false,
             is_linked: false,
-            single_copy_until: 0,
+            single_copy_until: Stamp::ZERO,
             has_replay: None,
             epoch: None,
             version,
@@ -381,7 +383,7 @@ mod tests {
     fn ledger() -> Ledger {
         let mut ledger = Ledger::default();
         for id in [A, B, C] {
-            ledger.set_linked(id, true, 1);
+            ledger.set_linked(id, true, Stamp(1));
             ledger.describe(id, Some(true), None);
         }
         ledger
@@ -389,15 +391,15 @@ mod tests {
 
     /// Returns the horizon of lost messages.
     fn end(ledger: &mut Ledger, id: InstanceId, end: End, now: u64) -> u64 {
-        ledger.report(id, end, now);
+        ledger.report(id, end, Stamp(now));
         assert!(ledger.is_alive(id), "its link is still up");
-        ledger.set_linked(id, false, now);
+        ledger.set_linked(id, false, Stamp(now));
         assert!(!ledger.is_alive(id) && ledger.vouches_for(id));
-        ledger.horizon.lost_until
+        ledger.horizon.lost_until.0
     }
 
     fn handover(began: u64) -> End {
-        End::HandedOver { successor: C, began }
+        End::HandedOver { successor: C, began: Stamp(began) }
     }
 
     #[test]
@@ -418,9 +420,9 @@ mod tests {
     fn single_copies_are_lost_only_with_their_server() {
         for (crashed, lost_until) in [(A, 5), (B, 0)] {
             let mut ledger = ledger();
-            ledger.merge_horizon(A, Horizon { single_copy_until: 5, ..Horizon::default() });
+            ledger.merge_horizon(A, Horizon { single_copy_until: Stamp(5), ..Horizon::default() });
             assert_eq!(
-                (ledger.safe_position(), end(&mut ledger, crashed, End::Crashed, 10)),
+                (ledger.safe_position().0, end(&mut ledger, crashed, End::Crashed, 10)),
                 (5, lost_until)
             );
         }
@@ -437,36 +439,42 @@ mod tests {
     fn a_missed_farewell_is_no_crash_if_another_server_received_it() {
         let mut ledger = ledger();
         for id in [A, B] {
-            ledger.set_linked(id, false, 10);
-            ledger.process_ended(id, 10);
+            ledger.set_linked(id, false, Stamp(10));
+            ledger.process_ended(id, Stamp(10));
         }
-        ledger.expire(20);
+        ledger.expire(Stamp(20));
         assert!(ledger.has_unlinked() && ledger.alive().count() == 3);
         ledger.merge(
-            Record { id: A, ended: Some((handover(9), 10)), gone: 12, has_replay: None, epoch: None },
-            30,
+            Record {
+                id: A,
+                ended: Some((handover(9), Stamp(10))),
+                gone: Stamp(12),
+                has_replay: None,
+                epoch: None,
+            },
+            Stamp(30),
         );
-        ledger.set_linked(A, true, 40);
-        assert_eq!((ledger.is_alive(A), ledger.horizon.lost_until, ledger.crashes), (false, 0, 1));
-        ledger.expire(10 + FAREWELL_US);
-        assert_eq!((ledger.is_alive(B), ledger.horizon.lost_until), (false, 12));
+        ledger.set_linked(A, true, Stamp(40));
+        assert_eq!((ledger.is_alive(A), ledger.horizon.lost_until.0, ledger.crashes), (false, 0, 1));
+        ledger.expire(Stamp(10 + FAREWELL_US));
+        assert_eq!((ledger.is_alive(B), ledger.horizon.lost_until.0), (false, 12));
     }
 
     #[test]
     fn an_end_counts_from_its_detection_even_on_a_server_that_learns_of_it_later() {
         let (mut old, mut new) = (ledger(), Ledger::default());
-        old.records(0).for_each(|record| new.merge(record, 5));
-        old.set_linked(A, false, 10);
-        old.process_ended(A, 11);
-        old.expire(11 + FAREWELL_US);
-        old.records(0).for_each(|record| new.merge(record, 2 * FAREWELL_US));
+        old.records(0).for_each(|record| new.merge(record, Stamp(5)));
+        old.set_linked(A, false, Stamp(10));
+        old.process_ended(A, Stamp(11));
+        old.expire(Stamp(11 + FAREWELL_US));
+        old.records(0).for_each(|record| new.merge(record, Stamp(2 * FAREWELL_US)));
         // Its successor links.
-        new.process_ended(A, 2 * FAREWELL_US);
-        assert!(new.records(0).any(|record| record.id == A && record.gone == 11));
+        new.process_ended(A, Stamp(2 * FAREWELL_US));
+        assert!(new.records(0).any(|record| record.id == A && record.gone.0 == 11));
         for mut ledger in [old, new] {
-            ledger.set_linked(B, true, 2 * FAREWELL_US);
+            ledger.set_linked(B, true, Stamp(2 * FAREWELL_US));
             assert_eq!(
-                (ledger.safe_position(), end(&mut ledger, B, End::Crashed, 3 * FAREWELL_US)),
+                (ledger.safe_position().0, end(&mut ledger, B, End::Crashed, 3 * FAREWELL_US)),
                 (11, 11)
             );
         }
@@ -475,19 +483,21 @@ mod tests {
     #[test]
     fn an_unresponsive_server_moves_the_horizon_when_declared_lost_and_when_it_returns() {
         let mut ledger = ledger();
-        ledger.set_linked(A, false, 5);
-        ledger.lose(A, 10);
-        assert!(ledger.horizon.lost_until == 10 && !ledger.vouches_for(A) && ledger.records(0).count() == 2);
-        ledger.set_linked(A, true, 20);
-        assert!(ledger.horizon.lost_until == 20 && ledger.is_alive(A));
+        ledger.set_linked(A, false, Stamp(5));
+        ledger.lose(A, Stamp(10));
+        assert!(
+            ledger.horizon.lost_until.0 == 10 && !ledger.vouches_for(A) && ledger.records(0).count() == 2
+        );
+        ledger.set_linked(A, true, Stamp(20));
+        assert!(ledger.horizon.lost_until.0 == 20 && ledger.is_alive(A));
     }
 
     #[test]
     fn a_server_without_a_log_counts_as_a_source_that_keeps_nothing() {
         let (mut ledger, id) = (ledger(), InstanceId([4; 6]));
-        ledger.set_linked(id, true, 1);
+        ledger.set_linked(id, true, Stamp(1));
         ledger.describe(id, Some(false), None);
-        assert_eq!((end(&mut ledger, id, End::Crashed, 10), ledger.horizon.unkept_until), (0, 10));
+        assert_eq!((end(&mut ledger, id, End::Crashed, 10), ledger.horizon.unkept_until.0), (0, 10));
         assert_eq!(end(&mut ledger, A, End::Crashed, 20), 0, "it had no copies");
     }
 
@@ -495,11 +505,11 @@ mod tests {
     fn a_new_server_inherits_the_last_end() {
         let (mut old, mut new) = (ledger(), Ledger::default());
         end(&mut old, A, handover(9), 10);
-        old.records(0).for_each(|record| new.merge(record, 15));
-        assert!(new.vouches_for(A) && new.alive().count() == 2 && new.horizon.lost_until == 0);
+        old.records(0).for_each(|record| new.merge(record, Stamp(15)));
+        assert!(new.vouches_for(A) && new.alive().count() == 2 && new.horizon.lost_until.0 == 0);
         assert_eq!(old.records(old.version).count(), 0);
-        new.report(B, End::Crashed, 20);
-        assert_eq!(new.horizon.lost_until, 10);
+        new.report(B, End::Crashed, Stamp(20));
+        assert_eq!(new.horizon.lost_until.0, 10);
     }
 
     #[test]
@@ -510,12 +520,12 @@ mod tests {
             ledger.merge(
                 Record {
                     id: id(number),
-                    ended: Some((End::Crashed, number)),
-                    gone: number,
+                    ended: Some((End::Crashed, Stamp(number))),
+                    gone: Stamp(number),
                     has_replay: None,
                     epoch: None,
                 },
-                0,
+                Stamp(0),
             );
         }
         assert!(ledger.instances.len() == MAX_INSTANCES && ledger.is_alive(A));

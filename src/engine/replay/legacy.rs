@@ -9,12 +9,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 
+use super::absorb::Selection;
 use super::backfill::Fetched;
 use super::backfill::{Queries, Query};
+use super::clock::Stamp;
 use super::ledger::{End, Record};
 use super::log::Message;
 use super::offset::{Encoded, Offset};
-use super::verdict::{Cursor, Incomplete, Loss};
+use super::verdict::{Cursor, Floor, Incomplete, Loss};
 use super::{State, instance_of};
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
 use crate::engine::replay::Replay;
@@ -66,8 +68,7 @@ impl LegacyMessage {
     /// `epoch` is the stamp at which the clock of the times was 0.
     fn of(message: &Message, epoch: i64) -> Option<Self> {
         let Message { offset, stamp, rooms, except, sender, kind, attachments, .. } = message.clone();
-        let (at_us, payload) =
-            (stamp.cast_signed().saturating_sub(epoch), message.encoded().with_trailer(Some(offset))?);
+        let (at_us, payload) = (stamp.on_clock(epoch), message.encoded().with_trailer(Some(offset))?);
         Some(Self { offset, at_us, rooms, except, sender, kind, attachments, payload })
     }
 
@@ -75,8 +76,8 @@ impl LegacyMessage {
         let Self { offset, at_us, rooms, except, sender, kind, attachments, payload } = self;
         let (_, payload) =
             Encoded { kind, attachments: &attachments, payload: &payload }.without_trailer()?;
-        let stamp = offset.stamp().unwrap_or_else(|| to_stamp(at_us, epoch));
-        Some(Message { offset, stamp, rooms, except, sender, kind, attachments, payload })
+        let stamp = offset.stamp().unwrap_or_else(|| Stamp::of_clock(at_us, epoch));
+        Some(Message { offset, stamp, arrival: stamp, rooms, except, sender, kind, attachments, payload })
     }
 }
 
@@ -107,28 +108,26 @@ impl Replay {
         };
         let (room, cursor) = (RoomKey(room), Cursor::from_iter(cursor));
         let (about, entries, epoch) = self.with_state(|State { log, ledger, clock, .. }, now| {
-            let epoch = clock.epoch.cast_signed();
+            let epoch = clock.epoch.as_epoch();
             // That server knows by itself which messages are too old.
             let losses =
                 log.losses(room).filter(|loss| loss.reason != Incomplete::Expired).map(|loss| loss.stamp);
             let dropped = losses
                 .chain([ledger.horizon.lost_until, ledger.horizon.unkept_until])
                 .max()
-                .filter(|stamp| *stamp > 0);
+                .filter(|stamp| *stamp > Stamp::ZERO);
             let clock = |record: Record| {
-                let known_us =
-                    record.ended.map_or(now, |(_, stamp)| stamp).cast_signed().saturating_sub(epoch);
+                let known_us = record.ended.map_or(now, |(_, stamp)| stamp).on_clock(epoch);
                 Some((record.id, Clock { ahead_us: epoch.saturating_sub(record.epoch?), known_us }))
             };
             let mut clocks: Vec<_> = ledger.records(0).filter_map(clock).collect();
             clocks.sort_by_key(|(_, clock)| std::cmp::Reverse(clock.known_us));
             clocks.truncate(MAX_CLOCKS);
-            let about = Part::About {
-                dropped_us: dropped.map(|stamp| stamp.cast_signed().saturating_sub(epoch)),
-                clocks,
-            };
-            let entries =
-                log.lists(room).iter().flat_map(|list| list.after(cursor.get(&list.origin).copied(), 0));
+            let about = Part::About { dropped_us: dropped.map(|stamp| stamp.on_clock(epoch)), clocks };
+            let entries = log
+                .lists(room)
+                .iter()
+                .flat_map(|list| list.after(cursor.get(&list.origin).copied(), Floor::default()));
             (about, entries.cloned().collect::<Vec<_>>(), epoch)
         });
         let messages =
@@ -166,7 +165,7 @@ impl Replay {
             messages.retain(|(Message { offset, .. }, _)| {
                 !is_other(offset.origin) && !is_other(offset.origin.event_origin())
             });
-            self.absorb(messages).await;
+            self.absorb(messages, Selection::Rooms).await;
         }
         Some(())
     }
@@ -206,19 +205,19 @@ impl Replay {
             }
             let epoch = self.legacy_epoch(state, peer)?;
             state.ledger.describe(instance_of(peer), None, Some(epoch));
-            let oldest = now.saturating_sub(self.time_ms().cast_unsigned().saturating_mul(1000));
+            let oldest = now.minus_us(self.time_us());
             let mut losses = vec![loss(oldest, Incomplete::Expired)];
             for part in parts {
                 match part {
                     Part::About { dropped_us, clocks } => {
                         losses.extend(
-                            dropped_us.map(|at_us| loss(to_stamp(at_us, epoch), Incomplete::Evicted)),
+                            dropped_us.map(|at_us| loss(Stamp::of_clock(at_us, epoch), Incomplete::Evicted)),
                         );
                         self.learn_clocks(state, clocks, epoch, now);
                     }
                     Part::Message(message) => {
                         let age_ms = |message: &Message| {
-                            u32::try_from(now.saturating_sub(message.stamp) / 1000).unwrap_or(u32::MAX)
+                            u32::try_from(now.us_since(message.stamp) / 1000).unwrap_or(u32::MAX)
                         };
                         messages.extend(
                             message
@@ -234,14 +233,14 @@ impl Replay {
     }
 
     /// Adds the servers that ended before this one learned of them. Pages may have their tickets.
-    fn learn_clocks(&self, state: &mut State, clocks: Vec<(InstanceId, Clock)>, epoch: i64, now: u64) {
+    fn learn_clocks(&self, state: &mut State, clocks: Vec<(InstanceId, Clock)>, epoch: i64, now: Stamp) {
         let peers = self.router.peers();
         for (id, Clock { ahead_us, known_us }) in clocks.into_iter().take(MAX_CLOCKS) {
             let is_known = id == state.own
                 || state.ledger.contains(id)
                 || peers.iter().any(|peer| instance_of(peer) == id);
             if !is_known {
-                let gone = to_stamp(known_us, epoch).min(now);
+                let gone = Stamp::of_clock(known_us, epoch).min(now);
                 let ended = Some((End::Crashed, gone));
                 state.ledger.merge(
                     Record {
@@ -259,16 +258,6 @@ impl Replay {
 
     /// The stamp at which the monotonic clock of a peer was 0, as heartbeats have measured it.
     fn legacy_epoch(&self, state: &State, peer: &Peer) -> Option<i64> {
-        Some(
-            state
-                .clock
-                .epoch
-                .cast_signed()
-                .saturating_sub(self.router.rooms.routes.difference_us(peer.slot)?),
-        )
+        Some(state.clock.epoch.as_epoch().saturating_sub(self.router.rooms.routes.difference_us(peer.slot)?))
     }
-}
-
-fn to_stamp(at_us: i64, epoch: i64) -> u64 {
-    at_us.saturating_add(epoch).max(0).cast_unsigned()
 }

@@ -1,7 +1,7 @@
 //! The replay log: the recent messages of all namespaces, and a record of those that it has dropped (pure).
 //!
-//! Invariant: a message never leaves the log without a [`Loss`] that covers it. The loss is exact at first. Later it is folded into a fixed
-//! table by room hash, where a collision only costs a needless reload.
+//! Invariant: a message never leaves the log without a [`Loss`] that covers it. The loss stays in its list at first, and moves to
+//! [`Losses`] when the list goes.
 
 use std::collections::{BinaryHeap, VecDeque};
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use super::CHECKPOINT_MS;
+use super::clock::Stamp;
+use super::losses::Losses;
 use super::offset::{Encoded, Offset};
-use super::verdict::{Incomplete, Loss};
+use super::verdict::{Floor, Incomplete, Loss};
 use crate::base::ids::{InstanceId, RoomKey};
 use crate::quic::wire::{PayloadKind, list};
 use crate::rooms::RoomMap;
 
-/// The size of the table of old losses. Cost: 16 bytes each.
-const BUCKETS: usize = 1 << 14;
-/// How long a loss stays exact after its message has expired. It covers the age of an idle page's position.
-const EXACT_LOSS_MS: i64 = 35_000;
+/// How long an empty list stays after its last message has expired, so that a backfill does not bring the message back.
+const EMPTY_LIST_MS: i64 = 35_000;
 /// At the limit, this fraction of the memory is evicted at once, because finding the largest rooms visits all of them.
 const EVICTED_PART: usize = 64;
 /// The average allocator overhead per block.
@@ -37,8 +37,11 @@ const LIST_BYTES: usize = 7 * size_of::<(RoomKey, RoomLog)>() / 4 + 32 + MALLOC_
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Message {
     pub(super) offset: Offset,
-    /// The number of the offset. If that is no stamp, an estimate by the server that received the message.
-    pub(super) stamp: u64,
+    /// The number of the offset. If that is no stamp, the emit time, as the server that received the message has estimated it.
+    pub(super) stamp: Stamp,
+    /// By when the message had reached a server. For an emitter's message, that can be long after `stamp`. It travels as an age.
+    #[serde(skip)]
+    pub(super) arrival: Stamp,
     /// The keys of the rooms, or of the namespace if the message is for all its clients.
     #[serde(deserialize_with = "list::read")]
     pub(super) rooms: SmallVec<[u64; 1]>,
@@ -69,7 +72,7 @@ impl Message {
     }
 
     pub(super) fn loss(&self, reason: Incomplete) -> Loss {
-        Loss { stamp: self.stamp, offset: Some(self.offset), reason }
+        Loss { stamp: self.arrival, offset: Some(self.offset), reason }
     }
 }
 
@@ -101,11 +104,12 @@ pub(super) struct List {
 }
 
 impl List {
-    /// The messages after a cursor. Those with a stamp as their number must also be later than `floor`.
-    pub(super) fn after(&self, cursor: Option<u64>, floor: u64) -> impl Iterator<Item = &Arc<Entry>> {
+    /// The messages after a cursor and above a floor.
+    pub(super) fn after(&self, cursor: Option<u64>, floor: Floor) -> impl Iterator<Item = &Arc<Entry>> {
+        // Arrivals need not grow with the numbers, but a page that needs no message of an origin needs no earlier one either.
         let is_old = |entry: &Arc<Entry>| {
-            let offset = entry.message.offset;
-            Some(offset.number) <= cursor || offset.stamp().is_some_and(|stamp| stamp <= floor)
+            let Message { offset, arrival, .. } = entry.message;
+            Some(offset.number) <= cursor || floor.covers(offset, arrival)
         };
         self.entries.range(self.entries.partition_point(is_old)..)
     }
@@ -115,12 +119,22 @@ impl List {
         self.entries.back().map(|entry| entry.message.offset).max(self.dropped_until())
     }
 
+    /// For an emitter: by when the newest message had reached a server.
+    pub(super) fn emitter_arrival(&self) -> Option<Stamp> {
+        let newest = self
+            .entries
+            .back()
+            .map(|entry| entry.message.arrival)
+            .max(self.dropped.map(|(loss, _)| loss.stamp));
+        newest.filter(|_| self.newest().is_some_and(|offset| offset.stamp().is_none()))
+    }
+
     fn dropped_until(&self) -> Option<Offset> {
         self.dropped.and_then(|(loss, _)| loss.offset)
     }
 
     fn record(&mut self, loss: Loss, at_ms: i64) {
-        let stamp = self.dropped.map_or(0, |(before, _)| before.stamp).max(loss.stamp);
+        let stamp = self.dropped.map_or(Stamp::ZERO, |(before, _)| before.stamp).max(loss.stamp);
         let offset = self.dropped_until().max(loss.offset);
         self.dropped = Some((Loss { stamp, offset, ..loss }, at_ms));
     }
@@ -133,35 +147,18 @@ struct RoomLog {
     bytes: usize,
 }
 
-/// A summary of old losses: the newest stamp for each bucket of rooms, and its reason.
-#[derive(Debug, Default)]
-struct Buckets(Vec<(u64, Incomplete)>);
-
-impl Buckets {
-    fn add(&mut self, room: RoomKey, loss: Loss) {
-        self.0.resize(BUCKETS, (0, Incomplete::Expired));
-        let bucket = &mut self.0[room.0 as usize % BUCKETS];
-        if loss.stamp > bucket.0 {
-            *bucket = (loss.stamp, loss.reason);
-        }
-    }
-
-    fn get(&self, room: RoomKey) -> Option<Loss> {
-        let (stamp, reason) = *self.0.get(room.0 as usize % BUCKETS).filter(|(stamp, _)| *stamp > 0)?;
-        Some(Loss { stamp, offset: None, reason })
-    }
-}
-
 /// Inputs: [`add`](Self::add), [`add_loss`](Self::add_loss), and [`expire`](Self::expire) regularly. Outputs: [`lists`](Self::lists) and
 /// [`losses`](Self::losses) of a room.
 #[derive(Debug, Default)]
 pub(super) struct ReplayLog {
     rooms: RoomMap<RoomLog>,
-    buckets: Buckets,
+    old_losses: Losses,
     pub(super) bytes: usize,
     pub(super) limit: usize,
     /// A page with a position from this stamp on gets no replay of a message that excludes a room.
-    pub(super) last_except: u64,
+    pub(super) last_except: Stamp,
+    /// Broadcasts to a whole namespace go to every server. This log has had all of them after this stamp.
+    pub(super) whole_after: Stamp,
 }
 
 impl ReplayLog {
@@ -173,13 +170,13 @@ impl ReplayLog {
     pub(super) fn add(&mut self, message: Message, at_ms: i64) -> (Arc<Entry>, bool) {
         let (offset, bytes) = (message.offset, message.bytes());
         if !message.except.is_empty() {
-            // Positions do not cover the messages of emitters.
+            // For older pages and servers, positions do not cover the messages of emitters.
             let kept_us = if offset.stamp().is_some() {
                 0
             } else {
                 2 * super::MissedConfig::LONGEST.as_secs() * 1_000_000
             };
-            self.last_except = self.last_except.max(message.stamp.saturating_add(kept_us));
+            self.last_except = self.last_except.max(message.arrival.plus_us(kept_us));
         }
         let entry = Arc::new(Entry { message, at_ms, lists: AtomicU32::new(0) });
         let (mut lists, mut is_known) = (0, false);
@@ -215,11 +212,8 @@ impl ReplayLog {
     }
 
     /// Records a message that was never in this log.
-    pub(super) fn add_loss(&mut self, room: RoomKey, loss: Loss, at_ms: i64) {
-        match loss.offset {
-            Some(offset) => self.list(room, offset.origin).0.record(loss, at_ms),
-            None => self.buckets.add(room, loss),
-        }
+    pub(super) fn add_loss(&mut self, room: RoomKey, loss: Loss) {
+        self.old_losses.add(room, loss);
     }
 
     pub(super) fn rooms(&self) -> impl Iterator<Item = RoomKey> {
@@ -231,21 +225,22 @@ impl ReplayLog {
     }
 
     pub(super) fn losses(&self, room: RoomKey) -> impl Iterator<Item = Loss> {
-        self.exact_losses(room).chain(self.buckets.get(room))
+        self.listed_losses(room).chain(self.old_losses.of(room))
     }
 
-    fn exact_losses(&self, room: RoomKey) -> impl Iterator<Item = Loss> {
+    /// The losses of all rooms, for a handover.
+    pub(super) fn all_losses(&self) -> impl Iterator<Item = (RoomKey, Loss)> {
+        let listed = self.rooms().flat_map(|room| self.listed_losses(room).map(move |loss| (room, loss)));
+        self.old_losses.all().chain(listed)
+    }
+
+    fn listed_losses(&self, room: RoomKey) -> impl Iterator<Item = Loss> {
         self.lists(room).iter().filter_map(|list| Some(list.dropped?.0))
-    }
-
-    /// The table of old losses. Each has a key that falls into its bucket.
-    pub(super) fn old_losses(&self) -> impl Iterator<Item = (RoomKey, Loss)> {
-        (0..BUCKETS as u64).map(RoomKey).filter_map(|room| Some((room, self.buckets.get(room)?)))
     }
 
     /// Drops the messages that were emitted before a time.
     pub(super) fn expire(&mut self, before_ms: i64) {
-        let Self { rooms, buckets, bytes, .. } = self;
+        let Self { rooms, old_losses, bytes, .. } = self;
         rooms.retain(|key, room| {
             for index in 0..room.lists.len() {
                 while room.lists[index]
@@ -256,7 +251,7 @@ impl ReplayLog {
                     *bytes -= room.drop_first(index, Incomplete::Expired);
                 }
             }
-            *bytes -= room.fold(*key, buckets, before_ms - EXACT_LOSS_MS);
+            *bytes -= room.fold(*key, old_losses, before_ms - EMPTY_LIST_MS);
             !room.lists.is_empty()
         });
         if rooms.len() < rooms.capacity() / 4 {
@@ -274,9 +269,9 @@ impl ReplayLog {
         let idle =
             self.rooms.values().flat_map(|room| &room.lists).filter(|list| list.entries.is_empty()).count();
         if idle * LIST_BYTES > self.limit / 8 {
-            let Self { rooms, buckets, bytes, .. } = self;
+            let Self { rooms, old_losses, bytes, .. } = self;
             rooms.retain(|key, room| {
-                *bytes -= room.fold(*key, buckets, i64::MAX);
+                *bytes -= room.fold(*key, old_losses, i64::MAX);
                 !room.lists.is_empty()
             });
         }
@@ -319,11 +314,11 @@ impl RoomLog {
     }
 
     /// Moves the losses of empty lists into the table, if they are from before a time. Returns the memory that is freed.
-    fn fold(&mut self, key: RoomKey, buckets: &mut Buckets, before_ms: i64) -> usize {
+    fn fold(&mut self, key: RoomKey, old_losses: &mut Losses, before_ms: i64) -> usize {
         let before = self.lists.len();
         self.lists.retain(|list| match list.dropped {
             Some((loss, at_ms)) if list.entries.is_empty() && at_ms < before_ms => {
-                buckets.add(key, loss);
+                old_losses.add(key, loss);
                 false
             }
             _ => true,
@@ -343,11 +338,21 @@ pub(super) mod tests {
         let (except, attachments) = Default::default();
         let (offset, kind, payload) =
             (Offset { origin, number }, PayloadKind::SocketIoText, Bytes::from_static(b"[1]"));
-        Message { offset, stamp: number, rooms: rooms.into(), except, sender: 0, kind, attachments, payload }
+        Message {
+            offset,
+            stamp: Stamp(number),
+            arrival: Stamp(number),
+            rooms: rooms.into(),
+            except,
+            sender: 0,
+            kind,
+            attachments,
+            payload,
+        }
     }
 
     fn numbers(log: &ReplayLog, room: u64) -> Vec<u64> {
-        let entries = log.lists(RoomKey(room)).iter().flat_map(|list| list.after(None, 0));
+        let entries = log.lists(RoomKey(room)).iter().flat_map(|list| list.after(None, Floor::default()));
         entries.map(|entry| entry.message.offset.number).collect()
     }
 
@@ -369,10 +374,13 @@ pub(super) mod tests {
             for (message, room) in added.iter().flat_map(|it| it.rooms().map(move |room| (it, room))) {
                 let lists = log.lists(room);
                 assert!(lists.iter().all(|list| {
-                    list.after(None, 0).is_sorted_by(|a, b| a.message.offset < b.message.offset)
+                    list.after(None, Floor::default())
+                        .is_sorted_by(|a, b| a.message.offset < b.message.offset)
                 }));
-                let is_listed =
-                    lists.iter().flat_map(|list| list.after(None, 0)).any(|it| it.message == *message);
+                let is_listed = lists
+                    .iter()
+                    .flat_map(|list| list.after(None, Floor::default()))
+                    .any(|it| it.message == *message);
                 let covers = |loss: Loss| {
                     loss.stamp >= message.stamp
                         && loss.offset.is_none_or(|it| it.origin == message.offset.origin)
@@ -397,7 +405,7 @@ pub(super) mod tests {
         }
         assert_eq!((numbers(&log, 1), log.losses(RoomKey(1)).count()), (vec![1, 2], 0));
         let [loss] = log.losses(RoomKey(2)).collect::<Vec<_>>()[..] else { panic!("one loss") };
-        assert_eq!((loss.reason, loss.stamp + 1), (Incomplete::Evicted, numbers(&log, 2)[0]));
+        assert_eq!((loss.reason, loss.stamp.0 + 1), (Incomplete::Evicted, numbers(&log, 2)[0]));
     }
 
     #[test]

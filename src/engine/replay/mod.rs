@@ -8,35 +8,49 @@
 //! |---|---|
 //! | [`publish`] | numbers, logs, delivers and sends a broadcast, and gives adapters the delivery [`Gate`] |
 //! | [`handle`], [`session`], [`delivery`], [`catch_up`] | one client: its rooms, its gates and its replay |
-//! | [`backfill`], [`driver`], [`exchange`] | rounds that fetch messages from the other servers and give clients their position |
+//! | [`sessions`] | all clients: the room index, and who needs a step |
+//! | [`rounds`], [`backfill`] | rounds that fetch messages from the other servers and give clients their position |
+//! | [`driver`], [`timers`] | the task that runs rounds and steps |
+//! | [`exchange`], [`fetch`], [`serve`], [`absorb`] | the wire format of a backfill, its two sides, and the logging of its messages |
+//! | [`emitters`] | finds holes in the messages of emitters |
 //! | [`handover`] | transfers the log when a server drains |
-//! | [`verdict`], [`ledger`], [`log`], [`clock`] | the completeness decision, and its inputs |
+//! | [`verdict`], [`ledger`], [`log`], [`losses`], [`clock`] | the completeness decision, and its inputs |
 //! | [`protocol`], [`offset`], [`ticket`] | the client-facing formats |
-//! | [`legacy`] | servers of 0.2.0 |
+//! | [`legacy`], [`legacy_page`] | servers and pages of 0.2.0 |
 //!
 //! One lock covers all of it, and comes before the locks of adapters and routes.
 
+mod absorb;
 mod backfill;
 mod catch_up;
 mod clock;
 mod delivery;
 mod driver;
+mod emitters;
 mod exchange;
+mod fetch;
 mod handle;
 mod handover;
 mod ledger;
 mod legacy;
+mod legacy_page;
 mod log;
+mod losses;
 pub(crate) mod offset;
 mod protocol;
 mod publish;
 #[cfg(test)]
 mod recorded;
+mod rounds;
+mod serve;
 mod session;
+mod sessions;
+#[cfg(test)]
+mod tests;
 mod ticket;
+mod timers;
 mod verdict;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -46,38 +60,37 @@ use ring::hmac;
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::backfill::Backfill;
-use self::clock::LogicalClock;
+use self::clock::{LogicalClock, Stamp};
 pub(crate) use self::delivery::Admission;
-use self::driver::Schedule;
+use self::emitters::Emitters;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::exchange::decode;
 pub(crate) use self::handle::Session;
+use self::handover::Handover;
 use self::ledger::{End, Ledger};
 use self::log::ReplayLog;
 pub(crate) use self::protocol::{ResumeRequest, RoomName, Version};
 pub(crate) use self::publish::{Gate, Source};
+use self::rounds::{Input, Rounds};
 pub(crate) use self::session::ReplayTarget;
 use self::session::{Room, SessionState};
+use self::sessions::Sessions;
 use self::ticket::{Since, Ticket};
+use self::timers::TimerTable;
 pub use self::verdict::Incomplete;
 use super::router::Router;
 use super::rpc::Rpc;
 use crate::base::hash::{HashMap, HashSet};
-use crate::base::ids::{InstanceId, NamespaceId};
+use crate::base::ids::{InstanceId, NamespaceId, PeerSlot};
 use crate::engine::router::counters::Warning;
 use crate::peers::config::LinkConfig;
 use crate::peers::peer::{Peer, count};
-use crate::quic::wire::extensions::Extension;
-use crate::rooms::RoomMap;
 
 const NO_KEY: &str = "replay (`keep_missed`, `keepMissed`) needs a secret to sign its tickets, also with certificates from files: give \
                       all servers the same one, as ROOMCAST_SECRET or with `secret`; `openssl rand -hex 32` makes one";
 
 /// The pause between two checkpoints in a quiet cluster, which is that of Socket.IO's ping.
 const CHECKPOINT_MS: u64 = 25_000;
-/// The maximum number of entries in [`State::known_origins`].
-const MAX_KNOWN_ORIGINS: usize = 4096;
 
 /// The limits of the replay log. They apply only with `keep_missed`.
 #[doc(alias = "replay")]
@@ -120,8 +133,6 @@ pub(crate) struct Replay {
     is_active: AtomicBool,
     /// Whether this server has emitted an event before it was active.
     has_unrecorded: AtomicBool,
-    /// Whether this emitter has lost messages that no server has, and has not reported that yet.
-    has_stranded: AtomicBool,
     /// Wakes the [`driver`].
     wake: Notify,
     /// Sessions that were dropped while the lock was taken.
@@ -133,59 +144,60 @@ pub(crate) struct Replay {
 struct State {
     /// This instance.
     own: InstanceId,
-    is_emitter: bool,
     clock: LogicalClock,
+    clock_sync: ClockSync,
     log: ReplayLog,
     ledger: Ledger,
-    sessions: BTreeMap<SessionId, SessionState>,
-    last_session: u64,
-    /// The sessions in each room.
-    members: RoomMap<BTreeSet<SessionId>>,
-    backfills: BTreeMap<u64, Backfill>,
-    schedule: Schedule,
-    /// The watermark of the last complete backfill.
-    settled: u64,
-    /// The first and the last stamp that Node.js has given to messages which it has not published yet.
-    unpublished: Option<(u64, u64)>,
-    /// The origins without stamps that send straight to this server: the last number of each, and when it arrived.
-    direct: HashMap<InstanceId, (u64, u64)>,
-    /// The origins and servers that this one has [marked as known](Self::mark_known).
-    known_origins: HashSet<InstanceId>,
-    /// The emitter origins in `known_origins` whose first message arrived here. For any other, only another server may have earlier
-    /// messages.
-    known_from_first: HashSet<InstanceId>,
-    /// When this server first received an emitter message, on its monotonic clock. Servers that it discovered later may lack such messages.
-    first_direct_us: Option<u64>,
-    /// The same, while it knew no other server. Then the emitter may have known none either.
-    strays_since_us: Option<u64>,
-    /// In an emitter: the origins of its messages, each with the time of the first one.
-    emitted: Vec<(InstanceId, u64)>,
-    /// The version of each server's ledger that this one has merged.
-    merged: HashMap<InstanceId, u64>,
+    sessions: Sessions,
+    rounds: Rounds,
+    emitters: Emitters,
+    handover: Handover,
+    timers: TimerTable,
+    contacts: HashMap<InstanceId, Contact>,
     /// The linked servers of 0.2.0 or older.
     legacy_peers: HashSet<InstanceId>,
-    /// Whether this server has published or issued a ticket before it compared its clock with that of another one.
-    has_unsynced: bool,
-    is_synced: bool,
     /// When this server first published or issued a ticket, on its monotonic clock.
     active_since_us: Option<u64>,
-    /// Set when the handover begins. From then on, this server accepts no handover, and sends its own messages to every other server.
-    is_draining: bool,
-    /// The servers whose log this one has taken over, directly or through another one.
-    predecessors: Vec<InstanceId>,
+    /// Whether messages were lost too soon after the last report to the pages.
+    has_unreported_gap: bool,
+    /// In an emitter: the number of its last message.
+    emitted: u64,
+}
+
+/// Whether this server has compared its clock with that of another one.
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+enum ClockSync {
+    #[default]
+    Unused,
+    /// It has given stamps to messages or tickets without that.
+    Unsynced,
+    Synced,
+}
+
+/// The state of the exchange with a live server.
+#[derive(Default, Clone, Copy)]
+struct Contact {
+    /// The versions of its ledger and of its [`Emitters`] that this server has merged.
+    ledger_version: u64,
+    emitters_version: u64,
+    has_requested: bool,
+    /// For a server of 0.3.0 or older: when its last link came up.
+    link_ms: Option<u64>,
 }
 
 /// The shared state that a session reads during an update.
 struct Context<'a> {
     own: InstanceId,
     /// The current stamp, and the clock for timeouts.
-    now: u64,
+    now: Stamp,
     now_ms: u64,
     /// The stamp at which the monotonic clock of this server was 0.
-    epoch: u64,
+    epoch: Stamp,
     log: &'a ReplayLog,
     ledger: &'a Ledger,
-    settled: u64,
+    settled: Stamp,
+    /// See [`Emitters::covered`].
+    covered: Option<Stamp>,
     has_legacy_peer: bool,
     keys: &'a [hmac::Key],
     verdicts: &'a [AtomicU64],
@@ -193,8 +205,8 @@ struct Context<'a> {
 
 impl Context<'_> {
     fn ticket(&self, version: Version, ns: &NamespaceId, room: &Room) -> String {
-        let since = if version == Version::Legacy || self.has_legacy_peer {
-            Since::IssuerClock(room.range.since.cast_signed() - self.epoch.cast_signed())
+        let since = if version.has_legacy_formats() || self.has_legacy_peer {
+            Since::IssuerClock(room.range.since.on_clock(self.epoch.as_epoch()))
         } else {
             Since::Stamp(room.range.since)
         };
@@ -202,7 +214,7 @@ impl Context<'_> {
     }
 
     fn epoch(&self, id: InstanceId) -> Option<i64> {
-        if id == self.own { Some(self.epoch.cast_signed()) } else { self.ledger.epoch(id) }
+        if id == self.own { Some(self.epoch.as_epoch()) } else { self.ledger.epoch(id) }
     }
 
     fn vouches_for(&self, id: InstanceId) -> bool {
@@ -218,8 +230,8 @@ impl Replay {
     /// Creates the state, and registers the handlers for the backfills and handovers of peers.
     pub(super) fn new(rpc: &Arc<Rpc>, link: LinkConfig) -> Arc<Self> {
         let router = Arc::clone(&rpc.router);
-        let (own, clock) =
-            (InstanceId::new(&router.id, router.incarnation), LogicalClock::new(router.incarnation.0));
+        let own = InstanceId::new(&router.id, router.incarnation);
+        let clock = LogicalClock::new(router.incarnation.0);
         let log = ReplayLog::new(MissedConfig::default().memory_bytes);
         let replay = Arc::new(Self {
             router,
@@ -230,7 +242,6 @@ impl Replay {
             is_enabled: AtomicBool::new(false),
             is_active: AtomicBool::new(false),
             has_unrecorded: AtomicBool::new(false),
-            has_stranded: AtomicBool::new(false),
             wake: Notify::new(),
             closed: Mutex::default(),
             malformed: Warning::default(),
@@ -244,19 +255,15 @@ impl Replay {
         replay
     }
 
-    /// Sets the limits, and the keys for tickets. An emitter takes no part in backfills, so its numbers are no stamps.
-    pub(crate) fn configure(&self, config: MissedConfig, keys: Vec<hmac::Key>, is_emitter: bool) {
-        let mut state = self.state.lock();
-        (state.log.limit, state.is_emitter) = (config.memory_bytes, is_emitter);
-        if is_emitter {
-            state.clock = LogicalClock::default();
-        }
+    /// Sets the limits, and the keys for tickets.
+    pub(crate) fn configure(&self, config: MissedConfig, keys: Vec<hmac::Key>) {
+        self.state.lock().log.limit = config.memory_bytes;
         let _ = self.settings.set((config, keys));
     }
 
     /// Enables replay. Fails if the servers have no key for tickets; the error names the missing setting.
     pub(crate) fn keep(&self) -> Result<(), &'static str> {
-        if self.settings.get().is_some_and(|(_, keys)| keys.is_empty()) && !self.state.lock().is_emitter {
+        if self.settings.get().is_some_and(|(_, keys)| keys.is_empty()) && !self.router.config.is_emitter {
             return Err(NO_KEY);
         }
         if !self.is_enabled.swap(true, Ordering::AcqRel) {
@@ -294,41 +301,41 @@ impl Replay {
             self.settings.get().map_or_else(|| MissedConfig::default().time, |(config, _)| config.time);
         i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
     }
+
+    fn time_us(&self) -> u64 {
+        self.time_ms().cast_unsigned().saturating_mul(1000)
+    }
+}
+
+impl ClockSync {
+    fn note_use(&mut self) {
+        if *self == Self::Unused {
+            *self = Self::Unsynced;
+        }
+    }
 }
 
 impl State {
     /// This server publishes, or issues a ticket.
     fn note_activity(&mut self, now_us: u64) {
-        self.has_unsynced |= !self.is_synced;
+        self.clock_sync.note_use();
         self.active_since_us.get_or_insert(now_us);
     }
 
-    /// Whether this server was active before it knew of a peer. If both were, each side's pages lack the messages of the other. The peer can
-    /// fetch those of emitters, unless they have spent half of `kept_ms` in the log.
-    fn was_apart_from(&self, peer: &Peer, kept_ms: i64) -> bool {
-        let expired_us = self.strays_since_us.map(|since_us| since_us + kept_ms.cast_unsigned() * 1000 / 2);
-        [self.active_since_us, expired_us].into_iter().flatten().any(|since_us| since_us < peer.added_us)
-    }
-
-    /// Returns whether this is the first call for an origin or a server. Above [`MAX_KNOWN_ORIGINS`] all are forgotten, which costs a
-    /// backfill for each.
-    fn mark_known(&mut self, id: InstanceId) -> bool {
-        if self.known_origins.len() == MAX_KNOWN_ORIGINS {
-            self.known_origins.clear();
-            self.known_from_first.clear();
-        }
-        self.known_origins.insert(id)
+    /// Whether this server was active before it knew of a peer. If both were, each side's pages lack the messages of the other.
+    fn was_apart_from(&self, peer: &Peer) -> bool {
+        self.active_since_us.is_some_and(|since_us| since_us < peer.added_us)
     }
 
     /// Moves the clock to a stamp of another server.
-    fn observe(&mut self, stamp: u64, now_us: u64) {
-        let is_first = !std::mem::replace(&mut self.is_synced, true);
+    fn observe(&mut self, stamp: Stamp, now_us: u64) {
+        let before = std::mem::replace(&mut self.clock_sync, ClockSync::Synced);
         if self.clock.observe(stamp, now_us) {
             let now = self.clock.now(now_us);
-            if is_first && self.has_unsynced {
+            if before == ClockSync::Unsynced {
                 // Its messages so far may be older than positions that the cluster has given out.
                 self.ledger.horizon.lost_until = now;
-            } else if !is_first {
+            } else if before == ClockSync::Synced {
                 self.ledger.horizon.clock_jump = now;
             }
         }
@@ -341,7 +348,7 @@ impl Replay {
         self.with_state(|state, now| {
             let id = std::mem::replace(&mut state.own, own);
             if id != own {
-                let epoch = Some(state.clock.epoch.cast_signed());
+                let epoch = Some(state.clock.epoch.as_epoch());
                 state.ledger.merge(
                     ledger::Record {
                         id,
@@ -367,10 +374,16 @@ impl Replay {
         }
     }
 
-    /// Messages from another server, or on the way to Node.js, were lost. Every page is notified before it gets a later message.
-    pub(crate) fn on_gap(&self) {
+    /// Messages from another server or an emitter were lost. Every connected page is notified before it gets a later message.
+    pub(crate) fn on_gap(&self, from: &Peer) {
+        let state = &mut *self.state.lock();
+        if from.slot == PeerSlot::EMITTER {
+            // An emitter has no log from which a page that is away could get them.
+            state.ledger.horizon.lost_until = state.clock.next(self.router.clock.now_us());
+            self.apply(state, Input::Checkpoint);
+        }
         if self.is_enabled() {
-            self.report_gap(&mut self.state.lock());
+            self.report_gap(state);
         }
     }
 
@@ -383,66 +396,6 @@ impl Replay {
         });
     }
 
-    /// A peer has died or left, and will not get the frames in its queue. An emitter keeps no log, and sends every message to every server. So
-    /// those from before it knew of any of the remaining servers are lost.
-    pub(crate) fn check_stranded(&self, peer: &Arc<Peer>) {
-        let Some(oldest_ms) = peer.depth().2.filter(|_| self.is_enabled()) else { return };
-        let has_copies = |other: &Arc<Peer>| {
-            !Arc::ptr_eq(other, peer)
-                && !other.is_dead()
-                && self.router.clock.to_ms(other.added_us) <= oldest_ms
-        };
-        if self.state.lock().is_emitter && !self.router.peers().iter().any(has_copies) {
-            tracing::debug!(peer = %peer.id, oldest_ms, now_ms = self.router.clock.now_ms(), "no other server has the messages for this one");
-            self.has_stranded.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// Notifies each server that this emitter discovered only after its first message, once the other servers have acknowledged the
-    /// messages up to then. To be called regularly, and before the links close.
-    pub(crate) fn report_earlier(self: &Arc<Self>) {
-        let Some(emitted) = self.is_enabled().then(|| self.state.lock().emitted.clone()) else {
-            return;
-        };
-        for (origin, first_us) in emitted {
-            let peers = self.router.peers();
-            for peer in peers.iter().filter(|peer| first_us <= peer.added_us && !peer.is_dead()) {
-                let added_ms = self.router.clock.to_ms(peer.added_us);
-                let has_confirmed = |other: &Arc<Peer>| {
-                    Arc::ptr_eq(other, peer)
-                        || other.is_dead()
-                        || other.depth().2.is_none_or(|oldest_ms| oldest_ms > added_ms)
-                };
-                // One entry for each pair of server and origin.
-                let pair = InstanceId(std::array::from_fn(|at| instance_of(peer).0[at] ^ origin.0[at]));
-                let is_due =
-                    !peer.lacks(Extension::Replay) && !self.state.lock().known_origins.contains(&pair);
-                if is_due && peers.iter().all(has_confirmed) && self.state.lock().mark_known(pair) {
-                    drop(self.request(peer, exchange::Kind::EmittedBeforeLink(origin)));
-                }
-            }
-        }
-    }
-
-    /// Fetches the messages of an emitter from before it knew of this server. They have to come before its next ones. Otherwise a page that
-    /// reconnects meanwhile has a cursor beyond them.
-    fn fetch_earlier(&self, state: &mut State, origin: InstanceId) {
-        for id in state.sessions.keys().copied().collect::<Vec<_>>() {
-            self.with_session(state, id, |session, cx| session.hold_origin(origin, cx));
-        }
-    }
-
-    /// Reports to the linked servers that messages were lost which no server has. To be called regularly.
-    pub(crate) fn report_stranded(self: &Arc<Self>) {
-        if !self.has_stranded.load(Ordering::Relaxed) {
-            return;
-        }
-        for peer in self.router.peers().iter().filter(|peer| is_linked(peer)) {
-            self.has_stranded.store(false, Ordering::Relaxed);
-            drop(self.request(peer, exchange::Kind::EmitterLoss));
-        }
-    }
-
     /// Messages to another server were lost, so some may have no second copy.
     pub(super) fn on_copies_lost(&self) {
         self.with_state(|state, now| state.ledger.horizon.single_copy_until = now);
@@ -452,13 +405,12 @@ impl Replay {
     pub(super) fn on_clock_jump(&self) {
         self.with_state(|state, now| {
             state.ledger.horizon.clock_jump = now;
-            state.schedule.request(0);
+            self.apply(state, Input::Request(backfill::Need::Replay));
         });
-        self.wake.notify_one();
     }
 
     /// Locks the state, and reads the current stamp.
-    fn with_state<T>(&self, change: impl FnOnce(&mut State, u64) -> T) -> T {
+    fn with_state<T>(&self, change: impl FnOnce(&mut State, Stamp) -> T) -> T {
         let mut state = self.state.lock();
         let now = state.clock.now(self.router.clock.now_us());
         change(&mut state, now)
@@ -471,37 +423,32 @@ impl Replay {
         id: SessionId,
         change: impl FnOnce(&mut SessionState, &Context<'_>) -> T,
     ) -> Option<T> {
-        let mut sessions = std::mem::take(&mut state.sessions);
-        let cx = self.context(state);
-        let changed = sessions.get_mut(&id).map(|session| {
-            (
-                change(session, &cx),
-                session.due.take(),
-                session.connected_ms.is_some() && !session.control.is_empty(),
-            )
-        });
-        let now_ms = cx.now_ms;
-        state.sessions = sessions;
-        let (result, due, is_blocked) = changed?;
-        if state.schedule.note(id, due, is_blocked, now_ms) {
+        let (sessions, cx) = self.sessions(state);
+        let (result, follow_up) = sessions.update(id, cx.now_ms, |session| change(session, &cx))?;
+        if let Some(need) = follow_up.need {
+            self.apply(state, Input::Request(need));
+        }
+        if follow_up.has_new_retry {
             self.wake.notify_one();
         }
         Some(result)
     }
 
-    fn context<'a>(&'a self, state: &'a mut State) -> Context<'a> {
-        Context {
+    fn sessions<'a>(&'a self, state: &'a mut State) -> (&'a mut Sessions, Context<'a>) {
+        let cx = Context {
             own: state.own,
             now: state.clock.now(self.router.clock.now_us()),
             now_ms: self.router.clock.now_ms(),
             epoch: state.clock.epoch,
             log: &state.log,
             ledger: &state.ledger,
-            settled: state.settled,
+            settled: state.rounds.settled(),
+            covered: state.emitters.covered(),
             has_legacy_peer: !state.legacy_peers.is_empty(),
             keys: self.settings.get().map_or(&[], |(_, keys)| keys),
             verdicts: &self.router.counters.replays,
-        }
+        };
+        (&mut state.sessions, cx)
     }
 
     /// Starts to record this server's broadcasts. Earlier ones count as [`Unkept`](Incomplete::Unkept).

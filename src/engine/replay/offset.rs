@@ -17,7 +17,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use socketioxide_core::Value;
 
-use super::clock::FIRST_STAMP;
+use super::clock::{FIRST_STAMP, Stamp};
 use crate::base::ids::InstanceId;
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::decode_value;
@@ -35,7 +35,7 @@ const TEXT_END: &[u8] = b"\"}]";
 /// A MessagePack map with one entry, whose key is `~`.
 const BYTES_START: [u8; 3] = [0x81, 0xa1, b'~'];
 
-/// Identifies a logged message, written `ORIGIN.NUMBER`. The numbers of an origin increase, but are not consecutive.
+/// Identifies a logged message, written `ORIGIN.NUMBER`. The numbers of an origin increase. Only those of an emitter are consecutive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Offset {
     pub(crate) origin: InstanceId,
@@ -49,8 +49,8 @@ impl Offset {
     }
 
     /// The number, if it is a stamp of the logical clock. Only then does a page's position say anything about the message.
-    pub(super) fn stamp(self) -> Option<u64> {
-        (self.number >= FIRST_STAMP).then_some(self.number)
+    pub(super) fn stamp(self) -> Option<Stamp> {
+        (self.number >= FIRST_STAMP).then_some(Stamp(self.number))
     }
 }
 

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use socketioxide_core::Value;
 
+use super::clock::Stamp;
 use super::offset::{Offset, RESERVED_EVENT, origin_name, parse_origin};
 use super::verdict::{Cursor, Incomplete};
+use crate::base::ids::InstanceId;
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::{SocketIoParser, decode_value, encode_event};
 
-/// The event with which a page of 0.2.0 gets its ticket and its verdict.
-const REJOINED: &str = "rejoined";
 /// The most origins in a cursor, groups, and earlier ids of a page. A field with more is malformed, except that the oldest ids are ignored.
 const MAX_ORIGINS: usize = 4096;
 const MAX_GROUPS: usize = 1024;
@@ -25,7 +25,7 @@ pub(crate) type RoomName = Option<Arc<str>>;
 /// The version of the client protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Version {
-    /// Pages of 0.2.0. They have one cursor and a stopwatch, and know no positions.
+    /// Pages of 0.2.0. See [`legacy_page`](super::legacy_page).
     Legacy = 1,
     Current = 2,
 }
@@ -116,6 +116,8 @@ pub(super) struct Control {
     pub(super) progress: BTreeMap<RoomName, Cursor>,
     pub(super) live: Vec<RoomName>,
     pub(super) position: Option<Offset>,
+    /// Comes with a position: the stamp for [`ALL_EMITTERS`](super::verdict::ALL_EMITTERS), and the emitters that stay in the cursor.
+    pub(super) emitters: Option<(Stamp, Vec<InstanceId>)>,
     pub(super) rejoined: BTreeMap<RoomName, Option<Incomplete>>,
 }
 
@@ -131,8 +133,16 @@ struct WireControl<'a> {
     live: Vec<Option<&'a str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     position: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    emitters: Option<WireEmitters>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     rejoined: Vec<(Option<&'a str>, Option<&'static str>)>,
+}
+
+#[derive(Serialize)]
+struct WireEmitters {
+    until: Stamp,
+    keep: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -143,7 +153,7 @@ struct WireProgress<'a> {
 
 impl Control {
     pub(super) fn is_empty(&self) -> bool {
-        let Self { is_hello, tickets, renewed, progress, live, position, rejoined } = self;
+        let Self { is_hello, tickets, renewed, progress, live, position, rejoined, emitters: _ } = self;
         !is_hello
             && position.is_none()
             && tickets.len() + renewed.len() + progress.len() + live.len() + rejoined.len() == 0
@@ -178,26 +188,6 @@ impl Control {
         is_sent
     }
 
-    /// A page of 0.2.0 gets one event for each room that it has left or has a verdict for.
-    fn flush_legacy(&mut self, kind: PayloadKind, send: impl Fn(Value) -> bool) -> bool {
-        let send = |room: &RoomName, ticket: Option<&String>, is_complete: bool| {
-            event(kind, REJOINED, &(room.as_deref(), ticket, is_complete)).is_none_or(&send)
-        };
-        while let Some((room, ticket)) = self.tickets.first_key_value() {
-            if ticket.is_none() && !send(room, None, true) {
-                return false;
-            }
-            self.tickets.pop_first();
-        }
-        while let Some((room, reason)) = self.rejoined.first_key_value() {
-            if !send(room, self.renewed.get(room), reason.is_none()) {
-                return false;
-            }
-            self.rejoined.pop_first();
-        }
-        true
-    }
-
     fn take_update(&self) -> WireControl<'_> {
         let mut progress = BTreeMap::<BTreeMap<String, u64>, Vec<Option<&str>>>::new();
         for (room, cursor) in &self.progress {
@@ -210,6 +200,10 @@ impl Control {
             progress: progress.into_iter().map(|(seen, rooms)| WireProgress { rooms, seen }).collect(),
             live: self.live.iter().map(Option::as_deref).collect(),
             position: self.position.map(|position| position.to_string()),
+            emitters: self.emitters.as_ref().map(|(until, keep)| WireEmitters {
+                until: *until,
+                keep: keep.iter().copied().map(origin_name).collect(),
+            }),
             rejoined: self
                 .rejoined
                 .iter()
@@ -219,7 +213,7 @@ impl Control {
     }
 }
 
-fn event(kind: PayloadKind, name: &str, data: &impl Serialize) -> Option<Value> {
+pub(super) fn event(kind: PayloadKind, name: &str, data: &impl Serialize) -> Option<Value> {
     let parser =
         if kind == PayloadKind::SocketIoBytes { SocketIoParser::MsgPack } else { SocketIoParser::Common };
     let (kind, (payload, attachments)) = encode_event(parser, name, data).ok()?;

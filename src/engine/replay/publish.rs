@@ -12,11 +12,14 @@ use socketioxide_core::Value;
 use socketioxide_core::adapter::BroadcastFlags;
 
 use super::catch_up::form;
+use super::clock::Stamp;
+use super::emitters::Continuity;
 use super::log::{Entry, Message};
 use super::offset::{Encoded, Offset};
 use super::verdict::{Incomplete, Loss};
-use super::{Admission, SessionId, State, Version, client_hash};
-use crate::base::ids::{NamespaceId, RoomKey};
+use super::{Admission, SessionId, State, client_hash};
+use crate::base::hash::HashSet;
+use crate::base::ids::{NamespaceId, PeerSlot, RoomKey};
 use crate::engine::replay::Replay;
 use crate::engine::router::{Copies, Receipt, VOLATILE};
 use crate::peers::peer::Peer;
@@ -26,8 +29,8 @@ use crate::quic::wire::{BroadcastHeader, PayloadKind, RESERVED};
 
 /// The bit in the flags of a broadcast whose last argument is an offset, or an empty one. Older servers ignore it.
 pub(super) const HAS_TRAILER: u8 = 0x80;
-/// The bit in the flags of an emitter's first replayable message. A server that receives another one first has missed some.
-pub(super) const IS_FIRST: u8 = 0x40;
+/// The bit in the flags of an emitter's first replayable message. Only emitters and servers of 0.3.0 depend on it.
+pub(super) const FIRST_FLAG: u8 = 0x40;
 
 /// The source of a broadcast.
 #[derive(Debug, Clone, Copy)]
@@ -50,7 +53,7 @@ pub(crate) struct Gate<'a> {
     /// Whether a backfill has already fetched the message. Then clients with replay have received it.
     is_repeat: bool,
     is_late: bool,
-    /// The message for each [`Version`].
+    /// The message for each [`Version`](super::Version).
     forms: [Option<Value>; 2],
 }
 
@@ -63,14 +66,14 @@ impl Gate<'_> {
     /// when the message was emitted. The adapter sends the plain event if the result is [`Admission::Plain`].
     pub(crate) fn deliver(&mut self, id: SessionId, has_joined: bool) -> Admission {
         let message = &self.entry.message;
-        let Some(session) = self.state.sessions.get_mut(&id) else { return Admission::Plain };
+        let Some(session) = self.state.sessions.get_mut(id) else { return Admission::Plain };
         let admission = session.admit(message, self.is_late);
         if self.is_repeat
             || !(admission == Admission::Always || (admission == Admission::IfJoined && has_joined))
         {
             return admission;
         }
-        let event = &mut self.forms[usize::from(session.version == Version::Current)];
+        let event = &mut self.forms[usize::from(session.version.has_legacy_formats())];
         if event.is_none() {
             *event = form(message, session.version);
         }
@@ -85,9 +88,8 @@ impl Gate<'_> {
     /// For an adapter that delivers by itself: the ids of the clients with replay that must not get the message. `None` stands for all.
     #[cfg(feature = "nodejs")]
     pub(crate) fn held(&self) -> Option<Vec<&str>> {
-        let (State { sessions, members, .. }, message) = (&*self.state, &self.entry.message);
-        let selected =
-            message.rooms().filter_map(|room| members.get(&room)).flatten().filter_map(|id| sessions.get(id));
+        let message = &self.entry.message;
+        let selected = self.state.sessions.members_for(message).map(|(_, session)| session);
         let held = selected.filter(|session| session.admit(message, self.is_late) == Admission::Held);
         (!self.is_repeat).then(|| held.map(|session| &*session.id).collect())
     }
@@ -115,36 +117,35 @@ impl Replay {
         let encoded = Encoded { kind: header.kind, attachments: &header.attachments, payload };
         let with_trailer = || BroadcastHeader { flags: header.flags | HAS_TRAILER, ..header.clone() };
         if is_replayable(header) && self.is_enabled() && !matches!(source, Source::Unkept) {
-            let (mut state, now_us) = (self.state.lock(), self.router.clock.now_us());
+            let mut state = self.state.lock();
+            let now_us = self.router.clock.now_us();
             let offset = match source {
+                _ if self.router.config.is_emitter => {
+                    Offset { origin: state.own.event_origin(), number: state.emitted + 1 }
+                }
                 Source::Numbered(offset) => offset,
                 Source::Event => {
-                    Offset { origin: state.own.event_origin(), number: state.clock.next(now_us) }
+                    Offset { origin: state.own.event_origin(), number: state.clock.next(now_us).0 }
                 }
                 Source::Adapter | Source::Unkept => {
-                    Offset { origin: state.own, number: state.clock.next(now_us) }
+                    Offset { origin: state.own, number: state.clock.next(now_us).0 }
                 }
             };
             if let Some(wire) = encoded.with_trailer(Some(offset)) {
-                let delivered = if state.is_emitter {
-                    deliver(None)
-                } else {
-                    let message = message(ns, offset, offset.number, header, Bytes::copy_from_slice(payload));
-                    self.log_and_deliver(&mut state, message, None, deliver)
+                let mut trailed = with_trailer();
+                let Some(stamp) = offset.stamp() else {
+                    state.emitted = offset.number;
+                    trailed.flags |= if offset.number == 1 { FIRST_FLAG } else { 0 };
+                    return (deliver(None), self.router.emit(ns, route, trailed, &wire));
                 };
-                let copies = if state.is_draining { Copies::Everywhere } else { Copies::Two };
-                let mut header = with_trailer();
-                if state.is_emitter && state.emitted.iter().all(|(origin, _)| *origin != offset.origin) {
-                    state.emitted.push((offset.origin, now_us));
-                    header.flags |= IS_FIRST;
-                }
-                let (receipt, has_replica) = self.router.emit_copies(ns, route, header, &wire, copies);
-                if state.is_emitter && receipt.queued == 0 {
-                    self.has_stranded.store(true, Ordering::Relaxed);
-                }
+                let message = message(ns, offset, stamp, header, Bytes::copy_from_slice(payload));
+                let logged = state.log.add(message, self.log_time_ms());
+                let delivered = self.deliver_logged(&mut state, logged, None, deliver);
+                let copies = if state.handover.is_draining { Copies::Everywhere } else { Copies::Two };
+                let (receipt, has_replica) = self.router.emit_copies(ns, route, trailed, &wire, copies);
                 if !has_replica {
                     state.ledger.horizon.single_copy_until =
-                        offset.number.max(state.ledger.horizon.single_copy_until);
+                        stamp.max(state.ledger.horizon.single_copy_until);
                 }
                 state.note_activity(now_us);
                 return (delivered, receipt);
@@ -187,38 +188,57 @@ impl Replay {
             self.record_unkept(&ns, &header.rooms);
             return deliver(&plain, None);
         };
-        let (mut state, now_us) = (self.state.lock(), self.router.clock.now_us());
-        let stamp = if let Some(stamp) = offset.stamp() {
-            state.observe(stamp, now_us);
-            stamp
+        let mut state = self.state.lock();
+        let now_us = self.router.clock.now_us();
+        let mut message = message(&ns, offset, Stamp(offset.number), header, plain.clone());
+        if offset.stamp().is_some() {
+            state.observe(message.stamp, now_us);
         } else {
-            state.direct.insert(offset.origin, (offset.number, self.router.clock.now_ms()));
+            message.arrival = state.clock.next(now_us);
+            let age_us = late_us.map_or(0, |late_us| now_us.saturating_sub(late_us));
+            message.stamp =
+                message.arrival.minus_us(age_us).minus_us(from.before_start_us.load(Ordering::Relaxed));
             if !state.ledger.has_replica() {
-                state.ledger.horizon.single_copy_until = state.clock.next(now_us);
+                state.ledger.horizon.single_copy_until = message.arrival;
             }
-            if state.strays_since_us.is_none() && state.ledger.alive().next().is_none() {
-                state.strays_since_us = Some(now_us);
-            }
-            state.first_direct_us.get_or_insert(now_us);
-            let is_new = state.mark_known(offset.origin);
-            if header.flags & IS_FIRST != 0 {
-                state.known_from_first.insert(offset.origin);
-            } else if is_new {
-                if from.lacks(Extension::Replay) {
-                    // 0.2.0 marks no message as its first, and most such emitters have sent none before. So nothing waits for the backfill.
-                    state.refetch();
-                    self.wake.notify_one();
-                } else {
-                    self.fetch_earlier(&mut state, offset.origin);
-                }
-            }
-            state
-                .clock
-                .next(now_us)
-                .saturating_sub(late_us.map_or(0, |late_us| now_us.saturating_sub(late_us)))
+        }
+        let logged = if from.slot == PeerSlot::EMITTER {
+            self.log_from_emitter(&mut state, from, header.flags, message)
+        } else {
+            // Retention starts at arrival, however late the message is: a client may have disconnected only now.
+            state.log.add(message, self.log_time_ms())
         };
-        let message = message(&ns, offset, stamp, header, plain.clone());
-        self.log_and_deliver(&mut state, message, late_us, |gate| deliver(&plain, gate))
+        self.deliver_logged(&mut state, logged, late_us, |gate| deliver(&plain, gate))
+    }
+
+    /// Logs a message that comes straight from its emitter. Returns it, and whether it is new to the pages.
+    fn log_from_emitter(
+        &self,
+        state: &mut State,
+        from: &Peer,
+        flags: u8,
+        message: Message,
+    ) -> (Arc<Entry>, bool) {
+        let Message { offset, arrival: now, .. } = message;
+        state.clock_sync.note_use();
+        // The numbers of an older emitter are not consecutive, but its link keeps the order and reports gaps.
+        let follows = from.lacks(Extension::Retention)
+            && (state.emitters.mark_direct(offset.origin, now) || flags & FIRST_FLAG != 0);
+        let previous = if follows { 0 } else { offset.number.saturating_sub(1) };
+        match state.emitters.accept(offset, previous, now) {
+            Continuity::Known(arrival) => {
+                // An emitter that was paused before it saw the acknowledgement sends the message again to new servers, however much later.
+                let age_ms = (now.us_since(arrival) / 1000).cast_signed();
+                let message = Message { arrival, stamp: message.stamp.min(arrival), ..message };
+                let (entry, is_new) = state.log.add(message, self.log_time_ms() - age_ms);
+                return (entry, is_new && age_ms < self.time_ms());
+            }
+            Continuity::Hole => self.repair(state, HashSet::from_iter([offset.origin])),
+            Continuity::Next => {}
+        }
+        let (entry, is_new) = state.log.add(message, self.log_time_ms());
+        state.emitters.journal(&entry);
+        (entry, is_new)
     }
 
     /// Records a broadcast that no log has, so that a replay across it is [`Unkept`](Incomplete::Unkept). An empty `rooms` means the whole
@@ -240,7 +260,7 @@ impl Replay {
             reason: Incomplete::Unkept,
         };
         for room in room_keys(ns, rooms) {
-            state.log.add_loss(RoomKey(room), loss, 0);
+            state.log.add_loss(RoomKey(room), loss);
         }
     }
 
@@ -248,31 +268,22 @@ impl Replay {
     /// [released](Self::release_stamp).
     #[cfg(feature = "nodejs")]
     pub(crate) fn reserve_stamp(&self) -> u64 {
-        let mut state = self.state.lock();
-        let stamp = state.clock.next(self.router.clock.now_us());
-        state.unpublished = Some((state.unpublished.map_or(stamp, |(first, _)| first), stamp));
-        stamp
+        self.state.lock().clock.reserve(self.router.clock.now_us()).0
     }
 
     /// The messages up to a reserved stamp are published, or have failed.
     #[cfg(feature = "nodejs")]
     pub(crate) fn release_stamp(&self, stamp: u64) {
-        let mut state = self.state.lock();
-        state.unpublished = state
-            .unpublished
-            .filter(|(_, last)| stamp < *last)
-            .map(|(first, last)| (first.max(stamp + 1), last));
+        self.state.lock().clock.release(Stamp(stamp));
     }
 
-    fn log_and_deliver<T>(
+    fn deliver_logged<T>(
         &self,
         state: &mut State,
-        message: Message,
+        (entry, is_new): (Arc<Entry>, bool),
         late_us: Option<u64>,
         deliver: impl FnOnce(Option<&mut Gate<'_>>) -> T,
     ) -> T {
-        // Retention starts at arrival, however late the message is: a client may have disconnected only now.
-        let (entry, is_new) = state.log.add(message, self.log_time_ms());
         let mut gate = Gate {
             replay: self,
             state,
@@ -309,7 +320,7 @@ fn room_keys(ns: &NamespaceId, rooms: &[&str]) -> smallvec::SmallVec<[u64; 1]> {
 fn message(
     ns: &NamespaceId,
     offset: Offset,
-    stamp: u64,
+    stamp: Stamp,
     header: &BroadcastHeader<'_>,
     payload: Bytes,
 ) -> Message {
@@ -319,6 +330,7 @@ fn message(
     Message {
         offset,
         stamp,
+        arrival: stamp,
         rooms: room_keys(ns, &header.rooms),
         except: except.map(|room| ns.room(room).0).collect(),
         sender: header.socket.filter(|_| is_broadcast).map_or(0, client_hash),

@@ -11,12 +11,13 @@ use smallvec::smallvec;
 use socketioxide_core::Value;
 
 use super::backfill::Query;
+use super::clock::Stamp;
 use super::exchange::{Kind, Part, REQUEST, Request};
 use super::ledger::{End, Record};
 use super::log::Message;
 use super::offset::{Encoded, Offset};
 use super::protocol::{Control, ResumeRequest, Version};
-use super::publish::{HAS_TRAILER, IS_FIRST};
+use super::publish::{FIRST_FLAG, HAS_TRAILER};
 use super::ticket::{Since, Ticket};
 use super::verdict::{Cursor, Horizon, Incomplete, Loss};
 use super::{client_hash, legacy};
@@ -30,9 +31,14 @@ const B: InstanceId = InstanceId([250, 251, 252, 253, 254, 255]);
 const STAMP: u64 = 1_797_000_000_000_000;
 const ROOM: u64 = 0x1122_3344_5566_7788;
 const OFFSET: Offset = Offset { origin: B, number: STAMP };
-const HORIZON: Horizon =
-    Horizon { lost_until: 11, unkept_until: 12, single_copy_until: 13, last_end: 14, clock_jump: STAMP };
-const HANDED_OVER: End = End::HandedOver { successor: B, began: STAMP };
+const HORIZON: Horizon = Horizon {
+    lost_until: Stamp(11),
+    unkept_until: Stamp(12),
+    single_copy_until: Stamp(13),
+    last_end: Stamp(14),
+    clock_jump: Stamp(STAMP),
+};
+const HANDED_OVER: End = End::HandedOver { successor: B, began: Stamp(STAMP) };
 const REASONS: [Incomplete; 6] = [
     Incomplete::Expired,
     Incomplete::Evicted,
@@ -54,7 +60,7 @@ fn names_flags_and_hashes_match_the_released_bytes() {
     let mut recording = Recording::of("replay constant");
     recording.check_bytes("event", REQUEST);
     recording.check_bytes("trailer flag", [HAS_TRAILER]);
-    recording.check_bytes("first message flag", [IS_FIRST]);
+    recording.check_bytes("first message flag", [FIRST_FLAG]);
     recording.check_body("client hash", &client_hash("AAAAAAAAAAAAAAHs"));
     let instance = InstanceId::new(&NodeId::new("a").unwrap(), Incarnation(STAMP));
     recording.check_body("instance", &instance);
@@ -64,12 +70,17 @@ fn names_flags_and_hashes_match_the_released_bytes() {
 #[test]
 fn requests_match_the_released_bytes() {
     let mut recording = Recording::of("replay request");
-    let query = Query { room: ROOM, position: STAMP, first_readable: 300, cursor: vec![(A, 7), (B, STAMP)] };
+    let query = Query {
+        room: ROOM,
+        position: Stamp(STAMP),
+        first_readable: Stamp(300),
+        cursor: vec![(A, 7), (B, STAMP)],
+    };
     let fetch = |queries| Kind::Fetch { version: 9, alive: vec![A, B], queries };
     let request = |kind: Kind, flag: &str| -> Request {
         from_fields(json!({
             "stamp": STAMP + 1, "horizon": HORIZON, "kind": kind,
-            "has_replay": flag == "replay", "was_apart": flag == "apart", "has_strays": flag == "strays",
+            "has_replay": flag == "replay", "was_apart": flag == "apart", "knows_emitters": flag == "strays",
         }))
     };
     for (name, kind) in [
@@ -96,15 +107,18 @@ fn response_parts_match_the_released_bytes() {
         "stamp": STAMP + 1, "watermark": STAMP + 2, "horizon": HORIZON, "has_replay": true, "epoch": -70_000, "version": 9, "lost": [A, B],
     });
     check("status", Part::Status(from_fields(status)));
-    check("live server", Part::Server(Record { id: A, ended: None, gone: 0, has_replay: None, epoch: None }));
+    check(
+        "live server",
+        Part::Server(Record { id: A, ended: None, gone: Stamp(0), has_replay: None, epoch: None }),
+    );
     for (name, end) in [("crashed server", End::Crashed), ("drained server", HANDED_OVER)] {
-        let ended = Some((end, STAMP + 1));
+        let ended = Some((end, Stamp(STAMP + 1)));
         check(
             name,
             Part::Server(Record {
                 id: A,
                 ended,
-                gone: STAMP + 2,
+                gone: Stamp(STAMP + 2),
                 has_replay: Some(true),
                 epoch: Some(-70_000),
             }),
@@ -114,21 +128,22 @@ fn response_parts_match_the_released_bytes() {
         let offset = (reason == Incomplete::Evicted).then_some(OFFSET);
         check(
             &format!("loss {}", reason.name()),
-            Part::Loss(ROOM, Loss { stamp: STAMP + 1, offset, reason }),
+            Part::Loss(ROOM, Loss { stamp: Stamp(STAMP + 1), offset, reason }),
         );
     }
     for (name, event) in EVENTS {
         check(&format!("message {name}"), Part::Message(message(event), 1_500));
     }
     check("accepted", Part::Accepted);
-    check("taken over", Part::TakenOver(STAMP));
+    check("taken over", Part::TakenOver(Stamp(STAMP)));
 }
 
 #[test]
 fn the_exchange_with_0_2_0_matches_the_released_bytes() {
     let mut recording = Recording::of("replay legacy");
     recording.check_bytes("event", legacy::LEGACY_REQUEST);
-    let query = Query { room: ROOM, position: 0, first_readable: 0, cursor: vec![(A, 7), (B, STAMP)] };
+    let query =
+        Query { room: ROOM, position: Stamp(0), first_readable: Stamp(0), cursor: vec![(A, 7), (B, STAMP)] };
     recording.check_body("request", &(query.room, query.cursor));
     let about = json!({ "dropped_us": 300, "clocks": [[A, { "ahead_us": -70_000, "known_us": 5 }]] });
     recording.check_body("about", &from_fields::<Vec<legacy::Part>>(json!([{ "About": about }])));
@@ -143,7 +158,9 @@ fn the_exchange_with_0_2_0_matches_the_released_bytes() {
 fn tickets_match_the_released_bytes() {
     let mut recording = Recording::of("replay ticket");
     let keys = [ClusterSecret::parse(&"5e".repeat(32)).unwrap().session_key().unwrap()];
-    for (time, since) in [("stamp", Since::Stamp(STAMP)), ("issuer clock", Since::IssuerClock(-70_000))] {
+    for (time, since) in
+        [("stamp", Since::Stamp(Stamp(STAMP))), ("issuer clock", Since::IssuerClock(-70_000))]
+    {
         for (scope, room) in [("room", Some("grün")), ("namespace", None)] {
             let ticket = Ticket { issuer: B, since };
             let recorded =
@@ -179,6 +196,7 @@ fn control_events_match_the_released_bytes() {
         progress: [(room("lobby"), Cursor::from_iter([(A, 7), (B, STAMP)]))].into(),
         live: vec![None, room("lobby")],
         position: Some(OFFSET),
+        emitters: None,
         rejoined: [(None, None), (room("lobby"), Some(Incomplete::Evicted))].into(),
     };
     for (parser, kind) in [("text", TEXT.kind), ("MessagePack", MSGPACK.kind)] {
@@ -221,7 +239,8 @@ fn the_resume_request_of_a_released_page_is_read() {
 fn message(event: Encoded<'static>) -> Message {
     Message {
         offset: OFFSET,
-        stamp: STAMP + 1,
+        stamp: Stamp(STAMP + 1),
+        arrival: Stamp::ZERO,
         rooms: smallvec![ROOM, 21],
         except: smallvec![22],
         sender: 23,

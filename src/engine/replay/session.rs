@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use socketioxide_core::Value;
 
-use super::backfill::Progress;
+use super::backfill::{Need, Progress, RoundId};
+use super::clock::Stamp;
 use super::log::ReplayLog;
 use super::offset::Offset;
 use super::protocol::{Control, ResumeRequest, RoomName, Version};
@@ -66,7 +67,7 @@ pub(super) struct Claim {
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum Gate {
+pub(super) enum RoomGate {
     Open,
     /// Open except for these origins, whose servers have not responded.
     Partial(Arc<HashSet<InstanceId>>),
@@ -80,10 +81,29 @@ pub(super) enum Stage {
     Joining,
     /// Waits for the next backfill.
     Due,
-    Requested(u64),
+    Requested(RoundId),
     Live,
     /// Joined without `rejoin`, while the page still has a gap here. Until this time, the page keeps its old state.
     Unredeemed(u64),
+}
+
+/// What a page is told at the end of a replay.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Report {
+    /// The server has begun the replay by itself.
+    #[default]
+    OnlyLoss,
+    /// The page waits for it.
+    Verdict,
+}
+
+/// Which messages a page may lack. Only their losses count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Lack {
+    #[default]
+    Any,
+    /// It has got everything live, except where this server had a hole in an emitter's messages.
+    Emitters,
 }
 
 /// A replay that is not finished.
@@ -93,16 +113,14 @@ pub(super) struct CatchUp {
     pub(super) issuer: Option<InstanceId>,
     /// A ticket whose time is not converted to a stamp yet.
     pub(super) unresolved: Option<Ticket>,
-    /// Whether the page waits for a verdict. Otherwise it is only notified of a loss.
-    pub(super) is_requested: bool,
+    pub(super) report: Report,
+    pub(super) lack: Lack,
     pub(super) reason: Option<Incomplete>,
     /// The stamp at which the page last got the verdict "incomplete". It then reloads the earlier state, and must be notified of each later
     /// loss.
-    pub(super) reported: Option<u64>,
+    pub(super) reported: Option<Stamp>,
     /// Whether the replay has been judged with the responses of all servers.
     pub(super) is_judged: bool,
-    /// Whether the client has got everything live, except for earlier messages of emitters. Then only their losses count.
-    pub(super) is_for_emitters: bool,
     /// Whether the adapter has yet to take the messages of its local origin.
     pub(super) awaits_local: bool,
 }
@@ -111,8 +129,8 @@ pub(super) struct Room {
     pub(super) name: RoomName,
     pub(super) range: ReplayRange,
     /// The stamp at which a plain join was carried out. A command of another server makes the membership begin earlier.
-    pub(super) joined: u64,
-    pub(super) gate: Gate,
+    pub(super) joined: Stamp,
+    pub(super) gate: RoomGate,
     pub(super) stage: Stage,
     pub(super) catch_up: Option<Box<CatchUp>>,
     /// The state of its backfill.
@@ -144,9 +162,9 @@ pub(super) struct SessionState {
     /// When the client was connected. Nothing can be sent before.
     pub(super) connected_ms: Option<u64>,
     /// The stamp at which the client was connected.
-    pub(super) gap_end: Option<u64>,
+    pub(super) gap_end: Option<Stamp>,
     /// The position of the live rooms.
-    pub(super) position: u64,
+    pub(super) position: Stamp,
     pub(super) control: Control,
     /// For an adapter with a local origin: the new memberships since [`take_new_tickets`](Self::take_new_tickets).
     new_rooms: Vec<RoomKey>,
@@ -154,20 +172,19 @@ pub(super) struct SessionState {
     pub(super) wants_checkpoint: bool,
     /// The number of replayed messages since the last progress report.
     pub(super) unreported: usize,
-    /// Whether a room is [`Due`](Stage::Due): `Some(true)` if it waits for a replay.
-    pub(super) due: Option<bool>,
+    /// Set when a room has become [`Due`](Stage::Due).
+    pub(super) need: Option<Need>,
 }
 
 impl Room {
-    fn new(name: RoomName, since: u64) -> Self {
+    fn new(name: RoomName, since: Stamp) -> Self {
         let range = ReplayRange { since, ..ReplayRange::default() };
-        let (gate, stage) = (Gate::Open, Stage::Joining);
         Self {
             name,
             range,
-            joined: 0,
-            gate,
-            stage,
+            joined: Stamp::ZERO,
+            gate: RoomGate::Open,
+            stage: Stage::Joining,
             catch_up: None,
             progress: None,
             is_resumed: false,
@@ -179,9 +196,9 @@ impl Room {
 
     pub(super) fn passes(&self, origin: InstanceId) -> bool {
         match &self.gate {
-            Gate::Open => true,
-            Gate::Partial(held) => !held.contains(&origin),
-            Gate::Closed => false,
+            RoomGate::Open => true,
+            RoomGate::Partial(held) => !held.contains(&origin),
+            RoomGate::Closed => false,
         }
     }
 
@@ -194,7 +211,10 @@ impl Room {
     /// Moves the cursor to the end of the log for every origin that passes the gate: the client has got these messages as they arrived.
     pub(super) fn follow_log(&mut self, key: RoomKey, log: &ReplayLog, local: Option<InstanceId>) {
         let awaited = local.filter(|_| self.catch_up.as_ref().is_some_and(|it| it.awaits_local));
-        for list in log.lists(key) {
+        let floor = self.range.floor();
+        for list in
+            log.lists(key).iter().filter(|list| list.emitter_arrival().is_none_or(|at| at > floor.emitters))
+        {
             if let Some(newest) =
                 list.newest().filter(|_| self.passes(list.origin) && Some(list.origin) != awaited)
             {
@@ -217,8 +237,8 @@ impl SessionState {
         for (index, group) in groups.into_iter().enumerate() {
             let away_us = group.away_ms.map(|ms| ms.saturating_mul(1000).saturating_add(STOPWATCH_SLACK_US));
             let range = ReplayRange {
-                position: group.position.map_or(0, |position| position.number),
-                estimate: away_us.map_or(0, |away_us| cx.now.saturating_sub(away_us)),
+                position: Stamp(group.position.map_or(0, |position| position.number)),
+                estimate: away_us.map_or(Stamp::ZERO, |away_us| cx.now.minus_us(away_us)),
                 claimed: group.cursor,
                 ..ReplayRange::default()
             };
@@ -245,9 +265,9 @@ impl SessionState {
             Since::Stamp(since) => claim.range.position.max(since),
             Since::IssuerClock(_) => claim.range.position,
         };
-        let newest = claims.values().map(last_known).max().unwrap_or(0);
+        let newest = claims.values().map(last_known).max().unwrap_or_default();
         for claim in claims.values_mut() {
-            claim.is_recent |= newest - last_known(claim) < RECENT_US;
+            claim.is_recent |= newest.us_since(last_known(claim)) < RECENT_US;
         }
         let ids = was.iter().map(String::as_str).chain([id]);
         Self {
@@ -263,13 +283,13 @@ impl SessionState {
             early: Vec::new(),
             connected_ms: None,
             gap_end: None,
-            position: 0,
+            position: Stamp::ZERO,
             control: Control { is_hello: true, ..Control::default() },
             new_rooms: Vec::new(),
             waiters: Vec::new(),
             wants_checkpoint: false,
             unreported: 0,
-            due: None,
+            need: None,
         }
     }
 
@@ -294,13 +314,13 @@ impl SessionState {
     }
 
     /// The client joins a room without requesting a replay. It has been a member since the stamp `since`.
-    pub(super) fn join(&mut self, name: &RoomName, since: u64, cx: &Context<'_>) {
+    pub(super) fn join(&mut self, name: &RoomName, since: Stamp, cx: &Context<'_>) {
         let key = self.key(name);
         if self.rooms.contains_key(&key) {
             return;
         }
         let mut room = Room { joined: cx.now, ..Room::new(name.clone(), since) };
-        if self.version == Version::Legacy {
+        if !self.version.has_controls() {
             room.stage = Stage::Live;
         } else if self.claims.contains_key(&key) || self.forged.contains(&key) || self.is_partial {
             room.stage = Stage::Unredeemed(cx.now_ms + REDEEM_MS);
@@ -317,14 +337,14 @@ impl SessionState {
     pub(super) fn rejoin(
         &mut self,
         name: &RoomName,
-        earliest: u64,
+        earliest: Stamp,
         cx: &Context<'_>,
     ) -> Result<bool, Incomplete> {
         let key = self.key(name);
         let is_member = self.rooms.contains_key(&key);
         let room = self.rooms.entry(key).or_insert_with(|| Room::new(name.clone(), cx.now));
         if let Some(catch_up) = &mut room.catch_up {
-            catch_up.is_requested = true;
+            catch_up.report = Report::Verdict;
             if let Some(reason) = room.skipped.take() {
                 (catch_up.reason, catch_up.reported) = (Some(reason), None);
             }
@@ -334,17 +354,17 @@ impl SessionState {
         if let Some(Claim { range, ticket, issuer, .. }) = self.claims.remove(&key) {
             let (since, unresolved) = match ticket.since {
                 Since::Stamp(since) => (since, None),
-                Since::IssuerClock(_) => (0, Some(ticket)),
+                Since::IssuerClock(_) => (Stamp::ZERO, Some(ticket)),
             };
             let catch_up =
-                CatchUp { issuer: Some(issuer), unresolved, is_requested: true, ..CatchUp::default() };
+                CatchUp { issuer: Some(issuer), unresolved, report: Report::Verdict, ..CatchUp::default() };
             *room = Room {
                 range: ReplayRange { since: since.max(earliest), ..range },
-                gate: Gate::Closed,
+                gate: RoomGate::Closed,
                 catch_up: Some(Box::new(catch_up)),
                 is_resumed: true,
                 has_ticket: true,
-                ..Room::new(name.clone(), 0)
+                ..Room::new(name.clone(), Stamp::ZERO)
             };
             return Ok(true);
         }
@@ -358,12 +378,13 @@ impl SessionState {
             // With a reason, the ticket must not arrive without the verdict.
             self.new_rooms.extend(self.target.local_origin().filter(|_| reason.is_none()).map(|_| key));
         }
-        if self.version == Version::Legacy {
+        if !self.version.has_controls() {
             self.control.renewed.insert(name.clone(), ticket);
         } else if self.connected_ms.is_none() && name.is_some() && !is_member && reason.is_none() {
             // A client in a middleware gets no broadcasts, so it catches up when it is connected.
-            room.catch_up = Some(Box::new(CatchUp { is_requested: true, ..CatchUp::default() }));
-            (room.gate, room.is_resumed) = (Gate::Closed, true);
+            room.catch_up = Some(Box::new(CatchUp { report: Report::Verdict, ..CatchUp::default() }));
+            room.gate = RoomGate::Closed;
+            room.is_resumed = true;
             return Ok(true);
         }
         let verdict = self.control.rejoined.entry(name.clone()).or_default();
@@ -381,7 +402,7 @@ impl SessionState {
             control.tickets.insert(room.name.clone(), Some(cx.ticket(self.version, &self.ns, room)));
         }
         let event = std::cell::Cell::new(None);
-        if self.version == Version::Current {
+        if self.version.has_controls() {
             control.flush(self.version, self.target.kind(), |sent| event.replace(Some(sent)).is_none());
         }
         event.into_inner()
@@ -392,7 +413,8 @@ impl SessionState {
         let key = self.key(name);
         if let Some(room) = self.rooms.get_mut(&key).filter(|room| room.stage == Stage::Joining) {
             room.stage = Stage::Due;
-            self.due = self.due.max(Some(room.catch_up.is_some()));
+            self.need =
+                self.need.max(Some(if room.catch_up.is_some() { Need::Replay } else { Need::Position }));
         }
     }
 
@@ -425,7 +447,7 @@ impl SessionState {
                     Some(self.claims.remove(key).map_or(Incomplete::Invalid, |_| Incomplete::Expired));
                 (room.stage, room.has_ticket) = (Stage::Due, true);
                 self.control.set_ticket(&room.name, Some(cx.ticket(self.version, &self.ns, room)));
-                self.due = self.due.max(Some(false));
+                self.need = self.need.max(Some(Need::Position));
             }
         }
     }

@@ -9,6 +9,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64URL;
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
+use super::clock::Stamp;
 use crate::base::ids::InstanceId;
 
 const TAG_BYTES: usize = 10;
@@ -22,7 +23,7 @@ pub(super) struct Ticket {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Since {
-    Stamp(u64),
+    Stamp(Stamp),
     /// Microseconds on the monotonic clock of the issuer. 0.2.0 servers read only this kind.
     IssuerClock(i64),
 }
@@ -39,7 +40,8 @@ impl Ticket {
         let bytes: [u8; SIGNED_BYTES + TAG_BYTES] = BASE64URL.decode(text).ok()?.try_into().ok()?;
         let (issuer, rest) = bytes.split_first_chunk()?;
         let (time, tag) = rest.split_first_chunk()?;
-        let kinds = [Since::Stamp(u64::from_be_bytes(*time)), Since::IssuerClock(i64::from_be_bytes(*time))];
+        let kinds =
+            [Since::Stamp(Stamp(u64::from_be_bytes(*time))), Since::IssuerClock(i64::from_be_bytes(*time))];
         let mut tickets = kinds.into_iter().map(|since| Self { issuer: InstanceId(*issuer), since });
         tickets.find(|ticket| {
             keys.iter().any(|key| ticket.tag(key, ns, room).as_ref()[..TAG_BYTES].ct_eq(tag).into())
@@ -48,7 +50,7 @@ impl Ticket {
 
     fn signed(self) -> Vec<u8> {
         let time = match self.since {
-            Since::Stamp(stamp) => stamp.to_be_bytes(),
+            Since::Stamp(stamp) => stamp.0.to_be_bytes(),
             Since::IssuerClock(time_us) => time_us.to_be_bytes(),
         };
         [&self.issuer.0[..], &time].concat()
@@ -70,7 +72,7 @@ mod tests {
     #[test]
     fn a_ticket_is_for_one_room_and_cannot_be_changed() {
         let keys = ["new", "old"].map(|text| hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes()));
-        for since in [Since::Stamp(5), Since::IssuerClock(-5)] {
+        for since in [Since::Stamp(Stamp(5)), Since::IssuerClock(-5)] {
             let ticket = Ticket { issuer: InstanceId([7; 6]), since };
             let text = ticket.sign(&keys, "/", Some("a"));
             assert_eq!(Ticket::read(&keys, &text, "/", Some("a")), Some(ticket));

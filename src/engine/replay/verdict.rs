@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::clock::Stamp;
 use super::offset::Offset;
 use crate::base::hash::HashMap;
 use crate::base::ids::InstanceId;
@@ -47,10 +48,37 @@ impl Incomplete {
 /// The highest number that a page has received from each origin: a version vector.
 pub(super) type Cursor = HashMap<InstanceId, u64>;
 
+/// The entry of a cursor that stands for all emitters: the page has their messages that had reached any server by this stamp. It travels in
+/// the cursor, so that older servers ignore it.
+pub(super) const ALL_EMITTERS: InstanceId = InstanceId([0xff; 6]);
+
+/// The stamps up to which a page needs no message, whatever its cursor says about their origin.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Floor {
+    pub(super) servers: Stamp,
+    pub(super) emitters: Stamp,
+}
+
+impl Floor {
+    pub(super) fn new(position: Stamp, cursor: &Cursor) -> Self {
+        Self { servers: position, emitters: Stamp(cursor.get(&ALL_EMITTERS).copied().unwrap_or(0)) }
+    }
+
+    /// Also covers the messages before a stamp.
+    pub(super) fn or_before(self, first: Stamp) -> Self {
+        Self { servers: self.servers.max(first.minus_us(1)), emitters: self.emitters.max(first.minus_us(1)) }
+    }
+
+    /// `arrival` is when the message had reached a server.
+    pub(super) fn covers(self, offset: Offset, arrival: Stamp) -> bool {
+        offset.stamp().map_or(arrival <= self.emitters, |stamp| stamp <= self.servers)
+    }
+}
+
 /// The newest of some messages to a room that a server does not hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Loss {
-    pub(super) stamp: u64,
+    pub(super) stamp: Stamp,
     /// Set if all these messages have one origin.
     pub(super) offset: Option<Offset>,
     pub(super) reason: Incomplete,
@@ -60,16 +88,16 @@ pub(super) struct Loss {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Horizon {
     /// Messages may have lost their last copy.
-    pub(super) lost_until: u64,
+    pub(super) lost_until: Stamp,
     /// A server without replay may have emitted.
-    pub(super) unkept_until: u64,
+    pub(super) unkept_until: Stamp,
     /// This server may have the only copy of messages, because it was alone or could not send them. Its crash makes this `lost_until`.
     /// Other servers note it for the instance, and do not merge it.
-    pub(super) single_copy_until: u64,
+    pub(super) single_copy_until: Stamp,
     /// A server has noticed the end of another one. The next crash may make this `lost_until` there.
-    pub(super) last_end: u64,
+    pub(super) last_end: Stamp,
     /// A clock has jumped, so a stamp may not be comparable with the time of a join.
-    pub(super) clock_jump: u64,
+    pub(super) clock_jump: Stamp,
 }
 
 impl Horizon {
@@ -85,11 +113,11 @@ impl Horizon {
 #[derive(Debug, Clone, Default)]
 pub(super) struct ReplayRange {
     /// The stamp of the join, from the ticket.
-    pub(super) since: u64,
+    pub(super) since: Stamp,
     /// The page has every message up to this stamp. 0 if no server has given it a position.
-    pub(super) position: u64,
+    pub(super) position: Stamp,
     /// An estimate of the position from the page's stopwatch, where 0.2.0 is involved. It never makes a replay skip a message.
-    pub(super) estimate: u64,
+    pub(super) estimate: Stamp,
     /// The cursor that the page has sent. Rooms share it.
     pub(super) claimed: Arc<Cursor>,
     /// The cursor of this connection.
@@ -117,22 +145,27 @@ impl ReplayRange {
     }
 
     /// Whether the page needed no replay of a message, according to its cursor or its position.
-    pub(super) fn was_settled(&self, offset: Offset) -> bool {
-        self.is_claimed(offset) || offset.stamp().is_some_and(|stamp| stamp <= self.position)
+    pub(super) fn was_settled(&self, offset: Offset, arrival: Stamp) -> bool {
+        self.is_claimed(offset) || Floor::new(self.position, &self.claimed).covers(offset, arrival)
     }
 
     /// Whether the page has a message already.
-    pub(super) fn has(&self, offset: Offset) -> bool {
-        self.is_behind_cursor(offset) || offset.stamp().is_some_and(|stamp| stamp <= self.position)
+    pub(super) fn has(&self, offset: Offset, arrival: Stamp) -> bool {
+        self.is_behind_cursor(offset) || Floor::new(self.position, &self.claimed).covers(offset, arrival)
     }
 
     /// The first stamp that the client may read. The clock of another server can lag, and no message after the join may be left out.
-    pub(super) fn first_readable(&self) -> u64 {
-        self.since.saturating_sub(JOIN_GRACE_US)
+    pub(super) fn first_readable(&self) -> Stamp {
+        self.since.minus_us(JOIN_GRACE_US)
     }
 
-    /// The stamp up to which the page needs nothing.
-    fn floor(&self) -> u64 {
+    /// Covers the messages that a replay skips.
+    pub(super) fn floor(&self) -> Floor {
+        Floor::new(self.position, &self.claimed).or_before(self.first_readable())
+    }
+
+    /// The stamp up to which no loss counts.
+    fn judged_from(&self) -> Stamp {
         self.position.max(self.estimate).max(self.since)
     }
 }
@@ -143,7 +176,7 @@ pub(super) fn judge(
     horizon: &Horizon,
     losses: impl Iterator<Item = Loss>,
 ) -> Option<Incomplete> {
-    let floor = range.floor();
+    let floor = range.judged_from();
     let is_needed =
         |loss: &Loss| loss.stamp > floor && loss.offset.is_none_or(|last| !range.is_behind_cursor(last));
     // With a position after the join, no stamp has to be compared with the join any more.
@@ -163,8 +196,8 @@ pub(super) fn judge(
 /// messages count. It receives unlogged messages live, as they arrive.
 pub(super) fn judge_again(
     range: &ReplayRange,
-    reported: u64,
-    lost_until: u64,
+    reported: Stamp,
+    lost_until: Stamp,
     losses: impl Iterator<Item = Loss>,
 ) -> Option<Incomplete> {
     let is_later = |loss: &Loss| loss.stamp > reported && loss.reason != Incomplete::Unkept;
@@ -180,7 +213,7 @@ mod tests {
 
     fn range() -> ReplayRange {
         let claimed = Arc::new(Cursor::from_iter([(ORIGIN, 300)]));
-        ReplayRange { since: 100, position: 200, claimed, ..ReplayRange::default() }
+        ReplayRange { since: Stamp(100), position: Stamp(200), claimed, ..ReplayRange::default() }
     }
 
     #[test]
@@ -190,7 +223,7 @@ mod tests {
             judge(
                 &range(),
                 &Horizon::default(),
-                [Loss { stamp, offset, reason: Incomplete::Evicted }].into_iter(),
+                [Loss { stamp: Stamp(stamp), offset, reason: Incomplete::Evicted }].into_iter(),
             )
         };
         assert_eq!([verdict(200, None), verdict(300, Some(ORIGIN))], [None; 2]);
@@ -202,7 +235,12 @@ mod tests {
     #[test]
     fn after_a_report_only_later_losses_count() {
         let verdict = |stamp, reason, lost_until| {
-            judge_again(&range(), 500, lost_until, [Loss { stamp, offset: None, reason }].into_iter())
+            judge_again(
+                &range(),
+                Stamp(500),
+                Stamp(lost_until),
+                [Loss { stamp: Stamp(stamp), offset: None, reason }].into_iter(),
+            )
         };
         assert_eq!([verdict(500, Incomplete::Evicted, 500), verdict(501, Incomplete::Unkept, 0)], [None; 2]);
         assert_eq!(verdict(501, Incomplete::Expired, 0), Some(Incomplete::Expired));
@@ -214,12 +252,20 @@ mod tests {
         let verdict = |range: ReplayRange, horizon| judge(&range, &horizon, std::iter::empty());
         let none = Horizon::default();
         assert_eq!(
-            verdict(range(), Horizon { lost_until: 200, single_copy_until: 900, clock_jump: 900, ..none }),
+            verdict(
+                range(),
+                Horizon {
+                    lost_until: Stamp(200),
+                    single_copy_until: Stamp(900),
+                    clock_jump: Stamp(900),
+                    ..none
+                }
+            ),
             None
         );
-        assert_eq!(verdict(range(), Horizon { lost_until: 201, ..none }), Some(Incomplete::Lost));
-        assert_eq!(verdict(range(), Horizon { unkept_until: 201, ..none }), Some(Incomplete::Unkept));
-        let just_joined = ReplayRange { position: 0, ..range() };
-        assert_eq!(verdict(just_joined, Horizon { clock_jump: 101, ..none }), Some(Incomplete::Lost));
+        assert_eq!(verdict(range(), Horizon { lost_until: Stamp(201), ..none }), Some(Incomplete::Lost));
+        assert_eq!(verdict(range(), Horizon { unkept_until: Stamp(201), ..none }), Some(Incomplete::Unkept));
+        let just_joined = ReplayRange { position: Stamp(0), ..range() };
+        assert_eq!(verdict(just_joined, Horizon { clock_jump: Stamp(101), ..none }), Some(Incomplete::Lost));
     }
 }

@@ -4,6 +4,7 @@
 //! budget, [`Router::free_memory`] evicts the oldest frames from the longest backlogs and reports them as lost.
 
 pub(crate) mod counters;
+pub(crate) mod retention;
 pub(crate) mod room_events;
 pub(crate) mod samples;
 pub(crate) mod taps;
@@ -11,6 +12,7 @@ mod tracing;
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -22,6 +24,7 @@ use smallvec::SmallVec;
 use tokio::sync::broadcast;
 
 use self::counters::Counters;
+use self::retention::Retention;
 use self::room_events::RoomEventBus;
 use crate::base::clock::Clock;
 use crate::base::event::{DropReason, Event};
@@ -78,6 +81,7 @@ pub(crate) struct RouterConfig {
     pub(crate) memory_bytes: usize,
     pub(crate) max_rooms_per_peer: usize,
     pub(crate) event_buffer: usize,
+    pub(crate) is_emitter: bool,
 }
 
 pub(crate) struct Router {
@@ -93,7 +97,9 @@ pub(crate) struct Router {
     pub(crate) rooms: Rooms,
     /// The peers, each at the index of its slot.
     peers: ArcSwap<Vec<Option<Arc<Peer>>>>,
-    /// Whether there are no peers.
+    /// Set in an emitter, which sends every message to every server.
+    pub(crate) retention: Option<Retention>,
+    /// Whether this is a server without peers.
     is_alone: AtomicBool,
     /// Held while `peers` is changed.
     changes: Mutex<()>,
@@ -125,7 +131,8 @@ impl Router {
             rooms: Rooms::new(routes, Arc::clone(&clock)),
             clock,
             peers: ArcSwap::default(),
-            is_alone: AtomicBool::new(true),
+            retention: config.is_emitter.then(Retention::default),
+            is_alone: AtomicBool::new(!config.is_emitter),
             changes: Mutex::default(),
             freeing: Mutex::new(()),
             counters: Counters::default(),
@@ -191,6 +198,11 @@ impl Router {
         let pushes = Pushes { copies, ..Pushes::new(self) };
         let targets = match frame {
             Ok(frame) if !is_volatile => {
+                if let Some(retention) = &self.retention {
+                    let receipt = retention.send(self, frame);
+                    self.free_memory();
+                    return (receipt, false);
+                }
                 self.rooms.routes.send(scope, frame, || self.clock.now_us(), &pushes)
             }
             frame => {
@@ -261,13 +273,17 @@ impl Router {
             let used = self.budget.used();
             let mut queues: Vec<_> = peers.iter().map(|peer| (peer.depth().1, peer)).collect();
             queues.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
-            let longest = queues.first().map_or(0, |(bytes, _)| *bytes);
+            let retained = self.retention.as_ref().map_or(0, Retention::bytes);
+            let longest = queues.first().map_or(0, |(bytes, _)| *bytes).max(retained);
             if used <= target || longest == 0 {
                 return;
             }
+            let remainder = |bytes: usize| bytes.saturating_sub(bytes / (used / (used - target)) + 1);
+            if let Some(retention) = self.retention.as_ref().filter(|_| retained > longest / 2) {
+                retention.shrink(self, remainder(retained));
+            }
             for (bytes, peer) in queues.into_iter().take_while(|(bytes, _)| *bytes > longest / 2) {
-                let part = bytes / (used / (used - target)) + 1;
-                let gap = peer.shrink(bytes.saturating_sub(part), || self.budget.used() <= target);
+                let gap = peer.shrink(remainder(bytes), || self.budget.used() <= target);
                 self.lost(peer, &gap, None);
             }
         }
@@ -284,7 +300,7 @@ impl Router {
     /// it. Without local clients, only the event is sent, for server event handlers that may have missed something.
     pub(crate) fn lost(&self, peer: &Peer, gap: &Gap, clients: Option<usize>) {
         let (Gap { numbers, frames, .. }, outgoing) = (gap.clone(), clients.is_none());
-        if frames == 0 {
+        if frames == 0 || !peer.is_listed() {
             return;
         }
         if clients != Some(0) {
@@ -295,11 +311,30 @@ impl Router {
         self.event(Event::Gap { peer: peer.id.clone(), frames, numbers, outgoing });
     }
 
+    /// Counts and reports messages of this emitter that no server has acknowledged.
+    fn lost_everywhere(&self, numbers: Range<u64>, frames: u64) {
+        count(&self.counters.lost[0], frames);
+        self.counters.lost_log.add(&self.id, false, frames, self.clock.now_ms());
+        self.event(Event::Gap { peer: self.id.clone(), frames, numbers, outgoing: true });
+    }
+
+    /// Waits until the peers have acknowledged all messages so far, or these are reported as lost. Cancel safe.
+    pub(crate) async fn flushed(&self) {
+        if let Some(retention) = &self.retention {
+            return retention.flushed(self).await;
+        }
+        for peer in self.peers() {
+            peer.flushed().await;
+        }
+    }
+
     /// Logs lost frames: at most one line per server and direction. `no_link` returns why a server has no link, if that is known.
     pub(crate) fn log_lost(&self, now_ms: u64, no_link: impl Fn(&NodeId) -> Option<String>) {
         let node = &self.id;
         for (peer, incoming, messages) in self.counters.lost_log.take(now_ms) {
-            if incoming {
+            if peer == *node {
+                ::tracing::warn!(%node, messages, "messages of this emitter were lost, because it reached no server: check its seeds");
+            } else if incoming {
                 ::tracing::warn!(%node, %peer, messages,
                     "messages from another server were lost: clients of this server did not get them");
             } else {
@@ -327,6 +362,9 @@ impl Router {
         let mut peer = make(slot);
         peer.added_us = self.clock.now_us();
         let peer = Arc::new(peer);
+        if let Some(retention) = &self.retention {
+            retention.meet(self, &peer);
+        }
         peers[index] = Some(Arc::clone(&peer));
         // Queue before route: every slot in the route table then has a queue.
         self.set_peers(peers);
@@ -346,7 +384,7 @@ impl Router {
     }
 
     fn set_peers(&self, peers: Vec<Option<Arc<Peer>>>) {
-        self.is_alone.store(peers.iter().all(Option::is_none), Ordering::Relaxed);
+        self.is_alone.store(!self.config.is_emitter && peers.iter().all(Option::is_none), Ordering::Relaxed);
         self.peers.store(Arc::new(peers));
     }
 

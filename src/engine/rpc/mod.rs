@@ -233,9 +233,16 @@ impl Rpc {
     ) -> Receipt {
         let OutgoingRequest { op, names, to, targets, here } = outgoing;
         let header = RequestHeader { id: 0, op, timeout_ms: 0, credit: 0, at_us, names, to };
-        self.count_message(&header, targets);
+        let is_message = self.count_message(&header, targets);
         if here {
             self.receive(None, &header, payload, None);
+        }
+        if let (Some(retention), Targets::All, true) = (&self.router.retention, targets, is_message)
+            && let Ok(frame) = self.encode(header.clone(), payload)
+        {
+            let receipt = retention.send(&self.router, frame);
+            self.router.free_memory();
+            return receipt;
         }
         let (peers, missing) = self.select(targets);
         let targeted = peers.len() + missing.len();
@@ -260,7 +267,7 @@ impl Rpc {
     fn push<'p>(
         &self,
         peers: &'p [Arc<Peer>],
-        mut header: RequestHeader<'_>,
+        header: RequestHeader<'_>,
         payload: &Bytes,
     ) -> Vec<(&'p Arc<Peer>, DropReason)> {
         if peers.is_empty() {
@@ -271,11 +278,8 @@ impl Rpc {
         let ns = NamespaceId::new(header.to.ns).ok().filter(|_| header.op == Op::Join);
         let joined: Option<Vec<RoomKey>> =
             ns.map(|ns| header.names.iter().map(|room| ns.room(room)).collect());
-        let span = self.router.begin_span(header.to.ns, header.op.name());
-        header.to.trace = span.as_ref().map(|span| span.context());
         let at_us = header.at_us;
-        let frame =
-            Frame::new(&Header::Request(header), payload, &self.router.config.limits, &self.router.budget);
+        let frame = self.encode(header, payload);
         let push = |peer: &'p Arc<Peer>| {
             let frame = frame.clone().map_err(|_| DropReason::TooLarge);
             match frame.and_then(|frame| peer.push(frame, number, None, || self.router.clock.now_ms())) {
@@ -296,6 +300,13 @@ impl Rpc {
         let dropped = peers.iter().filter_map(push).collect();
         self.router.free_memory();
         dropped
+    }
+
+    /// Encodes a request or command, with its trace context.
+    fn encode(&self, mut header: RequestHeader<'_>, payload: &Bytes) -> Result<Frame, FrameError> {
+        let span = self.router.begin_span(header.to.ns, header.op.name());
+        header.to.trace = span.as_ref().map(|span| span.context());
+        Frame::new(&Header::Request(header), payload, &self.router.config.limits, &self.router.budget)
     }
 
     /// Queues broadcasts that the request must not overtake. These are earlier broadcasts to rooms in which the peers have not reported any

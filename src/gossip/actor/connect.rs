@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Addr;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::base::tasks;
@@ -83,6 +84,7 @@ pub(crate) async fn accept_all(
     endpoint: quinn::Endpoint,
     membership: Addr<Membership>,
     config: LinkConfig,
+    is_bootstrapped: watch::Receiver<bool>,
 ) {
     let LinkConfig { max_handshakes, handshake_timeout, .. } = config;
     let slots = Arc::new(tokio::sync::Semaphore::new(max_handshakes));
@@ -99,11 +101,12 @@ pub(crate) async fn accept_all(
             continue;
         };
         let (forwarder, membership) = (Arc::clone(&forwarder), membership.clone());
+        let is_bootstrapped = is_bootstrapped.clone();
         tasks::spawn(async move {
             let (router, remote, identity) =
                 (&forwarder.router, incoming.remote_address(), (forwarder.identity)());
             let deadline = Instant::now() + handshake_timeout;
-            let accepted = accept(incoming, router, &identity, &membership, deadline);
+            let accepted = accept(incoming, router, &identity, &membership, is_bootstrapped, deadline);
             let outcome = tokio::time::timeout_at(deadline + REFUSAL, accepted).await;
             drop(slot);
             let error = match outcome {
@@ -128,11 +131,16 @@ async fn accept(
     router: &Router,
     identity: &ServerIdentity,
     membership: &Addr<Membership>,
+    mut is_bootstrapped: watch::Receiver<bool>,
     deadline: Instant,
 ) -> Result<Option<Established>, LinkError> {
     let mut established = handshake::accept(incoming, identity, router.config.limits, deadline).await?;
     if established.extensions.is_for_forwarding {
         return Ok(Some(established));
+    }
+    if established.theirs.is_emitter {
+        // An emitter takes the member list for complete. Until then, this server has no clients either.
+        let _ = is_bootstrapped.wait_for(|is_bootstrapped| *is_bootstrapped).await;
     }
     match offer(membership, &established).await {
         Ok(peer) => {

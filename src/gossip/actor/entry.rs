@@ -29,6 +29,8 @@ pub(super) struct Entry {
     pub(super) needed_ms: u64,
     /// Set while the server is known only from the member lists of others: until when this server lists it, too.
     pub(super) listed_until_ms: Option<u64>,
+    /// Whether the server has sent a handshake. Until then, it has no clients, has already left, or is out of reach.
+    pub(super) has_connected: bool,
     unanswered: Unanswered,
     /// Whether [`probe_port`] has closed the link.
     has_crashed: Arc<AtomicBool>,
@@ -61,8 +63,16 @@ impl Unanswered {
 
 impl Entry {
     pub(super) fn new(actor: Addr<PeerActor>, peer: Arc<Peer>, now_ms: u64) -> Self {
-        let (unanswered, has_crashed, is_firewalled) = Default::default();
-        Self { actor, peer, needed_ms: now_ms, listed_until_ms: None, unanswered, has_crashed, is_firewalled }
+        Self {
+            actor,
+            peer,
+            needed_ms: now_ms,
+            listed_until_ms: None,
+            has_connected: false,
+            unanswered: Unanswered::default(),
+            has_crashed: Arc::default(),
+            is_firewalled: false,
+        }
     }
 
     pub(super) fn instance(&self) -> Instance {

@@ -7,8 +7,6 @@ use super::peers::end_forwarding;
 use super::{GOSSIP_READ_DELAY, Membership, Stage};
 use crate::base::event::Event;
 use crate::base::ids::{NodeId, PeerSlot};
-use crate::engine::directory::ListedMember;
-use crate::gossip::readiness::Readiness;
 use crate::gossip::table::{GossipEntry, Input, Instance, Unlinked};
 use crate::peers::LinkError;
 use crate::peers::actor::{Change, LinkChange, PeerActor};
@@ -16,6 +14,7 @@ use crate::peers::close::CloseCode;
 use crate::peers::handshake::ServerIdentity;
 use crate::peers::link::Ended;
 use crate::peers::peer::count;
+use crate::quic::wire::ListedMember;
 use crate::rooms::actor::Ping;
 
 /// A server has sent its handshake on a new connection. The response is the peer actor that adopts the connection as its link, or the
@@ -49,6 +48,7 @@ impl Handler<Offer> for Membership {
             return Err(LinkError::Taken(id));
         }
         self.peers.expect(&instance, ctx);
+        self.peers.servers.get_mut(&id).into_iter().for_each(|entry| entry.has_connected = true);
         // Even before the server is a member: the next server that connects must find it in the member list.
         self.set_directory();
         self.peers.servers.get(&id).map(|entry| entry.actor.clone()).ok_or(LinkError::Stopping)
@@ -82,6 +82,7 @@ impl Handler<LinkChange> for Membership {
                 }
                 self.router().event(Event::LinkDown { peer: instance.id.clone(), reason: error.to_string() });
                 self.apply(Input::LinkDown { instance, error, was_useful, has_crashed }, ctx);
+                self.follow_lists(ctx);
                 self.dial(ctx);
             }
             Change::Retired => {
@@ -135,9 +136,7 @@ impl Handler<MemberList> for Membership {
             .into_iter()
             .filter_map(|(record, ttl_ms)| Some((GossipEntry::from_record(record)?, ttl_ms)));
         if self.deps.identity.is_emitter {
-            self.take(Some(members.map(|(gossiped, _)| gossiped).collect()), ctx);
-            // Every server of the list has a peer now, with or without a link.
-            self.deps.readiness.send_replace(Readiness::Ready);
+            self.follow_lists(ctx);
         } else if self.peers.servers.contains_key(&by) {
             let (now_ms, window_ms) = (self.now_ms(), self.resume_window_ms());
             let until_ms =

@@ -1,6 +1,7 @@
 //! The `Membership` actor turns messages and ticks into inputs for the member table, and executes the table's outputs in order.
 
 pub(crate) mod connect;
+mod emitter;
 mod entry;
 mod messages;
 mod peers;
@@ -15,6 +16,7 @@ use actix::{Actor, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use self::emitter::EmitterView;
 use self::entry::Entry;
 #[cfg(feature = "status")]
 pub(crate) use self::messages::ListUnlinked;
@@ -77,6 +79,8 @@ pub(crate) struct Membership {
     deps: Deps,
     servers: MemberTable,
     peers: Peers,
+    /// Unused on a server.
+    emitter: EmitterView,
     /// When to warn that this server is alone.
     warn_ms: u64,
     ticks: u64,
@@ -109,8 +113,16 @@ impl Membership {
         let interval_ms = u64::try_from(deps.gossip_interval.as_millis()).unwrap_or(u64::MAX);
         let servers = MemberTable::new(own, deps.config.clone(), interval_ms, deps.random_seed);
         let peers = Peers::new(&deps);
-        let (warn_ms, ticks, in_rooms, exchanges) = (ALONE_MS, 0, [false; 2], None);
-        let new = Self { deps, servers, peers, warn_ms, ticks, in_rooms, exchanges };
+        let new = Self {
+            deps,
+            servers,
+            peers,
+            emitter: EmitterView::default(),
+            warn_ms: ALONE_MS,
+            ticks: 0,
+            in_rooms: [false; 2],
+            exchanges: None,
+        };
         new.set_directory();
         new
     }
@@ -222,6 +234,9 @@ impl Membership {
             }
             // A draining server closes its links, and therefore suspects all others.
             Event::MemberState { .. } if self.stage() >= Stage::Draining => {}
+            // An emitter misses the goodbye of a server while it is paused.
+            Event::MemberState { id, .. }
+                if self.peers.servers.get(id).is_some_and(|it| !it.peer.is_listed()) => {}
             Event::MemberState { id, state: MemberState::Dead, .. } => {
                 tracing::warn!(%node, peer = %id, reason = self.why_dead(id), "another server is dead");
             }
@@ -273,15 +288,15 @@ impl Membership {
         let known = |entry: &Entry| record(&entry.peer.id, entry.peer.incarnation, self.addr(&entry.peer));
         let is_dead = |entry: &&Entry| entry.peer.state() == LinkState::Dead;
         let (dead, live): (Vec<_>, Vec<_>) = self.peers.servers.values().partition(is_dead);
-        let mut members: Vec<_> = live.into_iter().map(known).collect();
-        members.push(record(&identity.id, identity.incarnation, identity.advertise));
+        let mut members: Vec<_> = live.into_iter().map(|entry| (known(entry), entry.has_connected)).collect();
+        members.push((record(&identity.id, identity.incarnation, identity.advertise), true));
         // A server that is merely partitioned or stalled looks dead too.
         let away = dead.into_iter().filter(|entry| !entry.has_crashed(entry.peer.incarnation));
         let until_ms = |entry: &Entry| {
             entry.listed_until_ms.unwrap_or(entry.needed_ms.saturating_add(self.resume_window_ms()))
         };
         self.deps.engine.directory.set(members, away.map(|entry| (known(entry), until_ms(entry))).collect());
-        // Emitters get the new list at once: until an emitter has a link to a new server, the clients there miss its messages.
+        // Emitters get the new list at once, so that their messages reach a new server without delay.
         self.peers.emitters.values().for_each(|emitter| emitter.peer.wake.notify_one());
     }
 

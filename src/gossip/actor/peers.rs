@@ -24,6 +24,8 @@ use crate::peers::peer::{LinkState, Peer, RetiredState};
 
 /// The maximum number of evicted peers remembered. Each crashed pod adds one, and most never return. The oldest is forgotten first.
 const MAX_EVICTED: usize = 1024;
+/// The same for emitters that went silent. One that returns after it was forgotten reports its unacknowledged messages as lost.
+const MAX_EVICTED_EMITTERS: usize = 4096;
 
 pub(super) struct Peers {
     engine: Arc<Engine>,
@@ -33,6 +35,8 @@ pub(super) struct Peers {
     pub(super) emitters: HashMap<(NodeId, Incarnation), Entry>,
     /// The retained state of evicted peers. If such a server reconnects, both sides report how many messages it missed.
     evicted: VecDeque<Evicted>,
+    /// The same for emitters, which may only be paused. With its sequence numbers, such an emitter resumes without loss or duplicates.
+    evicted_emitters: VecDeque<Evicted>,
 }
 
 /// The retained state of an evicted instance.
@@ -58,9 +62,20 @@ pub(super) fn end_forwarding(peer: Arc<Peer>, code: CloseCode) {
 
 impl Peers {
     pub(super) fn new(deps: &Deps) -> Self {
-        let (engine, runtime) = (Arc::clone(&deps.engine), deps.runtime.clone());
-        let (servers, emitters, evicted) = Default::default();
-        Self { engine, runtime, rng: StdRng::seed_from_u64(!deps.random_seed), servers, emitters, evicted }
+        Self {
+            engine: Arc::clone(&deps.engine),
+            runtime: deps.runtime.clone(),
+            rng: StdRng::seed_from_u64(!deps.random_seed),
+            servers: HashMap::default(),
+            emitters: HashMap::default(),
+            evicted: VecDeque::new(),
+            evicted_emitters: VecDeque::new(),
+        }
+    }
+
+    /// Whether a server with this id has a peer, or was evicted.
+    pub(super) fn has_met(&self, id: &NodeId) -> bool {
+        self.servers.contains_key(id) || self.evicted.iter().any(|evicted| evicted.id == *id)
     }
 
     pub(super) fn is_alone(&self) -> bool {
@@ -77,6 +92,10 @@ impl Peers {
         }
         if let Some(old) = self.servers.remove(&instance.id) {
             let peer = Arc::clone(&old.peer);
+            if self.engine.router.config.is_emitter && peer.incarnation < instance.incarnation {
+                // The new incarnation gets the retained messages.
+                peer.set_listed(false);
+            }
             self.evict(old);
             if peer.incarnation < instance.incarnation {
                 self.engine.peer_ended(&peer);
@@ -95,10 +114,6 @@ impl Peers {
             let is_dead = state == LinkState::Dead;
             let reason = if is_dead { MissingReason::Left } else { MissingReason::Unreachable };
             self.engine.rpc.fail_responses(peer, reason);
-            #[cfg(feature = "events")]
-            if is_dead {
-                self.engine.replay.check_stranded(peer);
-            }
         }
     }
 
@@ -114,10 +129,21 @@ impl Peers {
             return Ok(entry.actor.clone());
         }
         if self.emitters.len() >= limit {
-            return Err(LinkError::TooManyEmitters { limit });
+            let silent = self.emitters.iter().filter(|(_, entry)| entry.peer.state() == LinkState::Down);
+            let oldest = silent.min_by_key(|(_, entry)| entry.needed_ms).map(|(key, _)| key.clone());
+            let (id, incarnation) = oldest.ok_or(LinkError::TooManyEmitters { limit })?;
+            self.retire(&id, incarnation, CloseCode::Stale);
         }
         let epoch = self.rng.random::<u64>() | 1;
-        let peer = Peer::new(instance.id, instance.incarnation, PeerSlot::EMITTER, instance.addr, epoch);
+        let mut peer = Peer::new(instance.id, instance.incarnation, PeerSlot::EMITTER, instance.addr, epoch);
+        let index = self
+            .evicted_emitters
+            .iter()
+            .position(|it| it.incarnation == peer.incarnation && it.id == peer.id);
+        if let Some(mut evicted) = index.and_then(|index| self.evicted_emitters.remove(index)) {
+            evicted.memory.miss(0, evicted.waited);
+            peer = peer.with_retired_state(evicted.memory);
+        }
         let entry = self.entry(Arc::new(peer), ctx);
         self.engine.directory.add_emitter(&entry.peer);
         Ok(self.emitters.entry(key).or_insert(entry).actor.clone())
@@ -129,7 +155,7 @@ impl Peers {
         let entry =
             if is_peer { self.servers.remove(id) } else { self.emitters.remove(&(id.clone(), incarnation)) };
         match entry {
-            Some(entry) if is_peer && code == CloseCode::Stale => self.evict(entry),
+            Some(entry) if code == CloseCode::Stale => self.evict(entry),
             Some(entry) => _ = self.close(entry, code),
             None => {}
         }
@@ -139,17 +165,28 @@ impl Peers {
         std::mem::take(&mut self.servers).into_values().for_each(|entry| self.evict(entry));
     }
 
-    /// Evicts the peer of a server that may reconnect.
+    /// Evicts the peer of a server or an emitter that may reconnect.
     fn evict(&mut self, entry: Entry) {
         let peer = Arc::clone(&entry.peer);
         let waited = self.close(entry, CloseCode::Stale);
         if let Some(memory) = peer.take_retired_state() {
-            let (id, incarnation, messages) = (peer.id.clone(), peer.incarnation, self.messages());
-            self.evicted.retain(|before| before.id != id);
-            if self.evicted.len() >= MAX_EVICTED {
-                self.evicted.pop_front();
+            let new = Evicted {
+                id: peer.id.clone(),
+                incarnation: peer.incarnation,
+                messages: self.messages(),
+                waited,
+                memory,
+            };
+            let (evicted, limit) = if peer.slot == PeerSlot::EMITTER {
+                (&mut self.evicted_emitters, MAX_EVICTED_EMITTERS)
+            } else {
+                self.evicted.retain(|before| before.id != peer.id);
+                (&mut self.evicted, MAX_EVICTED)
+            };
+            if evicted.len() >= limit {
+                evicted.pop_front();
             }
-            self.evicted.push_back(Evicted { id, incarnation, messages, waited, memory });
+            evicted.push_back(new);
         }
     }
 

@@ -67,13 +67,13 @@ impl Membership {
                 self.servers.unheard().for_each(|addr| gossip.contact(addr));
             }
         }
+        if self.deps.identity.is_emitter {
+            self.follow_lists(ctx);
+            self.search_servers(now_ms, ctx);
+        }
         self.expire(now_ms);
-        #[cfg(feature = "events")]
-        self.deps.engine.replay.report_stranded();
-        #[cfg(feature = "events")]
-        self.deps.engine.replay.report_earlier();
         self.router().log_lost(now_ms, |id| self.why_no_link(id));
-        let lookup_ticks = if self.peers.is_alone() { LOOKUP_TICKS_ALONE } else { LOOKUP_TICKS };
+        let lookup_ticks = if self.needs_seeds() { LOOKUP_TICKS_ALONE } else { LOOKUP_TICKS };
         if self.ticks.is_multiple_of(lookup_ticks) {
             let unlisted = self.peers.is_alone().then(|| self.deps.identity.advertise.ip());
             self.deps.discovery.look_up(&self.deps.runtime, unlisted);
@@ -85,6 +85,10 @@ impl Membership {
         }
         self.ticks += 1;
         ctx.run_later(self.router().clock.until_tick(TICK), Self::tick);
+    }
+
+    fn needs_seeds(&self) -> bool {
+        self.peers.is_alone() || self.emitter.is_searching
     }
 
     /// Detects a change of this machine's address, for example after a start without a network.
@@ -137,7 +141,8 @@ impl Membership {
         let input = view.map_or(Input::Tick, |view| {
             let since_stall = self.router().clock.active.since_stall();
             let waking = self.deps.gossip_interval.saturating_mul(WAKING_INTERVALS);
-            let is_waking = since_stall.is_some_and(|since_stall| since_stall < waking);
+            let is_waking =
+                self.deps.gossip.is_some() && since_stall.is_some_and(|since_stall| since_stall < waking);
             let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());
             let own = view.iter().filter(|gossiped| gossiped.id == self.deps.identity.id);
             let newest = own.map(|gossiped| gossiped.incarnation).max();
@@ -156,7 +161,7 @@ impl Membership {
         if self.stage() >= Stage::Draining {
             return;
         }
-        let checks_seeds = self.peers.is_alone() || self.ticks.is_multiple_of(SEED_TICKS);
+        let checks_seeds = self.needs_seeds() || self.ticks.is_multiple_of(SEED_TICKS);
         let seeds = (checks_seeds && self.stage() == Stage::Running).then(|| {
             let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());
             (self.deps.discovery.addresses(), links.map(|link| link.remote()).collect())
@@ -197,6 +202,10 @@ impl Membership {
         }
         for (id, incarnation) in gone {
             self.peers.retire(&id, incarnation, CloseCode::Stale);
+            self.set_directory();
+        }
+        if let Some(retention) = &self.router().retention {
+            retention.expire(self.router(), now_ms.saturating_sub(window_ms));
         }
     }
 

@@ -222,6 +222,13 @@ impl Dialer {
         }
     }
 
+    /// As [`start_anew`](Self::start_anew), for every address.
+    pub(crate) fn start_all_anew(&mut self) {
+        for addr in self.addresses.keys().copied().collect::<Vec<_>>() {
+            self.start_anew(addr);
+        }
+    }
+
     /// Forgets an address because its server has left gracefully.
     pub(crate) fn left(&mut self, addr: SocketAddr) {
         self.addresses.remove(&addr);

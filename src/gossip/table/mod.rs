@@ -61,6 +61,8 @@ pub(crate) enum Input {
     Members { by: NodeId, members: Vec<(Instance, u64)> },
     /// Bootstrap is complete.
     Bootstrapped,
+    /// The servers may have been replaced, so earlier failures of dials mean nothing.
+    Redial,
     /// Dials may begin. If the seeds are due for a check, holds their addresses and the remote addresses of all links.
     MayDial(Option<(Vec<SocketAddr>, Vec<SocketAddr>)>),
     /// A dial has found a server, or has failed.
@@ -239,6 +241,7 @@ impl MemberTable {
                 self.listed(&by, now.ms);
             }
             Input::Bootstrapped => self.end_bootstrap(),
+            Input::Redial => self.dialer.start_all_anew(),
             Input::MayDial(seeds) => self.begin_dials(seeds, now),
             Input::Dialled { addr, begun_ms, result } => self.end_dial(addr, begun_ms, result, now),
             Input::IdConflict(incarnation, addr) => _ = self.handle_conflict(incarnation, addr, now),

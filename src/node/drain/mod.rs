@@ -28,51 +28,69 @@ impl Node {
     ///
     /// Messages that a server has not received by then are lost, and [reported](crate::Event::Gap).
     pub async fn drain(&self) {
-        self.leave();
+        let engine = &self.inner.engine;
+        let is_emitter = engine.router.config.is_emitter;
+        // An emitter goes on asking its seeds, because the servers that it knows may all have gone.
+        if !is_emitter {
+            self.leave();
+        }
         // A second call waits for the first, and takes over if the first was cancelled.
         let mut has_drained = self.inner.has_drained.lock().await;
         if *has_drained || *self.inner.stage.borrow() == Stage::Stopped {
             return;
         }
-        let closed = *self.inner.engine.adapters.closed.lock();
-        if let Some(closed) = closed {
+        let closed = *engine.adapters.closed.lock();
+        if let Some(closed) = closed.filter(|_| !is_emitter) {
             sleep_until(closed + DISCONNECT_GRACE).await;
         }
         // Other servers stop forwarding requests to this one. The affected clients reconnect to other servers.
         self.inner.forwarder.leave();
-        let (engine, limit) = (&self.inner.engine, self.inner.config.drain_timeout);
         // The other servers must learn which rooms no longer have local clients.
         engine.router.rooms.flush();
-        let deadline = Instant::now() + limit;
+        let limit = self.inner.config.drain_timeout;
+        let mut deadline = Instant::now() + limit;
+        let closing_time = CLOSING_TIME.min(limit / 5);
         #[cfg(feature = "events")]
         {
             let members = self.members();
             let is_leaving =
                 |id: &_| members.iter().any(|it| it.id == *id && it.state == crate::MemberState::Leaving);
-            engine.replay.hand_over(is_leaving, deadline - 2 * CLOSING_TIME.min(limit / 5)).await;
+            engine.replay.hand_over(is_leaving, deadline - 2 * closing_time).await;
         }
-        // A dead server that was never reached has received nothing and has no clients. To an emitter, however, a stalled server looks dead
-        // too.
-        let is_emitter = self.inner.gossip.is_none();
-        let needs_ack = |peer: &Arc<Peer>| is_emitter || peer.extensions().is_some() || !peer.is_dead();
-        let awaited = || -> Vec<(Seq, Arc<Peer>)> {
-            engine.router.peers().into_iter().filter(needs_ack).map(|peer| (peer.last(), peer)).collect()
-        };
-        // Until the next stage, this server still restores lost links. Some time is reserved for closing the links gracefully.
-        let restored = deadline - CLOSING_TIME.min(limit / 5);
-        for (last, peer) in awaited() {
-            let _ = timeout_at(restored, peer.confirmed(last)).await;
-        }
-        #[cfg(feature = "events")]
+        // Until the next stage, this server still restores lost links.
         if is_emitter {
-            // The emitter may have learned of a new server only along with these acknowledgements.
-            engine.replay.report_earlier();
-            for (last, peer) in awaited() {
-                let _ = timeout_at(restored, peer.confirmed(last)).await;
+            // Its process may be paused meanwhile, which does not count.
+            engine.router.clock.active.timeout(limit - closing_time, engine.router.flushed()).await;
+            deadline = Instant::now() + closing_time;
+        } else {
+            for (last, peer) in self.awaited() {
+                let _ = timeout_at(deadline - closing_time, peer.confirmed(last)).await;
             }
         }
+        self.close_links(deadline).await;
+        *has_drained = true;
+    }
+
+    /// The peers whose acknowledgement a drain needs, each with its last frame.
+    fn awaited(&self) -> Vec<(Seq, Arc<Peer>)> {
+        let router = &self.inner.engine.router;
+        // A dead server that was never reached has received nothing and has no clients. To an emitter, however, a stalled server looks dead
+        // too.
+        let needs_ack = |peer: &Arc<Peer>| {
+            if router.config.is_emitter {
+                peer.is_listed()
+            } else {
+                peer.extensions().is_some() || !peer.is_dead()
+            }
+        };
+        router.peers().into_iter().filter(needs_ack).map(|peer| (peer.last(), peer)).collect()
+    }
+
+    /// Sends the last frames, closes the links gracefully, and reports the messages that are left at the deadline.
+    async fn close_links(&self, deadline: Instant) {
+        let engine = &self.inner.engine;
         self.inner.enter(Stage::Draining);
-        let awaited = awaited();
+        let awaited = self.awaited();
         engine.router.rooms.routes.leave(&Pushes::new(&engine.router));
         let peers = engine.router.peers();
         // A frame that a peer has received but not yet applied would be lost with the link.
@@ -113,6 +131,5 @@ impl Node {
             }
             engine.close_peer(peer, false);
         }
-        *has_drained = true;
     }
 }

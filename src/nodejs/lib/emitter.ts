@@ -25,6 +25,13 @@ export interface DefaultEventsMap {
   [event: string]: (...args: any[]) => void;
 }
 
+/** Messages of an emitter that a server did not get, or may not have got. */
+export interface LostMessages {
+  /** The server. An emitter that has reached no server names itself. */
+  id: string;
+  messages: number;
+}
+
 type EventName<Events extends EventsMap> = keyof Events & string;
 
 /** Chooses who gets something. Each call returns a new one. */
@@ -160,6 +167,37 @@ export class Emitter<
       throw new Error("acknowledgements are not supported by the emitter");
     }
     this.adapter.serverSideEmit([event, ...args]);
+  }
+
+  /**
+   * Resolves when every server has everything that was emitted so far, in all namespaces. Await it before the process may be paused, as at the
+   * end of a call on a function platform. Rejects if any message of this emitter was ever lost, or if no server was found within 10 s.
+   */
+  flush(): Promise<void> {
+    return this.node.flushed();
+  }
+
+  /** Listens for lost messages, in all namespaces. */
+  on(event: "lost", listener: (lost: LostMessages) => void): this {
+    this.node.on(event, listener);
+    return this;
+  }
+
+  /** Like `on`, for the next loss only. */
+  once(event: "lost", listener: (lost: LostMessages) => void): this {
+    this.node.once(event, listener);
+    return this;
+  }
+
+  /** Removes a listener. */
+  off(event: "lost", listener: (lost: LostMessages) => void): this {
+    this.node.off(event, listener);
+    return this;
+  }
+
+  /** The same as `off`, which `once` of `node:events` calls by this name. */
+  removeListener(event: "lost", listener: (lost: LostMessages) => void): this {
+    return this.off(event, listener);
   }
 
   /** Ends when every server has everything that was emitted. Throws when no server was found within 10 s. */

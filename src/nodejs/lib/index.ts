@@ -6,7 +6,7 @@ import { Node } from "./node";
 import type { NodeOptions } from "./options";
 
 export { closeInSlices, countSockets, rejoin, type RejoinOptions, type RejoinReason, type Selection, type Slices } from "./clients";
-export { Emitter, type BroadcastOperator, type DefaultEventsMap } from "./emitter";
+export { Emitter, type BroadcastOperator, type DefaultEventsMap, type LostMessages } from "./emitter";
 export { type InformOptions, informPresence } from "./presence/index";
 export { Node };
 export type { Member } from "./node";

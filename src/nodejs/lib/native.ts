@@ -25,7 +25,7 @@ export interface NativeNamespace {
 export interface NativeSession {
   readonly version: 1 | 2;
   gated(): boolean;
-  connected(): void;
+  connected(): { head: string; payload: Buffer }[] | null;
   join(rooms: string[], sinceUs?: number): void;
   rejoin(request: number, rooms: string[], sinceMs?: number): string[];
   joined(rooms: string[]): void;
@@ -69,6 +69,7 @@ export interface NativeNode {
   members(): string;
   serveStatus(address: string): string;
   link(id: number): void;
+  flush(id: number): void;
   leave(): void;
   drain(id: number): void;
   linkNow(mostMs: number): boolean;

@@ -230,6 +230,7 @@ export class Node extends EventEmitter {
       await sleep(wordsMs);
     }
     this.outgoing.flush();
+    this.outgoing.discard();
     this.hasLeft = true;
     await this.wait((id) => this.engine.drain(id));
     running.delete(this);
@@ -261,6 +262,19 @@ export class Node extends EventEmitter {
       await this.wait((id) => this.engine.link(id), keepsRunning);
       this.isLinked = true;
       this.outgoing.flush();
+    }
+  }
+
+  /** @internal Waits until the servers have everything that this emitter has emitted. Throws if anything was lost. */
+  async flushed(): Promise<void> {
+    if (this.hasLeft) {
+      throw new Error("the emitter is closed");
+    }
+    await this.linked();
+    this.outgoing.flush();
+    await this.wait((id) => this.engine.flush(id));
+    if (this.outgoing.lost > 0) {
+      throw new Error(`${this.outgoing.lost} messages were lost before they could be sent`);
     }
   }
 

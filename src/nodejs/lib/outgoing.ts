@@ -14,7 +14,9 @@ interface OutgoingHost {
   readonly isEmitter: boolean;
   readonly isLinked: boolean;
   readonly hasLeft: boolean;
+  readonly id: string;
   dropped(error: unknown): void;
+  happened(event: object): void;
 }
 
 /** The adapter that queued a record. */
@@ -28,6 +30,8 @@ export class Outgoing {
   private unsent: { from: Sender; records: Entry[] }[] = [];
   /** The memory of the records that are queued until this emitter is linked. */
   private bytes = 0;
+  /** The messages of this emitter that never reached the engine. */
+  lost = 0;
 
   constructor(private readonly node: OutgoingHost) {}
 
@@ -39,6 +43,7 @@ export class Outgoing {
     }
     if (!node.isLinked) {
       if (this.bytes + payload.length + RECORD_BYTES > node.options.queueBytes) {
+        this.lose(1);
         return node.dropped(new Error("no server is linked yet, and the memory of queueBytes is used up"));
       }
       this.bytes += payload.length + RECORD_BYTES;
@@ -66,7 +71,24 @@ export class Outgoing {
     const unsent = this.unsent;
     this.unsent = [];
     for (const { from, records } of unsent) {
-      from.send(records).forEach((error) => this.node.warnings.warn("send", `roomcast could not send a message to other servers: ${error}`));
+      for (const error of from.send(records)) {
+        this.node.warnings.warn("send", `roomcast could not send a message to other servers: ${error}`);
+        this.lose(1);
+      }
+    }
+  }
+
+  /** Drops the records of an emitter that closes without having found a server. */
+  discard(): void {
+    this.lose(this.unsent.splice(0).reduce((sum, { records }) => sum + records.length, 0));
+  }
+
+  private lose(messages: number): void {
+    const { node } = this;
+    if (node.isEmitter && messages > 0) {
+      this.lost += messages;
+      // Not at once, because a listener may emit.
+      setImmediate(() => node.happened({ event: "lost", id: node.id, messages, outgoing: true }));
     }
   }
 }

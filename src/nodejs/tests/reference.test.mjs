@@ -86,7 +86,7 @@ test("the reference lists exactly the events and their arguments", () => {
       actual.push(`Node ${event}({ ${[...rest.matchAll(/"(\w+)":/g)].map(([, field]) => field).join(", ")} })`);
     }
   }
-  for (const [source, type] of [["PresenceList"], ["PresenceCount"], ["keepUp", "RejoinedEvents"]]) {
+  for (const [source, type] of [["Emitter"], ["PresenceList"], ["PresenceCount"], ["keepUp", "RejoinedEvents"]]) {
     for (const method of declaration(type ?? source).members.filter(({ name }) => name?.text === "on")) {
       const [event, listener] = method.parameters.map((parameter) => checker.getTypeAtLocation(parameter));
       const { value } = checker.getBaseConstraintOfType(event) ?? event;

@@ -462,7 +462,7 @@ describe("a client gets the verdict `lost`", LIMIT, () => {
     await until("both pages are told", () => pages.every((page) => page.verdicts.get("lobby") === "lost"));
   });
 
-  test("if an emitter had no server for a message", async (t) => {
+  test("if an emitter had no server for a message within 15 s", async (t) => {
     const [[first], [second]] = [await start(t, 1), await start(t, 1)];
     const emitter = new Emitter({ seeds: [first.node.address], secret: SECRET, keepMissed: true });
     t.after(() => emitter.close());
@@ -471,7 +471,7 @@ describe("a client gets the verdict `lost`", LIMIT, () => {
     await first.io.close();
     await until("the emitter is alone", () => emitter.node.members().length === 1);
     emitter.to("news").emit("said", "to nobody");
-    await until("the engine has the message", () => emitter.node.outgoing.isEmpty());
+    await assert.rejects(emitter.flush(), /lost/);
     emitter.node.lookAt("test", [second.node.address]);
     await until("the page is told", () => page.verdicts.get("news") === "lost");
   });

@@ -23,6 +23,7 @@ use self::reader::Reader;
 use self::unreliable::Datagrams;
 use self::writer::Writer;
 use crate::base::clock::Clock;
+use crate::base::ids::Seq;
 use crate::peers::LinkError;
 use crate::peers::close::{CloseCode, connection_error};
 use crate::peers::config::LinkConfig;
@@ -53,6 +54,8 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     fn survey(&self, _from: &Arc<Peer>, _message: Bytes) {}
     /// Handles a peer's room interest update: see [`Routes::interest`](crate::rooms::routes::Routes::interest).
     fn interest(&self, from: &Peer, part: RoomsPart, rooms: Update);
+    /// Called for each heartbeat, with the last frame that the peer has acknowledged.
+    fn acknowledged(&self, by: &Arc<Peer>, seq: Seq);
     /// Called when a peer's rooms are known.
     fn synced(&self, peer: &Peer);
     /// Called when frames to a peer (`outgoing`) or from it are lost.

@@ -229,7 +229,10 @@ impl Reader {
         if self.has_started {
             let applied = self.delivered().0;
             let is_new = self.peer.applied.swap(applied, Ordering::AcqRel) != applied;
-            if is_new && !self.signals.has_unacked.swap(true, Ordering::AcqRel) {
+            if is_new && self.peer.slot == PeerSlot::EMITTER {
+                // An emitter may be waiting to exit, or about to be paused.
+                self.signal(&self.signals.ack);
+            } else if is_new && !self.signals.has_unacked.swap(true, Ordering::AcqRel) {
                 self.peer.wake.notify_one();
             }
         }
@@ -280,6 +283,10 @@ impl Reader {
             Header::Start { first } => self.start(Seq(first))?,
             Header::QueuedBefore { before_us } => {
                 self.late_us = self.clock_offset.late_since(self.host.clock().now_us(), before_us);
+                if self.peer.slot == PeerSlot::EMITTER {
+                    let early_us = self.clock_offset.before_start_us(self.host.clock().now_us(), before_us);
+                    self.peer.before_start_us.store(early_us, Ordering::Relaxed);
+                }
             }
             Header::LostCount { messages } => self.lost_count = Some(messages),
             Header::Backdated { than, place } => self.backdated = Some((Seq(than), place)),
@@ -392,6 +399,7 @@ impl Reader {
         if self.peer.ack(applied) {
             self.signals.progress.store(true, Ordering::Release);
         }
+        self.host.acknowledged(&self.peer, self.peer.acked());
         let now_us = self.host.clock().now_us();
         let before = self.clock_offset.reported_us();
         // The first clock offset is reported immediately, because the peer needs it before it can use this server's rooms.

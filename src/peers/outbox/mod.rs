@@ -42,7 +42,7 @@ pub(crate) struct Outbox {
     /// The last frame that any link has sent.
     pub(super) reached: Seq,
     /// The last acknowledged frame. The peer has all frames up to it, or knows that they are lost.
-    acked: Seq,
+    pub(super) acked: Seq,
     /// The enqueue times, run-length encoded: the first frame of each series with the same time, and that time.
     times: VecDeque<(Seq, u64)>,
     /// Set between [`begin_batch`](Self::begin_batch) and [`end_batch`](Self::end_batch): the last sequence number before the batch, and
@@ -324,6 +324,12 @@ impl Outbox {
             while self.oldest_ms().is_some_and(|since_ms| since_ms < before_ms) && self.pop().is_some() {}
         }
         self.lose_unsent(first)
+    }
+
+    /// Counts the evicted frames as lost, also those that were sent and may have arrived. Returns the last of them, or 0.
+    pub(crate) fn give_up(&mut self) -> (Seq, Gap) {
+        let gap = self.lose(self.acked.0 + 1..self.first().0);
+        (Seq(gap.numbers.end.saturating_sub(1)), gap)
     }
 
     /// Evicts the oldest frame to free memory. Returns an empty gap if the frame was sent, because the peer may have it. Returns `None` if

@@ -52,6 +52,10 @@ pub(crate) struct Peer {
     /// Whether the peer has a replay log, and whether it has begun the handover of that log.
     has_log: AtomicBool,
     is_handing_over: AtomicBool,
+    /// See [`is_listed`](Self::is_listed).
+    is_listed: AtomicBool,
+    /// For an emitter: how long before the start of this server it emitted the frames that arrive now, in microseconds.
+    pub(crate) before_start_us: AtomicU64,
     /// Since when broadcasts are queued for the peer, in microseconds on the local clock.
     pub(crate) added_us: u64,
     /// The sequence number of the peer's last frame that this server has applied.
@@ -124,6 +128,8 @@ impl Peer {
             link: ArcSwapOption::empty(),
             has_log: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
+            is_listed: AtomicBool::new(true),
+            before_start_us: AtomicU64::new(0),
             added_us: 0,
             applied: AtomicU64::new(0),
             heard_ms: AtomicU64::new(0),
@@ -337,6 +343,20 @@ impl Peer {
         gap
     }
 
+    /// As [`Outbox::give_up`].
+    pub(crate) fn give_up(&self) -> (Seq, Gap) {
+        self.outbox.lock().give_up()
+    }
+
+    /// False in an emitter for a server without a link that the others no longer list. Nothing waits for it, and it misses nothing.
+    pub(crate) fn is_listed(&self) -> bool {
+        self.is_listed.load(Ordering::Relaxed) || self.state().is_linked()
+    }
+
+    pub(crate) fn set_listed(&self, is_listed: bool) {
+        self.is_listed.store(is_listed, Ordering::Relaxed);
+    }
+
     /// Evicts the oldest frames until at most `bytes` are left in the queue, or until `is_enough` is true.
     pub(crate) fn shrink(&self, bytes: usize, is_enough: impl Fn() -> bool) -> Gap {
         let (mut outbox, mut lost) = (self.outbox.lock(), Gap::default());
@@ -454,6 +474,11 @@ impl Peer {
     /// The sequence number of the last frame queued for the peer.
     pub(crate) fn last(&self) -> Seq {
         self.outbox.lock().last
+    }
+
+    /// The sequence number of the last frame that the peer has acknowledged.
+    pub(crate) fn acked(&self) -> Seq {
+        self.outbox.lock().acked
     }
 
     /// The highest sequence number that any link has sent.

@@ -34,6 +34,9 @@ pub(crate) enum Extension {
     Tap = 11,
     /// In [`Header::Members`](super::Header::Members), each server is followed by the time for which it may still be listed.
     MemberTtl = 12,
+    /// An emitter retains its messages and numbers them consecutively. A server also lists the servers that seem dead for such an emitter,
+    /// and compares emitter messages with other servers in each backfill.
+    Retention = 13,
 }
 
 /// The value of [`Extension::Forwarding`] on a forwarding connection.
@@ -80,6 +83,7 @@ pub(crate) fn encode(is_for_forwarding: bool) -> Vec<u8> {
         (Extension::Survey, b""),
         (Extension::Tap, b""),
         (Extension::MemberTtl, b""),
+        (Extension::Retention, b""),
     ] {
         if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
             out.extend_from_slice(&encoded);

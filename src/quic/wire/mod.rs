@@ -221,6 +221,9 @@ pub(crate) fn encode_frame<T: Serialize>(header: &Header<'_>, value: &T) -> Resu
     Ok(frame.into())
 }
 
+/// A server in a member list. If it seems dead, this includes how long it may still be listed, in milliseconds.
+pub(crate) type ListedMember = (MemberRecord, Option<u64>);
+
 /// Encodes a value as a response payload. Fails if it exceeds 16 MiB.
 pub(crate) fn encode_body<T: Serialize>(value: &T) -> Result<Bytes, FrameError> {
     let body = bincode::serde::encode_to_vec(value, BINCODE).map_err(|_| FrameError::Payload("a value"))?;

@@ -1,7 +1,9 @@
-//! Replay in simulated clusters: servers drain, crash, stall and are partitioned, and an [`oracle`] judges every reconnect.
+//! Replay in simulated clusters: servers and emitters end, stall and are partitioned, and an [`oracle`] judges every reconnect.
 //!
 //! `ROOMCAST_SEEDS=1000 cargo test --release -p roomcast-testing --test all gap_oracle::every_verdict` is the sweep.
 
+mod emitter;
+mod emitters;
 mod oracle;
 mod page;
 mod server;
@@ -11,7 +13,7 @@ use std::time::Duration;
 
 use self::oracle::BUSY;
 use self::server::Source;
-use self::world::{CLIENTS, KEPT, LATE, LOBBY, World};
+use self::world::{CLIENTS, KEPT, LATE, LOBBY, SERVERS, World};
 use crate::{processes, seeded};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -33,6 +35,7 @@ fn anything(seed: u64) {
         for _ in 0..FAULTS {
             let client = world.cluster.pick(0..CLIENTS as u64) as usize;
             disturb_client(world, client).await;
+            disturb_emitters(world);
             disturb_cluster(world).await;
             world.run_ms(0..2_000).await;
             // Idle pages get neither messages nor positions for a long time.
@@ -72,6 +75,30 @@ async fn disturb_client(world: &mut World<'_>, client: usize) {
             let server = world.any_server();
             world.say(server, Some(LOBBY), Source::Unkept);
         }
+    }
+}
+
+/// A pause or a partition lasts at least through the next fault of the cluster, which may replace all servers.
+fn disturb_emitters(world: &mut World<'_>) {
+    world.job_rate = world.pick(&[0, 0, 1, 3]);
+    for emitter in world.emitters() {
+        match world.cluster.pick(0..14) {
+            0..4 => world.pause_emitter(emitter),
+            4 => {
+                let one = vec![world.any_server()];
+                let servers = world.pick(&[one, Vec::from_iter(0..SERVERS)]);
+                world.cut_emitter(emitter, &servers);
+            }
+            5 => world.kill_emitter(emitter),
+            6 => {
+                world.resume_emitter(emitter);
+                world.close_emitter(emitter);
+            }
+            _ => world.resume_emitter(emitter),
+        }
+    }
+    if world.emitters().len() < 2 {
+        world.start_emitter(usize::MAX);
     }
 }
 
@@ -354,6 +381,23 @@ fn a_client_that_does_not_read_for_a_while_catches_up_from_the_log() {
         world.run(10 * SECOND).await;
         assert!(ids.iter().all(|id| world.clients[4].witness.got.contains_key(id)));
         assert_eq!((reconnect(world, 4).await.len(), world.clients[4].page.duplicates), (0, 0));
+    });
+}
+
+/// The slow link makes the backfill last. Any message that is not replayed would overtake a broadcast that waits for it.
+#[test]
+fn a_broadcast_to_the_namespace_is_not_overtaken_after_a_reconnect() {
+    directed(async |world| {
+        go_away(world).await;
+        world.rate = 0;
+        world.cluster.delay([0], [2], Duration::from_millis(140)).await;
+        world.clients[0].back = (world.now(), Some(0));
+        world.run_ms(60..61).await;
+        let id = world.say(1, None, Source::Adapter);
+        world.run_ms(60..61).await;
+        assert!(world.clients[0].witness.got.contains_key(&id) && !world.clients[0].page.is_live(&None));
+        world.cluster.heal().await;
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
     });
 }
 

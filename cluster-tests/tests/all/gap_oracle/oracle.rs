@@ -5,7 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::page::Room;
 use super::server::Source;
@@ -31,6 +34,8 @@ pub(super) struct Said {
     pub(super) process: usize,
     pub(super) source: Source,
     pub(super) at: Duration,
+    /// When the cluster must have it. For an emitter, that is when `flush` has succeeded, or when it has run undisturbed for long enough.
+    pub(super) due: Duration,
 }
 
 impl Said {
@@ -54,6 +59,40 @@ pub(super) struct History {
     /// The periods in which at most one server ran.
     pub(super) alone: Vec<Range<Duration>>,
     pub(super) clock_jumps: Vec<Duration>,
+    /// The periods in which an emitter was partitioned from some servers.
+    pub(super) emitter_cuts: Vec<Range<Duration>>,
+}
+
+/// A client without replay that stays on one server, and gets the messages of emitters.
+pub(super) struct PlainClient {
+    pub(super) connected: Range<Duration>,
+    pub(super) got: Arc<Mutex<Vec<usize>>>,
+}
+
+impl PlainClient {
+    /// Describes the first violation. Only a partition or a stall excuses a missing message.
+    pub(super) fn judge(&self, history: &History) -> Option<String> {
+        let got = self.got.lock();
+        let mut newest = BTreeMap::new();
+        for id in got.iter() {
+            let said = &history.said[*id];
+            if newest.insert(said.process, id) >= Some(id) {
+                return Some(format!("twice or out of order: {id} {said:?}"));
+            }
+            if said.at + MOMENT < self.connected.start && !history.has_inexact_clocks(said.at..said.due) {
+                return Some(format!("from before {:?}: {id} {said:?}", self.connected));
+            }
+        }
+        let is_owed = |said: &Said| {
+            said.source == Source::Emitter
+                && self.connected.start <= said.at
+                && said.due < self.connected.end
+                && !history.is_cut(&(said.at..said.due))
+                && !history.has_inexact_clocks(said.at..said.due)
+        };
+        let missing = history.said.iter().enumerate().find(|(id, said)| is_owed(said) && !got.contains(id));
+        missing.map(|missing| format!("missing in {:?}: {missing:?}", self.connected))
+    }
 }
 
 /// The messages and verdicts that one page has received.
@@ -180,7 +219,8 @@ impl Witness {
             let Some(reason) = reason else {
                 let mut missing = lacked(owed, *at);
                 // A connected page is only guaranteed the messages that are kept for replay.
-                let is_owed = |said: &Said| said.source != Source::Unkept || said.at > *left;
+                let is_owed =
+                    |said: &Said| said.due < *asked && (said.source != Source::Unkept || said.at > *left);
                 missing.retain(|(_, said)| is_owed(said) && !history.may_be_unsent(said));
                 if let Some(first) = missing.first() {
                     wrong.push(format!(
@@ -204,7 +244,10 @@ impl Witness {
                         membership.live_until.saturating_sub(*at - gap.start + SECOND)..*at,
                         membership.live_until,
                     );
-                    missed.iter().any(|(_, said)| is_expired(said, Duration::ZERO))
+                    // An emitter may deliver a message long after it was emitted.
+                    let mut delayed = lacked(Duration::ZERO..*at, membership.live_until);
+                    delayed.retain(|(_, said)| said.source == Source::Emitter && said.due >= gap.start);
+                    missed.iter().chain(&delayed).any(|(_, said)| is_expired(said, Duration::ZERO))
                         || to_room().any(|said| is_expired(said, 35 * SECOND))
                 }
                 "evicted" => room.as_deref() == Some(BUSY),
@@ -218,7 +261,7 @@ impl Witness {
                     to_room().any(|said| said.source == Source::Unkept)
                         || history.said.iter().enumerate().any(is_dropped)
                 }
-                "lost" => history.may_have_lost(&gap),
+                "lost" => history.may_have_lost(&gap) || history.may_have_given_up(&gap),
                 _ => false,
             };
             if !holds {
@@ -237,6 +280,19 @@ impl History {
         self.crashes
             .get(&said.process)
             .is_some_and(|crash| *crash < said.at + 100 * MS || is_cut_off || said.source == Source::Unkept)
+    }
+
+    /// Whether an emitter may have been unable to reach a running server.
+    pub(super) fn is_cut(&self, during: &Range<Duration>) -> bool {
+        self.emitter_cuts.iter().chain(&self.silences).any(|cut| overlaps(during, cut, NOTICED))
+    }
+
+    /// Whether an emitter may have given up on a message in a long partition, and reported that during the gap.
+    fn may_have_given_up(&self, gap: &Range<Duration>) -> bool {
+        self.said.iter().any(|said| {
+            let held = said.at..said.due;
+            said.due > said.at + GIVEN_UP && self.is_cut(&held) && overlaps(gap, &held, NOTICED)
+        })
     }
 
     fn has_inexact_clocks(&self, during: Range<Duration>) -> bool {

@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+/// Lower numbers come from emitters.
+const FIRST_STAMP: u64 = 1 << 48;
+
 /// `None` is the whole namespace.
 pub(super) type Room = Option<String>;
 
@@ -49,6 +52,11 @@ impl Page {
             self.was.push(id.to_owned());
         }
         self.was.drain(..self.was.len().saturating_sub(16));
+    }
+
+    /// The number of emitters in the live cursor.
+    pub(super) fn emitter_origins(&self) -> usize {
+        self.live.seen.values().filter(|number| **number < FIRST_STAMP).count()
     }
 
     pub(super) fn has_ticket(&self, room: &Room) -> bool {
@@ -110,6 +118,13 @@ impl Page {
         }
         if let Some(position) = control["position"].as_str() {
             self.live.position = Some(position.to_owned());
+        }
+        if let Some(until) = control["emitters"]["until"].as_u64() {
+            let keep = control["emitters"]["keep"].as_array().unwrap();
+            self.live
+                .seen
+                .retain(|origin, number| *number >= FIRST_STAMP || keep.iter().any(|it| it == origin));
+            self.live.raise("________", until);
         }
         for pair in list("rejoined") {
             let ticket = self.rooms.get(&room(&pair[0])).map(|(ticket, _)| ticket);

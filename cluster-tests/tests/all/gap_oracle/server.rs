@@ -25,6 +25,9 @@ use tokio_tungstenite::tungstenite::Message;
 /// The application's database: the rooms that each user joins when it connects.
 pub(super) type Memberships = Arc<Mutex<BTreeMap<u64, Vec<String>>>>;
 
+/// The namespace of each server's client without replay, which gets the ids of the emitters' messages.
+pub(super) const PLAIN: &str = "/plain";
+
 /// A command from the test to a server.
 pub(super) enum Command {
     /// Emits the event `said` with an id and `bytes` bytes of padding. An empty room list addresses everybody.
@@ -56,6 +59,7 @@ pub(super) enum Source {
     Event,
     /// A second Socket.IO server without replay.
     Unkept,
+    Emitter,
 }
 
 /// A client's connection. It runs on its server, and ends when `send` is closed.
@@ -91,6 +95,7 @@ pub(super) async fn serve(
     node: Node,
     memberships: Memberships,
     buffer: usize,
+    plain: Arc<Mutex<Vec<usize>>>,
 ) -> mpsc::UnboundedSender<Command> {
     // Pings would end the connections of clients that do not read.
     let builder = || SocketIo::builder().max_buffer_size(buffer).ping_interval(Duration::from_secs(100_000));
@@ -110,6 +115,8 @@ pub(super) async fn serve(
     let (commands, mut next) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         let native = node.namespace("/").unwrap();
+        let record = move |id: bytes::Bytes| plain.lock().push(serde_json::from_slice(&id).unwrap());
+        let _client = node.namespace(PLAIN).unwrap().connect(record);
         while let Some(command) = next.recv().await {
             match command {
                 Command::Say { rooms, id, bytes, source } => {

@@ -1,5 +1,6 @@
 //! A simulated cluster with Socket.IO servers, steady messages, and pages that reconnect by themselves.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use roomcast_testing::{Cluster, Setup};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 
-use super::oracle::{BUSY, History, Membership, Said, Witness};
+use super::emitter::Job;
+use super::oracle::{BUSY, History, Membership, PlainClient, Said, Witness};
 use super::page::{Page, Room};
 use super::server::{Command, Connection, Memberships, Source, serve};
 
@@ -22,7 +24,7 @@ pub(super) const LOBBY: &str = "lobby";
 /// Pages open this room by themselves, some time after they have connected.
 pub(super) const LATE: &str = "late";
 const TICK: Duration = Duration::from_millis(20);
-const FOREVER: Duration = Duration::from_secs(1 << 20);
+pub(super) const FOREVER: Duration = Duration::from_secs(1 << 20);
 
 pub(super) struct World<'c> {
     pub(super) cluster: &'c mut Cluster,
@@ -32,6 +34,14 @@ pub(super) struct World<'c> {
     pub(super) rate: u64,
     /// Whether [`BUSY`] gets more messages than the log holds.
     pub(super) is_busy: bool,
+    /// The running emitters, by host.
+    pub(super) jobs: BTreeMap<usize, Job>,
+    /// The percentage of ticks that start a short-lived emitter.
+    pub(super) job_rate: u64,
+    /// The errors with which emitters have ended.
+    pub(super) emitter_errors: Vec<String>,
+    /// The client without replay of each server process.
+    plain: BTreeMap<usize, PlainClient>,
     servers: Vec<Option<Server>>,
     /// When each server was last started.
     started: [Duration; SERVERS],
@@ -91,6 +101,10 @@ impl<'c> World<'c> {
             clients: (0..CLIENTS).map(|_| Client::default()).collect(),
             rate: 0,
             is_busy: false,
+            jobs: BTreeMap::new(),
+            job_rate: 0,
+            emitter_errors: Vec::new(),
+            plain: BTreeMap::new(),
             servers: (0..SERVERS).map(|_| None).collect(),
             started: Default::default(),
             processes: 0,
@@ -158,6 +172,7 @@ impl<'c> World<'c> {
     }
 
     pub(super) async fn kill(&mut self, server: usize) {
+        self.close_plain_client(server);
         let process = self.servers[server].take().unwrap().process;
         self.cluster.kill(server).await;
         self.history.crashes.insert(process, self.now());
@@ -167,6 +182,7 @@ impl<'c> World<'c> {
     /// Closes the clients of a server, and begins to drain it. It still emits meanwhile.
     pub(super) fn drain(&mut self, server: usize) {
         self.cluster.note(format!("s{server} drains"));
+        self.close_plain_client(server);
         self.reconnect_clients(server);
         let (is_over, receiver) = watch::channel(false);
         self.command(server, Command::Drain(is_over));
@@ -269,6 +285,7 @@ impl<'c> World<'c> {
             process,
             source,
             at: self.now(),
+            due: self.now(),
         });
         self.command(
             server,
@@ -283,15 +300,27 @@ impl<'c> World<'c> {
 
     async fn serve(&mut self, server: usize) {
         let (memberships, buffer) = (Arc::clone(&self.memberships), self.buffer);
-        let start = async move |node| tokio::spawn(serve(node, memberships, buffer));
+        let got = Arc::default();
+        let plain = Arc::clone(&got);
+        let start = async move |node| tokio::spawn(serve(node, memberships, buffer, plain));
         let starting = self.cluster.on(server, start).await;
         while !starting.is_finished() {
             self.tick().await;
         }
         let commands = self.cluster.on(server, async |_| starting.await.unwrap()).await;
+        let process = self.next_process();
+        self.plain.insert(process, PlainClient { connected: self.now()..FOREVER, got });
+        self.servers[server] = Some(Server { process, commands, is_stalled: false, draining: None });
+    }
+
+    pub(super) fn next_process(&mut self) -> usize {
         self.processes += 1;
-        self.servers[server] =
-            Some(Server { process: self.processes, commands, is_stalled: false, draining: None });
+        self.processes
+    }
+
+    fn close_plain_client(&mut self, server: usize) {
+        let process = self.servers[server].as_ref().unwrap().process;
+        self.plain.get_mut(&process).unwrap().connected.end = self.now();
     }
 
     fn command(&self, server: usize, command: Command) {
@@ -315,6 +344,7 @@ impl<'c> World<'c> {
 
     async fn tick(&mut self) {
         self.emit();
+        self.emit_from_emitters();
         let began = self.now();
         self.cluster.sleep(TICK).await;
         for server in 0..SERVERS {
@@ -328,6 +358,7 @@ impl<'c> World<'c> {
         if self.servers.iter().flatten().filter(|server| server.draining.is_none()).count() < 2 {
             self.history.alone.push(began..self.now() + Duration::from_secs(1));
         }
+        self.watch_emitters();
         (0..CLIENTS).for_each(|client| self.act(client));
     }
 
@@ -347,13 +378,7 @@ impl<'c> World<'c> {
             return;
         }
         if self.cluster.pick(0..100) < self.rate {
-            let client = self.cluster.pick(0..CLIENTS as u64) as usize;
-            let own = self.rooms_of(client).into_iter().filter(|room| room != BUSY).map(Some);
-            let rooms: Vec<Room> = own.chain([None, Some(LATE.to_owned())]).collect();
-            let (room, also) = (self.pick(&rooms), self.pick(&rooms));
-            let also = also.filter(|also| {
-                room.as_ref().is_some_and(|room| room != also) && self.cluster.pick(0..3) == 0
-            });
+            let (room, also) = self.pick_rooms();
             let (server, source) =
                 (self.pick(&servers), self.pick(&[Source::Adapter, Source::Adapter, Source::Event]));
             self.say_to(server, room.as_deref(), also.as_deref(), source);
@@ -362,6 +387,17 @@ impl<'c> World<'c> {
             let server = self.pick(&servers);
             self.say(server, Some(BUSY), Source::Adapter);
         }
+    }
+
+    /// A random room, and sometimes a second one.
+    pub(super) fn pick_rooms(&mut self) -> (Room, Option<String>) {
+        let client = self.cluster.pick(0..CLIENTS as u64) as usize;
+        let own = self.rooms_of(client).into_iter().filter(|room| room != BUSY).map(Some);
+        let rooms: Vec<Room> = own.chain([None, Some(LATE.to_owned())]).collect();
+        let (room, also) = (self.pick(&rooms), self.pick(&rooms));
+        let also = also
+            .filter(|also| room.as_ref().is_some_and(|room| room != also) && self.cluster.pick(0..3) == 0);
+        (room, also)
     }
 
     /// A client connects, reads, and opens its late room.
@@ -435,8 +471,10 @@ impl<'c> World<'c> {
     }
 
     /// Reconnects every page once more, so that all its messages are judged.
-    async fn finish(mut self) {
-        (self.rate, self.is_busy) = (0, false);
+    pub(super) async fn finish(&mut self) {
+        self.rate = 0;
+        self.is_busy = false;
+        self.finish_emitters().await;
         self.run(Duration::from_millis(500)).await;
         for client in 0..CLIENTS {
             self.disconnect(client, TICK);
@@ -455,6 +493,9 @@ impl<'c> World<'c> {
                 client.witness.verdicts(),
                 client.witness.reasons()
             ));
+        }
+        for (process, client) in &self.plain {
+            assert_eq!(client.judge(&self.history), None, "the client without replay of process {process}");
         }
     }
 

@@ -138,6 +138,14 @@ impl ClockOffset {
         Some(peer_us.saturating_add_signed(self.exact_us(now_us)?.saturating_add(DRIFT_US)))
     }
 
+    /// How long before the start of the local clock a peer's timestamp lies, where [`latest_us`](Self::latest_us) can only say 0.
+    pub(crate) fn before_start_us(&self, now_us: u64, peer_us: u64) -> u64 {
+        let local_us = self
+            .exact_us(now_us)
+            .map_or(0, |us| us.saturating_add(DRIFT_US).saturating_add_unsigned(peer_us));
+        local_us.min(0).unsigned_abs()
+    }
+
     /// The minimum difference, unless it is stale.
     fn exact_us(&self, now_us: u64) -> Option<i64> {
         let has_drifted = |drifted_us| now_us.saturating_sub(drifted_us) < DRIFTED_US;

@@ -9,6 +9,11 @@ const MAX_RECENT_OFFSETS = 16_384;
 /** Twice the longest time for which servers keep a message. */
 const RETENTION_MS = 600_000;
 
+/** Lower numbers come from emitters. */
+const FIRST_STAMP = 2 ** 48;
+/** The entry that stands for all emitters: the client has their messages that had reached a server by this stamp. */
+const ALL_EMITTERS = "________";
+
 /** Whether an event argument is a mark, in which 0.2.0 servers send an offset. An empty mark escapes user data that looks like a mark. */
 export function isMark(value: any): boolean {
   const text = value?.["~"];
@@ -53,6 +58,15 @@ export class Cursor {
       if (!theirs) this.entries.delete(origin);
       else if (theirs.number < entry.number) this.entries.set(origin, theirs);
     }
+  }
+
+  /** Replaces the entries of emitters with one stamp that covers their messages, except those in `keep`. */
+  retireEmitters(until: number, keep: string[], nowMs: number): void {
+    const kept = new Set(keep);
+    for (const [origin, { number }] of this.entries) {
+      if (number < FIRST_STAMP && !kept.has(origin)) this.entries.delete(origin);
+    }
+    this.raise(ALL_EMITTERS, until, nowMs);
   }
 
   /** Drops origins whose messages have expired on all servers, judged by the stamp of a new position. */

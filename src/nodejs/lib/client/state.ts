@@ -139,6 +139,7 @@ export class ReplayState {
       }
       this.makeLive(listOf(control.live));
       if (typeof control.position === "string") this.moveTo(control.position);
+      if (Number.isSafeInteger(control.emitters?.until)) this.seen.retireEmitters(control.emitters.until, listOf(control.emitters.keep), nowMs);
     }
     for (const [room, reason] of pairsOf(control.rejoined)) {
       if (!mayBeStale || reason !== null) events.push(this.verdict(room, reason));

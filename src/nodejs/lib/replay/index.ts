@@ -193,7 +193,7 @@ export class Replay {
     host.forEach(opts, (socket) => {
       const session = this.sessions.get(socket.id);
       const isKept = session !== undefined && event.offset !== undefined;
-      if (isKept && (held === true || held.has(socket.id) || session.isGated(opts.rooms))) {
+      if (isKept && (held === true || held.has(socket.id) || session.isGated(opts.rooms, event.held === undefined))) {
         return;
       }
       const version = session?.version ?? 0;

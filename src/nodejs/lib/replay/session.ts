@@ -26,6 +26,8 @@ export class Session {
   private readonly gated = new Set<RoomName>();
   /** Rooms that are or were gated. The engine decides which of their kept messages the client gets, whenever they were sent. */
   private readonly replayed = new Set<RoomName>();
+  /** Whether the whole namespace was replayed at the connect. Its gate then holds only the older broadcasts in the queue of the engine. */
+  private isResumed = false;
   /** Rooms that were left, while the control that ends their tickets is still in the queue of the engine. */
   private readonly revoked = new Set<string>();
   /** The bytes of direct records that are not credited yet, and whether they wait for the next flush. */
@@ -71,8 +73,15 @@ export class Session {
     } else {
       escapeEmits(socket);
     }
-    this.native.connected();
+    if (this.gated.has(null)) {
+      this.host.flush();
+    }
+    const missed = this.native.connected();
     this.writeNewTickets();
+    if (missed) {
+      this.isResumed = true;
+      this.writeRecords(missed);
+    }
   }
 
   /** The socket is about to be added to rooms. `joined` must follow. */
@@ -111,8 +120,11 @@ export class Session {
     this.host.flush();
     const records = this.native.takeLocal(names);
     this.ungate(names);
-    const payloads = records.map(({ head, payload }) => ({ body: payload, attachments: JSON.parse(head)[ATTACHMENTS] }));
-    this.write(payloads);
+    this.writeRecords(records);
+  }
+
+  private writeRecords(records: { head: string; payload: Buffer }[]): void {
+    this.write(records.map(({ head, payload }) => ({ body: payload, attachments: JSON.parse(head)[ATTACHMENTS] })));
   }
 
   close(): void {
@@ -121,9 +133,9 @@ export class Session {
   }
 
   /** Whether a kept message to these rooms is withheld, because each of them that the socket is in is gated. */
-  isGated(rooms: ReadonlySet<unknown>): boolean {
+  isGated(rooms: ReadonlySet<unknown>, isLocal: boolean): boolean {
     if (this.gated.size === 0 || rooms.size === 0) {
-      return this.gated.has(null);
+      return this.gated.has(null) && !(isLocal && this.isResumed);
     }
     const own = this.socket.rooms;
     for (const room of rooms) {

@@ -1,0 +1,134 @@
+//! Directed tests of emitters. The oracle also judges them, for pages and for clients without replay.
+
+use std::time::Duration;
+
+use super::emitter::DELIVERED;
+use super::world::{KEPT, LOBBY, SERVERS, World};
+use super::{SECOND, directed, go_away, reconnect};
+
+fn has(world: &World<'_>, id: usize) -> bool {
+    world.clients[0].witness.got.contains_key(&id)
+}
+
+/// Replaces this many servers by others at new addresses.
+async fn replace(world: &mut World<'_>, count: usize) {
+    for (old, new) in world.serving().into_iter().zip(world.unused()).take(count) {
+        world.cluster.readdress(new).await;
+        world.start(new, 0).await;
+        world.drain(old);
+        world.drained().await;
+    }
+}
+
+fn delivers_after_a_pause(pause: Duration, replaced: usize) {
+    directed(async |world| {
+        let emitter = world.connect_emitter().await;
+        world.run(SECOND).await;
+        world.rate = 0;
+        world.pause_emitter(emitter);
+        world.run(pause).await;
+        replace(world, replaced).await;
+        world.disconnect(0, Duration::ZERO);
+        world.clients[0].back.1 = world.serving().pop();
+        reconnect(world, 0).await;
+        world.resume_emitter(emitter);
+        let id = world.publish(emitter, Some(LOBBY), None);
+        world.close_emitter(emitter);
+        world.run(DELIVERED).await;
+        let is_timely = has(world, id) && world.emitters().is_empty();
+        // The oracle has the first word.
+        world.finish().await;
+        assert!(is_timely);
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
+    });
+}
+
+#[test]
+fn a_paused_emitter_delivers_after_one_server_was_replaced() {
+    delivers_after_a_pause(11 * SECOND, 1);
+}
+
+#[test]
+fn a_paused_emitter_delivers_after_all_servers_were_replaced() {
+    delivers_after_a_pause(11 * SECOND, 3);
+}
+
+#[test]
+fn a_paused_emitter_delivers_after_the_servers_have_given_up_on_it() {
+    delivers_after_a_pause(25 * SECOND, 0);
+}
+
+#[test]
+fn a_retained_message_does_not_reach_a_client_that_joined_after_it_was_emitted() {
+    directed(async |world| {
+        let emitter = world.connect_emitter().await;
+        world.rate = 0;
+        world.cut_emitter(emitter, &Vec::from_iter(0..SERVERS));
+        let before = world.publish(emitter, Some("added"), None);
+        world.run(SECOND).await;
+        world.add(0, "added");
+        world.run(SECOND).await;
+        let after = world.publish(emitter, Some("added"), None);
+        world.run(SECOND / 10).await;
+        world.pause_emitter(emitter);
+        replace(world, 3).await;
+        reconnect(world, 0).await;
+        world.finish().await;
+        assert_eq!([before, after].map(|id| has(world, id)), [false, true]);
+    });
+}
+
+#[test]
+fn a_page_gets_the_messages_of_an_emitter_that_cannot_reach_its_server_and_ends() {
+    directed(async |world| {
+        reconnect(world, 0).await;
+        let emitter = world.connect_emitter().await;
+        world.rate = 0;
+        world.cut_emitter(emitter, &[world.server_of(0).unwrap()]);
+        let id = world.publish(emitter, Some("user 0"), None);
+        world.close_emitter(emitter);
+        world.run(26 * SECOND).await;
+        assert!(has(world, id));
+        assert_eq!(world.emitter_errors.len(), 1, "clients without replay have missed it");
+    });
+}
+
+#[test]
+fn a_page_that_is_away_is_told_of_messages_that_reached_no_server() {
+    directed(async |world| {
+        let emitter = world.connect_emitter().await;
+        world.rate = 0;
+        go_away(world).await;
+        world.cut_emitter(emitter, &Vec::from_iter(0..SERVERS));
+        world.publish(emitter, Some("user 0"), None);
+        world.run(22 * SECOND).await;
+        replace(world, 3).await;
+        world.finish_emitters().await;
+        assert_eq!(reconnect(world, 0).await, ["lost"]);
+        assert_eq!(world.emitter_errors.len(), 1);
+    });
+}
+
+#[test]
+fn ten_emitters_a_second_leave_nothing_in_the_cursor() {
+    directed(async |world| {
+        reconnect(world, 0).await;
+        world.rate = 0;
+        let mut most = 0;
+        for _ in 0..140 {
+            let emitter = world.connect_emitter().await;
+            world.publish(emitter, Some(LOBBY), None);
+            world.close_emitter(emitter);
+            most = most.max(world.clients[0].page.emitter_origins());
+        }
+        assert!(most < 100, "{most} emitters were in the cursor");
+        // Neither a replay nor its verdict needs the entries.
+        go_away(world).await;
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
+        world.disconnect(0, 1_000 * SECOND);
+        world.run(KEPT + SECOND).await;
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
+        assert_eq!(world.clients[0].page.emitter_origins(), 0);
+        assert_eq!(world.clients[0].page.duplicates, 0);
+    });
+}

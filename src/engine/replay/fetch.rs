@@ -1,0 +1,208 @@
+//! The requesting side of a backfill and of a handover.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::yield_now;
+use tokio::time::sleep;
+
+use super::absorb::Selection;
+use super::backfill::{Backfill, Fetched, Queries, Query};
+use super::clock::Stamp;
+use super::emitters::Summary;
+use super::exchange::{Kind, Part, Status};
+use super::ledger::Record;
+use super::log::Message;
+use super::rounds::Input;
+use super::verdict::Loss;
+use super::{State, instance_of, is_linked};
+use crate::base::ids::{InstanceId, RoomKey};
+use crate::engine::replay::Replay;
+use crate::peers::peer::Peer;
+use crate::quic::wire::decode_body;
+use crate::quic::wire::extensions::Extension;
+
+/// The retry delay for a server that has no link, or whose response was lost.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// About how many bytes of queries go into one request. Every server accepts a frame of 512 KiB.
+const QUERY_BYTES: usize = 256 << 10;
+/// How many losses of a handover are recorded while the lock is held.
+const LOSSES_PER_TURN: usize = 4096;
+
+/// The parts of a complete response.
+#[derive(Default)]
+struct Response {
+    status: Option<Status>,
+    records: Vec<Record>,
+    losses: Vec<(RoomKey, Loss)>,
+    /// Each with its age in milliseconds.
+    messages: Vec<(Message, u32)>,
+    emitters_version: Option<u64>,
+    emitters: Vec<Summary>,
+}
+
+impl Replay {
+    /// Sends a backfill to one server, and retries until it has responded or the round no longer needs it.
+    pub(super) async fn fetch(self: Arc<Self>, backfill: Arc<Backfill>, server: InstanceId) {
+        let round = backfill.round;
+        while self.with_state(|state, _| state.rounds.is_open(round) && state.ledger.is_alive(server)) {
+            let peer =
+                self.router.peers().into_iter().find(|peer| is_linked(peer) && instance_of(peer) == server);
+            if let Some(peer) = peer
+                && let Some(fetched) =
+                    self.fetch_queries(&peer, &backfill.queries, &backfill.responders).await
+            {
+                self.apply(&mut self.state.lock(), Input::Responded { round, server, fetched });
+                return;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Fetches the whole log of a draining server, except for the messages of servers that stay. Returns whether everything arrived.
+    pub(super) async fn fetch_log(&self, peer: &Arc<Peer>) -> bool {
+        let alive = self.with_state(|state, _| state.ledger.alive().collect::<Vec<_>>());
+        let mut fetched = Fetched::default();
+        let is_complete = self.fetch_once(peer, &alive, None, &mut fetched).await.is_some();
+        for losses in fetched.losses.chunks(LOSSES_PER_TURN) {
+            self.with_state(|state, _| {
+                losses.iter().for_each(|(room, loss)| state.log.add_loss(*room, *loss))
+            });
+            yield_now().await;
+        }
+        is_complete
+    }
+
+    async fn fetch_queries(
+        self: &Arc<Self>,
+        peer: &Arc<Peer>,
+        queries: &Queries,
+        responders: &[InstanceId],
+    ) -> Option<Fetched> {
+        let mut fetched = Fetched::default();
+        if peer.lacks(Extension::Replay) {
+            // An empty request is the barrier.
+            self.fetch_once(peer, &[], Some(Vec::new()), &mut fetched).await?;
+            self.fetch_legacy(peer, queries, responders, &mut fetched).await?;
+            return Some(fetched);
+        }
+        let mut rest = queries.values().peekable();
+        loop {
+            let (mut chunk, mut bytes) = (Vec::new(), 0);
+            while let Some((_, query)) = rest.next_if(|_| bytes < QUERY_BYTES) {
+                bytes += 32 + 16 * query.cursor.len();
+                chunk.push(query.clone());
+            }
+            let alive = if chunk.is_empty() { &[] } else { responders };
+            self.fetch_once(peer, alive, Some(chunk), &mut fetched).await?;
+            if rest.peek().is_none() {
+                return Some(fetched);
+            }
+        }
+    }
+
+    /// `None` if the response is missing or incomplete.
+    async fn fetch_once(
+        &self,
+        peer: &Arc<Peer>,
+        alive: &[InstanceId],
+        queries: Option<Vec<Query>>,
+        fetched: &mut Fetched,
+    ) -> Option<()> {
+        let id = instance_of(peer);
+        let contact = self.state.lock().contacts.get(&id).copied().unwrap_or_default();
+        let alive = alive.iter().copied().filter(|server| *server != id).chain([self.origin()]).collect();
+        let version = contact.ledger_version;
+        let kind = if peer.knows(Extension::Retention) {
+            Kind::FetchWithEmitters { version, emitters_version: contact.emitters_version, alive, queries }
+        } else {
+            Kind::Fetch { version, alive, queries }
+        };
+        let response = self.response_to(peer, kind).await?;
+        fetched.losses.extend(response.losses);
+        if let Some(status) = response.status {
+            fetched.watermark =
+                Some(fetched.watermark.map_or(status.watermark, |first| first.min(status.watermark)));
+            peer.set_replica(status.has_replay);
+            self.state.lock().merge(id, status, response.records, self.router.clock.now_us());
+        }
+        // Emitters come first, because their messages to the queried rooms must not overtake earlier ones to other rooms.
+        if let Some(version) = response.emitters_version {
+            self.fetch_journals(peer, &response.emitters).await?;
+            self.compare_emitters(&response.emitters);
+            self.state.lock().contacts.entry(id).or_default().emitters_version = version;
+            fetched.covers_emitters = true;
+        } else {
+            self.compare_emitters(&self.summarize(&response.messages));
+        }
+        self.absorb(response.messages, Selection::Rooms).await;
+        Some(())
+    }
+
+    /// Fetches the emitter messages that a server has and this one lacks. Mostly, their direct copies are just in flight.
+    async fn fetch_journals(&self, peer: &Arc<Peer>, summaries: &[Summary]) -> Option<()> {
+        let behind: Vec<_> = self.with_state(|state, _| {
+            // A new server leaves the past where it is. The backfills of its pages fetch what their rooms need.
+            let is_new = state.rounds.settled() == Stamp::ZERO && state.sessions.is_empty();
+            summaries
+                .iter()
+                .filter(|_| !is_new)
+                .filter_map(|summary| state.emitters.behind(summary))
+                .collect()
+        });
+        if !behind.is_empty() {
+            let response = self.response_to(peer, Kind::Journals(behind)).await?;
+            self.absorb(response.messages, Selection::Journals).await;
+        }
+        Some(())
+    }
+
+    /// For a server that sends no summaries: what its response shows of the emitter messages since the start of this server.
+    fn summarize(&self, messages: &[(Message, u32)]) -> Vec<Summary> {
+        let now = self.with_state(|_, now| now);
+        let uptime_ms = self.router.clock.now_us() / 1000;
+        let recent = messages
+            .iter()
+            .filter(|(it, age_ms)| it.offset.stamp().is_none() && u64::from(*age_ms) <= uptime_ms);
+        recent.map(|(it, _)| Summary { newest: it.offset, first_arrival: now, last_arrival: now }).collect()
+    }
+
+    async fn response_to(&self, peer: &Arc<Peer>, kind: Kind) -> Option<Response> {
+        let mut request = self.request(peer, kind)?;
+        let mut response = Response::default();
+        while let Some((_, parts)) = request.next(|body| decode_body::<Vec<Part>>(body)).await {
+            for part in parts {
+                match part {
+                    Part::Status(status) => response.status = Some(status),
+                    Part::Server(record) => response.records.push(record),
+                    Part::Loss(room, loss) => response.losses.push((RoomKey(room), loss)),
+                    Part::Message(message, age_ms) => response.messages.push((message, age_ms)),
+                    Part::EmittersVersion(version) => response.emitters_version = Some(version),
+                    Part::Emitter(summary) => response.emitters.push(summary),
+                    Part::Accepted | Part::TakenOver(_) => {}
+                }
+            }
+        }
+        request.missing.is_empty().then_some(response)
+    }
+}
+
+impl State {
+    /// Merges another server's view of the cluster.
+    fn merge(&mut self, from: InstanceId, status: Status, mut records: Vec<Record>, now_us: u64) {
+        self.observe(status.stamp, now_us);
+        let now = self.clock.now(now_us);
+        self.ledger.merge_horizon(from, status.horizon);
+        self.ledger.describe(from, Some(status.has_replay), Some(status.epoch));
+        self.contacts.entry(from).or_default().ledger_version = status.version;
+        // The rule for crashes depends on the order of the ends.
+        records.sort_by_key(|record| record.ended.map(|(_, stamp)| stamp));
+        for record in records.into_iter().filter(|record| record.id != self.own) {
+            self.ledger.merge(record, now);
+        }
+        // That server issues positions that omit the messages of a running server.
+        if status.lost.iter().any(|id| *id == self.own || self.ledger.is_linked(*id)) {
+            self.ledger.horizon.lost_until = now;
+        }
+    }
+}

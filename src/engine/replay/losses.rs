@@ -1,0 +1,202 @@
+//! The record of messages that the replay log no longer lists (pure).
+//!
+//! Invariant: a loss only becomes coarser. It names its room and its origin at first, then only its room, and at the memory limit only a
+//! bucket of rooms. A coarser loss may cost a needless reload, but never hides a message.
+
+use std::collections::BTreeMap;
+
+use super::clock::Stamp;
+use super::offset::Offset;
+use super::verdict::{Incomplete, Loss};
+use crate::base::ids::{InstanceId, RoomKey};
+
+/// The maximum number of records. Cost: about 60 bytes each.
+const MAX_RECORDS: usize = 1 << 18;
+/// The most origins with a record in one room.
+const MAX_ORIGINS: usize = 64;
+/// A loss keeps its origin while it is this close to its room's newest one, in microseconds. That covers the age of an idle page's
+/// position, so a page that has the newest message has a position beyond all older losses.
+const RECENT_US: u64 = 35_000_000;
+/// The number of buckets. Cost: 16 bytes each. In a handover, a key below this number stands for a bucket.
+const BUCKETS: u64 = 1 << 14;
+
+/// A room, and an origin unless the record stands for any.
+type Key = (u64, Option<InstanceId>);
+
+#[derive(Debug, Clone, Copy)]
+struct Record {
+    stamp: Stamp,
+    number: u64,
+    reason: Incomplete,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Losses<const LIMIT: usize = MAX_RECORDS> {
+    records: BTreeMap<Key, Record>,
+    buckets: Vec<(Stamp, Incomplete)>,
+}
+
+impl<const LIMIT: usize> Losses<LIMIT> {
+    pub(super) fn add(&mut self, RoomKey(room): RoomKey, Loss { stamp, offset, reason }: Loss) {
+        let record = Record { stamp, number: offset.map_or(0, |offset| offset.number), reason };
+        if room < BUCKETS && offset.is_none() {
+            return self.add_to_bucket(room, record);
+        }
+        self.merge((room, offset.map(|offset| offset.origin)), record);
+        if offset.is_some() {
+            self.forget_origins(room, stamp.minus_us(RECENT_US));
+        }
+        if self.records.len() > LIMIT {
+            self.compact();
+        }
+    }
+
+    pub(super) fn of(&self, room: RoomKey) -> impl Iterator<Item = Loss> {
+        self.records_of(room.0).map(|(key, record)| record.loss(key.1)).chain(self.bucket(room.0))
+    }
+
+    /// All losses, for a handover.
+    pub(super) fn all(&self) -> impl Iterator<Item = (RoomKey, Loss)> {
+        let buckets = (0..BUCKETS).filter_map(|index| Some((RoomKey(index), self.bucket(index)?)));
+        self.records
+            .iter()
+            .map(|((room, origin), record)| (RoomKey(*room), record.loss(*origin)))
+            .chain(buckets)
+    }
+
+    fn records_of(&self, room: u64) -> impl Iterator<Item = (&Key, &Record)> {
+        self.records.range((room, None)..).take_while(move |(key, _)| key.0 == room)
+    }
+
+    fn merge(&mut self, key: Key, new: Record) {
+        let record = self.records.entry(key).or_insert(new);
+        let newer = if new.stamp > record.stamp { new } else { *record };
+        *record = Record { number: record.number.max(new.number), ..newer };
+    }
+
+    /// Merges a room's records from before a stamp into one, and the oldest ones beyond [`MAX_ORIGINS`].
+    fn forget_origins(&mut self, room: u64, before: Stamp) {
+        loop {
+            let exact = || self.records_of(room).filter(|(key, _)| key.1.is_some());
+            let Some((&key, &oldest)) = exact().min_by_key(|(_, record)| record.stamp) else { return };
+            if oldest.stamp >= before && exact().nth(MAX_ORIGINS).is_none() {
+                return;
+            }
+            self.records.remove(&key);
+            self.merge((room, None), oldest);
+        }
+    }
+
+    /// Frees an eighth of the records. The oldest ones lose their origin, and their room only if there are too many rooms.
+    fn compact(&mut self) {
+        let target = LIMIT - LIMIT / 8;
+        let mut oldest_first: Vec<_> =
+            self.records.iter().map(|(key, record)| (record.stamp, *key)).collect();
+        let rooms = oldest_first.chunk_by(|(_, a), (_, b)| a.0 == b.0).count();
+        oldest_first.sort_unstable_by_key(|(stamp, _)| *stamp);
+        for (_, key) in oldest_first {
+            if self.records.len() <= target {
+                return;
+            }
+            if rooms > target {
+                if let Some(record) = self.records.remove(&key) {
+                    self.add_to_bucket(key.0, record);
+                }
+            } else if let Some(record) = key.1.and_then(|_| self.records.remove(&key)) {
+                self.merge((key.0, None), record);
+            }
+        }
+    }
+
+    fn add_to_bucket(&mut self, room: u64, record: Record) {
+        self.buckets.resize(BUCKETS as usize, (Stamp::ZERO, Incomplete::Expired));
+        let bucket = &mut self.buckets[(room % BUCKETS) as usize];
+        if record.stamp > bucket.0 {
+            *bucket = (record.stamp, record.reason);
+        }
+    }
+
+    fn bucket(&self, room: u64) -> Option<Loss> {
+        let (stamp, reason) = *self.buckets.get((room % BUCKETS) as usize)?;
+        (stamp > Stamp::ZERO).then_some(Loss { stamp, offset: None, reason })
+    }
+}
+
+impl Record {
+    fn loss(&self, origin: Option<InstanceId>) -> Loss {
+        Loss {
+            stamp: self.stamp,
+            offset: origin.map(|origin| Offset { origin, number: self.number }),
+            reason: self.reason,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::cases;
+
+    fn loss(origin: u8, stamp: u64) -> Loss {
+        let offset = Offset { origin: InstanceId([origin; 6]), number: stamp };
+        Loss { stamp: Stamp(stamp), offset: Some(offset), reason: Incomplete::Expired }
+    }
+
+    fn room(index: u64) -> RoomKey {
+        RoomKey(BUCKETS + index)
+    }
+
+    #[test]
+    fn with_100_000_rooms_no_room_gets_the_loss_of_another() {
+        let mut losses = <Losses>::default();
+        for index in 0..270_000 {
+            losses.add(room(index % 100_000), loss((index / 100_000) as u8, index + 1));
+        }
+        assert!(losses.records.len() <= MAX_RECORDS);
+        assert!((100_000..120_000).all(|index| losses.of(room(index)).next().is_none()));
+        assert_eq!(
+            losses.of(room(69_999)).last(),
+            Some(loss(2, 270_000)),
+            "a cursor can cover the newest one"
+        );
+    }
+
+    #[test]
+    fn a_room_names_a_limited_number_of_recent_origins() {
+        let mut losses = <Losses>::default();
+        (1..=200).for_each(|origin| losses.add(room(0), loss(origin, origin.into())));
+        assert_eq!(losses.of(room(0)).count(), MAX_ORIGINS + 1);
+        losses.add(room(0), loss(0, 2 * RECENT_US));
+        assert_eq!(
+            Vec::from_iter(losses.of(room(0))),
+            [Loss { offset: None, ..loss(0, 200) }, loss(0, 2 * RECENT_US)]
+        );
+    }
+
+    #[test]
+    fn every_loss_stays_covered_at_the_limit_and_after_a_handover() {
+        cases(100, |u| {
+            let mut losses = Losses::<16>::default();
+            let rooms = u.int_in_range(1..=40)?;
+            let mut added = Vec::new();
+            for _ in 0..100 {
+                let room = room(u.int_in_range(0..=rooms)?);
+                let loss = loss(u.int_in_range(0..=4)?, u.int_in_range(1..=2 * RECENT_US)?);
+                losses.add(room, loss);
+                added.push((room, loss));
+                assert!(losses.records.len() <= 16);
+            }
+            let mut successor = Losses::<16>::default();
+            losses.all().for_each(|(room, loss)| successor.add(room, loss));
+            for (room, loss) in added {
+                let offset = loss.offset.unwrap();
+                let covers = |by: Loss| {
+                    by.stamp >= loss.stamp
+                        && by.offset.is_none_or(|it| it.origin == offset.origin && it >= offset)
+                };
+                assert!(losses.of(room).any(covers) && successor.of(room).any(covers), "{loss:?}");
+            }
+            Ok(())
+        });
+    }
+}

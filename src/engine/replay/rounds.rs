@@ -1,0 +1,432 @@
+//! The state machine of backfill rounds: when one begins, for whom it waits, and how it ends (pure).
+//!
+//! A round is also a barrier. Its request moves each server's clock past the stamp of the round, and the response is queued behind
+//! everything that the server has sent here. So when every live server has responded, this server has received every message up to the
+//! *watermark*, which it gives to its clients as their position. A *checkpoint* is a round after which all clients get it.
+//!
+//! Invariant: every change goes through [`Rounds::handle`], which maps an input to outputs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::CHECKPOINT_MS;
+use super::backfill::{Fetched, Need, Refetch, RoundId};
+use super::clock::Stamp;
+use super::ledger::Ledger;
+use super::verdict::Loss;
+use crate::base::hash::{HashMap, HashSet};
+use crate::base::ids::InstanceId;
+use crate::rooms::RoomMap;
+
+/// The shortest pause between two checkpoints, while servers end.
+const CHECKPOINT_PAUSE_MS: u64 = 250;
+/// The shortest pause between two rounds. Clients that reconnect meanwhile share the next one. It grows with the number of servers, and of
+/// rounds that still wait.
+const ROUND_PAUSE_MS: u64 = 25;
+/// The pause between two rounds while a server has no link. The others may know how it has ended.
+const UNLINKED_PAUSE_MS: u64 = 150;
+/// How long a first join waits for the round that makes it live, plus [`JOIN_PAUSE_PER_SERVER_MS`]. Its messages do not wait.
+const JOIN_PAUSE_MS: u64 = 500;
+const JOIN_PAUSE_PER_SERVER_MS: u64 = 20;
+/// How long clients wait for all servers. After that, they get the messages from the servers that have responded.
+const PARTIAL_REPLAY_MS: u64 = 300;
+/// How long `rejoin` waits for the verdict. A crash is detected within this time.
+const VERDICT_MS: u64 = 3_000;
+/// The pause between two reports of a round that waits for a server.
+const REPORT_MS: u64 = 1_000;
+
+pub(super) enum Input {
+    /// A room needs a round.
+    Request(Need),
+    /// All clients need a position now.
+    Checkpoint,
+    /// Connected clients may lack emitter messages that an older server or emitter cannot name.
+    RefetchEmitters,
+    /// The links were checked, and this many servers have one.
+    Linked(usize),
+    Responded {
+        round: RoundId,
+        server: InstanceId,
+        fetched: Fetched,
+    },
+    /// Ends and begins rounds. Repeat it until it has no outputs.
+    Tick,
+}
+
+#[derive(Debug)]
+pub(super) enum Output {
+    /// The next tick is due sooner than before.
+    Wake,
+    /// Declare a server lost in the ledger, because it has not responded within the resume window.
+    Lose(InstanceId),
+    /// Query these servers, which are sorted, and report each response.
+    Begin { round: RoundId, responders: Arc<[InstanceId]>, refetch: Refetch },
+    /// Clients get the messages of the servers that have responded.
+    Partial { round: RoundId, outstanding: Vec<InstanceId>, losses: RoomMap<Vec<Loss>>, is_overdue: bool },
+    /// The membership has changed, and the responses may not cover one server's messages. The rooms need another round.
+    Void(RoundId),
+    /// `covered` is the watermark, if it also holds for the messages of emitters.
+    Complete { round: RoundId, losses: RoomMap<Vec<Loss>>, is_checkpoint: bool, covered: Option<Stamp> },
+}
+
+/// The state of this server at the moment of an input.
+pub(super) struct Now<'a> {
+    pub(super) ms: u64,
+    pub(super) stamp: Stamp,
+    /// The stamp up to which this server has published all its messages.
+    pub(super) watermark: Stamp,
+    pub(super) ledger: &'a Ledger,
+    pub(super) has_sessions: bool,
+    pub(super) resume_window_ms: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Rounds {
+    open: BTreeMap<RoundId, Round>,
+    /// When the next round is requested.
+    requested_ms: Option<u64>,
+    last: LastRound,
+    /// When the last checkpoint began, and its stamp. `None` if the next round has to be one.
+    checkpoint: Option<(u64, Stamp)>,
+    servers: u64,
+    /// Counts [`Input::RefetchEmitters`].
+    refetches: u64,
+    /// The causes that complete rounds have dealt with.
+    repaired: Causes,
+    /// The watermark of the last complete round.
+    settled: Stamp,
+}
+
+/// The last round that began, and the state of the ledger that it sent to the other servers.
+#[derive(Default)]
+struct LastRound {
+    id: RoundId,
+    began_ms: u64,
+    version: u64,
+    single_copy_until: Stamp,
+}
+
+/// Counts the events after which connected clients may lack messages.
+#[derive(Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Causes {
+    crashes: u64,
+    refetches: u64,
+}
+
+struct Round {
+    began_ms: u64,
+    /// The servers that were alive at the start. Each returns its own messages, and all return those of other origins.
+    responders: Arc<[InstanceId]>,
+    outstanding: HashSet<InstanceId>,
+    watermark: Stamp,
+    covers_emitters: bool,
+    losses: RoomMap<Vec<Loss>>,
+    is_checkpoint: bool,
+    causes: Causes,
+    /// When the sessions last got a report, and the number of servers that it waited for.
+    reported: Option<(u64, usize)>,
+}
+
+impl Rounds {
+    /// Processes an input, and returns the outputs to execute, in order.
+    pub(super) fn handle(&mut self, input: Input, now: &Now<'_>) -> Vec<Output> {
+        match input {
+            Input::Request(Need::Replay) => self.request(0),
+            Input::Request(Need::Position) => {
+                self.request(now.ms + JOIN_PAUSE_MS + JOIN_PAUSE_PER_SERVER_MS * self.servers)
+            }
+            Input::Checkpoint => {
+                self.checkpoint = None;
+                self.request(0)
+            }
+            Input::RefetchEmitters => {
+                self.refetches += 1;
+                self.request(0)
+            }
+            Input::Linked(servers) => {
+                self.servers = servers as u64;
+                let at_ms = self.last.began_ms + UNLINKED_PAUSE_MS + 10 * self.servers;
+                if now.ledger.has_unlinked() { self.request(at_ms) } else { Vec::new() }
+            }
+            Input::Responded { round, server, fetched } => {
+                if let Some(round) = self.open.get_mut(&round) {
+                    round.add(server, fetched);
+                }
+                Vec::new()
+            }
+            Input::Tick => self.tick(now),
+        }
+    }
+
+    pub(super) fn settled(&self) -> Stamp {
+        self.settled
+    }
+
+    pub(super) fn is_open(&self, round: RoundId) -> bool {
+        self.open.contains_key(&round)
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// When the next round begins.
+    pub(super) fn next_ms(&self, now: &Now<'_>) -> u64 {
+        let Self { last, servers, .. } = self;
+        // Servers learn of new and ended servers through rounds, and only a round detects an unresponsive one.
+        let has_single_copies =
+            now.ledger.horizon.single_copy_until > last.single_copy_until && now.ledger.has_replica();
+        let change_ms =
+            (now.ledger.version != last.version || has_single_copies).then(|| last.began_ms + 10 * servers);
+        let due_ms =
+            [self.requested_ms, change_ms].into_iter().flatten().fold(self.next_checkpoint_ms(now), u64::min);
+        let pause_ms = ROUND_PAUSE_MS + servers / 4 + 4 * self.open.len() as u64;
+        due_ms.max(if last.id == RoundId(0) { 0 } else { last.began_ms + pause_ms })
+    }
+
+    fn next_checkpoint_ms(&self, Now { ledger, has_sessions, .. }: &Now<'_>) -> u64 {
+        // After a server has ended, pages need a later position to survive a crash.
+        let is_outdated = |stamp| {
+            (ledger.safe_position() > stamp && ledger.has_replica())
+                || ledger.horizon.lost_until.max(ledger.horizon.unkept_until) > stamp
+        };
+        match self.checkpoint {
+            _ if !has_sessions => u64::MAX,
+            None => 0,
+            Some((at_ms, stamp)) if is_outdated(stamp) => at_ms + CHECKPOINT_PAUSE_MS,
+            Some((at_ms, _)) => at_ms + CHECKPOINT_MS,
+        }
+    }
+
+    fn request(&mut self, at_ms: u64) -> Vec<Output> {
+        if self.requested_ms.is_some_and(|before_ms| before_ms <= at_ms) {
+            return Vec::new();
+        }
+        self.requested_ms = Some(at_ms);
+        vec![Output::Wake]
+    }
+
+    fn tick(&mut self, now: &Now<'_>) -> Vec<Output> {
+        // How long each server has left any round without a response.
+        let mut silent_ms = HashMap::<InstanceId, u64>::default();
+        for round in self.open.values() {
+            for server in round.outstanding.iter().filter(|id| now.ledger.is_alive(**id)) {
+                silent_ms.entry(*server).or_insert(now.ms - round.began_ms);
+            }
+        }
+        let lost = silent_ms.iter().filter(|(_, ms)| **ms >= now.resume_window_ms);
+        let mut outputs: Vec<_> = lost.map(|(server, _)| Output::Lose(*server)).collect();
+        if !outputs.is_empty() {
+            return outputs;
+        }
+        for (id, mut round) in std::mem::take(&mut self.open) {
+            let awaited: Vec<u64> =
+                round.outstanding.iter().filter_map(|id| silent_ms.get(id).copied()).collect();
+            if awaited.is_empty() {
+                outputs.push(self.end(id, round, now.ledger));
+            } else {
+                outputs.extend(round.report(id, &awaited, now.ms));
+                self.open.insert(id, round);
+            }
+        }
+        if self.next_ms(now) <= now.ms {
+            outputs.push(self.begin(now));
+        }
+        outputs
+    }
+
+    fn begin(&mut self, now: &Now<'_>) -> Output {
+        let is_checkpoint = self.next_checkpoint_ms(now) <= now.ms;
+        if is_checkpoint {
+            self.checkpoint = Some((now.ms, now.stamp));
+        }
+        let id = RoundId(self.last.id.0 + 1);
+        self.requested_ms = None;
+        self.last = LastRound {
+            id,
+            began_ms: now.ms,
+            version: now.ledger.version,
+            single_copy_until: now.ledger.horizon.single_copy_until,
+        };
+        let mut responders: Vec<InstanceId> = now.ledger.alive().collect();
+        responders.sort_unstable();
+        let responders = Arc::<[InstanceId]>::from(responders);
+        let causes = Causes { crashes: now.ledger.crashes, refetches: self.refetches };
+        let round = Round {
+            began_ms: now.ms,
+            responders: Arc::clone(&responders),
+            outstanding: responders.iter().copied().collect(),
+            watermark: now.watermark,
+            covers_emitters: true,
+            losses: RoomMap::default(),
+            is_checkpoint,
+            causes,
+            reported: None,
+        };
+        self.open.insert(id, round);
+        let refetch = if causes.refetches > self.repaired.refetches {
+            Refetch::Emitters
+        } else if causes.crashes > self.repaired.crashes {
+            Refetch::Newest
+        } else {
+            Refetch::Nothing
+        };
+        Output::Begin { round: id, responders, refetch }
+    }
+
+    fn end(&mut self, id: RoundId, round: Round, ledger: &Ledger) -> Output {
+        let has_newcomer = ledger.alive().any(|id| round.responders.binary_search(&id).is_err());
+        if has_newcomer || !round.outstanding.is_empty() {
+            self.checkpoint.take_if(|_| round.is_checkpoint);
+            self.requested_ms = Some(0);
+            return Output::Void(id);
+        }
+        self.settled = self.settled.max(round.watermark);
+        self.repaired = self.repaired.max(round.causes);
+        let covered = round.covers_emitters.then_some(round.watermark);
+        Output::Complete { round: id, losses: round.losses, is_checkpoint: round.is_checkpoint, covered }
+    }
+}
+
+impl Round {
+    fn add(&mut self, server: InstanceId, fetched: Fetched) {
+        self.outstanding.remove(&server);
+        self.watermark = fetched.watermark.map_or(self.watermark, |theirs| theirs.min(self.watermark));
+        self.covers_emitters &= fetched.covers_emitters;
+        for (room, loss) in fetched.losses {
+            self.losses.entry(room).or_default().push(loss);
+        }
+    }
+
+    /// `silent_ms` has the silence of each live server that has not responded.
+    fn report(&mut self, id: RoundId, silent_ms: &[u64], now_ms: u64) -> Option<Output> {
+        let is_due = self
+            .reported
+            .is_none_or(|(at_ms, count)| now_ms >= at_ms + REPORT_MS || count != silent_ms.len());
+        if !is_due || silent_ms.iter().any(|ms| *ms < PARTIAL_REPLAY_MS) {
+            return None;
+        }
+        self.reported = Some((now_ms, silent_ms.len()));
+        Some(Output::Partial {
+            round: id,
+            outstanding: self.outstanding.iter().copied().collect(),
+            losses: self.losses.clone(),
+            is_overdue: silent_ms.iter().any(|ms| *ms >= VERDICT_MS),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: InstanceId = InstanceId([1; 6]);
+    const B: InstanceId = InstanceId([2; 6]);
+    const WINDOW_MS: u64 = 15_000;
+
+    #[derive(Default)]
+    struct Server {
+        rounds: Rounds,
+        ledger: Ledger,
+    }
+
+    impl Server {
+        /// A server whose first round has begun at 1 ms.
+        fn linked_to(servers: &[InstanceId]) -> Self {
+            let mut new = Self::default();
+            servers.iter().for_each(|id| new.ledger.set_linked(*id, true, Stamp(1)));
+            assert!(matches!(
+                new.handle(Input::Tick, 1)[..],
+                [Output::Begin { refetch: Refetch::Nothing, .. }]
+            ));
+            new
+        }
+
+        fn handle(&mut self, input: Input, ms: u64) -> Vec<Output> {
+            let stamp = Stamp(ms * 1000);
+            let now = Now {
+                ms,
+                stamp,
+                watermark: stamp,
+                ledger: &self.ledger,
+                has_sessions: true,
+                resume_window_ms: WINDOW_MS,
+            };
+            self.rounds.handle(input, &now)
+        }
+
+        fn respond(&mut self, server: InstanceId, watermark: u64) {
+            let fetched = Fetched {
+                watermark: Some(Stamp(watermark)),
+                covers_emitters: server == A,
+                losses: Vec::new(),
+            };
+            self.handle(Input::Responded { round: self.rounds.last.id, server, fetched }, 0);
+        }
+    }
+
+    #[test]
+    fn a_round_settles_at_the_lowest_watermark_once_all_have_responded() {
+        let mut server = Server::linked_to(&[A, B]);
+        server.respond(A, 700);
+        assert!(server.handle(Input::Tick, 2).is_empty());
+        server.respond(B, 5_000);
+        assert!(matches!(
+            server.handle(Input::Tick, 3)[..],
+            [Output::Complete { is_checkpoint: true, covered: None, .. }]
+        ));
+        assert_eq!(server.rounds.settled(), Stamp(700));
+        assert!(server.handle(Input::Tick, CHECKPOINT_MS).is_empty());
+        assert!(matches!(server.handle(Input::Tick, CHECKPOINT_MS + 1)[..], [Output::Begin { .. }]));
+    }
+
+    #[test]
+    fn a_silent_server_is_reported_then_overdue_then_lost() {
+        let mut server = Server::linked_to(&[A]);
+        assert!(server.handle(Input::Tick, PARTIAL_REPLAY_MS).is_empty());
+        assert!(matches!(
+            server.handle(Input::Tick, PARTIAL_REPLAY_MS + 1)[..],
+            [Output::Partial { is_overdue: false, .. }]
+        ));
+        assert!(matches!(
+            server.handle(Input::Tick, VERDICT_MS + 1)[..],
+            [Output::Partial { is_overdue: true, .. }]
+        ));
+        assert!(matches!(server.handle(Input::Tick, WINDOW_MS + 1)[..], [Output::Lose(A)]));
+        server.ledger.lose(A, Stamp(1));
+        let outputs = server.handle(Input::Tick, WINDOW_MS + 1);
+        assert!(matches!(outputs[..], [Output::Void(_), Output::Begin { refetch: Refetch::Newest, .. }]));
+        assert_eq!(server.rounds.settled(), Stamp::ZERO);
+    }
+
+    #[test]
+    fn a_newcomer_voids_a_round_and_its_checkpoint_is_repeated() {
+        let mut server = Server::linked_to(&[A]);
+        server.respond(A, 700);
+        server.ledger.set_linked(B, true, Stamp(2));
+        assert!(matches!(server.handle(Input::Tick, 100)[..], [Output::Void(_), Output::Begin { .. }]));
+        server.respond(A, 800);
+        server.respond(B, 800);
+        assert!(matches!(
+            server.handle(Input::Tick, 101)[..],
+            [Output::Complete { is_checkpoint: true, .. }]
+        ));
+    }
+
+    #[test]
+    fn requests_share_a_round_and_a_first_join_does_not_hurry_it() {
+        let mut server = Server::linked_to(&[]);
+        assert!(matches!(
+            server.handle(Input::Tick, 1)[..],
+            [Output::Complete { covered: Some(Stamp(1_000)), .. }]
+        ));
+        server.handle(Input::Request(Need::Position), 1);
+        assert!(server.handle(Input::Tick, 100).is_empty());
+        assert_eq!([(); 2].map(|()| server.handle(Input::Request(Need::Replay), 100).len()), [1, 0]);
+        assert!(matches!(server.handle(Input::Tick, 100)[..], [Output::Begin { .. }]));
+        assert!(matches!(
+            server.handle(Input::Tick, 1_000)[..],
+            [Output::Complete { is_checkpoint: false, .. }]
+        ));
+    }
+}

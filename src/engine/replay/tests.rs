@@ -1,0 +1,237 @@
+//! One session against a log, without a server: [`session`](super::session), [`delivery`](super::delivery) and [`catch_up`](super::catch_up).
+
+use serde_json::{Value as Json, json};
+use socketioxide_core::Value;
+
+use super::backfill::Progress;
+use super::catch_up::Next;
+use super::log::Message;
+use super::log::tests::message;
+use super::offset::origin_name;
+use super::*;
+use crate::engine::router::counters::REPLAY_VERDICTS;
+use crate::quic::wire::PayloadKind;
+
+const OWN: InstanceId = InstanceId([1; 6]);
+const OTHER: InstanceId = InstanceId([2; 6]);
+const EMITTER: InstanceId = InstanceId([3; 6]);
+/// When the page joined. Its position is a second later.
+const JOINED: Stamp = Stamp(clock::FIRST_STAMP);
+const SECOND: u64 = 1_000_000;
+
+/// The events that a client was sent, and how many more its buffer takes.
+#[derive(Default)]
+struct Buffer {
+    events: Vec<Json>,
+    free: usize,
+}
+
+impl ReplayTarget for Arc<Mutex<Buffer>> {
+    fn kind(&self) -> PayloadKind {
+        PayloadKind::SocketIoText
+    }
+
+    fn send(&self, event: Value, _: bool) -> bool {
+        let mut buffer = self.lock();
+        let Some(free) = buffer.free.checked_sub(1) else { return false };
+        buffer.free = free;
+        buffer.events.push(serde_json::from_str(event.as_str().unwrap()).unwrap());
+        true
+    }
+}
+
+struct Server {
+    ns: NamespaceId,
+    log: ReplayLog,
+    ledger: Ledger,
+    keys: [hmac::Key; 1],
+    verdicts: [AtomicU64; REPLAY_VERDICTS.len()],
+    buffer: Arc<Mutex<Buffer>>,
+}
+
+impl Server {
+    fn new() -> Self {
+        Self {
+            ns: NamespaceId::new("/").unwrap(),
+            log: ReplayLog::new(usize::MAX),
+            ledger: Ledger::default(),
+            keys: [hmac::Key::new(hmac::HMAC_SHA256, b"key")],
+            verdicts: Default::default(),
+            buffer: Arc::new(Mutex::new(Buffer { free: usize::MAX, ..Buffer::default() })),
+        }
+    }
+
+    fn cx(&self) -> Context<'_> {
+        let now = JOINED.plus_us(10 * SECOND);
+        let Self { log, ledger, keys, verdicts, .. } = self;
+        Context {
+            own: OWN,
+            now,
+            now_ms: 0,
+            epoch: JOINED,
+            log,
+            ledger,
+            settled: now,
+            covered: Some(now),
+            has_legacy_peer: false,
+            keys,
+            verdicts,
+        }
+    }
+
+    /// Logs a broadcast to the namespace. The event is its time, in seconds after the join.
+    fn emit(&mut self, origin: InstanceId, second: u64) -> Message {
+        let stamp = JOINED.plus_us(second * SECOND);
+        let number = if origin == EMITTER { second } else { stamp.0 };
+        let payload = format!("[{second}]").into();
+        let message =
+            Message { stamp, arrival: stamp, payload, ..message(origin, number, &[self.ns.everyone().0]) };
+        self.log.add(message.clone(), second.cast_signed());
+        message
+    }
+
+    /// A page reconnects with a ticket for the namespace and a forged one for a room.
+    fn reconnect(&self, seen: Json) -> SessionState {
+        let ticket = Ticket { issuer: OWN, since: Since::Stamp(JOINED) }.sign(&self.keys, "/", None);
+        let group = json!({ "rooms": 2, "position": format!("{}.{}", origin_name(OWN), JOINED.0 + SECOND), "seen": seen });
+        let request = ResumeRequest::read(
+            &json!({ "v": 2, "tickets": [[null, ticket], ["forged", ticket]], "groups": [group] }),
+        );
+        let mut session =
+            SessionState::new(&self.ns, "id", request, Box::new(Arc::clone(&self.buffer)), &self.cx());
+        assert_eq!(session.rejoin(&None, Stamp::ZERO, &self.cx()), Ok(true));
+        session.joined(&None);
+        session.connect(&self.cx());
+        session
+    }
+
+    /// Steps a session whose round waits for these origins.
+    fn step(&self, session: &mut SessionState, waiting: &[InstanceId]) -> Next {
+        let progress = Progress {
+            waiting: Arc::new(waiting.iter().copied().collect()),
+            is_complete: waiting.is_empty(),
+            ..Progress::default()
+        };
+        session.rooms.get_mut(&self.ns.everyone()).unwrap().progress = Some(Arc::new(progress));
+        session.step(&self.cx())
+    }
+
+    /// Takes the messages and verdicts that the page was sent.
+    fn sent(&self) -> Json {
+        let shown = |event: Json| match event[1]["rejoined"].get(0) {
+            Some(verdict) => Some(json!(verdict[1].as_str().unwrap_or("complete"))),
+            None => event.get(2).cloned(),
+        };
+        self.buffer.lock().events.drain(..).filter_map(shown).collect()
+    }
+}
+
+#[test]
+fn a_replay_skips_what_the_position_or_the_cursor_covers() {
+    let mut server = Server::new();
+    let [_, seen, _, missed] =
+        [(OWN, 1), (OTHER, 2), (OTHER, 3), (OWN, 4)].map(|(origin, at)| server.emit(origin, at));
+    let mut session = server.reconnect(json!({ origin_name(OTHER): seen.offset.number }));
+    assert_eq!(session.admit(&missed, false), Admission::Held);
+    assert_eq!(server.step(&mut session, &[]), Next::Idle);
+    assert_eq!(server.sent(), json!([3, 4, "complete"]));
+    assert_eq!(session.admit(&server.emit(OWN, 11), false), Admission::Always);
+}
+
+#[test]
+fn a_server_that_has_not_responded_holds_back_its_messages_and_the_verdict() {
+    let mut server = Server::new();
+    let messages = [server.emit(OTHER, 2), server.emit(OWN, 3)];
+    let mut session = server.reconnect(json!({}));
+    server.step(&mut session, &[OTHER]);
+    assert_eq!(server.sent(), json!([3]));
+    assert_eq!(messages.map(|it| session.admit(&it, false)), [Admission::Held, Admission::Always]);
+    server.step(&mut session, &[]);
+    assert_eq!(server.sent(), json!([2, "complete"]));
+}
+
+#[test]
+fn a_loss_is_reported_before_a_later_message_moves_the_cursor_past_it() {
+    let mut server = Server::new();
+    server.emit(OWN, 2);
+    server.emit(OWN, 3);
+    server.log.expire(3);
+    let mut session = server.reconnect(json!({}));
+    assert!(session.resume_namespace(HashSet::default(), &server.cx()).is_none());
+    server.step(&mut session, &[]);
+    assert_eq!(server.sent(), json!(["expired", 3]));
+}
+
+#[test]
+fn a_cursor_covers_a_message_whose_list_is_gone() {
+    let mut server = Server::new();
+    let seen = server.emit(OWN, 2);
+    server.log.expire(i64::MAX);
+    server.step(&mut server.reconnect(json!({ origin_name(OWN): seen.offset.number })), &[]);
+    server.step(&mut server.reconnect(json!({})), &[]);
+    assert_eq!(server.sent(), json!(["complete", "expired"]));
+}
+
+#[test]
+fn a_page_with_a_full_buffer_catches_up_from_the_log() {
+    let mut server = Server::new();
+    let mut session = server.reconnect(json!({}));
+    server.step(&mut session, &[]);
+    server.buffer.lock().free = 0;
+    let refused = server.emit(OWN, 11);
+    session.hold(refused.offset, &server.cx());
+    assert_eq!(session.admit(&server.emit(OTHER, 12), false), Admission::Held);
+    assert_eq!(server.step(&mut session, &[]), Next::Retry);
+    server.buffer.lock().free = usize::MAX;
+    session.step(&server.cx());
+    assert_eq!(server.sent(), json!(["complete", 11, 12]));
+}
+
+#[test]
+fn a_hole_holds_only_its_emitter_until_the_earlier_messages_are_there() {
+    let mut server = Server::new();
+    let mut session = server.reconnect(json!({}));
+    server.step(&mut session, &[]);
+    session.hold_origins(&Arc::new(HashSet::from_iter([EMITTER])), &server.cx());
+    let messages = [server.emit(EMITTER, 12), server.emit(OWN, 13), server.emit(EMITTER, 11)];
+    assert_eq!(
+        messages.map(|it| session.admit(&it, false)),
+        [Admission::Held, Admission::Always, Admission::Held]
+    );
+    server.step(&mut session, &[]);
+    assert_eq!(server.sent(), json!(["complete", 11, 12]));
+}
+
+#[test]
+fn only_the_entry_for_all_emitters_covers_their_messages() {
+    let mut server = Server::new();
+    let [covered, _] = [1, 2].map(|second| server.emit(EMITTER, second));
+    let mut session = server.reconnect(json!({ "________": covered.arrival }));
+    server.step(&mut session, &[]);
+    assert!(!session.lacks(&covered));
+    server.step(&mut server.reconnect(json!({})), &[]);
+    assert_eq!(server.sent(), json!([2, "complete", 1, 2, "complete"]));
+}
+
+#[test]
+fn the_namespace_is_replayed_at_the_connect_and_not_again() {
+    let mut server = Server::new();
+    server.emit(OTHER, 2);
+    server.emit(OWN, 3);
+    let mut session = server.reconnect(json!({}));
+    session.resume_namespace(HashSet::from_iter([OTHER]), &server.cx()).unwrap();
+    assert_eq!(server.sent(), json!([3]));
+    assert_eq!(session.admit(&server.emit(OWN, 11), false), Admission::Always);
+    server.step(&mut session, &[]);
+    assert_eq!(server.sent(), json!([2, "complete"]));
+}
+
+#[test]
+fn a_ticket_for_another_room_is_invalid_and_a_first_join_is_complete() {
+    let server = Server::new();
+    let mut session = server.reconnect(json!({}));
+    let verdicts =
+        ["forged", "new"].map(|room| session.rejoin(&Some(room.into()), Stamp::ZERO, &server.cx()));
+    assert_eq!(verdicts, [Err(Incomplete::Invalid), Ok(false)]);
+    assert_eq!([(); 2].map(|()| session.leave(&Some("new".into()))), [true, false]);
+}

@@ -1,0 +1,34 @@
+//! The periodic work of the replay driver (pure).
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Timer {
+    /// Updates the ledger with the link states.
+    Peers,
+    /// Drops expired messages.
+    Expiry,
+    /// Reports message loss to the pages.
+    GapReport,
+}
+
+/// When each timer may fire next, on the clock for timeouts.
+#[derive(Debug, Default)]
+pub(super) struct TimerTable([u64; Timer::GapReport as usize + 1]);
+
+impl TimerTable {
+    pub(super) fn is_due(&self, timer: Timer, now_ms: u64) -> bool {
+        self.0[timer as usize] <= now_ms
+    }
+
+    /// Returns whether a timer is due, and then restarts it.
+    pub(super) fn fire(&mut self, timer: Timer, now_ms: u64) -> bool {
+        let is_due = self.is_due(timer, now_ms);
+        if is_due {
+            self.0[timer as usize] = now_ms
+                + match timer {
+                    Timer::Peers => 200,
+                    Timer::Expiry | Timer::GapReport => 1_000,
+                };
+        }
+        is_due
+    }
+}

@@ -1,0 +1,394 @@
+//! An emitter retains its messages, so that a server that it meets later gets them too.
+//!
+//! Invariant: a message is *settled* when a listed server has acknowledged it, and every other listed server has acknowledged it or has
+//! been reported as missing it. A server's member list precedes its acknowledgements and is applied first, so by then the emitter knows
+//! every server that could need the message. A message that is dropped unsettled becomes a gap for each server that the emitter meets.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::{Receipt, Router};
+use crate::base::ids::Seq;
+use crate::peers::outbox::Gap;
+use crate::peers::peer::{LinkState, Peer};
+use crate::quic::wire::{Frame, ListedMember};
+
+/// The latest member list of each of some servers.
+pub(crate) type MemberLists = Vec<(Arc<Peer>, Vec<ListedMember>)>;
+
+/// The broadcasts and commands of an emitter that are not settled. They are numbered from 1.
+///
+/// Links call [`receive_list`](Self::receive_list) and [`acknowledged`](Self::acknowledged). Membership calls [`meet`](Self::meet),
+/// [`apply_lists`](Self::apply_lists), and [`expire`](Self::expire) regularly.
+#[derive(Default)]
+pub(crate) struct Retention {
+    state: Mutex<State>,
+    /// Wakes [`flushed`](Self::flushed).
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// The newest messages, each with its emit time.
+    frames: VecDeque<(Frame, u64)>,
+    bytes: usize,
+    /// The number of the newest message.
+    last: u64,
+    settled: u64,
+    /// Every message up to this number is settled, or reported as lost.
+    resolved: u64,
+    /// The count of lost messages when `resolved` last grew.
+    lost_before: u64,
+    recipients: Vec<Recipient>,
+    /// The lists that membership has not taken yet.
+    new_lists: MemberLists,
+    is_applying_lists: bool,
+}
+
+struct Recipient {
+    peer: Arc<Peer>,
+    /// Where the unacknowledged messages are in its outbox. Requests and their credits lie between the runs.
+    runs: VecDeque<Run>,
+    /// The last frame that it has acknowledged behind its member list.
+    acked: Seq,
+    /// The last frame that is reported as lost.
+    given_up: Seq,
+}
+
+/// Messages with consecutive numbers, in consecutive frames.
+struct Run {
+    number: u64,
+    seq: u64,
+    len: u64,
+}
+
+impl Retention {
+    /// Retains a message, and queues it for every known server.
+    pub(crate) fn send(&self, router: &Router, frame: Frame) -> Receipt {
+        let state = &mut *self.state.lock();
+        let now_ms = router.clock.now_ms();
+        state.last += 1;
+        frame.queued(state.recipients.len() + 1);
+        let mut receipt = Receipt { targeted: state.recipients.len(), ..Receipt::default() };
+        for recipient in &mut state.recipients {
+            match recipient.peer.push(frame.clone(), 0, None, || now_ms) {
+                Ok(seq) => {
+                    recipient.record(state.last, seq);
+                    receipt.queued += 1;
+                }
+                Err(reason) => {
+                    router.count_drop(&recipient.peer, reason);
+                    receipt.dropped.push((recipient.peer.id.clone(), reason));
+                }
+            }
+        }
+        state.bytes += frame.len();
+        state.frames.push_back((frame, now_ms));
+        receipt
+    }
+
+    /// Queues the unsettled messages for a server, ahead of anything else.
+    pub(super) fn meet(&self, router: &Router, peer: &Arc<Peer>) {
+        let mut state = self.state.lock();
+        let mut recipient =
+            Recipient { peer: Arc::clone(peer), runs: VecDeque::new(), acked: Seq(0), given_up: Seq(0) };
+        // A server that returns after its eviction may have some of them, and has a gap for the others.
+        let has_returned = peer.last() > Seq(0);
+        let skipped = if has_returned { state.last } else { state.dropped() };
+        if skipped > state.settled {
+            if !has_returned {
+                let gap = peer.miss(skipped - state.settled, router.clock.now_ms());
+                router.lost(peer, &Gap { frames: skipped - state.resolved, ..gap }, None);
+            }
+            recipient.record(state.settled + 1, peer.last());
+        }
+        for (number, (frame, at_ms)) in (skipped + 1..=state.last).zip(&state.frames) {
+            if let Ok(seq) = peer.push(frame.clone(), 0, Some(*at_ms), || *at_ms) {
+                recipient.record(number, seq);
+            }
+        }
+        state.recipients.push(recipient);
+    }
+
+    /// Stores a server's member list. Nothing is settled until membership has applied it.
+    pub(crate) fn receive_list(&self, from: &Arc<Peer>, members: Vec<ListedMember>) {
+        let lists = &mut self.state.lock().new_lists;
+        lists.retain(|(peer, _)| !Arc::ptr_eq(peer, from));
+        lists.push((Arc::clone(from), members));
+    }
+
+    /// Passes the new member lists to `apply`, which gives each listed server a peer.
+    pub(crate) fn apply_lists(&self, router: &Router, apply: impl FnOnce(MemberLists)) {
+        let lists = {
+            let mut state = self.state.lock();
+            state.is_applying_lists = true;
+            std::mem::take(&mut state.new_lists)
+        };
+        apply(lists);
+        self.change(router, |state| state.is_applying_lists = false);
+    }
+
+    /// A heartbeat has acknowledged the frames up to `seq`.
+    pub(crate) fn acknowledged(&self, router: &Router, from: &Arc<Peer>, seq: Seq) {
+        self.change(router, |state| {
+            if let Some(recipient) = state.recipients.iter_mut().find(|it| Arc::ptr_eq(&it.peer, from)) {
+                recipient.acked = recipient.acked.max(seq);
+                while recipient.runs.pop_front_if(|run| run.seq + run.len <= seq.0 + 1).is_some() {}
+            }
+        });
+    }
+
+    /// Drops the messages from before a time that no listed server can get any more. Call it after the outboxes have expired.
+    pub(crate) fn expire(&self, router: &Router, before_ms: u64) {
+        self.change(router, |state| {
+            for recipient in state.recipients.iter_mut().filter(|it| it.peer.link().is_none()) {
+                let (seq, gap) = recipient.peer.give_up();
+                router.lost(&recipient.peer, &gap, None);
+                recipient.given_up = seq;
+            }
+            let done = state.done();
+            while state.dropped() < done && state.frames.front().is_some_and(|(_, at_ms)| *at_ms < before_ms)
+            {
+                state.drop_oldest();
+            }
+        });
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.state.lock().bytes
+    }
+
+    /// Drops the oldest messages until at most `bytes` are left.
+    pub(super) fn shrink(&self, router: &Router, bytes: usize) {
+        self.change(router, |state| {
+            while state.bytes > bytes {
+                state.drop_oldest();
+            }
+        });
+    }
+
+    /// Reports all unsettled messages as lost, because the emitter stops. Call it after the peers are closed.
+    pub(crate) fn close(&self, router: &Router) {
+        let mut state = self.state.lock();
+        while !state.frames.is_empty() {
+            state.drop_oldest();
+        }
+        let last = state.last;
+        state.resolve(router, last);
+        self.changed.notify_waiters();
+    }
+
+    /// Waits until the messages so far are settled or reported as lost, and the listed servers have all requests. Cancel safe.
+    pub(crate) async fn flushed(&self, router: &Router) {
+        let last = self.state.lock().last;
+        let queues: Vec<_> = router.peers().into_iter().map(|peer| (peer.last(), peer)).collect();
+        loop {
+            let mut changed = std::pin::pin!(self.changed.notified());
+            changed.as_mut().enable();
+            let is_resolved = self.state.lock().resolved >= last;
+            if is_resolved && queues.iter().all(|(seq, peer)| !peer.is_listed() || peer.has_confirmed(*seq)) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    fn change(&self, router: &Router, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.lock();
+        state.recipients.retain(|recipient| recipient.peer.state() != LinkState::Gone);
+        change(&mut state);
+        if state.new_lists.is_empty() && !state.is_applying_lists {
+            state.settle(router);
+        }
+        self.changed.notify_waiters();
+    }
+}
+
+impl State {
+    fn settle(&mut self, router: &Router) {
+        let done = self.done();
+        let acked = self.listed().map(|it| it.last_message(it.acked).unwrap_or(self.last)).max();
+        self.settled = self.settled.max(done.min(acked.unwrap_or(0)));
+        while self.dropped() < self.settled {
+            self.drop_oldest();
+        }
+        if self.frames.is_empty() {
+            self.frames.shrink_to(SPARE_FRAMES);
+        }
+        self.resolve(router, done.min(self.dropped()));
+    }
+
+    /// Reports the unsettled messages up to a number as lost, unless the outboxes have counted as many.
+    fn resolve(&mut self, router: &Router, until: u64) {
+        if until <= self.resolved {
+            return;
+        }
+        let lost = || router.counters.lost[0].load(Ordering::Relaxed);
+        let first = self.resolved.max(self.settled) + 1;
+        let uncounted = (until + 1).saturating_sub(first).saturating_sub(lost() - self.lost_before);
+        if uncounted > 0 {
+            router.lost_everywhere(first..until + 1, uncounted);
+        }
+        self.resolved = until;
+        self.lost_before = lost();
+    }
+
+    fn listed(&self) -> impl Iterator<Item = &Recipient> {
+        self.recipients.iter().filter(|recipient| recipient.peer.is_listed())
+    }
+
+    /// No listed server waits for a message up to this number.
+    fn done(&self) -> u64 {
+        let done = self.listed().filter_map(|it| it.last_message(it.acked.max(it.given_up))).min();
+        done.unwrap_or(self.last)
+    }
+
+    /// The number of the last message that is no longer retained.
+    fn dropped(&self) -> u64 {
+        self.last - self.frames.len() as u64
+    }
+
+    fn drop_oldest(&mut self) {
+        self.bytes -= self.frames.pop_front().map_or(0, |(frame, _)| frame.len());
+    }
+}
+
+impl Recipient {
+    fn record(&mut self, number: u64, Seq(seq): Seq) {
+        match self.runs.back_mut() {
+            Some(run) if run.number + run.len == number && run.seq + run.len == seq => run.len += 1,
+            // At the limit, the last run stands for the new message too, which only delays the settlement of earlier ones.
+            _ => {
+                let merged = if self.runs.len() == MAX_RUNS { self.runs.pop_back() } else { None };
+                self.runs.push_back(Run { number: merged.map_or(number, |run| run.number), seq, len: 1 });
+            }
+        }
+    }
+
+    /// The number of the last message in the frames up to `seq`. `None` if no message follows them.
+    fn last_message(&self, Seq(seq): Seq) -> Option<u64> {
+        let run = self.runs.get(self.runs.partition_point(|run| run.seq + run.len <= seq + 1))?;
+        Some(run.number - 1 + (seq + 1).saturating_sub(run.seq))
+    }
+}
+
+/// The capacity that an empty queue keeps.
+const SPARE_FRAMES: usize = 1024;
+/// The maximum number of runs for one server.
+const MAX_RUNS: usize = 4096;
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::base::ids::{Incarnation, NamespaceId, NodeId};
+    use crate::engine::router::RouterConfig;
+    use crate::quic::wire::{BroadcastHeader, FrameLimits};
+
+    const MEMORY_BYTES: usize = 1 << 20;
+
+    struct Emitter(Arc<Router>);
+
+    impl Emitter {
+        fn new() -> Self {
+            let limits = FrameLimits { max_frame_bytes: MEMORY_BYTES, max_room_bytes: 512 };
+            let config = RouterConfig {
+                limits,
+                memory_bytes: MEMORY_BYTES,
+                max_rooms_per_peer: 1,
+                event_buffer: 1,
+                is_emitter: true,
+            };
+            Self(Router::new(NodeId::new("emitter").unwrap(), Incarnation(1), config))
+        }
+
+        fn retention(&self) -> &Retention {
+            self.0.retention.as_ref().unwrap()
+        }
+
+        fn meet(&self) -> Arc<Peer> {
+            self.0.add_peer(|slot| {
+                Peer::new(NodeId::new("server").unwrap(), Incarnation(1), slot, ([127, 0, 0, 1], 9).into(), 1)
+            })
+        }
+
+        fn emit(&self, bytes: usize) {
+            let header = BroadcastHeader { ns: "/", ..BroadcastHeader::default() };
+            self.0.emit(&NamespaceId::new("/").unwrap(), &[], header, &Bytes::from(vec![0; bytes]));
+        }
+
+        fn acknowledge(&self, peer: &Arc<Peer>) {
+            while peer.take(usize::MAX, u64::MAX, || 0, &mut Vec::new()).start.is_some() {}
+            peer.ack(peer.last());
+            self.retention().acknowledged(&self.0, peer, peer.acked());
+        }
+
+        fn is_flushed(&self) -> bool {
+            self.0.flushed().now_or_never().is_some()
+        }
+
+        fn lost(&self) -> u64 {
+            self.0.counters.lost[0].load(Ordering::Relaxed)
+        }
+    }
+
+    #[test]
+    fn a_server_in_the_list_before_an_acknowledgement_gets_the_message() {
+        let emitter = Emitter::new();
+        let old = emitter.meet();
+        emitter.emit(1);
+        emitter.retention().receive_list(&old, Vec::new());
+        emitter.acknowledge(&old);
+        assert!(!emitter.is_flushed());
+        emitter.retention().apply_lists(&emitter.0, |_| assert_eq!(emitter.meet().depth().0, 1));
+        assert!(!emitter.is_flushed());
+        emitter.acknowledge(&emitter.0.peers()[1]);
+        assert!(emitter.is_flushed());
+        assert_eq!(emitter.meet().last(), Seq(0));
+    }
+
+    /// It may have handed its log over before the message arrived.
+    #[test]
+    fn the_acknowledgement_of_a_server_that_has_gone_settles_nothing() {
+        let emitter = Emitter::new();
+        let [first, second] = [emitter.meet(), emitter.meet()];
+        emitter.emit(1);
+        emitter.acknowledge(&first);
+        first.close();
+        second.set_listed(false);
+        emitter.retention().expire(&emitter.0, 0);
+        assert!(!emitter.is_flushed());
+        emitter.acknowledge(&emitter.meet());
+        assert!(emitter.is_flushed() && emitter.lost() == 0);
+    }
+
+    #[test]
+    fn messages_beyond_the_memory_limit_are_counted_once_and_are_a_gap_for_the_next_server() {
+        let emitter = Emitter::new();
+        (0..30).for_each(|_| emitter.emit(100_000));
+        assert!(emitter.0.budget.used() <= MEMORY_BYTES);
+        assert_eq!(emitter.lost(), 20);
+        let server = emitter.meet();
+        let (first, gap) = server.take(usize::MAX, u64::MAX, || 0, &mut Vec::new()).start.unwrap();
+        assert_eq!([first.0, gap.messages], [21, 20]);
+        emitter.acknowledge(&server);
+        assert!(emitter.is_flushed() && emitter.lost() == 20);
+    }
+
+    #[test]
+    fn runs_are_limited_and_never_claim_an_unacknowledged_message() {
+        let mut recipient =
+            Recipient { peer: Emitter::new().meet(), runs: VecDeque::new(), acked: Seq(0), given_up: Seq(0) };
+        let last = 2 * MAX_RUNS as u64;
+        (1..=last).for_each(|number| recipient.record(number, Seq(2 * number)));
+        assert_eq!(recipient.runs.len(), MAX_RUNS);
+        assert!((0..2 * last).all(|seq| recipient.last_message(Seq(seq)).unwrap() <= seq / 2));
+        assert_eq!([7, 2 * last].map(|seq| recipient.last_message(Seq(seq))), [Some(3), None]);
+    }
+}

@@ -1,0 +1,111 @@
+//! The membership of an emitter, which has no gossip: it follows the member lists of the servers to which it is linked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::Context;
+
+use super::Membership;
+use crate::base::hash::HashMap;
+use crate::engine::router::retention::MemberLists;
+use crate::gossip::readiness::Readiness;
+use crate::gossip::table::{GossipEntry, Input};
+use crate::peers::peer::LinkState;
+use crate::quic::wire::MemberRecord;
+use crate::quic::wire::extensions::Extension;
+
+/// An emitter asks its seeds if no server has responded for this long: see [`Peer::is_quiet`](crate::peers::peer::Peer::is_quiet).
+const UNANSWERED_MS: u64 = 700;
+
+#[derive(Default)]
+pub(super) struct EmitterView {
+    lists: MemberLists,
+    /// Whether no server responds. All of them may have been replaced.
+    pub(super) is_searching: bool,
+    /// The total length of this process's pauses at the last tick.
+    paused_for: Duration,
+}
+
+/// What the member lists say about one server.
+struct Listing<'a> {
+    record: &'a MemberRecord,
+    is_live: bool,
+    /// The number of lists that name it, as live or as a server that seems dead but may return.
+    lists: usize,
+}
+
+impl Membership {
+    /// Applies new member lists, and drops those of servers without a link. Does nothing on a server.
+    pub(super) fn follow_lists(&mut self, ctx: &mut Context<Self>) {
+        let router = Arc::clone(self.router());
+        let Some(retention) = &router.retention else { return };
+        retention.apply_lists(&router, |new| {
+            let mut lists = std::mem::take(&mut self.emitter.lists);
+            let before = lists.len();
+            lists.retain(|(peer, _)| {
+                peer.link().is_some() && new.iter().all(|(by, _)| !Arc::ptr_eq(by, peer))
+            });
+            let has_changed = lists.len() < before || !new.is_empty();
+            lists.extend(new);
+            if lists.is_empty() {
+                let crashed = self.peers.servers.values().filter(|it| it.has_crashed(it.peer.incarnation));
+                crashed.for_each(|entry| entry.peer.set_listed(false));
+            } else if has_changed {
+                self.apply_lists(&lists, ctx);
+            }
+            self.emitter.lists = lists;
+        });
+    }
+
+    /// Turns to the seeds at once when the servers stop responding, and after a pause. Call it on every tick of an emitter.
+    pub(super) fn search_servers(&mut self, now_ms: u64, ctx: &mut Context<Self>) {
+        let paused_for = self.router().clock.active.stalled_for();
+        let has_woken = std::mem::replace(&mut self.emitter.paused_for, paused_for) < paused_for;
+        let mut linked = self.peers.servers.values().filter(|entry| entry.is_linked());
+        let is_searching = linked.all(|entry| entry.peer.is_quiet(now_ms, UNANSWERED_MS));
+        let was_searching = std::mem::replace(&mut self.emitter.is_searching, is_searching);
+        if has_woken || (is_searching && !was_searching) {
+            self.deps.discovery.look_up(&self.deps.runtime, None);
+            self.apply(Input::Redial, ctx);
+        }
+    }
+
+    fn apply_lists(&mut self, lists: &MemberLists, ctx: &mut Context<Self>) {
+        let mut listings: HashMap<_, _> = HashMap::default();
+        for (record, ttl_ms) in lists.iter().flat_map(|(_, members)| members) {
+            let listing = listings.entry((&*record.id, record.incarnation)).or_insert(Listing {
+                record,
+                is_live: false,
+                lists: 0,
+            });
+            listing.is_live |= ttl_ms.is_none();
+            listing.lists += 1;
+        }
+        // Older servers omit a server that is merely stalled or cut off, so their lists do not show that one has gone.
+        let exhaustive = lists.iter().filter(|(by, _)| by.knows(Extension::Retention)).count();
+        for peer in self.peers.servers.values().map(|entry| &entry.peer) {
+            match listings.get(&(peer.id.as_str(), peer.incarnation.0)) {
+                Some(Listing { is_live: true, .. }) => peer.set_listed(true),
+                away if away.map_or(0, |listing| listing.lists) < exhaustive => peer.set_listed(false),
+                _ => {}
+            }
+        }
+        let mut live = Vec::new();
+        for listing in listings.values() {
+            let Some(server) = GossipEntry::from_record(listing.record.clone()) else { continue };
+            if listing.is_live {
+                live.push(server);
+            } else if !self.peers.has_met(&server.id) {
+                // It gets a queue in case it returns, but nothing waits for it.
+                self.peers.expect(&server.instance(), ctx);
+                if let Some(entry) = self.peers.servers.get(&server.id) {
+                    entry.peer.set_listed(false);
+                    entry.peer.without_link(LinkState::Dead);
+                }
+            }
+        }
+        self.take(Some(live), ctx);
+        // Every server of the lists has a peer now, with or without a link.
+        self.deps.readiness.send_replace(Readiness::Ready);
+    }
+}
