@@ -15,6 +15,8 @@ pub(crate) mod forwarding;
 mod link_host;
 pub(crate) mod presence;
 #[cfg(feature = "events")]
+mod recovery;
+#[cfg(feature = "events")]
 pub(crate) mod replay;
 pub(crate) mod router;
 pub(crate) mod rpc;
@@ -66,6 +68,8 @@ pub(crate) struct Engine {
     pub(crate) presence: Arc<Presence>,
     #[cfg(feature = "events")]
     pub(crate) replay: Arc<replay::Replay>,
+    #[cfg(feature = "events")]
+    pub(crate) recovery_offsets: recovery::RecoveryOffsets,
     pub(crate) backlogs: Arc<Backlogs>,
     pub(crate) directory: Directory,
     pub(crate) links: Links,
@@ -90,6 +94,8 @@ impl Engine {
             presence: Presence::new(&rpc, Arc::<AdapterTable>::clone(&adapters)),
             #[cfg(feature = "events")]
             replay: replay::Replay::new(&rpc, link.clone()),
+            #[cfg(feature = "events")]
+            recovery_offsets: recovery::RecoveryOffsets::default(),
             backlogs: Backlogs::new(&router),
             directory: Directory::default(),
             links: Links::new(link),

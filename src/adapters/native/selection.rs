@@ -209,19 +209,20 @@ impl<'a> Selection<'a> {
         }
         let (router, engine) = (self.inner.router(), self.inner.engine());
         let header = BroadcastHeader { kind, attachments, ..self.header() };
-        self.check(&header, payload.len() + engine.replay.offset_bytes())?;
+        let payload_len = payload.len() + engine.replay.offset_bytes();
+        self.check(&header, payload_len)?;
         if self.local {
             engine.broadcast(&router.id, &header, &payload, None, None);
             return Ok(Receipt::default());
         }
         let (ns, source) = (self.inner.ns(), crate::engine::replay::Source::Event);
         let rooms = router.event_rooms(ns, &self.rooms);
-        Ok(engine
-            .replay
-            .publish(source, ns, &rooms, &header, &payload, |gate| {
-                engine.broadcast(&router.id, &header, &payload, None, gate)
+        let (_, receipt) = engine.recovery_offsets.attach(router, &header, payload_len, |header| {
+            engine.replay.publish(source, ns, &rooms, header, &payload, |gate| {
+                engine.broadcast(&router.id, header, &payload, None, gate)
             })
-            .1)
+        });
+        Ok(receipt)
     }
 
     /// The Socket.IO parser that the servers use, for encoding events. Defaults to the common parser.

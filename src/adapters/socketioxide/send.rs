@@ -54,7 +54,10 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             Some((OutgoingRequest { to, .. }, payload)) => {
                 let source = if self.ctr.has_replay { Source::Adapter } else { Source::Unkept };
                 let rooms = engine.router.event_rooms(&self.ns, &opts.rooms);
-                engine.replay.publish(source, &self.ns, &rooms, &to, &payload, deliver).0
+                let payload_len = payload.len() + engine.replay.offset_bytes();
+                engine.recovery_offsets.attach(&engine.router, &to, payload_len, |to| {
+                    engine.replay.publish(source, &self.ns, &rooms, to, &payload, deliver).0
+                })
             }
         };
         if let (Err(errors), Some(opts)) = (&delivered, self.local_selection(opts)) {

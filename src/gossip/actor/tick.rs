@@ -44,6 +44,8 @@ impl Membership {
         self.follow_addr();
         let now_ms = self.now_ms();
         let [with_clients, without_recovery] = self.update_rooms();
+        #[cfg(feature = "events")]
+        self.deps.engine.recovery_offsets.set_needed(self.may_any_server_recover());
         let mut silent = Vec::new();
         // A silent server stays suspect when its link closes. Otherwise it would briefly be live before it is dead.
         for entry in self.peers.servers.values_mut().filter(|entry| entry.is_linked()) {
@@ -121,6 +123,15 @@ impl Membership {
             }
             engine.router.rooms.routes.lookup(servers().everyone(), &[room])
         })
+    }
+
+    /// Whether a server may have connection state recovery. Emitters do not learn that, and a lone server may meet one before its next tick.
+    #[cfg(feature = "events")]
+    fn may_any_server_recover(&self) -> bool {
+        let [_, no_recovery] = ROOMS;
+        let [_, lacks_recovery] = self.in_rooms;
+        let without_recovery = self.router().rooms.routes.peers_with(servers().room(no_recovery));
+        self.deps.gossip.is_none() || !lacks_recovery || without_recovery < self.router().peers().len().max(1)
     }
 
     fn publish_facts(&self, gossip: &Gossip) {

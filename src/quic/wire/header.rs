@@ -311,6 +311,8 @@ pub(crate) struct RequestHeader<'a> {
 
 /// The prefix of internal names, which only servers use.
 pub(crate) const RESERVED: char = '\0';
+/// Follows the number in a recovery offset that the engine has assigned, instead of a Node.js adapter.
+pub(crate) const ENGINE_SENDER: &str = "@engine-";
 /// The prefix of the names of replay requests.
 const REPLAY: char = '\x01';
 

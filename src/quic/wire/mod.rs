@@ -46,8 +46,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::frame::{Budget, Frame};
 pub(crate) use self::header::{
-    BroadcastHeader, EndStatus, Header, Heartbeat, Hello, Kind, Names, Op, PayloadKind, RESERVED, Refusal,
-    RefusalKind, RequestHeader, Resume, RoomsHeader, RoomsPart,
+    BroadcastHeader, ENGINE_SENDER, EndStatus, Header, Heartbeat, Hello, Kind, Names, Op, PayloadKind,
+    RESERVED, Refusal, RefusalKind, RequestHeader, Resume, RoomsHeader, RoomsPart,
 };
 pub(crate) use self::presence::{RoomChange, WatchChange};
 pub use self::response::AckError;
