@@ -31,6 +31,7 @@ mod replay_faults;
 mod request_forwarding_faults;
 mod scenarios;
 mod seeded;
+mod shutdown;
 mod socketio_clients;
 mod status;
 mod timeline;

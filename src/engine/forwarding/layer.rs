@@ -7,9 +7,9 @@ use std::sync::{Arc, Weak};
 
 use axum::body::{Body, to_bytes};
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::header::{ACCEPT_ENCODING, CONTENT_LENGTH};
+use axum::http::header::{ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH};
 use axum::http::uri::PathAndQuery;
-use axum::http::{HeaderValue, Method, StatusCode, Uri};
+use axum::http::{HeaderValue, Method, StatusCode, Uri, Version};
 use axum::middleware::{FromFn, Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use hyper::upgrade::{OnUpgrade, on as upgrade_of};
@@ -75,7 +75,7 @@ impl AnyServer {
     async fn handle(self, mut request: Request, next: Next) -> Response {
         let query = request.uri().query().unwrap_or_default();
         if parameter(query, "EIO").is_none() {
-            return next.run(request).await;
+            return self.serve_application(request, next).await;
         }
         if *self.is_displaced.borrow() {
             return (StatusCode::SERVICE_UNAVAILABLE, "a newer process has the id of this server")
@@ -124,6 +124,18 @@ impl AnyServer {
                 response
             }
         }
+    }
+
+    /// Serves a request that is not for Engine.IO. During a drain, the client has to send its next request over another connection.
+    async fn serve_application(&self, request: Request, next: Next) -> Response {
+        let handlers = &self.forwarder.handlers;
+        let _running = handlers.enter();
+        let is_http1 = request.version() <= Version::HTTP_11;
+        let mut response = next.run(request).await;
+        if is_http1 && handlers.is_in_grace() {
+            response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
+        }
+        response
     }
 
     /// Begins a session. The adapter finds its backlog in the extensions of the request.

@@ -15,6 +15,8 @@ mod polls;
 pub(crate) mod pool;
 #[cfg(feature = "status")]
 mod requests;
+#[cfg(feature = "status")]
+mod running;
 pub(crate) mod session_id;
 mod stream;
 #[cfg(test)]
@@ -89,6 +91,8 @@ pub(crate) struct Forwarder {
     has_left: watch::Sender<bool>,
     pub(crate) upgrades: Upgrades,
     #[cfg(feature = "status")]
+    pub(crate) handlers: running::RunningHandlers,
+    #[cfg(feature = "status")]
     pub(crate) pool: Arc<ConnectionPool>,
     /// Whether the warning about a missing listener was logged.
     has_warned: AtomicBool,
@@ -110,6 +114,8 @@ impl Forwarder {
             endpoint,
             identity,
             acceptors,
+            #[cfg(feature = "status")]
+            handlers: running::RunningHandlers::default(),
             has_left,
             upgrades: Upgrades::default(),
             #[cfg(feature = "status")]

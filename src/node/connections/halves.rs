@@ -66,7 +66,10 @@ impl<I: AsyncRead> AsyncRead for Reader<I> {
         let open = self.closing.as_mut().is_some_and(|closing| pin!(closing).poll(cx).is_pending());
         if !open {
             self.closing = None;
-            return Poll::Ready(Ok(()));
+            let forwarder = self.connections.forwarder.upgrade();
+            if !forwarder.is_some_and(|forwarder| forwarder.handlers.defers_close(cx.waker())) {
+                return Poll::Ready(Ok(()));
+            }
         }
         Pin::new(&mut self.io).poll_read(cx, buf)
     }

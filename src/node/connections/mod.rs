@@ -164,10 +164,13 @@ impl Connections {
     /// closed last. Then waits up to a second for the clients' disconnect handlers to finish.
     ///
     /// With [`any_server`](crate::any_server), it first waits up to a second for clients of other servers to finish their WebSocket
-    /// upgrades.
+    /// upgrades. With that layer and [`of`](Self::of), a connection also stays open until its running HTTP handler has responded, so the
+    /// handler can still emit. It is aborted [`Config::drain_timeout`](crate::Config::drain_timeout) after the last batch.
     #[doc(alias = "drain")]
     #[doc(alias = "batch")]
     pub async fn close_in_slices(&self, node: &Node) {
+        let handlers = &node.forwarder().handlers;
+        let _grace = handlers.begin_grace();
         node.forwarder().upgrades.end().await;
         let mut slices = node.client_slices(self.count());
         while let Some(slice) = slices.next().await {
@@ -181,7 +184,20 @@ impl Connections {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        if timeout(HANDLERS_TIME, gone).await.is_err() && self.open.lock().next == 0 {
+        let responded = async {
+            while handlers.count() > 0 {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let (gone, responded) =
+            tokio::join!(timeout(HANDLERS_TIME, gone), timeout(node.config().drain_timeout, responded));
+        if responded.is_err() {
+            tracing::warn!(
+                node = %node.id(), requests = handlers.count(),
+                "aborting HTTP requests that are still running: raise ROOMCAST_DRAIN_TIMEOUT if they need more time",
+            );
+        }
+        if gone.is_err() && self.open.lock().next == 0 {
             tracing::warn!(
                 node = %node.id(), clients = node.engine().clients(),
                 "clients are still connected and may miss messages, because this `Connections` has never tracked a connection: \
