@@ -1,10 +1,12 @@
 //! Reads server settings from environment variables. `env.md` documents them, and is also the list used to detect misspelled names.
 
 use std::sync::Once;
+use std::time::Duration;
 
 use crate::base::ids::NodeId;
-use crate::base::parse::{bytes, closest, list, plain};
+use crate::base::parse::{bytes, closest, duration, list, plain};
 use crate::node::builder::IdSource;
+use crate::node::config::Config;
 use crate::node::error::StartError;
 use crate::node::{Node, NodeBuilder};
 use crate::quic::tls::{ClusterSecret, PemFiles};
@@ -102,26 +104,7 @@ impl NodeBuilder {
                 })
             }));
         }
-        let sizes = [
-            ("ROOMCAST_MEMORY_BYTES", &mut builder.config.memory_bytes),
-            ("ROOMCAST_CLIENT_MEMORY_BYTES", &mut builder.config.client_memory_bytes),
-        ];
-        for (name, size) in sizes {
-            let Some(text) = get(name) else { continue };
-            *size = bytes(&text).ok_or_else(|| {
-                StartError::Config(format!(
-                    "invalid {name}={text:?}: expected a number of bytes, like 67108864 or 64MiB"
-                ))
-            })?;
-        }
-        #[cfg(feature = "events")]
-        if let Some(text) = get("ROOMCAST_MISSED_TIME") {
-            builder.config.missed.time = crate::base::parse::duration(&text).ok_or_else(|| {
-                StartError::Config(format!(
-                    "invalid ROOMCAST_MISSED_TIME={text:?}: expected a duration, like 90s or 2m"
-                ))
-            })?;
-        }
+        read_config(&mut builder.config, &get)?;
         let origin = |name: &str| format!("environment variable {name}");
         builder.secret = match (get("ROOMCAST_SECRET"), get("ROOMCAST_SECRET_FILE")) {
             (Some(text), _) => Some(ClusterSecret::parse_from(&text, origin("ROOMCAST_SECRET"))?),
@@ -143,6 +126,66 @@ impl NodeBuilder {
         Ok(builder)
     }
 }
+
+/// Reads the variables that set fields of [`Config`].
+fn read_config(config: &mut Config, get: &impl Fn(&str) -> Option<String>) -> Result<(), StartError> {
+    SIZE.read(get, "ROOMCAST_MEMORY_BYTES", &mut config.memory_bytes)?;
+    SIZE.read(get, "ROOMCAST_CLIENT_MEMORY_BYTES", &mut config.client_memory_bytes)?;
+    #[cfg(feature = "events")]
+    {
+        SIZE.read(get, "ROOMCAST_MISSED_MEMORY_BYTES", &mut config.missed.memory_bytes)?;
+        DURATION.read(get, "ROOMCAST_MISSED_TIME", &mut config.missed.time)?;
+    }
+    DURATION.read(get, "ROOMCAST_DRAIN_TIMEOUT", &mut config.drain_timeout)?;
+    COUNT.read(get, "ROOMCAST_MAX_ROOMS_PER_PEER", &mut config.max_rooms_per_peer)?;
+    FRAME_SIZE.read(get, "ROOMCAST_MAX_FRAME_BYTES", &mut config.link.max_frame_bytes)?;
+    WINDOW_SIZE.read(get, "ROOMCAST_WINDOW_BYTES", &mut config.quic.window_bytes)?;
+    SWITCH.read(get, "ROOMCAST_SEGMENTATION_OFFLOAD", &mut config.quic.segmentation_offload)
+}
+
+/// The format of a variable's value.
+struct Format<T> {
+    /// Describes the valid values in an error.
+    expected: &'static str,
+    parse: fn(&str) -> Option<T>,
+}
+
+impl<T> Format<T> {
+    /// Overwrites `field` if the variable is set.
+    fn read(
+        &self,
+        get: &impl Fn(&str) -> Option<String>,
+        name: &str,
+        field: &mut T,
+    ) -> Result<(), StartError> {
+        let Some(text) = get(name) else { return Ok(()) };
+        let invalid = || StartError::Config(format!("invalid {name}={text:?}: expected {}", self.expected));
+        *field = (self.parse)(&text).ok_or_else(invalid)?;
+        Ok(())
+    }
+}
+
+const SIZE: Format<usize> = Format { expected: "a number of bytes, like 67108864 or 64MiB", parse: bytes };
+const DURATION: Format<Duration> = Format { expected: "a duration, like 90s or 2m", parse: duration };
+const COUNT: Format<usize> =
+    Format { expected: "a whole number, like 5000000", parse: |text| text.parse().ok() };
+/// Node.js servers size their session transfers for the default, so the variable cannot lower it.
+const FRAME_SIZE: Format<usize> = Format {
+    expected: "a size from 16MiB to 1GiB",
+    parse: |text| bytes(text).filter(|size| (16 << 20..=1 << 30).contains(size)),
+};
+const WINDOW_SIZE: Format<u32> = Format {
+    expected: "a size from 64KiB to 1GiB",
+    parse: |text| bytes(text).filter(|size| (64 << 10..=1 << 30).contains(size))?.try_into().ok(),
+};
+const SWITCH: Format<bool> = Format {
+    expected: "true or false",
+    parse: |text| match &*text.to_ascii_lowercase() {
+        "true" | "1" => Some(true),
+        "false" | "0" => Some(false),
+        _ => None,
+    },
+};
 
 /// The node id of a pod. The UID prefix distinguishes a StatefulSet pod from the pod that it replaces, so both can be members.
 fn pod_id(name: String, uid: Option<String>) -> String {
@@ -276,6 +319,16 @@ mod tests {
     #[test]
     fn a_variable_sets_the_retention_of_the_replay_log() {
         assert_eq!(from(&[("ROOMCAST_MISSED_TIME", "2m")]).unwrap().config.missed.time.as_secs(), 120);
+    }
+
+    #[test]
+    fn variables_set_the_fields_that_the_manual_recommends() {
+        let config = |name, value| from(&[(name, value)]).unwrap().config;
+        assert_eq!(config("ROOMCAST_DRAIN_TIMEOUT", "8s").drain_timeout.as_secs(), 8);
+        assert_eq!(config("ROOMCAST_MAX_ROOMS_PER_PEER", "7").max_rooms_per_peer, 7);
+        assert_eq!(config("ROOMCAST_MAX_FRAME_BYTES", "32MiB").link.max_frame_bytes, 32 << 20);
+        assert_eq!(config("ROOMCAST_WINDOW_BYTES", "8MiB").quic.window_bytes, 8 << 20);
+        assert!(!config("ROOMCAST_SEGMENTATION_OFFLOAD", "False").quic.segmentation_offload);
     }
 
     #[test]

@@ -115,7 +115,7 @@ impl LinkHost for Engine {
         router.caught_up(from.slot, complete);
         if has_too_many {
             tracing::warn!(node = %router.id, peer = %from.id, limit,
-                "a server has more rooms than max_rooms_per_peer: it gets every broadcast");
+                "a server has more rooms than max_rooms_per_peer: it gets every broadcast, unless you raise ROOMCAST_MAX_ROOMS_PER_PEER");
         }
     }
 

@@ -178,6 +178,7 @@ fn prepare(options: Options, wake: &Function<'_, (), ()>) -> Result<(NodeBuilder
         ("ROOMCAST_ALSO_ACCEPT", options.also_accept.is_some()),
         ("ROOMCAST_MEMORY_BYTES", options.memory_bytes.is_some()),
         ("ROOMCAST_CLIENT_MEMORY_BYTES", options.client_memory_bytes.is_some()),
+        ("ROOMCAST_MISSED_MEMORY_BYTES", options.missed_bytes.is_some()),
     ];
     let replaced = replaced.into_iter().filter_map(|(name, is_replaced)| is_replaced.then_some(name));
     let mut builder = NodeBuilder::from_env_without(&replaced.collect::<Vec<_>>()).map_err(failed)?;
@@ -340,6 +341,12 @@ impl NativeNode {
     #[napi]
     pub fn count_unreadable(&self) {
         self.node().iter().for_each(|node| bridge::count_unreadable(node));
+    }
+
+    /// The drain timeout, in milliseconds.
+    #[napi]
+    pub fn drain_timeout_ms(&self) -> Result<f64> {
+        Ok(self.node()?.config().drain_timeout.as_millis() as f64)
     }
 
     /// The memory limit for all client backlogs, in bytes.

@@ -70,7 +70,7 @@ fn the_variables_are_those_that_a_server_reads() {
     for (name, default) in &documented {
         let expected = spans(&actual[name]).next().unwrap_or("none").replace(' ', "");
         assert!(
-            default.replace(['`', ' '], "").starts_with(&expected),
+            default.replace(['`', ' ', ','], "").starts_with(&expected),
             "{name} defaults to {expected}, not {default}"
         );
     }
