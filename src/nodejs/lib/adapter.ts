@@ -182,7 +182,7 @@ export class RoomcastAdapter extends ServingAdapter {
     this.node.outgoing.flush();
     this.native.close();
     if (!this.node.closed(this) && this.ownsNode) {
-      await this.node.drain();
+      await this.node.release();
     }
   }
 
@@ -220,7 +220,7 @@ export class RoomcastAdapter extends ServingAdapter {
     const to = this.selection(opts, payload);
     const text = payload.attachments.length ? payload.body : (payload.text ?? payload.body);
     const goesOut = !isLocal && this.check("Deliver", [], to, text);
-    const number = goesOut && isKept && this.node.options.keepMissed ? this.native!.stamp() : undefined;
+    const number = goesOut && isKept && this.node.options.keepMissed && !this.node.departure.isLate ? this.native!.stamp() : undefined;
     const event: LocalEvent = { payload, data, id, offset: number === undefined ? number : `${(this.origin ??= this.native!.origin())}.${number}`, trailer: end };
     const message = recovery && { payload: this.replay.toRecoveryLog(event), rooms: to.rooms, except: to.except, isLocal: !goesOut, isOwn: true };
     const offset = message ? recovery.keep(message) : isKept && this.node.isEmitter ? this.node.nextOffset() : undefined;

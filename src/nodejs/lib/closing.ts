@@ -1,7 +1,11 @@
-// Gives `io.close()` the same shutdown order in every version of Socket.IO. The HTTP server reports `close` only after the adapters have closed.
+// Gives `io.close()` the same shutdown order in every version of Socket.IO. The HTTP server reports `close` only after the node has drained.
 
-import type { Server } from "node:http";
+import type { IncomingMessage, Server, ServerResponse } from "node:http";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import type { Node } from "./node";
+
+/** How often a closing HTTP server is checked for open connections, in milliseconds. */
+const POLL_MS = 10;
 
 /**
  * Makes `io.close()` deliver the received messages, free the port before clients are disconnected, and wait for the adapters. By itself, Socket.IO
@@ -14,21 +18,47 @@ export function closeInOrder(io: any, node: Node): void {
     // Collected now, because a namespace may be removed with its last client.
     const namespaces = new Set<any>(io._nsps.values());
     let end = () => {};
+    const ended = new Promise<void>((resolve) => (end = resolve));
     if (io.httpServer) {
-      freePort(io.httpServer, new Promise((resolve) => (end = resolve)));
+      freePort(io.httpServer, ended);
     }
+    let onAdaptersClosed = () => {};
+    const adapters = new Promise<void>((resolve) => (onAdaptersClosed = resolve));
+    const departed = node.departure.close(adapters, finishRequests(io.httpServer)).finally(end);
     const closed = new Promise<void>((resolve, reject) => {
-      const over = (error?: Error) => {
+      // Without an HTTP server, Socket.IO calls this right after the adapters.
+      const over = async (error?: Error) => {
+        await ended;
         resolve();
         listener?.(error);
       };
       Promise.resolve(close(over)).catch(reject);
     });
-    const adapters = closeAdapters(io, namespaces);
     // Socket.IO closes the HTTP server right after the adapters.
-    void adapters.then(() => setImmediate(end));
-    await Promise.all([closed, adapters]);
+    void closeAdapters(io, namespaces).then(() => nextTurn()).then(onAdaptersClosed);
+    await Promise.all([closed.finally(() => ended), departed]);
   };
+}
+
+/** Waits until a closed HTTP server has no connections. Keep-alive connections end after their running request. */
+async function finishRequests(httpServer: (Server & { _connections?: number }) | undefined): Promise<void> {
+  // The event `close` is no substitute: it may have passed, or another Socket.IO server may be delaying it.
+  if (!httpServer?._connections) {
+    return;
+  }
+  const { keepAliveTimeout } = httpServer;
+  const endKeepAlive = (_: IncomingMessage, response: ServerResponse) => (response.shouldKeepAlive = false);
+  httpServer.prependListener("request", endKeepAlive);
+  // Calling `closeIdleConnections` repeatedly would truncate responses that are still being written.
+  httpServer.keepAliveTimeout = 1;
+  while (httpServer._connections > 0 && !httpServer.listening) {
+    await sleep(POLL_MS);
+  }
+  httpServer.off("request", endKeepAlive);
+  if (keepAliveTimeout !== 1) {
+    // Otherwise another Socket.IO server has the original value.
+    httpServer.keepAliveTimeout = keepAliveTimeout;
+  }
 }
 
 /** Closes the adapters of these namespaces, and of any namespace that a handler opens in the meantime. */
@@ -44,14 +74,22 @@ async function closeAdapters(io: any, namespaces: Set<any>): Promise<void> {
 /** Frees the port of an HTTP server. Applications may exit on its `close` event, so that event is delayed until `end` resolves. */
 function freePort(httpServer: Server, end: Promise<void>): void {
   const { close, emit, listening }: any = httpServer;
+  let hasEnded = false;
+  let isDelayed = false;
   httpServer.emit = (event: string, ...args: unknown[]) => {
-    if (event !== "close") {
+    if (event !== "close" || hasEnded) {
       return emit.call(httpServer, event, ...args);
     }
-    httpServer.emit = emit;
-    void end.then(() => httpServer.emit(event));
+    // The event comes twice if the application has closed the HTTP server, too.
+    isDelayed = true;
     return true;
   };
+  void end.then(() => {
+    hasEnded = true;
+    if (isDelayed) {
+      httpServer.emit("close");
+    }
+  });
   if (listening) {
     // Socket.IO would get an error, because the server is closed already.
     httpServer.close = (listener) => {

@@ -62,6 +62,7 @@ export interface NativeNode {
   take(memory: Buffer): number;
   countUnreadable(): void;
   backlogLimit(): number;
+  drainTimeoutMs(): number;
   reportBacklog(bytes: number, evicted: number[]): void;
   hasOlder(): boolean;
   open(namespace: string, server: string, receiver: number, isBinary: boolean, keeps: boolean): NativeNamespace;

@@ -6,6 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import debugModule from "debug";
 import { AnyServer } from "./forwarding/index";
 import { Backlogs } from "./backlog";
+import { Departure } from "./departure";
 import { Displacement } from "./displacement";
 import { Incoming, type Receiver } from "./incoming";
 import { start, type NativeNode, type NativeNamespace } from "./native";
@@ -128,6 +129,10 @@ export class Node extends EventEmitter {
   readonly backlogs: Backlogs;
   /** @internal */
   readonly displacement = new Displacement(callUser);
+  /** @internal */
+  readonly departure: Departure<Node>;
+  /** The options for the emitter of `departure`. None if this node must not start one. */
+  private emitterOptions: NodeOptions | undefined;
 
   /**
    * Starts it, and waits until it has met the other servers: some milliseconds, or half a second where none answers. Throws when it cannot
@@ -150,7 +155,10 @@ export class Node extends EventEmitter {
     this.options = { requestsTimeout, partialSockets, keepMissed, recoveryBytes, queueBytes, maxDataBytes, presenceData };
     // The engine keeps this function as long as it lives. With `this` in it, both would stay in memory for ever.
     const self = new WeakRef(this);
-    this.engine = start({ ...rest, queueBytes, keepMissed, missedBytes: Math.ceil(recoveryBytes), verbose: debug.enabled }, isEmitter, () => self.deref()?.read());
+    const missedBytes = sizes.recoveryBytes === undefined ? undefined : Math.ceil(recoveryBytes);
+    this.engine = start({ ...rest, queueBytes, keepMissed, missedBytes, verbose: debug.enabled }, isEmitter, () => self.deref()?.read());
+    this.departure = new Departure<Node>(this, this.engine.drainTimeoutMs());
+    this.emitterOptions = isEmitter ? undefined : { ...sizes, id: undefined, advertise: undefined, listen: sizes.listen?.replace(/[\d-]+$/, "0") };
     running.add(this);
     watchProcess();
     if (!isEmitter) {
@@ -223,6 +231,17 @@ export class Node extends EventEmitter {
     return (this.drained ??= this.stop());
   }
 
+  /** @internal Drains a node whose last adapter has closed. During `io.close()`, that waits for the running HTTP requests. */
+  async release(): Promise<void> {
+    if (!this.departure.isClosing) {
+      return this.drain();
+    }
+    this.departure.isDue = true;
+    this.leave();
+    // Socket.IO next discards the messages that clients have not fetched yet.
+    await sleep(Math.max(this.lastGone + LAST_WORDS_MS - performance.now(), 0));
+  }
+
   private async stop(): Promise<void> {
     const wordsMs = this.lastGone + LAST_WORDS_MS - performance.now();
     if (wordsMs > 0) {
@@ -232,6 +251,11 @@ export class Node extends EventEmitter {
     this.outgoing.flush();
     this.outgoing.discard();
     this.hasLeft = true;
+    const remaining = this.members().slice(1).filter(({ state }) => state !== "dead" && state !== "leaving");
+    if (this.emitterOptions && remaining.length > 0) {
+      const options = { ...this.emitterOptions, seeds: remaining.map(({ address }) => address) };
+      this.departure.leave(() => new Node(options, true));
+    }
     await this.wait((id) => this.engine.drain(id));
     running.delete(this);
     watchProcess();
@@ -240,6 +264,7 @@ export class Node extends EventEmitter {
   /** @internal Stops without sending what is queued, as a crash would. For `roomcast/testing`. */
   abort(): void {
     this.lastGone = -Infinity;
+    this.emitterOptions = undefined;
     this.engine.stopNow(0);
   }
 
@@ -254,6 +279,8 @@ export class Node extends EventEmitter {
     }
     this.outgoing.flush();
     this.engine.stopNow(exitMs);
+    // An emitter that this starts joins `running`, and so exits next.
+    this.departure.flush();
   }
 
   /** @internal Waits until this emitter is linked to the servers. Throws when there are none within 10 s. */
@@ -311,6 +338,13 @@ export class Node extends EventEmitter {
     const isBinary = receiver.packets.kind === "SocketIoBytes";
     const native = this.engine.open(namespace, this.serverId(server), receiver.number, isBinary, this.options.keepMissed);
     this.receivers.set(receiver.number, receiver);
+    return native;
+  }
+
+  /** @internal Opens a namespace that only sends, for the adapter of another node. */
+  openSender({ nsp, packets }: Receiver): NativeNamespace {
+    const native = this.engine.open(nsp.name, newId(), ++this.lastReceiver, packets.kind === "SocketIoBytes", this.options.keepMissed);
+    native.close();
     return native;
   }
 

@@ -75,6 +75,7 @@ export interface RoomcastOptions {
   /**
    * The memory for the replay log of `keepMissed`, and as much for `connectionStateRecovery`, in bytes. At the limit, the oldest messages of the
    * busiest rooms are evicted. A replay that needs them is incomplete, and a session that needs them is not recovered.
+   * `ROOMCAST_MISSED_MEMORY_BYTES` sets it for the replay log only.
    * @default 67108864
    */
   recoveryBytes?: number | undefined;

@@ -56,6 +56,9 @@ export interface IncomingRequest {
   wanted: boolean;
 }
 
+/** A broadcast without a replay offset, or a command. */
+type LateOrder = { emit: [kind: string, flags: number, ...rest: unknown[]] } | { ask: [id: 0, waitMs: 0, op: string, names: string[], to: object] };
+
 export abstract class ServingAdapter extends Adapter {
   /** By which the engine names this adapter. */
   number = 0;
@@ -414,9 +417,23 @@ export abstract class ServingAdapter extends Adapter {
 
   /** Gives something to the engine at the end of this turn of the event loop. */
   order(head: object, payload: string | Buffer = ""): void {
-    if (this.native) {
+    if (this.native && this.node.departure.isLate && ("emit" in head || "ask" in head)) {
+      this.node.departure.sendLate(payload.length, (emitter) => this.orderThrough(emitter, head as LateOrder, payload));
+    } else if (this.native) {
       this.node.outgoing.add(this, [head, payload]);
     }
+  }
+
+  /** Sends a broadcast or command through an emitter, which has its own clock and replay offsets. */
+  private orderThrough(emitter: Node, head: LateOrder, payload: string | Buffer): void {
+    const native = emitter.openSender(this);
+    const add = (head: object) => emitter.outgoing.add({ send: (records) => native.send(encode(records)) }, [head, payload]);
+    if ("ask" in head) {
+      const [id, waitMs, op, names, to] = head.ask;
+      return add({ ask: [id, waitMs, op, names, { ...to, at_us: native.now() }] });
+    }
+    const [, flags] = head.emit;
+    add(emitter.options.keepMissed && !(flags & VOLATILE) ? { publish: [native.stamp(), head.emit] } : head);
   }
 
   /** Gives the engine a question, after everything that waits. Returns what is wrong with it, if anything. */
