@@ -138,6 +138,9 @@ struct Options {
     listen: Option<String>,
     advertise: Option<String>,
     seeds: Option<Vec<String>>,
+    /// Further seeds, which do not replace those of the environment.
+    #[serde(default)]
+    more_seeds: Vec<String>,
     /// Whether the seeds come from a function: see [`JsSeeds`].
     #[serde(default)]
     has_seed_function: bool,
@@ -182,7 +185,7 @@ fn prepare(options: Options, wake: &Function<'_, (), ()>) -> Result<(NodeBuilder
     ];
     let replaced = replaced.into_iter().filter_map(|(name, is_replaced)| is_replaced.then_some(name));
     let mut builder = NodeBuilder::from_env_without(&replaced.collect::<Vec<_>>()).map_err(failed)?;
-    builder = builder.seeds(options.seeds.unwrap_or_default());
+    builder = builder.seeds(options.seeds.unwrap_or_default()).seeds(options.more_seeds);
     if let Some(cluster) = options.cluster {
         builder = builder.cluster(cluster);
     }

@@ -123,7 +123,7 @@ impl Node {
         // One slow server can use up the time in which the links to all others would have closed.
         let servers = late.iter().filter(|peer| lacks_frames(peer)).count();
         if servers > 0 {
-            tracing::warn!(node = %self.id(), servers, "left before these servers had acknowledged everything");
+            tracing::warn!(node = %self.id(), servers, "left before these servers had acknowledged everything: raise ROOMCAST_DRAIN_TIMEOUT if they are slow");
         }
         for peer in late {
             if let Some(link) = peer.link() {

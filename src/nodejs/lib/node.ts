@@ -141,11 +141,12 @@ export class Node extends EventEmitter {
    */
   constructor(options?: NodeOptions);
   /** @internal */
-  constructor(options: NodeOptions, isEmitter: boolean);
+  constructor(options: NodeOptions, isEmitter: boolean, moreSeeds?: string[]);
   constructor(
     options: NodeOptions = {},
     /** @internal */
     readonly isEmitter = false,
+    moreSeeds: string[] = [],
   ) {
     super();
     const { requestsTimeout = 5000, partialSockets = false, anyServer = true, presenceData = ({ data }) => data, ...sizes } = readOptions(options);
@@ -156,7 +157,7 @@ export class Node extends EventEmitter {
     // The engine keeps this function as long as it lives. With `this` in it, both would stay in memory for ever.
     const self = new WeakRef(this);
     const missedBytes = sizes.recoveryBytes === undefined ? undefined : Math.ceil(recoveryBytes);
-    this.engine = start({ ...rest, queueBytes, keepMissed, missedBytes, verbose: debug.enabled }, isEmitter, () => self.deref()?.read());
+    this.engine = start({ ...rest, moreSeeds, queueBytes, keepMissed, missedBytes, verbose: debug.enabled }, isEmitter, () => self.deref()?.read());
     this.departure = new Departure<Node>(this, this.engine.drainTimeoutMs());
     this.emitterOptions = isEmitter ? undefined : { ...sizes, id: undefined, advertise: undefined, listen: sizes.listen?.replace(/[\d-]+$/, "0") };
     running.add(this);
@@ -253,8 +254,9 @@ export class Node extends EventEmitter {
     this.hasLeft = true;
     const remaining = this.members().slice(1).filter(({ state }) => state !== "dead" && state !== "leaving");
     if (this.emitterOptions && remaining.length > 0) {
-      const options = { ...this.emitterOptions, seeds: remaining.map(({ address }) => address) };
-      this.departure.leave(() => new Node(options, true));
+      // It also gets the seeds of this node, because the remaining servers may be replaced before a request ends.
+      const options = this.emitterOptions;
+      this.departure.leave(() => new Node(options, true, remaining.map(({ address }) => address)));
     }
     await this.wait((id) => this.engine.drain(id));
     running.delete(this);

@@ -66,10 +66,26 @@ describe("shutdown", { timeout: 250_000, concurrency: true }, () => {
       await closed;
       page.connect();
       await until("the page has a verdict", () => verdicts.length === 2);
+      assert.deepEqual(verdicts, [true, true]);
       assert.deepEqual(orders, [[1, Buffer.from("bytes")]]);
       await until("the server event has arrived", () => events.length === 1);
     });
   }
+
+  test("a request that outlasts all other servers emits to their successor", async (t) => {
+    let current = await startRemaining(t);
+    const node = new Node({ ...current.options, seeds: () => current.options.seeds });
+    const io = new Server(await startHttp(), { adapter: createAdapter(node) });
+    const finish = await startRequest(t, io);
+    const closed = io.close();
+    await node.drain();
+    await current.stays.io.close();
+    current = await startRemaining(t);
+    io.to("orders").emit("order", 1);
+    await finish();
+    await closed;
+    await until("the order has arrived", () => current.orders.length === 1);
+  });
 
   test("the messages of a timer arrive once and in order until io.close() returns", async (t) => {
     const { options, orders } = await startRemaining(t);
