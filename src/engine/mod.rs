@@ -149,7 +149,9 @@ impl Engine {
 
     /// Whether a namespace of this server has connection state recovery: see [`Adapter::recovers`].
     pub(crate) fn recovers(&self) -> bool {
-        self.adapters.all().iter().any(|(_, adapter)| adapter.recovers())
+        let adapters = self.adapters.all();
+        // Until its first adapter exists, a server cannot rule it out.
+        adapters.is_empty() || adapters.iter().any(|(_, adapter)| adapter.recovers())
     }
 
     /// Records that a peer's process has ended.
