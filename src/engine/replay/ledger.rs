@@ -126,6 +126,13 @@ impl Ledger {
         }
     }
 
+    /// Restarts the waits for farewells, which a jump of the stamps would cut short.
+    pub(super) fn clock_jumped(&mut self, now: Stamp) {
+        for from in self.instances.values_mut().filter_map(|instance| instance.crashed_from.as_mut()) {
+            *from = now.plus_us(FAREWELL_US);
+        }
+    }
+
     /// Notes the end that an instance has announced to this server.
     pub(super) fn farewell(&mut self, id: InstanceId, end: End, now: Stamp) {
         if let Some(instance) = self.instances.get_mut(&id) {
@@ -499,6 +506,18 @@ mod tests {
         ledger.describe(id, Some(false), None);
         assert_eq!((end(&mut ledger, id, End::Crashed, 10), ledger.horizon.unkept_until.0), (0, 10));
         assert_eq!(end(&mut ledger, A, End::Crashed, 20), 0, "it had no copies");
+    }
+
+    #[test]
+    fn a_new_server_whose_clock_lags_still_waits_for_a_missed_farewell() {
+        let mut ledger = ledger();
+        ledger.set_linked(A, false, Stamp(10));
+        ledger.process_ended(A, Stamp(10));
+        ledger.clock_jumped(Stamp(5 * FAREWELL_US));
+        ledger.expire(Stamp(5 * FAREWELL_US));
+        assert!(ledger.is_alive(A));
+        ledger.expire(Stamp(6 * FAREWELL_US));
+        assert!(!ledger.is_alive(A));
     }
 
     #[test]

@@ -332,6 +332,7 @@ impl State {
         let before = std::mem::replace(&mut self.clock_sync, ClockSync::Synced);
         if self.clock.observe(stamp, now_us) {
             let now = self.clock.now(now_us);
+            self.ledger.clock_jumped(now);
             if before == ClockSync::Unsynced {
                 // Its messages so far may be older than positions that the cluster has given out.
                 self.ledger.horizon.lost_until = now;
