@@ -35,8 +35,11 @@ impl Replay {
         while messages.peek().is_some() {
             self.with_state(|state, _| {
                 for (message, age_ms) in messages.by_ref().take(MESSAGES_PER_TURN) {
-                    let arrival =
-                        message.offset.stamp().unwrap_or(received.minus_us(u64::from(age_ms) * 1000));
+                    let arrival = message.offset.stamp().unwrap_or(match message.arrival {
+                        // Older servers do not send it.
+                        Stamp::ZERO => received.minus_us(u64::from(age_ms) * 1000),
+                        arrival => arrival,
+                    });
                     self.absorb_one(
                         state,
                         Message { arrival, ..message },

@@ -21,7 +21,7 @@ use crate::base::ids::InstanceId;
 const MAX_ORIGINS: usize = 4096;
 /// The most messages in the journal of an origin. A server that is further behind has a hole.
 const MAX_JOURNAL: usize = 16_384;
-/// Coverage stays this far behind the watermark, in microseconds, because arrival times are rounded on their way between servers.
+/// Coverage stays this far behind the watermark, in microseconds, because arrivals from older servers are estimates.
 const COVERAGE_MARGIN_US: u64 = 200_000;
 
 /// What a server tells the others about an origin.

@@ -75,6 +75,8 @@ pub(super) enum Part {
     TakenOver(Stamp),
     EmittersVersion(u64),
     Emitter(Summary),
+    /// When the preceding message of an emitter had reached a server. Its age cannot tell, because stamps jump when a clock is ahead.
+    Arrival(Stamp),
 }
 
 #[derive(Serialize, Deserialize)]

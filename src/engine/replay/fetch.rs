@@ -179,6 +179,13 @@ impl Replay {
                     Part::Message(message, age_ms) => response.messages.push((message, age_ms)),
                     Part::EmittersVersion(version) => response.emitters_version = Some(version),
                     Part::Emitter(summary) => response.emitters.push(summary),
+                    Part::Arrival(stamp) => {
+                        response
+                            .messages
+                            .last_mut()
+                            .into_iter()
+                            .for_each(|(message, _)| message.arrival = stamp);
+                    }
                     Part::Accepted | Part::TakenOver(_) => {}
                 }
             }

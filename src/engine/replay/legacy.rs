@@ -77,7 +77,17 @@ impl LegacyMessage {
         let (_, payload) =
             Encoded { kind, attachments: &attachments, payload: &payload }.without_trailer()?;
         let stamp = offset.stamp().unwrap_or_else(|| Stamp::of_clock(at_us, epoch));
-        Some(Message { offset, stamp, arrival: stamp, rooms, except, sender, kind, attachments, payload })
+        Some(Message {
+            offset,
+            stamp,
+            arrival: Stamp::ZERO,
+            rooms,
+            except,
+            sender,
+            kind,
+            attachments,
+            payload,
+        })
     }
 }
 

@@ -16,6 +16,7 @@ use crate::base::ids::{InstanceId, PeerSlot, RoomKey};
 use crate::engine::Reply;
 use crate::engine::replay::Replay;
 use crate::peers::peer::Peer;
+use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{EndStatus, RESPONSE_BYTES, decode_body};
 
 /// The most bytes in a response with journals. A server that is further behind fetches only what its pages need.
@@ -69,7 +70,7 @@ impl Replay {
         };
         drop(state);
         from.set_replica(request.has_replay);
-        reply.spawn(Arc::clone(self).send_parts(parts, reply.clone()));
+        reply.spawn(Arc::clone(self).send_parts(parts, from.knows(Extension::Retention), reply.clone()));
     }
 
     /// Merges what every request says about its server.
@@ -133,7 +134,7 @@ impl Replay {
     }
 
     /// Sends the parts in batches, under the requester's flow control.
-    async fn send_parts(self: Arc<Self>, parts: Vec<Outgoing>, reply: Reply) {
+    async fn send_parts(self: Arc<Self>, parts: Vec<Outgoing>, has_arrivals: bool, reply: Reply) {
         let (now_ms, largest) = (self.log_time_ms(), self.router.config.limits.max_frame_bytes);
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for part in parts {
@@ -155,6 +156,9 @@ impl Replay {
                 Outgoing::Entry(entry) => {
                     let age_ms = u32::try_from(now_ms - entry.at_ms).unwrap_or(0);
                     batch.push(Part::Message(entry.message.clone(), age_ms));
+                    if has_arrivals && entry.message.offset.stamp().is_none() {
+                        batch.push(Part::Arrival(entry.message.arrival));
+                    }
                 }
             }
         }

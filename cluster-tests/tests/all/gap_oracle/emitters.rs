@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::emitter::DELIVERED;
 use super::world::{KEPT, LOBBY, SERVERS, World};
 use super::{SECOND, directed, go_away, reconnect};
+use crate::processes;
 
 fn has(world: &World<'_>, id: usize) -> bool {
     world.clients[0].witness.got.contains_key(&id)
@@ -45,6 +46,7 @@ fn delivers_after_a_pause(pause: Duration, replaced: usize) {
 
 #[test]
 fn a_paused_emitter_delivers_after_one_server_was_replaced() {
+    let Some(()) = processes::slow() else { return };
     delivers_after_a_pause(11 * SECOND, 1);
 }
 
@@ -80,6 +82,7 @@ fn a_retained_message_does_not_reach_a_client_that_joined_after_it_was_emitted()
 
 #[test]
 fn a_page_gets_the_messages_of_an_emitter_that_cannot_reach_its_server_and_ends() {
+    let Some(()) = processes::slow() else { return };
     directed(async |world| {
         reconnect(world, 0).await;
         let emitter = world.connect_emitter().await;
@@ -111,6 +114,7 @@ fn a_page_that_is_away_is_told_of_messages_that_reached_no_server() {
 
 #[test]
 fn ten_emitters_a_second_leave_nothing_in_the_cursor() {
+    let Some(()) = processes::slow() else { return };
     directed(async |world| {
         reconnect(world, 0).await;
         world.rate = 0;
@@ -129,6 +133,27 @@ fn ten_emitters_a_second_leave_nothing_in_the_cursor() {
         world.run(KEPT + SECOND).await;
         assert_eq!(reconnect(world, 0).await, [""; 0]);
         assert_eq!(world.clients[0].page.emitter_origins(), 0);
+        assert_eq!(world.clients[0].page.duplicates, 0);
+    });
+}
+
+/// The stamps of the whole cluster jump ahead, so the age of a message no longer tells when it arrived.
+#[test]
+fn a_server_whose_clock_is_ahead_does_not_revive_messages_that_a_position_covers() {
+    directed(async |world| {
+        reconnect(world, 0).await;
+        world.rate = 0;
+        let emitter = world.connect_emitter().await;
+        world.publish(emitter, Some(LOBBY), None);
+        world.close_emitter(emitter);
+        world.run(3 * SECOND).await;
+        world.disconnect(0, Duration::ZERO);
+        go_away(world).await;
+        assert_eq!(world.clients[0].page.emitter_origins(), 0);
+        world.start(3, 30_000).await;
+        (0..3).for_each(|server| world.drain(server));
+        world.drained().await;
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
         assert_eq!(world.clients[0].page.duplicates, 0);
     });
 }
