@@ -10,6 +10,7 @@ import { promisify } from "node:util";
 import { Emitter as RedisEmitter } from "@socket.io/redis-emitter";
 import { Redis } from "ioredis";
 import { Emitter } from "../dist/index.js";
+import { EmitterOffsets } from "../dist/recovery/emitter-offsets.js";
 import { SECRET, listen, startClient, startConnecting, startServer, until } from "./cluster.mjs";
 import { startWithRedisPort } from "./redis.mjs";
 
@@ -82,6 +83,44 @@ for (const keepMissed of [false, true]) {
     }
   });
 }
+
+test("a message that an emitter sends again reaches no client that has it from an earlier server", { timeout: 120_000 }, async (t) => {
+  const options = { connectionStateRecovery: {} };
+  const first = await startServer([], options);
+  const { client, socket } = await startClient(first);
+  const got = listen(client, "message");
+  const emitter = new Emitter({ listen: "127.0.0.1:0", seeds: [first.node.address], secret: SECRET });
+  t.after(() => emitter.close());
+  emitter.emit("message", "once");
+  await emitter.flush();
+  await until("the client has it", () => got.length === 1);
+  let server = first;
+  for (const isHandedOver of [false, true]) {
+    const previous = server;
+    const next = (server = await startServer([previous.node.address], options));
+    t.after(() => next.io.close());
+    await until("the servers are linked", async () => (await next.io.fetchSockets()).length === 1);
+    client.io.engine.close();
+    await until("the client has gone", () => previous.io.of("/").sockets.size === 0);
+    if (isHandedOver) await previous.io.close();
+    client.io.uri = next.url;
+    await once(client.connect(), "connect");
+    if (!isHandedOver) await previous.io.close();
+  }
+  assert.equal(client.id, socket.id);
+  await until("the move has settled", () => server.io.of("/").adapter.recovery.sessions.broughtBy(client.id).length === 0);
+  // The same offset as before, as after a pause that came ahead of the acknowledgement.
+  emitter.node.lastOffset = 0;
+  emitter.emit("message", "once");
+  emitter.emit("message", "next");
+  await until("the last has arrived", () => got.at(-1)[0] === "next");
+  assert.deepEqual(got.map(([text]) => text), ["once", "next"]);
+});
+
+test("beyond the limit, the least recent emitter is forgotten", () => {
+  const offsets = new EmitterOffsets(2, ["1@a", "1@b", "2@a", "my6bq9rc00@server", "my6bq9rc00@engine-1-1", "1@a"]);
+  assert.deepEqual(offsets.toArray(), ["2@a", "my6bq9rc00@engine-1-1"]);
+});
 
 function environment({ address }) {
   return { ...process.env, ROOMCAST_SECRET: SECRET, ROOMCAST_LISTEN: "127.0.0.1:0", ROOMCAST_SEEDS: address };

@@ -1,6 +1,7 @@
 // A closing server hands its sessions over to a successor, with the messages that their clients may have missed. A session is dropped here only after
 // the successor has confirmed it.
 
+import { SESSION_EMITTER_BYTES } from "./emitter-offsets";
 import { type Host, catchUp } from "./host";
 import { type Message, size } from "./log";
 import { type Origin, type Sessions, type StoredSession, isNew } from "./sessions";
@@ -95,13 +96,14 @@ export class Handover {
       sessions.log.loseAll(Date.now());
     }
     const here = [...sessions.log.all()];
+    const emitters = sessions.emitters.toArray();
     const known = origin ? [...origin.log.all(), ...here.filter((message) => isNew(message, origin))] : here;
     const messages = known.map((message) => (message.rooms.length === 0 || message.rooms.some((room) => rooms.has(room)) ? message : offsetOnly(message)));
     const lose = (message: Message) => message.payload && (origin?.log.has(message.offset) ? origin.log : sessions.log).lose(message);
     return sendInBatches(messages, group, deadline, lose, async (messages, stored) => {
       // Clients may have reconnected to other servers in the meantime. A stale copy of their sessions would later give them duplicates.
       await Promise.allSettled(stored.length > 0 ? this.transfers : []);
-      const [isTaken] = await host.ask("inherit", sessions.toBatch(from, messages, this.stillHere(stored)), { server });
+      const [isTaken] = await host.ask("inherit", sessions.toBatch(from, messages, this.stillHere(stored), emitters), { server });
       return !!isTaken;
     });
   }
@@ -162,7 +164,7 @@ function splitIntoBatches(all: StoredSession[]): StoredSession[][] {
   const batches: StoredSession[][] = [[]];
   let length = 0;
   for (const stored of all) {
-    const own = jsonBytes([stored.session, stored.names]);
+    const own = jsonBytes([stored.session, stored.names]) + SESSION_EMITTER_BYTES;
     if (own > BATCH_SESSION_BYTES) {
       continue;
     }

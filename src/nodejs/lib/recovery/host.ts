@@ -28,6 +28,8 @@ export interface Client {
   start: number;
   /** How many times the client has reconnected. */
   returns: number;
+  /** The newest offsets of emitters on its previous servers. */
+  emitters?: string[];
 }
 
 export interface RequestOptions {

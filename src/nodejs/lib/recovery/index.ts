@@ -65,6 +65,9 @@ export class Recovery {
     // A payload may also have a `text`, which is not logged.
     const { body, attachments } = payload;
     const served = this.sessions.clientsWith(offset);
+    if (offset !== undefined) {
+      this.sessions.emitters.add(offset);
+    }
     const except = served.length > 0 ? message.except.concat(served) : message.except;
     return this.log.keep({ rooms, except, payload: { body, attachments }, isLocal, isOwn }, Date.now(), offset).offset;
   }

@@ -2,6 +2,7 @@
 // session is stored, so that their messages keep reaching the log.
 
 import { nameOf } from "../rooms";
+import { EmitterOffsets, SESSION_EMITTERS, isCovered } from "./emitter-offsets";
 import type { Client, Host, Session } from "./host";
 import { Log, type Message, readOffset } from "./log";
 import { type TransferBatch, jsonBytes, pack, unpack } from "./transfer";
@@ -12,6 +13,8 @@ const SETTLED_MS = 2000;
 const MAX_DELAY_MS = 20_000;
 /** How much later a message may reach one server than another, in milliseconds. */
 export const LATE_MS = 200;
+/** The number of emitters that a server remembers for all transferred sessions together. */
+const TRANSFERRED_EMITTERS = 4096;
 
 /** The session of a disconnected client. */
 export interface StoredSession {
@@ -25,6 +28,8 @@ export interface StoredSession {
   /** The time of the last message for the client that another server has evicted. */
   lostAt?: number;
   returns: number;
+  /** The newest offsets of emitters on its previous servers. */
+  emitters?: string[];
   /** Set if the session comes from another server. */
   origin?: Origin;
 }
@@ -51,6 +56,10 @@ export class Sessions {
   private logs = new Set<Log>();
   /** Clients that have just migrated from another server. They have messages that may still be in flight to this one. */
   private readonly arrived: { sid: string; origin: Origin }[] = [];
+  /** The emitters of the messages in the log, also of expired ones. */
+  readonly emitters = new EmitterOffsets(SESSION_EMITTERS);
+  /** The emitters of all transferred sessions. No session has a newer message, which spares a search. */
+  private readonly transferred = new EmitterOffsets(TRANSFERRED_EMITTERS);
 
   constructor(
     private readonly host: Host,
@@ -70,9 +79,9 @@ export class Sessions {
 
   /** Stores the session of a disconnected client. */
   persist(session: Session): void {
-    const { start, returns } = this.clients.get(session.pid) ?? { start: this.log.lastAt, returns: 0 };
+    const { start, returns, emitters } = this.clients.get(session.pid) ?? { start: this.log.lastAt, returns: 0 };
     this.clients.delete(session.pid);
-    this.store({ session, names: session.rooms.map(nameOf), until: Date.now() + this.maxMs, start, returns });
+    this.store({ session, names: session.rooms.map(nameOf), until: Date.now() + this.maxMs, start, returns, emitters });
   }
 
   /** Ends the previous connection of a reconnecting client, if it still seems alive. That stores the session. */
@@ -90,7 +99,7 @@ export class Sessions {
       return undefined;
     }
     let { start, missed } = taken;
-    const { session: { sid }, origin, returns } = taken.stored;
+    const { session: { sid }, origin, returns, emitters } = taken.stored;
     if (origin) {
       const arrived = { sid, origin };
       this.arrived.push(arrived);
@@ -99,7 +108,7 @@ export class Sessions {
       start = this.log.lastAt;
       missed = missed.map(({ payload }) => this.log.keep({ rooms: [sid], except: [], isLocal: true, payload }, Date.now()));
     }
-    this.clients.set(pid, { sid, pid, start, returns: returns + 1 });
+    this.clients.set(pid, { sid, pid, start, returns: returns + 1, emitters });
     return { stored: taken.stored, missed };
   }
 
@@ -119,7 +128,7 @@ export class Sessions {
       return undefined;
     }
     const recent = log.after(names, Math.min(start, log.lastAt - SETTLED_MS));
-    const later = origin ? this.log.after(names, origin.since).filter((message) => isNew(message, origin)) : [];
+    const later = origin ? this.log.after(names, origin.since).filter((message) => isNew(message, origin) && !isCovered(message.offset, stored.emitters)) : [];
     const missed = [...recent.filter(({ at }) => at > start), ...later];
     if (missed.some(({ payload }) => !payload)) {
       return undefined;
@@ -159,7 +168,15 @@ export class Sessions {
 
   /** The ids of the clients that received a message on their previous server, although it reaches this one only now. */
   clientsWith(offset: string | undefined): string[] {
-    return offset === undefined ? [] : this.arrived.filter(({ origin }) => isKnown(offset, origin)).map(({ sid }) => sid);
+    if (offset === undefined) {
+      return [];
+    }
+    const ids = this.arrived.filter(({ origin }) => isKnown(offset, origin)).map(({ sid }) => sid);
+    if (this.transferred.covers(offset)) {
+      this.clients.forEach(({ sid, emitters }) => isCovered(offset, emitters) && ids.push(sid));
+      this.stored.forEach(({ session, emitters }) => isCovered(offset, emitters) && ids.push(session.sid));
+    }
+    return ids;
   }
 
   drop(pid: string): void {
@@ -171,13 +188,14 @@ export class Sessions {
     }
   }
 
-  /** Packs sessions and messages for another server. Omits sessions that cannot be serialized as JSON. */
-  toBatch(from: string, messages: Message[], stored: StoredSession[]): TransferBatch {
+  /** Packs sessions and messages for another server. Omits sessions that cannot be serialized as JSON. `newest` must be as old as `messages`. */
+  toBatch(from: string, messages: Message[], stored: StoredSession[], newest: string[] = this.emitters.toArray()): TransferBatch {
     const now = Date.now();
     const sessions = stored.map((stored) => {
       const { session, names, until, start, returns } = stored;
       const { forgottenAt } = stored.origin?.log ?? this.log;
-      return { session, names, left: until - now, start: start === undefined ? start : Math.max(start, forgottenAt), lostAt: this.lostAt(stored), returns };
+      const emitters = stored.emitters?.length ? new EmitterOffsets(SESSION_EMITTERS, [...stored.emitters, ...newest]).toArray() : newest;
+      return { session, names, emitters, left: until - now, start: start === undefined ? start : Math.max(start, forgottenAt), lostAt: this.lostAt(stored), returns };
     });
     return { from, entries: pack(messages, now), sessions: sessions.filter(({ session }) => jsonBytes(session) > 0) };
   }
@@ -200,8 +218,9 @@ export class Sessions {
     const origin = this.expected.get(from) ?? this.newOrigin(since);
     origin.seen = seen && new Map(seen.map(readOffset).map(({ server, at }) => [server, at]));
     unpack(entries, origin.log, now);
-    for (const { session, names, left, start, lostAt, returns = 0 } of sessions) {
-      this.store({ session, names, until: now + left, start, lostAt, returns, origin });
+    for (const { session, names, left, start, lostAt, returns = 0, emitters } of sessions) {
+      emitters?.forEach((offset) => this.transferred.add(offset));
+      this.store({ session, names, until: now + left, start, lostAt, returns, emitters, origin });
     }
   }
 

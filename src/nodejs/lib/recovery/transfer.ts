@@ -43,6 +43,8 @@ export interface WireSession {
   lostAt?: number;
   /** How many times the client has reconnected. */
   returns?: number;
+  /** The newest offsets of emitters, up to which the client needs nothing beyond this transfer. */
+  emitters?: string[];
   /** For a replica: when it was updated, on the owner's clock. */
   toldAt?: number;
 }
