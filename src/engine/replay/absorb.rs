@@ -72,6 +72,10 @@ impl Replay {
             return;
         }
         state.log.whole_after = state.clock.now(self.router.clock.now_us());
+        // With no server to ask, a gate would only let the emitter's commands overtake its messages.
+        if state.ledger.alive().next().is_none() && self.router.peers().is_empty() {
+            return;
+        }
         let origins = Arc::new(origins);
         for id in state.sessions.ids() {
             self.with_session(state, id, |session, cx| session.hold_origins(&origins, cx));

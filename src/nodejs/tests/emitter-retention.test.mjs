@@ -38,16 +38,18 @@ describe("an emitter", { timeout: 120_000, concurrency: true }, () => {
     assert.deepEqual([await page.receives(2), plain.flat(), page.verdicts.get("news")], [[1, 2], [1, 2], true]);
   });
 
-  test("without a server keeps its messages for the next one", async (t) => {
+  test("without a server keeps its messages for the next one, ahead of a later command", async (t) => {
     const first = await add(t, []);
     const second = await add(t, []);
     const emitter = new Emitter({ seeds: [first.node.address], secret: SECRET, keepMissed: true });
     t.after(() => emitter.close());
     const page = await Page.open(t, second, ["news"]);
+    emitter.to("news").emit("said", "only the first server has this");
     await emitter.flush();
     await first.io.close();
     await until("the emitter is alone", () => emitter.node.members().length === 1);
     emitter.to("news").emit("said", "retained");
+    emitter.in("news").disconnectSockets();
     const flushed = emitter.flush();
     await until("the engine has the message", () => emitter.node.outgoing.isEmpty());
     emitter.node.lookAt("test", [second.node.address]);
