@@ -522,6 +522,9 @@ export class RoomcastAdapter extends ServingAdapter {
     };
     const id = this.node.ask({ ...question, end });
     if (this.node.hasLeft && this.isClosed) {
+      if (this.node.departure.isLate) {
+        this.node.warnings.warn("late request", "a request reached no other server, because this one has left the cluster: raise ROOMCAST_DRAIN_TIMEOUT");
+      }
       // The Socket.IO server is closed, and programs that end may still ask who is there.
       return this.node.end(id, []);
     }
