@@ -44,7 +44,11 @@ pub(super) async fn dial(
     let established =
         established.map_err(|_| LinkError::Lost(format!("no answer within {} s", limit.as_secs())))??;
     let ServerIdentity { id, incarnation, advertise, .. } = established.theirs.clone();
-    let refuse = |error: &LinkError| CloseCode::Refused.close(&established.conn, &error.to_string());
+    let refuse = |error: &LinkError| {
+        // The other server already takes this connection for its link. After a refusal, it would wait for this one as after a crash.
+        let code = if *error == LinkError::Stopping { CloseCode::Left } else { CloseCode::Refused };
+        code.close(&established.conn, &error.to_string());
+    };
     let peer = offer(membership, &established).await.inspect_err(refuse)?;
     let _ = peer.send(NewLink(established)).await;
     Ok(Instance { id, incarnation, addr: advertise })
