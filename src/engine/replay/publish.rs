@@ -230,7 +230,11 @@ impl Replay {
                 // An emitter that was paused before it saw the acknowledgement sends the message again to new servers, however much later.
                 let age_ms = (now.us_since(arrival) / 1000).cast_signed();
                 let message = Message { arrival, stamp: message.stamp.min(arrival), ..message };
-                let (entry, is_new) = state.log.add(message, self.log_time_ms() - age_ms);
+                // It expires at once only if older pages may have forgotten it, because a jump of the stamps inflates the age.
+                let is_forgotten =
+                    u128::from(age_ms.cast_unsigned()) > super::MissedConfig::LONGEST.as_millis();
+                let (entry, is_new) =
+                    state.log.add(message, self.log_time_ms() - if is_forgotten { age_ms } else { 0 });
                 return (entry, is_new && age_ms < self.time_ms());
             }
             Continuity::Hole => self.repair(state, HashSet::from_iter([offset.origin])),
