@@ -287,6 +287,14 @@ impl History {
         self.emitter_cuts.iter().chain(&self.silences).any(|cut| overlaps(during, cut, NOTICED))
     }
 
+    /// Whether servers were replaced just after a crash. Their successors cannot tell the crashed server from a stalled one.
+    pub(super) fn has_forgotten_crash(&self, during: &Range<Duration>) -> bool {
+        self.crashes.values().map(|at| *at..*at).any(|crash| {
+            overlaps(during, &crash, NOTICED)
+                && self.drains.iter().any(|drain| overlaps(drain, &crash, NOTICED))
+        })
+    }
+
     /// Whether an emitter may have given up on a message in a long partition, and reported that during the gap.
     fn may_have_given_up(&self, gap: &Range<Duration>) -> bool {
         self.said.iter().any(|said| {
