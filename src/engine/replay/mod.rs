@@ -8,7 +8,7 @@
 //! |---|---|
 //! | [`publish`] | numbers, logs, delivers and sends a broadcast, and gives adapters the delivery [`Gate`] |
 //! | [`handle`], [`session`], [`delivery`], [`catch_up`] | one client: its rooms, its gates and its replay |
-//! | [`sessions`] | all clients: the room index, and who needs a step |
+//! | [`sessions`] | all clients: the room index, and the queue of steps |
 //! | [`rounds`], [`backfill`] | rounds that fetch messages from the other servers and give clients their position |
 //! | [`driver`], [`timers`] | the task that runs rounds and steps |
 //! | [`exchange`], [`fetch`], [`serve`], [`absorb`] | the wire format of a backfill, its two sides, and the logging of its messages |

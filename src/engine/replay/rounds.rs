@@ -1,4 +1,4 @@
-//! The state machine of backfill rounds: when one begins, for whom it waits, and how it ends (pure).
+//! The state machine of backfill rounds: when one begins, which servers it waits for, and how it ends (pure).
 //!
 //! A round is also a barrier. Its request moves each server's clock past the stamp of the round, and the response is queued behind
 //! everything that the server has sent here. So when every live server has responded, this server has received every message up to the

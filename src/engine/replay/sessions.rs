@@ -1,4 +1,4 @@
-//! All sessions of a server: who is in which room, who waits for which round, and who needs a step (pure).
+//! All sessions of a server, indexed by room, by the round that they wait for, and by their next step (pure).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
