@@ -44,12 +44,23 @@ pub(super) async fn dial(
     let established =
         established.map_err(|_| LinkError::Lost(format!("no answer within {} s", limit.as_secs())))??;
     let ServerIdentity { id, incarnation, advertise, .. } = established.theirs.clone();
-    let refuse = |error: &LinkError| {
-        // The other server already takes this connection for its link. After a refusal, it would wait for this one as after a crash.
-        let code = if *error == LinkError::Stopping { CloseCode::Left } else { CloseCode::Refused };
-        code.close(&established.conn, &error.to_string());
-    };
-    let peer = offer(membership, &established).await.inspect_err(refuse)?;
+    let offered = offer(membership, &established).await;
+    match &offered {
+        // The other server already takes this connection for its link, and a refusal would look like a crash. It gets the goodbye last,
+        // when the remaining servers can tell it of the log handover.
+        Err(LinkError::Stopping) => {
+            for peer in router.peers() {
+                tokio::select! {
+                    () = peer.unlinked() => {}
+                    _ = established.conn.closed() => {}
+                }
+            }
+            CloseCode::Left.close(&established.conn, "the server leaves");
+        }
+        Err(error) => CloseCode::Refused.close(&established.conn, &error.to_string()),
+        Ok(_) => {}
+    }
+    let peer = offered?;
     let _ = peer.send(NewLink(established)).await;
     Ok(Instance { id, incarnation, addr: advertise })
 }
