@@ -14,9 +14,6 @@ use crate::base::ids::{InstanceId, RoomKey};
 const MAX_RECORDS: usize = 1 << 18;
 /// The most origins with a record in one room.
 const MAX_ORIGINS: usize = 64;
-/// A loss keeps its origin while it is this close to its room's newest one, in microseconds. That covers the age of an idle page's
-/// position, so a page that has the newest message has a position beyond all older losses.
-const RECENT_US: u64 = 35_000_000;
 /// The number of buckets. Cost: 16 bytes each. In a handover, a key below this number stands for a bucket.
 const BUCKETS: u64 = 1 << 14;
 
@@ -44,7 +41,7 @@ impl<const LIMIT: usize> Losses<LIMIT> {
         }
         self.merge((room, offset.map(|offset| offset.origin)), record);
         if offset.is_some() {
-            self.forget_origins(room, stamp.minus_us(RECENT_US));
+            self.limit_origins(room);
         }
         if self.records.len() > LIMIT {
             self.compact();
@@ -74,14 +71,12 @@ impl<const LIMIT: usize> Losses<LIMIT> {
         *record = Record { number: record.number.max(new.number), ..newer };
     }
 
-    /// Merges a room's records from before a stamp into one, and the oldest ones beyond [`MAX_ORIGINS`].
-    fn forget_origins(&mut self, room: u64, before: Stamp) {
-        loop {
-            let exact = || self.records_of(room).filter(|(key, _)| key.1.is_some());
-            let Some((&key, &oldest)) = exact().min_by_key(|(_, record)| record.stamp) else { return };
-            if oldest.stamp >= before && exact().nth(MAX_ORIGINS).is_none() {
-                return;
-            }
+    /// Beyond [`MAX_ORIGINS`], a room's oldest record loses its origin.
+    fn limit_origins(&mut self, room: u64) {
+        let exact = || self.records_of(room).filter(|(key, _)| key.1.is_some());
+        if exact().count() > MAX_ORIGINS
+            && let Some((&key, &oldest)) = exact().min_by_key(|(_, record)| record.stamp)
+        {
             self.records.remove(&key);
             self.merge((room, None), oldest);
         }
@@ -166,10 +161,9 @@ mod tests {
         let mut losses = <Losses>::default();
         (1..=200).for_each(|origin| losses.add(room(0), loss(origin, origin.into())));
         assert_eq!(losses.of(room(0)).count(), MAX_ORIGINS + 1);
-        losses.add(room(0), loss(0, 2 * RECENT_US));
         assert_eq!(
-            Vec::from_iter(losses.of(room(0))),
-            [Loss { offset: None, ..loss(0, 200) }, loss(0, 2 * RECENT_US)]
+            Vec::from_iter(losses.of(room(0)).take(2)),
+            [Loss { offset: None, ..loss(0, 136) }, loss(137, 137)]
         );
     }
 
@@ -181,7 +175,7 @@ mod tests {
             let mut added = Vec::new();
             for _ in 0..100 {
                 let room = room(u.int_in_range(0..=rooms)?);
-                let loss = loss(u.int_in_range(0..=4)?, u.int_in_range(1..=2 * RECENT_US)?);
+                let loss = loss(u.int_in_range(0..=4)?, u.int_in_range(1..=1000)?);
                 losses.add(room, loss);
                 added.push((room, loss));
                 assert!(losses.records.len() <= 16);
