@@ -31,6 +31,7 @@ const CONSTANTS: &[(&str, &str, &str)] = &[
     ("Wait of `rejoin`", "engine/replay/rounds.rs", "VERDICT_MS"),
     ("Records of dropped messages", "engine/replay/losses.rs", "MAX_RECORDS"),
     ("Emitters whose last number", "engine/replay/emitters.rs", "MAX_ORIGINS"),
+    ("Emitters whose last offset", "nodejs/lib/recovery/emitter-offsets.ts", "SESSION_EMITTERS"),
     ("Silent emitters", "gossip/actor/peers.rs", "MAX_EVICTED_EMITTERS"),
     ("Rooms that one server watches", "engine/presence/publisher.rs", "MAX_WATCHES"),
     ("Names of watched rooms", "engine/presence/mod.rs", "MAX_LONG_NAMES"),
