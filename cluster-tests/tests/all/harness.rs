@@ -89,7 +89,12 @@ async fn messages_arrive_after_a_split() {
 /// The peers consider the isolated server dead.
 #[tokio::test]
 async fn a_server_that_starts_during_a_split_keeps_messages_for_the_other_side() {
-    let mut cluster = Cluster::start(3, chat).await;
+    // On a slow machine, a server starts before its seeds have answered.
+    let serve = async |node: Node| {
+        node.ready().await;
+        chat(node).await
+    };
+    let mut cluster = Cluster::start(3, serve).await;
     let bob = cluster.client(1).await;
     cluster.isolate(1).await;
     cluster.sleep(Duration::from_secs(6)).await;

@@ -177,7 +177,8 @@ test("in Node.js, the copies of perMessageDeflate count toward the backlog", { t
 });
 
 test("in Node.js, a burst that waits for perMessageDeflate counts once", { timeout: 250_000 }, async (t) => {
-  const { io, url } = await startServer([], { perMessageDeflate: true, roomcast: { clientMemoryBytes: LIMIT_BYTES } });
+  // On a slow machine, a ping would time out behind the burst.
+  const { io, url } = await startServer([], { perMessageDeflate: true, pingTimeout: 250_000, roomcast: { clientMemoryBytes: LIMIT_BYTES } });
   t.after(() => io.close());
   const clients = Array.from({ length: 30 }, () => startConnecting(url));
   const got = clients.map((client) => listen(client, "said"));

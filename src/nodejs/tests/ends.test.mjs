@@ -252,13 +252,13 @@ describe("a server that stays", { timeout: 250_000 }, () => {
     io.of("/").adapter.requestsTimeout = 4000;
     child.kill("SIGKILL");
     // One socket answers for itself.
-    const answers = await Promise.all(sockets.map((socket) => socket.timeout(1000).emitWithAck("ask")));
-    assert.deepEqual(answers.sort(), [node.id, other.node.id].sort());
+    const answers = Promise.all(sockets.map((socket) => socket.timeout(1000).emitWithAck("ask")));
     const questions = [];
     while (["live", "suspect", "unreachable"].includes(state())) {
       questions.push(io.fetchSockets(), io.serverSideEmitWithAck("ask"), countSockets(io));
       await sleep(200);
     }
+    assert.deepEqual((await answers).sort(), [node.id, other.node.id].sort());
     assert.ok(questions.length > 3);
     const failed = (await Promise.allSettled(questions)).filter(({ status }) => status === "rejected");
     assert.deepEqual(failed.map(({ reason }) => reason), []);

@@ -74,8 +74,10 @@ test("options may be typed as the variables are, and a larger configuration is n
   assert.deepEqual(node.members().map(({ id }) => id).toSorted(), ["a", "b", "new"]);
   assert.match(await metrics(node.serveStatus("localhost:0")), /roomcast_outbox_limit_bytes 67108864/);
   await new Emitter({ ...config, seeds: [servers[0].address], secret: SECRET, cluster: "shop" }).close();
-  await until("the warning", () => warnings.length > 0);
-  assert.deepEqual(warnings, ["roomcast ignores unknown options: port, sedes (did you mean seeds?), log"]);
+  // The constructors block, which a slow machine warns about.
+  const others = () => warnings.filter((warning) => !warning.startsWith("the event loop was blocked"));
+  await until("the warning", () => others().length > 0);
+  assert.deepEqual(others(), ["roomcast ignores unknown options: port, sedes (did you mean seeds?), log"]);
   await Promise.all([...servers, node].map((node) => node.drain()));
 });
 
@@ -116,8 +118,8 @@ test("memory for a server that stood still goes back to the system", { timeout, 
   await until("its client is known", async () => (await io.fetchSockets()).length === 1);
   child.kill("SIGSTOP");
   let full = 0;
-  for (let number = 0; number < 45_000; number++) {
-    io.emit("news", "x".repeat(1000));
+  for (let number = 0; number < 9_000; number++) {
+    io.emit("news", "x".repeat(5000));
     if (number % 100 === 0) {
       await setImmediate();
       // On a slow machine, the first messages are given up before the last ones are there.

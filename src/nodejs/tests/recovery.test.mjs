@@ -378,6 +378,8 @@ describe("what is kept for connection state recovery", { timeout: 250_000 }, () 
       servers[1].io.to("busy").emit("n", number, "x".repeat(1000));
     }
     servers[1].io.to("quiet").emit("n", 2);
+    // The request follows the burst. A recovery that waits too long for it gives a new session.
+    await servers[1].io.timeout(60_000).fetchSockets();
     await comeBack(quiet.client, servers[2]);
     await until("it has what it missed", () => quiet.got.length === 3);
     assert.deepEqual([quiet.client.recovered, numbers(quiet.got)], [true, [0, 1, 2]]);
