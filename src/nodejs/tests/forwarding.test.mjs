@@ -397,9 +397,9 @@ describe("two servers", { timeout: 250_000 }, () => {
       const closing = await startServer([home.node.address]);
       const transportOptions = { websocket: { port: new URL(closing.url).port } };
       const client = startConnecting(home.url, { transports: ["polling", "websocket"], transportOptions });
-      await once(client, "connect");
+      // Either event can come first.
+      await Promise.all([once(client, "connect"), once(client.io.engine, "upgrading")]);
       // If the WebSocket closes now, the client does not resume long-polling, and would only notice at the ping timeout.
-      await once(client.io.engine, "upgrading");
       const gone = once(client, "disconnect");
       await close(closing.io);
       await gone;
