@@ -30,6 +30,8 @@ impl AdapterHandle {
     /// Registers the adapter. From now on it receives other servers' messages and requests for the namespace.
     pub(crate) fn begin(&self, adapter: Weak<dyn Adapter>) {
         self.engine.adapters.add(&self.ns, self.id, adapter.clone());
+        #[cfg(feature = "events")]
+        self.engine.replay.open_namespace(&self.ns);
         if let Some(adapter) = adapter.upgrade() {
             self.engine.presence.subscriptions.list_for(&self.ns, &*adapter);
         }

@@ -135,6 +135,7 @@ impl SessionState {
                 (room.range.since, catch_up.unresolved) = (room.range.since.max(since), None);
             }
             let losses = progress.losses.get(key).into_iter().flatten().copied().chain(cx.log.losses(*key));
+            let losses = losses.filter(|loss| !cx.is_covered(loss, &room.range));
             let is_for_emitters = catch_up.lack == Lack::Emitters;
             let losses =
                 losses.filter(|loss| !is_for_emitters || loss.offset.is_some_and(|it| it.stamp().is_none()));

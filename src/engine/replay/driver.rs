@@ -6,8 +6,9 @@ use std::time::Duration;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::sleep;
 
-use super::backfill::{Backfill, Progress, Refetch, RoundId};
+use super::backfill::{Backfill, Need, Progress, Refetch, RoundId};
 use super::clock::Stamp;
+use super::preload::Preload;
 use super::rounds::{Input, Now, Output, Rounds};
 use super::timers::Timer;
 use super::verdict::{Incomplete, ReplayRange};
@@ -47,6 +48,10 @@ impl Replay {
                     for server in backfill.responders.iter() {
                         fetches.spawn(Arc::clone(&self).fetch(Arc::clone(&backfill), *server));
                     }
+                }
+                self.opened.lock().drain(..).for_each(|ns| state.preload.add(&ns));
+                if self.wants_preload(state) {
+                    self.apply(state, Input::Request(Need::Replay));
                 }
                 state.sessions.take_ready(self.router.clock.now_ms())
             });
@@ -114,15 +119,23 @@ impl Replay {
             Output::Wake => self.wake.notify_one(),
             Output::Lose(server) => state.ledger.lose(server, now),
             Output::Begin { round, responders, refetch } => {
-                return Some(Arc::new(state.backfill(round, responders, refetch)));
+                let mut backfill = state.backfill(round, responders, refetch);
+                if self.wants_preload(state) {
+                    state.preload.begin(round, now, state.log.whole_after, &mut backfill.queries);
+                }
+                return Some(Arc::new(backfill));
             }
             Output::Partial { round, outstanding, losses, is_overdue } => {
                 let waiting =
                     Arc::new(state.waiting(outstanding, state.sessions.rooms_of(round).collect(), now));
                 state.sessions.report(round, Progress { waiting, losses, is_complete: false, is_overdue });
             }
-            Output::Void(round) => state.sessions.repeat(round),
+            Output::Void(round) => {
+                state.preload.void(round);
+                state.sessions.repeat(round);
+            }
             Output::Complete { round, losses, is_checkpoint, covered } => {
+                state.preload.complete(round, &losses);
                 state.sessions.report(round, Progress { losses, is_complete: true, ..Progress::default() });
                 if let Some(watermark) = covered.filter(|_| !state.sessions.is_empty()) {
                     state.emitters.cover(watermark);
@@ -165,6 +178,15 @@ impl Replay {
         if state.has_unreported_gap && state.timers.is_due(Timer::GapReport, now_ms) {
             self.report_gap(state);
         }
+    }
+
+    /// The first round comes first, because it finds the other servers and the holes that would outdate the fetch.
+    fn wants_preload(&self, state: &State) -> bool {
+        Preload::is_early(self.router.clock.now_us())
+            && state.rounds.settled() > Stamp::ZERO
+            && state.ledger.alive().next().is_some()
+            && state.legacy_peers.is_empty()
+            && state.preload.is_due(state.log.whole_after)
     }
 
     fn pause_ms(&self, state: &mut State) -> u64 {

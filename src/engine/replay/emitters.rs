@@ -116,6 +116,9 @@ impl Emitters {
         }
         let origin = self.origin(summary.newest.origin, summary.first_arrival);
         origin.first_arrival = origin.first_arrival.min(summary.first_arrival);
+        if summary.newest.number == origin.last {
+            origin.last_arrival = origin.last_arrival.min(summary.last_arrival);
+        }
         self.accept(summary.newest, summary.newest.number, summary.last_arrival) == Continuity::Hole
     }
 
@@ -182,6 +185,11 @@ impl Emitters {
     /// The origins of which only other servers may have some messages.
     pub(super) fn with_holes(&self) -> impl Iterator<Item = InstanceId> {
         self.origins.iter().filter(|(_, origin)| origin.has_hole).map(|(id, _)| *id)
+    }
+
+    /// By when a message and all before it had reached some server.
+    pub(super) fn arrived_by(&self, offset: Offset) -> Option<Stamp> {
+        self.origins.get(&offset.origin).filter(|it| offset.number <= it.last).map(|it| it.last_arrival)
     }
 
     pub(super) fn knows(&self, origin: InstanceId) -> bool {

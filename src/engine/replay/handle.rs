@@ -209,7 +209,9 @@ impl State {
         let session = self.sessions.get_mut(id).filter(|session| session.connected_ms.is_none())?;
         let key = session.ns.everyone();
         let range = &session.rooms.get(&key).filter(|room| room.is_resumed)?.range;
-        if range.position.max(range.since) >= self.log.whole_after.max(self.clock.epoch) {
+        let position = range.position.max(range.since);
+        let whole_after = self.log.whole_after;
+        if position >= whole_after.max(self.clock.epoch) || self.preload.covers(key, position, whole_after) {
             return Some(HashSet::default());
         }
         (self.rounds.settled() > Stamp::ZERO)

@@ -37,7 +37,7 @@ const LIST_BYTES: usize = 7 * size_of::<(RoomKey, RoomLog)>() / 4 + 32 + MALLOC_
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Message {
     pub(super) offset: Offset,
-    /// The number of the offset. If that is no stamp, the emit time, as the server that received the message has estimated it.
+    /// The emit time. A server's offset contains it; for an emitter's message, the receiving server estimates it.
     pub(super) stamp: Stamp,
     /// By when the message had reached a server. For an emitter's message, that can be long after `stamp`. It travels as an age.
     #[serde(skip)]

@@ -13,7 +13,7 @@
 //! | [`driver`], [`timers`] | the task that runs rounds and steps |
 //! | [`exchange`], [`fetch`], [`serve`], [`absorb`] | the wire format of a backfill, its two sides, and the logging of its messages |
 //! | [`emitters`] | finds holes in the messages of emitters |
-//! | [`handover`] | transfers the log when a server drains |
+//! | [`handover`], [`preload`] | transfer the log when a server drains, and a part of it when one starts |
 //! | [`verdict`], [`ledger`], [`log`], [`losses`], [`clock`] | the completeness decision, and its inputs |
 //! | [`protocol`], [`offset`], [`ticket`] | the client-facing formats |
 //! | [`legacy`], [`legacy_page`] | servers and pages of 0.2.0 |
@@ -37,6 +37,7 @@ mod legacy_page;
 mod log;
 mod losses;
 pub(crate) mod offset;
+mod preload;
 mod protocol;
 mod publish;
 #[cfg(test)]
@@ -69,6 +70,7 @@ pub(crate) use self::handle::Session;
 use self::handover::Handover;
 use self::ledger::{End, Ledger};
 use self::log::ReplayLog;
+use self::preload::Preload;
 pub(crate) use self::protocol::{ResumeRequest, RoomName, Version};
 pub(crate) use self::publish::{Gate, Source};
 use self::rounds::{Input, Rounds};
@@ -78,6 +80,7 @@ use self::sessions::Sessions;
 use self::ticket::{Since, Ticket};
 use self::timers::TimerTable;
 pub use self::verdict::Incomplete;
+use self::verdict::{Loss, ReplayRange};
 use super::router::Router;
 use super::rpc::Rpc;
 use crate::base::hash::{HashMap, HashSet};
@@ -137,6 +140,8 @@ pub(crate) struct Replay {
     wake: Notify,
     /// Sessions that were dropped while the lock was taken.
     closed: Mutex<Vec<SessionId>>,
+    /// The namespaces for [`Preload`], which adapters open under their own locks.
+    opened: Mutex<Vec<NamespaceId>>,
     malformed: Warning,
 }
 
@@ -152,6 +157,7 @@ struct State {
     rounds: Rounds,
     emitters: Emitters,
     handover: Handover,
+    preload: Preload,
     timers: TimerTable,
     contacts: HashMap<InstanceId, Contact>,
     /// The linked servers of 0.2.0 or older.
@@ -198,12 +204,20 @@ struct Context<'a> {
     settled: Stamp,
     /// See [`Emitters::covered`].
     covered: Option<Stamp>,
+    emitters: &'a Emitters,
     has_legacy_peer: bool,
     keys: &'a [hmac::Key],
     verdicts: &'a [AtomicU64],
 }
 
 impl Context<'_> {
+    /// Whether a loss is of an emitter's messages that the page's coverage includes. A server that was stalled gets them late, and its
+    /// record has that time.
+    fn is_covered(&self, loss: &Loss, range: &ReplayRange) -> bool {
+        let arrival = loss.offset.and_then(|offset| self.emitters.arrived_by(offset));
+        arrival.is_some_and(|arrival| arrival <= range.floor().emitters)
+    }
+
     fn ticket(&self, version: Version, ns: &NamespaceId, room: &Room) -> String {
         let since = if version.has_legacy_formats() || self.has_legacy_peer {
             Since::IssuerClock(room.range.since.on_clock(self.epoch.as_epoch()))
@@ -244,6 +258,7 @@ impl Replay {
             has_unrecorded: AtomicBool::new(false),
             wake: Notify::new(),
             closed: Mutex::default(),
+            opened: Mutex::default(),
             malformed: Warning::default(),
         });
         rpc.handlers.on_internal(exchange::REQUEST, &replay, |replay, from, _, payload, reply| {
@@ -274,6 +289,14 @@ impl Replay {
 
     pub(crate) fn is_enabled(&self) -> bool {
         self.is_enabled.load(Ordering::Acquire)
+    }
+
+    /// An adapter serves a namespace from now on.
+    pub(super) fn open_namespace(&self, ns: &NamespaceId) {
+        if Preload::is_early(self.router.clock.now_us()) {
+            self.opened.lock().push(ns.clone());
+            self.wake.notify_one();
+        }
     }
 
     /// The bytes that a broadcast must reserve for its offset.
@@ -445,6 +468,7 @@ impl Replay {
             ledger: &state.ledger,
             settled: state.rounds.settled(),
             covered: state.emitters.covered(),
+            emitters: &state.emitters,
             has_legacy_peer: !state.legacy_peers.is_empty(),
             keys: self.settings.get().map_or(&[], |(_, keys)| keys),
             verdicts: &self.router.counters.replays,

@@ -44,6 +44,7 @@ struct Server {
     ns: NamespaceId,
     log: ReplayLog,
     ledger: Ledger,
+    emitters: Emitters,
     keys: [hmac::Key; 1],
     verdicts: [AtomicU64; REPLAY_VERDICTS.len()],
     buffer: Arc<Mutex<Buffer>>,
@@ -55,6 +56,7 @@ impl Server {
             ns: NamespaceId::new("/").unwrap(),
             log: ReplayLog::new(usize::MAX),
             ledger: Ledger::default(),
+            emitters: Emitters::default(),
             keys: [hmac::Key::new(hmac::HMAC_SHA256, b"key")],
             verdicts: Default::default(),
             buffer: Arc::new(Mutex::new(Buffer { free: usize::MAX, ..Buffer::default() })),
@@ -73,6 +75,7 @@ impl Server {
             ledger,
             settled: now,
             covered: Some(now),
+            emitters: &self.emitters,
             has_legacy_peer: false,
             keys,
             verdicts,
@@ -211,6 +214,20 @@ fn only_the_entry_for_all_emitters_covers_their_messages() {
     assert!(!session.lacks(&covered));
     server.step(&mut server.reconnect(json!({})), &[]);
     assert_eq!(server.sent(), json!([2, "complete", 1, 2, "complete"]));
+}
+
+#[test]
+fn a_covered_message_that_a_stalled_server_got_late_is_no_loss() {
+    let mut server = Server::new();
+    let late = server.emit(EMITTER, 5);
+    server.emitters.accept(late.offset, 0, late.arrival);
+    server.log.expire(6);
+    let cursor = json!({ "________": JOINED.plus_us(SECOND) });
+    server.step(&mut server.reconnect(cursor.clone()), &[]);
+    let summary = emitters::Summary { newest: late.offset, first_arrival: JOINED, last_arrival: JOINED };
+    server.emitters.learn(&summary);
+    server.step(&mut server.reconnect(cursor), &[]);
+    assert_eq!(server.sent(), json!(["expired", "complete"]));
 }
 
 #[test]

@@ -402,6 +402,28 @@ fn a_broadcast_to_the_namespace_is_not_overtaken_after_a_reconnect() {
 }
 
 #[test]
+fn a_broadcast_to_the_namespace_is_not_overtaken_on_a_server_that_started_in_the_gap() {
+    directed(async |world| {
+        reconnect(world, 0).await;
+        world.rate = 0;
+        world.disconnect(0, 1_000 * SECOND);
+        world.run(SECOND / 10).await;
+        let missed = world.say(1, None, Source::Adapter);
+        world.start(3, 0).await;
+        world.run(SECOND / 2).await;
+        world.cluster.delay([3], [2], Duration::from_millis(140)).await;
+        world.clients[0].back = (world.now(), Some(3));
+        world.run_ms(60..61).await;
+        let live = world.say(1, None, Source::Adapter);
+        world.run_ms(60..61).await;
+        assert!(!world.clients[0].page.is_live(&None));
+        assert_eq!([missed, live].map(|id| world.clients[0].witness.got.contains_key(&id)), [true; 2]);
+        world.cluster.heal().await;
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
+    });
+}
+
+#[test]
 fn a_client_that_has_left_a_room_gets_no_late_messages_there() {
     directed(async |world| {
         world.add(0, "added");
