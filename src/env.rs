@@ -144,10 +144,10 @@ fn read_config(config: &mut Config, get: &impl Fn(&str) -> Option<String>) -> Re
 }
 
 /// The format of a variable's value.
-struct Format<T> {
+pub(crate) struct Format<T> {
     /// Describes the valid values in an error.
-    expected: &'static str,
-    parse: fn(&str) -> Option<T>,
+    pub(crate) expected: &'static str,
+    pub(crate) parse: fn(&str) -> Option<T>,
 }
 
 impl<T> Format<T> {
@@ -170,7 +170,7 @@ const DURATION: Format<Duration> = Format { expected: "a duration, like 90s or 2
 const COUNT: Format<usize> =
     Format { expected: "a whole number, like 5000000", parse: |text| text.parse().ok() };
 /// Node.js servers size their session transfers for the default, so the variable cannot lower it.
-const FRAME_SIZE: Format<usize> = Format {
+pub(crate) const FRAME_SIZE: Format<usize> = Format {
     expected: "a size from 16MiB to 1GiB",
     parse: |text| bytes(text).filter(|size| (16 << 20..=1 << 30).contains(size)),
 };

@@ -188,6 +188,10 @@ impl ReplayTarget for Target {
         self.js_queue.put(&header, &payload, true)
     }
 
+    fn opens_envelopes(&self) -> bool {
+        true
+    }
+
     fn local_origin(&self) -> Option<InstanceId> {
         Some(self.origin)
     }

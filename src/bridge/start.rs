@@ -10,6 +10,7 @@ use tokio::sync::{oneshot, watch};
 use crate::base::event::Event;
 use crate::base::ids::NodeId;
 use crate::engine::router::Pushes;
+use crate::env::FRAME_SIZE;
 use crate::ingress::emitter::{ConnectError, Emitter};
 use crate::node::config::Config;
 use crate::node::error::StartError;
@@ -20,6 +21,18 @@ use crate::quic::wire::extensions::Extension;
 /// The configuration of a builder.
 pub fn config(builder: &mut NodeBuilder) -> &mut Config {
     &mut builder.config
+}
+
+/// Sets the message limit as its variable does. The error says what is expected.
+pub fn set_max_frame_bytes(config: &mut Config, bytes: usize) -> Result<(), &'static str> {
+    config.link.max_frame_bytes = (FRAME_SIZE.parse)(&bytes.to_string()).ok_or(FRAME_SIZE.expected)?;
+    Ok(())
+}
+
+/// The warning for a server whose clients may send more than the cluster or the binding's `queue` carries. Each size has the name of its
+/// setting.
+pub fn upload_warning(node: &Node, upload: (&str, usize), queue: (&str, usize)) -> Option<String> {
+    node.config().upload_warning(upload, Some(queue))
 }
 
 /// Starts an emitter, without waiting until it is linked to the servers.

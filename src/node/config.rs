@@ -107,6 +107,37 @@ impl Config {
         *event_buffer = (*event_buffer).clamp(1, MAX_EVENT_BUFFER);
     }
 
+    /// The warning for a server whose clients may send more than the cluster carries. Each size has the name of its setting.
+    #[cfg(any(feature = "socketioxide", feature = "nodejs"))]
+    pub(crate) fn upload_warning(
+        &self,
+        (setting, bytes): (&str, usize),
+        queue: Option<(&str, usize)>,
+    ) -> Option<String> {
+        // With space for the header.
+        let needed = bytes.saturating_add(4 << 10);
+        let limits = [
+            ("ROOMCAST_MAX_FRAME_BYTES", self.link.max_frame_bytes),
+            ("ROOMCAST_MEMORY_BYTES", self.memory_bytes),
+            ("ROOMCAST_CLIENT_MEMORY_BYTES", self.client_memory_bytes),
+        ];
+        let low: Vec<_> = limits
+            .into_iter()
+            .chain(queue)
+            .filter(|(_, limit)| *limit < needed)
+            .map(|(name, _)| name)
+            .collect();
+        // Up to Socket.IO's default, only limits that were lowered on purpose are in the way.
+        (bytes > 1_000_000 && !low.is_empty()).then(|| {
+            format!(
+                "`{setting}` lets clients send {bytes} bytes, but a broadcast of that size would not reach the clients of other servers: \
+                 lower it, or raise {} to at least {}MiB on all servers",
+                low.join(", "),
+                needed.div_ceil(1 << 20)
+            )
+        })
+    }
+
     /// The name of a setting that makes every link impossible, if any.
     pub(crate) fn link_blocking_setting(&self) -> Option<&'static str> {
         let Self { link, quic, .. } = self;

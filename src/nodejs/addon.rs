@@ -69,13 +69,14 @@ fn never_interrupt() {
 /// The bounded message queue to JavaScript.
 struct Queue {
     state: Mutex<Waiting>,
-    wake: Wake,
     /// The queue limit in bytes. Further messages are dropped, unless they are marked `must_deliver`.
     limit: usize,
 }
 
 #[derive(Default)]
 struct Waiting {
+    /// `None` once JavaScript expects nothing more.
+    wake: Option<Wake>,
     records: Vec<u8>,
     /// How many messages were lost because the queue was full.
     lost: u64,
@@ -87,8 +88,10 @@ struct Waiting {
 
 impl Queue {
     fn wake(&self, waiting: &mut Waiting) {
-        if !std::mem::replace(&mut waiting.is_awake, true) {
-            self.wake.call((), ThreadsafeFunctionCallMode::NonBlocking);
+        if !std::mem::replace(&mut waiting.is_awake, true)
+            && let Some(wake) = &waiting.wake
+        {
+            wake.call((), ThreadsafeFunctionCallMode::NonBlocking);
         }
     }
 
@@ -147,6 +150,7 @@ struct Options {
     secret: Option<String>,
     also_accept: Option<Vec<String>>,
     memory_bytes: Option<usize>,
+    max_frame_bytes: Option<usize>,
     client_memory_bytes: Option<usize>,
     max_namespaces: Option<usize>,
     /// Whether replay is on.
@@ -180,6 +184,7 @@ fn prepare(options: Options, wake: &Function<'_, (), ()>) -> Result<(NodeBuilder
         ("ROOMCAST_SECRET_FILE", options.secret.is_some()),
         ("ROOMCAST_ALSO_ACCEPT", options.also_accept.is_some()),
         ("ROOMCAST_MEMORY_BYTES", options.memory_bytes.is_some()),
+        ("ROOMCAST_MAX_FRAME_BYTES", options.max_frame_bytes.is_some()),
         ("ROOMCAST_CLIENT_MEMORY_BYTES", options.client_memory_bytes.is_some()),
         ("ROOMCAST_MISSED_MEMORY_BYTES", options.missed_bytes.is_some()),
     ];
@@ -208,11 +213,17 @@ fn prepare(options: Options, wake: &Function<'_, (), ()>) -> Result<(NodeBuilder
     let config = bridge::config(&mut builder);
     config.memory_bytes = options.memory_bytes.unwrap_or(config.memory_bytes);
     config.client_memory_bytes = options.client_memory_bytes.unwrap_or(config.client_memory_bytes);
+    if let Some(bytes) = options.max_frame_bytes {
+        bridge::set_max_frame_bytes(config, bytes).map_err(|expected| {
+            failed(format!("invalid option maxFrameBytes: expected {expected}, not {bytes}"))
+        })?;
+    }
     config.max_namespaces = options.max_namespaces.unwrap_or(config.max_namespaces);
     config.missed.memory_bytes = options.missed_bytes.unwrap_or(config.missed.memory_bytes);
     let wake = wake.build_threadsafe_function::<()>().weak::<true>().build()?;
     let limit = options.queue_bytes.unwrap_or(64 << 20);
-    Ok((builder, Arc::new(Queue { state: Mutex::default(), wake, limit })))
+    let state = Mutex::new(Waiting { wake: Some(wake), ..Waiting::default() });
+    Ok((builder, Arc::new(Queue { state, limit })))
 }
 
 /// Parses a byte size, like `64MiB`.
@@ -338,6 +349,22 @@ impl NativeNode {
             }
         }
         length as f64
+    }
+
+    /// Releases the wake-up function of a server that has stopped.
+    #[napi]
+    pub fn end_wake_ups(&self) {
+        self.queue.state.lock().wake = None;
+    }
+
+    /// The warning for a server whose clients may send messages of this size, if the cluster does not carry them.
+    #[napi]
+    pub fn upload_warning(&self, bytes: f64) -> Option<String> {
+        bridge::upload_warning(
+            self.node().ok()?,
+            ("maxHttpBufferSize", bytes as usize),
+            ("queueBytes", self.queue.limit),
+        )
     }
 
     /// Counts a message that JavaScript could not read, in the metrics.

@@ -35,7 +35,9 @@ pub enum EmitError {
     Data(String),
     /// The message exceeds [`max_frame_bytes`](crate::config::LinkConfig::max_frame_bytes), and there are other servers. Nothing was
     /// sent.
-    #[error("the message is larger than a frame may be: the limit is {limit} bytes")]
+    #[error(
+        "the message is larger than a frame may be: the limit is {limit} bytes (ROOMCAST_MAX_FRAME_BYTES)"
+    )]
     TooLarge {
         /// The limit, in bytes.
         limit: usize,

@@ -25,6 +25,7 @@ use super::acks::AckStream;
 use super::backlog::SocketBacklogs;
 use super::members::RoomMembers;
 use super::replay::room_names;
+use super::selection::is_listed;
 use super::{InitRes, RoomcastAdapter, RoomcastAdapterCtr};
 use crate::adapters::native::AskError;
 use crate::base::ids::NamespaceId;
@@ -350,15 +351,13 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
     }
 
     async fn rooms(&self, opts: BroadcastOptions) -> Result<Vec<Room>, Self::Error> {
-        let mut rooms =
-            self.local_selection(&opts).map(|local_opts| self.local.rooms(local_opts)).unwrap_or_default();
+        let mut rooms = self.locally(&opts, |local_opts| self.local.rooms(local_opts)).unwrap_or_default();
         self.request_lists(Op::Rooms, &opts, |room: String| _ = rooms.insert(room.into())).await?;
-        Ok(rooms.into_iter().collect())
+        Ok(rooms.into_iter().filter(is_listed).collect())
     }
 
     async fn fetch_sockets(&self, opts: BroadcastOptions) -> Result<Vec<RemoteSocketData>, Self::Error> {
-        let mut sockets =
-            self.local_selection(&opts).map(|local_opts| self.connected(local_opts)).unwrap_or_default();
+        let mut sockets = self.locally(&opts, |local_opts| self.connected(local_opts)).unwrap_or_default();
         self.request_lists(Op::Sockets, &opts, |record: SocketRecord| {
             // Only clients of the native API have no Socket.IO server, and the request does not select them.
             let (id, server) = (record.id.parse(), record.server.as_deref().map(str::parse));

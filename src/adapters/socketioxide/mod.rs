@@ -40,6 +40,7 @@ pub(crate) mod fuzz;
 mod in_order;
 mod members;
 mod replay;
+mod selection;
 mod send;
 mod serve;
 mod socket;
@@ -129,6 +130,7 @@ struct Warnings {
     unreadable: Warning,
     rejected: Warning,
     rejoin: Warning,
+    uploads: OnceLock<()>,
 }
 
 impl RoomcastAdapterCtr {
@@ -169,6 +171,18 @@ impl RoomcastAdapterCtr {
                  `SocketIo::builder()`, unless the clients are just slow; the metric roomcast_client_drops_total counts further drops",
             );
         }
+    }
+
+    /// Warns once if clients may send more than the cluster carries. socketioxide shows its settings only through a socket.
+    fn check_uploads(&self, max_payload: impl FnOnce() -> u64) {
+        self.warnings.uploads.get_or_init(|| {
+            let upload = ("max_payload", usize::try_from(max_payload()).unwrap_or(usize::MAX));
+            if let Some(warning) =
+                self.node.as_ref().and_then(|node| node.config().upload_warning(upload, None))
+            {
+                tracing::warn!(node = %self.engine.router.id, "{warning}");
+            }
+        });
     }
 
     /// Logs the servers whose responses are missing, because socketioxide's result types cannot list them.

@@ -18,9 +18,13 @@ use crate::quic::wire::events::{check_encoded, encode_value};
 use crate::quic::wire::{BroadcastHeader, Op, decode_body};
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
-    /// The selection for local sockets. `None` if it cannot select any.
-    pub(super) fn local_selection(&self, opts: &BroadcastOptions) -> Option<BroadcastOptions> {
-        self.targets(opts).0.then(|| self.by_id(opts.clone()))
+    /// Calls `action` with the selection for local sockets, unless it cannot select any.
+    pub(super) fn locally<T>(
+        &self,
+        opts: &BroadcastOptions,
+        action: impl FnOnce(BroadcastOptions) -> T,
+    ) -> Option<T> {
+        self.targets(opts).0.then(|| self.with_ids(opts.clone(), action))
     }
 
     /// Whether local sockets can be selected, and which other servers, if any, can have selected sockets.
@@ -41,8 +45,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         self.check_name(&packet).map_err(AdapterError::from)?;
         let (engine, message) = (&self.ctr.engine, self.message(&packet, opts).map_err(AdapterError::from)?);
         let deliver = |gate: Option<&mut Gate<'_>>| {
-            self.local_selection(opts)
-                .map_or(Ok(()), |local_opts| self.deliver_locally(packet, local_opts, None, gate))
+            self.locally(opts, |local_opts| self.deliver_locally(packet, local_opts, None, gate))
+                .unwrap_or(Ok(()))
         };
         let delivered = match message {
             None => deliver(None),
@@ -60,8 +64,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
                 })
             }
         };
-        if let (Err(errors), Some(opts)) = (&delivered, self.local_selection(opts)) {
-            self.dropped(opts, errors);
+        if let Err(errors) = &delivered {
+            self.locally(opts, |opts| self.dropped(opts, errors));
         }
         match delivered {
             Err(errors) if !errors.is_empty() => Err(BroadcastError::Socket(errors)),
@@ -113,7 +117,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let packet = self.escaped_for_legacy(&packet).unwrap_or(packet);
         let mut acks = None;
         let emit_locally = || {
-            acks = self.local_selection(opts).map(|local_opts| {
+            acks = self.locally(opts, |local_opts| {
                 self.enqueue_with_ack(packet, local_opts, |packet, local_opts| {
                     self.local.broadcast_with_ack(packet, local_opts, timeout).0
                 })
@@ -154,7 +158,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         execute: impl FnOnce(BroadcastOptions) -> T,
     ) -> Option<T> {
         let (engine, at_us) = (&self.ctr.engine, self.ctr.engine.router.clock.now_us());
-        let executed = self.local_selection(opts).map(execute);
+        let executed = self.locally(opts, execute);
         command.into_iter().for_each(|command| _ = engine.rpc.command_at(at_us, command, &Bytes::new()));
         executed
     }

@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use smallvec::smallvec;
@@ -18,14 +17,14 @@ use tokio::runtime::Handle;
 use super::RoomcastAdapter;
 use super::acks::{StallTolerantAcks, respond_with_acks};
 use super::adapter::everyone;
-use super::members::RoomMembers;
+use super::selection::is_listed;
 use crate::engine::presence::PresenceSource;
 use crate::engine::presence::{PushedRoom, SnapshotSink};
 use crate::engine::{
     Adapter, CLOSE, Gate, OutgoingRequest, Reply, Request, Targets, everyone as everyone_in,
 };
 use crate::peers::peer::count;
-use crate::quic::wire::events::{check_encoded, decode_value};
+use crate::quic::wire::events::{check_encoded, decode_value, is_envelope};
 use crate::quic::wire::{
     BroadcastHeader, EndStatus, FrameError, Op, PayloadKind, RoomRecord, SocketRecord, parts,
 };
@@ -41,13 +40,13 @@ impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
         if !self.is_for_this_server(header) || header.kind == PayloadKind::Native {
             return;
         }
-        let broadcast =
-            self.packet(header, payload).and_then(|packet| Ok((packet, self.by_id(options(header)?))));
-        match broadcast {
+        match self.packet(header, payload).and_then(|packet| Ok((packet, options(header)?))) {
             Ok((packet, opts)) => {
-                let delivered = self.deliver_locally(packet, opts, late_us, gate);
-                if let (Err(errors), Ok(opts)) = (delivered, options(header)) {
-                    self.dropped(self.by_id(opts), &errors);
+                let delivered = self.with_ids(opts, |opts| self.deliver_locally(packet, opts, late_us, gate));
+                if let Err(errors) = delivered
+                    && let Ok(opts) = options(header)
+                {
+                    self.with_ids(opts, |opts| self.dropped(opts, &errors));
                 }
             }
             Err(error) => self.warn_of_unreadable(&error),
@@ -153,8 +152,12 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     fn serve(&self, request: &Request<'_, '_>, reply: &Reply) -> Result<(), FrameError> {
-        let Some(opts) = selected(&request.header.to)?.map(|opts| self.by_id(opts)) else { return Ok(()) };
-        self.with_present_before(request.late_us, 0, opts, |opts| self.serve_selected(opts, request, reply))
+        let Some(opts) = selected(&request.header.to)? else { return Ok(()) };
+        self.with_ids(opts, |opts| {
+            self.with_present_before(request.late_us, 0, opts, |opts| {
+                self.serve_selected(opts, request, reply)
+            })
+        })
     }
 
     /// Calls `action` for the selected sockets that were present before `late_us`, if it is set: see [`Request::late_us`]. Newer sockets
@@ -182,23 +185,6 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         done
     }
 
-    /// Puts sockets into a temporary room and returns its name.
-    fn join_temporary_room(&self, sids: &[Sid]) -> Room {
-        static LAST: AtomicU64 = AtomicU64::new(0);
-        let room: Room = format!("\0aside {}", LAST.fetch_add(1, Ordering::Relaxed)).into();
-        sids.iter().for_each(|sid| self.local.add_all(*sid, room.clone()));
-        room
-    }
-
-    /// Removes a socket from a temporary room. `_members` proves that the lock is held, so the socket cannot join another room meanwhile.
-    fn leave_temporary_room(&self, sid: Sid, room: &Room, _members: &RoomMembers) {
-        self.local.del(sid, room.clone());
-        if self.local.socket_rooms(sid).is_empty() {
-            // If it has disconnected, socketioxide would keep its entry forever.
-            self.local.del_all(sid);
-        }
-    }
-
     /// The sockets that connected after `connected_us`, or joined the first of these rooms after `joined_us`.
     pub(super) fn newer(&self, rooms: &[Room], connected_us: u64, joined_us: u64) -> Vec<Sid> {
         let members = self.members.lock();
@@ -206,7 +192,10 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         if !rooms.is_empty() && members.joined_us > joined_us {
             let mut opts = BroadcastOptions::default();
             opts.rooms = rooms.iter().cloned().collect();
-            let has_joined = |sid: &Sid| members.first_join_us(*sid, rooms) > Some(joined_us);
+            let has_joined = |sid: &Sid| {
+                members.first_join_us(*sid, rooms) > Some(joined_us)
+                    && !rooms.iter().any(|room| room == sid.as_str())
+            };
             newer.extend(self.local.sockets(opts).into_iter().filter(has_joined));
         }
         newer
@@ -245,7 +234,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
                 self.disconnect_elsewhere(&sids);
             }
             Op::Rooms => {
-                let rooms = self.local.rooms(opts).into_iter().map(Cow::into_owned).collect();
+                let rooms =
+                    self.local.rooms(opts).into_iter().filter(is_listed).map(Cow::into_owned).collect();
                 reply.respond_with_list(parts::<String>(rooms));
             }
             Op::Sockets => reply.respond_with_list(parts(self.records(opts, to.kind))),
@@ -256,34 +246,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         Ok(())
     }
 
-    /// In Node.js each socket is in a room named after its id, so a broadcast to that room addresses the socket. To match this, a room
-    /// name that is a local socket's id selects that socket, unless another socket has joined a room of that name.
-    pub(super) fn by_id(&self, opts: BroadcastOptions) -> BroadcastOptions {
-        let [room] = &opts.rooms[..] else { return opts };
-        let Ok(sid) = room.parse::<Sid>() else { return opts };
-        if self.members.lock().rooms.contains_key(&**room) || opts.sid == Some(sid) {
-            return opts;
-        }
-        // Sockets may have joined it with socketioxide's own `SocketRef`.
-        let mut in_room = BroadcastOptions::default();
-        in_room.rooms.push(room.clone());
-        if !self.local.sockets(in_room).is_empty() {
-            return opts;
-        }
-        let rooms = self.local.socket_rooms(sid);
-        if opts.except.iter().any(|room| rooms.contains(room)) {
-            // The socket is excepted, and the room itself is empty.
-            return opts;
-        }
-        let mut only = BroadcastOptions::new(sid);
-        if opts.has_flag(BroadcastFlags::Volatile) {
-            only.add_flag(BroadcastFlags::Volatile);
-        }
-        only
-    }
-
     fn packet(&self, header: &BroadcastHeader<'_>, payload: &Bytes) -> Result<Packet, FrameError> {
-        if header.kind != self.kind {
+        if header.kind != self.kind || is_envelope(header.kind, payload) {
             return Err(FrameError::Payload(
                 "encoded by another Socket.IO parser: all servers must use the same one",
             ));
@@ -349,7 +313,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
                 // Other Socket.IO servers use only the ids.
                 return SocketRecord { id, server, rooms: Vec::new(), data: Vec::new() };
             }
-            let rooms = self.local.socket_rooms(sid).into_iter().map(Cow::into_owned).collect();
+            let rooms =
+                self.local.socket_rooms(sid).into_iter().filter(is_listed).map(Cow::into_owned).collect();
             SocketRecord { rooms, ..self.members.lock().record(sid) }
         };
         self.connected(opts).into_iter().map(|socket| record(socket.id)).collect()
@@ -358,7 +323,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     fn room_sizes(&self) -> Vec<RoomRecord> {
         let mut sizes: HashMap<Room, u64> = HashMap::new();
         for sid in self.connected(everyone()).into_iter().map(|socket| socket.id) {
-            for room in self.local.socket_rooms(sid) {
+            for room in self.local.socket_rooms(sid).into_iter().filter(is_listed) {
                 *sizes.entry(room).or_default() += 1;
             }
         }

@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep};
 use super::adapter::adapter_behind;
 use super::members::Connection;
 use super::replay::room_names;
+use super::selection::is_listed;
 use crate::adapters::native::EmitError;
 use crate::base::tasks;
 use crate::engine::DataError;
@@ -164,6 +165,7 @@ impl<A: Adapter> SocketRef<A> {
         let mut rooms = Vec::new();
         // Inside `adapter_behind`, the call does not count as a use of socketioxide's own `SocketRef`.
         adapter_behind(|| rooms = self.socket.rooms());
+        rooms.retain(is_listed);
         rooms
     }
 
@@ -230,6 +232,10 @@ impl<A: Adapter> SocketRef<A> {
             let socket: Weak<Socket<A>> = Arc::downgrade(socket);
             adapter.backlogs.add(self.id, backlog, socket);
         }
+        adapter.ctr.check_uploads(|| {
+            let Ok(io) = ::socketioxide::SocketIo::<A>::from_connect_parts(socket, &None);
+            io.config().engine_config.max_payload
+        });
         self.begin_replay(&adapter, socket, auth);
         let now_us = adapter.ctr.engine.router.clock.now_us();
         let mut members = adapter.members.lock();

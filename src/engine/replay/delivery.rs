@@ -13,6 +13,7 @@ use super::ticket::Since;
 use super::verdict::{Floor, Incomplete};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, RoomKey};
+use crate::quic::wire::events::is_envelope;
 
 /// The decision on a live message for one client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +84,7 @@ impl SessionState {
                 || (is_from_gap && self.claims.get(&key).is_some_and(|it| it.is_recent))
         };
         message.kind == self.target.kind()
+            && (self.target.opens_envelopes() || !is_envelope(message.kind, &message.payload))
             && !self.early.contains(&message.offset)
             && !self.own_ids.contains(&message.sender)
             && !message.except.iter().any(excepts)

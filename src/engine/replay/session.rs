@@ -35,6 +35,11 @@ pub(crate) trait ReplayTarget: Send + Sync + 'static {
     /// The event format, which depends on the parser.
     fn kind(&self) -> PayloadKind;
 
+    /// Whether the adapter may be able to read the events of a custom parser.
+    fn opens_envelopes(&self) -> bool {
+        false
+    }
+
     /// Sends an event. Returns false if the buffer is full.
     fn send(&self, event: Value, is_control: bool) -> bool;
 
@@ -269,7 +274,8 @@ impl SessionState {
         for claim in claims.values_mut() {
             claim.is_recent |= newest.us_since(last_known(claim)) < RECENT_US;
         }
-        let ids = was.iter().map(String::as_str).chain([id]);
+        // Rust servers know the first 16 characters of an id.
+        let ids = was.iter().map(String::as_str).chain([id]).flat_map(|id| [id, id.get(..16).unwrap_or(id)]);
         Self {
             id: id.into(),
             ns: ns.clone(),

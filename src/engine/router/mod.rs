@@ -222,15 +222,15 @@ impl Router {
         )
     }
 
-    /// The routing keys for an event. Empty if the only room may be a socket id: servers do not announce their sockets, so all of them have
+    /// The routing keys for an event. Empty if a room may be a socket id: Rust servers do not announce their sockets, so all of them have
     /// to receive the event.
     #[cfg(feature = "events")]
     pub(crate) fn event_rooms<T: AsRef<str>>(&self, ns: &NamespaceId, rooms: &[T]) -> SmallVec<[RoomKey; 4]> {
         let key = |room: &T| ns.room(room.as_ref());
-        if let [room] = rooms
-            && room.as_ref().parse::<socketioxide_core::Sid>().is_ok()
-            && !self.rooms.is_open(key(room))
-        {
+        let may_be_id = |room: &T| {
+            room.as_ref().parse::<socketioxide_core::Sid>().is_ok() && !self.rooms.is_open(key(room))
+        };
+        if rooms.iter().any(may_be_id) {
             return SmallVec::new();
         }
         rooms.iter().map(key).collect()

@@ -17,6 +17,7 @@ import { fromJson, toJson } from "./values";
 import { joinWrites } from "./writes";
 import { BROADCAST, GRACE_MS, HANDSHAKE, RECOVERY, ServingAdapter, UNCOMPRESSED, VOLATILE } from "./serving";
 import { PresenceReporter } from "./presence/reporter";
+import { clearTimeout, performance, setTimeout } from "./timers";
 
 /** `server` is the id of a Socket.IO server, if only one is meant. */
 type Options = BroadcastOptions & { server?: string };
@@ -52,6 +53,7 @@ export class RoomcastAdapter extends ServingAdapter {
   ) {
     super(nsp, node);
     node.anyServer?.add(nsp.server);
+    process.nextTick(() => node.uploads.exceedLimits(nsp.server));
     // Socket.IO before 4.6 has neither recovery nor this method, and its `opts` are not set yet when "/" is created.
     const { connectionStateRecovery } = nsp.serverSideEmitWithAck ? nsp.server.opts : {};
     if (connectionStateRecovery) {
@@ -107,6 +109,8 @@ export class RoomcastAdapter extends ServingAdapter {
       if (this.isClosed && !isReplaced) {
         this.node.warnings.warn("closed", `clients of ${this.nsp.name} get nothing from other servers: this namespace was closed`);
       }
+      this.shortIds.add(id);
+      this.node.uploads.exceedLimits(this.nsp.server);
       joinWrites(this.nsp.server.engine);
       this.node.backlogs.watch(this.nsp.server.engine);
       this.joins.add(id, id, this.native?.setClients(this.sids.size) ?? 0);
@@ -143,6 +147,7 @@ export class RoomcastAdapter extends ServingAdapter {
     this.replay.leaveAll(id);
     super.delAll(id);
     this.joins.removeAll(id);
+    this.shortIds.delete(id);
     this.recovery?.returning.delete(id);
     this.native?.setClients(this.sids.size);
     this.node.lastGone = performance.now();
@@ -280,7 +285,7 @@ export class RoomcastAdapter extends ServingAdapter {
       answer: ({ failed, attachments }, body) => {
         clients += 1;
         if (!failed) {
-          const args = this.packets.decode({ body, attachments });
+          const args = this.packets.decodeAck({ body, attachments });
           callUser(() => ack(...args));
           if (isOne) {
             end(clients);
@@ -297,7 +302,7 @@ export class RoomcastAdapter extends ServingAdapter {
   /** Socket.IO asks for the number of servers right after `broadcastWithAck`, and waits for so many counts of clients. */
   protected expectCounts(counts: number): void {
     this.counted = counts;
-    queueMicrotask(() => (this.counted = undefined));
+    void Promise.resolve().then(() => (this.counted = undefined));
   }
 
   override addSockets(opts: BroadcastOptions, rooms: string[]): void {

@@ -4,6 +4,7 @@
 // a flush, so only recently flushed connections are measured, except for WebSockets whose single packet the kernel has taken at once.
 
 import type { NativeNode } from "./native";
+import { performance, setTimeout } from "./timers";
 
 /** The minimum interval between two measurements, in milliseconds. */
 const MIN_INTERVAL_MS = 50;

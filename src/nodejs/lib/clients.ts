@@ -1,11 +1,11 @@
 // The clients of a Socket.IO server and of its cluster: how many there are, how they come back, and how they go.
 
-import { setTimeout as sleep } from "node:timers/promises";
 import { RoomcastAdapter } from "./adapter";
 import type { IncompleteReason } from "./client";
 import { clientsOf, refuseClients } from "./connections";
 import { forwardsOf, endUpgrades } from "./forwarding/index";
 import { callUser } from "./node";
+import { sleep } from "./timers";
 
 /** What chooses clients in Socket.IO: a server, a namespace, or what `io.to("room")` returns. */
 export interface Selection {

@@ -1,5 +1,11 @@
 // Lists the connections of a Socket.IO server, and refuses new ones while it drains or is displaced. Open sessions are still served.
 
+/** The values of `allowRequest` that refuse all clients, and the engines that apply them to accepted WebSockets. */
+const refusals = new WeakSet<object>();
+const guarded = new WeakSet<object>();
+/** The WebSocket close code "try again later". */
+const TRY_AGAIN = 1013;
+
 /** Makes a Socket.IO server refuse new clients, until its HTTP server listens again or the returned function is called. */
 export function refuseClients({ engine, httpServer }: any): () => void {
   const { allowRequest } = engine.opts;
@@ -29,11 +35,29 @@ export function refuseClients({ engine, httpServer }: any): () => void {
     engine.emit("connection_error", { req, code: 4, message: "Forbidden", context: { message: reason } });
   };
   engine.opts.allowRequest = refuse;
+  refusals.add(refuse);
+  guardWebSockets(engine);
   return () => {
     // Otherwise a later call refuses clients for its own reason.
     if (engine.opts.allowRequest === refuse) {
       engine.opts.allowRequest = allowRequest;
     }
+  };
+}
+
+/** A framework that accepts WebSockets itself passes them to `onWebSocket`, which does not ask `allowRequest`. */
+function guardWebSockets(engine: any): void {
+  const { onWebSocket } = engine;
+  if (!onWebSocket || guarded.has(engine)) {
+    return;
+  }
+  guarded.add(engine);
+  engine.onWebSocket = (req: any, socket: unknown, webSocket: any): void => {
+    if (req._query?.sid || !refusals.has(engine.opts.allowRequest)) {
+      return onWebSocket.call(engine, req, socket, webSocket);
+    }
+    webSocket.on("error", () => {});
+    webSocket.close(TRY_AGAIN);
   };
 }
 

@@ -4,6 +4,7 @@
 // before the process is killed. From then until `io.close()` returns, messages go through a temporary emitter.
 
 import type { Warnings } from "./warnings";
+import { clearTimeout, setTimeout } from "./timers";
 
 /** The longest delay that a timer accepts, in milliseconds. */
 const LONGEST_MS = 2 ** 31 - 1;

@@ -6,6 +6,7 @@ import type { NativeNode } from "./native";
 import type { Packets } from "./packets";
 import { Reader } from "./records";
 import type { Replay } from "./replay";
+import { performance, setImmediate } from "./timers";
 
 /** How long to read before yielding to the event loop, in milliseconds. */
 const TURN_MS = 10;

@@ -65,6 +65,8 @@ export interface NativeNode {
   drainTimeoutMs(): number;
   reportBacklog(bytes: number, evicted: number[]): void;
   hasOlder(): boolean;
+  uploadWarning(bytes: number): string | null;
+  endWakeUps(): void;
   open(namespace: string, server: string, receiver: number, isBinary: boolean, keeps: boolean): NativeNamespace;
   whyNotReady(): string | null;
   members(): string;

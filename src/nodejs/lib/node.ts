@@ -2,7 +2,6 @@
 
 import { randomBytes } from "node:crypto";
 import { EventEmitter } from "node:events";
-import { setTimeout as sleep } from "node:timers/promises";
 import debugModule from "debug";
 import { AnyServer } from "./forwarding/index";
 import { Backlogs } from "./backlog";
@@ -14,7 +13,9 @@ import { type OwnOptions, type NodeOptions, readOptions } from "./options";
 import { Outgoing } from "./outgoing";
 import { lastPause, watchPauses } from "./patience";
 import { type SeedFunction, lookUpSeeds } from "./seeds";
+import { Uploads } from "./uploads";
 import { Warnings } from "./warnings";
+import { clearInterval, performance, setInterval, sleep } from "./timers";
 
 const debug = debugModule("roomcast");
 /** So long after clients have gone, what their handlers emit goes out before this server leaves, in milliseconds. */
@@ -128,6 +129,8 @@ export class Node extends EventEmitter {
   /** @internal */
   readonly backlogs: Backlogs;
   /** @internal */
+  readonly uploads: Uploads;
+  /** @internal */
   readonly displacement = new Displacement(callUser);
   /** @internal */
   readonly departure: Departure<Node>;
@@ -167,6 +170,7 @@ export class Node extends EventEmitter {
     }
     this.anyServer = anyServer && !isEmitter ? new AnyServer(this.engine) : undefined;
     this.backlogs = new Backlogs(this.engine, callUser);
+    this.uploads = new Uploads(this.engine);
     this.id = this.engine.id();
     this.firstAddress = this.engine.address();
     debug("%s listens on %s", this.id, this.firstAddress);
@@ -261,6 +265,15 @@ export class Node extends EventEmitter {
     await this.wait((id) => this.engine.drain(id));
     running.delete(this);
     watchProcess();
+    this.endWakeUpsIfIdle();
+  }
+
+  /** Frees the handle with which the engine wakes the event loop, once nothing can arrive any more. Test runners report it as open. */
+  private endWakeUpsIfIdle(): void {
+    const isIdle = !running.has(this) && this.receivers.size === 0 && this.questions.size === 0 && !this.anyServer?.forwarder.pending.size;
+    if (isIdle) {
+      this.engine.endWakeUps();
+    }
   }
 
   /** @internal Stops without sending what is queued, as a crash would. For `roomcast/testing`. */
@@ -287,7 +300,7 @@ export class Node extends EventEmitter {
 
   /** @internal Waits until this emitter is linked to the servers. Throws when there are none within 10 s. */
   async linked(keepsRunning = true): Promise<void> {
-    if (!this.isLinked) {
+    if (!this.isLinked && running.has(this)) {
       await this.wait((id) => this.engine.link(id), keepsRunning);
       this.isLinked = true;
       this.outgoing.flush();
@@ -353,6 +366,7 @@ export class Node extends EventEmitter {
   /** @internal Returns whether others are open. */
   closed({ number }: Receiver): boolean {
     this.receivers.delete(number);
+    this.endWakeUpsIfIdle();
     return this.receivers.size > 0;
   }
 
@@ -438,6 +452,7 @@ export class Node extends EventEmitter {
 
   private read(end?: number): void {
     this.incoming.read(this.engine, end);
+    this.endWakeUpsIfIdle();
   }
 }
 

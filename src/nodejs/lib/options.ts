@@ -44,6 +44,12 @@ export interface RoomcastOptions {
    */
   memoryBytes?: number | undefined;
   /**
+   * The size limit for a message with its room names, in bytes: from 16 MiB to 1 GiB. Use the same value on all servers and emitters.
+   * `ROOMCAST_MAX_FRAME_BYTES`
+   * @default 16777216
+   */
+  maxFrameBytes?: number | undefined;
+  /**
    * The memory for messages that wait for slow clients, for all clients together, in bytes. At the limit, the client with the longest backlog
    * is disconnected, and reconnects by itself. `ROOMCAST_CLIENT_MEMORY_BYTES`
    * @default 67108864
@@ -139,6 +145,7 @@ const OPTIONS: Record<keyof RoomcastOptions, Kind> = {
   secret: TEXT,
   alsoAccept: TEXTS,
   memoryBytes: BYTES,
+  maxFrameBytes: BYTES,
   clientMemoryBytes: BYTES,
   queueBytes: BYTES,
   requestsTimeout: NUMBER,

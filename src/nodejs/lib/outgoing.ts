@@ -3,6 +3,7 @@
 
 import type { Entry } from "./records";
 import type { Warnings } from "./warnings";
+import { setImmediate } from "./timers";
 
 /** The memory of a record without its payload, in bytes. */
 const RECORD_BYTES = 200;

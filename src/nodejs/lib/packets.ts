@@ -1,8 +1,11 @@
 // What Socket.IO packets carry, as servers of a cluster send it to each other: the text of the arguments with binary data behind
 // it, or MessagePack. Packets for clients are made of it without reading it.
 
-const EVENT = 2;
-const ACK = 3;
+export const EVENT = 2;
+export const ACK = 3;
+/** What the MessagePack parser writes before and after the arguments, in the main namespace. */
+const BEFORE: Record<number, string> = { [EVENT]: "\x83\xa4type\x02\xa4data", [ACK]: "\x83\xa4type\x03\xa4data" };
+const AFTER = "\xa3nsp\xa1/";
 
 /** The arguments of an event or of an acknowledgement. */
 export interface Payload {
@@ -27,7 +30,7 @@ class Text implements Payload {
 }
 
 /** What `encoder.encode` makes: a text and binary data, or one buffer. */
-type Encoded = [string | Buffer, ...Buffer[]];
+export type Encoded = [string | Buffer, ...Buffer[]];
 
 /**
  * An event whose arguments are read when somebody looks at them. A class: each object with a getter of its own would have a shape
@@ -54,30 +57,38 @@ export class Received {
 }
 
 export class Packets {
-  /** As other servers call it. */
-  readonly kind: "SocketIoText" | "SocketIoBytes";
-
   constructor(
     private readonly parser: any,
-    private readonly encoder: { encode(packet: object): Encoded },
-    private readonly nsp: string,
-  ) {
-    const sample = encoder.encode({ type: EVENT, data: [], nsp: "/" })[0];
-    this.kind = typeof sample === "string" ? "SocketIoText" : "SocketIoBytes";
-    const known = this.kind === "SocketIoText" ? "2[]" : this.around(EVENT, Buffer.from([0x90]), "/");
-    if (Buffer.compare(Buffer.from(sample as Buffer), Buffer.from(known as Buffer)) !== 0) {
-      throw new Error("roomcast works with the default parser and socket.io-msgpack-parser, not with this one");
-    }
-  }
+    protected readonly encoder: { encode(packet: object): Encoded },
+    protected readonly nsp: string,
+    /** As other servers call it. */
+    readonly kind: "SocketIoText" | "SocketIoBytes",
+  ) {}
 
   /** Encodes arguments. */
   encode(data: unknown[], type = EVENT): Payload {
-    const [first, ...rest] = this.encoder.encode({ type, data, nsp: "/" });
-    if (typeof first !== "string") {
+    return this.cut(this.encoder.encode({ type, data, nsp: "/" }), type)!;
+  }
+
+  /** Prepares a payload from the engine: see `ParserPackets`. */
+  open(payload: Payload): Payload {
+    return payload;
+  }
+
+  /** The arguments of a packet for the main namespace, unless it has another format. */
+  cut([first, ...rest]: Encoded, type: number): Payload | undefined {
+    if (this.kind === "SocketIoBytes") {
+      const bytes = typeof first === "string" || rest.length > 0 ? Buffer.alloc(0) : toBuffer(first);
+      const isList = bytes[12] >> 4 === 9 || bytes[12] === 0xdc || bytes[12] === 0xdd;
+      const isKnown = isList && bytes.toString("latin1", 0, 12) === BEFORE[type] && bytes.toString("latin1", bytes.length - 6) === AFTER;
       // Between {type, data: and , nsp: "/"}.
-      return { body: first.subarray(12, first.length - 6), attachments: [] };
+      return isKnown ? { body: bytes.subarray(12, bytes.length - 6), attachments: [] } : undefined;
     }
-    const text = first.slice(rest.length ? first.indexOf("-") + 1 : 1);
+    const head = rest.length ? `${type + 3}${rest.length}-[` : `${type}[`;
+    if (typeof first !== "string" || !first.startsWith(head) || !first.endsWith("]") || rest.some((part) => typeof part === "string")) {
+      return undefined;
+    }
+    const text = first.slice(head.length - 1);
     if (rest.length === 0) {
       return new Text(text);
     }
@@ -147,6 +158,13 @@ export class Packets {
 
   /** Reads arguments. */
   decode(payload: Payload): unknown[] {
+    // A copy: what the user keeps does not hold everything that came with it.
+    const copy = payload instanceof Text ? payload : { ...payload, body: Buffer.from(payload.body) };
+    return this.read(this.packet(ACK, copy, "/"));
+  }
+
+  /** Reads the arguments of a packet. */
+  protected read(parts: Encoded): unknown[] {
     const decoder = new this.parser.Decoder();
     // The limits are for what clients send. They are the options that are numbers, and newer versions of the parser have more of them.
     for (const [name, value] of Object.entries(decoder.opts ?? {})) {
@@ -156,10 +174,8 @@ export class Packets {
     }
     let data: unknown[] | undefined;
     decoder.on("decoded", (packet: { data: unknown[] }) => (data = packet.data));
-    // A copy: what the user keeps does not hold everything that came with it.
-    const copy = payload instanceof Text ? payload : { ...payload, body: Buffer.from(payload.body) };
-    this.packet(ACK, copy, "/").forEach((part) => decoder.add(part));
-    if (!data) {
+    parts.forEach((part) => decoder.add(part));
+    if (!Array.isArray(data)) {
       throw new Error("the data of a packet is incomplete");
     }
     return data;

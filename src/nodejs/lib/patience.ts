@@ -1,6 +1,7 @@
 // Notices when this process stood still, and waits for others without counting that time.
 
 import { Warnings } from "./warnings";
+import { clearTimeout, performance, setImmediate, setInterval, setTimeout } from "./timers";
 
 /** A time is waited for in so many parts, and a part that ends late does not count. */
 const PARTS = 4;

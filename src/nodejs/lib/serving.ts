@@ -5,14 +5,17 @@ import { isMark } from "./client";
 import { RecentJoins } from "./joins";
 import type { NativeNamespace } from "./native";
 import { type Node, type Selected, callUser } from "./node";
-import { Packets, type Payload, Received } from "./packets";
+import { type Payload, Received } from "./packets";
+import { ParserPackets } from "./parsers";
 import { waitPatiently } from "./patience";
 import { encode, type Entry } from "./records";
 import type { Recovery } from "./recovery/index";
 import type { Replay } from "./replay";
 import { type LocalEvent, endsInMark } from "./replay/forms";
 import { meant, nameOf, textOf } from "./rooms";
+import { ShortIds, short } from "./short-ids";
 import { fromJson, toJson } from "./values";
+import { setImmediate } from "./timers";
 
 /** Flags of a broadcast, as the engine has them. */
 export const BROADCAST = 2;
@@ -62,7 +65,7 @@ type LateOrder = { emit: [kind: string, flags: number, ...rest: unknown[]] } | {
 export abstract class ServingAdapter extends Adapter {
   /** By which the engine names this adapter. */
   number = 0;
-  readonly packets: Packets;
+  readonly packets: ParserPackets;
   recovery: Recovery | undefined;
   abstract readonly replay: Replay;
   /** None when the namespace was rejected, and is not in the cluster. */
@@ -72,6 +75,7 @@ export abstract class ServingAdapter extends Adapter {
   /** Rooms whose name in the cluster is a digest, by that name. */
   protected readonly digests = new Map<string, string>();
   protected readonly joins = new RecentJoins();
+  protected readonly shortIds = new ShortIds(this.sids);
   /** The flags of the message that is delivered now, if it comes from another server. */
   private delivering: number | undefined;
 
@@ -81,7 +85,7 @@ export abstract class ServingAdapter extends Adapter {
   ) {
     super(nsp);
     const { encoder, _parser: parser } = nsp.server;
-    this.packets = new Packets(parser, encoder, nsp.name);
+    this.packets = new ParserPackets(parser, encoder, nsp.name);
     const encode = (packet: any) => (packet instanceof Received ? packet.encoded() : encoder.encode(packet));
     const _encode = (packet: any, options: { wsPreEncodedFrame?: Buffer[] }) => {
       const encoded = encode(packet);
@@ -314,7 +318,7 @@ export abstract class ServingAdapter extends Adapter {
     });
     const encode = (args: unknown[]) => {
       try {
-        return this.packets.encode(args, 3);
+        return this.packets.encodeAck(args, payload);
       } catch (error) {
         // Clients can send what cannot be encoded again, for example lists in lists in lists.
         this.node.dropped(error);
@@ -358,24 +362,36 @@ export abstract class ServingAdapter extends Adapter {
     }
     // A copy, where it is kept or waits to be sent: the memory of `body` is used again.
     const stays = isLogged || head.attachments.length > 0;
-    return { body: stays ? Buffer.from(body) : body, attachments: head.attachments };
+    return this.packets.open({ body: stays ? Buffer.from(body) : body, attachments: head.attachments });
   }
 
   /** The sockets that another server means; none when there are none here. */
   private select({ kind, flags, rooms, except, socket }: Selected): BroadcastOptions | undefined {
     const opts = {
-      rooms: this.known(rooms, flags),
-      except: this.known(except, flags),
+      rooms: this.selected(rooms, flags),
+      except: this.selected(except, flags),
       // Volatile ones are looked after here.
       flags: flags & UNCOMPRESSED ? { compress: false } : {},
     };
     if (socket !== null && !(flags & BROADCAST) && rooms.length === 0) {
       // Rust servers know the first 16 characters.
-      const id = this.sids.has(socket) ? socket : [...this.sids.keys()].find((id) => short(id) === socket);
+      const id = this.sids.has(socket) ? socket : this.shortIds.find(socket);
       opts.rooms.add(id ?? "");
       return id === undefined ? undefined : opts;
     }
     return rooms.length > 0 || flags & BROADCAST || kind === "Native" ? opts : undefined;
+  }
+
+  /** Like `known`, with the sockets whose short ids are among the names. */
+  private selected(names: string[], flags: number): Set<any> {
+    const rooms = this.known(names, flags);
+    for (const name of names) {
+      const id = this.shortIds.find(name);
+      if (id !== undefined) {
+        rooms.add(id);
+      }
+    }
+    return rooms;
   }
 
   /** Rooms by the names that they have here. */
@@ -403,8 +419,21 @@ export abstract class ServingAdapter extends Adapter {
       this.native?.check(JSON.stringify({ ask: [0, 0, op, names, { ...to, rooms, except }] }), bytes);
     // With the offset, which may follow, and is never longer.
     const offset = this.recovery || this.node.isEmitter ? [RECOVERY.padEnd(50)] : [];
-    if (isLarge) {
-      ask([], [], offset);
+    try {
+      if (isLarge) {
+        ask([], [], offset);
+      }
+    } catch (error) {
+      // A handler that relays an upload must not let its client end the process.
+      if (!this.node.uploads.exceedLimits(this.nsp.server)) {
+        throw error;
+      }
+      this.node.dropped(error, true);
+      if (op === "Deliver") {
+        this.native?.unkept(to.rooms);
+      }
+      setImmediate(() => this.node.happened({ event: "lost", id: this.node.id, messages: 1, outgoing: true }));
+      return false;
     }
     try {
       ask(names, to.rooms, [...to.except, ...offset]);
@@ -496,9 +525,4 @@ function frame(text: string): Buffer {
   }
   frame.write(text, start);
   return frame;
-}
-
-/** As Rust servers know the id of a socket. For a client of version 2, it begins with the namespace. */
-function short(id: string): string {
-  return id.slice(id.lastIndexOf("#") + 1).slice(0, 16);
 }

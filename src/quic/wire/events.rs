@@ -32,6 +32,9 @@ pub(crate) type Payload = (Bytes, SmallVec<[u32; 4]>);
 const RESERVED: [&str; 6] =
     ["connect", "connect_error", "disconnect", "disconnecting", "newListener", "removeListener"];
 
+/// The name of an event whose only argument is a packet of a custom parser.
+const ENVELOPE: &str = "~rc.parser";
+
 /// Checks that an event name is not reserved.
 pub(crate) fn check_name(event: &[u8]) -> Result<(), String> {
     let reserved = RESERVED.iter().find(|name| name.as_bytes() == event);
@@ -42,7 +45,16 @@ pub(crate) fn check_name(event: &[u8]) -> Result<(), String> {
 
 /// Checks the name of an encoded event: see [`check_name`]. Takes a few nanoseconds.
 pub(crate) fn check_encoded(kind: PayloadKind, payload: &[u8]) -> Result<(), String> {
-    let name = match (kind, payload) {
+    name_of(kind, payload).map_or(Ok(()), check_name)
+}
+
+/// Whether an event encloses a packet that only a Node.js server with the same custom parser can read.
+pub(crate) fn is_envelope(kind: PayloadKind, payload: &[u8]) -> bool {
+    name_of(kind, payload) == Some(ENVELOPE.as_bytes())
+}
+
+fn name_of(kind: PayloadKind, payload: &[u8]) -> Option<&[u8]> {
+    match (kind, payload) {
         (PayloadKind::SocketIoText, [b'[', b'"', rest @ ..]) => rest.split(|byte| *byte == b'"').next(),
         // MessagePack: a fixarray or array 16 whose first element is a fixstr (up to 31 bytes).
         (
@@ -50,8 +62,7 @@ pub(crate) fn check_encoded(kind: PayloadKind, payload: &[u8]) -> Result<(), Str
             [0x90..=0x9f, text @ 0xa0..=0xbf, rest @ ..] | [0xdc, _, _, text @ 0xa0..=0xbf, rest @ ..],
         ) => rest.get(..usize::from(text - 0xa0)),
         _ => None,
-    };
-    name.map_or(Ok(()), check_name)
+    }
 }
 
 /// Encodes an event. Fails if the name is reserved or the data cannot be encoded.

@@ -2,6 +2,8 @@
 // sent during the gap. A server cannot know that for the time before it subscribed: with sharded Redis it only receives the rooms that it subscribes
 // to, and a dynamic namespace receives nothing while it is closed.
 
+import { clearTimeout, setTimeout } from "../timers";
+
 /** How long a room stays covered after its last member has left, in milliseconds: the retention of the replay log. */
 const LINGER_MS = 60_000;
 

@@ -6,6 +6,7 @@
 
 import { randomBytes } from "node:crypto";
 import { waitPatiently } from "../patience";
+import { performance } from "../timers";
 
 /** The sender id, the lane, and the sequence number of the message. */
 // eslint-disable-next-line no-control-regex -- No room of an application begins with this character.

@@ -15,6 +15,7 @@ import { LegacyCluster, type LegacyResult } from "./legacy-cluster";
 import { LegacyOffsets } from "./legacy-offsets";
 import { ClusterMonitor } from "./monitor";
 import { type RoomcastResult, combinedError } from "./timeouts";
+import { clearTimeout, setImmediate, setTimeout } from "../timers";
 
 /** The name of a server event without a listener, and of a room without members. */
 const PROBE = `${RECOVERY}probe`;

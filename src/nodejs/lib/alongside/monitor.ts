@@ -3,6 +3,7 @@
 
 import type { Node } from "../node";
 import type { DualServer } from "./legacy-roles";
+import { clearTimeout, setTimeout } from "../timers";
 
 /** The delay of the first check, in milliseconds. The interval then grows up to `MAX_INTERVAL_MS`. */
 const FIRST_CHECK_MS = 10;

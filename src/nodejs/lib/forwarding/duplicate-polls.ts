@@ -3,6 +3,7 @@
 
 import type { IncomingMessage } from "node:http";
 import { type EngineIo, type EngineSocket, query, sessionId } from "./engine-io";
+import { performance } from "../timers";
 
 /** Two polls that are closer than this, in milliseconds, are not duplicates: a proxy retries only after its connection has ended. */
 const MIN_RETRY_MS = 5;

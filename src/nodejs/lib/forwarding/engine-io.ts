@@ -10,13 +10,33 @@ export type Connection = Duplex & {
 };
 
 /** The request handlers of an engine.io server. */
-export type Handlers = Pick<EngineIo, "handleRequest" | "handleUpgrade">;
+export type Handlers = Pick<EngineIo, "handleRequest" | "handleUpgrade" | "onWebSocket">;
+
+/** A WebSocket of `ws`, as a framework passes it to engine.io. */
+export interface AcceptedWebSocket {
+  readonly readyState: number;
+  on(event: "message", listener: (data: Buffer, isBinary: boolean) => void): unknown;
+  on(event: "close", listener: (code: number, reason: Buffer) => void): unknown;
+  on(event: "open" | "error", listener: () => void): unknown;
+  send(data: Buffer, options: { binary: boolean }, onSent: () => void): void;
+  pause(): void;
+  resume(): void;
+  close(code?: number, reason?: Buffer): void;
+  terminate(): void;
+}
 
 /** An engine.io server. */
 export interface EngineIo {
   /** Absent if the server does not use the Node.js HTTP server. */
-  onWebSocket?: unknown;
-  opts: { transports?: string[]; maxHttpBufferSize: number; maxBufferedChunks?: number; httpRequestBodyTimeout?: number };
+  onWebSocket?(req: IncomingMessage, socket: Connection, webSocket: AcceptedWebSocket): void;
+  opts: {
+    transports?: string[];
+    allowUpgrades?: boolean;
+    allowEIO3?: boolean;
+    maxHttpBufferSize: number;
+    maxBufferedChunks?: number;
+    httpRequestBodyTimeout?: number;
+  };
   /** The local sessions, by id. */
   clients: Record<string, EngineSocket>;
   handleRequest(req: IncomingMessage, res: ServerResponse): void;

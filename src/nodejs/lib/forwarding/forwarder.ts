@@ -5,6 +5,8 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import { Socket } from "node:net";
 import type { NativeDetour, NativeNode } from "../native";
 import type { Connection } from "./engine-io";
+import { warnSticky } from "./sticky-warning";
+import { setTimeout } from "../timers";
 
 /** How long a client may stall on the remaining data after its WebSocket has ended, in milliseconds. */
 const LINGER_MS = 5000;
@@ -22,6 +24,9 @@ interface ResponsePart {
   more?: boolean;
   failed?: boolean;
 }
+
+/** The parts of an upgrade request that are forwarded. */
+export type UpgradeRequest = Pick<IncomingMessage, "method" | "url" | "rawHeaders" | "socket">;
 
 /** A request or a WebSocket that is being forwarded. */
 export interface Forward {
@@ -102,7 +107,7 @@ export class Forwarder {
   }
 
   /** Forwards an upgrade request, and then its WebSocket. Calls `onEnd` when either ends. */
-  forwardUpgrade(req: IncomingMessage, socket: Connection, head: Buffer, id: string, onEnd: () => void, refuse: () => void): Forward {
+  forwardUpgrade(req: UpgradeRequest, socket: Connection, head: Buffer, id: string, onEnd: () => void, refuse: () => void): Forward {
     const requestId = this.nextId();
     const { remoteAddress = "", remotePort = 0 } = req.socket;
     const headers = req.rawHeaders.map((text, index) => text + (index % 2 ? "\r\n" : ": ")).join("");
@@ -164,6 +169,9 @@ function splice(socket: Connection, native: NativeDetour, leave: () => void): vo
     upstreamFd = native.connect(handle?.fd, socket.read() ?? Buffer.alloc(0));
   } catch {
     // This process has too many open files, or it runs on Windows. The engine reports the request as failed.
+    if (process.platform === "win32") {
+      warnSticky(process, "WebSockets on Windows");
+    }
     return;
   }
   if (handle) {
@@ -187,7 +195,7 @@ function splice(socket: Connection, native: NativeDetour, leave: () => void): vo
 }
 
 /** Ends the connection of a client once it has stopped reading. */
-function endWhenIdle(socket: Connection): void {
+export function endWhenIdle(socket: Connection): void {
   const end = () => socket.destroy();
   if (socket.setTimeout) {
     socket.setTimeout(LINGER_MS, end);

@@ -8,6 +8,7 @@ import type { NativeNode } from "../native";
 import { type EngineIo, type Handlers, sessionId } from "./engine-io";
 import { Forwarder, openSocket } from "./forwarder";
 import { EngineIoInterceptor, type InterceptorHost, interceptors } from "./interceptor";
+import { warnSticky } from "./sticky-warning";
 
 export { forwardsOf, endUpgrades } from "./interceptor";
 
@@ -97,16 +98,17 @@ export class AnyServer implements InterceptorHost {
   }
 
   private addEngine(engine: EngineIo, httpServer?: Server): void {
+    // `@socket.io/bun-engine` has no option `transports`, and always accepts these two.
+    const { transports = ["polling", "websocket"], allowUpgrades } = engine.opts;
+    const hasPolling = transports.includes("polling");
     if (!engine.onWebSocket || isBun) {
-      // `@socket.io/bun-engine` has no such option, and always accepts both transports.
-      if (engine.opts.transports?.includes("polling") ?? true) {
-        const reason = isBun ? "in Bun" : "because this Socket.IO server does not use the Node.js HTTP server";
-        process.emitWarning(
-          `roomcast cannot forward client requests ${reason}: long-polling ` +
-            "needs sticky sessions in the load balancer. The option anyServer: false of createAdapter hides this warning",
-        );
+      if (hasPolling) {
+        warnSticky(engine, `client requests ${isBun ? "in Bun" : "because this Socket.IO server does not use the Node.js HTTP server"}`);
       }
       return;
+    }
+    if (hasPolling && allowUpgrades && transports.includes("webtransport")) {
+      warnSticky(engine, "upgrades to WebTransport");
     }
     if (!this.fallback) {
       this.native.takeRequests();

@@ -1,14 +1,18 @@
 // Hooks the request handlers of one engine.io server. A request for a session on another server is forwarded; all others reach engine.io.
 
 import type { IncomingMessage, Server, ServerResponse } from "node:http";
-import { setTimeout as sleep } from "node:timers/promises";
 import type { NativeNode } from "../native";
 import { DuplicatePollDetector } from "./duplicate-polls";
-import { type Connection, type EngineIo, type EngineSocket, type Handlers, type Packet, sessionId } from "./engine-io";
+import { type AcceptedWebSocket, type Connection, type EngineIo, type EngineSocket, type Handlers, type Packet, query, sessionId } from "./engine-io";
 import type { Forward, Forwarder } from "./forwarder";
+import { warnSticky } from "./sticky-warning";
+import { canRelay, relayWebSocket } from "./websocket-relay";
+import { clearTimeout, performance, setTimeout, sleep } from "../timers";
 
 /** The engine.io packet that ends a session. */
 const CLOSE = "1";
+/** The `readyState` of an open WebSocket. */
+const OPEN = 1;
 /** The longest time that a client takes to switch to its new WebSocket, in milliseconds. */
 const UPGRADE_MS = 1000;
 
@@ -49,6 +53,7 @@ export class EngineIoInterceptor {
         handleRequest(req, res);
       },
       handleUpgrade: engine.handleUpgrade.bind(engine),
+      onWebSocket: engine.onWebSocket?.bind(engine),
     };
     engine.on("flush", (socket, [packet]) => {
       // Socket.IO 2 clients also use the session id as their socket id.
@@ -58,6 +63,7 @@ export class EngineIoInterceptor {
     });
     engine.handleRequest = (req, res) => this.handleRequest(req, res);
     engine.handleUpgrade = (req, socket, head) => this.handleUpgrade(req, socket, head);
+    engine.onWebSocket = (req, socket, webSocket) => this.onWebSocket(req, socket, webSocket);
     const end = () => this.forwards.forEach((forward) => forward.destroy());
     const close = engine.close.bind(engine);
     engine.close = () => {
@@ -104,7 +110,7 @@ export class EngineIoInterceptor {
       endConnection();
       this.findHandlers(id).handleRequest(req, res);
     };
-    if (!this.isElsewhere(id)) {
+    if (!this.shouldForward(req, id)) {
       return handleLocally();
     }
     const { maxHttpBufferSize, maxBufferedChunks = Infinity, httpRequestBodyTimeout } = this.engine.opts;
@@ -156,7 +162,10 @@ export class EngineIoInterceptor {
       },
     };
     if (req.readableEnded) {
-      // The application has already read the body.
+      // The application has already read the body. The owner ends the session at an empty POST, so the client notices the loss.
+      if (req.method === "POST") {
+        warnSticky(this.engine, "a request whose body the application has already read (pass requests to Socket.IO before any body parser)");
+      }
       return forwardBody();
     }
     this.forwards.add(reading);
@@ -171,7 +180,7 @@ export class EngineIoInterceptor {
   private handleUpgrade(req: IncomingMessage, socket: Connection, head: Buffer): void {
     const id = sessionId(req);
     const handleLocally = () => this.findHandlers(id).handleUpgrade(req, socket, head);
-    if (!this.isElsewhere(id)) {
+    if (!this.shouldForward(req, id)) {
       return handleLocally();
     }
     if (this.isClosing) {
@@ -185,10 +194,44 @@ export class EngineIoInterceptor {
     this.forwards.add(forward);
   }
 
-  /** Whether the session with this id is on another server. */
-  private isElsewhere(id: string): boolean {
+  /** Frameworks that accept WebSockets themselves call this instead of `handleUpgrade`. engine.io calls it only for local sessions. */
+  private onWebSocket(req: IncomingMessage, socket: Connection, webSocket: AcceptedWebSocket): void {
+    const id = sessionId(req);
+    // engine.io closes the WebSocket of an unknown session, and the client continues with long-polling.
+    const handleLocally = () => this.findHandlers(id).onWebSocket?.(req, socket, webSocket);
+    if (!this.shouldForward(req, id)) {
+      return handleLocally();
+    }
+    if (!canRelay(webSocket)) {
+      warnSticky(this.engine, "a WebSocket that the application has accepted with a library other than ws 8.4 or later");
+      return handleLocally();
+    }
+    if (this.isClosing || webSocket.readyState !== OPEN) {
+      return handleLocally();
+    }
+    this.upgradedAt = performance.now();
+    const onEnd = () => this.forwards.delete(forward);
+    const forward: Forward = relayWebSocket(this.anyServer.forwarder, req, webSocket, encodeURIComponent(id), onEnd);
+    this.forwards.add(forward);
+  }
+
+  /** Whether the session with this id is on another server, and the request can be sent there. Warns if it cannot. */
+  private shouldForward(req: IncomingMessage, id: string): boolean {
     const { sessions, native } = this.anyServer;
-    return id !== "" && !Object.hasOwn(this.engine.clients, id) && !sessions.has(id) && native.isElsewhere(encodeURIComponent(id));
+    if (id === "" || Object.hasOwn(this.engine.clients, id) || sessions.has(id)) {
+      return false;
+    }
+    if (!native.isElsewhere(encodeURIComponent(id))) {
+      if (this.engine.opts.allowEIO3 && query(req).EIO === "3") {
+        warnSticky(this.engine, "requests of Socket.IO 2 clients, and received one for a session that has ended or is on another server");
+      }
+      return false;
+    }
+    if (!req.rawHeaders || !req.socket) {
+      warnSticky(this.engine, "requests that do not come from a Node.js HTTP server");
+      return false;
+    }
+    return true;
   }
 
   private findHandlers(id: string): Handlers {

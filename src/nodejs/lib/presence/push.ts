@@ -6,6 +6,7 @@ import { hasTwin, isShared, nameOf } from "../rooms";
 import { Groups, type PresenceOptions, type Present } from "./groups";
 import type { PresenceReporter } from "./reporter";
 import { Watch, type WatchHost, warnOf } from "./watch";
+import { clearTimeout, performance, setTimeout } from "../timers";
 
 /**
  * The minimum interval between two events of a room is the larger of a fixed time and a time per client in the room, in milliseconds. So the clients

@@ -6,6 +6,7 @@ import type { NativeNamespace } from "../native";
 import type { OwnOptions } from "../options";
 import { nameOf } from "../rooms";
 import type { Warnings } from "../warnings";
+import { clearInterval, performance, setImmediate, setInterval } from "../timers";
 
 /** How often the data of watched sockets is compared with the last report, in milliseconds. No event signals a change of `socket.data`. */
 const SCAN_INTERVAL_MS = 1000;

@@ -5,6 +5,7 @@ import type { NativeNamespace, NativeWatch } from "../native";
 import { callUser } from "../node";
 import { GRACE_MS } from "../serving";
 import type { Warnings } from "../warnings";
+import { clearTimeout, setTimeout } from "../timers";
 
 /** @internal The parts of the adapter that a watch uses. */
 export interface WatchHost {

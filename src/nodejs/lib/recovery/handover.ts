@@ -6,6 +6,7 @@ import { type Host, catchUp } from "./host";
 import { type Message, size } from "./log";
 import { type Origin, type Sessions, type StoredSession, isNew } from "./sessions";
 import { type TransferBatch, jsonBytes, offsetOnly } from "./transfer";
+import { performance } from "../timers";
 
 /** The time limit of a handover, in milliseconds. If it is too short for all messages, the oldest ones are lost. */
 const HAND_OVER_MS = 10_000;

@@ -1,8 +1,8 @@
 // The interface through which recovery reaches the adapter, Socket.IO and other servers, and the barrier `catchUp`. Recovery uses nothing else of
 // them, so tests run it without a network.
 
-import { setTimeout as sleep } from "node:timers/promises";
 import type { Payload } from "../packets";
+import { performance, sleep } from "../timers";
 
 /** A server that does not respond within this time counts as unresponsive, in milliseconds. */
 export const RESPONSE_MS = 1000;

@@ -1,13 +1,13 @@
 // Migrates a session to the server to which its client has reconnected. If its owner has crashed, the session is rebuilt from a replica and from the
 // logs of all other servers. A replica is used only if no server reaches the owner.
 
-import { setTimeout as sleep } from "node:timers/promises";
 import { nameOf } from "../rooms";
 import { type Host, PARTITION_TIMEOUT_MS, RESPONSE_MS, RETRY_MS, catchUp } from "./host";
 import { readOffset } from "./log";
 import type { ReplicaStore } from "./replication";
 import { LATE_MS, type Sessions } from "./sessions";
 import { type TransferBatch, mergeParts, offsetOnly, pack } from "./transfer";
+import { performance, sleep } from "../timers";
 
 /** The session and the offset that a reconnecting client presents. */
 interface SessionQuery {

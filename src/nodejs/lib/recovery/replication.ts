@@ -3,9 +3,9 @@
 // Each server with clients chooses one replica server, and sends it a snapshot of its sessions and then deltas. After a failed update, it starts
 // again with a snapshot. It scans for changes once a second, because no event signals a change of `socket.data`.
 
-import { setImmediate as turn, setTimeout as sleep } from "node:timers/promises";
 import type { Host, Session } from "./host";
 import { readOffset } from "./log";
+import { nextTurn, sleep } from "../timers";
 
 /** The longest time that a session change waits for replication, in milliseconds. */
 const SYNC_INTERVAL_MS = 1000;
@@ -80,7 +80,7 @@ export class Replicator {
   private async syncLoop(): Promise<void> {
     let delayMs = Math.random() * SYNC_INTERVAL_MS;
     do {
-      await sleep(delayMs, undefined, { ref: false });
+      await sleep(delayMs, { ref: false });
       delayMs = SYNC_INTERVAL_MS;
       await this.sync();
     } while (!this.isClosing && (this.sent.size > 0 || this.isNeeded()));
@@ -116,7 +116,7 @@ export class Replicator {
         }
         [changed, length] = [[], 0];
       } else if (count % SESSIONS_PER_TURN === 0) {
-        await turn();
+        await nextTurn();
       }
     }
     const gone = [...this.sent].filter(([, { round }]) => round !== this.round).map(([pid]) => pid);

@@ -6,6 +6,7 @@ import { EmitterOffsets, SESSION_EMITTERS, isCovered } from "./emitter-offsets";
 import type { Client, Host, Session } from "./host";
 import { Log, type Message, readOffset } from "./log";
 import { type TransferBatch, jsonBytes, pack, unpack } from "./transfer";
+import { setImmediate, setTimeout } from "../timers";
 
 /** Messages of this age have reached all their destination servers, in milliseconds. */
 const SETTLED_MS = 2000;

@@ -1,6 +1,8 @@
 // uWebSockets.js drops messages while a socket's buffer is above `maxBackpressure`, and engine.io ignores that. A later message would move the
 // page's cursor past the dropped ones. So after the first drop nothing more is written, and the page reconnects and gets a replay.
 
+import { setImmediate } from "../timers";
+
 /** The result of `send` in uWebSockets.js for a dropped message. */
 const DROPPED = 2;
 

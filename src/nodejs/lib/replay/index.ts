@@ -9,6 +9,7 @@ import { isShared, nameOf, twin } from "../rooms";
 import { GREETING, type LocalEvent, endsInMark, fromRecoveryLog, packetFor, payloadFor } from "./forms";
 import type { Host, Socket } from "./host";
 import { type RoomName, Session } from "./session";
+import { setImmediate } from "../timers";
 
 /** An event as clients of one protocol version get it. */
 interface Form {

@@ -154,12 +154,12 @@ export class Session {
   write(payloads: Payload[]): void {
     const { socket, host, version } = this;
     const { packets } = host;
-    for (const { body, attachments } of payloads) {
+    const readable = payloads.flatMap((payload) => this.readable(payload) ?? []);
+    for (const payload of readable) {
       if (this.revoked.size > 0) {
-        const [, control] = packets.decode({ body, attachments }) as [string, { tickets?: [string, string | null][] }];
+        const [, control] = packets.decode(payload) as [string, { tickets?: [string, string | null][] }];
         control?.tickets?.forEach(([name, ticket]) => ticket === null && this.revoked.delete(name));
       }
-      const payload = { body: attachments.length > 0 ? Buffer.from(body) : body, attachments };
       // A version-1 page removes the mark, which can leave a string at the end.
       const needsTrailer = host.hasRecovery() && (packets.endsInText(payload) || (version === 1 && endsInMark(packets, { payload })));
       socket.client.writeToEngine(packets.event(payload, undefined, needsTrailer ? null : undefined).encoded(), {});
@@ -167,11 +167,21 @@ export class Session {
     this.uncredited += payloads.reduce((bytes, { body }) => bytes + body.length, 0);
     this.credit();
     // After the writes, so that a message that a listener emits overtakes none of them.
-    for (const payload of socket.listenersAnyOutgoing?.().length ? payloads : []) {
+    for (const payload of socket.listenersAnyOutgoing?.().length ? readable : []) {
       const data = fromDirect(packets.decode(payload), version);
       if (data) {
         socket.notifyOutgoingListeners?.({ data });
       }
+    }
+  }
+
+  /** The payload of a record, unless its sender has used a parser that this server cannot read. */
+  private readable({ body, attachments }: Payload): Payload | undefined {
+    try {
+      return this.host.packets.open({ body: attachments.length > 0 ? Buffer.from(body) : body, attachments });
+    } catch (error) {
+      this.host.warn("parser", `roomcast left a message out of a replay: ${(error as Error).message}`);
+      return undefined;
     }
   }
 

@@ -2,13 +2,13 @@
 // pass through the relay.
 
 import { randomBytes } from "node:crypto";
-import { setTimeout as sleep } from "node:timers/promises";
 import { closeInSlices } from "../clients";
 import type { RoomcastOptions } from "../options";
 import { type ClientSocket, TestClient } from "./client";
 import { Host, type Served } from "./host";
 import { Relay, type Rule } from "./relay";
 import { Trace } from "./trace";
+import { clearTimeout, performance, setTimeout, sleep } from "../timers";
 
 export type { ClientSocket, TestClient } from "./client";
 export type { Served, SocketIoServer } from "./host";

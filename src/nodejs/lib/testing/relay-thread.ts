@@ -6,6 +6,7 @@ import { type Socket, createSocket } from "node:dgram";
 import { once } from "node:events";
 import { parentPort } from "node:worker_threads";
 import type { Command, Ports, Rule } from "./relay";
+import { setTimeout } from "../timers";
 
 const HOST = "127.0.0.1";
 

@@ -1,5 +1,7 @@
 // A bounded log of the events of each server in a test, for failure messages.
 
+import { performance } from "../timers";
+
 /** The maximum number of entries. Beyond it, the oldest are dropped. */
 const MAX_ENTRIES = 500;
 

@@ -1,0 +1,112 @@
+// Forwards a WebSocket that a framework, such as Nuxt, has accepted itself. Its handshake is over and the framework parses its frames, so the
+// connection cannot be spliced. A second WebSocket is opened instead, which the owner sees as an ordinary forwarded upgrade, and messages are relayed.
+
+import type { IncomingMessage } from "node:http";
+import type { Socket } from "node:net";
+import { WebSocket } from "ws";
+import type { AcceptedWebSocket } from "./engine-io";
+import { type Forward, type Forwarder, type UpgradeRequest, endWhenIdle } from "./forwarder";
+import { MemorySocket } from "./memory-socket";
+
+/** A sender is paused while more than this many of its bytes wait for the receiver. */
+const MAX_PENDING_BYTES = 64 << 10;
+/** The memory of a pending message beside its data, in bytes. */
+const MESSAGE_BYTES = 128;
+/** Headers that describe only the client's own connection, including the pseudo-headers of HTTP/2. */
+const CONNECTION_HEADER = /^(:|sec-websocket-|(host|connection|upgrade|content-length|transfer-encoding)$)/i;
+/** Close codes that are reported but never sent (RFC 6455, section 7.4.1). */
+const NO_STATUS = 1005;
+const ABNORMAL_CLOSURE = 1006;
+
+/** Whether a WebSocket has the interface of `ws` 8.4 or later. `instanceof` would fail: crossws bundles its own copy, and passes a proxy. */
+export function canRelay(webSocket: AcceptedWebSocket): boolean {
+  return (["on", "send", "pause", "resume", "close", "terminate"] as const).every((name) => typeof webSocket[name] === "function");
+}
+
+/** Relays an open WebSocket to the owner of the session `id`, or closes it if the owner refuses. Calls `onEnd` once both sides have closed. */
+export function relayWebSocket(forwarder: Forwarder, req: IncomingMessage, client: AcceptedWebSocket, id: string, onEnd: () => void): Forward {
+  const [near, far] = MemorySocket.pair();
+  let upgrade: Forward | undefined;
+  // The URL is not used. The owner is trusted, so its messages have no size limit.
+  const owner = new WebSocket("ws://localhost", {
+    createConnection: () => near as unknown as Socket,
+    perMessageDeflate: false,
+    maxPayload: 0,
+    finishRequest: (request) => {
+      const key = String(request.getHeader("sec-websocket-key"));
+      // Node.js writes the request of `ws` in one piece. It is replaced by one with the URL and headers of the client.
+      far.once("data", () => {
+        const onUpgradeEnd = (): void => endWhenIdle(req.socket);
+        upgrade = forwarder.forwardUpgrade(upgradeRequest(req, key), far, Buffer.alloc(0), id, onUpgradeEnd, () => far.destroy());
+      });
+      request.end();
+    },
+  });
+  near.once("close", () => far.destroy());
+  relay(client, owner);
+  relay(owner, client);
+  let openSides = 2;
+  const onClose = (): void => {
+    if (--openSides === 0) {
+      onEnd();
+    }
+  };
+  client.on("close", onClose);
+  owner.on("close", onClose);
+  return {
+    destroy: () => {
+      client.terminate();
+      owner.terminate();
+      upgrade?.destroy();
+    },
+  };
+}
+
+function upgradeRequest({ url, headers, rawHeaders, socket }: IncomingMessage, key: string): UpgradeRequest {
+  const host = String(headers.host ?? headers[":authority"] ?? "");
+  const handshake = { Host: host, Connection: "Upgrade", Upgrade: "websocket", "Sec-WebSocket-Version": "13", "Sec-WebSocket-Key": key };
+  const kept = rawHeaders.filter((_, index) => !CONNECTION_HEADER.test(rawHeaders[index - (index % 2)]));
+  return { method: "GET", url, rawHeaders: [...Object.entries(handshake).flat(), ...kept], socket };
+}
+
+/** Relays one direction: the messages, with backpressure, and then the close. */
+function relay(from: AcceptedWebSocket, to: AcceptedWebSocket): void {
+  let pendingBytes = 0;
+  /** The sends that wait for `to` to open. They count as pending. */
+  const early: (() => void)[] = [];
+  to.on("open", () => early.splice(0).forEach((send) => send()));
+  from.on("message", (data, binary) => {
+    if (to.readyState > WebSocket.OPEN) {
+      return;
+    }
+    const bytes = data.byteLength + MESSAGE_BYTES;
+    pendingBytes += bytes;
+    if (pendingBytes > MAX_PENDING_BYTES) {
+      from.pause();
+    }
+    const onSent = (): void => {
+      pendingBytes -= bytes;
+      if (pendingBytes === 0) {
+        from.resume();
+      }
+    };
+    const send = (): void => to.send(data, { binary }, onSent);
+    if (to.readyState === WebSocket.CONNECTING) {
+      early.push(send);
+    } else {
+      send();
+    }
+  });
+  // Without a listener, an error would end the process. `close` follows.
+  from.on("error", () => {});
+  from.on("close", (code, reason) => {
+    // A paused WebSocket would not read the response to its close frame.
+    to.resume();
+    // Unlike `terminate`, `close` delivers the pending messages first. `ws` limits it to 30 seconds.
+    if (code === NO_STATUS || code === ABNORMAL_CLOSURE) {
+      to.close();
+    } else {
+      to.close(code, reason);
+    }
+  });
+}
