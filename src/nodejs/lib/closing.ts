@@ -1,8 +1,8 @@
 // Gives `io.close()` the same shutdown order in every version of Socket.IO. The HTTP server reports `close` only after the node has drained.
 
 import type { IncomingMessage, Server, ServerResponse } from "node:http";
-import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import type { Node } from "./node";
+import { nextTurn, sleep } from "./timers";
 
 /** How often a closing HTTP server is checked for open connections, in milliseconds. */
 const POLL_MS = 10;

@@ -5,21 +5,21 @@ const refusals = new WeakSet<object>();
 const guarded = new WeakSet<object>();
 /** The WebSocket close code "try again later". */
 const TRY_AGAIN = 1013;
+const REASON = "the server is closing";
 
 /** Makes a Socket.IO server refuse new clients, until its HTTP server listens again or the returned function is called. */
 export function refuseClients({ engine, httpServer }: any): () => void {
   const { allowRequest } = engine.opts;
   // Prepended, so that the original function is restored last if this is called twice.
   httpServer?.prependOnceListener("listening", () => (engine.opts.allowRequest = allowRequest));
-  const reason = "the server is closing";
   const refuse = (req: any, callback: unknown): unknown => {
     if (typeof callback !== "function") {
       // `@socket.io/bun-engine` also calls this for the requests of open sessions, and awaits a promise.
-      return new URL(req.url).searchParams.has("sid") ? Promise.resolve() : Promise.reject(reason);
+      return new URL(req.url).searchParams.has("sid") ? Promise.resolve() : Promise.reject(REASON);
     }
     if (!engine.onWebSocket) {
       // On uWebSockets.js.
-      return callback(reason, false);
+      return callback(REASON, false);
     }
     // On status 503, load balancers retry on another server. engine.io would respond with 403, and the client would wait.
     const { res, socket } = req;
@@ -29,10 +29,10 @@ export function refuseClients({ engine, httpServer }: any): () => void {
       socket.end("HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: 0\r\n\r\n", () => socket.destroy());
     } else if (!res.headersSent) {
       res.shouldKeepAlive = false;
-      res.writeHead(503).end(reason);
+      res.writeHead(503).end(REASON);
     }
     // As engine.io does.
-    engine.emit("connection_error", { req, code: 4, message: "Forbidden", context: { message: reason } });
+    engine.emit("connection_error", { req, code: 4, message: "Forbidden", context: { message: REASON } });
   };
   engine.opts.allowRequest = refuse;
   refusals.add(refuse);
@@ -57,6 +57,8 @@ function guardWebSockets(engine: any): void {
       return onWebSocket.call(engine, req, socket, webSocket);
     }
     webSocket.on("error", () => {});
+    // The official client ignores a close before the handshake until its timeout, but retries at once after a message that is no packet.
+    webSocket.send(REASON);
     webSocket.close(TRY_AGAIN);
   };
 }

@@ -184,7 +184,7 @@ describe("a framework in front of engine.io", { timeout: 250_000 }, () => {
       assert.equal(reason, "transport close");
       await ended(closing);
       await assertKeepsPolling(t, closing);
-      await once(startConnecting(closing.url), "connect_error");
+      await once(startConnecting(closing.url, { timeout: false }), "connect_error");
     });
   }
 

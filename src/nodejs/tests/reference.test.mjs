@@ -69,8 +69,8 @@ test("the documented defaults of options are those of the code", async () => {
   for (const [name, row] of options()) {
     if (actual.has(name)) {
       assert.equal(parseValue(row.default), actual.get(name), `the default of ${name}`);
-    } else if (name !== "maxNamespaces") {
-      // `maxNamespaces` keeps the default of its `Config` field, which the Rust test compares with the same row.
+    } else if (name !== "maxNamespaces" && name !== "maxFrameBytes") {
+      // These keep the defaults of their `Config` fields, which the Rust test compares with the same rows.
       assert.equal(typeof parseValue(row.default), "string", `the code has no default for ${name}, but the reference has ${row.default}`);
     }
   }
