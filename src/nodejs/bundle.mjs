@@ -27,7 +27,10 @@ writeFileSync(join(folder, "client.global.js"), `(() => {\n"use strict";\n${code
 function compile(source) {
   const compilerOptions = { target: ts.ScriptTarget.ES2020, module: ts.ModuleKind.ES2020, removeComments: true, newLine: ts.NewLineKind.LineFeed };
   const { outputText } = ts.transpileModule(readFileSync(join(here, "lib", source), "utf8"), { compilerOptions });
-  const script = outputText.replace(/^(import|export) \{[\w, ]*\} from "\.[^"]*";\n/gm, "").replace(/^export (?=const|class|function)/gm, "");
+  const script = outputText
+    .replace(/^(import|export) \{[\w, ]*\} from "\.[^"]*";\n/gm, "")
+    .replace(/^Object\.defineProperty\(exports, "default".*\n/m, "")
+    .replace(/^export (?=const|class|function)/gm, "");
   const unsupported = /^(import|export)\b.*/m.exec(script);
   if (unsupported) {
     throw new Error(`${source}: expected only named imports of client files and exported declarations, found ${unsupported[0]}`);

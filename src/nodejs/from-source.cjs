@@ -7,10 +7,16 @@ const { join } = require("node:path");
 exports.Emitter = exports.Node = exports.closeInSlices = exports.countSockets = exports.createAdapter = exports.alongside = undefined;
 exports.informPresence = exports.rejoin = exports.watchPresence = exports.watchPresenceCount = undefined;
 
-if (!existsSync(join(__dirname, "dist"))) {
+try {
+  module.exports = require("./dist/index.js");
+} catch (error) {
+  // Not checked beforehand, because a bundle has the code without the file.
+  if (error.code !== "MODULE_NOT_FOUND" || existsSync(join(__dirname, "dist/index.js"))) {
+    throw error;
+  }
   throw new Error(
     "roomcast was installed from its repository without being built, as npm does with --ignore-scripts: " +
       "install Rust from https://rustup.rs, and the package again with --ignore-scripts=false",
+    { cause: error },
   );
 }
-module.exports = require("./dist/index.js");

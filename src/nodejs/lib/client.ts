@@ -5,6 +5,9 @@ import { type SocketInternals, hookSocket } from "./client/hooks";
 /** @internal */
 export { isMark } from "./client/cursor";
 
+// Node.js gives a CommonJS module itself as the default. Bundlers and TypeScript read this property instead.
+Object.defineProperty(exports, "default", { value: exports });
+
 /** A socket of `socket.io-client`. */
 export interface ClientSocket {
   on(event: string, listener: (...data: any[]) => void): unknown;

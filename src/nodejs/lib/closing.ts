@@ -32,7 +32,8 @@ export function closeInOrder(io: any, node: Node): void {
         resolve();
         listener?.(error);
       };
-      Promise.resolve(close(over)).catch(reject);
+      // Socket.IO throws if it was never attached to an HTTP server. Then only the adapters have to close.
+      Promise.resolve(io.engine ? close(over) : over()).catch(reject);
     });
     // Socket.IO closes the HTTP server right after the adapters.
     void closeAdapters(io, namespaces).then(() => nextTurn()).then(onAdaptersClosed);

@@ -15,6 +15,9 @@ export type { SeedFunction } from "./seeds";
 export type { Present, PresenceChange, PresenceKey, PresentClient } from "./presence/index";
 export { type NamespaceOrServer, type PresenceCount, type PresenceList, type PresenceOptions, watchPresence, watchPresenceCount } from "./presence/index";
 
+// Node.js gives a CommonJS module itself as the default. Bundlers and TypeScript read this property instead.
+Object.defineProperty(exports, "default", { value: exports });
+
 /** The adapter of a namespace, as programs see it: its class has parts that are for this package only. */
 export interface RoomcastAdapter extends Adapter {
   /** How long `fetchSockets()` and `serverSideEmit()` wait for other servers, in milliseconds. */
@@ -67,8 +70,7 @@ export function createAdapter(options: NodeOptions | Node = {}): AdapterConstruc
  * Makes an adapter for a server that moves from another cluster to roomcast: it is a member of both, so servers can be replaced one by one.
  *
  * @example
- * import { createAdapter as redisAdapter } from "@socket.io/redis-adapter";
- *
+ * // `redisAdapter` is `createAdapter` of the Redis adapter.
  * const io = new Server({ adapter: alongside(createAdapter(), redisAdapter(pubClient, subClient)) });
  *
  * @param adapter - what `createAdapter` of roomcast returns
@@ -96,7 +98,7 @@ export function alongside(adapter: AdapterConstructor, old: (nsp: any) => any): 
 /** Adds what older versions of Socket.IO lack. Throws, or warns, if that is not possible. */
 function prepare(io: any, node: Node): void {
   if (!io.attachApp) {
-    throw new Error("roomcast needs socket.io 4.4 or newer: run `npm install socket.io@4`");
+    throw new Error(`roomcast needs socket.io 4.4 or newer: ${updateAdvice(io)}`);
   }
   closeInOrder(io, node);
   // Until version 4.6, `opts` comes after the adapter.
@@ -105,4 +107,24 @@ function prepare(io: any, node: Node): void {
       process.emitWarning("connectionStateRecovery has no effect, because it needs socket.io 4.6 or newer");
     }
   });
+}
+
+/** Says how to update the Socket.IO of this server. Installing a newer one does not replace the copy that a framework depends on. */
+function updateAdvice(io: object): string {
+  for (const [file, loaded] of Object.entries(require.cache ?? {})) {
+    const folder = /^(.*[\\/]socket\.io)[\\/](?:lib|dist)[\\/]index\.js$/.exec(file)?.[1];
+    // In version 2, the module is the class.
+    const Server = folder && (loaded?.exports.Server ?? loaded?.exports);
+    if (typeof Server === "function" && io instanceof Server) {
+      // ES modules are not in the cache. Then only the path of the copy can show the framework.
+      const parent = Object.values(require.cache).find((other) => other?.children?.includes(loaded!));
+      const paths = `${parent?.filename} ${file}`.replaceAll("\\", "/");
+      const packages = Array.from(paths.matchAll(/node_modules\/((?:@[^/]+\/)?[^./][^/]*)/g), ([, name]) => name);
+      const framework = packages.filter((name) => name !== "socket.io").at(-1);
+      if (framework) {
+        return `update ${framework}, which uses the older copy in ${folder}`;
+      }
+    }
+  }
+  return "run `npm install socket.io@4`";
 }

@@ -1,7 +1,8 @@
 // Loads the addon, which is written in Rust: `addon.rs` says what its functions do.
 
-import { existsSync } from "node:fs";
-import { join } from "node:path";
+import { loadAddon } from "./addon-loader";
+
+export { getPlatform } from "./addon-loader";
 
 export interface NativeNamespace {
   join(room: string, sinceUs?: number): void;
@@ -86,48 +87,10 @@ interface Native {
   runCommand(args: string[]): number;
 }
 
-const host = `${process.platform}-${process.arch}`;
-
-/** As the package with the addon is named. Asks Node.js for a report, which takes memory. */
-export function getPlatform(): string {
-  if (process.platform !== "linux") {
-    return host;
-  }
-  const report = process.report as typeof process.report & { excludeNetwork?: boolean };
-  const { excludeNetwork } = report;
-  // Otherwise Node.js looks up the name of each address that is connected, and stands still until the DNS has answered.
-  report.excludeNetwork = true;
-  const isMusl = !(report.getReport() as any).header.glibcVersionRuntime;
-  report.excludeNetwork = excludeNetwork;
-  return isMusl ? `${host}-musl` : host;
-}
-
-function load(): Native {
-  // Built from source, beside package.json; or the package for this platform.
-  const built = join(__dirname, "..", "roomcast.node");
-  const find = (platform: string) => require(existsSync(built) ? built : `roomcast-${platform}`);
-  try {
-    return find(host);
-  } catch {
-    // Perhaps it is a Linux with musl.
-  }
-  try {
-    return find(getPlatform());
-  } catch (error) {
-    const platform = getPlatform();
-    throw new Error(
-      `the addon of roomcast for ${platform} cannot be loaded (${String(error).split("\n")[0]}): install the package ` +
-        `roomcast-${platform}, which npm leaves out with --omit=optional and when node_modules comes from another platform, or ` +
-        "build roomcast on this platform: its README says how. A bundler has to leave roomcast out",
-      { cause: error },
-    );
-  }
-}
-
 let native: Native | undefined;
 
 export function getNative(): Native {
-  return (native ??= load());
+  return (native ??= loadAddon() as Native);
 }
 
 /** Starts a server, or an emitter. `wake` is called when there is something to take. */
