@@ -27,6 +27,10 @@ docs:
 client:
     cd cluster-tests/js && npm ci --no-audit --no-fund && cd ../../src/nodejs && npm ci --no-audit --no-fund
 
+# Installs the frameworks and build tools for the slow tests of `docs/frameworks.md`.
+frameworks:
+    cd cluster-tests/frameworks && npm ci --no-audit --no-fund
+
 # Installs the newest Node.js and the newest dependencies that the npm package's `package.json` allows, for a test that uses them.
 newest-packages:
     rm -rf target/newest-packages && mkdir -p target/newest-packages && cp src/nodejs/package.json target/newest-packages && npm install --no-audit --no-fund --no-package-lock --prefix target/newest-packages node@latest socket.io@4 socket.io-client@4

@@ -6,14 +6,18 @@ use tokio::process::Command;
 use crate::{nodejs, processes};
 
 /// The files that belong to the slow tests: long variants of what other files test, and those that pack, install or check types.
-const SLOW_FILES: [&str; 13] = [
+const SLOW_FILES: [&str; 17] = [
     "alongside-start",
     "alongside-timeouts",
+    "build-tools",
     "costs",
     "crash",
     "emitters-differential",
     "forwarding-load-balancer",
     "forwarding-stalled-client",
+    "frameworks",
+    "frameworks-next",
+    "frameworks-nuxt",
     "install",
     "pack",
     "pages",

@@ -8,6 +8,8 @@ import ts from "typescript";
 import { PACKAGE, REPOSITORY, install, makeProject, pack, run } from "./project.mjs";
 
 const PAGES = ["README.md", "src/nodejs/README.md", ...readdirSync(join(REPOSITORY, "docs"), { recursive: true }).map((page) => `docs/${page}`)];
+/** Its code needs the frameworks, so the `frameworks` tests build and run it. */
+const RECIPES = "docs/frameworks.md";
 /** The names that a snippet may use without declaring them. */
 const AROUND = `
   declare const { Server }: typeof import("socket.io");
@@ -15,7 +17,6 @@ const AROUND = `
   declare const { createServer }: typeof import("node:http");
   declare const io: import("socket.io").Server;
   declare const node: import("roomcast").Node;
-  declare class IoAdapter { forceCloseConnections: boolean; createIOServer(port: number, options?: any): any }
   declare function createClient(options: object): any;
   declare const pubClient: any, subClient: any;
   declare function redisAdapter(pubClient: any, subClient: any): (nsp: any) => any;
@@ -52,7 +53,7 @@ test("the documentation's code and programs for released versions compile in an 
   cpSync(join(PACKAGE, "tests/released/api.ts"), join(folder, "released-api.ts"));
   cpSync(join(PACKAGE, "tests/released/api-0.2.0.ts"), join(folder, "released-api-0.2.0.ts"));
   cpSync(join(PACKAGE, "tests/released/api-0.3.0.ts"), join(folder, "released-api-0.3.0.ts"));
-  const code = PAGES.filter((page) => page.endsWith(".md")).flatMap((page) => codeOf(page).map((code) => ({ page, code })));
+  const code = PAGES.filter((page) => page.endsWith(".md") && page !== RECIPES).flatMap((page) => codeOf(page).map((code) => ({ page, code })));
   assert.ok(code.length >= 7, `only ${code.length} pieces of code are found`);
   code.forEach(({ page, code }, index) => {
     writeFileSync(join(folder, `${index}-${page.replaceAll("/", "-")}.ts`), `${code}\nexport {};\n`);
