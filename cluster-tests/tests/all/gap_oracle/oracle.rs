@@ -65,6 +65,8 @@ pub(super) struct History {
 
 /// A client without replay that stays on one server, and gets the messages of emitters.
 pub(super) struct PlainClient {
+    /// It has connected in the tick that began then. A tick in which a server stops can take a second.
+    pub(super) absent_until: Duration,
     pub(super) connected: Range<Duration>,
     pub(super) got: Arc<Mutex<Vec<usize>>>,
 }
@@ -79,7 +81,7 @@ impl PlainClient {
             if newest.insert(said.process, id) >= Some(id) {
                 return Some(format!("twice or out of order: {id} {said:?}"));
             }
-            if said.at + MOMENT < self.connected.start && !history.has_inexact_clocks(said.at..said.due) {
+            if said.at + MOMENT < self.absent_until && !history.has_inexact_clocks(said.at..said.due) {
                 return Some(format!("from before {:?}: {id} {said:?}", self.connected));
             }
         }

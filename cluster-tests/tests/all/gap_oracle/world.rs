@@ -303,13 +303,15 @@ impl<'c> World<'c> {
         let got = Arc::default();
         let plain = Arc::clone(&got);
         let start = async move |node| tokio::spawn(serve(node, memberships, buffer, plain));
+        let mut absent_until = self.now();
         let starting = self.cluster.on(server, start).await;
         while !starting.is_finished() {
+            absent_until = self.now();
             self.tick().await;
         }
         let commands = self.cluster.on(server, async |_| starting.await.unwrap()).await;
         let process = self.next_process();
-        self.plain.insert(process, PlainClient { connected: self.now()..FOREVER, got });
+        self.plain.insert(process, PlainClient { absent_until, connected: self.now()..FOREVER, got });
         self.servers[server] = Some(Server { process, commands, is_stalled: false, draining: None });
     }
 
