@@ -116,6 +116,11 @@ impl Config {
     ) -> Option<String> {
         // With space for the header.
         let needed = bytes.saturating_add(4 << 10);
+        if needed > self.link.max_frame_bytes.max(1 << 30) {
+            return Some(format!(
+                "`{setting}` lets clients send more than 1GiB, the highest ROOMCAST_MAX_FRAME_BYTES: lower it"
+            ));
+        }
         let limits = [
             ("ROOMCAST_MAX_FRAME_BYTES", self.link.max_frame_bytes),
             ("ROOMCAST_MEMORY_BYTES", self.memory_bytes),

@@ -53,7 +53,7 @@ export class RoomcastAdapter extends ServingAdapter {
   ) {
     super(nsp, node);
     node.anyServer?.add(nsp.server);
-    process.nextTick(() => node.uploads.exceedLimits(nsp.server));
+    process.nextTick(() => node.uploads.check(nsp.server));
     // Socket.IO before 4.6 has neither recovery nor this method, and its `opts` are not set yet when "/" is created.
     const { connectionStateRecovery } = nsp.serverSideEmitWithAck ? nsp.server.opts : {};
     if (connectionStateRecovery) {
@@ -110,7 +110,7 @@ export class RoomcastAdapter extends ServingAdapter {
         this.node.warnings.warn("closed", `clients of ${this.nsp.name} get nothing from other servers: this namespace was closed`);
       }
       this.shortIds.add(id);
-      this.node.uploads.exceedLimits(this.nsp.server);
+      this.node.uploads.check(this.nsp.server);
       joinWrites(this.nsp.server.engine);
       this.node.backlogs.watch(this.nsp.server.engine);
       this.joins.add(id, id, this.native?.setClients(this.sids.size) ?? 0);

@@ -2,8 +2,9 @@
 //
 // The engine adds offsets to the argument lists of the two built-in formats, so a packet in another format travels inside such a list, as the
 // *envelope* `["~rc.parser", BYTES]`. Clients get the enclosed packet unchanged. It is encoded again only if it needs an acknowledgement id or
-// further arguments. Packets in a built-in format take the fast path of `Packets`, whichever parser has produced them.
+// further arguments. A packet in a built-in format needs no envelope, whichever parser has produced it, so that Rust servers can deliver it.
 
+import { isDeepStrictEqual } from "node:util";
 import * as defaultParser from "socket.io-parser";
 import { ACK, EVENT, type Encoded, Packets, type Payload, toBuffer } from "./packets";
 
@@ -50,8 +51,12 @@ export class ParserPackets extends Packets {
   private readonly framed: Packets | undefined;
   /** Reads envelopes, and the events of sources without this parser. */
   private readonly plain: Packets;
-  /** Whether clients can read arguments that were added to an encoded list. Not so if the parser converts each argument. */
+  /** Whether arguments can be added to any encoded list. A custom parser may convert the arguments of some events. */
   private readonly canSplice: boolean;
+  /** Whether clients can read the engine's values as it has encoded them. */
+  private readonly readsAddedValues: boolean;
+  /** The payloads in which a custom parser has turned out to convert nothing. */
+  private readonly unconverted = new WeakSet<Payload>();
 
   constructor(parser: any, encoder: Encoder, nsp: string) {
     super(parser, encoder, nsp, "SocketIoText");
@@ -61,7 +66,8 @@ export class ParserPackets extends Packets {
     this.kind = this.framed?.kind ?? "SocketIoText";
     const isText = this.kind === "SocketIoText";
     this.plain = isText ? new Packets(defaultParser, new defaultParser.Encoder() as any, nsp, this.kind) : this.framed!;
-    this.canSplice = !!this.framed && (!isText || this.keepsAddedValues());
+    this.canSplice = !!this.framed && (!isText || isDefaultEncoder(encoder));
+    this.readsAddedValues = this.canSplice || this.keepsAddedValues();
   }
 
   override encode(data: unknown[], type = EVENT): Payload {
@@ -69,7 +75,7 @@ export class ParserPackets extends Packets {
     const payload = this.framed?.cut(this.encoder.encode({ type, data: data.slice(), nsp: "/" }), type);
     // An event that only looks like an envelope is enclosed, too.
     if (payload && envelopeAt(data) < 0) {
-      return payload;
+      return this.canSplice ? payload : new Parsed(data, payload, this.framed!.packet(type, payload, this.nsp));
     }
     const parts = this.encoder.encode({ type, data: data.slice(), nsp: this.nsp, ...(type === ACK && { id: 0 }) });
     return new Parsed(data, () => this.enclose(parts, data), parts);
@@ -82,10 +88,14 @@ export class ParserPackets extends Packets {
 
   /** Prepares a payload from the engine. Throws if this server's parser cannot read it. */
   override open(payload: Payload): Payload {
-    if (payload instanceof Parsed || (this.canSplice && !this.mayBeEnvelope(payload))) {
+    if (payload instanceof Parsed || (this.canSplice ? !this.mayBeEnvelope(payload) : this.unconverted.has(payload))) {
       return payload;
     }
-    const list = this.plain.decode(payload);
+    // A parser with the default framing may write more than JSON.
+    const list = this.framed ? attempt(() => this.plain.decode(payload)) : this.plain.decode(payload);
+    if (!list) {
+      return payload;
+    }
     const at = envelopeAt(list);
     if (at >= 0) {
       const parts = unpack(list[at + 1] as Buffer);
@@ -95,20 +105,15 @@ export class ParserPackets extends Packets {
       }
       return new Parsed([...list.slice(0, at), ...data, ...list.slice(at + 2)], payload, list.length === 2 ? parts : undefined);
     }
-    if (this.canSplice || (this.framed && list[0] !== REPLAY)) {
-      return payload;
-    }
-    const isReplayed = this.framed && typeof list[1] === "string";
-    return new Parsed(isReplayed ? [...list.slice(0, 2), ...this.readEvent(this.plain.encode(list.slice(2)))] : list, payload);
+    return this.canSplice ? payload : this.framed ? this.openFramed(payload, list) : new Parsed(list, payload);
   }
 
   override decode(payload: Payload): unknown[] {
-    return this.unlessSpliceable(payload) ?? this.framed!.decode(payload);
+    return this.unlessSpliceable(payload) ?? (this.canSplice ? this.framed!.decode(payload) : this.read(this.partsOf(payload)));
   }
 
   decodeAck(payload: Payload): unknown[] {
-    const opened = this.open(payload);
-    return opened instanceof Parsed ? opened.data : this.framed!.decode(opened);
+    return this.framed && !this.mayBeEnvelope(payload) ? this.framed.decode(payload) : this.decode(payload);
   }
 
   override packet(type: number, payload: Payload, nsp: string, id?: number): Encoded {
@@ -126,7 +131,7 @@ export class ParserPackets extends Packets {
 
   override extend(payload: Payload, before: unknown[], after: unknown[]): Payload {
     const data = this.unlessSpliceable(payload);
-    return data ? this.parsed([...before, ...data, ...after]) : this.framed!.extend(payload, before, after);
+    return data ? this.parsed([...before, ...data, ...after]) : this.spliced(this.framed!.extend(payload, before, after));
   }
 
   override append(payload: Payload, argument: string | null | undefined): Payload {
@@ -134,7 +139,14 @@ export class ParserPackets extends Packets {
       return payload;
     }
     const data = this.unlessSpliceable(payload);
-    return data ? this.parsed([...data, argument]) : this.framed!.append(payload, argument);
+    return data ? this.parsed([...data, argument]) : this.spliced(this.framed!.append(payload, argument));
+  }
+
+  private spliced(payload: Payload): Payload {
+    if (!this.canSplice) {
+      this.unconverted.add(payload);
+    }
+    return payload;
   }
 
   private parsed(data: unknown[]): Parsed {
@@ -144,11 +156,31 @@ export class ParserPackets extends Packets {
   /** The arguments of an event, unless others can be added without decoding it. */
   private unlessSpliceable(payload: Payload): unknown[] | undefined {
     const opened = this.open(payload);
-    return opened instanceof Parsed ? opened.data : this.canSplice ? undefined : this.readEvent(opened);
+    return opened instanceof Parsed ? opened.data : undefined;
   }
 
-  private readEvent(payload: Payload): unknown[] {
-    return this.read(this.plain.packet(EVENT, { ...payload, body: Buffer.from(payload.body), attachments: payload.attachments }, "/"));
+  /** For a custom parser with the default framing. `list` is the payload as the default parser reads it. */
+  private openFramed(payload: Payload, list: unknown[]): Payload {
+    const added = list[0] === REPLAY ? list.slice(0, 2) : [];
+    const written = list.slice(added.length);
+    const parts = this.partsOf(payload, added);
+    const data = written.length > 0 ? attempt(() => this.read(parts)) : written;
+    if (this.readsAddedValues && isDeepStrictEqual(data, written)) {
+      this.unconverted.add(payload);
+      return payload;
+    }
+    // Nothing marks the events of a source without this parser. Its decoder rejects them, or loses their values.
+    const losesValues = () => data!.includes(undefined) && this.encoder.encode({ type: EVENT, data: data!.slice(), nsp: this.nsp })[0] !== parts[0];
+    if (!data || losesValues()) {
+      return new Parsed(list, payload);
+    }
+    return new Parsed([...added, ...data], payload, added.length === 0 ? parts : undefined);
+  }
+
+  /** A copy of a payload as a packet, without the arguments that the engine has `added` in front. */
+  private partsOf({ body, attachments }: Payload, added: unknown[] = []): Encoded {
+    const start = added.length > 0 ? JSON.stringify(added).length : 1;
+    return this.plain.packet(EVENT, { body: Buffer.concat([Buffer.from("["), body.subarray(start)]), attachments }, this.nsp);
   }
 
   private keepsAddedValues(): boolean {
@@ -173,6 +205,12 @@ export class ParserPackets extends Packets {
     const isEnclosed = envelopeAt(data) >= 0 || attempt(() => this.read(unpack(bytes)));
     return this.plain.encode(isEnclosed ? [ENVELOPE, bytes] : data);
   }
+}
+
+/** Applications and Socket.IO may have separate copies of the class. */
+function isDefaultEncoder(encoder: object): boolean {
+  const prototype = Object.getPrototypeOf(encoder);
+  return Object.hasOwn(prototype, "encodeAsString") && Object.getPrototypeOf(prototype) === Object.prototype && !Object.hasOwn(encoder, "encode");
 }
 
 /** The index at which an argument list has an envelope, or -1. */

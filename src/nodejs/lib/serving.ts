@@ -14,6 +14,7 @@ import type { Replay } from "./replay";
 import { type LocalEvent, endsInMark } from "./replay/forms";
 import { meant, nameOf, textOf } from "./rooms";
 import { ShortIds, short } from "./short-ids";
+import { acceptsUploads } from "./uploads";
 import { fromJson, toJson } from "./values";
 import { setImmediate } from "./timers";
 
@@ -108,7 +109,8 @@ export abstract class ServingAdapter extends Adapter {
         const flags = this.delivering;
         // Listeners of the user may send something else meanwhile.
         this.delivering = undefined;
-        apply.call(this, opts, flags === undefined ? action : gather(action, flags));
+        const selection = { rooms: this.shortIds.expand(opts.rooms), except: this.shortIds.expand(opts.except) };
+        apply.call(this, selection, flags === undefined ? action : gather(action, flags));
       },
     });
   }
@@ -368,8 +370,8 @@ export abstract class ServingAdapter extends Adapter {
   /** The sockets that another server means; none when there are none here. */
   private select({ kind, flags, rooms, except, socket }: Selected): BroadcastOptions | undefined {
     const opts = {
-      rooms: this.selected(rooms, flags),
-      except: this.selected(except, flags),
+      rooms: this.known(rooms, flags),
+      except: this.known(except, flags),
       // Volatile ones are looked after here.
       flags: flags & UNCOMPRESSED ? { compress: false } : {},
     };
@@ -380,18 +382,6 @@ export abstract class ServingAdapter extends Adapter {
       return id === undefined ? undefined : opts;
     }
     return rooms.length > 0 || flags & BROADCAST || kind === "Native" ? opts : undefined;
-  }
-
-  /** Like `known`, with the sockets whose short ids are among the names. */
-  private selected(names: string[], flags: number): Set<any> {
-    const rooms = this.known(names, flags);
-    for (const name of names) {
-      const id = this.shortIds.find(name);
-      if (id !== undefined) {
-        rooms.add(id);
-      }
-    }
-    return rooms;
   }
 
   /** Rooms by the names that they have here. */
@@ -425,7 +415,7 @@ export abstract class ServingAdapter extends Adapter {
       }
     } catch (error) {
       // A handler that relays an upload must not let its client end the process.
-      if (!this.node.uploads.exceedLimits(this.nsp.server)) {
+      if (!acceptsUploads(this.nsp.server)) {
         throw error;
       }
       this.node.dropped(error, true);

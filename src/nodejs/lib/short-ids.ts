@@ -3,7 +3,7 @@
 const SHORT_ID = /^[\w-]{16}$/;
 
 export class ShortIds {
-  /** Built when another server first names a possible short id, so most servers never pay for it. */
+  /** Built when a selection first names a possible short id, so most servers never pay for it. */
   private index: Map<string, string> | undefined;
 
   constructor(private readonly sockets: ReadonlyMap<string, unknown>) {}
@@ -14,6 +14,18 @@ export class ShortIds {
 
   delete(id: string): void {
     this.index?.delete(short(id));
+  }
+
+  /** Adds the full ids of the sockets whose short ids are among some rooms. */
+  expand<T extends Set<any> | undefined>(rooms: T): T {
+    let expanded: Set<any> | undefined;
+    for (const room of rooms ?? []) {
+      const id = typeof room === "string" && room.length === 16 ? this.find(room) : undefined;
+      if (id !== undefined) {
+        (expanded ??= new Set(rooms)).add(id);
+      }
+    }
+    return (expanded as T) ?? rooms;
   }
 
   /** The full id of a socket here. */

@@ -8,24 +8,34 @@ interface Server {
   engine?: Pick<Server, "opts">;
 }
 
+/** The default of `maxHttpBufferSize`. */
+const DEFAULT_BYTES = 1e6;
+
 export class Uploads {
-  /** The size that was last checked for each Socket.IO server, and the result. */
-  private readonly checked = new WeakMap<Server, { bytes: number; exceeds: boolean }>();
+  /** The size that was last checked for each Socket.IO server. */
+  private readonly checked = new WeakMap<Server, number>();
 
   constructor(private readonly engine: Pick<NativeNode, "uploadWarning">) {}
 
-  /** Whether a server's clients may send more than the cluster carries. Warns once if so. */
-  exceedLimits(server: Server): boolean {
-    const bytes = Number(server.engine?.opts?.maxHttpBufferSize ?? server.opts?.maxHttpBufferSize) || 0;
-    const known = this.checked.get(server);
-    if (known?.bytes === bytes) {
-      return known.exceeds;
+  /** Warns once if a server's clients may send more than the cluster carries. */
+  check(server: Server): void {
+    const bytes = limitOf(server);
+    if (this.checked.get(server) === bytes) {
+      return;
     }
+    this.checked.set(server, bytes);
     const warning = this.engine.uploadWarning(bytes);
-    this.checked.set(server, { bytes, exceeds: warning !== null });
     if (warning !== null) {
       process.emitWarning(`roomcast: ${warning}`);
     }
-    return warning !== null;
   }
+}
+
+/** Whether the limit is raised. It applies to each binary value, so one event can be many times as large. */
+export function acceptsUploads(server: Server): boolean {
+  return limitOf(server) > DEFAULT_BYTES;
+}
+
+function limitOf({ engine, opts }: Server): number {
+  return Number(engine?.opts?.maxHttpBufferSize ?? opts?.maxHttpBufferSize) || DEFAULT_BYTES;
 }

@@ -65,6 +65,15 @@ test("a server that cannot read a format says so, and its own events arrive", OP
   assert.deepEqual(await standard.io.timeout(60_000).emitWithAck("echo", 2), [2, 2]);
 });
 
+test("events of a source without the parser are encoded for clients that expect converted arguments", OPTIONS, async (t) => {
+  const { parser } = PARSERS["each argument converted"];
+  const [server] = await startReplayCluster(t, 1, { parser });
+  const { client } = await startClient(server, "/", { parser });
+  const emitter = new Emitter({ listen: "127.0.0.1:0", seeds: [server.node.address], secret: SECRET });
+  emitter.emit("said", { a: 1 }, "text");
+  assert.deepEqual(await Promise.all([once(client, "said"), emitter.close()]), [[{ a: 1 }, "text"], undefined]);
+});
+
 test("a Rust server says that it cannot read a custom format", { ...OPTIONS, skip: !CHAT && "CHAT is not set" }, async (t) => {
   const rust = await startChat(t);
   const client = startConnecting(rust.url);

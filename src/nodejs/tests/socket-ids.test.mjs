@@ -7,7 +7,7 @@ import { Emitter as RedisEmitter } from "@socket.io/redis-emitter";
 import { Redis } from "ioredis";
 import { Emitter } from "../dist/index.js";
 import { CHAT, startChat } from "./chat.mjs";
-import { SECRET, startConnecting, startServer, until } from "./cluster.mjs";
+import { SECRET, listen, startClient, startCluster, startConnecting, startServer, until } from "./cluster.mjs";
 import { startWithRedisPort } from "./redis.mjs";
 
 /** For the clients a, b and c of one server, of which a and b are in the room "pair": the rooms, the excepted rooms, and who is selected. */
@@ -96,6 +96,7 @@ test("socket ids", { skip: !CHAT && "CHAT is not set", timeout: 400_000 }, async
 
   const sources = {
     "a Node.js server": [through(source.io), "fetch", "ask"],
+    "the Node.js server that has clients": [through(target.io), "fetch", "ask"],
     "a Rust server": [(order) => control.emitWithAck("adapter", order), "fetch", "ask"],
     "the native API": [(order) => control.emitWithAck("native", order), "fetch"],
     "an emitter": [through(emitter)],
@@ -119,4 +120,20 @@ test("socket ids", { skip: !CHAT && "CHAT is not set", timeout: 400_000 }, async
       });
     }
   }
+});
+
+test("connection state recovery knows the id that Rust shows", { timeout: 120_000 }, async (t) => {
+  const [home, other] = await startCluster(2, { connectionStateRecovery: {} });
+  t.after(() => Promise.all([home.io.close(), other.io.close()]));
+  const { client, socket } = await startClient(home);
+  const got = listen(client, "said");
+  other.io.emit("said", "first");
+  await once(client, "said");
+  await Promise.all([once(socket, "disconnect"), once(client, "disconnect"), client.io.engine.close()]);
+  other.io.except(socket.id.slice(0, 16)).emit("said", "others");
+  other.io.to(socket.id.slice(0, 16)).emit("said", "own");
+  await other.io.fetchSockets();
+  client.connect();
+  await until("it has caught up", () => got.length >= 2);
+  assert.deepEqual(got.map(([text]) => text), ["first", "own"]);
 });

@@ -15,8 +15,8 @@ function warnings(t) {
   return texts;
 }
 
-async function startRelay(t, roomcast) {
-  const servers = await startCluster(2, { maxHttpBufferSize: 20 << 20, roomcast });
+async function startRelay(t, roomcast, maxHttpBufferSize = 20 << 20) {
+  const servers = await startCluster(2, { maxHttpBufferSize, roomcast });
   t.after(() => Promise.all(servers.map(({ io }) => io.close())));
   const [sender, other] = await Promise.all(servers.map((server) => startClient(server)));
   sender.socket.on("file", (file) => servers[0].io.emit("file", file));
@@ -39,6 +39,13 @@ test("an upload above the limit reaches the local clients, and is reported as lo
   const [[file], [lost]] = await Promise.all([once(sender.emit("file", FILE), "file"), once(node, "lost")]);
   assert.equal(file.length, FILE.length);
   assert.deepEqual(lost, { id: node.id, messages: 1, outgoing: true });
+});
+
+test("so do several files in one event, each of which is within the limit", OPTIONS, async (t) => {
+  warnings(t);
+  const { node, sender } = await startRelay(t, {}, 1e7);
+  const [[files]] = await Promise.all([once(sender.emit("file", [FILE.subarray(0, 9e6), FILE.subarray(0, 9e6)]), "file"), once(node, "lost")]);
+  assert.equal(files.length, 2);
 });
 
 test("with the limit that the warning asks for, an upload reaches the other servers", OPTIONS, async (t) => {

@@ -18,7 +18,7 @@ const UPGRADE_MS = 1000;
 
 /** The forwarding state that the interceptors of one node share. */
 export interface InterceptorHost {
-  readonly native: Pick<NativeNode, "isElsewhere">;
+  readonly native: Pick<NativeNode, "isElsewhere" | "members">;
   readonly sessions: Map<string, EngineIoInterceptor>;
   readonly forwarder: Forwarder;
   nameSession(id: string): string;
@@ -222,7 +222,7 @@ export class EngineIoInterceptor {
       return false;
     }
     if (!native.isElsewhere(encodeURIComponent(id))) {
-      if (this.engine.opts.allowEIO3 && query(req).EIO === "3") {
+      if (this.engine.opts.allowEIO3 && query(req).EIO === "3" && JSON.parse(native.members()).length > 1) {
         warnSticky(this.engine, "requests of Socket.IO 2 clients, and received one for a session that has ended or is on another server");
       }
       return false;

@@ -10,6 +10,9 @@ import { Relay, type Rule } from "./relay";
 import { Trace } from "./trace";
 import { clearTimeout, performance, setTimeout, sleep } from "../timers";
 
+// See `../index.ts`.
+Object.defineProperty(exports, "default", { value: exports });
+
 export type { ClientSocket, TestClient } from "./client";
 export type { Served, SocketIoServer } from "./host";
 export type { Rule } from "./relay";
