@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::base::ids::NodeId;
 use crate::base::parse::{bytes, closest, duration, list, plain};
+use crate::node::application::probe::AppProbe;
 use crate::node::builder::IdSource;
 use crate::node::config::Config;
 use crate::node::error::StartError;
@@ -78,6 +79,14 @@ impl NodeBuilder {
         }
         builder.emit_token = get("ROOMCAST_EMIT_TOKEN");
         builder.seeds = get("ROOMCAST_SEEDS").map(|seeds| list(&seeds)).unwrap_or_default();
+        let mut probe = None;
+        APP_PROBE.read(&get, "ROOMCAST_APP_PROBE", &mut probe)?;
+        if let Some(probe) = probe {
+            builder.on_start.push(Box::new(move |node| {
+                probe.start(node);
+                Ok(())
+            }));
+        }
         #[cfg(feature = "status")]
         if let Some(addr) = get("ROOMCAST_STATUS") {
             builder.on_start.push(Box::new(move |node| {
@@ -178,6 +187,8 @@ const WINDOW_SIZE: Format<u32> = Format {
     expected: "a size from 64KiB to 1GiB",
     parse: |text| bytes(text).filter(|size| (64 << 10..=1 << 30).contains(size))?.try_into().ok(),
 };
+const APP_PROBE: Format<Option<AppProbe>> =
+    Format { expected: AppProbe::EXPECTED, parse: |text| AppProbe::parse(text).map(Some) };
 const SWITCH: Format<bool> = Format {
     expected: "true or false",
     parse: |text| match &*text.to_ascii_lowercase() {

@@ -29,8 +29,9 @@ use self::presence::cache::PresenceCache;
 pub use self::replay::ReplaySession;
 pub use self::sockets::Connection;
 pub use self::start::{
-    bootstrap, config, count_unreadable, displaced, event_for_js, flushed, has_older, linked, memory,
-    report_backlog, set_event_loop_probe, set_max_frame_bytes, start_emitter, start_replay, upload_warning,
+    bootstrap, config, count_unreadable, displaced, event_for_js, fail, flushed, has_older, linked, memory,
+    report_backlog, set_event_loop_probe, set_listening, set_max_frame_bytes, start_emitter, start_replay,
+    upload_warning,
 };
 use crate::adapters::native::EmitError;
 use crate::base::hash::{HashMap, HashSet};

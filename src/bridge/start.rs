@@ -15,6 +15,7 @@ use crate::ingress::emitter::{ConnectError, Emitter};
 use crate::node::config::Config;
 use crate::node::error::StartError;
 use crate::node::{Node, NodeBuilder};
+use crate::peers::close::End;
 use crate::peers::peer::count;
 use crate::quic::wire::extensions::Extension;
 
@@ -70,9 +71,20 @@ pub async fn flushed(node: &Node) {
     router.flushed().await;
 }
 
-/// Makes `/livez` also probe the event loop, which responds by dropping the sender.
+/// Makes the status routes also probe the event loop, which responds by dropping the sender.
 pub fn set_event_loop_probe(node: &Node, probe: impl Fn() -> oneshot::Receiver<()> + Send + Sync + 'static) {
-    let _ = node.inner.event_loop.set(Box::new(probe));
+    node.watch_event_loop(Box::new(probe));
+}
+
+/// The application has an HTTP server for clients, which listens or will do so.
+pub fn set_listening(node: &Node, is_listening: bool) {
+    let application = &node.inner.application;
+    if is_listening { application.listens() } else { application.expect_listener() }
+}
+
+/// Tells the other servers that this process exits with an error. [`Node::stop`] must follow.
+pub fn fail(node: &Node) {
+    node.inner.shut_down(End::Failed);
 }
 
 /// Returns a function that reports the peak memory, in bytes, of messages queued for other servers since its last call. It returns `None`

@@ -37,6 +37,9 @@ enum CliCommand {
         /// Exit with status 1 unless the cluster is healthy
         #[arg(long)]
         check: bool,
+        /// With --check: also fail if fewer than N servers are ready
+        #[arg(long, value_name = "N", requires = "check")]
+        expect: Option<usize>,
         /// Print the JSON response of /cluster
         #[arg(long)]
         json: bool,
@@ -167,11 +170,11 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> u8 {
         Ok(missing) if missing.is_empty() => 0,
         Ok(missing) => {
             let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
-            eprintln!("roomcast: some servers' responses are missing: {}", missing.join(", "));
+            eprintln!("roomcast: some servers' responses are missing: {}", escape(&missing.join(", ")));
             1
         }
         Err(error) => {
-            eprintln!("roomcast: {error}");
+            eprintln!("roomcast: {}", escape(&error.to_string()));
             1
         }
     }
@@ -181,7 +184,9 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> u8 {
 async fn execute(command: CliCommand) -> Result<Vec<Missing>, Box<dyn Error>> {
     match command {
         CliCommand::Keygen => print(io::stdout(), &format!("{}\n", ClusterSecret::generate()?.to_text()))?,
-        CliCommand::Status { addr, check, json } => status::run(addr, check, json).await?,
+        CliCommand::Status { addr, check, expect, json } => {
+            status::run(addr, check.then(|| expect.unwrap_or(0)), json).await?
+        }
         CliCommand::Watch { room, namespace, cluster } => {
             watch::run(&cluster.connect().await?, &namespace, &room).await?
         }
@@ -275,7 +280,8 @@ impl ClusterCommand {
             Self::Sockets { .. } => {
                 let sockets = clients.sockets().await?;
                 // Clients choose room names, so control characters are escaped for the terminal.
-                let lines = sockets.iter().map(|of| format!("{} {} {:?}\n", of.node, of.id, of.rooms));
+                let lines =
+                    sockets.iter().map(|of| format!("{} {} {:?}\n", of.node, escape(&of.id), of.rooms));
                 print(io::stdout(), &lines.collect::<String>())?;
                 Ok(sockets.missing)
             }
@@ -292,7 +298,9 @@ impl ClusterCommand {
 impl Cluster {
     /// Connects with the settings from the environment, as a server would, unless a flag overrides them.
     async fn connect(&self) -> Result<Emitter, Box<dyn Error>> {
-        NodeBuilder::unknown_variables().iter().for_each(|unknown| eprintln!("roomcast: {unknown}"));
+        NodeBuilder::unknown_variables()
+            .iter()
+            .for_each(|unknown| eprintln!("roomcast: {}", escape(unknown)));
         // On the command line the secret file takes precedence, for backward compatibility.
         let has_file = std::env::var_os("ROOMCAST_SECRET_FILE").is_some_and(|file| !file.is_empty());
         let mut replaced = if has_file { vec!["ROOMCAST_SECRET"] } else { Vec::new() };

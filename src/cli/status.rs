@@ -24,8 +24,12 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum response size, in bytes.
 const MAX_BYTES: usize = 256 << 20;
 
-/// With `check`, a cluster that is not known to be healthy is an error.
-pub(super) async fn run(addr: Option<String>, check: bool, json: bool) -> Result<(), Box<dyn Error>> {
+/// With `check`, a cluster that is not known to be healthy is an error, and so is one with fewer ready servers.
+pub(super) async fn run(
+    addr: Option<String>,
+    check: Option<usize>,
+    json: bool,
+) -> Result<(), Box<dyn Error>> {
     let set = std::env::var("ROOMCAST_STATUS").unwrap_or_default();
     let url = status_url(&addr.unwrap_or_else(|| status_of(&set)))?;
     let own = fetch::<Report>(&url, "status").await?;
@@ -36,14 +40,27 @@ pub(super) async fn run(addr: Option<String>, check: bool, json: bool) -> Result
         print(io::stdout(), &format!("{}\n", escape(String::from_utf8_lossy(response).trim_end())))?;
     } else if !json {
         let all = cluster.as_ref().map(|(cluster, _)| cluster_table(cluster)).unwrap_or_default();
-        print(io::stdout(), &(own_table(&own) + &all))?;
+        print(io::stdout(), &(own_table(&own, cluster.as_ref().map(|(cluster, _)| cluster)) + &all))?;
     }
     match cluster {
-        None if check || json => {
+        None if check.is_some() || json => {
             Err(format!("the server at {url} is too old to answer for the cluster: query another one").into())
         }
-        Some((cluster, _)) if check && !cluster.healthy => Err("the cluster is not healthy".into()),
-        _ => Ok(()),
+        Some((cluster, _)) => Ok(check.map_or(Ok(()), |expected| judge(&cluster, expected))?),
+        None => Ok(()),
+    }
+}
+
+fn judge(cluster: &ClusterReport, expected: usize) -> Result<(), String> {
+    let count = |state: &str| cluster.servers.iter().filter(|server| server.state == state).count();
+    let ready = count("ready");
+    match count("too_old") {
+        _ if !cluster.healthy => Err("the cluster is not healthy".to_owned()),
+        _ if ready >= expected => Ok(()),
+        0 => Err(format!("expected {expected} ready servers, found {ready}")),
+        old => Err(format!(
+            "expected {expected} ready servers, found {ready}, and {old} that are too old to say"
+        )),
     }
 }
 

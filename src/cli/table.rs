@@ -1,7 +1,7 @@
 //! Formats status reports as tables for the terminal (pure).
 
 use super::escape;
-use crate::status::{ClusterReport, LinkReport, Report, ServerMetrics, ServerReport};
+use crate::status::{ClusterReport, LinkReport, Outcomes, Report, ServerMetrics, ServerReport};
 
 const COLUMNS: [&str; 11] = [
     "SERVER",
@@ -21,17 +21,22 @@ const NUMBERS: std::ops::Range<usize> = 3..10;
 /// The maximum number of server names in a cell.
 const MAX_NAMES: usize = 3;
 
-/// One server's view of the members, and its links to them. Scripts may depend on this format.
-pub(super) fn own_table(report: &Report) -> String {
-    let ready = report.why_not_ready.as_ref().map_or("ready".to_owned(), |why| format!("not ready: {why}"));
-    let mut text =
-        format!("{} in cluster {}, version {}: {ready}\n\n", report.node, report.cluster, report.version);
+/// One server's view of the members, and its links to them. Scripts may depend on this format. Where the cluster's report knows a server
+/// better, both tables show the same.
+pub(super) fn own_table(report: &Report, cluster: Option<&ClusterReport>) -> String {
+    let surveyed = |id: &str| cluster?.servers.iter().find(|server| server.id == id);
+    let why_not_ready = surveyed(&report.node).map_or(&report.why_not_ready, |own| &own.why_not_ready);
+    let ready = why_not_ready.as_ref().map_or("ready".to_owned(), |why| format!("not ready: {why}"));
+    let mut lines = vec![
+        format!("{} in cluster {}, version {}: {ready}", report.node, report.cluster, report.version),
+        String::new(),
+    ];
     let width = report.members.iter().map(|member| member.id.len()).max().unwrap_or(0).max(6);
     let mut row = |cells: [&str; 9]| {
         let [id, state, address, clients, rooms, link, queued, lost, version] = cells;
-        text += &format!(
-            "{id:width$}  {state:11}  {address:21}  {clients:>8}  {rooms:>8}  {link:10}  {queued:>8}  {lost:>8}  {version}\n"
-        );
+        lines.push(format!(
+            "{id:width$}  {state:11}  {address:21}  {clients:>8}  {rooms:>8}  {link:10}  {queued:>8}  {lost:>8}  {version}"
+        ));
     };
     row(["SERVER", "STATE", "ADDRESS", "CLIENTS", "ROOMS", "LINK", "QUEUED", "LOST", "VERSION"]);
     for member in &report.members {
@@ -41,12 +46,19 @@ pub(super) fn own_table(report: &Report) -> String {
         let own = Some(&report.version).filter(|_| member.id == report.node);
         let version = own.or_else(|| link?.version.as_ref());
         let of_link = |get: fn(&LinkReport) -> u64| link.map_or("-".to_owned(), |link| get(link).to_string());
+        let server = surveyed(&member.id);
+        let state = match server.map(|server| server.state.as_str()) {
+            Some("ready" | "too_old") => "live",
+            Some("ended") => "dead",
+            Some(state) => state,
+            None => &member.state,
+        };
         row([
             &member.id,
-            &member.state,
+            state,
             &member.address,
-            &member.clients.to_string(),
-            &member.rooms.to_string(),
+            &server.map_or(member.clients, |server| server.clients).to_string(),
+            &server.map_or(member.rooms, |server| server.rooms).to_string(),
             link.map_or("-", |link| &link.state),
             &of_link(|link| link.queue_frames),
             &of_link(|link| link.lost_sent + link.lost_received),
@@ -55,10 +67,10 @@ pub(super) fn own_table(report: &Report) -> String {
     }
     for seed in &report.seeds {
         if let Some(error) = &seed.last_error {
-            text += &format!("\nthe seed {} is not found: {error}\n", seed.source);
+            lines.extend([String::new(), format!("the seed {} is not found: {error}", seed.source)]);
         }
     }
-    text
+    printable(&lines)
 }
 
 /// Each server's own report, and the cluster's problems.
@@ -73,14 +85,30 @@ pub(super) fn cluster_table(cluster: &ClusterReport) -> String {
     };
     let mut lines = vec![String::new(), "as each server reports it:".to_owned(), String::new()];
     lines.extend(rows.iter().map(|row| row.iter().enumerate().map(align).collect::<Vec<_>>().join("  ")));
+    let age = |unix_ms: u64| cluster.time_unix_ms.saturating_sub(unix_ms) / 1000;
+    let Outcomes { lost, replays, .. } = &cluster.outcomes;
+    if *lost > 0 || !replays.is_empty() {
+        let verdicts: Vec<_> = replays.iter().map(|(verdict, count)| format!("{count} {verdict}")).collect();
+        let verdicts = if verdicts.is_empty() { "none".to_owned() } else { verdicts.join(", ") };
+        lines.extend([String::new(), format!("messages lost between servers: {lost}; replays: {verdicts}")]);
+    }
+    if !cluster.incidents.is_empty() {
+        lines.extend([String::new(), "in the last 10 minutes:".to_owned()]);
+        lines.extend(
+            cluster.incidents.iter().map(|it| format!("{:>5} s ago: {}", age(it.time_unix_ms), it.message)),
+        );
+    }
     lines.extend([
         String::new(),
         format!("the cluster is {}", if cluster.healthy { "healthy" } else { "not healthy:" }),
     ]);
     for problem in &cluster.problems {
-        let seconds = cluster.time_unix_ms.saturating_sub(problem.since_unix_ms) / 1000;
-        lines.push(format!("- {} (for {seconds} s)", problem.message));
+        lines.push(format!("- {} (for {} s)", problem.message, age(problem.since_unix_ms)));
     }
+    printable(&lines)
+}
+
+fn printable(lines: &[String]) -> String {
     lines.iter().map(|line| escape(line.trim_end()) + "\n").collect()
 }
 
@@ -90,13 +118,13 @@ fn cells(server: &ServerReport) -> [String; COLUMNS.len()] {
     if server.links.len() > MAX_NAMES {
         peers.push(format!("+{}", server.links.len() - MAX_NAMES));
     }
+    let has_counts = server.version.is_some() || server.clients > 0;
     let cells = [
         Some(server.id.clone()),
         Some(server.state.clone()),
         server.version.clone(),
-        // Known from gossip as long as the version is.
-        server.version.as_ref().map(|_| server.clients.to_string()),
-        server.version.as_ref().map(|_| server.rooms.to_string()),
+        has_counts.then(|| server.clients.to_string()),
+        has_counts.then(|| server.rooms.to_string()),
         metric(|metrics| format!("{:.0}", metrics.emits_per_second)),
         metric(|metrics| format!("{:.0}", metrics.delivered_per_second)),
         metric(|metrics| metrics.backlog_frames.to_string()),
@@ -112,9 +140,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn text_from_the_server_is_escaped() {
+        let mut report: Report = serde_json::from_str(include_str!("../tests/status.json")).unwrap();
+        let lines = own_table(&report, None).lines().count();
+        report.why_not_ready = Some("\x1b[2J\n".into());
+        report.members[0].address = "\u{202e}\n".into();
+        let text = own_table(&report, None);
+        assert!(text.is_ascii() && !text.contains('\x1b') && text.lines().count() == lines, "{text}");
+    }
+
+    #[test]
     fn servers_of_other_versions_are_shown() {
         let versions = |status: &str| {
-            let text = own_table(&serde_json::from_str(status).unwrap());
+            let text = own_table(&serde_json::from_str(status).unwrap(), None);
             text.lines().skip(3).map(|line| line.split("  ").last().unwrap().to_owned()).collect::<Vec<_>>()
         };
         // A recorded response from a server of the first release.

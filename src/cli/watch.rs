@@ -61,7 +61,7 @@ fn show(server: &NodeId, tapped: &Tapped) -> io::Result<()> {
         Tapped::Closed(reason) => format!("not watching {server}: {reason}"),
         Tapped::TooOld => format!("not watching {server}: its version is too old"),
     };
-    writeln!(io::stderr(), "roomcast: {note}")
+    writeln!(io::stderr(), "roomcast: {}", escape(&note))
 }
 
 /// Formats the sender and the event as one line.

@@ -4,6 +4,7 @@
 
 pub(crate) mod actor;
 pub(crate) mod chitchat;
+pub(crate) mod departures;
 pub(crate) mod discovery;
 pub(crate) mod member;
 pub(crate) mod readiness;

@@ -28,6 +28,7 @@ use crate::engine::forwarding::layer::AnyServer;
 #[doc(alias = "forwarding")]
 #[doc(alias = "sticky sessions")]
 pub fn any_server(node: &Node) -> AnyServer {
+    node.inner.application.expect_listener();
     let engine = node.engine();
     AnyServer::new(node.forwarder(), &engine.backlogs, engine.is_displaced.subscribe())
 }

@@ -6,6 +6,7 @@ mod actors;
 mod advertise;
 #[cfg(feature = "status")]
 pub(crate) mod any_server;
+pub(crate) mod application;
 pub(crate) mod builder;
 pub mod config;
 #[cfg(feature = "status")]
@@ -18,10 +19,10 @@ mod start;
 pub(crate) mod survey;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use tokio::sync::{Mutex, oneshot, watch};
+use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -41,7 +42,7 @@ use crate::gossip::member::Member;
 use crate::gossip::readiness::Readiness;
 use crate::node::config::Config;
 use crate::node::error::StartError;
-use crate::peers::close::CloseCode;
+use crate::peers::close::{CloseCode, End};
 use crate::quic::endpoint::Endpoint;
 use crate::quic::tls::ClusterName;
 
@@ -72,8 +73,7 @@ pub(crate) struct Inner {
     pub(crate) discovery: Arc<Discovery>,
     /// The token for `POST /emit` on the status endpoint. `None` disables that route.
     pub(crate) emit_token: Option<String>,
-    /// Pings the Node.js event loop. Only set in Node.js.
-    pub(crate) event_loop: OnceLock<EventLoop>,
+    pub(crate) application: Arc<application::Application>,
     #[cfg(feature = "status")]
     surveys: survey::Surveys,
     /// Whether this server has [drained](Node::drain). Locked during the drain.
@@ -82,8 +82,6 @@ pub(crate) struct Inner {
     stage: watch::Sender<Stage>,
     tasks: Vec<JoinHandle<()>>,
 }
-
-type EventLoop = Box<dyn Fn() -> oneshot::Receiver<()> + Send + Sync>;
 
 impl Node {
     /// A builder with the defaults: the cluster `roomcast`, a random id, a free UDP port, and no seeds.
@@ -156,6 +154,8 @@ impl Node {
     /// until it is linked to every server that the others know. If it finds no other server, it becomes ready after 10 s, or after 40 s in
     /// a pod that DNS does not list yet. If other servers may be running but do not respond, it becomes ready after 2 minutes, or 15
     /// minutes in a pod. It does not become ready if all other servers refuse it or cannot dial it.
+    ///
+    /// `/readyz` also waits until the application listens.
     pub fn is_ready(&self) -> bool {
         self.why_not_ready().is_none()
     }
@@ -252,16 +252,6 @@ impl Node {
         }
     }
 
-    /// Pings the Node.js event loop, and waits at most 5 s.
-    pub(crate) async fn check_event_loop(&self) -> Result<(), String> {
-        if let Some(ping) = self.inner.event_loop.get()
-            && timeout(actors::RESPONSE_TIMEOUT, ping()).await.is_err()
-        {
-            return Err("the event loop of Node.js does not answer: something is blocking it".to_owned());
-        }
-        Ok(())
-    }
-
     /// Announces that this server is leaving. It stops being ready, other servers list it as leaving, and discovery stops. Its links stay
     /// up and everything works until [`drain`](Self::drain), so that you can close your clients first: see
     /// [`client_slices`](Self::client_slices).
@@ -291,7 +281,7 @@ impl Node {
     /// Stops the server immediately: closes the links and the socket. Queued messages are lost, so call [`drain`](Self::drain) first.
     /// Afterwards, another server can bind the port.
     pub async fn stop(&self) {
-        self.inner.shut_down();
+        self.inner.shut_down(End::Stopped);
         let _ = timeout(STOP_TIMEOUT, self.inner.endpoint.closed()).await;
     }
 
@@ -364,18 +354,20 @@ impl Inner {
         })
     }
 
-    fn shut_down(&self) {
+    /// `end` is what the other servers are told, unless this one has drained.
+    pub(crate) fn shut_down(&self, end: End) {
         if !self.enter(Stage::Stopped) {
             return;
         }
         for task in &self.tasks {
             task.abort();
         }
-        self.endpoint.quinn().close(quinn::VarInt::from_u32(CloseCode::Left as u32), b"the server stops");
+        let has_drained = self.has_drained.try_lock().is_ok_and(|drained| *drained);
+        let end = if has_drained { End::Drained } else { end };
+        self.endpoint.quinn().close(quinn::VarInt::from_u32(CloseCode::Left as u32), end.reason());
         self.actors.stop();
         self.engine.router.room_events.stop();
         self.engine.rpc.server_events.stop();
-        let has_drained = self.has_drained.try_lock().is_ok_and(|drained| *drained);
         for peer in self.engine.router.peers() {
             // After `drain`, only shutdown messages are queued. They do not count as lost.
             self.engine.close_peer(&peer, has_drained);
@@ -391,7 +383,7 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.shut_down();
+        self.shut_down(if std::thread::panicking() { End::Failed } else { End::Stopped });
     }
 }
 

@@ -174,7 +174,7 @@ impl NodeBuilder {
             readiness,
             discovery,
             emit_token: self.emit_token,
-            event_loop: Default::default(),
+            application: Default::default(),
             #[cfg(feature = "status")]
             surveys: Default::default(),
             has_drained: Default::default(),

@@ -99,6 +99,7 @@ impl Queue {
     fn probe(&self) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let mut waiting = self.state.lock();
+        waiting.probes.retain(|probe| !probe.is_closed());
         waiting.probes.push(sender);
         self.wake(&mut waiting);
         receiver
@@ -286,8 +287,11 @@ impl NativeNode {
         if replays {
             runtime()?.block_on(bridge::start_replay(&node)).map_err(failed)?;
         }
-        let event_loop = Arc::clone(&queue);
-        bridge::set_event_loop_probe(&node, move || event_loop.probe());
+        if !is_emitter {
+            let _runtime = runtime()?.enter();
+            let event_loop = Arc::clone(&queue);
+            bridge::set_event_loop_probe(&node, move || event_loop.probe());
+        }
         runtime()?.spawn(trim_memory(bridge::memory(&node)));
         runtime()?.spawn(report_events(node.clone(), Arc::clone(&queue)));
         runtime()?.spawn(report_displacement(bridge::displaced(&node), Arc::clone(&queue)));
@@ -349,6 +353,14 @@ impl NativeNode {
             }
         }
         length as f64
+    }
+
+    /// Reports that the application's HTTP server listens, or has yet to.
+    #[napi]
+    pub fn set_listening(&self, is_listening: bool) {
+        if let Ok(node) = self.node() {
+            bridge::set_listening(node, is_listening);
+        }
     }
 
     /// Releases the wake-up function of a server that has stopped.
@@ -595,13 +607,16 @@ impl NativeNode {
     /// Blocks until the other servers have received everything, for at most `most_ms`, and notifies them that this one stops. Called when
     /// the process exits.
     #[napi]
-    pub fn stop_now(&mut self, most_ms: u32) -> Result<()> {
+    pub fn stop_now(&mut self, most_ms: u32, has_failed: bool) -> Result<()> {
         let leaving = self.leaving.take();
         let stop = async {
             if let Some(leaving) = leaving {
                 let _ = tokio::time::timeout(millis(most_ms), leaving).await;
             } else if let Ok(node) = self.node() {
                 let _ = tokio::time::timeout(millis(most_ms), bridge::flushed(node)).await;
+                if has_failed {
+                    bridge::fail(node);
+                }
                 let _ = tokio::time::timeout(STOP_TIMEOUT, node.stop()).await;
             }
         };

@@ -1,6 +1,7 @@
 //! Close reasons of connections: the codes that this server sends, and the mapping from received codes to [`LinkError`].
 
 use quinn::{Connection, ConnectionError, VarInt};
+use serde::{Deserialize, Serialize};
 
 use crate::peers::LinkError;
 use crate::quic::tls;
@@ -26,6 +27,49 @@ pub(crate) enum CloseCode {
 impl CloseCode {
     pub(crate) fn close(self, conn: &Connection, reason: &str) {
         conn.close(VarInt::from_u32(self as u32), &reason.as_bytes()[..reason.len().min(256)]);
+    }
+}
+
+/// How a server has ended, as far as another one knows. A later variant is stronger evidence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum End {
+    /// It may still be running.
+    Unknown,
+    /// Its process is gone, without a goodbye.
+    Vanished,
+    /// Its process has exited with an error or a panic.
+    Failed,
+    /// Its application has stopped it without a drain.
+    Stopped,
+    /// Unknown values from later versions deserialize as this variant.
+    #[serde(other)]
+    Drained,
+}
+
+impl End {
+    /// The reason that accompanies [`CloseCode::Left`].
+    pub(crate) fn reason(self) -> &'static [u8] {
+        match self {
+            Self::Failed => b"the server has failed",
+            Self::Stopped => b"the server stops",
+            Self::Unknown | Self::Vanished | Self::Drained => b"the server leaves",
+        }
+    }
+
+    /// What the other side of a connection has said. Call it before closing the connection.
+    pub(crate) fn of(conn: &Connection) -> Self {
+        match conn.close_reason() {
+            Some(ConnectionError::ApplicationClosed(close))
+                if u64::from(close.error_code) == CloseCode::Left as u64 =>
+            {
+                [Self::Failed, Self::Stopped]
+                    .into_iter()
+                    .find(|end| close.reason == end.reason())
+                    .unwrap_or(Self::Drained)
+            }
+            _ => Self::Unknown,
+        }
     }
 }
 

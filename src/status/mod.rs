@@ -38,7 +38,9 @@ pub use self::report::{LinkReport, MemberReport, MemoryReport, Report, SeedRepor
 use crate::base::parse::bind;
 use crate::base::tasks;
 use crate::node::Node;
-pub use crate::node::survey::{BrokenLink, ClusterReport, Problem, ServerMetrics, ServerReport};
+pub use crate::node::survey::{
+    BrokenLink, ClusterReport, Incident, Outcomes, Problem, ServerMetrics, ServerReport,
+};
 
 const HTML: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/page.css");
@@ -134,7 +136,7 @@ pub fn router(node: &Node) -> Router {
 
 async fn why_not_ready(node: &Node) -> Option<String> {
     match node.why_not_ready() {
-        None => node.check_event_loop().await.err(),
+        None => node.check_event_loop().await.err().or_else(|| node.why_not_serving()),
         reason => reason,
     }
 }

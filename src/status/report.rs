@@ -230,7 +230,7 @@ impl Report {
             // An incarnation is the start time in microseconds.
             started_unix_ms: router.incarnation.0 / 1000,
             certificate_expires_unix_ms: node.certificate_expires_unix_ms(),
-            why_not_ready: node.why_not_ready(),
+            why_not_ready: node.why_not_serving(),
             draining: node.is_draining(),
             conflict: members.iter().any(|member| member.conflict.is_some()),
             members: member_reports(&members, node.engine()),
@@ -281,7 +281,11 @@ fn member_reports(members: &[Member], engine: &Engine) -> Vec<MemberReport> {
             incarnation: member.incarnation.0,
             address: member.addr.to_string(),
             state: member.state.name().to_owned(),
-            since_ms_ago: now_ms.saturating_sub(member.since_ms),
+            since_ms_ago: if member.id == router.id {
+                router.clock.uptime_ms()
+            } else {
+                now_ms.saturating_sub(member.since_ms)
+            },
             clients: facts.clients,
             rooms: facts.rooms,
         }

@@ -36,7 +36,8 @@ impl Cluster {
         self.delivered().await;
         self.eventually(SETTLE_TIMEOUT, |cluster| checker::requests_completed(&cluster.history)).await;
         self.violations = checker::violations(&self.history, self.setup.lossless);
-        let wrong: Vec<&str> = self.violations.iter().map(|violation| violation.text.as_str()).collect();
+        let mut wrong: Vec<_> = self.violations.iter().map(|violation| violation.text.clone()).collect();
+        wrong.extend(self.backend.simulation().and_then(|simulation| simulation.first_wrong_report()));
         assert!(wrong.is_empty(), "promises were broken:\n{}", wrong.join("\n"));
         std::mem::take(&mut self.history)
     }

@@ -2,7 +2,7 @@
 //!
 //! At the start, a client on every server joins the lobby, and emits to it regularly until the end. Whenever a scenario lets time pass,
 //! clients also join and leave other rooms, and emit to them right after a join. At the end, the network is healed, and the history is
-//! checked. The seed determines times, servers and rooms, and which simulated machines hide a crash behind a firewall.
+//! checked, as are the health reports of simulated servers. The seed determines times, servers and rooms, and which simulated machines hide a crash behind a firewall.
 
 mod chaos;
 mod network;
@@ -156,6 +156,9 @@ impl Scenario {
                 cluster.simulation().firewall(server);
             }
         }
+        if cluster.is_simulated() {
+            cluster.simulation().watch_health();
+        }
         pause(cluster, 500..1500).await;
         (self.play)(cluster).await;
     }
@@ -195,6 +198,7 @@ pub static ALL: &[Scenario] = &[
     scenario!(servers::gone, "a server is killed and never comes back", servers: 4),
     scenario!(servers::restart_in_split, "servers restart while others cannot see it"),
     scenario!(servers::rolling_restart, "all servers restart in order, one after the other"),
+    scenario!(servers::rollout, "servers are replaced in pairs, slowly, or at new addresses", simulated: true),
     scenario!(servers::fleet, "many servers: one is killed, and others are replaced", servers: 12, many: Some(200), simulated: true),
     scenario!(servers::all_at_once, "all servers are killed and come back"),
     scenario!(servers::new_addresses, "every server of a side moves during a split", configure: short_timeouts),

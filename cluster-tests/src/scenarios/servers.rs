@@ -10,6 +10,7 @@ use super::{
     Cluster, LOBBY, assert_no_link_down, heal_and_converge, make_busy, pause, pick_server, pick_sides,
 };
 use crate::agent::NAMESPACE;
+use crate::backend::Backend;
 
 /// The time limits for all peers to suspect a killed server, and to declare it dead.
 const DETECTION_TIMEOUTS: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(7)];
@@ -169,6 +170,31 @@ pub(super) async fn rolling_restart(cluster: &mut Cluster) {
         pause(cluster, 0..1000).await;
         cluster.restart(server).await;
         pause(cluster, 500..3000).await;
+    }
+}
+
+/// Nothing fails, so every health report has to be healthy.
+pub(super) async fn rollout(cluster: &mut Cluster) {
+    let (one, other) = pick_sides(cluster);
+    let delay = Duration::from_millis(cluster.pick(0..40));
+    cluster.delay(one, other, delay).await;
+    for longest_ms in [50, 300, 2_000, 12_000, 60_000] {
+        let mut replaced = Vec::new();
+        for _ in 0..cluster.pick(1..3) {
+            let server = pick_server(cluster);
+            cluster.shut_down(server).await;
+            replaced.push(server);
+        }
+        for server in replaced {
+            pause(cluster, 0..longest_ms / 2).await;
+            if cluster.pick(0..3) == 0 {
+                cluster.note(format!("s{server} gets another address"));
+                cluster.simulation().readdress(server);
+            }
+            cluster.restart(server).await;
+            cluster.on(server, async |node| node.ready().await).await;
+        }
+        pause(cluster, 0..2000).await;
     }
 }
 

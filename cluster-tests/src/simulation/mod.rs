@@ -6,6 +6,8 @@
 //! A simulation that runs in [`entropy::with_seed`] has the same [`trace`] each time.
 
 pub mod entropy;
+mod faults;
+mod health;
 mod machine;
 mod packets;
 mod platform;
@@ -25,6 +27,8 @@ use parking_lot::Mutex;
 use roomcast::Resolver;
 use roomcast::{ClusterSecret, Config, Incarnation, Node, NodeBuilder};
 
+use self::faults::{Cause, Faults};
+use self::health::Checks;
 use self::machine::Machine;
 use self::packets::Packets;
 pub use self::packets::Traffic;
@@ -55,6 +59,9 @@ pub struct Simulation {
     hosts: Vec<Host>,
     workers: WorkerPool,
     entries: Arc<Mutex<Vec<Entry>>>,
+    faults: Faults,
+    /// Set by [`watch_health`](Self::watch_health).
+    checks: Option<Checks>,
 }
 
 /// A simulated host: the state of a server that survives restarts.
@@ -96,6 +103,8 @@ impl Simulation {
             hosts: Vec::new(),
             workers: WorkerPool::new(threads),
             entries: Arc::default(),
+            faults: Faults::default(),
+            checks: None,
         }
     }
 
@@ -115,6 +124,8 @@ impl Simulation {
             machines.insert(server, Machine::start(builder, addr, &packets, (server, now), recorder));
         });
         self.host(server).is_running = true;
+        self.faults.started(server, self.now);
+        self.ask_for_health(server);
     }
 
     /// Starts a program on a host that is not a server. It gets a builder whose seeds are the first `servers` servers, to connect an
@@ -188,6 +199,7 @@ impl Simulation {
 
     /// Limits the bytes per second from one server to another. 0 means no limit.
     pub fn limit(&mut self, from: usize, to: usize, bytes_per_second: u64) {
+        self.faults.set(Cause::Narrow { from, to }, bytes_per_second > 0, self.now);
         self.packets.limit(from, to, bytes_per_second);
     }
 
@@ -247,6 +259,8 @@ impl Simulation {
         let mut leaving = Vec::new();
         for server in servers {
             self.record(*server, What::Leaving);
+            self.faults.set(Cause::Leave(*server), true, self.now);
+            self.ask_for_health(*server);
             leaving.push(self.begin(*server, |node| async move {
                 node.drain().await;
                 node.stop().await;
@@ -266,6 +280,8 @@ impl Simulation {
     /// Makes the clock of a running server jump ahead. The clocks of the others stay as they are.
     pub fn jump_clock(&mut self, server: usize, by: Duration) {
         self.machine(server, move |machine| machine.jump(by));
+        self.faults.set(Cause::ClockJump(server), true, self.now);
+        self.faults.set(Cause::ClockJump(server), false, self.now);
     }
 
     /// Makes the clock of a server run too fast by `ppm` parts per million, as when NTP slews it.
@@ -300,7 +316,9 @@ impl Simulation {
     /// Terminates a server immediately, if it is running.
     fn end(&mut self, server: usize) {
         let host = self.host(server);
-        (host.is_running, host.is_frozen) = (false, false);
+        host.is_running = false;
+        host.is_frozen = false;
+        self.faults.set(Cause::Stall(server), false, self.now);
         self.workers.on(server, move |machines| drop(machines.remove(&server)));
     }
 
@@ -326,6 +344,7 @@ impl Simulation {
         self.packets.flush(until);
         // Threads add their entries in any order.
         self.entries.lock()[before..].sort_by_key(|entry| entry.run.0);
+        self.check_health();
     }
 
     /// The next instance's incarnation: its wall-clock time, plus one if that equals the previous incarnation.
@@ -363,6 +382,7 @@ impl Backend for Simulation {
 
     fn kill(&mut self, server: usize) {
         self.record(server, What::Killed);
+        self.faults.set(Cause::Crash(server), true, self.now);
         self.end(server);
     }
 
@@ -372,15 +392,19 @@ impl Backend for Simulation {
 
     fn freeze(&mut self, server: usize) {
         self.host(server).is_frozen = true;
+        self.faults.set(Cause::Stall(server), true, self.now);
     }
 
     fn thaw(&mut self, server: usize) {
         self.host(server).is_frozen = false;
+        self.faults.set(Cause::Stall(server), false, self.now);
         let now = self.now;
         self.machine(server, move |machine| machine.skip_to(now));
     }
 
     fn rule(&mut self, from: usize, to: usize, rule: &Rule) {
+        self.faults.set(Cause::Cut { from, to }, rule.cut, self.now);
+        self.faults.set(Cause::Loss { from, to }, rule.loss > 0.0, self.now);
         self.packets.rule(from, to, rule.clone());
     }
 

@@ -63,6 +63,7 @@ simulated!(
     gone,
     restart_in_split,
     rolling_restart,
+    rollout,
     fleet,
     all_at_once,
     new_addresses,

@@ -52,6 +52,11 @@ impl Clock {
         u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
+    /// Monotonic time, in milliseconds. Ages that operators read use this time.
+    pub(crate) fn uptime_ms(&self) -> u64 {
+        self.now_us() / 1000
+    }
+
     /// Active time, in milliseconds. Timeouts use this time: see [`ActiveClock`].
     pub(crate) fn now_ms(&self) -> u64 {
         self.active.now_us() / 1000

@@ -1,18 +1,17 @@
-//! Server-wide counters since startup, and the rate limits for log lines about losses, rejections and other warnings.
+//! Server-wide counters since startup, and the rate limits for log lines about losses and other warnings.
 
-use std::collections::{BTreeMap, HashMap};
-use std::mem::Discriminant;
-use std::net::IpAddr;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::peer_losses::PeerLosses;
+use super::rejections::Rejections;
 use super::samples::{Sample, Samples};
 use crate::base::event::{Event, MemberState};
 use crate::base::ids::NodeId;
-use crate::peers::LinkError;
 use crate::peers::peer::count;
 
 /// The first lost message is logged after this time, together with the messages that were lost in the meantime.
@@ -86,7 +85,8 @@ pub(crate) struct Counters {
     /// The number of rooms with clients on this server.
     pub(crate) rooms: AtomicI64,
     pub(crate) lost_log: LostLog,
-    pub(crate) rejections: Rejections,
+    pub(crate) peer_losses: Mutex<PeerLosses>,
+    pub(crate) rejections: Mutex<Rejections>,
 }
 
 impl Counters {
@@ -98,6 +98,8 @@ impl Counters {
             delivered: get(&self.delivered),
             lost: self.lost.iter().map(get).sum(),
             dropped: get(&self.drops) + get(&self.client_drops),
+            // Without `complete`, and `pending`, which another verdict follows.
+            incomplete: self.replays[1..REPLAY_VERDICTS.len() - 1].iter().map(get).sum(),
         }
     }
 
@@ -166,24 +168,6 @@ impl LostLog {
             frames > 0
         });
         due
-    }
-}
-
-/// The last rejection reason for each address. A repeated reason is not logged again, so that other processes cannot flood the log.
-#[derive(Debug, Default)]
-pub(crate) struct Rejections(Mutex<HashMap<IpAddr, Discriminant<LinkError>>>);
-
-impl Rejections {
-    const MAX_ADDRESSES: usize = 1024;
-
-    /// Whether to log the reason, because it differs from the last one for this address.
-    pub(crate) fn is_new(&self, addr: IpAddr, error: &LinkError) -> bool {
-        let mut known = self.0.lock();
-        if known.len() >= Self::MAX_ADDRESSES && !known.contains_key(&addr) {
-            return false;
-        }
-        let kind = std::mem::discriminant(error);
-        known.insert(addr, kind) != Some(kind)
     }
 }
 

@@ -4,6 +4,8 @@
 //! budget, [`Router::free_memory`] evicts the oldest frames from the longest backlogs and reports them as lost.
 
 pub(crate) mod counters;
+mod peer_losses;
+pub(crate) mod rejections;
 pub(crate) mod retention;
 pub(crate) mod room_events;
 pub(crate) mod samples;
@@ -306,6 +308,13 @@ impl Router {
         if clients != Some(0) {
             count(if outgoing { &peer.counters.lost_sent } else { &peer.counters.lost_received }, frames);
             count(&self.counters.lost[usize::from(!outgoing)], frames);
+            let received = if outgoing { 0 } else { frames };
+            self.counters.peer_losses.lock().add(
+                &peer.id,
+                peer.incarnation,
+                received,
+                self.clock.uptime_ms(),
+            );
             self.counters.lost_log.add(&peer.id, !outgoing, frames, self.clock.now_ms());
         }
         self.event(Event::Gap { peer: peer.id.clone(), frames, numbers, outgoing });

@@ -7,7 +7,7 @@ const SAMPLE_MS: u64 = 1_000;
 /// Rates are averages over this time.
 const RATE_MS: u64 = 5_000;
 /// A server counts as losing messages until it has lost none for this long.
-const LOSING_MS: u64 = 10_000;
+pub(super) const LOSING_MS: u64 = 10_000;
 
 /// The counter values at one point in time, cumulative since startup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -19,32 +19,41 @@ pub(crate) struct Sample {
     pub(crate) lost: u64,
     /// Messages that were dropped on the way to clients.
     pub(crate) dropped: u64,
+    /// Replays that were incomplete.
+    pub(crate) incomplete: u64,
 }
 
 /// A series of losses with pauses of less than [`LOSING_MS`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Losses {
     pub(crate) first_ms: u64,
-    last_ms: u64,
+    pub(crate) last_ms: u64,
     pub(crate) frames: u64,
+}
+
+impl Losses {
+    pub(crate) fn goes_on(&self, now_ms: u64) -> bool {
+        now_ms < self.last_ms + LOSING_MS
+    }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Samples {
     /// The oldest first. Only that one can be older than [`RATE_MS`].
     kept: VecDeque<Sample>,
-    /// For lost and for dropped messages: the last count, and the current series.
-    losses: [(u64, Option<Losses>); 2],
+    /// For lost messages, dropped messages and incomplete replays: the last count, and the last series.
+    losses: [(u64, Option<Losses>); 3],
 }
 
 impl Samples {
     /// Records the current counts. Called periodically, and before the getters.
     pub(crate) fn add(&mut self, now: Sample) {
-        for ((before, series), count) in self.losses.iter_mut().zip([now.lost, now.dropped]) {
-            *series = series.filter(|losses| now.at_ms < losses.last_ms + LOSING_MS);
+        for ((before, series), count) in self.losses.iter_mut().zip([now.lost, now.dropped, now.incomplete]) {
             if count > *before {
+                *series = series.filter(|losses| losses.goes_on(now.at_ms));
                 let losses = series.get_or_insert(Losses { first_ms: now.at_ms, last_ms: 0, frames: 0 });
-                (losses.last_ms, losses.frames) = (now.at_ms, losses.frames + count - *before);
+                losses.last_ms = now.at_ms;
+                losses.frames += count - *before;
                 *before = count;
             }
         }
@@ -64,8 +73,8 @@ impl Samples {
             .map(|count| (count as f64 / seconds * 10.0).round() / 10.0)
     }
 
-    /// The current series of lost messages and of dropped messages.
-    pub(crate) fn losses(&self) -> [Option<Losses>; 2] {
+    /// The last series of lost messages, of dropped messages and of incomplete replays.
+    pub(crate) fn losses(&self) -> [Option<Losses>; 3] {
         self.losses.map(|(_, series)| series)
     }
 }
@@ -80,12 +89,14 @@ mod tests {
         let at = |at_ms: u64| {
             let lost =
                 [(20_000, 3), (25_000, 4)].iter().filter(|(when, _)| at_ms >= *when).map(|it| it.1).sum();
-            Sample { at_ms, emits: at_ms.min(20_000) / 10, delivered: at_ms / 100, lost, dropped: 0 }
+            Sample { at_ms, emits: at_ms.min(20_000) / 10, delivered: at_ms / 100, lost, ..Sample::default() }
         };
         for at_ms in (0..40_000).step_by(200) {
             samples.add(at(at_ms));
             assert!(samples.kept.len() <= 7);
-            let losses = samples.losses()[0].map(|losses| (losses.first_ms, losses.frames));
+            let losses = samples.losses()[0]
+                .filter(|it| it.goes_on(at_ms))
+                .map(|losses| (losses.first_ms, losses.frames));
             match at_ms {
                 19_000 => assert_eq!((samples.rates(at(at_ms)), losses), ([100.0, 10.0], None)),
                 34_800 => assert_eq!((samples.rates(at(at_ms)), losses), ([0.0, 10.0], Some((20_000, 7)))),

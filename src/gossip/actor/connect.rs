@@ -133,7 +133,7 @@ pub(crate) async fn accept_all(
             count(&router.counters.rejected, 1);
             if error.is_expected() {
                 tracing::debug!(node = %router.id, %remote, %error, "incoming connection not used");
-            } else if router.counters.rejections.is_new(remote.ip(), &error) {
+            } else if router.counters.rejections.lock().add(remote, &error, router.clock.uptime_ms()) {
                 tracing::warn!(node = %router.id, %remote, %error, "rejected an incoming connection");
             }
         });

@@ -1,19 +1,20 @@
 //! The messages that `Membership` handles, and their translation into member table inputs.
 
-use actix::{Addr, AsyncContext, Context, Handler, Message};
+use actix::{Addr, AsyncContext, Context, Handler, Message, MessageResult};
 
 use super::entry::Entry;
 use super::peers::end_forwarding;
 use super::{GOSSIP_READ_DELAY, Membership, Stage};
 use crate::base::event::Event;
 use crate::base::ids::{NodeId, PeerSlot};
+use crate::gossip::departures::Departure;
 use crate::gossip::table::{GossipEntry, Input, Instance, Unlinked};
 use crate::peers::LinkError;
 use crate::peers::actor::{Change, LinkChange, PeerActor};
-use crate::peers::close::CloseCode;
+use crate::peers::close::{CloseCode, End};
 use crate::peers::handshake::ServerIdentity;
 use crate::peers::link::Ended;
-use crate::peers::peer::count;
+use crate::peers::peer::{Peer, count};
 use crate::quic::wire::ListedMember;
 use crate::rooms::actor::Ping;
 
@@ -67,9 +68,10 @@ impl Handler<LinkChange> for Membership {
             }
             _ if peer.slot == PeerSlot::EMITTER => {}
             Change::Up => self.link_up(instance, ctx),
-            Change::Down(Ended { mut error, was_useful }) => {
+            Change::Down(Ended { mut error, was_useful, end }) => {
                 let entry = self.peers.servers.get(&instance.id);
                 let has_crashed = entry.is_some_and(|entry| entry.has_crashed(instance.incarnation));
+                self.note_departure(&peer, &instance, if has_crashed { end.max(End::Vanished) } else { end });
                 if has_crashed {
                     error = LinkError::Lost("the process of the other server has ended".into());
                     end_forwarding(peer, CloseCode::Stale);
@@ -87,6 +89,10 @@ impl Handler<LinkChange> for Membership {
             }
             Change::Retired => {
                 self.router().remove_peer(&peer);
+                let current = self.peers.servers.get(&instance.id).filter(|entry| entry.is_linked());
+                if current.is_none_or(|entry| entry.peer.incarnation != instance.incarnation) {
+                    self.note_departure(&peer, &instance, End::Unknown);
+                }
                 self.apply(Input::Retired(instance), ctx);
             }
         }
@@ -94,6 +100,18 @@ impl Handler<LinkChange> for Membership {
 }
 
 impl Membership {
+    fn note_departure(&mut self, peer: &Peer, instance: &Instance, end: End) {
+        let silence_ms = if end > End::Vanished { 0 } else { self.now_ms().saturating_sub(peer.heard_ms()) };
+        // A peer that never had a link was never heard.
+        if peer.extensions().is_some() {
+            self.departures.link_down(
+                instance,
+                end,
+                self.deps.engine.router.clock.uptime_ms().saturating_sub(silence_ms),
+            );
+        }
+    }
+
     fn link_up(&mut self, instance: Instance, ctx: &mut Context<Self>) {
         let (node, &Instance { ref id, incarnation, addr }) = (&self.deps.identity.id, &instance);
         self.peers.servers.get_mut(id).into_iter().for_each(|entry| entry.link_up(incarnation));
@@ -113,6 +131,7 @@ impl Membership {
             self.exchanges = Some(0);
             ctx.run_later(GOSSIP_READ_DELAY, Self::poll_gossip);
         }
+        self.departures.link_up(&instance, self.deps.engine.router.clock.uptime_ms());
         self.apply(Input::LinkUp(instance.clone()), ctx);
         self.router().event(Event::LinkUp { peer: instance.id, incarnation });
     }
@@ -164,24 +183,26 @@ impl Handler<Tried> for Membership {
     }
 }
 
-/// Requests the servers without a working link.
+/// Requests the servers without a working link, and those whose link has ended recently.
 pub(crate) struct ListUnlinked;
 
 impl Message for ListUnlinked {
-    type Result = Vec<Unlinked>;
+    type Result = (Vec<Unlinked>, Vec<Departure>);
 }
 
 impl Handler<ListUnlinked> for Membership {
-    type Result = Vec<Unlinked>;
+    type Result = MessageResult<ListUnlinked>;
 
     fn handle(&mut self, _: ListUnlinked, _: &mut Self::Context) -> Self::Result {
         let is_linked = |id: &NodeId| self.peers.servers.get(id).is_some_and(Entry::is_linked);
-        self.servers.unlinked(
+        let unlinked = self.servers.unlinked(
             &self.deps.discovery.seeds(),
             self.deps.identity.advertise,
             &is_linked,
             self.now_ms(),
-        )
+        );
+        let departures = self.departures.list(&unlinked, self.router().clock.uptime_ms());
+        MessageResult((unlinked, departures))
     }
 }
 

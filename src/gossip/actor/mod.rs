@@ -29,6 +29,7 @@ use crate::engine::Engine;
 use crate::engine::router::Router;
 use crate::gossip::actor::connect::{dial, dial_and_probe};
 use crate::gossip::chitchat::Gossip;
+use crate::gossip::departures::Departures;
 use crate::gossip::discovery::Discovery;
 use crate::gossip::member::Facts;
 use crate::gossip::member::{Member, MembersConfig};
@@ -79,6 +80,7 @@ pub(crate) struct Membership {
     deps: Deps,
     servers: MemberTable,
     peers: Peers,
+    departures: Departures,
     /// Unused on a server.
     emitter: EmitterView,
     /// When to warn that this server is alone.
@@ -117,6 +119,7 @@ impl Membership {
             deps,
             servers,
             peers,
+            departures: Departures::default(),
             emitter: EmitterView::default(),
             warn_ms: ALONE_MS,
             ticks: 0,

@@ -80,7 +80,11 @@ impl Membership {
             let unlisted = self.peers.is_alone().then(|| self.deps.identity.advertise.ip());
             self.deps.discovery.look_up(&self.deps.runtime, unlisted);
         }
-        self.router().counters.samples.lock().add(self.router().counters.sample(now_ms));
+        self.router()
+            .counters
+            .samples
+            .lock()
+            .add(self.router().counters.sample(self.router().clock.uptime_ms()));
         self.router().counters.emitters.store(self.peers.emitters.len() as u64, Ordering::Relaxed);
         if !is_stable || self.ticks.is_multiple_of(STABLE_TICKS) {
             self.poll_gossip(ctx);

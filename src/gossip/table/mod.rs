@@ -16,9 +16,7 @@ use rand::rngs::StdRng;
 
 pub(crate) use self::conflict::LocalNode;
 use self::entry::{Detector, End, LinkSignal, MemberEntry};
-#[cfg(feature = "status")]
-pub(crate) use self::unlinked::Absence;
-pub(crate) use self::unlinked::Unlinked;
+pub(crate) use self::unlinked::{Absence, Unlinked};
 use crate::base::event::{Event, MemberState};
 use crate::base::ids::{Incarnation, NodeId};
 use crate::gossip::member::Facts;

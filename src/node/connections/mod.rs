@@ -45,6 +45,7 @@ use crate::engine::forwarding::{Forwarder, Stream};
 use crate::engine::router::Router;
 use crate::engine::router::counters::Warning;
 use crate::node::Node;
+use crate::node::application::Application;
 use crate::peers::peer::count;
 
 /// How long a client may stall. Equals socketioxide's ping timeout.
@@ -68,6 +69,7 @@ pub struct Connections {
     forwarder: Weak<Forwarder>,
     /// Holds the client backlogs, and signals when a newer process displaces this server.
     engine: Weak<Engine>,
+    application: Weak<Application>,
 }
 
 /// The open connections, the oldest first.
@@ -89,6 +91,7 @@ impl Default for Connections {
             router: Weak::new(),
             forwarder: Weak::new(),
             engine: Weak::new(),
+            application: Weak::new(),
         }
     }
 }
@@ -105,11 +108,13 @@ impl Connections {
     ///
     /// Each call creates another tracker. Keep the one that wraps your listener, or a clone of it, for the shutdown.
     pub fn of(node: &Node) -> Self {
+        node.inner.application.expect_listener();
         let (router, forwarder) = (&node.engine().router, node.forwarder());
         Self {
             router: Arc::downgrade(router),
             forwarder: Arc::downgrade(forwarder),
             engine: Arc::downgrade(node.engine()),
+            application: Arc::downgrade(&node.inner.application),
             ..Self::default()
         }
     }
@@ -134,6 +139,9 @@ impl Connections {
     /// With [`of`](Self::of), the first listener in use also yields the connections that other servers [forward](crate::any_server). Each
     /// of them cancels and restarts the inner listener's `accept`, so a TLS listener should run its handshakes in separate tasks.
     pub fn listener<L: Listener>(&self, listener: L) -> Tracked<L> {
+        if let Some(application) = self.application.upgrade() {
+            application.listens();
+        }
         Tracked::new(listener, self)
     }
 

@@ -3,16 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::evidence::{Evidence, Response, STARTING_MS, Server};
-use super::problems;
-use super::report::{BrokenLink, ClusterReport, ServerReport};
-use super::summary::{Linked, Phase};
+use super::evidence::{Evidence, Response, STARTING_MS, Server, State};
+use super::report::{BrokenLink, ClusterReport, Outcomes, ServerReport};
+use super::summary::{Linked, Phase, Summary};
+use super::{incidents, problems};
+use crate::gossip::departures::Departure;
+use crate::gossip::member::Facts;
 use crate::gossip::table::Absence;
 
 /// The responses to a survey. They include the requester's own, with its list of linked servers.
 pub(super) struct Responses {
     pub(super) requester: String,
     pub(super) by_server: BTreeMap<String, Response>,
+    /// The requester's latest figures from gossip.
+    pub(super) gossiped: BTreeMap<String, Facts>,
 }
 
 impl Responses {
@@ -41,7 +45,7 @@ impl Responses {
         relays.into_iter().enumerate().map(choose).collect()
     }
 
-    fn servers(&self) -> BTreeMap<&str, Server<'_>> {
+    fn servers<'a>(&'a self, departures: &'a [Departure]) -> BTreeMap<&'a str, Server<'a>> {
         let mut all: BTreeMap<&str, Evidence<'_>> = BTreeMap::new();
         for (id, response) in &self.by_server {
             all.entry(id).or_default().response = Some(response);
@@ -57,12 +61,15 @@ impl Responses {
                 }
             }
         }
+        for departure in departures {
+            if let Some(evidence) = all.get_mut(departure.id.as_str()) {
+                evidence.departure = Some(departure);
+            }
+        }
+        let is_alone = self.by_server.len() == 1;
         let mut servers = BTreeMap::new();
         for (id, evidence) in all {
-            servers.insert(
-                id,
-                Server { state: evidence.state(id == self.requester), evidence, links: Vec::new() },
-            );
+            servers.insert(id, Server { state: evidence.state(is_alone), evidence, links: Vec::new() });
         }
         servers
     }
@@ -106,21 +113,65 @@ impl Responses {
 }
 
 pub(super) fn assemble(cluster: &str, responses: &Responses, now_ms: u64) -> ClusterReport {
-    let mut servers = responses.servers();
+    let departures = incidents::departures(&responses.by_server);
+    let mut servers = responses.servers(&departures);
     let links: Vec<_> = servers.values().map(|it| responses.broken_links(it, &servers, now_ms)).collect();
     servers.values_mut().zip(links).for_each(|(server, links)| server.links = links);
-    let problems = problems::find(&responses.requester, &servers, now_ms);
+    let problems = problems::find(&responses.requester, &servers, &departures, now_ms);
+    let report = |(id, server): (&str, _)| server_report(id, server, responses.gossiped.get(id), now_ms);
     ClusterReport {
         cluster: cluster.to_owned(),
         node: responses.requester.clone(),
         time_unix_ms: now_ms,
         healthy: problems.is_empty(),
         problems,
-        servers: servers.into_iter().map(|(id, server)| server_report(id, server)).collect(),
+        servers: servers.into_iter().map(report).collect(),
+        incidents: incidents::list(&departures, &responses.by_server, now_ms),
+        outcomes: total(responses.by_server.values().map(|response| &response.summary), now_ms),
     }
 }
 
-fn server_report(id: &str, Server { state, evidence, links }: Server<'_>) -> ServerReport {
+fn outcomes(Summary { metrics, delivery, losses, drops, .. }: &Summary, now_ms: u64) -> Outcomes {
+    let [lost, dropped, incomplete] = delivery.ages_ms.map(|age_ms| Some(now_ms.saturating_sub(age_ms?)));
+    Outcomes {
+        lost: metrics.lost,
+        dropped: metrics.dropped,
+        replays: delivery.replays.clone(),
+        // A server of 0.3.0 only says whether its losses go on.
+        last_lost_unix_ms: lost.or(losses.map(|_| now_ms)),
+        last_dropped_unix_ms: dropped.or(drops.map(|_| now_ms)),
+        last_incomplete_unix_ms: incomplete,
+    }
+}
+
+fn total<'a>(summaries: impl Iterator<Item = &'a Summary>, now_ms: u64) -> Outcomes {
+    let mut total = Outcomes::default();
+    let mut at_both_ends = 0;
+    for summary in summaries {
+        let own = outcomes(summary, now_ms);
+        let shared = summary.delivery.lost_at_both_ends;
+        total.lost = total.lost.saturating_add(own.lost.saturating_sub(shared));
+        at_both_ends = shared.saturating_add(at_both_ends);
+        total.dropped = total.dropped.saturating_add(own.dropped);
+        for (verdict, count) in own.replays {
+            let sum = total.replays.entry(verdict).or_default();
+            *sum = sum.saturating_add(count);
+        }
+        total.last_lost_unix_ms = total.last_lost_unix_ms.max(own.last_lost_unix_ms);
+        total.last_dropped_unix_ms = total.last_dropped_unix_ms.max(own.last_dropped_unix_ms);
+        total.last_incomplete_unix_ms = total.last_incomplete_unix_ms.max(own.last_incomplete_unix_ms);
+    }
+    // A sender may not have responded.
+    total.lost = total.lost.max(at_both_ends);
+    total
+}
+
+fn server_report(
+    id: &str,
+    Server { state, evidence, links }: Server<'_>,
+    gossiped: Option<&Facts>,
+    now_ms: u64,
+) -> ServerReport {
     let (summary, linked) = (evidence.response.map(|response| &response.summary), evidence.linked);
     let address = (summary.map(|it| it.address))
         .or(linked.map(|it| it.address))
@@ -128,6 +179,8 @@ fn server_report(id: &str, Server { state, evidence, links }: Server<'_>) -> Ser
     let (clients, rooms) = summary
         .map(|it| (it.clients, it.rooms))
         .or(linked.map(|it| (it.clients, it.rooms)))
+        .or(gossiped.map(|it| (it.clients, it.rooms)))
+        .filter(|_| state != State::Ended)
         .unwrap_or_default();
     ServerReport {
         id: id.to_owned(),
@@ -139,6 +192,7 @@ fn server_report(id: &str, Server { state, evidence, links }: Server<'_>) -> Ser
         clients,
         rooms,
         metrics: summary.map(|it| it.metrics),
+        outcomes: summary.map(|it| outcomes(it, now_ms)).filter(|it| *it != Outcomes::default()),
         links,
     }
 }

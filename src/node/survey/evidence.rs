@@ -1,11 +1,16 @@
 //! Collects the survey's evidence about one server, and derives its state (pure).
 
+use super::incidents::SKEW_MS;
 use super::report::BrokenLink;
 use super::summary::{Linked, Phase, Summary};
+use crate::gossip::departures::Departure;
 use crate::gossip::table::{Absence, Unlinked};
+use crate::peers::close::End;
 
 /// How long a new server may take to link to all others.
 pub(super) const STARTING_MS: u64 = 10_000;
+/// How long the application of a new server may take until it accepts clients.
+const APPLICATION_START_MS: u64 = 300_000;
 
 pub(super) struct Response {
     pub(super) summary: Summary,
@@ -53,21 +58,41 @@ pub(super) struct Evidence<'a> {
     pub(super) linked: Option<&'a Linked>,
     /// The reports of the servers without one.
     pub(super) unlinked: Vec<&'a Unlinked>,
+    /// The newest incarnation that has lost a link and has not responded since.
+    pub(super) departure: Option<&'a Departure>,
 }
 
 impl Evidence<'_> {
-    pub(super) fn state(&self, is_requester: bool) -> State {
+    /// `is_alone` is set for a requester that no running server has responded to.
+    pub(super) fn state(&self, is_alone: bool) -> State {
         let any = |absence| self.unlinked.iter().any(|it| it.absence == absence);
+        let end = self.departure.filter(|it| it.restart_age_ms.is_none()).map(|it| it.end);
         match (self.response.map(|response| &response.summary), self.linked) {
             (Some(summary), _) => match summary.phase {
                 Phase::Leaving | Phase::Draining => State::Leaving,
-                _ if summary.not_ready.is_none() => State::Ready,
-                // A requester that is still bootstrapping cannot speak for the other servers.
-                Phase::Starting if !is_requester && summary.metrics.uptime_ms < STARTING_MS => {
-                    State::Starting
+                _ if self.departure.is_some_and(|it| Some(it.incarnation) == summary.incarnation) => {
+                    State::Ended
                 }
+                _ if summary.not_ready.is_none() => State::Ready,
+                _ if summary.awaits_application && self.age_ms() < APPLICATION_START_MS => State::Starting,
+                // A requester that has not found the other servers cannot speak for them.
+                _ if !is_alone && self.age_ms() < STARTING_MS => State::Starting,
                 Phase::Starting | Phase::Running => State::NotReady,
             },
+            (None, _) if self.has_just_changed() => {
+                if end.is_some() {
+                    State::Ended
+                } else {
+                    State::Starting
+                }
+            }
+            // The others have only heard of it through gossip, or have missed its goodbye.
+            (None, None)
+                if end > Some(End::Vanished)
+                    && self.unlinked.iter().all(|it| self.began_with_departure(it)) =>
+            {
+                State::Ended
+            }
             (None, Some(linked)) if linked.is_leaving => State::Leaving,
             (None, Some(linked)) if linked.can_answer => State::NoAnswer,
             (None, Some(_)) => State::TooOld,
@@ -76,6 +101,16 @@ impl Evidence<'_> {
             (None, None) if any(Absence::Ended) => State::Ended,
             (None, None) => State::Unreachable,
         }
+    }
+
+    /// Whether it has said goodbye so recently that some responses are from before that.
+    pub(super) fn has_just_changed(&self) -> bool {
+        self.departure.is_some_and(|it| it.end > End::Vanished && it.age_ms < SKEW_MS)
+    }
+
+    /// Whether an absence is that of the departed incarnation, and not that of a later one which no responding server has reached.
+    fn began_with_departure(&self, unlinked: &Unlinked) -> bool {
+        self.departure.is_some_and(|it| unlinked.age_ms.saturating_add(STARTING_MS) > it.age_ms)
     }
 
     /// How long the server is known to have been running.

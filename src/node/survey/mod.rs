@@ -6,6 +6,7 @@
 mod assemble;
 mod evidence;
 mod exchange;
+mod incidents;
 mod problems;
 #[cfg(test)]
 mod recorded;
@@ -23,11 +24,14 @@ use tokio::time::Instant;
 use self::assemble::{Responses, assemble};
 use self::evidence::Response;
 use self::exchange::Exchange;
-pub use self::report::{BrokenLink, ClusterReport, Problem, ServerMetrics, ServerReport};
-use self::summary::Summary;
+pub use self::report::{BrokenLink, ClusterReport, Incident, Outcomes, Problem, ServerMetrics, ServerReport};
+use self::summary::{Phase, Summary};
 use super::Node;
 use super::start::wall_clock;
 use crate::base::tasks;
+use crate::gossip::actor::Stage;
+use crate::gossip::readiness::Readiness;
+use crate::peers::close::End;
 
 /// How long a report is cached.
 const CACHE_TIME: Duration = Duration::from_secs(1);
@@ -38,6 +42,10 @@ const STALE_TIME: Duration = Duration::from_secs(5);
 const DIRECT_TIME: Duration = Duration::from_millis(1_250);
 /// How long a survey waits for responses.
 const SURVEY_TIME: Duration = Duration::from_millis(2_500);
+/// How long a new server waits for its bootstrap before a survey, because it knows nothing of the cluster until then.
+const BOOTSTRAP_TIME: Duration = Duration::from_millis(1_500);
+/// How often a survey checks whether the servers that it waits for have left.
+const RECHECK_PAUSE: Duration = Duration::from_millis(250);
 /// A problem that appears in two reports less than this far apart counts as ongoing.
 const CONTINUED_MS: u64 = 30_000;
 
@@ -64,7 +72,8 @@ impl ClusterReport {
         let surveys = &node.inner.surveys;
         loop {
             let running = Arc::clone(&surveys.running).try_lock_owned();
-            if let Some(report) = surveys.cached(if running.is_ok() { CACHE_TIME } else { STALE_TIME }) {
+            let can_renew = running.is_ok() && *node.inner.stage.borrow() < Stage::Draining;
+            if let Some(report) = surveys.cached(if can_renew { CACHE_TIME } else { STALE_TIME }) {
                 return report;
             }
             if let Ok(running) = running {
@@ -82,10 +91,18 @@ impl ClusterReport {
 
 impl Node {
     async fn renew_report(&self) {
+        let is_new = || matches!(self.readiness(), Readiness::Looking | Readiness::Bootstrap);
+        let _ = tokio::time::timeout(BOOTSTRAP_TIME, self.until(|| !is_new())).await;
         let responses = self.survey().await;
         let now_ms = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         let mut report = assemble(self.cluster(), &responses, now_ms);
         let mut last = self.inner.surveys.last.lock();
+        // Without its links, a server cannot see the cluster. Its last report is still valid for a moment.
+        if responses.by_server[&responses.requester].summary.phase == Phase::Draining
+            && last.as_ref().is_some_and(|(at, _)| at.elapsed() < STALE_TIME)
+        {
+            return;
+        }
         if let Some((_, before)) = last.as_ref().filter(|(_, it)| now_ms < it.time_unix_ms + CONTINUED_MS) {
             problems::keep_start_times(&mut report.problems, &before.problems);
         }
@@ -96,6 +113,7 @@ impl Node {
         let router = &self.engine().router;
         let sleep = |time| Arc::clone(&router.clock.active).sleep(time);
         let (mut direct_time, mut survey_time) = (pin!(sleep(DIRECT_TIME)), pin!(sleep(SURVEY_TIME)));
+        let began = Instant::now();
         let linked = self.linked();
         let mut query = self.inner.surveys.exchange.begin(self.engine(), summary::digest(&linked));
         let mut direct: BTreeSet<String> =
@@ -103,7 +121,9 @@ impl Node {
         direct.iter().for_each(|id| query.send(id, id));
         let own = Summary { linked: Some(linked), ..self.summary().await };
         let own = Response { summary: own, relayed_by: None };
-        let mut responses = Responses { requester: self.id().to_string(), by_server: BTreeMap::new() };
+        let gossiped = self.members().iter().map(|member| (member.id.to_string(), member.facts)).collect();
+        let mut responses =
+            Responses { requester: self.id().to_string(), by_server: BTreeMap::new(), gossiped };
         responses.by_server.insert(responses.requester.clone(), own);
         let (mut relayed, mut is_late) = (BTreeSet::new(), false);
         loop {
@@ -113,8 +133,15 @@ impl Node {
                     relayed.insert(target);
                 }
             }
-            if direct.iter().chain(&relayed).all(|id| responses.by_server.contains_key(id)) {
-                return responses;
+            let own = &responses.by_server[&responses.requester].summary;
+            let has_left = |id: &String| {
+                own.departures.iter().any(|it| {
+                    it.id == *id && it.end > End::Vanished && it.age_ms <= began.elapsed().as_millis() as u64
+                })
+            };
+            let is_done = |id| responses.by_server.contains_key(id) || has_left(id);
+            if own.phase == Phase::Draining || direct.iter().chain(&relayed).all(is_done) {
+                break;
             }
             tokio::select! {
                 biased;
@@ -124,7 +151,21 @@ impl Node {
                     }
                 }
                 () = &mut direct_time, if !is_late => is_late = true,
-                () = &mut survey_time => return responses,
+                () = &mut survey_time => break,
+                () = sleep(RECHECK_PAUSE) => self.refresh(&mut responses).await,
+            }
+        }
+        self.refresh(&mut responses).await;
+        responses
+    }
+
+    /// Adds what this server has learned during its survey.
+    async fn refresh(&self, responses: &mut Responses) {
+        let Summary { phase, departures, .. } = self.summary().await;
+        if let Some(Response { summary, .. }) = responses.by_server.get_mut(&responses.requester) {
+            summary.departures = departures;
+            if phase == Phase::Draining {
+                summary.phase = phase;
             }
         }
     }

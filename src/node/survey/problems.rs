@@ -3,10 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::evidence::{Server, State};
+use super::evidence::{STARTING_MS, Server, State};
 use super::report::Problem;
-use super::summary::{Phase, Summary};
+use super::summary::{BLOCKED_TIME, Phase, Summary};
+use crate::gossip::departures::Departure;
+use crate::gossip::table::Unlinked;
+use crate::peers::LinkError;
+use crate::peers::close::End;
 
+/// For this long, a crash is a problem, also if the server has restarted. After that, it is only an incident.
+const CRASH_MS: u64 = 60_000;
+/// For this long after its server has said goodbye, a seed may be silent. Its machine may be rebooting.
+const SEED_RESTART_MS: u64 = 300_000;
 /// A frame that has waited this long on a working link is a problem.
 const BACKLOG_MS: u64 = 5_000;
 /// Message memory usage at or above this percentage is a problem.
@@ -34,7 +42,12 @@ impl Found {
 }
 
 /// The problems, the most serious first. Their number is at most linear in the number of servers.
-pub(super) fn find(requester: &str, servers: &Servers<'_>, now_ms: u64) -> Vec<Problem> {
+pub(super) fn find(
+    requester: &str,
+    servers: &Servers<'_>,
+    departures: &[Departure],
+    now_ms: u64,
+) -> Vec<Problem> {
     let mut found = Found { now_ms, problems: Vec::new() };
     let responders: Vec<(&str, &Summary)> =
         servers.iter().filter_map(|(id, it)| Some((*id, &it.evidence.response?.summary))).collect();
@@ -47,13 +60,27 @@ pub(super) fn find(requester: &str, servers: &Servers<'_>, now_ms: u64) -> Vec<P
         );
         return found.problems;
     }
+    crashed(departures, &mut found);
     unreachable(servers, &mut found);
     links_down(servers, &mut found);
     no_answer(servers, &mut found);
-    seeds(&responders, &mut found);
+    seeds(servers, &responders, departures, &mut found);
     for (id, summary) in responders.iter().filter(|(id, _)| servers[id].state == State::NotReady) {
         if let Some((why, age_ms)) = &summary.not_ready {
             found.add("not_ready", &[id], *age_ms, format!("{id} is not ready: {why}"));
+        }
+    }
+    for (id, summary) in responders.iter().filter(|(id, _)| servers[id].state == State::Ready) {
+        // Applications do synchronous work when they start.
+        if u128::from(summary.blocked_ms) >= BLOCKED_TIME.as_millis()
+            && summary.metrics.uptime_ms >= STARTING_MS
+        {
+            found.add(
+                "blocked",
+                &[id],
+                summary.blocked_ms,
+                format!("the Node.js event loop of {id} is blocked"),
+            );
         }
     }
     losses(&responders, &mut found);
@@ -68,6 +95,16 @@ pub(super) fn keep_start_times(problems: &mut [Problem], before: &[Problem]) {
         {
             problem.since_unix_ms = same.since_unix_ms;
         }
+    }
+}
+
+fn crashed(departures: &[Departure], found: &mut Found) {
+    let crashes =
+        departures.iter().filter(|it| matches!(it.end, End::Vanished | End::Failed) && it.age_ms < CRASH_MS);
+    let (mut ids, ages): (Vec<&str>, Vec<u64>) = crashes.map(|it| (it.id.as_str(), it.age_ms)).unzip();
+    ids.dedup();
+    if let Some(age_ms) = ages.into_iter().max() {
+        found.add("crashed", &ids, age_ms, format!("{} crashed, and ended without draining", list(&ids)));
     }
 }
 
@@ -89,9 +126,10 @@ fn unreachable(servers: &Servers<'_>, found: &mut Found) {
 /// Each broken link appears in one problem. The server with the most broken links comes first, because it is the likely cause.
 fn links_down(servers: &Servers<'_>, found: &mut Found) {
     let mut broken: BTreeMap<&str, BTreeMap<&str, u64>> = BTreeMap::new();
-    for (id, server) in servers.iter().filter(|(_, server)| server.state.is_serving()) {
+    let needs_links = |server: &Server<'_>| server.state.is_serving() && !server.evidence.has_just_changed();
+    for (id, server) in servers.iter().filter(|(_, server)| needs_links(server)) {
         for link in server.links.iter().filter(|link| link.state != "connecting") {
-            if servers.get(link.peer.as_str()).is_some_and(|peer| peer.state.is_serving()) {
+            if servers.get(link.peer.as_str()).is_some_and(needs_links) {
                 for (one, other) in [(*id, link.peer.as_str()), (link.peer.as_str(), *id)] {
                     let age_ms = broken.entry(one).or_default().entry(other).or_default();
                     *age_ms = found.now_ms.saturating_sub(link.since_unix_ms).max(*age_ms);
@@ -127,13 +165,30 @@ fn no_answer(servers: &Servers<'_>, found: &mut Found) {
 }
 
 /// Reports seeds that may lead to another partition of the cluster.
-fn seeds(responders: &[(&str, &Summary)], found: &mut Found) {
-    let known: BTreeSet<SocketAddr> = responders.iter().map(|(_, summary)| summary.address).collect();
+fn seeds(
+    servers: &Servers<'_>,
+    responders: &[(&str, &Summary)],
+    departures: &[Departure],
+    found: &mut Found,
+) {
+    let linked = servers.values().filter_map(|server| Some(server.evidence.linked?.address));
+    let known: BTreeSet<SocketAddr> =
+        responders.iter().map(|(_, summary)| summary.address).chain(linked).collect();
+    let has_left = departures.iter().filter(|it| it.end > End::Vanished && it.age_ms < SEED_RESTART_MS);
+    let vacated: BTreeSet<SocketAddr> = has_left.filter_map(|it| it.address).collect();
+    let silences = [LinkError::Lost(String::new()), LinkError::Left].map(|error| error.to_string());
+    let is_silence = |error: &str| silences.iter().any(|silence| error.starts_with(silence));
+    let is_explained = |seed: &Unlinked| {
+        known.contains(&seed.address)
+            || vacated.contains(&seed.address) && seed.error.as_deref().is_none_or(is_silence)
+    };
     let (mut ids, mut addresses, mut oldest) = (BTreeSet::new(), BTreeSet::new(), None);
-    for (id, summary) in responders {
+    // A server that leaves no longer dials its seeds.
+    for (id, summary) in
+        responders.iter().filter(|(id, _)| servers[id].state != State::Leaving || responders.len() == 1)
+    {
         let is_named = |address| summary.unlinked.iter().any(|it| it.address == address && it.id.is_some());
-        for seed in summary.unlinked.iter().filter(|it| !known.contains(&it.address) && !is_named(it.address))
-        {
+        for seed in summary.unlinked.iter().filter(|it| !is_explained(it) && !is_named(it.address)) {
             ids.insert(*id);
             addresses.insert(seed.address.to_string());
             oldest = oldest.max(Some((seed.age_ms, seed.error.as_deref().unwrap_or_default())));
@@ -157,11 +212,17 @@ fn losses(responders: &[(&str, &Summary)], found: &mut Found) {
         Some((ages.into_iter().max()?, ids))
     };
     if let Some((age_ms, ids)) = affected(|summary| summary.losses) {
+        let peers =
+            responders.iter().flat_map(|(_, summary)| &summary.delivery.loss_peers).map(String::as_str);
+        let silent: BTreeSet<&str> = peers.filter(|peer| !ids.contains(peer)).collect();
+        // The servers that do not report the losses themselves come first, because they are the likely cause.
+        let named: Vec<&str> = silent.into_iter().chain(ids).collect();
+        let relation = if named.len() > 1 { "between" } else { "to or from" };
         found.add(
             "losses",
-            &ids,
+            &named,
             age_ms,
-            format!("messages to or from {} were lost in the last seconds", list(&ids)),
+            format!("messages {relation} {} were lost in the last seconds", list(&named)),
         );
     }
     if let Some((age_ms, ids)) = affected(|summary| summary.drops) {

@@ -2,7 +2,7 @@
 
 use super::ServerMetrics;
 use super::exchange::{Message, respond};
-use super::summary::{Linked, Phase, Summary, digest};
+use super::summary::{Delivery, Linked, Phase, Summary, digest};
 use crate::gossip::table::{Absence, Unlinked};
 use crate::quic::wire::recorded::Recording;
 
@@ -76,6 +76,12 @@ fn summary() -> Summary {
             error: Some("timed out".into()),
         }],
         linked: Some(linked()),
+        incarnation: None,
+        awaits_application: false,
+        blocked_ms: 0,
+        departures: Vec::new(),
+        refusals: Vec::new(),
+        delivery: Delivery::default(),
     }
 }
 

@@ -1,5 +1,7 @@
 //! The cluster status report, as serializable data.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// The status of the whole cluster, as its servers report it. This is the response to `GET /cluster`.
@@ -20,13 +22,52 @@ pub struct ClusterReport {
     pub problems: Vec<Problem>,
     /// Every server known to any responding server, sorted by name.
     pub servers: Vec<ServerReport>,
+    /// What happened to servers in the last 10 minutes, the newest first.
+    #[serde(default)]
+    pub incidents: Vec<Incident>,
+    /// The sum over the responding servers. A lost message counts once, also if its sender and its receiver both report it.
+    #[serde(default)]
+    pub outcomes: Outcomes,
+}
+
+/// A past event that concerns one server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Incident {
+    /// `crashed`, `stopped` (by its application, without a drain), `restarted` or `refused`.
+    pub kind: String,
+    /// The name of the server. For `refused`, its address.
+    pub server: String,
+    /// A one-sentence description.
+    pub message: String,
+    /// When it happened, in milliseconds since the Unix epoch.
+    pub time_unix_ms: u64,
+}
+
+/// What became of messages since a server's start. Times are in milliseconds since the Unix epoch.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Outcomes {
+    /// Messages that were lost between servers. Clients with replay may have received them later.
+    pub lost: u64,
+    /// See [`ServerMetrics::dropped`].
+    pub dropped: u64,
+    /// The number of replays with each verdict that has occurred: `complete`, or the reason.
+    pub replays: BTreeMap<String, u64>,
+    /// When the last message was lost.
+    pub last_lost_unix_ms: Option<u64>,
+    /// When the last message was dropped.
+    pub last_dropped_unix_ms: Option<u64>,
+    /// When a client was last told that its replay is incomplete.
+    pub last_incomplete_unix_ms: Option<u64>,
 }
 
 /// Something that is wrong with the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Problem {
-    /// `unreachable`, `link_down`, `no_answer`, `seed`, `not_ready`, `losses`, `drops`, `backlog` or `memory`.
+    /// `crashed`, `unreachable`, `link_down`, `no_answer`, `seed`, `not_ready`, `blocked`, `losses`, `drops`, `backlog` or `memory`.
     pub kind: String,
     /// The servers concerned. For `link_down`, the first one has no link to the others.
     pub servers: Vec<String>,
@@ -65,6 +106,9 @@ pub struct ServerReport {
     pub rooms: u64,
     /// `None` if it did not respond.
     pub metrics: Option<ServerMetrics>,
+    /// `None` if it has nothing to report, or did not respond.
+    #[serde(default)]
+    pub outcomes: Option<Outcomes>,
     /// Its links that are not up. Empty if it did not respond: see the other servers' entries instead.
     pub links: Vec<BrokenLink>,
 }

@@ -1,6 +1,8 @@
 //! The summary: one server's own status, sent in response to a survey.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -8,7 +10,10 @@ use tokio::time::timeout;
 
 use super::ServerMetrics;
 use crate::base::event::MemberState;
+use crate::engine::router::counters::REPLAY_VERDICTS;
+use crate::engine::router::rejections::Rejection;
 use crate::gossip::actor::{ListUnlinked, Stage, own_facts};
+use crate::gossip::departures::{Departure, REMEMBERED_MS};
 use crate::gossip::member::Member;
 use crate::gossip::readiness::Readiness;
 use crate::gossip::table::Unlinked;
@@ -16,7 +21,8 @@ use crate::node::Node;
 use crate::quic::wire::extensions::Extension;
 
 /// A component that does not respond within this time counts as blocked.
-const BLOCKED_TIME: Duration = Duration::from_secs(1);
+pub(super) const BLOCKED_TIME: Duration = Duration::from_secs(1);
+const MAX_LOSS_PEERS: usize = 16;
 
 /// Sent as JSON, so later versions can add fields.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -39,12 +45,40 @@ pub(super) struct Summary {
     /// The server itself, and the servers with a working link to it. Omitted if equal to the requester's list, so that a healthy cluster's
     /// survey has linear size.
     pub(super) linked: Option<Vec<Linked>>,
+    // Servers of 0.3.0 send none of the following fields.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) incarnation: Option<u64>,
+    /// In the phase `Starting`: whether bootstrap is complete, and only the application is not ready yet.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) awaits_application: bool,
+    /// For how long its event loop has been blocked.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) blocked_ms: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) departures: Vec<Departure>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) refusals: Vec<Rejection>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) delivery: Delivery,
+}
+
+/// Details of the losses in [`ServerMetrics`], and what clients were told.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Delivery {
+    /// Up to [`MAX_LOSS_PEERS`] servers at the other end of the recent losses.
+    pub(super) loss_peers: Vec<String>,
+    /// The lost messages that their senders report too, because these still have a link.
+    pub(super) lost_at_both_ends: u64,
+    pub(super) replays: BTreeMap<String, u64>,
+    /// The time since the last lost message, dropped message and incomplete replay.
+    pub(super) ages_ms: [Option<u64>; 3],
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Phase {
-    /// Bootstrap is not complete.
+    /// Bootstrap is not complete, or the application does not accept clients yet.
     Starting,
     Leaving,
     /// It is closing its links.
@@ -106,32 +140,32 @@ impl Node {
     }
 
     pub(super) async fn summary(&self) -> Summary {
-        let (unlinked, event_loop) = tokio::join!(
-            timeout(BLOCKED_TIME, self.inner.actors.membership.send(ListUnlinked)),
-            timeout(BLOCKED_TIME, self.check_event_loop()),
-        );
-        let (unlinked, router) = (unlinked.ok().and_then(Result::ok), &self.engine().router);
+        let absent = timeout(BLOCKED_TIME, self.inner.actors.membership.send(ListUnlinked)).await;
+        let absent = absent.ok().and_then(Result::ok);
+        let router = &self.engine().router;
         let now_ms = router.clock.now_ms();
+        let uptime_ms = router.clock.uptime_ms();
+        let awaits_application = self.is_ready() && self.why_application_starts().is_some();
         let phase = match (*self.inner.stage.borrow(), self.readiness()) {
-            (Stage::Running, Readiness::Ready) => Phase::Running,
+            (Stage::Running, Readiness::Ready) if !awaits_application => Phase::Running,
             (Stage::Running, _) => Phase::Starting,
             (Stage::Leaving, _) => Phase::Leaving,
             (Stage::Draining | Stage::Stopped, _) => Phase::Draining,
         };
-        let blocked = |part: &str| (format!("its {part} is blocked"), BLOCKED_TIME.as_millis() as u64);
-        let not_ready =
-            (self.why_not_ready().map(|why| (why, if phase == Phase::Starting { now_ms } else { 0 })))
-                .or_else(|| unlinked.is_none().then(|| blocked("membership actor")))
-                .or_else(|| event_loop.is_err().then(|| blocked("Node.js event loop")));
+        let blocked_ms = self.event_loop_blocked().as_millis() as u64;
+        let stuck = || ("its membership actor is blocked".to_owned(), BLOCKED_TIME.as_millis() as u64);
+        let not_ready = (self.why_not_serving())
+            .map(|why| (why, if phase == Phase::Starting { uptime_ms } else { blocked_ms }))
+            .or_else(|| absent.is_none().then(stuck));
 
-        let now = router.counters.sample(now_ms);
+        let now = router.counters.sample(uptime_ms);
         let ([emits_per_second, delivered_per_second], losses) = {
             let mut samples = router.counters.samples.lock();
             samples.add(now);
             (samples.rates(now), samples.losses())
         };
         let mut metrics = ServerMetrics {
-            uptime_ms: now_ms,
+            uptime_ms,
             emits_per_second,
             delivered_per_second,
             lost: now.lost,
@@ -152,8 +186,12 @@ impl Node {
                 slowest = Some((peer.id.to_string(), age_ms));
             }
         }
-        let [losses, drops] =
-            losses.map(|series| series.map(|it| (it.frames, now_ms.saturating_sub(it.first_ms))));
+        let ages_ms = losses.map(|series| series.map(|it| uptime_ms.saturating_sub(it.last_ms)));
+        let current = losses.map(|series| series.filter(|it| it.goes_on(uptime_ms)));
+        let [losses, drops, _] =
+            current.map(|series| series.map(|it| (it.frames, uptime_ms.saturating_sub(it.first_ms))));
+        let (unlinked, departures) = absent.unwrap_or_default();
+        let refusals = router.counters.rejections.lock().newest(uptime_ms, REMEMBERED_MS);
         let facts = own_facts(self.engine());
         Summary {
             address: self.advertise_addr(),
@@ -166,10 +204,46 @@ impl Node {
             losses,
             drops,
             slowest,
-            unlinked: unlinked.unwrap_or_default(),
+            unlinked,
             linked: Some(self.linked()),
+            incarnation: Some(self.incarnation().0),
+            awaits_application,
+            blocked_ms,
+            departures,
+            refusals,
+            delivery: self.delivery(ages_ms),
         }
     }
+
+    fn delivery(&self, ages_ms: [Option<u64>; 3]) -> Delivery {
+        let router = &self.engine().router;
+        let mut peers = router.peers();
+        peers.retain(|peer| peer.link().is_some() && peer.knows(Extension::Survey));
+        let losses = router.counters.peer_losses.lock();
+        let counts = router.counters.replays.iter().map(|count| count.load(Ordering::Relaxed));
+        Delivery {
+            loss_peers: losses
+                .recent(router.clock.uptime_ms())
+                .take(MAX_LOSS_PEERS)
+                .map(ToString::to_string)
+                .collect(),
+            lost_at_both_ends: peers
+                .iter()
+                .map(|peer| losses.received_from(&peer.id, peer.incarnation))
+                .sum(),
+            replays: REPLAY_VERDICTS
+                .map(str::to_owned)
+                .into_iter()
+                .zip(counts)
+                .filter(|(_, count)| *count > 0)
+                .collect(),
+            ages_ms,
+        }
+    }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 fn resident_bytes() -> Option<u64> {

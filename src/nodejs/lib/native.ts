@@ -68,6 +68,7 @@ export interface NativeNode {
   hasOlder(): boolean;
   uploadWarning(bytes: number): string | null;
   endWakeUps(): void;
+  setListening(isListening: boolean): void;
   open(namespace: string, server: string, receiver: number, isBinary: boolean, keeps: boolean): NativeNamespace;
   whyNotReady(): string | null;
   members(): string;
@@ -77,7 +78,7 @@ export interface NativeNode {
   leave(): void;
   drain(id: number): void;
   linkNow(mostMs: number): boolean;
-  stopNow(mostMs: number): void;
+  stopNow(mostMs: number, hasFailed: boolean): void;
 }
 
 interface Native {

@@ -8,6 +8,7 @@ import { Backlogs } from "./backlog";
 import { Departure } from "./departure";
 import { Displacement } from "./displacement";
 import { Incoming, type Receiver } from "./incoming";
+import { reportListening } from "./listening";
 import { start, type NativeNode, type NativeNamespace } from "./native";
 import { type OwnOptions, type NodeOptions, readOptions } from "./options";
 import { Outgoing } from "./outgoing";
@@ -71,7 +72,8 @@ const running = new Set<Node>();
 /** How long the end of the process waits until the other servers have everything, in milliseconds: longer when nobody has ordered the end. */
 let exitMs = 5000;
 const willExit = () => (exitMs = 10_000);
-const exits = () => running.forEach((node) => node.exit());
+// Higher codes stand for a signal that the application has handled.
+const exits = (code: number) => running.forEach((node) => node.exit(code > 0 && code < 128));
 
 /** Listens for the end of the process while servers run. Test runners load this module again for each test. */
 function watchProcess(): void {
@@ -280,11 +282,11 @@ export class Node extends EventEmitter {
   abort(): void {
     this.lastGone = -Infinity;
     this.emitterOptions = undefined;
-    this.engine.stopNow(0);
+    this.engine.stopNow(0, true);
   }
 
   /** @internal The process ends: the other servers get what was emitted, also without `close()`. */
-  exit(): void {
+  exit(hasFailed = false): void {
     if (!this.isLinked && !this.outgoing.isEmpty()) {
       this.isLinked = this.engine.linkNow(exitMs);
       if (!this.isLinked) {
@@ -293,7 +295,7 @@ export class Node extends EventEmitter {
       }
     }
     this.outgoing.flush();
-    this.engine.stopNow(exitMs);
+    this.engine.stopNow(exitMs, hasFailed);
     // An emitter that this starts joins `running`, and so exits next.
     this.departure.flush();
   }
@@ -353,6 +355,9 @@ export class Node extends EventEmitter {
     const isBinary = receiver.packets.kind === "SocketIoBytes";
     const native = this.engine.open(namespace, this.serverId(server), receiver.number, isBinary, this.options.keepMissed);
     this.receivers.set(receiver.number, receiver);
+    if (namespace === "/" && !this.isEmitter) {
+      reportListening(receiver.nsp.server, this.engine);
+    }
     return native;
   }
 
@@ -451,6 +456,10 @@ export class Node extends EventEmitter {
   }
 
   private read(end?: number): void {
+    // The engine may have woken the event loop before its start failed.
+    if (!this.engine) {
+      return;
+    }
     this.incoming.read(this.engine, end);
     this.endWakeUpsIfIdle();
   }

@@ -25,7 +25,7 @@ use self::writer::Writer;
 use crate::base::clock::Clock;
 use crate::base::ids::Seq;
 use crate::peers::LinkError;
-use crate::peers::close::{CloseCode, connection_error};
+use crate::peers::close::{CloseCode, End, connection_error};
 use crate::peers::config::LinkConfig;
 use crate::peers::handshake::Established;
 use crate::peers::outbox::Gap;
@@ -97,6 +97,8 @@ pub(crate) struct Ended {
     pub(crate) error: LinkError,
     /// Whether the peer has acknowledged a frame over this link.
     pub(crate) was_useful: bool,
+    /// What the peer has said of its own end.
+    pub(crate) end: End,
 }
 
 /// Runs a link until it ends. After that, none of its tasks is left.
@@ -106,7 +108,7 @@ pub(crate) async fn run(established: Established, peer: Arc<Peer>, host: Arc<dyn
     let Some(inbox) = peer.inbox.lock().take() else {
         peer.link_down(host.clock().now_ms());
         let error = LinkError::Violation("another link to this peer is still reading".into());
-        return Ended { error, was_useful: false };
+        return Ended { error, was_useful: false, end: End::Unknown };
     };
     count(&peer.counters.links, 1);
     peer.applied.store(0, Ordering::Release);
@@ -150,11 +152,12 @@ pub(crate) async fn run(established: Established, peer: Arc<Peer>, host: Arc<dyn
         LinkError::Stopping => CloseCode::Left,
         _ => CloseCode::Refused,
     };
+    let end = End::of(&conn);
     code.close(&conn, &error.to_string());
     tasks.shutdown().await;
     peer.link_down(host.clock().now_ms());
     let was_useful = signals.progress.load(Ordering::Acquire);
-    Ended { error, was_useful }
+    Ended { error, was_useful, end }
 }
 
 /// Never returns if the connection was closed: the reader then ends the link, after it has drained the data that arrived before. A server

@@ -1,0 +1,150 @@
+//! Remembers how and when the links to other servers have ended, for the cluster report (pure).
+//!
+//! One server's record can be wrong, because a goodbye can be lost and a firewall can imitate a closed port. The report compares those of
+//! all servers. Times include stalls of this process.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::table::{Absence, Instance, Unlinked};
+use crate::base::ids::NodeId;
+use crate::peers::close::End;
+
+/// How long a departure or a refusal is reported.
+pub(crate) const REMEMBERED_MS: u64 = 600_000;
+/// The most departures that a server remembers. The oldest graceful one is forgotten first.
+const MAX_DEPARTURES: usize = 32;
+
+/// An incarnation that had a link to this server, and has none now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Departure {
+    pub(crate) id: String,
+    pub(crate) incarnation: u64,
+    /// `None` once another process has linked from there.
+    pub(crate) address: Option<SocketAddr>,
+    pub(crate) end: End,
+    /// The time since it was last heard.
+    pub(crate) age_ms: u64,
+    /// The time since the next incarnation has linked.
+    pub(crate) restart_age_ms: Option<u64>,
+}
+
+#[derive(Default)]
+pub(super) struct Departures {
+    linked: BTreeMap<NodeId, Instance>,
+    /// The oldest first.
+    records: Vec<Record>,
+}
+
+struct Record {
+    instance: Instance,
+    end: End,
+    heard_ms: u64,
+    restarted_ms: Option<u64>,
+    is_address_taken: bool,
+}
+
+impl Departures {
+    pub(super) fn link_up(&mut self, instance: &Instance, now_ms: u64) {
+        // After a quick restart, the link of the earlier incarnation has not ended yet.
+        if let Some(earlier) = self.linked.get(&instance.id).filter(|it| !is_same(it, instance)).cloned() {
+            self.link_down(&earlier, End::Unknown, now_ms);
+        }
+        self.linked.insert(instance.id.clone(), instance.clone());
+        self.records.retain(|record| !is_same(&record.instance, instance));
+        for record in &mut self.records {
+            record.is_address_taken |= record.instance.addr == instance.addr;
+            if record.instance.id == instance.id {
+                record.end = record.end.max(End::Vanished);
+                record.restarted_ms.get_or_insert(now_ms);
+            }
+        }
+    }
+
+    pub(super) fn link_down(&mut self, instance: &Instance, end: End, heard_ms: u64) {
+        if let Some(record) = self.records.iter_mut().find(|record| is_same(&record.instance, instance)) {
+            record.end = record.end.max(end);
+            record.heard_ms = record.heard_ms.min(heard_ms);
+        } else if self.linked.get(&instance.id).is_some_and(|linked| is_same(linked, instance)) {
+            self.linked.remove(&instance.id);
+            self.records.retain(|record| heard_ms < record.heard_ms + REMEMBERED_MS);
+            if self.records.len() >= MAX_DEPARTURES {
+                // The newer half stays, because its goodbyes explain why servers are missing now.
+                let older = &self.records[..MAX_DEPARTURES / 2];
+                self.records.remove(older.iter().position(|it| it.end == End::Drained).unwrap_or(0));
+            }
+            let instance = instance.clone();
+            self.records.push(Record {
+                instance,
+                end,
+                heard_ms,
+                restarted_ms: None,
+                is_address_taken: false,
+            });
+        }
+    }
+
+    /// `unlinked` has the member table's evidence of whether a silent server may still be running.
+    pub(super) fn list(&self, unlinked: &[Unlinked], now_ms: u64) -> Vec<Departure> {
+        let departure = |record: &Record| {
+            let Instance { id, incarnation, addr } = &record.instance;
+            let may_run = unlinked
+                .iter()
+                .any(|it| it.id.as_deref() == Some(id.as_str()) && it.absence != Absence::Ended);
+            Departure {
+                id: id.to_string(),
+                incarnation: incarnation.0,
+                address: (!record.is_address_taken).then_some(*addr),
+                end: if may_run { record.end } else { record.end.max(End::Vanished) },
+                age_ms: now_ms.saturating_sub(record.heard_ms),
+                restart_age_ms: record.restarted_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
+            }
+        };
+        self.records.iter().map(departure).filter(|it| it.age_ms < REMEMBERED_MS).collect()
+    }
+}
+
+fn is_same(one: &Instance, other: &Instance) -> bool {
+    one.id == other.id && one.incarnation == other.incarnation
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::Incarnation;
+
+    fn instance(id: &str, incarnation: u64) -> Instance {
+        Instance {
+            id: NodeId::new(id).unwrap(),
+            incarnation: Incarnation(incarnation),
+            addr: ([10, 0, 0, 1], 1).into(),
+        }
+    }
+
+    #[test]
+    fn a_restart_without_a_goodbye_is_a_crash_that_outlasts_a_rollout() {
+        let mut departures = Departures::default();
+        departures.link_up(&instance("a", 1), 0);
+        departures.link_up(&instance("a", 2), 500);
+        departures.link_down(&instance("a", 1), End::Unknown, 100);
+        for incarnation in 0..100 {
+            departures.link_up(&instance("b", incarnation), 600);
+            departures.link_down(&instance("b", incarnation), End::Drained, 600);
+        }
+        let list = departures.list(&[], 1_000);
+        assert_eq!(list.len(), MAX_DEPARTURES);
+        assert_eq!((list[0].end, list[0].age_ms, list[0].restart_age_ms), (End::Vanished, 900, Some(500)));
+        assert_eq!(departures.list(&[], 600 + REMEMBERED_MS), []);
+    }
+
+    #[test]
+    fn a_server_that_links_again_has_not_departed() {
+        let mut departures = Departures::default();
+        departures.link_up(&instance("a", 1), 0);
+        departures.link_down(&instance("a", 1), End::Vanished, 100);
+        departures.link_up(&instance("a", 1), 200);
+        assert_eq!(departures.list(&[], 300), []);
+    }
+}

@@ -1,0 +1,169 @@
+//! The state of the application around a server: whether it accepts clients yet, and whether its event loop runs.
+//!
+//! Every status route derives its readiness from [`Node::why_not_serving`]. [`Node::ready`] does not, because applications await it before
+//! they listen.
+
+pub(crate) mod probe;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use super::Node;
+use super::actors::RESPONSE_TIMEOUT;
+use crate::base::clock::active::ActiveClock;
+
+/// How long after its start a server waits for a listener that it only expects. The program may never have meant to open one.
+const EXPECTED_MS: u64 = 120_000;
+/// The pause between two pings of the event loop.
+const PING_PAUSE: Duration = Duration::from_millis(500);
+const BLOCKED: &str = "the event loop of Node.js does not answer: something is blocking it";
+
+/// Pings an event loop, which responds by dropping the sender.
+type Ping = Box<dyn Fn() -> oneshot::Receiver<()> + Send + Sync>;
+
+#[derive(Default)]
+pub(crate) struct Application {
+    startup: Mutex<Startup>,
+    ping: OnceLock<Ping>,
+    pulse: Mutex<Pulse>,
+}
+
+#[derive(Default, PartialEq, Eq)]
+enum Startup {
+    /// Nothing shows that the program will accept clients.
+    #[default]
+    Unknown,
+    /// It has prepared to accept clients.
+    Expected,
+    /// `ROOMCAST_APP_PROBE` decides, and has failed for this reason.
+    Probing(String),
+    /// This state is final.
+    Listening,
+}
+
+#[derive(Default)]
+struct Pulse {
+    has_answered: bool,
+    /// The active time of the oldest ping without a response, in microseconds.
+    pinged_us: Option<u64>,
+}
+
+impl Application {
+    pub(crate) fn expect_listener(&self) {
+        let mut startup = self.startup.lock();
+        if *startup == Startup::Unknown {
+            *startup = Startup::Expected;
+        }
+    }
+
+    pub(crate) fn listens(&self) {
+        let mut startup = self.startup.lock();
+        if !matches!(*startup, Startup::Probing(_)) {
+            *startup = Startup::Listening;
+        }
+    }
+
+    /// Waits until the event loop responds. Cancel safe.
+    async fn responds(&self, clock: &ActiveClock) {
+        let Some(ping) = self.ping.get() else { return };
+        self.pulse.lock().pinged_us.get_or_insert_with(|| clock.now_us());
+        let _ = ping().await;
+        *self.pulse.lock() = Pulse { has_answered: true, pinged_us: None };
+    }
+}
+
+impl Node {
+    /// Why clients should not be routed to this server.
+    pub(crate) fn why_not_serving(&self) -> Option<String> {
+        let is_blocked = || self.event_loop_blocked() >= RESPONSE_TIMEOUT;
+        self.why_not_ready()
+            .or_else(|| is_blocked().then(|| BLOCKED.to_owned()))
+            .or_else(|| self.why_application_starts())
+    }
+
+    /// What the application still has to do before it accepts its first client.
+    pub(crate) fn why_application_starts(&self) -> Option<String> {
+        let application = &self.inner.application;
+        if application.ping.get().is_some() && !application.pulse.lock().has_answered {
+            return Some("its application is still starting".to_owned());
+        }
+        let is_expected = *application.startup.lock() == Startup::Expected;
+        // Clients can also come through a listener that roomcast does not see.
+        if is_expected && (self.engine().clients() > 0 || self.engine().router.clock.now_ms() >= EXPECTED_MS)
+        {
+            application.listens();
+        }
+        match &*application.startup.lock() {
+            Startup::Unknown | Startup::Listening => None,
+            Startup::Expected => Some("its application does not listen for clients yet (if it never will, set ROOMCAST_APP_PROBE=none)".to_owned()),
+            Startup::Probing(reason) => Some(reason.clone()),
+        }
+    }
+
+    /// Pings an event loop from now on.
+    pub(crate) fn watch_event_loop(&self, ping: Ping) {
+        let application = Arc::clone(&self.inner.application);
+        let clock = Arc::clone(&self.engine().router.clock.active);
+        let _ = application.ping.set(ping);
+        self.run_until_stopped(async move {
+            loop {
+                application.responds(&clock).await;
+                sleep(PING_PAUSE).await;
+            }
+        });
+    }
+
+    /// For how long the event loop has been blocked, less up to [`PING_PAUSE`].
+    pub(crate) fn event_loop_blocked(&self) -> Duration {
+        let now_us = self.engine().router.clock.active.now_us();
+        let pinged_us = self.inner.application.pulse.lock().pinged_us;
+        Duration::from_micros(pinged_us.map_or(0, |pinged_us| now_us.saturating_sub(pinged_us)))
+    }
+
+    /// Waits until the event loop responds, or has been blocked for 5 s.
+    pub(crate) async fn check_event_loop(&self) -> Result<(), String> {
+        let clock = &self.engine().router.clock.active;
+        let left = RESPONSE_TIMEOUT.saturating_sub(self.event_loop_blocked());
+        let responded = if left.is_zero() {
+            None
+        } else {
+            clock.timeout(left, self.inner.application.responds(clock)).await
+        };
+        responded.ok_or_else(|| BLOCKED.to_owned())
+    }
+}
+
+#[cfg(all(test, feature = "status"))]
+mod tests {
+    use super::*;
+    use crate::node::connections::Connections;
+
+    async fn start() -> Node {
+        Node::builder().listen("127.0.0.1:0").start().await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_server_that_has_prepared_for_clients_serves_once_it_listens() {
+        let node = start().await;
+        assert_eq!(node.why_not_serving(), None);
+        let connections = Connections::of(&node);
+        assert!(node.is_ready() && node.why_not_serving().unwrap().contains("does not listen"));
+        let _listener = connections.listener(tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let _layer = crate::any_server(&node);
+        assert_eq!(node.why_not_serving(), None);
+    }
+
+    #[tokio::test]
+    async fn a_listener_that_never_comes_is_not_awaited_for_good() {
+        let node = start().await;
+        let _layer = crate::any_server(&node);
+        assert!(node.why_not_serving().is_some());
+        tokio::time::pause();
+        Arc::clone(&node.engine().router.clock.active).sleep(Duration::from_millis(EXPECTED_MS)).await;
+        assert_eq!(node.why_not_serving(), None);
+    }
+}
