@@ -118,6 +118,9 @@ impl SessionState {
         for (key, room) in &mut self.rooms {
             let Some(progress) = room.progress.clone() else { continue };
             room.follow_log(*key, cx.log, local);
+            let is_first_join = !room.is_resumed && room.range.position == Stamp::ZERO;
+            room.is_join_misdated |=
+                is_first_join && !progress.is_complete && cx.settled < cx.ledger.horizon.clock_jump;
             let Some(catch_up) = &mut room.catch_up else { continue };
             if catch_up.lack == Lack::Emitters && !progress.is_complete {
                 // The server that has not responded may be the one with the earlier messages.
@@ -295,7 +298,15 @@ impl SessionState {
                 }
                 continue;
             }
-            (room.stage, room.progress, has_new_live_room) = (Stage::Live, None, true);
+            room.stage = Stage::Live;
+            room.progress = None;
+            has_new_live_room = true;
+            if std::mem::take(&mut room.is_join_misdated) {
+                let catch_up = room.catch_up.get_or_insert_default();
+                catch_up.reason = Some(Incomplete::Lost);
+                catch_up.reported = None;
+                room.has_holes = true;
+            }
             if let Some(catch_up) = room.catch_up.take() {
                 for waiter in self
                     .waiters

@@ -148,6 +148,8 @@ pub(super) struct Room {
     skipped: Option<Incomplete>,
     /// Whether the page got the verdict "incomplete" on this connection, so the cursor may have passed messages that the page lacks.
     pub(super) has_holes: bool,
+    /// Whether a server heard of a first join late, while it may have misjudged this server's clock. It then omits earlier broadcasts.
+    pub(super) is_join_misdated: bool,
 }
 
 pub(super) struct SessionState {
@@ -196,6 +198,7 @@ impl Room {
             has_ticket: false,
             skipped: None,
             has_holes: false,
+            is_join_misdated: false,
         }
     }
 

@@ -423,6 +423,26 @@ fn a_broadcast_to_the_namespace_is_not_overtaken_on_a_server_that_started_in_the
     });
 }
 
+/// The isolated server converts the time of the join with the old clock offset, and takes its own broadcasts for earlier ones.
+#[test]
+fn a_join_that_a_server_hears_of_late_after_a_clock_jump_is_reported() {
+    directed(async |world| {
+        reconnect(world, 0).await;
+        let server = world.server_of(0).unwrap();
+        let isolated = (server + 1) % 3;
+        let silence = world.isolate(isolated).await;
+        world.jump_clock(server, 18 * SECOND);
+        world.run(SECOND).await;
+        world.add(0, "added");
+        world.run(SECOND / 2).await;
+        world.say(isolated, Some("added"), Source::Adapter);
+        world.run(SECOND).await;
+        world.resume(silence).await;
+        world.run(3 * SECOND).await;
+        assert_eq!(world.clients[0].witness.reasons(), ["lost"]);
+    });
+}
+
 #[test]
 fn a_client_that_has_left_a_room_gets_no_late_messages_there() {
     directed(async |world| {
