@@ -24,6 +24,8 @@ pub(super) enum Cause {
     },
     Stall(usize),
     ClockJump(usize),
+    /// The wall clock is behind, so the server starts with an incarnation that the others refuse.
+    ClockBack(usize),
     /// Lasts until the server starts again.
     Crash(usize),
     /// A graceful shutdown, which is no fault. Lasts until the server starts again.
@@ -36,7 +38,11 @@ impl Cause {
             Self::Cut { from, to } | Self::Loss { from, to } | Self::Narrow { from, to } => {
                 from == server || to == server
             }
-            Self::Stall(own) | Self::ClockJump(own) | Self::Crash(own) | Self::Leave(own) => own == server,
+            Self::Stall(own)
+            | Self::ClockJump(own)
+            | Self::ClockBack(own)
+            | Self::Crash(own)
+            | Self::Leave(own) => own == server,
         }
     }
 

@@ -106,11 +106,12 @@ impl Check<'_> {
             let explains = |server, cause| match &*incident.kind {
                 "crashed" => cause == Cause::Crash(server),
                 "restarted" => cause == Cause::Crash(server) || cause == Cause::Leave(server),
+                "refused" => cause == Cause::ClockBack(server),
                 _ => false,
             };
             let has_cause =
                 |server| self.faults.any(&since_start, Duration::ZERO, |cause| explains(server, cause));
-            if !named_servers(&incident.server).any(has_cause) {
+            if !named_servers(&incident.message).any(has_cause) {
                 return Some(format!("has an incident without a cause: {}", incident.message));
             }
         }

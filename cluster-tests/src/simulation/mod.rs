@@ -292,6 +292,7 @@ impl Simulation {
     /// Sets the error of the wall clock of a server, in milliseconds. It applies from the next start of the server.
     pub fn set_wall_clock(&mut self, server: usize, off_ms: i64) {
         self.host(server).wall_offset_us = off_ms * 1000;
+        self.faults.set(Cause::ClockBack(server), off_ms < 0, self.now);
     }
 
     fn host(&mut self, server: usize) -> &mut Host {

@@ -10,6 +10,9 @@ use crate::gossip::member::{Member, MembersConfig};
 use crate::peers::close::CloseCode;
 use crate::peers::peer::LinkState;
 
+/// Gossip reaches every server within this time.
+const LATE_GOSSIP_MS: u64 = 30_000;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LinkSignal {
     /// No link came up since the incarnation became known.
@@ -110,6 +113,12 @@ impl MemberEntry {
             self.leaving |= end == Some(End::Goodbye);
             self.end = self.end.max(end);
         }
+    }
+
+    /// Whether gossip from before the server's goodbye may still arrive. Without this entry, that would make it a member again.
+    pub(super) fn has_just_left(&self, now_ms: u64) -> bool {
+        self.end == Some(End::Goodbye)
+            && matches!(self.link, LinkSignal::Never { since_ms } if now_ms < since_ms + LATE_GOSSIP_MS)
     }
 
     /// Records the failure detector's verdict. While `may_err` is set, only an alive verdict counts.

@@ -159,7 +159,7 @@ const STALL_MS: u64 = 4_000;
 ///
 /// [`handle`](Self::handle) makes every change. The other methods that the actor can call are getters.
 ///
-/// Memory: one entry for each id that is in gossip, has a link, is a member, or takes part in bootstrap.
+/// Memory: one entry for each id that is in gossip, has a link, is a member, has just left, or takes part in bootstrap.
 pub(crate) struct MemberTable {
     own: LocalNode,
     config: MembersConfig,
@@ -307,7 +307,7 @@ impl MemberTable {
     fn settle(&mut self, now_ms: u64) {
         self.servers.retain(|id, server| {
             server.settle(id, now_ms, self.stall_ms, &self.config, &mut self.out);
-            let is_known = server.in_gossip || server.bootstrap.is_some();
+            let is_known = server.in_gossip || server.bootstrap.is_some() || server.has_just_left(now_ms);
             is_known || server.link == LinkSignal::Up || server.member.is_some()
         });
         self.out.push(Output::Publish);

@@ -67,6 +67,9 @@ impl Node {
                 let _ = timeout_at(deadline - closing_time, peer.confirmed(last)).await;
             }
         }
+        #[cfg(feature = "status")]
+        let _ = timeout_at((Instant::now() + closing_time).min(deadline - closing_time), self.last_survey())
+            .await;
         self.close_links(deadline).await;
         *has_drained = true;
     }

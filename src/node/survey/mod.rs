@@ -90,6 +90,15 @@ impl ClusterReport {
 }
 
 impl Node {
+    /// If anybody asks this server for reports, makes one that serves them while it closes its links.
+    pub(super) async fn last_survey(&self) {
+        let surveys = &self.inner.surveys;
+        drop(surveys.running.lock().await);
+        if surveys.cached(Duration::MAX).is_some() {
+            ClusterReport::collect(self).await;
+        }
+    }
+
     async fn renew_report(&self) {
         let is_new = || matches!(self.readiness(), Readiness::Looking | Readiness::Bootstrap);
         let _ = tokio::time::timeout(BOOTSTRAP_TIME, self.until(|| !is_new())).await;
