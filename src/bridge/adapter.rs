@@ -36,10 +36,8 @@ impl Adapter for JsAdapter {
         {
             let state = self.state.lock();
             if state.joins.is_empty() {
-                // A message may name thousands of rooms, and JavaScript only needs those with clients here, and short socket ids.
-                rooms.retain(|room| {
-                    state.rooms.contains(*room) || room.parse::<socketioxide_core::Sid>().is_ok()
-                });
+                // A message may name thousands of rooms, and JavaScript only needs those with clients here.
+                rooms.retain(|room| state.rooms.contains(*room));
             }
         }
         let is_wanted = header.rooms.is_empty() || !rooms.is_empty();

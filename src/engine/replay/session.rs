@@ -277,8 +277,7 @@ impl SessionState {
         for claim in claims.values_mut() {
             claim.is_recent |= newest.us_since(last_known(claim)) < RECENT_US;
         }
-        // Rust servers know the first 16 characters of an id.
-        let ids = was.iter().map(String::as_str).chain([id]).flat_map(|id| [id, id.get(..16).unwrap_or(id)]);
+        let ids = was.iter().map(String::as_str).chain([id]);
         Self {
             id: id.into(),
             ns: ns.clone(),

@@ -109,7 +109,6 @@ export class RoomcastAdapter extends ServingAdapter {
       if (this.isClosed && !isReplaced) {
         this.node.warnings.warn("closed", `clients of ${this.nsp.name} get nothing from other servers: this namespace was closed`);
       }
-      this.shortIds.add(id);
       this.node.uploads.check(this.nsp.server);
       joinWrites(this.nsp.server.engine);
       this.node.backlogs.watch(this.nsp.server.engine);
@@ -147,7 +146,6 @@ export class RoomcastAdapter extends ServingAdapter {
     this.replay.leaveAll(id);
     super.delAll(id);
     this.joins.removeAll(id);
-    this.shortIds.delete(id);
     this.recovery?.returning.delete(id);
     this.native?.setClients(this.sids.size);
     this.node.lastGone = performance.now();

@@ -13,7 +13,6 @@ import type { Recovery } from "./recovery/index";
 import type { Replay } from "./replay";
 import { type LocalEvent, endsInMark } from "./replay/forms";
 import { meant, nameOf, textOf } from "./rooms";
-import { ShortIds, short } from "./short-ids";
 import { acceptsUploads } from "./uploads";
 import { fromJson, toJson } from "./values";
 import { setImmediate } from "./timers";
@@ -76,7 +75,6 @@ export abstract class ServingAdapter extends Adapter {
   /** Rooms whose name in the cluster is a digest, by that name. */
   protected readonly digests = new Map<string, string>();
   protected readonly joins = new RecentJoins();
-  protected readonly shortIds = new ShortIds(this.sids);
   /** The flags of the message that is delivered now, if it comes from another server. */
   private delivering: number | undefined;
 
@@ -109,8 +107,7 @@ export abstract class ServingAdapter extends Adapter {
         const flags = this.delivering;
         // Listeners of the user may send something else meanwhile.
         this.delivering = undefined;
-        const selection = { rooms: this.shortIds.expand(opts.rooms), except: this.shortIds.expand(opts.except) };
-        apply.call(this, selection, flags === undefined ? action : gather(action, flags));
+        apply.call(this, opts, flags === undefined ? action : gather(action, flags));
       },
     });
   }
@@ -377,7 +374,7 @@ export abstract class ServingAdapter extends Adapter {
     };
     if (socket !== null && !(flags & BROADCAST) && rooms.length === 0) {
       // Rust servers know the first 16 characters.
-      const id = this.sids.has(socket) ? socket : this.shortIds.find(socket);
+      const id = this.sids.has(socket) ? socket : [...this.sids.keys()].find((id) => short(id) === socket);
       opts.rooms.add(id ?? "");
       return id === undefined ? undefined : opts;
     }
@@ -515,4 +512,9 @@ function frame(text: string): Buffer {
   }
   frame.write(text, start);
   return frame;
+}
+
+/** As Rust servers know the id of a socket. For a client of version 2, it begins with the namespace. */
+function short(id: string): string {
+  return id.slice(id.lastIndexOf("#") + 1).slice(0, 16);
 }

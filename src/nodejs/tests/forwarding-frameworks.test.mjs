@@ -188,6 +188,13 @@ describe("a framework in front of engine.io", { timeout: 250_000 }, () => {
     });
   }
 
+  test("a relayed message above the owner's limit ends the connection with a warning", async (t) => {
+    const { mock } = t.mock.method(process, "emitWarning", () => {});
+    const { client } = await upgraded(t);
+    await once(client.emit("said", "x".repeat(1_100_000)), "disconnect");
+    assert.ok(mock.calls.some((call) => String(call.arguments[0]).includes("maxHttpBufferSize")));
+  });
+
   test("long-polling over HTTP/2 is forwarded", async (t) => {
     const server = createHttp2Server((req, res) => other.io.engine.handleRequest(req, res));
     await once(server.listen(0, "127.0.0.1"), "listening");

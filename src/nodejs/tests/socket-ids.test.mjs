@@ -7,7 +7,7 @@ import { Emitter as RedisEmitter } from "@socket.io/redis-emitter";
 import { Redis } from "ioredis";
 import { Emitter } from "../dist/index.js";
 import { CHAT, startChat } from "./chat.mjs";
-import { SECRET, listen, startClient, startCluster, startConnecting, startServer, until } from "./cluster.mjs";
+import { SECRET, startClient, startCluster, startConnecting, startServer, until } from "./cluster.mjs";
 import { startWithRedisPort } from "./redis.mjs";
 
 /** For the clients a, b and c of one server, of which a and b are in the room "pair": the rooms, the excepted rooms, and who is selected. */
@@ -52,10 +52,10 @@ async function connect(url, rooms) {
 }
 
 /** Runs all operations with one selection, and returns whom each has reached. */
-async function reached(send, ops, url, idOf, [rooms, except]) {
+async function reached(send, ops, url, [rooms, except]) {
   const clients = { a: await connect(url, ["pair", "left"]), b: await connect(url, ["pair", "left"]), c: await connect(url, ["left"]) };
   const who = (test) => Object.keys(clients).filter((name) => test(clients[name])).join("");
-  const resolve = (names) => names.map((name) => (clients[name] ? idOf(clients[name]) : name));
+  const resolve = (names) => names.map((name) => clients[name]?.id ?? name);
   const run = (op, name) => send({ op, name, rooms: resolve(rooms), except: [...resolve(except), ...(rooms.length > 0 ? [] : ["control"])] });
   const result = {};
   // The last messages of one selection may still be under way when the clients of the next one connect.
@@ -103,37 +103,26 @@ test("socket ids", { skip: !CHAT && "CHAT is not set", timeout: 400_000 }, async
     "a Redis emitter": [through(new RedisEmitter(redis))],
     "POST /emit": [post(rust[0].status)],
   };
-  const targets = {
-    "Node.js": [target.url, ({ id }) => id],
-    "Node.js, by the id that Rust shows": [target.url, ({ id }) => id.slice(0, 16)],
-    "the first Rust server": [rust[0].url, ({ id }) => id],
-    "another Rust server": [rust[1].url, ({ id }) => id],
-  };
+  const targets = { "Node.js": target.url, "the first Rust server": rust[0].url, "another Rust server": rust[1].url };
   for (const [from, [send, ...queries]] of Object.entries(sources)) {
-    for (const [to, [url, idOf]] of Object.entries(targets)) {
+    for (const [to, url] of Object.entries(targets)) {
       await t.test(`from ${from} to ${to}`, async () => {
         const ops = [...COMMANDS, ...queries];
         for (const selection of SELECTIONS) {
           const expected = Object.fromEntries(ops.map((op) => [op, selection[2]]));
-          assert.deepEqual([selection, await reached(send, ops, url, idOf, selection)], [selection, expected]);
+          assert.deepEqual([selection, await reached(send, ops, url, selection)], [selection, expected]);
         }
       });
     }
   }
 });
 
-test("connection state recovery knows the id that Rust shows", { timeout: 120_000 }, async (t) => {
-  const [home, other] = await startCluster(2, { connectionStateRecovery: {} });
-  t.after(() => Promise.all([home.io.close(), other.io.close()]));
-  const { client, socket } = await startClient(home);
-  const got = listen(client, "said");
-  other.io.emit("said", "first");
-  await once(client, "said");
-  await Promise.all([once(socket, "disconnect"), once(client, "disconnect"), client.io.engine.close()]);
-  other.io.except(socket.id.slice(0, 16)).emit("said", "others");
-  other.io.to(socket.id.slice(0, 16)).emit("said", "own");
-  await other.io.fetchSockets();
-  client.connect();
-  await until("it has caught up", () => got.length >= 2);
-  assert.deepEqual(got.map(([text]) => text), ["first", "own"]);
+test("a custom id does not select a client whose id begins with it", { timeout: 120_000 }, async (t) => {
+  const servers = await startCluster(2);
+  t.after(() => Promise.all(servers.map(({ io }) => io.close())));
+  servers[0].io.use((socket, next) => next(void (socket.id = "acme-corp-user-12345")));
+  await startClient(servers[0]);
+  for (const { io } of servers) {
+    assert.deepEqual(await io.in("acme-corp-user-1").fetchSockets(), []);
+  }
 });

@@ -227,7 +227,11 @@ pub(crate) type ListedMember = (MemberRecord, Option<u64>);
 /// Encodes a value as a response payload. Fails if it exceeds 16 MiB.
 pub(crate) fn encode_body<T: Serialize>(value: &T) -> Result<Bytes, FrameError> {
     let body = bincode::serde::encode_to_vec(value, BINCODE).map_err(|_| FrameError::Payload("a value"))?;
-    if body.len() > MAX_BODY_BYTES { Err(FrameError::Payload("a value")) } else { Ok(body.into()) }
+    if body.len() > MAX_BODY_BYTES {
+        Err(FrameError::TooLarge { got: body.len(), limit: MAX_BODY_BYTES })
+    } else {
+        Ok(body.into())
+    }
 }
 
 /// The encoded size of a value in a payload.

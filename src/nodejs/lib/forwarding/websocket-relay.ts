@@ -4,6 +4,7 @@
 import type { IncomingMessage } from "node:http";
 import type { Socket } from "node:net";
 import { WebSocket } from "ws";
+import { Warnings } from "../warnings";
 import type { AcceptedWebSocket } from "./engine-io";
 import { type Forward, type Forwarder, type UpgradeRequest, endWhenIdle } from "./forwarder";
 import { MemorySocket } from "./memory-socket";
@@ -17,6 +18,9 @@ const CONNECTION_HEADER = /^(:|sec-websocket-|(host|connection|upgrade|content-l
 /** Close codes that are reported but never sent (RFC 6455, section 7.4.1). */
 const NO_STATUS = 1005;
 const ABNORMAL_CLOSURE = 1006;
+const TOO_LARGE = 1009;
+
+const warnings = new Warnings();
 
 /** Whether a WebSocket has the interface of `ws` 8.4 or later. `instanceof` would fail: crossws bundles its own copy, and passes a proxy. */
 export function canRelay(webSocket: AcceptedWebSocket): boolean {
@@ -53,6 +57,12 @@ export function relayWebSocket(forwarder: Forwarder, req: IncomingMessage, clien
   };
   client.on("close", onClose);
   owner.on("close", onClose);
+  owner.on("close", (code) => {
+    // The framework's own WebSockets bypass this limit, so a single server does not show the problem.
+    if (code === TOO_LARGE) {
+      warnings.warn("size", "a client's message exceeded maxHttpBufferSize on the server that owns its session: raise that option of engine.io");
+    }
+  });
   return {
     destroy: () => {
       client.terminate();

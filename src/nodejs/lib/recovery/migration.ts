@@ -1,7 +1,7 @@
 // Migrates a session to the server to which its client has reconnected. If its owner has crashed, the session is rebuilt from a replica and from the
 // logs of all other servers. A replica is used only if no server reaches the owner.
 
-import { namesOf } from "./sessions";
+import { nameOf } from "../rooms";
 import { type Host, PARTITION_TIMEOUT_MS, RESPONSE_MS, RETRY_MS, catchUp } from "./host";
 import { readOffset } from "./log";
 import type { ReplicaStore } from "./replication";
@@ -138,7 +138,7 @@ export class SessionMigration {
     }
     const { replica, copyOf, clockOffset = 0, toldAt } = replicas.find(pid) ?? {};
     return replica
-      ? { ...found, names: namesOf(replica.session), returns: replica.returns, copyOf, startAge: now - replica.start - clockOffset, toldAt }
+      ? { ...found, names: replica.session.rooms.map(nameOf), returns: replica.returns, copyOf, startAge: now - replica.start - clockOffset, toldAt }
       : found;
   }
 

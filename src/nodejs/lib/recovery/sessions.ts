@@ -2,7 +2,6 @@
 // session is stored, so that their messages keep reaching the log.
 
 import { nameOf } from "../rooms";
-import { short } from "../short-ids";
 import { EmitterOffsets, SESSION_EMITTERS, isCovered } from "./emitter-offsets";
 import type { Client, Host, Session } from "./host";
 import { Log, type Message, readOffset } from "./log";
@@ -83,7 +82,7 @@ export class Sessions {
   persist(session: Session): void {
     const { start, returns, emitters } = this.clients.get(session.pid) ?? { start: this.log.lastAt, returns: 0 };
     this.clients.delete(session.pid);
-    this.store({ session, names: namesOf(session), until: Date.now() + this.maxMs, start, returns, emitters });
+    this.store({ session, names: session.rooms.map(nameOf), until: Date.now() + this.maxMs, start, returns, emitters });
   }
 
   /** Ends the previous connection of a reconnecting client, if it still seems alive. That stores the session. */
@@ -302,10 +301,4 @@ function isKnown(offset: string, { log, seen }: Origin): boolean {
   }
   const { at, server } = readOffset(offset);
   return at <= (seen?.get(server) ?? -Infinity);
-}
-
-/** The names by which messages select a session. Rust servers know only the start of its socket id. */
-export function namesOf({ sid, rooms }: { sid: string; rooms: unknown[] }): string[] {
-  const names = rooms.map(nameOf);
-  return names.includes(sid) && short(sid) !== sid ? [...names, short(sid)] : names;
 }
