@@ -3,9 +3,11 @@ import assert from "node:assert/strict";
 import { accessible, end, open, options } from "./browser.mjs";
 
 /** @typedef {import("playwright-core").Page} Page */
-/** @typedef {Omit<ClusterReport, "time_unix_ms">} Fixture */
+/** @typedef {Omit<ClusterReport, "time_unix_ms"> & { ownLinks?: Record<string, Partial<LinkReport>> }} Fixture `ownLinks` changes `/status`. */
 
 const IDS = ["n1", "n2", "n3", "n4", "n5"];
+// The clock of the servers. It only advances by 1 ms for each report, so that ages do not depend on the speed of the test.
+let serverTime = Date.UTC(2020, 0);
 const MARKUP = "<img src=x onerror=alert(1)><b>n6</b>";
 
 /** Prints a line after each check, so that the test's deadline applies to each check separately. */
@@ -16,7 +18,11 @@ async function checkClusterViews() {
   await page.clock.install();
   await serve(page, [cluster(IDS)]);
   await page.reload();
-  const checks = [aLinkBetweenOtherServersIsShownAsBroken, aSplitHasTwoSides, accessible, aRolloutIsHealthy, markupIsShownAsText, aStaleReportIsNotHealthy, alternatingServersRepeatNoEvents];
+  const checks = [
+    // The first check needs an event log without trouble.
+    aRestartShowsNothingRed, aLinkBetweenOtherServersIsShownAsBroken, aSplitHasTwoSides, accessible, aRolloutIsHealthy, markupIsShownAsText,
+    aStaleReportIsNotHealthy, aServerHasOneState, lossesCountOnceBesideVerdicts, onlyRecentTroubleIsRed, problemsFitAPhone, alternatingServersRepeatNoEvents,
+  ];
   for (const [index, check] of checks.entries()) {
     await check(page);
     console.log(`passed ${index}`);
@@ -64,7 +70,9 @@ async function aRolloutIsHealthy(page) {
 /** @param {Page} page */
 async function markupIsShownAsText(page) {
   const changes = { n1: { links: [{ peer: MARKUP, state: "down", error: MARKUP }] }, [MARKUP]: { version: MARKUP, why_not_ready: MARKUP } };
-  await serve(page, [cluster(["n1", MARKUP], changes, [problem("link_down", ["n1", MARKUP], `n1 has no link to ${MARKUP}`)])]);
+  const report = cluster(["n1", MARKUP], changes, [problem("link_down", ["n1", MARKUP], `n1 has no link to ${MARKUP}`)]);
+  await serve(page, [{ ...report, incidents: [incident("refused", MARKUP)], outcomes: outcomesWith({ replays: { [MARKUP]: 1 } }) }]);
+  for (const part of ["#incidents", "#replays"]) await shows(page, part, MARKUP);
   await banner(page, "bad", `n1 has no link to ${MARKUP}`);
   await page.getByTestId("members").getByRole("rowheader", { name: MARKUP }).waitFor();
   await drawn(page.locator("#picture title").filter({ hasText: MARKUP }));
@@ -96,6 +104,87 @@ async function aStaleReportIsNotHealthy(page) {
 }
 
 /** @param {Page} page */
+async function aRestartShowsNothingRed(page) {
+  await event(page, "link to n2 is up").waitFor();
+  const n1 = { links: [{ peer: "n2", state: "down", error: null }] };
+  for (const state of ["leaving", "ended", "starting", "ready"]) {
+    await serve(page, [{ ...cluster(IDS, { n1, n2: { state } }), ownLinks: { n2: { state: "down" } }, incidents: [incident("restarted", "n3")] }]);
+    await drawn(page.locator(`[data-node=n2][data-state=${state}]`));
+    await event(page, "link to n2 is down").waitFor();
+    await shows(page, "#incidents", "n3 restarted");
+    assert.deepEqual(await redParts(page), [], state);
+  }
+}
+
+/** @param {Page} page */
+async function aServerHasOneState(page) {
+  // `/status` still says that all servers are live and linked.
+  const changes = { n1: { state: "not_ready" }, n2: { state: "unreachable", metrics: null } };
+  await serve(page, [cluster(IDS, changes, [problem("unreachable", ["n2"], "n2 is unreachable"), problem("blocked", ["n3"], "n3 is blocked")])]);
+  await shows(page, "header", "not ready");
+  await shows(page, "#members [data-row=n2] [data-label=State]", /unreachable$/);
+  await shows(page, "#members [data-row=n2] [data-label=Clients]", "last known");
+  await shows(page, "#members [data-row=n3] [data-label=State]", "event loop blocked");
+  await shows(page, "#links [data-row=n2]", "down\u2013\u2013");
+  await shows(page, "#tiles", "1 not ready, 1 unreachable");
+}
+
+/** @param {Page} page */
+async function lossesCountOnceBesideVerdicts(page) {
+  const report = cluster(["n1", "n2"]);
+  for (const { metrics } of report.servers) metrics.lost = 10;
+  await serve(page, [{ ...report, outcomes: outcomesWith({ lost: 10 }) }]);
+  await shows(page, "#tiles > div", /^Lost in gaps10\D/);
+  await shows(page, "#replays:not(.good)", "No replay has finished");
+  await serve(page, [{ ...report, outcomes: outcomesWith({ lost: 10, replays: { complete: 4, pending: 2 } }) }]);
+  await shows(page, "#replays.good", "4 complete, none incomplete");
+  // An older server reports no total.
+  await serve(page, [report]);
+  await shows(page, "#tiles > div", "Lost in gaps\u2013not known");
+}
+
+/** @param {Page} page */
+async function onlyRecentTroubleIsRed(page) {
+  const times = { last_lost_unix_ms: serverTime, last_dropped_unix_ms: serverTime, last_incomplete_unix_ms: serverTime };
+  const outcomes = outcomesWith({ lost: 10, dropped: 1, replays: { complete: 4, expired: 1 }, ...times });
+  const ended = { state: "ended", metrics: null };
+  // n3 has restarted after its crash, and has then left in order.
+  const incidents = [incident("crashed", "n2"), incident("restarted", "n3", 100_000), incident("crashed", "n3", 120_000)];
+  const report = { ...cluster(IDS, { n1: { outcomes }, n2: ended, n3: ended }), incidents, outcomes, ownLinks: { n2: { lost_sent: 10 } } };
+  await serve(page, [{ ...report, healthy: false, problems: [problem("crashed", ["n2"], "n2 crashed")] }]);
+  await banner(page, "bad", "1 server crashed");
+  await shows(page, "#incidents .bad", "n2 crashed");
+  await shows(page, "#members [data-row=n2] .state.bad", "crashed");
+  await shows(page, "#members [data-row=n3] .state.neutral", "ended");
+  await shows(page, "#links [data-row=n2]", /closed.*10 \/ 0/);
+  await drawn(page.locator("[data-node=n2] .bad"));
+  for (const name of ["Lost in gaps", "Dropped"]) await shows(page, "#tiles .bad", name);
+  await shows(page, "#replays.bad", "4 complete, 1 incomplete (1 expired)");
+  await accessible(page);
+  serverTime += 61_000;
+  await serve(page, [report]);
+  await banner(page, "good", "2 crashes in the last 10 minutes");
+  await page.clock.fastForward(61_000);
+  await page.locator("#links .bad").waitFor({ state: "detached" });
+  await shows(page, "#members [data-row=n2] .state.neutral", "crashed");
+  assert.deepEqual(await redParts(page), []);
+}
+
+/** @param {Page} page */
+async function problemsFitAPhone(page) {
+  await page.setViewportSize({ width: 390, height: 664 });
+  const pods = IDS.map((id) => `chat-production-7d9f8c6b54-x2x${id}`);
+  const message = `${pods[0]} cannot be reached from ${pods.slice(1).join(", ")}: the network is split, or a process is stalled, or a machine has failed`;
+  const problems = pods.map((id) => problem("unreachable", [id], message));
+  await serve(page, [{ ...cluster([...IDS, ...pods], {}, problems), incidents: pods.map((id) => incident("crashed", id)) }]);
+  await page.waitForFunction(() => {
+    const part = document.querySelector("#banner");
+    const fits = part.getBoundingClientRect().bottom + scrollY <= innerHeight && document.documentElement.scrollWidth <= innerWidth;
+    return fits && part.textContent.includes("2 more problems");
+  });
+}
+
+/** @param {Page} page */
 async function alternatingServersRepeatNoEvents(page) {
   const ids = [...IDS, "n8"];
   await serve(page, ["n1", "n2"].map((node) => ({ ...cluster(ids), node })));
@@ -116,7 +205,7 @@ async function alternatingServersRepeatNoEvents(page) {
 async function serve(page, reports, { hangs = false } = {}) {
   let clusterTurn = 0, statusTurn = 0;
   await page.route("**/cluster", async (route) => {
-    if (!hangs) await route.fulfill({ json: { ...reports[clusterTurn++ % reports.length], time_unix_ms: Date.now() } });
+    if (!hangs) await route.fulfill({ json: { ...reports[clusterTurn++ % reports.length], time_unix_ms: ++serverTime } });
   });
   await page.route("**/status", (route) => route.fulfill({ json: statusOf(reports[statusTurn++ % reports.length]) }));
 }
@@ -144,17 +233,36 @@ function cluster(ids, changes = {}, problems = []) {
  * A `/status` with the same servers, all of them linked.
  * @param {Fixture} report
  */
-function statusOf({ node, servers }) {
+function statusOf({ node, servers, ownLinks }) {
   const members = servers.map(({ id, address, clients, rooms }) => ({ id, address, clients, rooms, incarnation: 1, state: "live", since_ms_ago: 0 }));
   const links = servers.filter(({ id }) => id !== node).map(({ id }) => ({
     peer: id, incarnation: 1, state: "up", round_trip_us: 500, uptime_ms: 0, links: 1, queue_frames: 0, queue_bytes: 0,
-    lost_sent: 0, lost_received: 0, drops: { too_large: 0 },
+    lost_sent: 0, lost_received: 0, drops: { too_large: 0 }, ...ownLinks?.[id],
   }));
   return { cluster: "fixture", node, version: "0.10.0", started_unix_ms: IDS.indexOf(node), seeds: [], members, links };
 }
 
 /** @type {(kind: string, servers: string[], message: string) => Problem} */
-const problem = (kind, servers, message) => ({ kind, servers, message, since_unix_ms: Date.now() });
+const problem = (kind, servers, message) => ({ kind, servers, message, since_unix_ms: serverTime });
+
+/** @type {(kind: string, server: string, ageMs?: number) => Incident} */
+const incident = (kind, server, ageMs = 0) => ({ kind, server, message: `${server} ${kind}`, time_unix_ms: serverTime - ageMs });
+
+/** @type {(changes: Partial<Outcomes>) => Outcomes} */
+const outcomesWith = (changes) => ({ lost: 0, dropped: 0, replays: {}, last_lost_unix_ms: null, last_dropped_unix_ms: null, last_incomplete_unix_ms: null, ...changes });
+
+/** @type {(page: Page, selector: string, text: string | RegExp) => Promise<void>} */
+const shows = (page, selector, text) => page.locator(selector).filter({ hasText: text }).waitFor();
+
+/**
+ * The red elements, at a moment when the page shows a current, healthy report.
+ * @param {Page} page
+ */
+async function redParts(page) {
+  const parts = await page.waitForFunction(() => document.querySelector("#banner[data-grade=good]")
+    && [...document.querySelectorAll(":is(.bad, .cut-off, .link.down):not(#legend *)")].map((part) => part.outerHTML));
+  return parts.jsonValue();
+}
 
 /** @type {(page: Page, grade: Grade, text: string) => Promise<void>} */
 const banner = (page, grade, text) => page.locator(`[data-testid=banner][data-grade=${grade}]`).filter({ hasText: text }).waitFor();

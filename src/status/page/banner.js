@@ -2,7 +2,7 @@
 
 // Further problems are collapsed.
 const SHOWN_PROBLEMS = 3;
-const SEVERE_PROBLEMS = ["unreachable", "link_down", "losses"];
+const SEVERE_PROBLEMS = ["crashed", "unreachable", "link_down", "losses", "drops"];
 
 /** @param {Problem} problem @returns {Grade} */
 const gradeOf = problem => SEVERE_PROBLEMS.includes(problem.kind) ? "bad" : "warn";
@@ -15,7 +15,9 @@ const gradeOf = problem => SEVERE_PROBLEMS.includes(problem.kind) ? "bad" : "war
 function showHealth(report, topology) {
   const { healthy, problems } = report;
   if (healthy && !problems.length) {
-    showBanner("good", "Healthy", rolloutSummary(topology.servers) || "No problems.", null);
+    const crashes = topology.incidents.filter(incident => incident.kind === "crashed").length;
+    const past = crashes ? ` ${count(crashes, "crash", "crashes")} in the last 10 minutes.` : "";
+    showBanner("good", "Healthy", (rolloutSummary(topology.servers) || "No problems.") + past, null);
     return;
   }
   const grade = problems.some(problem => gradeOf(problem) === "bad") ? "bad" : "warn";
@@ -55,6 +57,8 @@ function headline(problems, { servers, links }) {
   }
   const down = links.filter(link => link.state === "down").length;
   if (down && problems.some(problem => problem.kind === "link_down")) return `Partial partition: ${count(down, "link")} down`;
+  const crashed = problems.find(problem => problem.kind === "crashed");
+  if (crashed) return `${count(crashed.servers.length, "server")} crashed`;
   return problems.length ? count(problems.length, "problem") : "Not healthy";
 }
 
@@ -64,7 +68,7 @@ function headline(problems, { servers, links }) {
  */
 function rolloutSummary(servers) {
   const versions = versionsOf(servers);
-  const states = tally(servers.map(server => server.state).filter(state => GRADES[state] === "neutral").sort());
+  const states = tally(servers.filter(server => server.grade === "neutral" && server.label !== "crashed").map(server => server.state).sort());
   const mix = versions.map(([version, servers]) => `${version} on ${count(servers, "server")}`).join(", ");
   const changes = states.map(([state, servers]) => `${servers} ${state === "too_old" ? "too old to report" : state}`).join(", ");
   return [versions.length > 1 ? `Mixed versions: ${mix}.` : "", changes && `Servers: ${changes}.`].join(" ").trim();
@@ -80,11 +84,11 @@ function rolloutSummary(servers) {
 function listProblems(list, problems, now, names) {
   while (list.children.length > problems.length) list.lastElementChild?.remove();
   while (list.children.length < problems.length) list.append(element("li", {}, element("span"), " ", element("span", { className: "soft" })));
-  problems.forEach(({ message, since_unix_ms }, at) => {
+  problems.forEach(({ kind, message, since_unix_ms }, at) => {
     const [text, age] = list.children[at].children;
     write(text, message.replace(/[\w.-]*\w/g, word => names.get(word) ?? word));
     text.setAttribute("title", message);
-    write(age, `for ${duration(Math.max(0, now - since_unix_ms))}`);
+    write(age, kind === "crashed" ? timeAgo(since_unix_ms, now) : `for ${duration(Math.max(0, now - since_unix_ms))}`);
   });
   list.hidden = !problems.length;
 }

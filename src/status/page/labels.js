@@ -23,7 +23,7 @@ function labelledServers(servers, radius) {
 }
 
 /** @param {Server} server */
-const isTroubled = server => server.cutFrom.length > 0 || !["good", "neutral"].includes(GRADES[server.state] ?? "warn");
+const isTroubled = server => server.cutFrom.length > 0 || !["good", "neutral"].includes(server.grade) || server.isBlocked;
 
 /**
  * Abbreviations of long server names, for running text.

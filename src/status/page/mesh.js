@@ -5,7 +5,7 @@ const MARKED_LINKS = 12;
 
 /**
  * From `MANY` servers on, a disc stands for the links that are up: 100 servers have 4,950.
- * @param {Topology} side
+ * @param {Side} side
  * @param {Point[]} places The position of each server.
  * @param {boolean} hasRoundTrips Whether there is space for the round trips of the own links.
  * @returns {SVGElement[]}

@@ -5,6 +5,8 @@ class Overview {
   #table = new ServerTable();
   #charts = new Charts();
   #problems = new ProblemLog();
+  #states = new StateLog();
+  #own = new OwnServer();
   #feed;
   /** @type {StatusReport | null} */
   #status = null;
@@ -39,10 +41,11 @@ class Overview {
 
   /** @param {StatusReport | null} status `null` if the request has failed. */
   setStatus(status) {
+    const isFirst = !this.#status;
     this.#status = status ?? this.#status;
     this.#hasStatusFailed = !status;
     // Otherwise the next report draws it, which halves the work with 100 servers.
-    if (!this.#wasFresh || !status) this.#draw();
+    if (!this.#wasFresh || !status || isFirst) this.#draw();
   }
 
   #draw() {
@@ -62,9 +65,15 @@ class Overview {
     }
     this.#charts.draw(fresh !== null);
     if (!source) return;
-    const topology = topologyOf(source, this.#status);
+    // Trouble keeps ageing while the report is stale.
+    const now = fresh?.time_unix_ms ?? Date.now() + (report ? report.time_unix_ms - receivedAt : 0);
+    const topology = topologyOf(source, this.#status, now);
     if (fresh) showHealth(fresh, topology);
+    if (fresh) this.#states.add(topology);
+    if (this.#status) this.#own.show(this.#status, topology);
     showTiles(topology);
+    showIncidents(topology);
+    showOutcomes(topology);
     this.#sides.show(topology);
     this.#table.show(topology);
   }

@@ -5,7 +5,7 @@ const ANSWER_MS = 4000;
 const KEPT_EVENTS = 200;
 
 const base = location.pathname.replace(/\/?$/, "/");
-const overview = new Overview(`${base}cluster`), links = linkTable();
+const overview = new Overview(`${base}cluster`);
 let polling = null, paused = false, lastGood = null, before = null;
 
 function freshness(state, text) {
@@ -36,23 +36,18 @@ async function poll() {
 }
 
 function show(report) {
-  const { cluster, node, version, draining, why_not_ready } = report;
+  const { cluster } = report;
   write($("cluster"), cluster);
-  write($("self"), node);
-  write($("version"), `\u2013 version ${version}, ${draining ? "leaving" : why_not_ready ? "not ready" : "ready for clients"}`);
   document.title = `${cluster} \u2013 roomcast`;
   notices(report);
   report.at = performance.now();
-  write($("links-title"), `Links of ${node}`);
-  links.show(report.links.map(link => [link.peer, link]));
   const known = baseline(before, report);
   changes(known, report).forEach(happened);
   before = report;
 }
 
-function notices({ why_not_ready, seeds }) {
-  const failing = seeds.filter(seed => seed.last_error).map(seed => `the seed ${seed.source} is not found: ${seed.last_error}`);
-  const list = [...(why_not_ready ? [`not ready: ${why_not_ready}`] : []), ...failing];
+function notices({ seeds }) {
+  const list = seeds.filter(seed => seed.last_error).map(seed => `the seed ${seed.source} is not found: ${seed.last_error}`);
   if (list.join("\n") === notices.shown) return;
   notices.shown = list.join("\n");
   $("notices").replaceChildren(...list.map(text => element("p", { className: "notice" }, text)));
@@ -65,18 +60,17 @@ function changes(old, now) {
     const was = old.members.find(member => member.id === id);
     // Of a server that is dead already, only the time of its death is known.
     if (!was && state === "live") list.push([ago(since_ms_ago), "good", `${id} joined`, address]);
-    else if (was && was.incarnation !== incarnation) list.push([ago(since_ms_ago), "warn", `${id} was restarted`]);
-    if (state !== (was?.state ?? "live")) list.push([ago(since_ms_ago), GRADES[state], state === "live" ? `${id} is live again` : `${id} is ${state}`]);
+    else if (was && was.incarnation !== incarnation) list.push([ago(since_ms_ago), "neutral", `${id} was restarted`]);
   }
   for (const { id } of old.members) {
-    if (!now.members.some(member => member.id === id)) list.push([ago(0), "warn", `${id} is not listed any more`]);
+    if (!now.members.some(member => member.id === id)) list.push([ago(0), "neutral", `${id} is not listed any more`]);
   }
   for (const { peer, incarnation, state, uptime_ms, lost_sent, lost_received } of now.links) {
     const was = old.links.find(link => link.peer === peer && link.incarnation === incarnation) ?? { lost_sent: 0, lost_received: 0 };
     // When a link ended that was never seen is not known.
-    if (state !== was.state && (was.state || uptime_ms !== null)) list.push([ago(uptime_ms ?? 0), GRADES[state], `link to ${peer} is ${state}`]);
+    if (state !== was.state && (was.state || uptime_ms !== null)) list.push([ago(uptime_ms ?? 0), state === "up" ? "good" : "neutral", `link to ${peer} is ${state}`]);
     const lost = lost_sent + lost_received - was.lost_sent - was.lost_received;
-    if (lost > 0) list.push([ago(0), "bad", `${count(lost, "frame")} to or from ${peer} lost`]);
+    if (lost > 0 && was.state) list.push([ago(0), "bad", `${count(lost, "frame")} to or from ${peer} lost`]);
   }
   return list.sort(([a], [b]) => a - b);
 }
@@ -85,6 +79,7 @@ function happened([at, grade = "warn", text, more]) {
   const time = element("time", { dateTime: new Date(at).toISOString() }, clock(at));
   const list = $("events");
   list.prepend(element("li", { className: `${grade} fresh` }, time, text, ...(more ? [element("span", { className: "why" }, `: ${more}`)] : [])));
+  setTimeout(item => item.classList.remove("bad", "warn"), at + RECENT_MS - Date.now(), list.firstChild);
   while (list.children.length > KEPT_EVENTS) list.lastChild.remove();
 }
 

@@ -34,14 +34,14 @@ function fit(label, width) {
   while (label.textContent.length > 4 && isOutside(label.getBBox())) label.textContent = `\u2026${label.textContent.slice(2)}`;
 }
 
-function shape({ state, outdated }, x, y, r) {
+function shape({ state, outdated, grade }, x, y, r) {
   const diamond = `M${x} ${y - 1.3 * r}l${1.3 * r} ${1.3 * r}l${-1.3 * r} ${1.3 * r}l${-1.3 * r} ${-1.3 * r}z`;
   switch (state) {
     case "ready": case "live": return outdated ? svg("path", { class: "node outdated", d: diamond }) : svg("circle", { class: "node live", cx: x, cy: y, r });
     case "too_old": return svg("path", { class: "node too-old", d: diamond });
     case "starting": case "unreachable": return svg("circle", { class: `node ${state}`, cx: x, cy: y, r: r - 1 });
     case "leaving": return svg("path", { class: "node leaving", d: `M${x - r} ${y - r}h${2 * r}v${2 * r}h${-2 * r}z` });
-    case "ended": return svg("path", { class: "node ended", d: `M${x - r} ${y - r}l${2 * r} ${2 * r}m0 ${-2 * r}l${-2 * r} ${2 * r}` });
+    case "ended": return svg("path", { class: `node ended ${grade}`, d: `M${x - r} ${y - r}l${2 * r} ${2 * r}m0 ${-2 * r}l${-2 * r} ${2 * r}` });
     default: return svg("path", { class: "node suspect", d: `M${x} ${y - 1.25 * r}l${1.2 * r} ${2.2 * r}h${-2.4 * r}z` });
   }
 }
@@ -112,7 +112,7 @@ class Picture {
     const side = Math.abs(cos) < .35 ? "middle" : cos < 0 ? "end" : "start";
     const tx = side === "middle" ? x : x + Math.sign(cos) * 22;
     const ty = side === "middle" ? (sin < 0 ? y - 38 : y + 32) : y - 2;
-    const state = GRADES[server.state] === "good" ? count(server.clients, "client") : stateName(server.state);
+    const state = GRADES[server.state] === "good" ? count(server.clients, "client") : server.label;
     // A phone has no space for both.
     const sub = [server.own ? "this server" : "", server.own && narrow ? "" : state, server.outdated && !narrow ? server.version : ""];
     label.setAttribute("x", Math.min(Math.max(tx, 4), width - 4));
@@ -126,5 +126,5 @@ class Picture {
 // The picture in words.
 function describe(servers, links) {
   const by = states => [...new Set(states)].map(name => `${states.filter(state => state === name).length} ${name}`).join(", ");
-  return `${count(servers.length, "server")}: ${by(servers.map(server => stateName(server.state)))}. Links: ${by(links.map(link => link.state)) || "none"}.`;
+  return `${count(servers.length, "server")}: ${by(servers.map(server => server.label))}. Links: ${by(links.map(link => link.state)) || "none"}.`;
 }

@@ -19,8 +19,10 @@ class ProblemLog {
     for (const [key, ended] of this.#open) {
       if (ended.absences < RESOLVED_AFTER_REPORTS) continue;
       this.#open.delete(key);
-      // A problem that has spread to other servers, has only partly cleared, or has left its server unreachable is not resolved.
-      const persists = problems.some(({ kind, servers }) => [ended.kind, "unreachable"].includes(kind) && servers.some(id => ended.servers.includes(id)));
+      // A crash is not resolved: it only becomes old.
+      if (ended.kind === "crashed") continue;
+      // A problem that has spread to other servers, has only partly cleared, or has become a worse one is not resolved.
+      const persists = problems.some(({ kind, servers }) => [ended.kind, "unreachable", "crashed", "not_ready"].includes(kind) && servers.some(id => ended.servers.includes(id)));
       if (!persists) happened([Date.now(), "good", "no longer reported", ended.message]);
     }
   }

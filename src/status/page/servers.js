@@ -6,35 +6,53 @@ const NAMED_PEERS = 2;
 class ServerTable {
   /** @type {Map<string, string>} */
   #shortNames = new Map();
+  #now = 0;
   /** @type {Table<Server>} */
-  #table = new Table($("members"), "As each server reports itself; servers with problems first", [
+  #table = new Table($("members"), "As each server reports itself; servers with problems first. Both ends of a link list its losses.", [
     { name: "Server", head: true, cell: server => [server.id, server.own ? "this server" : ""] },
-    { name: "State", cell: server => [stateOf(server.state), this.#stateNote(server)] },
+    { name: "State", cell: server => [stateOf(server.label, server.grade), this.#stateNote(server)] },
     { name: "Version", cell: server => server.version ?? none },
     { name: "Links down", cell: (server, cell) => this.#linksDown(server, cell) },
-    { name: "Clients", number: true, cell: server => [number(server.clients), count(server.rooms, "room")] },
+    { name: "Clients", number: true, cell: server => [number(server.clients), count(server.rooms, "room") + (server.metrics || !isRunning(server) ? "" : ", last known")] },
     metricColumn("Out / in", metrics => [`${compact(metrics.emits_per_second)} / ${compact(metrics.delivered_per_second)}`, "a second"]),
     metricColumn("Backlog", metrics => [bytes(metrics.backlog_bytes), metrics.backlog_age_ms < 1000 ? "" : `${duration(metrics.backlog_age_ms)} old`]),
-    metricColumn("Lost / dropped", ({ lost, dropped }, cell) => [trouble(cell, lost + dropped, `${number(lost)} / ${number(dropped)}`)]),
+    { name: "Lost / dropped", number: true, cell: (server, cell) => this.#losses(server, cell) },
     metricColumn("Message memory", ({ memory_bytes, memory_limit_bytes, resident_bytes }) =>
       [`${bytes(memory_bytes)} of ${bytes(memory_limit_bytes)}`, resident_bytes ? `process: ${bytes(resident_bytes)}` : ""]),
     { name: "Incarnation", wide: true, cell: server => [`${server.member?.incarnation ?? none}`, server.address] },
   ]);
 
   /** @param {Topology} topology */
-  show({ servers }) {
+  show({ servers, now }) {
+    this.#now = now;
     this.#shortNames = abbreviations(servers);
     /** @param {Server} server */
-    const rank = server => isUnreachable(server) ? 0 : !isRunning(server) ? 3 : isTroubled(server) ? 1 : 2;
+    const rank = server => server.grade === "bad" ? 0 : !isRunning(server) ? 3 : isTroubled(server) ? 1 : 2;
     this.#table.show([...servers].sort((a, b) => rank(a) - rank(b)).map(server => [server.id, server]));
   }
 
   /** @param {Server} server */
-  #stateNote({ state, why_not_ready, relayed_by, metrics, member }) {
-    if (why_not_ready) return why_not_ready;
-    if (relayed_by) return `answers via ${this.#shortNames.get(relayed_by) ?? relayed_by}`;
-    if (metrics) return `up ${duration(metrics.uptime_ms)}`;
-    return member ? `${[state, "dead"].includes(member.state) ? "" : `${member.state} `}for ${duration(member.since_ms_ago)}` : "";
+  #stateNote({ label, why_not_ready, isBlocked, relayed_by, metrics, crashedAt }) {
+    const notes = [
+      why_not_ready ?? (metrics && `up ${duration(metrics.uptime_ms)}`),
+      isBlocked && "event loop blocked",
+      relayed_by && `answers via ${this.#shortNames.get(relayed_by) ?? relayed_by}`,
+      crashedAt && `${label === "crashed" ? "" : "last crash "}${timeAgo(crashedAt, this.#now)}`,
+    ];
+    return notes.filter(Boolean).join(", ");
+  }
+
+  /**
+   * @param {Server} server
+   * @param {HTMLElement} cell
+   */
+  #losses({ metrics, outcomes }, cell) {
+    const times = [outcomes?.last_lost_unix_ms, outcomes?.last_dropped_unix_ms];
+    cell.classList.toggle("bad", times.some(time => isRecent(time, this.#now)));
+    if (!metrics) return none;
+    const { complete, incomplete } = verdictsOf(outcomes?.replays ?? {});
+    const replays = complete || incomplete ? `${number(complete)} of ${count(complete + incomplete, "replay")} complete` : "";
+    return [`${number(metrics.lost)} / ${number(metrics.dropped)}`, replays];
   }
 
   /**
@@ -54,9 +72,9 @@ class ServerTable {
 /**
  * A column that is empty for servers that have not answered.
  * @param {string} name
- * @param {(metrics: ServerMetrics, cell: HTMLElement) => string[]} content
+ * @param {(metrics: ServerMetrics) => string[]} content
  * @returns {Column<Server>}
  */
 function metricColumn(name, content) {
-  return { name, number: true, cell: ({ metrics }, cell) => metrics ? content(metrics, cell) : trouble(cell, 0, none) };
+  return { name, number: true, cell: ({ metrics }) => metrics ? content(metrics) : none };
 }

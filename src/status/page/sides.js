@@ -7,7 +7,7 @@ class Sides {
   /** @param {Topology} topology */
   show({ servers, links }) {
     // After a rollout, the ended servers can outnumber the running ones. The table lists them all.
-    const drawn = servers.length < MANY ? servers : servers.filter(isRunning);
+    const drawn = servers.length < MANY ? servers : servers.filter(server => isRunning(server) || isTroubled(server));
     const near = sideOf(drawn.filter(server => !isUnreachable(server)), links), far = sideOf(drawn.filter(isUnreachable), links);
     const isSplit = far.servers.length > 0;
     $("picture").classList.toggle("split", isSplit);
@@ -29,7 +29,7 @@ class Sides {
  * The given servers, and the links among them.
  * @param {Server[]} members
  * @param {Link[]} allLinks
- * @returns {Topology}
+ * @returns {Side}
  */
 function sideOf(members, allLinks) {
   const ids = new Set(members.map(server => server.id));

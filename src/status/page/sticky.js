@@ -13,7 +13,7 @@ function areOnOppositeSides(a, b) {
 }
 
 /**
- * The state that `report` is compared with to find events. When the point of view changes, only joins, restarts and deaths are events:
+ * The state that `report` is compared with to find events. When the point of view changes, only joins and restarts are events:
  * two servers differ in their links and suspicions although nothing has happened.
  * @param {StatusReport | null} before
  * @param {StatusReport} report
@@ -24,7 +24,7 @@ function baseline(before, report) {
     const members = report.members.flatMap(member => {
       const was = before.members.find(({ id }) => id === member.id);
       if (!was) return member.state === "live" ? [] : member;
-      return was.incarnation < member.incarnation || member.state === "dead" ? was : member;
+      return was.incarnation < member.incarnation ? was : member;
     });
     return { members, links: report.links };
   }

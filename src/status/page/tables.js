@@ -39,7 +39,7 @@ class Table {
 
   fill(cell, content) {
     const parts = Array.isArray(content) ? content : [content];
-    const key = parts.map(part => part?.textContent ?? part ?? "").join("\n");
+    const key = parts.map(part => part?.outerHTML ?? part ?? "").join("\n");
     if (cell.shown === key) return;
     cell.shown = key;
     const [main, small] = parts;
@@ -69,8 +69,8 @@ function linkTable() {
     { name: "Up for", number: true, cell: link => link.uptime_ms === null ? none : duration(link.uptime_ms) },
     { name: "Times linked", number: true, cell: link => number(link.links) },
     { name: "Queued", number: true, cell: link => [bytes(link.queue_bytes), count(link.queue_frames, "frame")] },
-    { name: "Drops", number: true, cell: (link, cell) => [trouble(cell, link.drops.too_large, number(sum(Object.values(link.drops)))), drops(link)] },
+    { name: "Drops", number: true, cell: (link, cell) => [trouble(cell, Number(link.isDropping), number(sum(Object.values(link.drops)))), drops(link)] },
     { name: "Lost to / from", number: true, cell: (link, cell) =>
-      trouble(cell, link.lost_sent + link.lost_received, `${number(link.lost_sent)} / ${number(link.lost_received)}`) },
+      trouble(cell, Number(link.isLosing), `${number(link.lost_sent)} / ${number(link.lost_received)}`) },
   ]);
 }

@@ -1,11 +1,13 @@
 // Derives the state of every server and every link from the reports.
 
 /**
- * @param {Pick<ClusterReport, "node" | "servers">} report
+ * @param {View} report
  * @param {StatusReport | null} status Adds round trips and incarnations.
+ * @param {number} now On the clock of the reporting server.
  * @returns {Topology}
  */
-function topologyOf(report, status) {
+function topologyOf(report, status, now) {
+  const { problems, incidents = [], outcomes } = report;
   const newest = versionsOf(report.servers)[0]?.[0];
   // Behind a load balancer, the two reports can come from different sides of a split.
   const local = report.servers.some(server => server.id === status?.node && isUnreachable(server)) ? null : status;
@@ -13,7 +15,9 @@ function topologyOf(report, status) {
     const member = local?.members.find(({ id }) => id === server.id);
     const link = local?.links.find(({ peer, incarnation }) => peer === server.id && incarnation === member?.incarnation);
     const outdated = server.version !== null && server.version !== newest;
-    return { ...server, own: server.id === local?.node, outdated, member, link, cutFrom: /** @type {string[]} */ ([]) };
+    const isBlocked = problems?.some(({ kind, servers }) => kind === "blocked" && servers.includes(server.id)) ?? false;
+    const condition = conditionOf(server, incidents, now);
+    return { ...server, ...condition, own: server.id === local?.node, outdated, isBlocked, member, link, cutFrom: /** @type {string[]} */ ([]) };
   });
   const running = servers.filter(isRunning);
   const listed = new Map(running.map(server => [server, new Map(server.links.map(link => [link.peer, link.state]))]));
@@ -23,14 +27,16 @@ function topologyOf(report, status) {
     for (const to of running.slice(at + 1)) {
       const reported = [listed.get(from)?.get(to.id), listed.get(to)?.get(from.id)].flatMap(state => state ?? []);
       const isKnown = [from, to].some(end => end.metrics || end.id === report.node);
-      const state = linkState([from.state, to.state], reported, isKnown);
+      let state = linkState([from.state, to.state], reported, isKnown);
+      // The report excuses a missing link to a server that has just restarted.
+      if (state === "down" && report.healthy) state = "connecting";
       if (state) links.push({ from, to, state });
       if (state !== "down") continue;
       from.cutFrom.push(to.id);
       to.cutFrom.push(from.id);
     }
   });
-  return { servers, links };
+  return { servers, links, incidents, outcomes, now };
 }
 
 /**
@@ -50,17 +56,18 @@ function linkState(ends, reported, isKnown) {
 /**
  * The cluster as one server sees it: the fallback while `/cluster` does not answer.
  * @param {StatusReport} status
- * @returns {Pick<ClusterReport, "node" | "servers">}
+ * @returns {View}
  */
-function localReport({ node, version, members, links }) {
+function localReport({ node, version, draining, why_not_ready, members, links }) {
+  const ownState = draining ? "leaving" : why_not_ready ? "not_ready" : "ready";
   const notUp = links
     .filter(link => link.state !== "up" && members.some(({ id, incarnation }) => id === link.peer && incarnation === link.incarnation))
-    .map(({ peer, state }) => ({ peer, state: state === "syncing" ? "connecting" : state, error: null }));
+    .map(({ peer, state, links }) => ({ peer, state: state === "syncing" || !links ? "connecting" : state, error: null }));
   const servers = members.map(({ id, address, state, clients, rooms }) => ({
     id, address, clients, rooms,
-    state: state === "dead" ? "ended" : state,
+    state: id === node ? ownState : state === "dead" ? "ended" : state,
     version: id === node ? version : links.find(link => link.peer === id)?.version ?? null,
-    why_not_ready: null,
+    why_not_ready: id === node ? why_not_ready : null,
     relayed_by: null,
     metrics: null,
     links: id === node ? notUp : [],

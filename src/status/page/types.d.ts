@@ -7,6 +7,28 @@ interface ClusterReport {
   healthy: boolean;
   problems: Problem[];
   servers: ServerReport[];
+  /** Behind a load balancer, the report can come from an older server, which sends neither this nor `outcomes`. */
+  incidents?: Incident[];
+  outcomes?: Outcomes;
+}
+
+/** A cluster report, or the part of one that `/status` can replace. */
+type View = Pick<ClusterReport, "node" | "servers"> & Partial<ClusterReport>;
+
+interface Incident {
+  kind: string;
+  server: string;
+  message: string;
+  time_unix_ms: number;
+}
+
+interface Outcomes {
+  lost: number;
+  dropped: number;
+  replays: Record<string, number>;
+  last_lost_unix_ms: number | null;
+  last_dropped_unix_ms: number | null;
+  last_incomplete_unix_ms: number | null;
 }
 
 interface Problem {
@@ -26,6 +48,7 @@ interface ServerReport {
   clients: number;
   rooms: number;
   metrics: ServerMetrics | null;
+  outcomes?: Outcomes | null;
   links: { peer: string; state: string; error: string | null }[];
 }
 
@@ -48,8 +71,23 @@ interface StatusReport {
   node: string;
   version: string;
   started_unix_ms: number;
+  draining: boolean;
+  why_not_ready: string | null;
   members: MemberReport[];
-  links: { peer: string; incarnation: number; state: string; version?: string | null; round_trip_us: number | null }[];
+  links: LinkReport[];
+}
+
+interface LinkReport {
+  peer: string;
+  incarnation: number;
+  state: string;
+  version?: string | null;
+  round_trip_us: number | null;
+  uptime_ms: number | null;
+  links: number;
+  lost_sent: number;
+  lost_received: number;
+  drops: Record<string, number>;
 }
 
 interface MemberReport {
@@ -64,6 +102,13 @@ interface MemberReport {
 
 /** A server as the page shows it. */
 interface Server extends ServerReport {
+  /** The name of its state in every part of the page. */
+  label: string;
+  grade: Grade;
+  /** The time of its last listed crash, also if it has restarted. */
+  crashedAt?: number;
+  /** Whether it has the problem `blocked`. */
+  isBlocked: boolean;
   /** Whether `/status` comes from this server. */
   own: boolean;
   /** Whether another server runs a newer version. */
@@ -71,7 +116,7 @@ interface Server extends ServerReport {
   /** Its entry in `/status`. */
   member?: MemberReport;
   /** The link to it in `/status`. */
-  link?: StatusReport["links"][number];
+  link?: LinkReport;
   /** The servers to which its link is down, according to either end. */
   cutFrom: string[];
 }
@@ -83,9 +128,17 @@ interface Link {
 }
 
 /** Servers and the links between them: the whole cluster, or one side of a split. */
-interface Topology {
+interface Side {
   servers: Server[];
   links: Link[];
+}
+
+/** The whole cluster as the page shows it. */
+interface Topology extends Side {
+  incidents: Incident[];
+  outcomes?: Outcomes;
+  /** On the clock of the reporting server. */
+  now: number;
 }
 
 interface Point {
@@ -111,14 +164,15 @@ declare function duration(ms: number): string;
 declare function roundTrip(us: number | null | undefined): string;
 declare function clock(ms: number): string;
 declare function sum(values: number[]): number;
-declare function stateOf(name: string): HTMLElement;
+declare function stateOf(name: string, grade?: Grade): HTMLElement;
+declare function linkTable(): Table<LinkReport & { isLosing: boolean; isDropping: boolean }>;
 declare function trouble(cell: HTMLElement, value: number, text?: string): string;
 declare function shortNames(ids: string[], limit: number): string[];
 declare function happened(event: [at: number, grade: Grade, text: string, more?: string]): void;
 
 declare class Picture {
   constructor(box: Element);
-  show(side: Topology, ids: string[], isSplit: boolean): void;
+  show(side: Side, ids: string[], isSplit: boolean): void;
 }
 
 interface Column<Row> {

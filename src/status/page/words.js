@@ -45,10 +45,10 @@ const clock = ms => new Date(ms).toLocaleTimeString("en-GB");
 
 // How good or bad a state is, beside its name.
 const GRADES = { live: "good", up: "good", suspect: "warn", syncing: "warn", unreachable: "bad", leaving: "neutral", dead: "bad", down: "bad",
-  ready: "good", not_ready: "warn", no_answer: "warn", starting: "neutral", too_old: "neutral", ended: "neutral" };
+  ready: "good", not_ready: "warn", no_answer: "warn", starting: "neutral", too_old: "neutral", ended: "neutral",
+  connecting: "neutral", closed: "neutral", unknown: "neutral" };
 const SIGNS = { good: "\u25CF", warn: "\u25B2", bad: "\u2716", neutral: "\u25CB" };
 
-function stateOf(name) {
-  const grade = GRADES[name] ?? "warn";
+function stateOf(name, grade = GRADES[name] ?? "warn") {
   return element("span", { className: `state ${grade}` }, element("span", { ariaHidden: "true" }, `${SIGNS[grade]} `), stateName(name));
 }
