@@ -14,6 +14,7 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 
 use super::coalesce::Coalescer;
 use super::mtu::with_largest;
+use super::offload::Offload;
 
 thread_local! {
     /// The priority of the connection most recently dialled or accepted on this thread.
@@ -49,7 +50,10 @@ impl Runtime for Drivers {
     fn spawn(&self, mut driver: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let priority = DriverPriority::default();
         NEWEST.set(priority.clone());
-        let (mut should_yield, mut largest, mut coalescer) = (false, 0, Coalescer::default());
+        let mut should_yield = false;
+        let mut largest = 0;
+        let mut coalescer = Coalescer::default();
+        let mut offload = Offload::default();
         tokio::spawn(poll_fn(move |cx| {
             should_yield = !should_yield && priority.0.load(Ordering::Relaxed);
             if should_yield {
@@ -57,7 +61,7 @@ impl Runtime for Drivers {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            with_largest(&mut largest, || coalescer.turn(cx, |cx| driver.as_mut().poll(cx)))
+            offload.turn(|| with_largest(&mut largest, || coalescer.turn(cx, |cx| driver.as_mut().poll(cx))))
         }));
     }
 

@@ -14,11 +14,13 @@ use quinn::{
     AckFrequencyConfig, AsyncUdpSocket, ConnectError, Connecting, EndpointConfig, IdleTimeout,
     NoneTokenStore, Runtime, TokioRuntime, TransportConfig, UdpPoller, ValidationTokenConfig, VarInt,
 };
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::time::{sleep, timeout};
 
+use super::dial_pacing::DialPacer;
 use super::driver::{DriverPriority, Drivers};
 use super::mtu::MtuDiscovery;
+use super::offload::ObservedCubicConfig;
 use super::tls::{Identity, Tls};
 
 /// How many packets the peer may leave unacknowledged. It waits up to 25 ms for data to piggyback the ACK on, because a standalone ACK
@@ -72,7 +74,7 @@ pub struct QuicConfig {
     /// that peer nor this server is reading.
     pub window_bytes: u32,
     /// Whether the kernel splits large writes into packets (generic segmentation offload, GSO). Default is true. Without it, each packet
-    /// costs a system call. Disable it if a network driver or a virtual network mishandles it.
+    /// costs a system call. A connection whose path drops such writes falls back to single packets by itself, and logs a warning.
     pub segmentation_offload: bool,
 }
 
@@ -113,7 +115,7 @@ impl QuicConfig {
             .max_concurrent_bidi_streams(1u8.into())
             .max_concurrent_uni_streams(64u8.into())
             .ack_frequency_config(Some(acks))
-            .congestion_controller_factory(Arc::new(congestion))
+            .congestion_controller_factory(Arc::new(ObservedCubicConfig(Arc::new(congestion))))
             .enable_segmentation_offload(self.segmentation_offload)
             .packet_threshold(REORDERING_THRESHOLD)
             // A lost first packet is retransmitted after 30 ms. With QUIC's default, it would delay the connection by a second.
@@ -151,7 +153,8 @@ pub(crate) fn bind(listen: SocketAddr, config: &QuicConfig) -> io::Result<UdpSoc
 
 /// Wraps a bound socket for [`Endpoint`]. Simulations supply their own socket.
 pub(crate) fn async_socket(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-    TokioRuntime.wrap_udp_socket(socket)
+    let send_buffer_bytes = SockRef::from(&socket).send_buffer_size().unwrap_or(usize::MAX);
+    Ok(Arc::new(DialPacer::new(TokioRuntime.wrap_udp_socket(socket)?, send_buffer_bytes)))
 }
 
 /// A server's QUIC endpoint. Its certificate is renewed while it runs.
@@ -272,7 +275,7 @@ impl Endpoint {
 
 /// A placeholder for a closed socket.
 #[derive(Debug)]
-struct NoSocket;
+pub(super) struct NoSocket;
 
 impl AsyncUdpSocket for NoSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {

@@ -1,9 +1,13 @@
 //! The transport: UDP socket, QUIC endpoint, mutual TLS and wire format. Every byte between servers passes through here.
 
 mod coalesce;
+mod dial_pacing;
 pub(crate) mod driver;
 pub(crate) mod endpoint;
+#[cfg(test)]
+mod fake_network;
 pub(crate) mod mtu;
+mod offload;
 pub(crate) mod own_address;
 pub(crate) mod stream;
 pub(crate) mod tls;

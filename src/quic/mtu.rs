@@ -12,6 +12,7 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, MtuDiscoveryConfig, TransportConfig, UdpPoller};
 
 use super::coalesce::{self, CALL_BYTES};
+use super::offload;
 
 /// The largest size to probe. Some clouds support 9,001 bytes, including [`HEADERS`], instead of the usual 1,500.
 const NETWORK_BYTES: u16 = 8953;
@@ -112,6 +113,7 @@ impl AsyncUdpSocket for Limited {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let size = transmit.segment_size.unwrap_or(transmit.contents.len());
         LARGEST.set(LARGEST.get().max(size));
+        offload::log_fallback(transmit.destination);
         coalesce::send(&self.socket, transmit)
     }
 
@@ -130,6 +132,9 @@ impl AsyncUdpSocket for Limited {
 
     /// quinn sends one packet of a larger size on its own before it sends a batch of that size.
     fn max_transmit_segments(&self) -> usize {
+        if !offload::is_allowed() {
+            return 1;
+        }
         self.socket.max_transmit_segments().min(CALL_BYTES / LARGEST.get().max(1)).max(1)
     }
 

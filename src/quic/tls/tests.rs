@@ -17,11 +17,11 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const LONG: Duration = Duration::from_secs(20);
 
 #[expect(clippy::disallowed_methods, reason = "handshakes check certificates against the wall clock")]
-fn now() -> SystemTime {
+pub(crate) fn now() -> SystemTime {
     SystemTime::now()
 }
 
-fn name(cluster: &str) -> ClusterName {
+pub(crate) fn name(cluster: &str) -> ClusterName {
     ClusterName::new(cluster).unwrap()
 }
 
@@ -29,7 +29,7 @@ fn secret(text: &str) -> ClusterSecret {
     ClusterSecret::from_bytes(text.repeat(32)).unwrap()
 }
 
-fn identity(text: &str, cluster: &str) -> Identity {
+pub(crate) fn identity(text: &str, cluster: &str) -> Identity {
     Identity::from_secret(name(cluster), &secret(text), &[]).unwrap()
 }
 
