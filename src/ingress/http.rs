@@ -80,8 +80,9 @@ pub(crate) async fn emit(
 /// Accepts a quoted token, because programs may copy the quotes from their configuration.
 fn has_token(headers: &HeaderMap, token: &str) -> bool {
     let given = headers.get(header::AUTHORIZATION).and_then(|value| str::from_utf8(value.as_bytes()).ok());
-    let given = given.and_then(|given| given.strip_prefix("Bearer ")).map(plain);
-    given.is_some_and(|given| is_token(given.as_bytes(), token))
+    let Some((scheme, given)) = given.and_then(|given| given.split_once(' ')) else { return false };
+    // The scheme is case-insensitive (RFC 9110, section 11.1).
+    scheme.eq_ignore_ascii_case("Bearer") && is_token(plain(given).as_bytes(), token)
 }
 
 impl Body<'_> {
