@@ -30,6 +30,8 @@ const OVERHEAD_BYTES: usize = 128;
 const SMALL_BYTES: usize = 1024;
 /// A transport that has waited for messages this long has an empty queue, whatever was charged.
 const IDLE_TIME: Duration = Duration::from_secs(1);
+/// The size of the WebSocket frame `3probe`, the only one that a server writes before the client has completed its upgrade.
+const PROBE_BYTES: usize = 8;
 
 /// The backlogs of all clients of this server.
 pub(crate) struct Backlogs {
@@ -67,6 +69,12 @@ struct Queue {
     ready_since: Option<Instant>,
     /// Whether the transport credits what it writes. Otherwise nothing is charged.
     is_observed: bool,
+    /// The charges from before an upgrade, until the WebSocket's writer takes them over. They hold no lease, because the writer of an
+    /// untracked connection never does.
+    suspended: Vec<(usize, Weak<Lease>)>,
+    /// During an upgrade: the unwritten bytes of the probe response. engineioxide holds messages back until the client completes the
+    /// upgrade, so the client counts as behind until its WebSocket writes more than that.
+    probe_bytes: Option<usize>,
     is_evicted: bool,
     /// The writer of a WebSocket, which closes its connection after an eviction.
     writer: Option<Waker>,
@@ -98,7 +106,7 @@ impl Backlogs {
     /// Records that the current task has accepted a WebSocket for a session. hyper writes the response in the same task, which is how the
     /// connection's writer [finds](Self::take_upgrade) the session.
     pub(crate) fn offer_upgrade(&self, backlog: &Arc<Backlog>) {
-        backlog.set_observed(false);
+        backlog.suspend();
         if let Some(task) = task::try_id() {
             self.upgrades.lock().insert(task, backlog);
         }
@@ -106,7 +114,7 @@ impl Backlogs {
 
     pub(crate) fn take_upgrade(&self) -> Option<Arc<Backlog>> {
         let backlog = self.upgrades.lock().entries.remove(&task::try_id()?)?.upgrade()?;
-        backlog.set_observed(true);
+        backlog.begin_upgrade();
         Some(backlog)
     }
 
@@ -115,8 +123,12 @@ impl Backlogs {
         if bytes < SMALL_BYTES && self.behind.load(Ordering::Relaxed) == 0 {
             return None;
         }
+        Some(self.new_lease(bytes))
+    }
+
+    fn new_lease(self: &Arc<Self>, bytes: usize) -> Arc<Lease> {
         self.bytes.fetch_add(bytes + OVERHEAD_BYTES, Ordering::Relaxed);
-        Some(Arc::new(Lease { all: Arc::clone(self), bytes }))
+        Arc::new(Lease { all: Arc::clone(self), bytes })
     }
 
     /// Above the limit, evicts the clients that are behind, the longest backlog first, until the rest fits.
@@ -154,8 +166,9 @@ impl Backlog {
             return;
         }
         queue.clear_if_idle();
-        let is_next = queue.messages.is_empty() && queue.ready_since.is_some();
-        if is_next {
+        let is_next =
+            queue.messages.is_empty() && (queue.ready_since.is_some() || queue.probe_bytes.is_some());
+        if is_next && queue.ready_since.is_some() {
             queue.ready_since = Some(Instant::now());
         }
         queue.bytes += lease.bytes;
@@ -175,18 +188,19 @@ impl Backlog {
     }
 
     /// Credits bytes that the transport has written.
-    pub(crate) fn credit(&self, mut bytes: usize) {
+    pub(crate) fn credit(&self, bytes: usize) {
+        self.queue.lock().credit(bytes);
+    }
+
+    /// Credits bytes that the session's WebSocket has written.
+    pub(crate) fn credit_websocket(&self, bytes: usize) {
         let mut queue = self.queue.lock();
-        queue.bytes = queue.bytes.saturating_sub(bytes);
-        while let Some((rest, _)) = queue.messages.front_mut() {
-            if *rest > bytes {
-                *rest -= bytes;
-                return;
-            }
-            bytes -= *rest;
-            queue.messages.pop_front();
+        queue.credit(bytes);
+        if let Some(probe_bytes) = queue.probe_bytes {
+            queue.probe_bytes = probe_bytes.checked_sub(bytes);
+            drop(queue);
+            self.set_writable();
         }
-        queue.messages.shrink_to(4);
     }
 
     /// Backpressure for replay: whether a message that can also wait in the replay log may be queued now. Replay never takes the server
@@ -199,7 +213,8 @@ impl Backlog {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.queue.lock().messages.is_empty()
+        let queue = self.queue.lock();
+        queue.messages.is_empty() && queue.suspended.is_empty()
     }
 
     pub(crate) fn is_evicted(&self) -> bool {
@@ -212,7 +227,15 @@ impl Backlog {
         queue.clear();
     }
 
-    /// The transport can accept a message: its last write has succeeded, or a long-poll is waiting.
+    /// The WebSocket's last write has succeeded. It can accept a message, unless its upgrade is incomplete.
+    pub(crate) fn set_writable(&self) {
+        let mut queue = self.queue.lock();
+        if queue.probe_bytes.is_none() && queue.ready_since.replace(Instant::now()).is_none() {
+            self.all.behind.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// The transport can accept a message: a long-poll is waiting.
     pub(crate) fn set_ready(&self) {
         if self.queue.lock().ready_since.replace(Instant::now()).is_none() {
             self.all.behind.fetch_sub(1, Ordering::Relaxed);
@@ -233,6 +256,29 @@ impl Backlog {
     /// Sets how an eviction closes a session with long-polling. `close` must not wait.
     pub(crate) fn on_eviction(&self, close: impl FnOnce() + Send + 'static) {
         self.queue.lock().close = Some(Box::new(close));
+    }
+
+    /// Stops counting until [`begin_upgrade`](Self::begin_upgrade).
+    fn suspend(&self) {
+        let mut queue = self.queue.lock();
+        let messages = std::mem::take(&mut queue.messages).into_iter();
+        queue.suspended =
+            messages.filter_map(|(bytes, lease)| Some((bytes, Arc::downgrade(&lease?)))).collect();
+        queue.bytes = 0;
+        queue.is_observed = false;
+    }
+
+    /// Resumes counting for a new WebSocket, including the messages that were queued before.
+    fn begin_upgrade(&self) {
+        self.set_behind(None);
+        let mut queue = self.queue.lock();
+        queue.is_observed = true;
+        queue.probe_bytes = Some(PROBE_BYTES);
+        for (bytes, lease) in std::mem::take(&mut queue.suspended) {
+            let lease = lease.upgrade().unwrap_or_else(|| self.all.new_lease(bytes));
+            queue.bytes += bytes;
+            queue.messages.push_back((bytes, Some(lease)));
+        }
     }
 
     /// The length of the backlog, if the client is behind and holds a lease.
@@ -261,8 +307,25 @@ impl Backlog {
 }
 
 impl Queue {
+    fn credit(&mut self, mut bytes: usize) {
+        // A poll that ends just as the upgrade begins may have taken any of them.
+        self.suspended.clear();
+        self.bytes = self.bytes.saturating_sub(bytes);
+        while let Some((rest, _)) = self.messages.front_mut() {
+            if *rest > bytes {
+                *rest -= bytes;
+                return;
+            }
+            bytes -= *rest;
+            self.messages.pop_front();
+        }
+        self.messages.shrink_to(4);
+    }
+
     fn clear(&mut self) {
-        (self.messages, self.bytes) = (VecDeque::new(), 0);
+        self.messages = VecDeque::new();
+        self.suspended = Vec::new();
+        self.bytes = 0;
     }
 
     /// Drops charges for messages that never reached the queue, for example because the client left the room in that moment.
@@ -381,6 +444,39 @@ mod tests {
         assert!(!ready.is_evicted() && !unobserved.is_evicted() && !ready.has_room());
         tokio::time::advance(2 * IDLE_TIME).await;
         assert!(ready.has_room() && held(all) == 0);
+    }
+
+    /// Takes a client through its upgrade, up to the probe response.
+    fn probe(client: &Backlog) {
+        client.suspend();
+        client.begin_upgrade();
+        client.credit_websocket(PROBE_BYTES);
+        client.set_writable();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_incomplete_upgrade_keeps_its_backlog_and_is_evicted() {
+        let all = &server().backlogs;
+        let [silent, other] = [(); 2].map(|()| client(all, true));
+        send(3, &[&silent, &other]);
+        send(3, &[&silent]);
+        probe(&silent);
+        assert_eq!(held(all), 6);
+        tokio::time::advance(2 * IDLE_TIME).await;
+        send(5, &[&silent]);
+        assert!(silent.is_evicted() && !other.is_evicted());
+    }
+
+    #[tokio::test]
+    async fn an_upgraded_client_is_ready_after_its_first_message_of_any_size() {
+        let all = &server().backlogs;
+        let upgraded = client(all, true);
+        probe(&upgraded);
+        upgraded.charge(&all.lease(20 * MESSAGE).unwrap());
+        all.enforce();
+        upgraded.credit_websocket(20 * MESSAGE);
+        assert!(!upgraded.is_evicted() && upgraded.is_empty());
+        assert_eq!(all.behind.load(Ordering::Relaxed), 0);
     }
 
     #[tokio::test]

@@ -115,7 +115,7 @@ impl<I: AsyncWrite> Writer<I> {
             self.waiting = None;
             self.is_over = result.is_err();
             if let Some(backlog) = &self.backlog {
-                backlog.set_ready();
+                backlog.set_writable();
             }
             return Poll::Ready(result);
         }
@@ -141,7 +141,7 @@ impl<I: AsyncWrite> Writer<I> {
     /// Credits written bytes to the session's backlog. `start` is the beginning of the buffer being written.
     fn credit(&mut self, start: &[u8], written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         match (&self.backlog, &written) {
-            (Some(backlog), Poll::Ready(Ok(bytes))) => backlog.credit(*bytes),
+            (Some(backlog), Poll::Ready(Ok(bytes))) => backlog.credit_websocket(*bytes),
             (None, _) if start.starts_with(b"HTTP/1.1 101") => {
                 self.backlog = self.connections.engine.upgrade().and_then(|it| it.backlogs.take_upgrade());
             }

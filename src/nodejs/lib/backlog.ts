@@ -1,7 +1,7 @@
 // Bounds the memory of messages that wait for slow clients: at the limit, the client with the longest backlog is disconnected.
 //
 // engine.io applies no backpressure: it queues packets for a busy transport in `writeBuffer`, without a limit. A transport can only fall behind after
-// a flush, so only recently flushed connections are measured, except for WebSockets whose single packet the kernel has taken at once.
+// a flush or during an upgrade, so only such connections are measured, except for WebSockets whose single packet the kernel has taken at once.
 
 import type { NativeNode } from "./native";
 import { performance, setTimeout } from "./timers";
@@ -12,6 +12,19 @@ const MIN_INTERVAL_MS = 50;
 const INTERVAL_FACTOR = 20;
 /** The memory of a queued packet beside its data, in bytes. */
 const PACKET_BYTES = 96;
+/** V8 stores a string with two bytes per character if it has a character beyond Latin-1. */
+const WIDE_CHARACTER = /[\u0100-\uffff]/;
+
+/** The size of each text packet, by its `options`, so that a text is scanned once for all recipients and measurements. */
+const textSizes = new WeakMap<object, DataSize>();
+
+interface DataSize {
+  length: number;
+  /** The size in memory. */
+  heldBytes: number;
+  /** The size on the wire, where text is UTF-8. */
+  encodedBytes: number;
+}
 
 /** An engine.io packet. All recipients of a broadcast share its `options` and its data. */
 interface Packet {
@@ -22,9 +35,11 @@ interface Packet {
 /** An engine.io socket. */
 interface Connection {
   readyState: string;
+  upgrading?: boolean;
   writeBuffer: Packet[];
   transport: { name: string; writable: boolean; socket?: WebSocket; res?: Response };
   close(discard: boolean): unknown;
+  on(event: "upgrading", listener: () => void): unknown;
 }
 
 /** A WebSocket of `ws`, or of another library. */
@@ -54,6 +69,7 @@ interface Flush {
 
 interface Engine {
   opts?: { perMessageDeflate?: unknown };
+  on(event: "connection", listener: (connection: Connection) => void): unknown;
   on(event: "flush", listener: (connection: Connection, packets: Packet[]) => void): unknown;
   /** Follows each `flush` synchronously, when the transport has been given the packets. */
   on(event: "drain", listener: () => void): unknown;
@@ -105,6 +121,11 @@ export class Backlogs {
       return;
     }
     this.engines.add(engine);
+    engine.on("connection", (connection) => {
+      if (connection.transport.name === "polling") {
+        connection.on("upgrading", () => this.trackUpgrade(connection));
+      }
+    });
     engine.on("flush", (connection, packets) => {
       // A listener of the application may have flushed this connection before the previous one has drained.
       this.trackWriting();
@@ -117,7 +138,7 @@ export class Backlogs {
       const response = connection.transport.name === "polling" ? connection.transport.res : undefined;
       this.track(connection, packets, response, Boolean(engine.opts?.perMessageDeflate));
       // Many polls in one turn of the event loop would copy far more than the limit before the timer runs.
-      this.copiedBytes += response ? unread(packets).reduce((bytes, { data }) => bytes + sizeOf(data), 0) : 0;
+      this.copiedBytes += response ? unread(packets).reduce((bytes, packet) => bytes + sizeOf(packet).encodedBytes, 0) : 0;
       if (this.copiedBytes > this.limit / 8) {
         this.copiedBytes = 0;
         process.nextTick(() => this.enforce());
@@ -130,6 +151,13 @@ export class Backlogs {
       }
       this.trackWriting();
     });
+  }
+
+  /** During an upgrade, engine.io ends the pending poll without a flush, and queues packets until the client has switched. */
+  private trackUpgrade(connection: Connection): void {
+    if (!this.flushed.has(connection)) {
+      this.track(connection, [], undefined, false);
+    }
   }
 
   private trackWriting(): void {
@@ -161,7 +189,7 @@ export class Backlogs {
     const shared = new Map<object, Shared>();
     const backlogs: Backlog[] = [];
     for (const [connection, flush] of this.flushed) {
-      if (connection.readyState === "closed" || connection.transport.writable) {
+      if (connection.readyState === "closed" || (connection.transport.writable && !connection.upgrading)) {
         this.flushed.delete(connection);
       } else {
         backlogs.push({ ...measure(connection, flush, shared), connection, isStalled: flush.isSeen });
@@ -212,9 +240,11 @@ export class Backlogs {
 /** A transport holds its last flush until all of it is written. */
 function measure(connection: Connection, { packets, response, compresses }: Flush, shared: Map<object, Shared>): Size {
   const backlog: Size = { bytes: 0, ownBytes: 0, shared: [] };
-  const add = ({ data, options }: Packet, isCopy: boolean): void => {
+  const add = (packet: Packet, isCopy: boolean): void => {
+    const { data, options } = packet;
+    const { heldBytes, encodedBytes } = sizeOf(packet);
     // A pre-encoded frame is a second copy of the text.
-    const bytes = sizeOf(data) * (options?.wsPreEncodedFrame && !isCopy ? 2 : 1);
+    const bytes = isCopy ? Math.max(heldBytes, encodedBytes) : heldBytes + (options?.wsPreEncodedFrame ? encodedBytes : 0);
     const key = isCopy ? undefined : typeof data === "object" ? data : options;
     backlog.bytes += bytes + PACKET_BYTES;
     backlog.ownBytes += (key ? 0 : bytes) + PACKET_BYTES;
@@ -231,8 +261,10 @@ function measure(connection: Connection, { packets, response, compresses }: Flus
     const hasCopies = compresses && !isCompressing(connection);
     unread(packets).forEach((packet) => add(packet, hasCopies || isEncoded(packet)));
   } else if (isOpen(response)) {
-    // The text of the response, and its encoded form.
-    const bytes = 2 * unread(packets).reduce((sum, { data }) => sum + sizeOf(data), 0);
+    // The text of the response, and its encoded form. The text is one string, so one wide character doubles all of it.
+    const sizes = unread(packets).map(sizeOf);
+    const width = sizes.some(({ length, heldBytes }) => heldBytes > length) ? 2 : 1;
+    const bytes = sizes.reduce((sum, { length, encodedBytes }) => sum + width * length + encodedBytes, 0);
     backlog.bytes += bytes;
     backlog.ownBytes += bytes;
   }
@@ -250,8 +282,22 @@ function unread(packets: Packet[]): Packet[] {
   return packets.filter(({ options }) => options !== packets[0].options);
 }
 
-function sizeOf(data: Packet["data"]): number {
-  return typeof data === "object" ? data.byteLength : (data?.length ?? 0);
+function sizeOf({ data, options }: Packet): DataSize {
+  if (typeof data !== "string") {
+    const length = data?.byteLength ?? 0;
+    return { length, heldBytes: length, encodedBytes: length };
+  }
+  const { length } = data;
+  const known = options && textSizes.get(options);
+  // A custom parser may encode one message as several texts.
+  if (known?.length === length) {
+    return known;
+  }
+  const size = { length, heldBytes: WIDE_CHARACTER.test(data) ? 2 * length : length, encodedBytes: Buffer.byteLength(data) };
+  if (options) {
+    textSizes.set(options, size);
+  }
+  return size;
 }
 
 function isOpen(response: Response | undefined): response is Response {

@@ -5,6 +5,7 @@ import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { get } from "node:http";
 import { describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { WebSocket } from "ws";
 import { keepUp } from "../dist/client.js";
 import { rejoin } from "../dist/index.js";
@@ -17,6 +18,7 @@ const LIMIT_BYTES = 4 << 20;
 const DATA = Buffer.alloc(256 << 10, 7);
 /** The kernel buffers a few megabytes per connection. */
 const MOST_MESSAGES = 200;
+const UPGRADE_TIMEOUT_MS = 10_000;
 const JOIN = '421["join","lobby"]';
 
 /** Both servers handle the chat example's `join` and `message` events. */
@@ -101,6 +103,29 @@ for (const [language, start] of Object.entries(SERVERS)) {
       });
     }
 
+    test("disconnects a client that goes silent during its upgrade", async (t) => {
+      const server = await start(t);
+      const reader = await startReader(t, server, "websocket");
+      const { engine } = (await startReader(t, server, "polling")).client.io;
+      // The client's last poll stays pending until the upgrade ends it. A Node.js server has stopped measuring it by then.
+      await until("the client polls", () => engine.transport._polling);
+      engine.transport.pause(() => {});
+      t.after(() => engine.transport.onClose());
+      await sleep(100);
+      const socket = new WebSocket(`${server.url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket&sid=${engine.id}`).on("error", () => {});
+      t.after(() => socket.terminate());
+      await once(socket, "open");
+      const began = performance.now();
+      socket.send("2probe");
+      await once(socket, "message");
+      await until("the poll has ended", () => engine.transport.readyState === "paused");
+      while (reader.got.length * DATA.length < 1.25 * LIMIT_BYTES) await reader.say();
+      if (performance.now() - began > UPGRADE_TIMEOUT_MS / 2) return t.skip("the upgrade may have timed out first");
+      await until("the WebSocket is closed", () => socket.readyState === WebSocket.CLOSED);
+      await until("the client is counted", async () => (await metric(server, "slow_clients_total")) === 1);
+      assert.ok(reader.client.connected);
+    });
+
     test("keeps a polling client whose total traffic exceeds the limit, and counts a broadcast once", async (t) => {
       const server = await start(t);
       const [reader, polling] = [await startReader(t, server, "websocket"), await startReader(t, server, "polling")];
@@ -167,6 +192,28 @@ test("in Node.js, the queued text of a binary event counts once", { timeout: 250
   await until("the backlog is measured", async () => (await metric(server, "client_backlog_bytes")) >= 40 * DATA.length);
   assert.ok((await metric(server, "client_backlog_bytes")) < 41 * DATA.length);
   assert.equal(await metric(server, "slow_clients_total"), 0);
+});
+
+test("in Node.js, text counts with its bytes in memory and in its frame", { timeout: 250_000 }, async (t) => {
+  const { io, node, url } = await startServer([], { pingInterval: 250_000 });
+  t.after(() => io.close());
+  const server = { status: node.serveStatus("127.0.0.1:0") };
+  const client = startConnecting(url, { transports: ["polling"] });
+  // `disconnect` would wait for the paused transport.
+  t.after(() => client.io.engine.transport.onClose());
+  await once(client, "connect");
+  const paused = new Promise((resolve) => client.io.engine.transport.pause(resolve));
+  io.emit("ends the last poll");
+  await paused;
+  const length = 100_000;
+  let expected = 0;
+  for (const [text, bytesPerCharacter] of [["a".repeat(length), 2], ["é".repeat(length), 3], ["語".repeat(length), 5], ["😀".padEnd(length), 3]]) {
+    io.emit("said", text);
+    const measured = async () => Math.round((await metric(server, "client_backlog_bytes")) / length);
+    await until("the backlog is measured", async () => (await measured()) > expected);
+    expected += bytesPerCharacter;
+    assert.equal(await measured(), expected);
+  }
 });
 
 test("in Node.js, the copies of perMessageDeflate count toward the backlog", { timeout: 250_000 }, async (t) => {
