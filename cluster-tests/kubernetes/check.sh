@@ -36,6 +36,9 @@ if has kubectl "the manifests"; then
     validate examples/kubernetes/plain.yaml
     rm -rf "$out/plain" && mkdir "$out/plain" && cp -r examples/kubernetes/components "$out/plain/"
     "$out/venv/bin/python" cluster-tests/kubernetes/plain.py examples/kubernetes/plain.yaml "$out/plain"
+
+    echo "a server's own readiness probe becomes its startup probe"
+    "$out/venv/bin/python" cluster-tests/kubernetes/probes.py "$out/plain"
 fi
 
 # The block of docs/kubernetes.md in which a text stands.

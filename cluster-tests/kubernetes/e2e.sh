@@ -3,7 +3,7 @@
 #
 #   e2e.sh [--short] [--rollouts N] [--language rust|nodejs] [SCENE]...
 #
-# Exits with 77 if this machine cannot run the cluster. The logs of the pods stay in target/kubernetes-e2e.
+# Exits with 77 if this machine cannot run the cluster. The logs of the pods and the failed health checks stay in target/kubernetes-e2e.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 cluster=cluster-tests/kubernetes/cluster.sh
@@ -34,4 +34,4 @@ strip -o "$scratch/chat" "$built/examples/chat"
 ARGUMENT=/app/server.js "$cluster" load-image roomcast-nodejs 1000 "$(node -p process.execPath)" "$app:/app"
 
 rm -rf target/kubernetes-e2e
-"$cluster" exec node cluster-tests/js/kubernetes/main.mjs "$@"
+"$cluster" exec env CLI="$package/dist/cli.js" node cluster-tests/js/kubernetes/main.mjs "$@"

@@ -23,7 +23,7 @@ def rendered(workload: Manifest, folder: Path) -> tuple[Manifest, Manifest]:
     bare["spec"].pop("strategy", None)
     bare["spec"]["template"] = {
         "metadata": {"labels": workload["spec"]["selector"]["matchLabels"]},
-        "spec": {"containers": [{"name": "server", "image": "my-server"}]},
+        "spec": {"containers": [{"name": "server", "image": "my-server", "env": [{"name": "ROOMCAST_APP_PROBE", "value": "3000"}]}]},
     }
     (folder / "workload.yaml").write_text(json.dumps(bare))
     (folder / "kustomization.yaml").write_text("resources: [workload.yaml]\ncomponents: [components/roomcast]\n")

@@ -48,6 +48,9 @@ spec:
         - name: server
           image: my-server
           env:
+            # Your port for clients: a new pod is not ready until it listens there. Also `3000/healthz`, or `none` if it accepts no clients.
+            - name: ROOMCAST_APP_PROBE
+              value: "3000"
             - name: POD_NAME
               valueFrom:
                 fieldRef:

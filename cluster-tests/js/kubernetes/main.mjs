@@ -2,6 +2,7 @@
 
 import { parseArgs } from "node:util";
 import { Audience } from "./audience.mjs";
+import { HealthLoop, untilHealthy } from "./health.mjs";
 import { CRASH, SCENES, firstStart } from "./scenes.mjs";
 import { Site } from "./site.mjs";
 
@@ -19,7 +20,9 @@ if (unknown) {
 }
 const isSelected = ([name, { isShort }]) => (positionals.length > 0 ? positionals.includes(name) : isShort || !values.short);
 const scenes = Object.entries(SCENES).filter(isSelected);
-const options = { isShort: !scenes.some(([name]) => name === "shipped-rollout"), rollouts: Number(values.rollouts ?? (values.short ? 2 : 20)) };
+const has = (scene) => scenes.some(([name]) => name === scene);
+const rollouts = Number(values.rollouts ?? (values.short ? 1 : 20));
+const options = { isShort: !has("shipped-rollout"), rollouts, hasRollouts: has("rollouts") && rollouts > 0 };
 
 function report(site, name, faults, ...notes) {
   console.log(`${faults.length > 0 ? "FAILED" : "ok    "} ${site.language.padEnd(6)} ${name.padEnd(22)} ${notes.filter(Boolean).join("; ")}`);
@@ -36,13 +39,18 @@ for (const language of values.language) {
   const audience = await Audience.start(language, await site.url());
   // A warning can be logged after its scene has ended: a loss is reported when the link has been down for 15 s.
   const expected = [];
-  for (const [name, { play, warnings = [] }] of scenes.filter(([, { languages }]) => languages?.includes(language) ?? true)) {
+  let wasOrderly = true;
+  for (const [name, { play, isOrderly, warnings = [] }] of scenes.filter(([, { languages }]) => languages?.includes(language) ?? true)) {
+    if (isOrderly && !wasOrderly) await untilHealthy(site);
+    wasOrderly = isOrderly;
+    const loop = isOrderly ? new HealthLoop(site) : undefined;
     const { note, killedAt, mayBeLost } = (await play(site, options)) ?? {};
-    const { faults, figures } = await audience.judge(killedAt, mayBeLost);
+    const [{ faults, figures }, health] = await Promise.all([audience.judge(killedAt, mayBeLost), loop?.finish()]);
+    faults.push(...(health?.faults ?? []));
     expected.push(...[...warnings, ...(killedAt ? CRASH : [])].map((pattern) => ({ pattern, until: Date.now() + 20_000 })));
     const isExpected = (line) => expected.some(({ pattern, until }) => pattern.test(line) && Date.parse(line.split(" ")[1]) < until);
     const restarts = (await site.pods()).reduce((sum, { status }) => sum + Number(status.containerStatuses[0].lastState.terminated?.reason === "OOMKilled"), 0);
-    report(site, name, [...faults, ...site.takeWarnings().filter((line) => !isExpected(line)), ...(restarts > 0 ? ["a pod ran out of memory"] : [])], figures, note);
+    report(site, name, [...faults, ...site.takeWarnings().filter((line) => !isExpected(line)), ...(restarts > 0 ? ["a pod ran out of memory"] : [])], figures, health?.figures, note);
   }
   audience.stop();
   await site.kubectl("delete", site.workload, "--wait=false");

@@ -1,10 +1,11 @@
 // The scenes that the pods go through, in order. A scene may return `{ note, killedAt, mayBeLost }`, and lists the warnings that it
-// expects. With `killedAt`, those of a crash are expected too.
+// expects. With `killedAt`, those of a crash are expected too. During a scene with `isOrderly`, the health check must never fail.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { io } from "socket.io-client";
+import { checkAll } from "./health.mjs";
 import { SHORT_PAUSE, run, until } from "./site.mjs";
 
 /** The warnings after a crash. The kubelet can restart a container before the others find its port closed. */
@@ -16,6 +17,12 @@ export const CRASH = [
 const POSITION_MS = 2000;
 /** Clients get their verdict within this time after a server has fallen silent, in milliseconds. */
 const SILENCE_MS = 30_000;
+/** For this long, a crash fails the health check, in milliseconds. */
+const CRASH_PROBLEM_MS = 60_000;
+/** How long linked pods are kept from listening, in milliseconds: two periods of the readiness probe. */
+const HOLD_MS = 4000;
+/** Moves each example from port 3000, where clients and probes expect it, to 3001. */
+const OTHER_PORT = { rust: { name: "ROOMCAST_HTTP", value: "0.0.0.0:3001" }, nodejs: { name: "PORT", value: "3001" } };
 
 async function seconds(action) {
   const began = performance.now();
@@ -25,6 +32,11 @@ async function seconds(action) {
 
 function containerId({ containerStatuses }) {
   return containerStatuses[0].containerID.split("//")[1];
+}
+
+async function processId(status) {
+  const tasks = await run("ctr", ["--namespace", "k8s.io", "tasks", "list"]);
+  return Number(new RegExp(`^${containerId(status)}\\s+(\\d+)`, "m").exec(tasks)[1]);
 }
 
 /** The pod with the most clients. */
@@ -47,6 +59,37 @@ async function deleteByForce(site) {
   return { killedAt, mayBeLost: true, note: "killed while it drained" };
 }
 
+/**
+ * A rollout to pods that join the cluster, but refuse connections on the client port, as if they waited for a database. The examples
+ * listen at once, so they get another port, and a redirect inside each pod opens the client port later.
+ */
+async function listenLate(site, { hasRollouts }, { env = [], ...server } = {}) {
+  const old = await site.pods();
+  const clients = await site.metric("clients", old);
+  const names = (pods) => pods.map(({ metadata }) => metadata.name);
+  await site.apply({ pause: SHORT_PAUSE, server: { ...server, env: [OTHER_PORT[site.language], ...env] } });
+  let added;
+  const areLinked = async () => {
+    added = (await site.pods()).filter(({ metadata, status }) => !names(old).includes(metadata.name) && status.containerStatuses?.[0].state.running);
+    const members = await site.metric('members{state="live"}', added).catch(() => []);
+    return members.filter((count) => count === 6).length === 3;
+  };
+  await until("three new pods are linked to the old ones", areLinked, 700);
+  await sleep(HOLD_MS);
+  const serving = (await site.pods()).filter(({ metadata, status }) => !metadata.deletionTimestamp && status.containerStatuses[0].ready);
+  assert.deepEqual(names(serving), names(old), "no new pod is ready, and no old one ends");
+  assert.deepEqual(await site.metric("clients", old), clients, "the old pods keep their clients");
+  for (const { status } of added) {
+    const iptables = ["--target", await processId(status), "--net", "iptables", "--wait", "--table", "nat"];
+    const rule = ["--protocol", "tcp", "--dport", "3000", "--jump", "DNAT", "--to-destination", `${status.podIP}:3001`];
+    for (const chain of ["PREROUTING", "OUTPUT"]) await run("nsenter", [...iptables, "--append", chain, ...rule]);
+  }
+  await site.settled();
+  assert.deepEqual(names(await site.pods()), names(added));
+  // Later scenes need pods that listen by themselves.
+  if (!hasRollouts) await site.rollOut();
+}
+
 /** The first scene, which runs before any client connects. */
 export async function firstStart(site, { isShort }) {
   const time = await seconds(async () => {
@@ -60,12 +103,28 @@ export async function firstStart(site, { isShort }) {
 export const SCENES = {
   // The old pods use the shipped manifests, with their long `preStop` pause.
   "shipped-rollout": {
+    isOrderly: true,
     async play(site) {
       await site.apply({ pause: SHORT_PAUSE });
       return { note: `old pods gone after ${await seconds(() => site.settled())}` };
     },
   },
+  // The example's own readiness probe holds the rollout back.
+  "late-listener": {
+    isOrderly: true,
+    isShort: true,
+    play: listenLate,
+  },
+  // Only the variable does, as in plain.yaml.
+  "app-probe": {
+    isOrderly: true,
+    play(site, options) {
+      const startupProbe = { tcpSocket: null, httpGet: { path: "/startupz", port: 9001 } };
+      return listenLate(site, options, { startupProbe, env: [{ name: "ROOMCAST_APP_PROBE", value: "3000" }] });
+    },
+  },
   rollouts: {
+    isOrderly: true,
     isShort: true,
     async play(site, { rollouts }) {
       for (let count = 0; count < rollouts; count++) await site.rollOut();
@@ -73,6 +132,7 @@ export const SCENES = {
     },
   },
   scaling: {
+    isOrderly: true,
     async play(site) {
       for (const replicas of [6, 1, 3]) {
         await site.kubectl("scale", site.workload, `--replicas=${replicas}`);
@@ -82,18 +142,16 @@ export const SCENES = {
       }
     },
   },
-  "killed-container": {
-    isShort: true,
+  "secret-rotation": {
+    isOrderly: true,
     async play(site) {
-      await sleep(POSITION_MS);
-      const { metadata, status } = await busiest(site);
-      const tasks = await run("ctr", ["--namespace", "k8s.io", "tasks", "list"]);
-      const [, pid] = new RegExp(`^${containerId(status)}\\s+(\\d+)`, "m").exec(tasks);
-      const killedAt = Date.now();
-      process.kill(Number(pid), "SIGKILL");
-      await site.kubectl("wait", `pod/${metadata.name}`, "--for=jsonpath={.status.containerStatuses[0].restartCount}=1", "--timeout=120s");
+      const secret = () => site.kubectl("get", "secret", "roomcast", "--output", "jsonpath={.data}");
+      const commands = readFileSync("docs/kubernetes.md", "utf8").split("```").find((block) => block.includes("update() {"));
+      const before = await secret();
+      await run("bash", ["-c", `kubectl() { command kubectl --namespace ${site.namespace} "$@"; }\n${commands.replace(/^sh/, "")}`], { cwd: site.folder });
+      const after = await secret();
+      assert.ok(after !== before && !after.includes("also-accept"));
       await site.settled();
-      return { killedAt };
     },
   },
   "forced-delete": {
@@ -111,17 +169,6 @@ export const SCENES = {
       const ready = (await site.pods()).filter(({ status }) => status.containerStatuses?.[0].ready);
       await scaleDns(1);
       assert.equal(ready.length, 3, "no new pod is ready without the DNS, and no old one ends");
-      await site.settled();
-    },
-  },
-  "secret-rotation": {
-    async play(site) {
-      const secret = () => site.kubectl("get", "secret", "roomcast", "--output", "jsonpath={.data}");
-      const commands = readFileSync("docs/kubernetes.md", "utf8").split("```").find((block) => block.includes("update() {"));
-      const before = await secret();
-      await run("bash", ["-c", `kubectl() { command kubectl --namespace ${site.namespace} "$@"; }\n${commands.replace(/^sh/, "")}`], { cwd: site.folder });
-      const after = await secret();
-      assert.ok(after !== before && !after.includes("also-accept"));
       await site.settled();
     },
   },
@@ -156,6 +203,7 @@ export const SCENES = {
   },
   // The clients move from the Deployment to a StatefulSet, which stays for the scenes after this one.
   "stateful-set": {
+    isOrderly: true,
     isShort: true,
     async play(site) {
       await site.apply({ pause: SHORT_PAUSE, kind: "StatefulSet" });
@@ -165,9 +213,30 @@ export const SCENES = {
     },
   },
   "stateful-rollout": {
+    isOrderly: true,
     async play(site) {
       await site.apply({ pause: 2 * SHORT_PAUSE });
       return { note: `${await seconds(() => site.settled())} with a pause of ${SHORT_PAUSE} s` };
+    },
+  },
+  // After the orderly scenes, which would have to wait until the crash is no longer a problem.
+  "killed-container": {
+    isShort: true,
+    async play(site) {
+      await sleep(POSITION_MS);
+      const { metadata, status } = await busiest(site);
+      const pid = await processId(status);
+      const killedAt = Date.now();
+      process.kill(pid, "SIGKILL");
+      await site.kubectl("wait", `pod/${metadata.name}`, "--for=jsonpath={.status.containerStatuses[0].restartCount}=1", "--timeout=120s");
+      await site.settled();
+      for (const { error, report } of await checkAll(site)) {
+        const named = report?.incidents.some(({ kind, server }) => kind === "crashed" && server.split(".")[0] === metadata.name);
+        assert.ok(named, `the report does not name ${metadata.name}: ${JSON.stringify(report ?? error)}`);
+        const fails = error && report.problems.some(({ kind, message }) => kind === "crashed" && message.includes(metadata.name));
+        assert.ok(fails || Date.now() - killedAt >= CRASH_PROBLEM_MS, `the crash is not a problem: ${JSON.stringify(report)}`);
+      }
+      return { killedAt };
     },
   },
   "stateful-forced-delete": {

@@ -47,8 +47,8 @@ export class Site {
     await until("the namespace can have pods", () => this.kubectl("get", "serviceaccount", "default").catch(() => false));
   }
 
-  /** Applies the shipped manifests, overriding `pause` and `limits` if they are given. */
-  async apply({ pause, limits, kind = this.kind } = {}) {
+  /** Applies the shipped manifests, overriding `pause` and `limits` if they are given. `server` is merged into the container. */
+  async apply({ pause, limits, server, kind = this.kind } = {}) {
     const container = "/spec/template/spec/containers/0";
     const changes = Object.entries(limits ?? {}).map(([name, value]) => ({ op: "add", path: `${container}/resources/limits/${name}`, value }));
     if (limits?.cpu) changes.push({ op: "add", path: `${container}/resources/requests/cpu`, value: limits.cpu });
@@ -56,6 +56,10 @@ export class Site {
     let resources = [`../../../${MANIFESTS[this.language]}`];
     if (kind === "StatefulSet") resources = [await this.#asStatefulSet(resources[0].slice(9))];
     const patches = changes.length > 0 ? [{ target: { kind }, patch: JSON.stringify(changes) }] : [];
+    if (server) {
+      const spec = { template: { spec: { containers: [{ name: "chat", ...server }] } } };
+      patches.push({ patch: JSON.stringify({ apiVersion: "apps/v1", kind, metadata: { name: "chat" }, spec }) });
+    }
     writeFileSync(`${this.folder}/kustomization.yaml`, JSON.stringify({ resources, patches }));
     this.kind = kind;
     await this.kubectl("apply", "--kustomize", this.folder);
@@ -66,6 +70,8 @@ export class Site {
     const folder = `${this.folder}/stateful`;
     const { items } = JSON.parse(await this.kubectl("apply", "--kustomize", manifests, "--dry-run=client", "--output", "json"));
     const { replicas, selector, template } = items.find(({ kind }) => kind === "Deployment").spec;
+    // The component has already moved the example's own probe.
+    template.spec.containers[0].readinessProbe = template.spec.containers[0].startupProbe;
     const spec = { replicas, selector, template, serviceName: "roomcast-peers" };
     const set = { apiVersion: "apps/v1", kind: "StatefulSet", metadata: { name: "chat", labels: { roomcast: "server" } }, spec };
     mkdirSync(folder, { recursive: true });
@@ -107,8 +113,9 @@ export class Site {
     await until(`${count} pods are ready, and the others have ended`, holds, 700);
   }
 
+  /** Replaces all pods by those of the shipped manifests, with the short pause. */
   async rollOut() {
-    await this.kubectl("rollout", "restart", this.workload);
+    await this.apply({ pause: SHORT_PAUSE, server: { env: [{ name: "ROLLOUT", value: String(Date.now()) }] } });
     await this.settled();
   }
 
@@ -116,10 +123,10 @@ export class Site {
     return `http://${await this.kubectl("get", "service", "chat", "--output", "jsonpath={.spec.clusterIP}")}`;
   }
 
-  /** The value of a metric on each pod. */
-  async metric(name) {
+  /** The value of a metric on each of `pods`, by default on all. */
+  async metric(name, pods) {
     const read = async ({ status }) => (await fetch(`http://${status.podIP}:9001/metrics`)).text();
-    return (await Promise.all((await this.pods()).map(read))).map((text) => Number(new RegExp(`^roomcast_${name} (\\S+)`, "m").exec(text)[1]));
+    return (await Promise.all((pods ?? (await this.pods())).map(read))).map((text) => Number(new RegExp(`^roomcast_${name} (\\S+)`, "m").exec(text)[1]));
   }
 
   /** The highest peak resident memory among the running servers, in MiB. */

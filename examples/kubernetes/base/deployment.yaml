@@ -37,6 +37,10 @@ spec:
           ports:
             - name: http
               containerPort: 3000
+          # The component makes this the startup probe, so a rollout waits until new pods listen. Remove it if yours accept no clients.
+          readinessProbe:
+            tcpSocket:
+              port: http
           resources:
             requests:
               cpu: 100m

@@ -31,6 +31,32 @@ patches:
       - op: add
         path: /spec/strategy
         value: { type: RollingUpdate, rollingUpdate: { maxSurge: 100%, maxUnavailable: 0 } }
+  # A server's own readiness probe becomes its startup probe, so a new pod must pass it before Kubernetes asks /readyz. Patches can only
+  # branch on metadata: this label reads `null` where there is no probe to copy.
+  - target:
+      group: apps
+      labelSelector: roomcast=server
+    patch: |-
+      - op: copy
+        from: /spec/template/spec/containers/0/readinessProbe
+        path: /metadata/labels/roomcast-probe
+  - target:
+      group: apps
+      labelSelector: roomcast=server, roomcast-probe=null
+    patch: |-
+      - { op: remove, path: /metadata/labels/roomcast-probe }
+      # A replacement cannot overwrite an explicit null.
+      - { op: add, path: /spec/template/spec/containers/0/readinessProbe, value: {} }
+  # The application gets 10 minutes, the default progress deadline of a Deployment. Kubernetes requires a successThreshold of 1.
+  - target:
+      group: apps
+      labelSelector: roomcast=server, roomcast-probe
+    patch: |-
+      - { op: replace, path: /metadata/labels/roomcast-probe, value: own }
+      - { op: copy, from: /spec/template/spec/containers/0/readinessProbe, path: /spec/template/spec/containers/0/startupProbe }
+      - { op: add, path: /spec/template/spec/containers/0/startupProbe/periodSeconds, value: 1 }
+      - { op: add, path: /spec/template/spec/containers/0/startupProbe/failureThreshold, value: 600 }
+      - { op: add, path: /spec/template/spec/containers/0/startupProbe/successThreshold, value: 1 }
 # Copies these fields of server.yaml, and replaces what a server has there.
 replacements:
   - source: &from { kind: PodTemplate, name: roomcast, fieldPath: template.metadata.labels.roomcast }
@@ -63,7 +89,10 @@ replacements:
   - source: { <<: *from, fieldPath: template.spec.containers.0.lifecycle.preStop }
     targets: [{ <<: *to, fieldPaths: [spec.template.spec.containers.0.lifecycle.preStop] }]
   - source: { <<: *from, fieldPath: template.spec.containers.0.startupProbe }
-    targets: [{ <<: *to, fieldPaths: [spec.template.spec.containers.0.startupProbe] }]
+    targets:
+      - <<: *to
+        select: { group: apps, labelSelector: "roomcast=server, !roomcast-probe" }
+        fieldPaths: [spec.template.spec.containers.0.startupProbe]
   - source: { <<: *from, fieldPath: template.spec.containers.0.livenessProbe }
     targets: [{ <<: *to, fieldPaths: [spec.template.spec.containers.0.livenessProbe] }]
   - source: { <<: *from, fieldPath: template.spec.containers.0.readinessProbe }

@@ -56,6 +56,7 @@ template:
             # New clients are still sent here until the load balancer knows that the pod ends. docs/load-balancers.md says how long yours takes.
             sleep:
               seconds: 40
+        # Only for a server without a readiness probe of its own.
         startupProbe:
           httpGet:
             path: /startupz
