@@ -7,7 +7,7 @@ use crate::base::ids::NodeId;
 use crate::base::parse::{bytes, closest, duration, list, plain};
 use crate::node::application::probe::AppProbe;
 use crate::node::builder::IdSource;
-use crate::node::config::Config;
+use crate::node::config::{Config, FRAME_SIZES, FRAME_SIZES_TEXT};
 use crate::node::error::StartError;
 use crate::node::{Node, NodeBuilder};
 use crate::quic::tls::{ClusterSecret, PemFiles};
@@ -178,10 +178,9 @@ const SIZE: Format<usize> = Format { expected: "a number of bytes, like 67108864
 const DURATION: Format<Duration> = Format { expected: "a duration, like 90s or 2m", parse: duration };
 const COUNT: Format<usize> =
     Format { expected: "a whole number, like 5000000", parse: |text| text.parse().ok() };
-/// Node.js servers size their session transfers for the default, so the variable cannot lower it.
-pub(crate) const FRAME_SIZE: Format<usize> = Format {
-    expected: "a size from 16MiB to 1GiB",
-    parse: |text| bytes(text).filter(|size| (16 << 20..=1 << 30).contains(size)),
+const FRAME_SIZE: Format<usize> = Format {
+    expected: FRAME_SIZES_TEXT,
+    parse: |text| bytes(text).filter(|size| FRAME_SIZES.contains(size)),
 };
 const WINDOW_SIZE: Format<u32> = Format {
     expected: "a size from 64KiB to 1GiB",

@@ -10,9 +10,8 @@ use tokio::sync::{oneshot, watch};
 use crate::base::event::Event;
 use crate::base::ids::NodeId;
 use crate::engine::router::Pushes;
-use crate::env::FRAME_SIZE;
 use crate::ingress::emitter::{ConnectError, Emitter};
-use crate::node::config::Config;
+use crate::node::config::{Config, FRAME_SIZES, FRAME_SIZES_TEXT};
 use crate::node::error::StartError;
 use crate::node::{Node, NodeBuilder};
 use crate::peers::close::End;
@@ -26,7 +25,7 @@ pub fn config(builder: &mut NodeBuilder) -> &mut Config {
 
 /// Sets the message limit as its variable does. The error says what is expected.
 pub fn set_max_frame_bytes(config: &mut Config, bytes: usize) -> Result<(), &'static str> {
-    config.link.max_frame_bytes = (FRAME_SIZE.parse)(&bytes.to_string()).ok_or(FRAME_SIZE.expected)?;
+    config.link.max_frame_bytes = FRAME_SIZES.contains(&bytes).then_some(bytes).ok_or(FRAME_SIZES_TEXT)?;
     Ok(())
 }
 

@@ -12,15 +12,18 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::table::{cluster_table, own_table};
 use super::{escape, print};
 use crate::base::parse::own_addresses;
+use crate::gossip::readiness::{Readiness, UNLISTED_MS};
 use crate::status::{ClusterReport, Report};
 
 /// How long to wait for a server's response.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause before a server that cannot answer for the cluster yet is queried again.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The maximum response size, in bytes.
 const MAX_BYTES: usize = 256 << 20;
 
@@ -35,7 +38,15 @@ pub(super) async fn run(
     let own = fetch::<Report>(&url, "status").await?;
     let (own, _) =
         own.ok_or_else(|| format!("{url}/status is not a roomcast status endpoint: 404 Not Found"))?;
-    let cluster = fetch::<ClusterReport>(&url, "cluster").await?;
+    let mut cluster = fetch::<ClusterReport>(&url, "cluster").await?;
+    let deadline = Instant::now() + Duration::from_millis(UNLISTED_MS);
+    while check.is_some()
+        && cluster.as_ref().is_some_and(|(it, _)| awaits_dns(it))
+        && Instant::now() < deadline
+    {
+        sleep(RETRY_PAUSE).await;
+        cluster = fetch(&url, "cluster").await?;
+    }
     if let (Some((_, response)), true) = (&cluster, json) {
         print(io::stdout(), &format!("{}\n", escape(String::from_utf8_lossy(response).trim_end())))?;
     } else if !json {
@@ -49,6 +60,14 @@ pub(super) async fn run(
         Some((cluster, _)) => Ok(check.map_or(Ok(()), |expected| judge(&cluster, expected))?),
         None => Ok(()),
     }
+}
+
+/// Whether the report is from a new pod that has not found the others yet.
+fn awaits_dns(cluster: &ClusterReport) -> bool {
+    cluster
+        .servers
+        .iter()
+        .any(|it| it.id == cluster.node && it.why_not_ready.as_deref() == Some(Readiness::UNLISTED))
 }
 
 fn judge(cluster: &ClusterReport, expected: usize) -> Result<(), String> {

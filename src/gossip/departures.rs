@@ -14,6 +14,8 @@ use crate::peers::close::End;
 
 /// How long a departure or a refusal is reported.
 pub(crate) const REMEMBERED_MS: u64 = 600_000;
+/// Ages in the responses to one survey differ by less than this.
+pub(crate) const SKEW_MS: u64 = 3_000;
 /// The most departures that a server remembers. The oldest graceful one is forgotten first.
 const MAX_DEPARTURES: usize = 32;
 
@@ -22,7 +24,7 @@ const MAX_DEPARTURES: usize = 32;
 pub(crate) struct Departure {
     pub(crate) id: String,
     pub(crate) incarnation: u64,
-    /// `None` once another process has linked from there.
+    /// `None` once another process has been linked from there for so long that a running survey knows it.
     pub(crate) address: Option<SocketAddr>,
     pub(crate) end: End,
     /// The time since it was last heard.
@@ -43,7 +45,7 @@ struct Record {
     end: End,
     heard_ms: u64,
     restarted_ms: Option<u64>,
-    is_address_taken: bool,
+    address_taken_ms: Option<u64>,
 }
 
 impl Departures {
@@ -55,7 +57,9 @@ impl Departures {
         self.linked.insert(instance.id.clone(), instance.clone());
         self.records.retain(|record| !is_same(&record.instance, instance));
         for record in &mut self.records {
-            record.is_address_taken |= record.instance.addr == instance.addr;
+            if record.instance.addr == instance.addr {
+                record.address_taken_ms.get_or_insert(now_ms);
+            }
             if record.instance.id == instance.id {
                 record.end = record.end.max(End::Vanished);
                 record.restarted_ms.get_or_insert(now_ms);
@@ -65,8 +69,10 @@ impl Departures {
 
     pub(super) fn link_down(&mut self, instance: &Instance, end: End, heard_ms: u64) {
         if let Some(record) = self.records.iter_mut().find(|record| is_same(&record.instance, instance)) {
+            if record.end <= End::Vanished {
+                record.heard_ms = if end > End::Vanished { heard_ms } else { record.heard_ms.min(heard_ms) };
+            }
             record.end = record.end.max(end);
-            record.heard_ms = record.heard_ms.min(heard_ms);
         } else if self.linked.get(&instance.id).is_some_and(|linked| is_same(linked, instance)) {
             self.linked.remove(&instance.id);
             self.records.retain(|record| heard_ms < record.heard_ms + REMEMBERED_MS);
@@ -76,13 +82,7 @@ impl Departures {
                 self.records.remove(older.iter().position(|it| it.end == End::Drained).unwrap_or(0));
             }
             let instance = instance.clone();
-            self.records.push(Record {
-                instance,
-                end,
-                heard_ms,
-                restarted_ms: None,
-                is_address_taken: false,
-            });
+            self.records.push(Record { instance, end, heard_ms, restarted_ms: None, address_taken_ms: None });
         }
     }
 
@@ -96,7 +96,10 @@ impl Departures {
             Departure {
                 id: id.to_string(),
                 incarnation: incarnation.0,
-                address: (!record.is_address_taken).then_some(*addr),
+                address: record
+                    .address_taken_ms
+                    .is_none_or(|at_ms| now_ms < at_ms + SKEW_MS)
+                    .then_some(*addr),
                 end: if may_run { record.end } else { record.end.max(End::Vanished) },
                 age_ms: now_ms.saturating_sub(record.heard_ms),
                 restart_age_ms: record.restarted_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
@@ -137,6 +140,18 @@ mod tests {
         assert_eq!(list.len(), MAX_DEPARTURES);
         assert_eq!((list[0].end, list[0].age_ms, list[0].restart_age_ms), (End::Vanished, 900, Some(500)));
         assert_eq!(departures.list(&[], 600 + REMEMBERED_MS), []);
+    }
+
+    #[test]
+    fn a_goodbye_keeps_its_time_and_explains_its_address_until_surveys_know_the_successor() {
+        let mut departures = Departures::default();
+        departures.link_up(&instance("a", 1), 0);
+        departures.link_down(&instance("a", 1), End::Drained, 900);
+        departures.link_down(&instance("a", 1), End::Unknown, 100);
+        departures.link_up(&instance("a", 2), 1_000);
+        let at = |now_ms| departures.list(&[], now_ms).remove(0);
+        assert_eq!((at(1_000).age_ms, at(1_000).address.is_some()), (100, true));
+        assert_eq!(at(1_000 + SKEW_MS).address, None);
     }
 
     #[test]

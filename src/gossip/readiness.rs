@@ -7,7 +7,7 @@ pub(super) const REACHING_MS: u64 = 200;
 /// After this time, a server that finds no other is ready.
 const LONELY_MS: u64 = 10_000;
 /// The timeout that applies instead while DNS serves [stale responses](crate::gossip::discovery::Discovery::is_behind).
-pub(super) const UNLISTED_MS: u64 = super::discovery::CACHED_TIME.as_secs() * 1000;
+pub(crate) const UNLISTED_MS: u64 = super::discovery::CACHED_TIME.as_secs() * 1000;
 /// The timeout while other servers may be running but do not respond, because a firewall drops packets or a machine is gone. During a
 /// rolling update, each new server would otherwise form its own cluster.
 const SILENCE_MS: u64 = 120_000;

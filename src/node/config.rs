@@ -13,6 +13,10 @@ pub use crate::gossip::member::MembersConfig;
 pub use crate::peers::config::LinkConfig;
 pub use crate::quic::endpoint::QuicConfig;
 
+/// The message limits that a variable or a binding may set. Node.js servers size their session transfers for the default, the lowest.
+pub(crate) const FRAME_SIZES: std::ops::RangeInclusive<usize> = 16 << 20..=1 << 30;
+pub(crate) const FRAME_SIZES_TEXT: &str = "a size from 16MiB to 1GiB";
+
 /// The maximum `event_buffer`, because tokio allocates a channel's whole capacity up front.
 const MAX_EVENT_BUFFER: usize = 1 << 20;
 /// The maximum for timeouts. Applications use `Duration::MAX` for "no limit", but no clock can represent a deadline that far ahead.

@@ -75,7 +75,7 @@ pub(crate) struct Inner {
     pub(crate) emit_token: Option<String>,
     pub(crate) application: Arc<application::Application>,
     #[cfg(feature = "status")]
-    surveys: survey::Surveys,
+    pub(crate) surveys: survey::Surveys,
     /// Whether this server has [drained](Node::drain). Locked during the drain.
     has_drained: Mutex<bool>,
     local: SocketAddr,

@@ -117,7 +117,7 @@ impl Page {
         let lost = [(["sent"], report.counter("lost_sent")), (["received"], report.counter("lost_received"))];
         self.add(
             "gap_frames_total",
-            "Messages lost in transit to or from other servers, which clients missed",
+            "Messages lost in transit to or from other servers",
             ["direction"],
             lost,
         );
@@ -178,12 +178,7 @@ impl Page {
             volatile,
         );
         let lost = directions(links, |link| [link.lost_sent, link.lost_received]);
-        self.add(
-            "peer_gap_frames_total",
-            "Messages lost in transit to or from a peer, which clients missed",
-            both,
-            lost,
-        );
+        self.add("peer_gap_frames_total", "Messages lost in transit to or from a peer", both, lost);
     }
 }
 

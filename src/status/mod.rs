@@ -115,6 +115,7 @@ pub fn serve_on(node: &Node, listener: TcpListener) -> io::Result<StatusServer> 
 pub(crate) fn serve_until_stopped(node: &Node, addr: &str) -> io::Result<()> {
     let listener = bind(addr.strip_prefix("http://").unwrap_or(addr))?;
     tracing::info!(node = %node.id(), addr = %listener.local_addr()?, "the status endpoint listens");
+    node.inner.surveys.expect_callers();
     let (listener, get_node) = (TcpListener::from_std(listener)?, node.downgrade());
     node.run_until_stopped(accept(listener, move || get_node().as_ref().map(router)));
     Ok(())
@@ -125,6 +126,7 @@ pub(crate) fn serve_until_stopped(node: &Node, addr: &str) -> io::Result<()> {
 pub fn router(node: &Node) -> Router {
     // HAProxy's health checks send OPTIONS by default.
     const PROBE: MethodFilter = MethodFilter::GET.or(MethodFilter::OPTIONS);
+    node.inner.surveys.expect_callers();
     let router = Router::new()
         .route("/", get(page))
         .route("/status", get(async |State(node): State<Node>| Json(Report::collect(&node))))

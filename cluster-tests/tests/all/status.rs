@@ -286,7 +286,7 @@ fn a_server_that_starts_during_a_split_reports_its_silent_seed() {
 }
 
 #[test]
-fn a_rollout_is_healthy_throughout_and_a_crash_when_it_is_noticed() {
+fn a_rollout_is_healthy_throughout_and_a_crash_is_a_problem_for_a_minute() {
     seeded::play([1], |seed| {
         let mut simulation = start(seed, 3, 3);
         for new in 3..5 {
@@ -306,7 +306,11 @@ fn a_rollout_is_healthy_throughout_and_a_crash_when_it_is_noticed() {
         simulation.kill(3);
         simulation.run(20 * SECOND);
         let report = collect_report(&mut simulation, 2);
-        assert_eq!((states(&report), problems(&report)), (vec!["ready", "ended", "ready"], vec![]));
+        assert_eq!(states(&report), ["ready", "ended", "ready"]);
+        assert_eq!(problems(&report), [format!("crashed {}", id(3))]);
+        simulation.run(45 * SECOND);
+        let report = collect_report(&mut simulation, 2);
+        assert!(report.healthy && report.incidents.iter().any(|it| it.kind == "crashed"), "{report:?}");
     });
 }
 

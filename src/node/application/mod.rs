@@ -20,6 +20,8 @@ use crate::base::clock::active::ActiveClock;
 const EXPECTED_MS: u64 = 120_000;
 /// The pause between two pings of the event loop.
 const PING_PAUSE: Duration = Duration::from_millis(500);
+/// How long a block is remembered, in microseconds. That covers the time until the next one is noticed, if it follows at once.
+const BLOCK_MEMORY_US: u64 = 2_000_000;
 const BLOCKED: &str = "the event loop of Node.js does not answer: something is blocking it";
 
 /// Pings an event loop, which responds by dropping the sender.
@@ -50,6 +52,24 @@ struct Pulse {
     has_answered: bool,
     /// The active time of the oldest ping without a response, in microseconds.
     pinged_us: Option<u64>,
+    /// The start and the end of the last block after the application's start.
+    block_us: (u64, u64),
+}
+
+impl Pulse {
+    fn recent_block_us(&self, now_us: u64) -> u64 {
+        let (from_us, until_us) = self.block_us;
+        if now_us < until_us + BLOCK_MEMORY_US { until_us.saturating_sub(from_us) } else { 0 }
+    }
+
+    fn answer(&mut self, now_us: u64, has_started: bool) {
+        let from_us = self.pinged_us.take().unwrap_or(now_us);
+        let is_long = u128::from(now_us.saturating_sub(from_us)) >= PING_PAUSE.as_micros();
+        if self.has_answered && has_started && is_long {
+            self.block_us = (from_us, now_us);
+        }
+        self.has_answered = true;
+    }
 }
 
 impl Application {
@@ -71,8 +91,18 @@ impl Application {
     async fn responds(&self, clock: &ActiveClock) {
         let Some(ping) = self.ping.get() else { return };
         self.pulse.lock().pinged_us.get_or_insert_with(|| clock.now_us());
+        let has_started = *self.startup.lock() == Startup::Listening;
         let _ = ping().await;
-        *self.pulse.lock() = Pulse { has_answered: true, pinged_us: None };
+        self.pulse.lock().answer(clock.now_us(), has_started);
+    }
+
+    /// Stops waiting for an expected listener if it is overdue.
+    fn give_up(&self, now_ms: u64) -> bool {
+        let is_overdue = *self.startup.lock() == Startup::Expected && now_ms >= EXPECTED_MS;
+        if is_overdue {
+            self.listens();
+        }
+        is_overdue
     }
 }
 
@@ -93,9 +123,13 @@ impl Node {
         }
         let is_expected = *application.startup.lock() == Startup::Expected;
         // Clients can also come through a listener that roomcast does not see.
-        if is_expected && (self.engine().clients() > 0 || self.engine().router.clock.now_ms() >= EXPECTED_MS)
-        {
+        if is_expected && self.engine().clients() > 0 {
             application.listens();
+        } else if application.give_up(self.engine().router.clock.now_ms()) {
+            tracing::warn!(
+                node = %self.id(),
+                "no listener for clients has appeared, and this server now counts as ready: set ROOMCAST_APP_PROBE to the client port, or to none"
+            );
         }
         match &*application.startup.lock() {
             Startup::Unknown | Startup::Listening => None,
@@ -124,6 +158,12 @@ impl Node {
         Duration::from_micros(pinged_us.map_or(0, |pinged_us| now_us.saturating_sub(pinged_us)))
     }
 
+    /// The length of a block that has just ended.
+    pub(crate) fn last_block(&self) -> Duration {
+        let now_us = self.engine().router.clock.active.now_us();
+        Duration::from_micros(self.inner.application.pulse.lock().recent_block_us(now_us))
+    }
+
     /// Waits until the event loop responds, or has been blocked for 5 s.
     pub(crate) async fn check_event_loop(&self) -> Result<(), String> {
         let clock = &self.engine().router.clock.active;
@@ -140,7 +180,7 @@ impl Node {
 #[cfg(all(test, feature = "status"))]
 mod tests {
     use super::*;
-    use crate::node::connections::Connections;
+    use crate::connections::Connections;
 
     async fn start() -> Node {
         Node::builder().listen("127.0.0.1:0").start().await.unwrap()
@@ -162,8 +202,18 @@ mod tests {
         let node = start().await;
         let _layer = crate::any_server(&node);
         assert!(node.why_not_serving().is_some());
-        tokio::time::pause();
-        Arc::clone(&node.engine().router.clock.active).sleep(Duration::from_millis(EXPECTED_MS)).await;
+        assert_eq!(
+            [EXPECTED_MS - 1, EXPECTED_MS].map(|now_ms| node.inner.application.give_up(now_ms)),
+            [false, true]
+        );
         assert_eq!(node.why_not_serving(), None);
+    }
+
+    #[test]
+    fn a_block_is_remembered_until_the_next_one_would_show() {
+        let mut pulse = Pulse { has_answered: true, pinged_us: Some(0), ..Pulse::default() };
+        pulse.answer(1_500_000, true);
+        pulse.answer(1_600_000, true);
+        assert_eq!([3_000_000, 3_500_000].map(|now_us| pulse.recent_block_us(now_us)), [1_500_000, 0]);
     }
 }

@@ -1,9 +1,8 @@
 //! Collects the survey's evidence about one server, and derives its state (pure).
 
-use super::incidents::SKEW_MS;
 use super::report::BrokenLink;
 use super::summary::{Linked, Phase, Summary};
-use crate::gossip::departures::Departure;
+use crate::gossip::departures::{Departure, SKEW_MS};
 use crate::gossip::table::{Absence, Unlinked};
 use crate::peers::close::End;
 
@@ -90,6 +89,16 @@ impl Evidence<'_> {
             (None, None)
                 if end > Some(End::Vanished)
                     && self.unlinked.iter().all(|it| self.began_with_departure(it)) =>
+            {
+                State::Ended
+            }
+            // Not all servers have noticed its end yet.
+            (None, Some(linked))
+                if linked.can_answer
+                    && end >= Some(End::Vanished)
+                    && self
+                        .departure
+                        .is_some_and(|it| it.age_ms < STARTING_MS.min(linked.age_ms + SKEW_MS)) =>
             {
                 State::Ended
             }

@@ -6,13 +6,11 @@ use std::collections::BTreeMap;
 use super::evidence::Response;
 use super::report::Incident;
 use super::summary::Phase;
-use crate::gossip::departures::Departure;
+use crate::gossip::departures::{Departure, SKEW_MS};
 use crate::peers::close::End;
 
 /// The most incidents in a report. Restarts are left out first.
 const MAX_INCIDENTS: usize = 64;
-/// Ages in the responses to one survey differ by less than this.
-pub(super) const SKEW_MS: u64 = 3_000;
 
 /// One departure for each incarnation, sorted by id and incarnation. A goodbye that any server has heard counts.
 pub(super) fn departures(responses: &BTreeMap<String, Response>) -> Vec<Departure> {

@@ -16,6 +16,7 @@ mod summary;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::Mutex;
@@ -35,8 +36,9 @@ use crate::peers::close::End;
 
 /// How long a report is cached.
 const CACHE_TIME: Duration = Duration::from_secs(1);
-/// While a survey runs, further callers get the cached report if it is younger than this, so that they do not tie up status port
-/// connections.
+/// How many callers wait for a running survey. Further ones get an older report, so that they do not tie up status port connections.
+const MAX_WAITERS: usize = 16;
+/// The greatest age of such a report, and of one from a server that has closed its links.
 const STALE_TIME: Duration = Duration::from_secs(5);
 /// How long to wait for a direct response before also querying through a relay.
 const DIRECT_TIME: Duration = Duration::from_millis(1_250);
@@ -55,10 +57,18 @@ pub(crate) struct Surveys {
     exchange: Exchange,
     /// Held while a survey runs.
     running: Arc<Mutex<()>>,
+    /// Each waiting caller holds a clone.
+    waiters: Arc<()>,
+    is_wanted: AtomicBool,
     last: parking_lot::Mutex<Option<(Instant, Arc<ClusterReport>)>>,
 }
 
 impl Surveys {
+    /// Notes that somebody may ask this server for reports.
+    pub(crate) fn expect_callers(&self) {
+        self.is_wanted.store(true, Ordering::Relaxed);
+    }
+
     fn cached(&self, max_age: Duration) -> Option<Arc<ClusterReport>> {
         let last = self.last.lock();
         last.as_ref().filter(|(at, _)| at.elapsed() < max_age).map(|(_, report)| Arc::clone(report))
@@ -70,9 +80,12 @@ impl ClusterReport {
     /// 1 s, so any number of callers cause at most one survey per second. Cancel safe.
     pub async fn collect(node: &Node) -> Arc<Self> {
         let surveys = &node.inner.surveys;
+        surveys.expect_callers();
+        let waiter = Arc::clone(&surveys.waiters);
         loop {
             let running = Arc::clone(&surveys.running).try_lock_owned();
-            let can_renew = running.is_ok() && *node.inner.stage.borrow() < Stage::Draining;
+            let can_wait = running.is_ok() || Arc::strong_count(&waiter) <= MAX_WAITERS + 1;
+            let can_renew = can_wait && *node.inner.stage.borrow() < Stage::Draining;
             if let Some(report) = surveys.cached(if can_renew { CACHE_TIME } else { STALE_TIME }) {
                 return report;
             }
@@ -90,11 +103,11 @@ impl ClusterReport {
 }
 
 impl Node {
-    /// If anybody asks this server for reports, makes one that serves them while it closes its links.
+    /// If anybody may ask this server for reports, makes one that serves them while it closes its links.
     pub(super) async fn last_survey(&self) {
         let surveys = &self.inner.surveys;
         drop(surveys.running.lock().await);
-        if surveys.cached(Duration::MAX).is_some() {
+        if surveys.is_wanted.load(Ordering::Relaxed) {
             ClusterReport::collect(self).await;
         }
     }
@@ -134,7 +147,7 @@ impl Node {
         let mut responses =
             Responses { requester: self.id().to_string(), by_server: BTreeMap::new(), gossiped };
         responses.by_server.insert(responses.requester.clone(), own);
-        let (mut relayed, mut is_late) = (BTreeSet::new(), false);
+        let (mut relayed, mut is_late, mut rechecks) = (BTreeSet::new(), false, 0_u32);
         loop {
             if is_late || direct.is_empty() {
                 for (target, relay) in responses.relays(&relayed) {
@@ -161,7 +174,14 @@ impl Node {
                 }
                 () = &mut direct_time, if !is_late => is_late = true,
                 () = &mut survey_time => break,
-                () = sleep(RECHECK_PAUSE) => self.refresh(&mut responses).await,
+                () = sleep(RECHECK_PAUSE) => {
+                    // A query or its response is lost when its link is replaced.
+                    rechecks += 1;
+                    if rechecks.is_power_of_two() {
+                        direct.iter().for_each(|id| query.send(id, id));
+                    }
+                    self.refresh(&mut responses).await;
+                }
             }
         }
         self.refresh(&mut responses).await;

@@ -152,7 +152,7 @@ impl Node {
             (Stage::Leaving, _) => Phase::Leaving,
             (Stage::Draining | Stage::Stopped, _) => Phase::Draining,
         };
-        let blocked_ms = self.event_loop_blocked().as_millis() as u64;
+        let blocked_ms = self.event_loop_blocked().max(self.last_block()).as_millis() as u64;
         let stuck = || ("its membership actor is blocked".to_owned(), BLOCKED_TIME.as_millis() as u64);
         let not_ready = (self.why_not_serving())
             .map(|why| (why, if phase == Phase::Starting { uptime_ms } else { blocked_ms }))

@@ -17,6 +17,8 @@ const WIDE_CHARACTER = /[\u0100-\uffff]/;
 
 /** The size of each text packet, by its `options`, so that a text is scanned once for all recipients and measurements. */
 const textSizes = new WeakMap<object, DataSize>();
+/** The total time of those scans, in milliseconds. They do not recur, so they do not lengthen the interval. */
+let scanMs = 0;
 
 interface DataSize {
   length: number;
@@ -185,7 +187,7 @@ export class Backlogs {
 
   private enforce(): void {
     this.copiedBytes = 0;
-    const began = performance.now();
+    const began = performance.now() - scanMs;
     const shared = new Map<object, Shared>();
     const backlogs: Backlog[] = [];
     for (const [connection, flush] of this.flushed) {
@@ -216,7 +218,7 @@ export class Backlogs {
     }
     this.native.reportBacklog(total, evicted);
     if (this.flushed.size > 0) {
-      this.schedule(Math.max(MIN_INTERVAL_MS, INTERVAL_FACTOR * (performance.now() - began)));
+      this.schedule(Math.max(MIN_INTERVAL_MS, INTERVAL_FACTOR * (performance.now() - scanMs - began)));
     }
   }
 
@@ -293,8 +295,10 @@ function sizeOf({ data, options }: Packet): DataSize {
   if (known?.length === length) {
     return known;
   }
+  const began = performance.now();
   const size = { length, heldBytes: WIDE_CHARACTER.test(data) ? 2 * length : length, encodedBytes: Buffer.byteLength(data) };
   if (options) {
+    scanMs += performance.now() - began;
     textSizes.set(options, size);
   }
   return size;

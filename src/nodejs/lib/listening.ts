@@ -15,6 +15,8 @@ export function reportListening(io: SocketIoServer, native: Pick<NativeNode, "se
       native.setListening(true);
     } else if (httpServer?.listening === false) {
       httpServer.once("listening", () => native.setListening(true));
+      // Another listener may hand over its connections.
+      httpServer.once("connection", () => native.setListening(true));
       // After the code that sets up the server.
       process.nextTick(() => native.setListening(isStickyWorker()));
     }

@@ -72,8 +72,9 @@ const running = new Set<Node>();
 /** How long the end of the process waits until the other servers have everything, in milliseconds: longer when nobody has ordered the end. */
 let exitMs = 5000;
 const willExit = () => (exitMs = 10_000);
-// Higher codes stand for a signal that the application has handled.
-const exits = (code: number) => running.forEach((node) => node.exit(code > 0 && code < 128));
+/** Success, and the codes of an application that has handled SIGHUP, SIGINT or SIGTERM. */
+const NORMAL_EXITS = [0, 129, 130, 143];
+const exits = (code: number) => running.forEach((node) => node.exit(!NORMAL_EXITS.includes(Number(code))));
 
 /** Listens for the end of the process while servers run. Test runners load this module again for each test. */
 function watchProcess(): void {

@@ -151,12 +151,14 @@ describe("a framework in front of engine.io", { timeout: 250_000 }, () => {
     assert.ok(connection.destroyed);
   });
 
-  test("the owner's message limit applies", async (t) => {
+  test("the owner's message limit applies, with a warning", async (t) => {
+    const { mock } = t.mock.method(process, "emitWarning", () => {});
     const { client, socket } = await upgraded(t);
     client.emit("said", "x".repeat(1_100_000));
     const [[reason]] = await Promise.all([once(socket, "disconnect"), once(client, "disconnect")]);
     assert.equal(reason, "transport error");
     await ended();
+    assert.ok(mock.calls.some((call) => String(call.arguments[0]).includes("maxHttpBufferSize")));
   });
 
   for (const [how, refuse] of [["refuses", ([, resume]) => resume(new Error("refused"))], ["drops", ([req]) => req.socket.destroy()]]) {
@@ -187,13 +189,6 @@ describe("a framework in front of engine.io", { timeout: 250_000 }, () => {
       await once(startConnecting(closing.url, { timeout: false }), "connect_error");
     });
   }
-
-  test("a relayed message above the owner's limit ends the connection with a warning", async (t) => {
-    const { mock } = t.mock.method(process, "emitWarning", () => {});
-    const { client } = await upgraded(t);
-    await once(client.emit("said", "x".repeat(1_100_000)), "disconnect");
-    assert.ok(mock.calls.some((call) => String(call.arguments[0]).includes("maxHttpBufferSize")));
-  });
 
   test("long-polling over HTTP/2 is forwarded", async (t) => {
     const server = createHttp2Server((req, res) => other.io.engine.handleRequest(req, res));
