@@ -177,7 +177,8 @@ impl Node {
     }
 }
 
-#[cfg(all(test, feature = "status"))]
+#[cfg(feature = "status")]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::connections::Connections;
