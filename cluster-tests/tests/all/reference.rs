@@ -146,6 +146,8 @@ fn the_json_fields_are_those_of_the_reports() {
     let cluster = [
         ("top level", "ClusterReport"),
         ("problems[]", "Problem"),
+        ("incidents[]", "Incident"),
+        ("outcomes", "Outcomes"),
         ("servers[]", "ServerReport"),
         ("servers[].metrics", "ServerMetrics"),
         ("servers[].links[]", "BrokenLink"),
@@ -158,9 +160,10 @@ fn the_json_fields_are_those_of_the_reports() {
         ("memory", "MemoryReport"),
     ];
     let page = read(PAGE);
-    for (route, file, objects) in
-        [("/cluster", "src/node/survey/report.rs", cluster), ("/status", "src/status/report.rs", status)]
-    {
+    for (route, file, objects) in [
+        ("/cluster", "src/node/survey/report.rs", &cluster[..]),
+        ("/status", "src/status/report.rs", &status),
+    ] {
         let section =
             page.split_once(&format!("# Fields of `{route}`")).unwrap().1.split("\n#").next().unwrap();
         let mut documented = Vec::new();
