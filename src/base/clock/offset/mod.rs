@@ -64,6 +64,10 @@ impl Bounds {
     /// from `before` the link narrow them.
     fn next(before: Option<Self>, most: Option<i64>, other: Option<i64>) -> Option<Self> {
         let Some(most) = most else { return before };
+        // A stalled server may have read its only heartbeat long after the link was closed.
+        if other.is_none() && before.is_some_and(|before| most.saturating_sub(before.most) > MAX_LATENCY_US) {
+            return before;
+        }
         let least = other.map_or(most.saturating_sub(MAX_LATENCY_US), i64::saturating_neg);
         let narrows =
             |before: &Self| most.saturating_sub(least) > JUMP_US && (least..=most).contains(&before.least);

@@ -212,6 +212,15 @@ fn a_link_that_is_faster_than_the_last_one_is_no_jump() {
 }
 
 #[test]
+fn a_heartbeat_that_was_read_after_a_long_stall_is_no_jump() {
+    let mut stalled = next_link();
+    stalled.note(18_000_000, 5_000_000, None);
+    let mut next = stalled.for_next_link();
+    assert_eq!(next.note(19_000_300, 14_000_000, None), None);
+    assert_eq!(next.late_since(19_000_300, 1_000_000), Some(6_002_300));
+}
+
+#[test]
 fn a_jump_is_reported_after_a_link_that_measured_little() {
     let mut one_sided = ClockOffset::default();
     one_sided.note(9_000_300, 4_000_000, None);
