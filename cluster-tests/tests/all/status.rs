@@ -315,6 +315,21 @@ fn a_rollout_is_healthy_throughout_and_a_crash_is_a_problem_for_a_minute() {
 }
 
 #[test]
+fn a_second_caller_gets_no_report_from_before_a_crash() {
+    seeded::play([1], |seed| {
+        let mut simulation = start(seed, 3, 3);
+        assert!(collect_report(&mut simulation, 0).healthy);
+        simulation.kill(2);
+        simulation.run(SECOND);
+        let verdicts = simulation.on(0, 3 * SECOND, async |node| {
+            let (first, second) = tokio::join!(ClusterReport::collect(&node), ClusterReport::collect(&node));
+            [first.healthy, second.healthy]
+        });
+        assert_eq!(verdicts, Some([false; 2]));
+    });
+}
+
+#[test]
 fn a_slow_link_is_a_backlog_and_rates_are_reported() {
     seeded::play([1], |seed| {
         let mut simulation = start(seed, 2, 2);
