@@ -141,6 +141,10 @@ pub(crate) async fn node() -> Option<PathBuf> {
         // Checking the types takes three times as long as compiling.
         let check = (!processes::runs_slow_tests()).then_some("--noCheck");
         run(Command::new(&node).args(COMPILER).args(check)).await;
+        // Only slow tests use the browser bundles.
+        if processes::runs_slow_tests() {
+            run(Command::new(&node).arg("bundle.mjs")).await;
+        }
     };
     BUILT.get_or_init(|| build).await;
     Some(node)

@@ -19,9 +19,6 @@ const ofSource = { timeout: 250_000, skip: PACKAGES && "it is about the addon th
 const project = makeProject();
 const modules = readdirSync(join(PACKAGE, "lib"), { recursive: true }).flatMap((name) => /^(.*)\.ts$/.exec(name)?.[1].replace("\\", "/") ?? []);
 const built = [...modules.flatMap((name) => [`dist/${name}.d.ts`, `dist/${name}.js`]), "dist/client.global.js", "dist/client.mjs"];
-if (!PACKAGES && !existsSync(join(PACKAGE, "dist/client.mjs"))) {
-  run(process.execPath, [join(PACKAGE, "bundle.mjs")]);
-}
 const start = 'const { Node } = require("roomcast"); console.log(new Node({ id: "a", listen: "127.0.0.1:0" }).id)';
 const server = `
   const { Node, createAdapter } = require("roomcast");
