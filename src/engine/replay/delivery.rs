@@ -101,7 +101,7 @@ impl SessionState {
         let has = |key: RoomKey| match (self.claims.get(&key), self.rooms.get(&key)) {
             (Some(Claim { range, ticket, .. }), _) => {
                 is_legacy
-                    && matches!(ticket.since, Since::Stamp(since) if since <= message.stamp)
+                    && matches!(ticket.since, Since::Stamp(since) if since < message.stamp)
                     && range.has(offset, message.arrival)
             }
             (None, Some(room)) => {
@@ -111,9 +111,10 @@ impl SessionState {
                 // The state from an earlier connection may have passed the message in an incomplete replay.
                 let is_certain =
                     is_legacy || !(may_be_queued || room.range.was_settled(offset, message.arrival));
+                // A join has the stamp of the message before it, if the clock has not advanced.
                 is_certain
                     && !room.has_holes
-                    && room.range.since.max(room.joined) <= message.stamp
+                    && room.range.since.max(room.joined) < message.stamp
                     && (was_passed || room.range.has(offset, message.arrival))
             }
             (None, None) => false,

@@ -252,3 +252,15 @@ fn a_ticket_for_another_room_is_invalid_and_a_first_join_is_complete() {
     assert_eq!(verdicts, [Err(Incomplete::Invalid), Ok(false)]);
     assert_eq!([(); 2].map(|()| session.leave(&Some("new".into()))), [true, false]);
 }
+
+#[test]
+fn a_join_in_the_instant_after_a_message_does_not_hide_it_from_the_replay_of_its_other_room() {
+    let mut server = Server::new();
+    let mut session = server.reconnect(json!({}));
+    let stamp = server.cx().now;
+    let to_both = message(OWN, stamp.0, &[server.ns.everyone().0, server.ns.room("new").0]);
+    server.log.add(Message { stamp, arrival: stamp, payload: "[10]".into(), ..to_both }, 10);
+    session.join(&Some("new".into()), stamp, &server.cx());
+    server.step(&mut session, &[]);
+    assert_eq!(server.sent(), json!([10, "complete"]));
+}
