@@ -81,20 +81,20 @@
 // adapters  the native API and socketioxide
 // ingress   commands from emitters, HTTP and the Redis port
 // status    dashboard, metrics, probes
-// bridge    the Rust half of the Node.js adapter, whose package is in `nodejs`
+// bridge    the Rust half of the bindings in `nodejs` and `python`
 
 #![warn(clippy::self_named_module_files)]
 #![cfg_attr(
-    not(all(feature = "nodejs", feature = "socketioxide")),
+    not(all(feature = "bridge", feature = "socketioxide")),
     expect(dead_code, reason = "parts of the engine are used by only one adapter")
 )]
 
 mod adapters;
 mod base;
-#[cfg(feature = "nodejs")]
+#[cfg(feature = "bridge")]
 #[doc(hidden)]
 pub mod bridge;
-#[cfg(any(feature = "cli", feature = "nodejs"))]
+#[cfg(any(feature = "cli", feature = "bridge"))]
 #[doc(hidden)]
 pub mod cli;
 pub mod client;

@@ -112,7 +112,7 @@ impl Config {
     }
 
     /// The warning for a server whose clients may send more than the cluster carries. Each size has the name of its setting.
-    #[cfg(any(feature = "socketioxide", feature = "nodejs"))]
+    #[cfg(any(feature = "socketioxide", feature = "bridge"))]
     pub(crate) fn upload_warning(
         &self,
         (setting, bytes): (&str, usize),

@@ -2,13 +2,13 @@
 
 use napi::Result;
 use napi_derive::napi;
-use roomcast::bridge::JsPresenceWatch;
+use roomcast::bridge::WatchedRoom;
 
 use super::{Namespace, failed, runtime};
 
 #[napi]
 impl Namespace {
-    /// Takes the rooms whose subscription mode has changed, in JSON: see `JsAdapter::take_watched`.
+    /// Takes the rooms whose subscription mode has changed, in JSON: see `bridge::Namespace::take_watched`.
     #[napi]
     pub fn take_watched(&self) -> String {
         self.adapter.take_watched()
@@ -26,15 +26,15 @@ impl Namespace {
 /// A room that is watched.
 #[napi]
 pub struct NativeWatch {
-    watch: Option<JsPresenceWatch>,
+    watch: Option<WatchedRoom>,
 }
 
 #[napi]
 impl NativeWatch {
-    /// Takes the changes since the last call, in JSON: see `JsPresenceWatch::take`.
+    /// Takes the changes since the last call, in JSON: see `WatchedRoom::take`.
     #[napi]
     pub fn take(&self) -> String {
-        self.watch.as_ref().map_or_else(|| "[]".to_owned(), JsPresenceWatch::take)
+        self.watch.as_ref().map_or_else(|| "[]".to_owned(), WatchedRoom::take)
     }
 
     /// The number of clients, for a size-only watch.

@@ -1,20 +1,17 @@
 //! Accepts requests that other servers forward for sessions on this server.
 //!
-//! JavaScript gets each forwarded connection as an operating system socket, so all of Node.js's socket handling applies. A task splices the
+//! The binding gets each forwarded connection as an operating system socket, so all of Node.js's socket handling applies. A task splices the
 //! other end of that socket to the stream from the forwarding server.
 
 use std::io;
-use std::net::SocketAddr;
+use std::sync::Arc;
 
+use super::sockets::pair;
 use crate::base::tasks;
-use crate::bridge::sockets::pair;
+use crate::bridge::Queue;
+use crate::bridge::messages::Message;
 use crate::engine::forwarding::splice;
 use crate::node::Node;
-
-/// Returns a function that yields the server while it runs or drains. It does not keep the server alive.
-pub fn while_running(node: &Node) -> impl Fn() -> Option<Node> + Send + 'static + use<> {
-    node.downgrade()
-}
 
 /// The suffix for the client-facing session id, which encodes this server as the owner.
 pub fn name_session(node: &Node, id: &str) -> String {
@@ -31,15 +28,18 @@ pub fn is_elsewhere(node: &Node, id: &str) -> bool {
     owner.is_some_and(|owner| owner != forwarder.owner())
 }
 
-/// Calls `take` for each forwarded connection, with a socket descriptor and the client's address. Must be called in the server's runtime.
-pub fn take_requests(node: &Node, take: impl Fn(i32, SocketAddr) + Send + 'static) {
+/// Queues a message for each forwarded connection, with a socket descriptor and the client's address. Must be called in the server's runtime.
+pub fn take_requests(node: &Node, queue: Arc<Queue>) {
     let mut streams = node.forwarder().listen();
     tasks::spawn(async move {
         while let Some((stream, client)) = streams.recv().await {
             match pair() {
                 Ok((near, far)) => {
                     tasks::spawn(async move { _ = splice(stream, near).await });
-                    take(far, client);
+                    queue.put(
+                        &Message::Connection { socket: far, address: client.ip(), port: client.port() },
+                        &[],
+                    );
                 }
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => stream.refuse(),
                 Err(error) => {

@@ -1,9 +1,10 @@
 //! Forwards client requests and WebSockets from Node.js to the server that owns their session.
 //!
-//! JavaScript receives responses as queue messages, one chunk at a time. WebSocket data bypasses JavaScript: a task splices the client's
+//! The binding receives responses as queue messages, one chunk at a time. WebSocket data bypasses the binding: a task splices the client's
 //! connection to the stream to the owner.
 
 pub(super) mod accept;
+pub(super) mod sockets;
 
 use std::borrow::Cow;
 use std::future::poll_fn;
@@ -22,8 +23,9 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use super::sockets::{Connection, Socket, open, pair};
-use super::{JsQueue, Result};
+use self::sockets::{Connection, Socket, open, pair};
+use super::messages::{Message, ResponsePart};
+use super::{Queue, Result};
 use crate::base::tasks;
 use crate::engine::forwarding::{STALL_TIME, count_stalled, splice};
 use crate::engine::router::Router;
@@ -54,7 +56,7 @@ impl ForwardedRequest {
     /// Without a `connection`, returns the descriptor of a socket for the client's data.
     ///
     /// # Errors
-    /// This process has too many open files. JavaScript also gets a message that the request has failed.
+    /// This process has too many open files. The binding also gets a message that the request has failed.
     pub fn connect(
         &mut self,
         connection: Option<io::Result<Connection>>,
@@ -72,25 +74,24 @@ impl ForwardedRequest {
     }
 }
 
-/// The JavaScript side of a forwarded request. Messages about the request contain its number.
+/// The binding's side of a forwarded request. Messages about the request contain its number.
 pub struct RequestOrigin {
     pub number: u32,
     /// The address of the client.
     pub client: Option<SocketAddr>,
-    pub js_queue: Arc<dyn JsQueue>,
+    pub queue: Arc<Queue>,
 }
 
 impl RequestOrigin {
-    fn send(&self, mut header: Value, part: &[u8]) {
-        header["detour"] = self.number.into();
-        self.js_queue.put(&header.to_string(), part, true);
+    fn send(&self, part: ResponsePart, data: &[u8]) {
+        self.queue.put(&Message::Detour { detour: self.number, part }, data);
     }
 }
 
 /// Forwards a request to the owner encoded in its session id. `head` is a JSON list: the method, the URL, and alternating header names and
 /// values. Each character stands for one byte.
 ///
-/// JavaScript gets the response status and headers with the first body chunk, and each further chunk when it calls
+/// The binding gets the response status and headers with the first body chunk, and each further chunk when it calls
 /// [`more`](ForwardedRequest::more). Must be called in the server's runtime.
 pub fn forward(
     node: Option<&Node>,
@@ -114,7 +115,7 @@ pub fn forward(
         };
         if let Err(error) = forwarding.await {
             tracing::debug!(error, "failed to forward a request");
-            origin.send(json!({ "failed": true }), &[]);
+            origin.send(ResponsePart::Failed { failed: true }, &[]);
         }
     });
     ForwardedRequest { wants_more, client_sender: None, task: task.abort_handle() }
@@ -156,7 +157,7 @@ fn title_case(name: &HeaderName) -> String {
     name.as_str().chars().map(letter).collect()
 }
 
-/// Forwards a WebSocket upgrade request to the owner encoded in its session id. When the owner responds, JavaScript must call
+/// Forwards a WebSocket upgrade request to the owner encoded in its session id. When the owner responds, the binding must call
 /// [`connect`](ForwardedRequest::connect). It is also notified when the WebSocket closes. Must be called in the server's runtime.
 pub fn forward_upgrade(
     node: Option<&Node>,
@@ -175,10 +176,10 @@ pub fn forward_upgrade(
         };
         match upgrade.await {
             Ok((mut stream, response, router)) => {
-                origin.send(json!({ "more": true }), &[]);
+                origin.send(ResponsePart::Next { more: true }, &[]);
                 let Ok((mut client, early)) = client.await else {
                     router.upgrade().iter().for_each(|router| count(&router.counters.forwarding_failures, 1));
-                    return origin.send(json!({ "failed": true }), &[]);
+                    return origin.send(ResponsePart::Failed { failed: true }, &[]);
                 };
                 let begun = async {
                     client.write_all(&response).await?;
@@ -187,11 +188,11 @@ pub fn forward_upgrade(
                 if begun.await.is_ok() && !splice(client, stream).await.unwrap_or(true) {
                     count_stalled(&router);
                 }
-                origin.send(json!({ "more": false }), &[]);
+                origin.send(ResponsePart::Next { more: false }, &[]);
             }
             Err(error) => {
                 tracing::debug!(error, "failed to forward a WebSocket");
-                origin.send(json!({ "failed": true }), &[]);
+                origin.send(ResponsePart::Failed { failed: true }, &[]);
             }
         }
     });
@@ -202,7 +203,7 @@ pub fn forward_upgrade(
     }
 }
 
-/// Streams a response to JavaScript with backpressure: each further chunk waits for `wants_more`.
+/// Streams a response to the binding with backpressure: each further chunk waits for `wants_more`.
 async fn send_response(
     response: Response,
     origin: &RequestOrigin,
@@ -210,16 +211,22 @@ async fn send_response(
     router: &Weak<Router>,
 ) -> Result<()> {
     let (head, mut body) = response.into_parts();
-    let mut head = json!({ "status": head.status.as_u16(), "headers": headers_of(&head.headers) });
+    let mut head = Some(head);
     loop {
         let part = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await.transpose()?;
         let is_last = part.is_none() || body.is_end_stream();
-        head["more"] = (!is_last).into();
-        origin.send(head, &part.and_then(|part| part.into_data().ok()).unwrap_or_default());
+        let header = match head.take() {
+            Some(head) => ResponsePart::First {
+                status: head.status.as_u16(),
+                headers: headers_of(&head.headers),
+                more: !is_last,
+            },
+            None => ResponsePart::Next { more: !is_last },
+        };
+        origin.send(header, &part.and_then(|part| part.into_data().ok()).unwrap_or_default());
         if is_last {
             return Ok(());
         }
         timeout(STALL_TIME, wants_more.notified()).await.inspect_err(|_| count_stalled(router))?;
-        head = json!({});
     }
 }

@@ -149,7 +149,7 @@ impl Session {
 
     /// The response to [`ReplayTarget::opened`]: returns the messages of the local origin that the adapter has held back. The adapter must
     /// have published everything that it has emitted.
-    #[cfg(feature = "nodejs")]
+    #[cfg(feature = "bridge")]
     pub(crate) fn take_local(&self, rooms: &[RoomName]) -> Vec<socketioxide_core::Value> {
         let events = self.change(&[], |session, cx| session.take_local(rooms, cx));
         self.step();
@@ -157,7 +157,7 @@ impl Session {
     }
 
     /// See [`SessionState::take_new_tickets`].
-    #[cfg(feature = "nodejs")]
+    #[cfg(feature = "bridge")]
     pub(crate) fn take_new_tickets(&self) -> Option<socketioxide_core::Value> {
         self.change(&[], SessionState::take_new_tickets).flatten()
     }

@@ -86,7 +86,7 @@ impl Gate<'_> {
     }
 
     /// For an adapter that delivers by itself: the ids of the clients with replay that must not get the message. `None` stands for all.
-    #[cfg(feature = "nodejs")]
+    #[cfg(feature = "bridge")]
     pub(crate) fn held(&self) -> Option<Vec<&str>> {
         let message = &self.entry.message;
         let selected = self.state.sessions.members_for(message).map(|(_, session)| session);
@@ -95,7 +95,7 @@ impl Gate<'_> {
     }
 
     /// The adapter has lost the message.
-    #[cfg(feature = "nodejs")]
+    #[cfg(feature = "bridge")]
     pub(crate) fn lose(&mut self) {
         self.replay.report_gap(self.state);
     }
@@ -270,13 +270,13 @@ impl Replay {
 
     /// The number for a message that Node.js delivers before it publishes it. No watermark passes it until it is
     /// [released](Self::release_stamp).
-    #[cfg(feature = "nodejs")]
+    #[cfg(feature = "bridge")]
     pub(crate) fn reserve_stamp(&self) -> u64 {
         self.state.lock().clock.reserve(self.router.clock.now_us()).0
     }
 
     /// The messages up to a reserved stamp are published, or have failed.
-    #[cfg(feature = "nodejs")]
+    #[cfg(feature = "bridge")]
     pub(crate) fn release_stamp(&self, stamp: u64) {
         self.state.lock().clock.release(Stamp(stamp));
     }

@@ -402,7 +402,7 @@ impl SessionState {
 
     /// A control with only the tickets of new memberships. An adapter that delivers by itself sends it ahead of the queued one: a page that
     /// gets a message or an acknowledgement without its ticket would take its next reconnect for a first join.
-    #[cfg(feature = "nodejs")]
+    #[cfg(feature = "bridge")]
     pub(super) fn take_new_tickets(&mut self, cx: &Context<'_>) -> Option<Value> {
         self.connected_ms?;
         let mut control = Control::default();

@@ -3,9 +3,9 @@
 //! A tap is a streaming request. Each server copies the events that it emits, and the events that emitters send to it. A tap does not join
 //! the room, so it changes no route, and it also shows events that no client receives.
 
-#[cfg(any(feature = "cli", feature = "nodejs"))]
+#[cfg(any(feature = "cli", feature = "bridge"))]
 mod copies;
-#[cfg(any(feature = "cli", feature = "nodejs"))]
+#[cfg(any(feature = "cli", feature = "bridge"))]
 pub(crate) mod subscriber;
 
 use std::sync::Arc;

@@ -190,9 +190,9 @@ export class RoomcastAdapter extends ServingAdapter {
   }
 
   override serve(head: any, body: Buffer): void {
-    if (head.watched) {
+    if (head.type === "watched") {
       this.telling.update();
-    } else if (head.watch !== undefined) {
+    } else if (head.type === "watch") {
       this.watches.get(head.watch)?.handle(head);
     } else {
       super.serve(head, body);

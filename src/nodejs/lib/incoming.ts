@@ -128,29 +128,30 @@ export class Incoming {
     // All other records can call application code, which may take long.
     this.corked.forEach((connection) => this.written.add(connection));
     this.uncork();
-    if (head.answerTo !== undefined) {
-      if (head.missing) {
-        node.end(head.answerTo, head.missing, head.error);
-      } else {
-        node.questions.get(head.answerTo)?.answer?.(head, payload);
-      }
-    } else if (head.opened) {
-      node.receivers.get(head.receiver)?.replay.session(head.client)?.open(head.opened);
-    } else if (head.event) {
-      node.happened(head);
-    } else if (head.displaced !== undefined) {
-      node.displacement.set(head.displaced, Array.from(node.receivers.values(), ({ nsp }) => nsp.server));
-    } else if (head.detour) {
-      node.anyServer?.forwarder.pending.get(head.detour)?.(head, payload);
-    } else if (head.socket !== undefined) {
-      node.anyServer?.accept(head.socket, head.address, head.port);
-    } else if (head.seeds) {
-      node.lookUpSeeds();
-    } else if (head.lost) {
-      process.emitWarning(`roomcast lost ${head.lost} messages of other servers: the event loop was blocked for too long`);
-      node.happened({ event: "lost", id: node.id, messages: head.lost, outgoing: false });
-    } else {
-      node.receivers.get(head.receiver)?.serve(head, payload);
+    // `bridge/messages.rs` defines the types.
+    switch (head.type) {
+      case "answer":
+        return node.questions.get(head.answerTo)?.answer?.(head, payload);
+      case "done":
+        return node.end(head.answerTo, head.missing, head.error);
+      case "opened":
+        return node.receivers.get(head.receiver)?.replay.session(head.client)?.open(head.opened);
+      case "event":
+        delete head.type;
+        return node.happened(head);
+      case "displaced":
+        return node.displacement.set(head.displaced, Array.from(node.receivers.values(), ({ nsp }) => nsp.server));
+      case "detour":
+        return node.anyServer?.forwarder.pending.get(head.detour)?.(head, payload);
+      case "connection":
+        return node.anyServer?.accept(head.socket, head.address, head.port);
+      case "seeds":
+        return node.lookUpSeeds();
+      case "overflow":
+        process.emitWarning(`roomcast lost ${head.lost} messages of other servers: the event loop was blocked for too long`);
+        return node.happened({ event: "lost", id: node.id, messages: head.lost, outgoing: false });
+      default:
+        return node.receivers.get(head.receiver)?.serve(head, payload);
     }
   }
 

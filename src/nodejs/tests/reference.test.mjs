@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { readFileSync, readdirSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { fileURLToPath } from "node:url";
@@ -79,12 +79,9 @@ test("the documented defaults of options are those of the code", async () => {
 test("the reference lists exactly the events and their arguments", () => {
   const actual = [];
   // The engine creates the events of `Node` as JSON.
-  const bridge = readdirSync(join(PACKAGE, "../bridge")).filter((file) => file.endsWith(".rs"));
-  for (const file of ["addon.rs", ...bridge.map((file) => `../bridge/${file}`)]) {
-    const [code] = read(file).split("#[cfg(test)]");
-    for (const [, event, rest] of code.matchAll(/"event": "(\w+)"([^}]*)\}/g)) {
-      actual.push(`Node ${event}({ ${[...rest.matchAll(/"(\w+)":/g)].map(([, field]) => field).join(", ")} })`);
-    }
+  const [, variants] = /enum ClusterEvent<'a> \{(.*?)\n\}/s.exec(read("../bridge/messages.rs"));
+  for (const [, event, fields] of variants.matchAll(/(\w+) \{([^}]*)\}/g)) {
+    actual.push(`Node ${event.toLowerCase()}({ ${[...fields.matchAll(/(\w+): /g)].map(([, field]) => field).join(", ")} })`);
   }
   for (const [source, type] of [["Emitter"], ["PresenceList"], ["PresenceCount"], ["keepUp", "RejoinedEvents"]]) {
     for (const method of declaration(type ?? source).members.filter(({ name }) => name?.text === "on")) {

@@ -25,7 +25,7 @@
 //! 68 69                            the payload
 //! ```
 
-#[cfg(any(feature = "nodejs", feature = "socketioxide"))]
+#[cfg(any(feature = "bridge", feature = "socketioxide"))]
 pub(crate) mod acks;
 mod broadcast;
 #[cfg(feature = "events")]

@@ -1,4 +1,4 @@
-//! The inbound side of the Node.js adapter: queues broadcasts and requests for JavaScript.
+//! The inbound side of a namespace: queues broadcasts and requests for the binding.
 //!
 //! Nothing here waits for the event loop. If the queue is full, a broadcast is dropped and counted, and a request ends as busy.
 
@@ -8,13 +8,14 @@ use std::thread;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::JsAdapter;
+use super::Namespace;
+use crate::bridge::messages::{Broadcast, Message};
 use crate::engine::presence::PresenceSource;
 use crate::engine::presence::SnapshotSink;
 use crate::engine::{Adapter, Gate, Reply, Request};
 use crate::quic::wire::{BroadcastHeader, EndStatus, Op, PayloadKind};
 
-impl Adapter for JsAdapter {
+impl Adapter for Namespace {
     fn kind(&self) -> Option<PayloadKind> {
         Some(self.kind)
     }
@@ -36,19 +37,26 @@ impl Adapter for JsAdapter {
         {
             let state = self.state.lock();
             if state.joins.is_empty() {
-                // A message may name thousands of rooms, and JavaScript only needs those with clients here.
+                // A message may name thousands of rooms, and the binding only needs those with clients here.
                 rooms.retain(|room| state.rooms.contains(*room));
             }
         }
         let is_wanted = header.rooms.is_empty() || !rooms.is_empty();
         if is_wanted && !self.is_reserved(header.kind, payload) {
-            // JavaScript parses an array in half the time of an object.
-            let (receiver, kind, flags, except) = (self.receiver, header.kind, header.flags, &header.except);
             let held = |gate: &Gate<'_>| gate.held().map_or(json!(true), |ids| json!(ids));
             let kept = gate.as_deref().map(|gate| (gate.offset().to_string(), held(gate)));
-            let header =
-                (receiver, kind, flags, rooms, except, header.socket, &header.attachments, before_us, kept);
-            let is_lost = !self.put(&header, payload);
+            let header = Broadcast {
+                receiver: self.receiver,
+                kind: header.kind,
+                flags: header.flags,
+                rooms: &rooms,
+                except: &header.except,
+                socket: header.socket,
+                attachments: &header.attachments,
+                before_us,
+                replay: json!(kept),
+            };
+            let is_lost = !self.queue.offer(&header, payload);
             self.count_missed(is_lost);
             if let Some(gate) = gate.filter(|_| is_lost) {
                 gate.lose();
@@ -77,13 +85,13 @@ impl Adapter for JsAdapter {
         let number = {
             let mut state = self.state.lock();
             if state.is_closed {
-                // JavaScript would never respond. Dropping `reply` signals to the requester that this server has finished.
+                // The binding would never respond. Dropping `reply` signals to the requester that this server has finished.
                 return;
             }
             state.last = state.last.wrapping_add(1);
             let number = state.last;
             if header.op == Op::Join {
-                // JavaScript executes the join later, but the clients must receive messages that are emitted from now on.
+                // The binding executes the join later, but the clients must receive messages that are emitted from now on.
                 let begun_us = self.handle.engine.router.rooms.begin_joins(since_us);
                 state.joins.insert(number, begun_us);
                 since_us = Some(begun_us);
@@ -93,22 +101,22 @@ impl Adapter for JsAdapter {
         };
         let wanted = reply.is_wanted();
         let before_us = request.late_us.unwrap_or_else(|| self.now_us());
-        let message = json!({
-            "receiver": self.receiver,
-            "reply": number,
-            "wanted": wanted,
-            "sinceUs": since_us,
-            "beforeUs": before_us,
-            "request": header,
-        });
-        if !self.put(&message, request.payload) {
+        let message = Message::Request {
+            receiver: self.receiver,
+            reply: number,
+            wanted,
+            since_us,
+            before_us,
+            request: header,
+        };
+        if !self.queue.offer(&message, request.payload) {
             self.count_missed(header.op.is_for_clients());
             self.end(number, Some(EndStatus::Busy));
         }
     }
 }
 
-impl PresenceSource for JsAdapter {
+impl PresenceSource for Namespace {
     fn rooms(&self) -> Vec<Arc<str>> {
         self.state.lock().rooms.iter().cloned().collect()
     }

@@ -1,6 +1,6 @@
-//! Seed discovery through a JavaScript function.
+//! Seed discovery through a binding's function.
 //!
-//! JavaScript makes the first call on its own, because a script that only emits would exit before a lookup is requested. Each later lookup
+//! The binding makes the first call on its own, because a script that only emits would exit before a lookup is requested. Each later lookup
 //! is requested with a queue record.
 
 use std::io;
@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use roomcast::bridge::JsQueue;
 use tokio::sync::Notify;
 
-use crate::Queue;
+use super::Queue;
+use super::messages::Message;
 
-pub(crate) struct JsSeeds {
+pub(crate) struct Seeds {
     queue: Arc<Queue>,
     /// The newest result that no lookup has taken.
     result: Mutex<Option<io::Result<Vec<String>>>>,
@@ -21,7 +21,7 @@ pub(crate) struct JsSeeds {
     has_looked_up: AtomicBool,
 }
 
-impl JsSeeds {
+impl Seeds {
     pub(crate) fn new(queue: Arc<Queue>) -> Arc<Self> {
         Arc::new(Self {
             queue,
@@ -33,7 +33,7 @@ impl JsSeeds {
 
     pub(crate) async fn look_up(self: Arc<Self>) -> io::Result<Vec<String>> {
         if self.has_looked_up.swap(true, Ordering::Relaxed) && self.result.lock().is_none() {
-            self.queue.put(r#"{"seeds":true}"#, &[], true);
+            self.queue.put(&Message::Seeds, &[]);
         }
         loop {
             if let Some(result) = self.result.lock().take() {

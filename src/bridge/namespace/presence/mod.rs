@@ -1,6 +1,6 @@
-//! Presence watches for JavaScript: notifies it when a watched room's clients change on any server, and hands over the changes.
+//! Presence watches for the binding: notifies it when a watched room's clients change on any server, and hands over the changes.
 //!
-//! At most one change notification per watch is outstanding. Further changes are coalesced until JavaScript takes them.
+//! At most one change notification per watch is outstanding. Further changes are coalesced until the binding takes them.
 
 pub(crate) mod cache;
 
@@ -11,20 +11,15 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::task::AbortHandle;
 
-use super::{JsAdapter, Result};
+use super::{Namespace, Result};
 use crate::base::tasks;
+use crate::bridge::messages::{Message, WatchChange};
 use crate::engine::presence::{MAX_LONG_NAMES, MAX_WATCHES, PresenceWatch};
 
-impl JsAdapter {
-    /// Watches the clients in a room on all servers, or only their number. JavaScript is notified with `number` when the initial snapshot
+impl Namespace {
+    /// Watches the clients in a room on all servers, or only their number. The binding is notified with `number` when the initial snapshot
     /// is complete or the timeout expires, and then on changes. Must be called in the server's runtime.
-    pub fn watch(
-        &self,
-        room: &str,
-        only_size: bool,
-        number: u32,
-        timeout_ms: u32,
-    ) -> Result<JsPresenceWatch> {
+    pub fn watch(&self, room: &str, only_size: bool, number: u32, timeout_ms: u32) -> Result<WatchedRoom> {
         let engine = &self.handle.engine;
         let watch = engine.presence.watch_clients(self.handle.ns.shared_path(), room, only_size);
         let watch = watch.ok_or_else(|| {
@@ -35,40 +30,35 @@ impl JsAdapter {
             )
         })?;
         let watch = Arc::new(watch);
-        let (js_queue, receiver) = (Arc::clone(&self.js_queue), self.receiver);
+        let (queue, receiver) = (Arc::clone(&self.queue), self.receiver);
         let (watched, is_notified) = (Arc::clone(&watch), Arc::new(AtomicBool::new(true)));
         let notified = Arc::clone(&is_notified);
         let task = tasks::spawn(async move {
-            let notify = |key: &str, value: serde_json::Value| {
-                js_queue.put(
-                    &json!({ "receiver": receiver, "watch": number, key: value }).to_string(),
-                    &[],
-                    true,
-                );
-            };
+            let notify =
+                |change: WatchChange<'_>| queue.put(&Message::Watch { receiver, watch: number, change }, &[]);
             let missing = watched.complete(Duration::from_millis(timeout_ms.into())).await;
-            notify("missing", missing.iter().map(|server| server.as_str()).collect());
+            notify(WatchChange::Missing(missing.iter().map(|server| server.as_str()).collect()));
             while watched.changed().await {
-                // Notifies only once until JavaScript takes the changes.
+                // Notifies only once until the binding takes the changes.
                 if !notified.swap(true, Ordering::AcqRel) {
-                    notify("isChanged", true.into());
+                    notify(WatchChange::IsChanged(true));
                 }
             }
-            notify("isOver", true.into());
+            notify(WatchChange::IsOver(true));
         });
-        Ok(JsPresenceWatch { watch, is_notified, task: task.abort_handle() })
+        Ok(WatchedRoom { watch, is_notified, task: task.abort_handle() })
     }
 }
 
-/// A room that JavaScript watches on all servers. Dropping it ends the watch.
-pub struct JsPresenceWatch {
+/// A room that the binding watches on all servers. Dropping it ends the watch.
+pub struct WatchedRoom {
     watch: Arc<PresenceWatch>,
-    /// Whether JavaScript was notified, and has not taken the changes yet.
+    /// Whether the binding was notified, and has not taken the changes yet.
     is_notified: Arc<AtomicBool>,
     task: AbortHandle,
 }
 
-impl JsPresenceWatch {
+impl WatchedRoom {
     /// Takes the changes since the last call, as a JSON list. The first call returns the clients in the room. Each change is
     /// `[key, id, hasLeft, now]`: a number for the server, the id of the client, whether the client has left since the last call, and
     /// `[server, Socket.IO server, data]` if it is in the room now, otherwise null.
@@ -95,7 +85,7 @@ impl JsPresenceWatch {
     }
 }
 
-impl Drop for JsPresenceWatch {
+impl Drop for WatchedRoom {
     fn drop(&mut self) {
         self.task.abort();
     }

@@ -1,6 +1,6 @@
-//! A cache of a JavaScript namespace's clients, for the rooms that have presence subscribers.
+//! A cache of a binding's namespace's clients, for the rooms that have presence subscribers.
 //!
-//! JavaScript reports deltas, and the client list of each subscribed room is kept here. So a new subscriber gets its snapshot without
+//! The binding reports deltas, and the client list of each subscribed room is kept here. So a new subscriber gets its snapshot without
 //! involving the event loop, and the clients can be removed from all lists when the namespace closes.
 
 use std::sync::Arc;
@@ -8,21 +8,22 @@ use std::sync::Arc;
 use serde_json::{from_slice, json};
 
 use crate::base::hash::{HashMap, HashSet};
-use crate::bridge::{JsAdapter, Result};
+use crate::bridge::messages::Message;
+use crate::bridge::{Namespace, Result};
 use crate::engine::presence::SnapshotSink;
 use crate::quic::wire::SocketRecord;
 
-/// A presence report from JavaScript for one room: whether it is a snapshot, the ids of clients that have left, and the ids and data of
+/// A presence report from the binding for one room: whether it is a snapshot, the ids of clients that have left, and the ids and data of
 /// clients that have joined or have new data.
 type Report = (bool, Vec<String>, Vec<(String, String)>);
 
-/// The rooms of a JavaScript namespace that have presence subscribers.
+/// The rooms of a binding's namespace that have presence subscribers.
 #[derive(Default)]
 pub(in crate::bridge) struct PresenceCache {
     /// Whether the namespace has left the cluster.
     is_closed: bool,
     rooms: HashMap<Arc<str>, CachedRoom>,
-    /// Rooms with a subscription change that JavaScript has not read yet. JavaScript is notified of the first one, and then takes all.
+    /// Rooms with a subscription change that the binding has not read yet. The binding is notified of the first one, and then takes all.
     pending: HashSet<Arc<str>>,
 }
 
@@ -34,12 +35,12 @@ struct CachedRoom {
     is_known: bool,
     /// Client data by client id. The data is empty for size-only subscriptions.
     clients: HashMap<Arc<str>, Box<str>>,
-    /// Snapshots for subscribers that wait for JavaScript's report.
+    /// Snapshots for subscribers that wait for the binding's report.
     waiting: Vec<SnapshotSink>,
 }
 
-impl JsAdapter {
-    /// Writes a snapshot of a room's clients to `sink`, as soon as JavaScript has reported them.
+impl Namespace {
+    /// Writes a snapshot of a room's clients to `sink`, as soon as the binding has reported them.
     pub(in crate::bridge) fn list_clients(&self, room: &str, sink: &SnapshotSink) {
         let is_empty = !self.state.lock().rooms.contains(room);
         let mut cache = self.cache.lock();
@@ -56,17 +57,17 @@ impl JsAdapter {
         }
         let is_requested = !cached.waiting.is_empty() && !wants_more;
         cached.wants_clients |= wants_more;
-        // If the room has no local clients, the snapshot is complete without JavaScript. Clients that join later are reported as deltas.
+        // If the room has no local clients, the snapshot is complete without the binding. Clients that join later are reported as deltas.
         cached.is_known = is_empty;
         if is_empty {
             cached.waiting.clear();
-            // JavaScript has not reported yet that the last clients have left.
+            // The binding has not reported yet that the last clients have left.
             cached.clients.drain().for_each(|(id, _)| self.handle.remove_presence(room, || id));
         } else {
             cached.waiting.push(sink.clone());
         }
         if !is_requested {
-            self.notify_js(&mut cache, room);
+            self.notify_binding(&mut cache, room);
         }
     }
 
@@ -84,15 +85,15 @@ impl JsAdapter {
             Some(false) if cached.wants_clients => cached.wants_clients = false,
             Some(_) => return,
         }
-        self.notify_js(&mut cache, room);
+        self.notify_binding(&mut cache, room);
     }
 
-    /// Notifies JavaScript that a room's subscription mode has changed.
-    fn notify_js(&self, cache: &mut PresenceCache, room: &str) {
+    /// Notifies the binding that a room's subscription mode has changed.
+    fn notify_binding(&self, cache: &mut PresenceCache, room: &str) {
         let is_notified = !cache.pending.is_empty();
         cache.pending.insert(room.into());
         if !is_notified {
-            self.js_queue.put(&json!({ "receiver": self.receiver, "watched": true }).to_string(), &[], true);
+            self.queue.put(&Message::Watched { receiver: self.receiver }, &[]);
         }
     }
 
@@ -108,11 +109,11 @@ impl JsAdapter {
         serde_json::Value::from(rooms.into_iter().map(wants).collect::<Vec<_>>()).to_string()
     }
 
-    /// Applies a report from JavaScript, and publishes its deltas to the room's subscribers.
+    /// Applies a report from the binding, and publishes its deltas to the room's subscribers.
     pub(in crate::bridge) fn apply_report(&self, room: &str, has_data: bool, payload: &[u8]) -> Result<()> {
         let (is_snapshot, mut left, present): Report = from_slice(payload)?;
         let mut cache = self.cache.lock();
-        // JavaScript may not know the current mode yet. It sends a snapshot once it does.
+        // The binding may not know the current mode yet. It sends a snapshot once it does.
         let cached = cache.rooms.get_mut(room).filter(|cached| cached.wants_clients == has_data);
         let Some(cached) = cached else { return Ok(()) };
         if is_snapshot {

@@ -1,4 +1,4 @@
-//! Operating system sockets that carry data between a client or JavaScript and the forwarding tasks. Not available on Windows, where
+//! Operating system sockets that carry data between a client or the binding and the forwarding tasks. Not available on Windows, where
 //! Node.js only accepts sockets that it has opened itself.
 
 use std::io;
@@ -27,7 +27,7 @@ pub(super) fn open(connection: Connection) -> io::Result<Socket> {
     match connection {}
 }
 
-/// Creates a socket pair: one end for the forwarding tasks, and the descriptor of the other end for JavaScript.
+/// Creates a socket pair: one end for the forwarding tasks, and the descriptor of the other end for the binding.
 #[cfg(unix)]
 pub(super) fn pair() -> io::Result<(Socket, i32)> {
     let (near, far) = std::os::unix::net::UnixStream::pair()?;

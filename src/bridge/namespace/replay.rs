@@ -1,6 +1,6 @@
 //! Replay for Node.js.
 //!
-//! Replayed messages and control events go through the JavaScript queue, in order with broadcasts from other servers. JavaScript delivers
+//! Replayed messages and control events go through the binding's queue, in order with broadcasts from other servers. The binding delivers
 //! its own broadcasts before the engine sees them, so it has a small gate for these: it holds them back until it reads that a room's gate
 //! has opened, and then [takes](ReplaySession::take_local) the ones logged in the meantime.
 
@@ -9,20 +9,21 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use serde_json::json;
 use socketioxide_core::Value;
 
-use super::{JsAdapter, JsQueue};
+use super::Namespace;
 use crate::base::ids::{Incarnation, InstanceId, NodeId};
+use crate::bridge::messages::{Broadcast, Message};
+use crate::bridge::queue::{Queue, encode};
 use crate::engine::replay::offset::origin_name;
 use crate::engine::replay::{ReplayTarget, ResumeRequest, RoomName, Session};
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::encode_value;
 
-/// A timestamp after any client's connection time, because JavaScript drops messages that predate the connection. This is JavaScript's
+/// A timestamp after any client's connection time, because the binding drops messages that predate the connection. This is JavaScript's
 /// largest safe integer.
 const ALWAYS_US: u64 = (1 << 53) - 1;
-/// The flow control window of a replay: the bytes that JavaScript may buffer for a client in addition to what its transport is writing.
+/// The flow control window of a replay: the bytes that the binding may buffer for a client in addition to what its transport is writing.
 /// `lib/replay/session.ts` returns credit in halves of the window.
 const WINDOW_BYTES: usize = 128 << 10;
 
@@ -37,22 +38,22 @@ pub struct ReplaySession {
 /// The engine's view of a socket.
 #[derive(Clone)]
 struct Target {
-    js_queue: Arc<dyn JsQueue>,
+    queue: Arc<Queue>,
     receiver: u32,
     kind: PayloadKind,
     origin: InstanceId,
     id: Arc<str>,
-    /// The bytes that were sent, and that JavaScript has not credited yet.
+    /// The bytes that were sent, and that the binding has not credited yet.
     unwritten: Arc<AtomicUsize>,
 }
 
-impl JsAdapter {
-    /// The origin in the offsets that JavaScript creates.
+impl Namespace {
+    /// The origin in the offsets that the binding creates.
     pub fn origin_name(&self) -> String {
         origin_name(self.origin())
     }
 
-    /// Reserves the number of the next replayable broadcast, which JavaScript must then publish.
+    /// Reserves the number of the next replayable broadcast, which the binding must then publish.
     pub fn stamp(&self) -> u64 {
         self.handle.engine.replay.reserve_stamp()
     }
@@ -73,9 +74,9 @@ impl JsAdapter {
     /// Begins the session of a socket. `field` is `auth.roomcast` in JSON.
     pub fn session(&self, id: &str, field: &str) -> ReplaySession {
         let request = ResumeRequest::read(&serde_json::from_str(field).unwrap_or_default());
-        let (js_queue, receiver) = (Arc::clone(&self.js_queue), self.receiver);
+        let (queue, receiver) = (Arc::clone(&self.queue), self.receiver);
         let target = Target {
-            js_queue,
+            queue,
             receiver,
             kind: self.kind,
             origin: self.origin(),
@@ -112,7 +113,7 @@ impl ReplaySession {
         Some(self.session.connected()?.into_iter().map(|event| self.target.record(event)).collect())
     }
 
-    /// The client is about to join rooms, now or since a time of [`JsAdapter::now_us`].
+    /// The client is about to join rooms, now or since a time of [`Namespace::now_us`].
     pub fn join(&self, rooms: Vec<String>, since_us: Option<u64>) {
         self.session.join(&names(rooms), since_us);
     }
@@ -120,11 +121,11 @@ impl ReplaySession {
     /// The client is about to join rooms, and requests a replay from the Unix time `since_ms` on. If the replay is incomplete, the request
     /// `id` ends with the reason in `missing`. Returns the gated rooms.
     pub fn rejoin(&self, id: u64, rooms: Vec<String>, since_ms: Option<u64>) -> Vec<String> {
-        let js_queue = Arc::clone(&self.target.js_queue);
+        let queue = Arc::clone(&self.target.queue);
         let since = since_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
         let gated = self.session.rejoin(&names(rooms), since, move |verdict| {
             let missing = Vec::from_iter(verdict.err().map(|reason| reason.name()));
-            js_queue.put(&json!({ "answerTo": id, "missing": missing }).to_string(), &[], true);
+            queue.put(&Message::Done { answer_to: id, missing: &missing, error: None }, &[]);
         });
         gated.into_iter().flatten().map(|room| room.to_string()).collect()
     }
@@ -139,14 +140,14 @@ impl ReplaySession {
         self.session.leave(&[Some(room.into())])
     }
 
-    /// JavaScript's own broadcasts that the client has missed since the gates of these rooms opened, as records. `None` is the whole
+    /// The binding's own broadcasts that the client has missed since the gates of these rooms opened, as records. `None` is the whole
     /// namespace.
     pub fn take_local(&self, rooms: Vec<Option<String>>) -> Vec<(String, Bytes)> {
         let rooms: Vec<RoomName> = rooms.into_iter().map(|room| room.map(Arc::from)).collect();
         self.session.take_local(&rooms).into_iter().map(|event| self.target.record(event)).collect()
     }
 
-    /// The record with the tickets of new memberships, which JavaScript writes before anything else.
+    /// The record with the tickets of new memberships, which the binding writes before anything else.
     pub fn take_new_tickets(&self) -> Option<(String, Bytes)> {
         self.session.take_new_tickets().map(|event| self.target.record(event))
     }
@@ -166,10 +167,19 @@ impl ReplaySession {
 impl Target {
     /// The header and payload of a fully encoded event for this socket.
     fn record(&self, event: Value) -> (String, Bytes) {
-        let ((payload, attachments), nobody) = (encode_value(event), [(); 0]);
-        let header =
-            json!([self.receiver, self.kind, 0, [&*self.id], nobody, null, attachments, ALWAYS_US, "direct"]);
-        (header.to_string(), payload)
+        let (payload, attachments) = encode_value(event);
+        let header = Broadcast {
+            receiver: self.receiver,
+            kind: self.kind,
+            flags: 0,
+            rooms: &[&self.id],
+            except: &[],
+            socket: None,
+            attachments: &attachments,
+            before_us: ALWAYS_US,
+            replay: "direct".into(),
+        };
+        (encode(&header), payload)
     }
 }
 
@@ -179,13 +189,12 @@ impl ReplayTarget for Target {
     }
 
     fn send(&self, event: Value, is_control: bool) -> bool {
-        if !is_control && (self.unwritten.load(Ordering::Relaxed) >= WINDOW_BYTES || self.js_queue.is_full())
-        {
+        if !is_control && (self.unwritten.load(Ordering::Relaxed) >= WINDOW_BYTES || self.queue.is_full()) {
             return false;
         }
         let (header, payload) = self.record(event);
         self.unwritten.fetch_add(payload.len(), Ordering::Relaxed);
-        self.js_queue.put(&header, &payload, true)
+        self.queue.append(&header, &payload, usize::MAX)
     }
 
     fn opens_envelopes(&self) -> bool {
@@ -198,11 +207,7 @@ impl ReplayTarget for Target {
 
     fn opened(&self, rooms: &[RoomName]) {
         let rooms: Vec<_> = rooms.iter().map(Option::as_deref).collect();
-        self.js_queue.put(
-            &json!({ "receiver": self.receiver, "client": &*self.id, "opened": rooms }).to_string(),
-            &[],
-            true,
-        );
+        self.queue.put(&Message::Opened { receiver: self.receiver, client: &self.id, opened: &rooms }, &[]);
     }
 }
 

@@ -1,0 +1,226 @@
+//! The lifecycle of a server or an emitter inside another language's process. Asynchronous functions run in its [runtime](super::runtime).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::messages::{ClusterEvent, Message};
+use super::seeds::Seeds;
+use super::system::trim_memory;
+use super::{Options, Queue, Result};
+use crate::base::{parse, tasks};
+use crate::engine::router::Pushes;
+use crate::ingress::emitter::Emitter;
+use crate::node::error::StartError;
+use crate::node::{Node, NodeBuilder};
+use crate::peers::close::End;
+use crate::status::StatusServer;
+
+/// How long an exiting process waits to notify the other servers that this one has stopped.
+const STOP_TIMEOUT: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Server,
+    Emitter,
+}
+
+/// A host whose settings are read, and that has not started.
+pub struct Launch {
+    builder: NodeBuilder,
+    role: Role,
+    has_replay: bool,
+    seeds: Option<Arc<Seeds>>,
+    pub queue: Arc<Queue>,
+}
+
+/// A server of the cluster, or an emitter.
+pub struct Host {
+    /// `None` once [`drain`](Self::drain) was called, which then owns the server and frees its port at the end.
+    running: Mutex<Option<Running>>,
+    weak: Box<dyn Fn() -> Option<Node> + Send + Sync>,
+    /// Completes when the server has left. `None` before [`drain`](Self::drain) is called.
+    leaving: Mutex<Option<oneshot::Receiver<()>>>,
+    role: Role,
+    seeds: Option<Arc<Seeds>>,
+    pub queue: Arc<Queue>,
+}
+
+struct Running {
+    node: Node,
+    status: Vec<StatusServer>,
+}
+
+impl Launch {
+    /// Reads the options and the environment. `wake` is called on any thread when the queue has messages, and must not block.
+    pub fn new(options: Options, role: Role, wake: impl Fn() + Send + Sync + 'static) -> Result<Self> {
+        let queue = Queue::new(options.queue_bytes.unwrap_or(64 << 20), wake);
+        let has_replay = options.keep_missed;
+        let seeds = options.has_seed_function.then(|| Seeds::new(Arc::clone(&queue)));
+        let mut builder = options.into_builder()?;
+        if let Some(seeds) = seeds.clone() {
+            builder = builder.seed_function(move || Arc::clone(&seeds).look_up());
+        }
+        Ok(Self { builder, role, has_replay, seeds, queue })
+    }
+
+    /// Starts the host. A server waits until it is linked to the others, because its clients would otherwise miss their messages.
+    pub async fn start(self) -> Result<Host> {
+        let Self { builder, role, has_replay, seeds, queue } = self;
+        let node = match role {
+            Role::Server => builder.start().await?,
+            Role::Emitter => builder.start_as(true).await?,
+        };
+        tasks::spawn(trim_memory(Arc::downgrade(&node.engine().router.budget)));
+        report_events(&node, &queue);
+        let join = async {
+            if role == Role::Emitter {
+                return Ok(());
+            }
+            if has_replay {
+                node.engine().replay.keep().map_err(|reason| StartError::Config(reason.into()))?;
+            }
+            let event_loop = Arc::clone(&queue);
+            node.watch_event_loop(Box::new(move || event_loop.probe()));
+            // A seed function cannot run while the binding waits for this start.
+            if seeds.is_none() { node.bootstrap().await } else { Ok(()) }
+        };
+        if let Err(error) = join.await {
+            // This frees the port.
+            node.stop().await;
+            return Err(error.into());
+        }
+        let weak = Box::new(node.downgrade());
+        let running = Mutex::new(Some(Running { node, status: Vec::new() }));
+        Ok(Host { running, weak, leaving: Mutex::default(), role, seeds, queue })
+    }
+}
+
+impl Host {
+    /// The server, until it drains.
+    pub fn node(&self) -> Result<Node> {
+        Ok(self.running.lock().as_ref().ok_or("the server has stopped")?.node.clone())
+    }
+
+    /// The server, until it has left. While it drains, it still forwards requests to the owners of their sessions.
+    pub fn until_left(&self) -> Option<Node> {
+        (self.weak)()
+    }
+
+    /// Waits until an emitter is linked to every server. Fails if it finds none within 10 s, and keeps trying then.
+    pub fn linked(&self) -> impl Future<Output = Result<()>> + use<> {
+        let emitter = self.emitter();
+        async move {
+            let Some(emitter) = emitter else { return Ok(()) };
+            Ok(emitter.linked().await?)
+        }
+    }
+
+    /// `None` for a server, and once the emitter is closed.
+    pub fn emitter(&self) -> Option<Emitter> {
+        self.node().ok().filter(|_| self.role == Role::Emitter).map(|node| Emitter { node })
+    }
+
+    /// Supplies the result of the seed function.
+    pub fn set_seeds(&self, result: std::io::Result<Vec<String>>) {
+        if let Some(seeds) = &self.seeds {
+            seeds.set(result);
+        }
+    }
+
+    /// Why this server should not get clients now. `None` if it is ready.
+    pub fn why_not_ready(&self) -> Option<String> {
+        self.node().map_or_else(|error| Some(error.to_string()), |node| node.why_not_ready())
+    }
+
+    /// The members of the cluster as this server sees them, this server first, in JSON.
+    pub fn members(&self) -> String {
+        let members = self.node().map(|node| node.members()).unwrap_or_default().into_iter();
+        let members =
+            members.map(|it| json!({ "id": it.id.as_str(), "address": it.addr, "state": it.state.name() }));
+        members.collect::<serde_json::Value>().to_string()
+    }
+
+    /// Serves status, metrics, probes and the dashboard. Returns the address.
+    pub async fn serve_status(&self, address: &str) -> Result<String> {
+        let addresses = parse::own_addresses(address);
+        if addresses.is_empty() {
+            return Err(format!(
+                "invalid status address {address:?}: expected ip:port, like 127.0.0.1:9090 or [::1]:9090"
+            )
+            .into());
+        }
+        let server = crate::status::serve(&self.node()?, &addresses[..]).await?;
+        let address = server.local_addr().to_string();
+        if let Some(running) = &mut *self.running.lock() {
+            running.status.push(server);
+        }
+        Ok(address)
+    }
+
+    /// Leaves the cluster when the other servers have received everything, then stops. Lost messages are reported as events.
+    pub fn drain(&self) -> impl Future<Output = ()> + use<> {
+        let running = self.running.lock().take();
+        let (left, leaving) = oneshot::channel();
+        let earlier = self.leaving.lock().replace(leaving);
+        async move {
+            let _left = left;
+            if let Some(earlier) = earlier {
+                let _ = earlier.await;
+            }
+            let Some(running) = running else { return };
+            running.node.drain().await;
+            running.node.stop().await;
+            drop(running);
+            // The events of the last losses go ahead of the response, after which the process may exit.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// For a process that exits: waits up to `limit` until the other servers have received everything, and tells them that it stops.
+    pub async fn stop(&self, limit: Duration, has_failed: bool) {
+        let leaving = self.leaving.lock().take();
+        if let Some(leaving) = leaving {
+            let _ = timeout(limit, leaving).await;
+        } else if let Ok(node) = self.node() {
+            let router = &node.engine().router;
+            router.rooms.routes.leave(&Pushes::new(router));
+            let _ = timeout(limit, router.flushed()).await;
+            if has_failed {
+                node.inner.shut_down(End::Failed);
+            }
+            let _ = timeout(STOP_TIMEOUT, node.stop()).await;
+        }
+    }
+}
+
+/// Queues cluster events, and whether a newer process has this server's id.
+fn report_events(node: &Node, queue: &Arc<Queue>) {
+    let id = node.id().clone();
+    let mut events = node.events();
+    let mut is_displaced = node.engine().is_displaced.subscribe();
+    let queue = Arc::clone(queue);
+    tasks::spawn(async move {
+        let report_events = async {
+            while let Some(event) = events.recv().await {
+                match ClusterEvent::of(&id, &event) {
+                    // Applications repair losses, so they must hear of each one.
+                    Some(lost @ ClusterEvent::Lost { .. }) => queue.put(&Message::Event(lost), &[]),
+                    Some(event) => _ = queue.offer(&Message::Event(event), &[]),
+                    None => {}
+                }
+            }
+        };
+        let report_displacement = async {
+            while is_displaced.changed().await.is_ok() {
+                let displaced = *is_displaced.borrow_and_update();
+                queue.put(&Message::Displaced { displaced }, &[]);
+            }
+        };
+        tokio::join!(report_events, report_displacement);
+    });
+}

@@ -1,0 +1,93 @@
+//! The settings of a host.
+
+use serde::Deserialize;
+
+use super::Result;
+use crate::node::NodeBuilder;
+use crate::node::config::{FRAME_SIZES, FRAME_SIZES_TEXT};
+use crate::quic::tls::ClusterSecret;
+
+/// The settings from the binding. A setting that is missing comes from its environment variable.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Options {
+    cluster: Option<String>,
+    id: Option<String>,
+    listen: Option<String>,
+    advertise: Option<String>,
+    seeds: Option<Vec<String>>,
+    /// Further seeds, which do not replace those of the environment.
+    #[serde(default)]
+    more_seeds: Vec<String>,
+    /// Whether the seeds come from a function: see `Seeds`.
+    #[serde(default)]
+    pub(super) has_seed_function: bool,
+    secret: Option<String>,
+    also_accept: Option<Vec<String>>,
+    memory_bytes: Option<usize>,
+    max_frame_bytes: Option<usize>,
+    client_memory_bytes: Option<usize>,
+    max_namespaces: Option<usize>,
+    /// Whether replay is on.
+    #[serde(default)]
+    pub(super) keep_missed: bool,
+    /// The memory limit of the replay log, in bytes.
+    missed_bytes: Option<usize>,
+    /// The limit of the message queue to the binding, in bytes. Default is 64 MiB.
+    pub(super) queue_bytes: Option<usize>,
+    /// Whether roomcast logs from the level `DEBUG` up, and not only warnings and errors.
+    #[serde(default)]
+    pub verbose: bool,
+}
+
+impl Options {
+    pub(super) fn into_builder(self) -> Result<NodeBuilder> {
+        let replaced = [
+            ("ROOMCAST_SEEDS", self.seeds.is_some() || self.has_seed_function),
+            ("ROOMCAST_SECRET", self.secret.is_some()),
+            ("ROOMCAST_SECRET_FILE", self.secret.is_some()),
+            ("ROOMCAST_ALSO_ACCEPT", self.also_accept.is_some()),
+            ("ROOMCAST_MEMORY_BYTES", self.memory_bytes.is_some()),
+            ("ROOMCAST_MAX_FRAME_BYTES", self.max_frame_bytes.is_some()),
+            ("ROOMCAST_CLIENT_MEMORY_BYTES", self.client_memory_bytes.is_some()),
+            ("ROOMCAST_MISSED_MEMORY_BYTES", self.missed_bytes.is_some()),
+        ];
+        let replaced = replaced.into_iter().filter_map(|(name, is_replaced)| is_replaced.then_some(name));
+        let mut builder = NodeBuilder::from_env_without(&replaced.collect::<Vec<_>>())?;
+        builder = builder.seeds(self.seeds.unwrap_or_default()).seeds(self.more_seeds);
+        if let Some(cluster) = self.cluster {
+            builder = builder.cluster(cluster);
+        }
+        if let Some(id) = self.id {
+            builder = builder.id(id);
+        }
+        if let Some(listen) = self.listen {
+            builder = builder.listen(listen);
+        }
+        if let Some(advertise) = self.advertise {
+            builder = builder.advertise(advertise);
+        }
+        if let Some(secret) = self.secret {
+            builder = builder.secret(ClusterSecret::parse(&secret)?);
+        }
+        for text in self.also_accept.unwrap_or_default() {
+            let secrets = ClusterSecret::parse_all(&text, "the option alsoAccept")?;
+            builder = secrets.into_iter().fold(builder, NodeBuilder::also_accept);
+        }
+        let config = &mut builder.config;
+        config.memory_bytes = self.memory_bytes.unwrap_or(config.memory_bytes);
+        config.client_memory_bytes = self.client_memory_bytes.unwrap_or(config.client_memory_bytes);
+        if let Some(bytes) = self.max_frame_bytes {
+            if !FRAME_SIZES.contains(&bytes) {
+                return Err(format!(
+                    "invalid option maxFrameBytes: expected {FRAME_SIZES_TEXT}, not {bytes}"
+                )
+                .into());
+            }
+            config.link.max_frame_bytes = bytes;
+        }
+        config.max_namespaces = self.max_namespaces.unwrap_or(config.max_namespaces);
+        config.missed.memory_bytes = self.missed_bytes.unwrap_or(config.missed.memory_bytes);
+        Ok(builder)
+    }
+}

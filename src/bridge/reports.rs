@@ -1,0 +1,36 @@
+//! What a binding tells its server about the application, and asks it.
+
+use std::sync::atomic::Ordering;
+
+use crate::node::Node;
+use crate::peers::peer::count;
+use crate::quic::wire::extensions::Extension;
+
+/// The warning for a server whose clients may send more than the cluster or the binding's `queue` carries. Each size has the name of its
+/// setting.
+pub fn upload_warning(node: &Node, upload: (&str, usize), queue: (&str, usize)) -> Option<String> {
+    node.config().upload_warning(upload, Some(queue))
+}
+
+/// The application has an HTTP server for clients, which listens or will do so.
+pub fn set_listening(node: &Node, is_listening: bool) {
+    let application = &node.inner.application;
+    if is_listening { application.listens() } else { application.expect_listener() }
+}
+
+/// Counts an unreadable message as dropped, if this server has clients.
+pub fn count_unreadable(node: &Node) {
+    count(&node.engine().router.counters.client_drops, u64::from(node.engine().clients() > 0));
+}
+
+/// Records the memory of all client backlogs, and the backlog size of each client that the binding has evicted.
+pub fn report_backlog(node: &Node, bytes: usize, evicted: impl Iterator<Item = usize>) {
+    let backlogs = &node.engine().backlogs;
+    backlogs.bytes.store(bytes, Ordering::Relaxed);
+    evicted.for_each(|bytes| backlogs.count_eviction(bytes));
+}
+
+/// Whether a server of version 0.1.0 is linked, or was a moment ago.
+pub fn has_older(node: &Node) -> bool {
+    node.engine().router.peers().iter().any(|peer| !peer.is_dead() && peer.lacks(Extension::LongHeaders))
+}
