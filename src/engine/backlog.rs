@@ -1,4 +1,4 @@
-//! Bounds the memory of messages that are queued for slow clients. Replay gets backpressure from [`Backlog::has_room`]; live messages get
+//! Bounds the memory of messages that are queued for slow clients. Replay gets backpressure from [`Backlog::has_capacity`]; live messages get
 //! none, so above the limit [`Backlogs::enforce`] evicts the slowest clients.
 //!
 //! socketioxide limits the number of messages in a client's queue, and does not expose the queue. So each session has a [`Backlog`] that
@@ -205,7 +205,7 @@ impl Backlog {
 
     /// Backpressure for replay: whether a message that can also wait in the replay log may be queued now. Replay never takes the server
     /// beyond half of the limit, so it slows its clients down instead of getting them evicted.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         let (mut queue, limit) = (self.queue.lock(), self.all.limit.load(Ordering::Relaxed));
         queue.clear_if_idle();
         queue.messages.is_empty()
@@ -441,9 +441,9 @@ mod tests {
         let (ready, unobserved) = (client(all, false), all.open());
         unobserved.set_behind(None);
         send(20, &[&ready, &unobserved]);
-        assert!(!ready.is_evicted() && !unobserved.is_evicted() && !ready.has_room());
+        assert!(!ready.is_evicted() && !unobserved.is_evicted() && !ready.has_capacity());
         tokio::time::advance(2 * IDLE_TIME).await;
-        assert!(ready.has_room() && held(all) == 0);
+        assert!(ready.has_capacity() && held(all) == 0);
     }
 
     /// Takes a client through its upgrade, up to the probe response.
@@ -484,9 +484,9 @@ mod tests {
         let all = &server().backlogs;
         let [paused, slow, idle] = [true, true, false].map(|is_behind| client(all, is_behind));
         send(1, &[&slow]);
-        assert!(slow.has_room());
+        assert!(slow.has_capacity());
         send(8, &[&paused]);
-        assert_eq!([&paused, &slow, &idle].map(|it| it.has_room()), [false, false, true]);
+        assert_eq!([&paused, &slow, &idle].map(|it| it.has_capacity()), [false, false, true]);
     }
 
     #[tokio::test]

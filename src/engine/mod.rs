@@ -10,6 +10,7 @@ mod adapter;
     expect(dead_code, reason = "adapters charge, and listeners credit")
 )]
 pub(crate) mod backlog;
+pub(crate) mod clients;
 pub(crate) mod directory;
 pub(crate) mod forwarding;
 mod link_host;

@@ -390,7 +390,7 @@ async fn responses_beyond_the_credit_get_backpressure() {
     responding.await.unwrap();
 }
 
-/// Under the backpressure of [`Router::has_room`], a fast sender keeps an eighth of the memory in use all the time.
+/// Under the backpressure of [`Router::has_capacity`], a fast sender keeps an eighth of the memory in use all the time.
 #[tokio::test]
 async fn responses_do_not_wait_for_a_fast_sender() {
     let (wire, a, b) = two(true);
@@ -399,7 +399,7 @@ async fn responses_do_not_wait_for_a_fast_sender() {
     let (reply, router) = (b.kept.as_ref().unwrap().lock().pop().unwrap(), &b.handle.engine.router);
     let message = Bytes::from(vec![0; 1_000_000]);
     for _ in 0..9 {
-        now(router.has_room());
+        now(router.has_capacity());
         router.emit(&b.handle.ns, &[], everyone("/chat", PayloadKind::Native), &message);
     }
     assert!(wire.peers[1].depth().1 > router.config.memory_bytes / 8);

@@ -48,7 +48,7 @@ pub(super) fn send(socket: &Arc<dyn AsyncUdpSocket>, transmit: &Transmit<'_>) ->
             batch.route = Some(route);
         }
         batch.bytes.extend_from_slice(transmit.contents);
-        if !batch.has_room(transmit.contents.len()) {
+        if !batch.has_capacity(transmit.contents.len()) {
             // If the socket is full, the packets stay in the batch until the end of the turn.
             let _ = batch.flush();
         }
@@ -77,7 +77,7 @@ fn max_bytes(socket: &dyn AsyncUdpSocket, packet_bytes: usize) -> usize {
 }
 
 impl Batch {
-    fn has_room(&self, bytes: usize) -> bool {
+    fn has_capacity(&self, bytes: usize) -> bool {
         self.route.as_ref().is_some_and(|Route { socket, packet_bytes, .. }| {
             self.bytes.len().is_multiple_of(*packet_bytes)
                 && self.bytes.len() + bytes <= max_bytes(&**socket, *packet_bytes)
@@ -92,7 +92,7 @@ impl Batch {
                 && segment_size
                     .map_or(contents.len() <= route.packet_bytes, |size| size == route.packet_bytes)
         };
-        self.route.as_ref().is_some_and(is_same) && self.has_room(contents.len())
+        self.route.as_ref().is_some_and(is_same) && self.has_capacity(contents.len())
     }
 
     /// Sends the batch. The packets are retained only if the socket is full.

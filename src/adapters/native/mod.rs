@@ -11,32 +11,26 @@ mod servers;
 
 use std::any::Any;
 use std::fmt;
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use parking_lot::RwLock;
-use smallvec::{SmallVec, smallvec};
 
-use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::{self, IdError, NodeId};
-use crate::engine::presence::PresenceSource;
-use crate::engine::presence::SnapshotSink;
-use crate::engine::router::Router;
+use crate::engine::clients::{self, ClientTable, Filter, Identity};
 use crate::engine::{Adapter, AdapterHandle, Engine, Reply, Request};
 use crate::node::Node;
 use crate::quic::wire::{BroadcastHeader, PayloadKind};
 use crate::rooms::late_join::JOIN_GRACE_US;
 use acks::WithAck;
-use client::{ClientSet, Entry};
 
 pub use crate::engine::DataError;
 pub use crate::engine::rpc::server_events::ServerEventHandler;
 pub use acks::{AckError, AckSender, Acks, ClientAck};
 pub use requests::{AskError, Gathered};
 
+pub use crate::engine::clients::ClientId;
 pub use crate::engine::presence::SocketInfo;
-pub use client::{Client, ClientId};
+pub use client::Client;
 #[cfg(feature = "events")]
 pub use presence::Inform;
 pub use presence::{Presence, PresenceChange, PresenceCount, PresenceList, Present};
@@ -104,7 +98,7 @@ impl Namespace {
         let handle = AdapterHandle::new(engine, &ns)?;
         let inner = Arc::new_cyclic(|inner: &Weak<Inner>| {
             handle.begin(inner.clone());
-            Inner { handle, locals: RwLock::default(), next_id: AtomicU64::new(1) }
+            Inner::new(handle)
         });
         Ok(Self { inner })
     }
@@ -188,109 +182,10 @@ impl fmt::Debug for Namespace {
 }
 
 /// A namespace on this server, shared by its handles and clients.
-pub(crate) struct Inner {
-    handle: AdapterHandle,
-    /// The namespace's clients. The write lock is held while a room change is published to the other servers, so that changes from two
-    /// threads stay in order. No sink is called under this lock.
-    locals: RwLock<Locals>,
-    next_id: AtomicU64,
-}
+pub(crate) type Inner = ClientTable<dyn Sink>;
+type Entry = clients::Entry<dyn Sink>;
 
-impl Inner {
-    #[inline]
-    fn engine(&self) -> &Arc<Engine> {
-        &self.handle.engine
-    }
-
-    #[inline]
-    fn router(&self) -> &Arc<Router> {
-        &self.handle.engine.router
-    }
-
-    #[inline]
-    fn ns(&self) -> &ids::NamespaceId {
-        &self.handle.ns
-    }
-
-    /// Calls `action` for each selected local client, with no lock held.
-    fn each(&self, filter: &Filter<'_>, mut action: impl FnMut(&Arc<Entry>)) {
-        let mut action = |client: &Arc<Entry>| {
-            if filter.late_us.is_none_or(|late_us| client.was_present(filter.rooms, late_us, filter.grace_us))
-            {
-                action(client);
-            }
-        };
-        if let ([room], [], None) = (filter.rooms, filter.except, filter.only) {
-            // Fast path for the common case of a single room. The lock is released before delivery.
-            let members = self.locals.read().rooms.get(*room).cloned();
-            let others = members
-                .iter()
-                .flat_map(|members| members.iter())
-                .filter(|(id, _)| filter.sender != Some(**id));
-            return others.for_each(|(_, client)| action(client));
-        }
-        let (selected, excluded) = {
-            let locals = self.locals.read();
-            let members_of = |rooms: &[&str]| {
-                // For the usual single room, pushing takes half the time of `collect`.
-                let mut sets = SmallVec::<[ClientSet; 4]>::new();
-                let found = rooms.iter().filter_map(|room| locals.rooms.get(*room));
-                found.for_each(|members| sets.push(Arc::clone(members)));
-                sets
-            };
-            let selected = match filter.only {
-                Some(client) => {
-                    let client = locals.everyone.get_key_value(&client);
-                    smallvec![Arc::new(
-                        client.map(|(id, client)| (*id, Arc::clone(client))).into_iter().collect()
-                    )]
-                }
-                None if filter.rooms.is_empty() => smallvec![Arc::clone(&locals.everyone)],
-                None => members_of(filter.rooms),
-            };
-            (selected, members_of(filter.except))
-        };
-        // Deduplicate clients that are in several rooms. With few rooms, a lookup in the other rooms is faster than building a set.
-        let has_many = selected.len() + excluded.len() > 4;
-        let mut seen: Option<HashSet<ClientId>> =
-            has_many.then(|| excluded.iter().flat_map(|members| members.keys().copied()).collect());
-        for (index, members) in selected.iter().enumerate() {
-            for (id, client) in members.iter() {
-                let mut others = selected[..index].iter().chain(&excluded);
-                let is_selected = match &mut seen {
-                    Some(seen) => seen.insert(*id),
-                    None => !others.any(|other| other.contains_key(id)),
-                };
-                if filter.sender != Some(*id) && is_selected {
-                    action(client);
-                }
-            }
-        }
-    }
-}
-
-/// The local clients and rooms of one namespace. A room exists while it has clients.
-#[derive(Default)]
-struct Locals {
-    everyone: ClientSet,
-    rooms: HashMap<Arc<str>, ClientSet>,
-}
-
-/// Selects clients on this server.
-#[derive(Default)]
-struct Filter<'a> {
-    /// Empty for all clients.
-    rooms: &'a [&'a str],
-    except: &'a [&'a str],
-    /// This client is excluded.
-    sender: Option<ClientId>,
-    /// Only this client is selected.
-    only: Option<ClientId>,
-    /// Clients that connected or joined the rooms after this time are excluded.
-    late_us: Option<u64>,
-    /// Joins up to this long after `late_us` still count.
-    grace_us: u64,
-}
+impl Identity for dyn Sink {}
 
 impl Adapter for Inner {
     fn deliver(
@@ -313,28 +208,6 @@ impl Adapter for Inner {
 
     fn request(&self, request: &Request<'_, '_>, reply: &Reply) {
         self.serve(request, reply);
-    }
-}
-
-impl PresenceSource for Inner {
-    fn rooms(&self) -> Vec<Arc<str>> {
-        self.locals.read().rooms.keys().cloned().collect()
-    }
-
-    fn list(&self, room: &str, snapshot: &SnapshotSink) {
-        if !snapshot.only_size() {
-            let locals = self.locals.read();
-            locals
-                .rooms
-                .get(room)
-                .iter()
-                .flat_map(|members| members.values())
-                .for_each(|client| snapshot.add(client.plain_record()));
-        }
-    }
-
-    fn size(&self, room: &str) -> u64 {
-        self.locals.read().rooms.get(room).map_or(0, |members| members.len() as u64)
     }
 }
 

@@ -241,7 +241,7 @@ impl<'a> Selection<'a> {
         self.check_names()?;
         let message = message.into();
         self.check(&self.header(), message.len())?;
-        self.inner.router().has_room().await;
+        self.inner.router().has_capacity().await;
         self.send(&message)
     }
 

@@ -8,14 +8,12 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::acks::{AckSender, collect};
-use super::client::Entry;
 use super::selection::BROADCAST;
-use super::{ClientId, Filter, Inner};
-use crate::base::hash::{HashMap, HashSet};
+use super::{ClientId, Entry, Filter, Inner};
 use crate::base::ids::NodeId;
 use crate::engine::{Reply, Request};
 use crate::peers::peer::count;
-use crate::quic::wire::{Op, PayloadKind, RoomRecord, SocketRecord, parts};
+use crate::quic::wire::{Op, PayloadKind};
 
 impl<'a> Filter<'a> {
     /// `None` if the request is not for clients of the native API on this server.
@@ -45,9 +43,9 @@ impl Inner {
         let Some(filter) = Filter::of(request, &self.router().id) else { return };
         match header.op {
             Op::Deliver => self.deliver_with_ack(&filter, request, reply),
-            // Cannot fail: the name lengths were checked when the frame was decoded or built.
             Op::Join => self.each(&filter, |client| {
-                header.names.iter().for_each(|room| drop(self.join(client, room, request.since_us)));
+                let valid = header.names.iter().filter(|room| self.router().check_room(room).is_ok());
+                valid.for_each(|room| self.join(client, room, request.since_us));
             }),
             Op::Leave => self.each(&filter, |client| {
                 let was_in = |room: &&&str| {
@@ -60,29 +58,10 @@ impl Inner {
                     self.user_code(client, || client.sink.disconnected());
                 }
             }),
-            Op::Rooms => {
-                let mut rooms = HashSet::<Arc<str>>::default();
-                self.each(&filter, |client| {
-                    rooms.extend(client.rooms.lock().iter().flat_map(HashMap::keys).cloned())
-                });
-                reply.respond_with_list(parts(rooms.iter().map(|room| room.to_string()).collect()));
-            }
-            Op::Sockets => {
-                let mut records = Vec::new();
-                self.each(&filter, |client| records.push(client.record()));
-                reply.respond_with_list(parts(records));
-            }
-            Op::Count => {
-                let mut clients = 0u64;
-                self.each(&filter, |_| clients += 1);
-                reply.respond_with(&clients);
-            }
-            Op::RoomSizes => {
-                let locals = self.locals.read();
-                let sizes =
-                    locals.rooms.iter().map(|(room, members)| (room.to_string(), members.len() as u64));
-                let records = sizes.map(|(room, members)| RoomRecord { room, members }).collect();
-                reply.respond_with_list(parts(records));
+            Op::Rooms | Op::Sockets | Op::Count | Op::RoomSizes => {
+                let mut selected = Vec::new();
+                self.each(&filter, |client| selected.push(Arc::clone(client)));
+                self.answer(header.op, &selected, reply);
             }
             // These are not about clients.
             Op::ServerEvent | Op::WatchRooms | Op::WatchClients => {}
@@ -117,12 +96,5 @@ impl Inner {
             let (node, ns) = (&self.router().id, self.ns());
             tracing::error!(%node, %ns, client = %client.id, "a sink panicked: its client may have lost a message");
         }
-    }
-}
-
-impl Entry {
-    fn record(&self) -> SocketRecord {
-        let rooms = self.rooms.lock().iter().flat_map(HashMap::keys).map(|room| room.to_string()).collect();
-        SocketRecord { rooms, ..self.plain_record() }
     }
 }

@@ -40,10 +40,10 @@ impl SocketBacklogs {
         self.0.write().retain(|_, recipient| recipient.socket.strong_count() > 0);
     }
 
-    /// See [`Backlog::has_room`].
-    pub(super) fn has_room(&self, sid: Sid) -> bool {
+    /// See [`Backlog::has_capacity`].
+    pub(super) fn has_capacity(&self, sid: Sid) -> bool {
         let backlog = self.0.read().get(&sid).and_then(|recipient| recipient.backlog.upgrade());
-        backlog.is_none_or(|backlog| backlog.has_room())
+        backlog.is_none_or(|backlog| backlog.has_capacity())
     }
 }
 

@@ -69,7 +69,7 @@ impl<E: SocketEmitter> ReplayTarget for Target<E> {
 
     fn send(&self, event: Value, is_control: bool) -> bool {
         let Some(adapter) = self.adapter.upgrade() else { return true };
-        if !is_control && !adapter.backlogs.has_room(self.sid) {
+        if !is_control && !adapter.backlogs.has_capacity(self.sid) {
             return false;
         }
         let packet = Packet::event(adapter.local.path().clone(), event);

@@ -1,6 +1,6 @@
 //! Routes this server's broadcasts to the peers that need them.
 //!
-//! An emit never waits, and all peer queues share one memory budget. Senders can opt into backpressure with [`Router::has_room`]. Above the
+//! An emit never waits, and all peer queues share one memory budget. Senders can opt into backpressure with [`Router::has_capacity`]. Above the
 //! budget, [`Router::free_memory`] evicts the oldest frames from the longest backlogs and reports them as lost.
 
 pub(crate) mod counters;
@@ -398,11 +398,11 @@ impl Router {
     }
 
     /// Applies backpressure to senders: waits until each linked peer's backlog is below an eighth of the memory budget. Cancel safe.
-    pub(crate) async fn has_room(&self) {
+    pub(crate) async fn has_capacity(&self) {
         let bytes = self.config.memory_bytes / 8;
         for peer in self.peers() {
             tokio::select! {
-                () = peer.has_room(|outbox| outbox.bytes, bytes) => {}
+                () = peer.has_capacity(|outbox| outbox.bytes, bytes) => {}
                 () = peer.unlinked() => {}
             }
         }

@@ -166,7 +166,7 @@ impl Reply {
             return tokio::task::yield_now().await;
         };
         if let Some(peer) = &responder.requester {
-            peer.has_room(|outbox| outbox.response_bytes, QUEUED_BYTES).await;
+            peer.has_capacity(|outbox| outbox.response_bytes, QUEUED_BYTES).await;
         }
         permit.forget();
         responder.send(&body);

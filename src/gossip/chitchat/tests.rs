@@ -219,8 +219,8 @@ async fn an_update_of_three_hundred_pods_fits_into_the_digest() {
         (0..count).map(pod).collect()
     };
     // All are replaced within a minute, and each has a successor before it ends.
-    assert!(nodes[0].has_room_for(&pods(2 * 300)));
-    assert!(nodes[0].has_room_for(&pods(900)) && !nodes[0].has_room_for(&pods(1_000)));
+    assert!(nodes[0].has_capacity_for(&pods(2 * 300)));
+    assert!(nodes[0].has_capacity_for(&pods(900)) && !nodes[0].has_capacity_for(&pods(1_000)));
 }
 
 /// The first four bytes of a message: magic, version and kind.

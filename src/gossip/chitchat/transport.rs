@@ -92,7 +92,7 @@ impl Socket for LinkSocket {
             let is_decompressed =
                 self.decompressor.decompress_to_buffer(&bytes, &mut self.decompressed).is_ok();
             let message =
-                is_decompressed.then(|| read(&self.decompressed, |ids| self.gossip.has_room_for(ids)));
+                is_decompressed.then(|| read(&self.decompressed, |ids| self.gossip.has_capacity_for(ids)));
             if let Some(message) = message.flatten() {
                 return Ok((from, message));
             }
@@ -104,7 +104,7 @@ impl Socket for LinkSocket {
 
 impl Gossip {
     /// Whether the digest stays within its limit with these ids.
-    pub(super) fn has_room_for(&self, ids: &[ChitchatId]) -> bool {
+    pub(super) fn has_capacity_for(&self, ids: &[ChitchatId]) -> bool {
         let size = |id: &ChitchatId| id.serialized_len() + DIGEST_ENTRY_BYTES;
         let Some(handle) = self.handle() else { return true };
         // While another task holds chitchat's state, the message is ignored: gossip resends its state anyway.
@@ -114,14 +114,14 @@ impl Gossip {
     }
 }
 
-/// Decodes a message. `None` if it is malformed, if it has implausibly high counters, or if `has_room_for` rejects the incarnations in its
+/// Decodes a message. `None` if it is malformed, if it has implausibly high counters, or if `has_capacity_for` rejects the incarnations in its
 /// digest.
 pub(crate) fn read(
     message: &[u8],
-    has_room_for: impl FnOnce(&[ChitchatId]) -> bool,
+    has_capacity_for: impl FnOnce(&[ChitchatId]) -> bool,
 ) -> Option<ChitchatMessage> {
     let ids = validate(message)?;
-    if has_room_for(&ids) { ChitchatMessage::deserialize(&mut &*message).ok() } else { None }
+    if has_capacity_for(&ids) { ChitchatMessage::deserialize(&mut &*message).ok() } else { None }
 }
 
 /// Validates a message's decompressed size and digest counters before chitchat decodes it. Returns the ids in the digest, or `None` if the

@@ -174,7 +174,7 @@ async fn execute(node: &Node, mut command: Command) -> Result<u64, String> {
         *parser = engine.adapters.parser();
     }
     // Backpressure: the emitter waits while the backlog for other servers is large.
-    engine.router.has_room().await;
+    engine.router.has_capacity().await;
     let namespace = node.namespace(command.path()).map_err(|error| error.to_string())?;
     let receipt = command.execute(&namespace).map_err(|error| error.to_string())?;
     count(&engine.router.counters.commands, 1);

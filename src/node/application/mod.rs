@@ -168,11 +168,8 @@ impl Node {
     pub(crate) async fn check_event_loop(&self) -> Result<(), String> {
         let clock = &self.engine().router.clock.active;
         let left = RESPONSE_TIMEOUT.saturating_sub(self.event_loop_blocked());
-        let responded = if left.is_zero() {
-            None
-        } else {
-            clock.timeout(left, self.inner.application.responds(clock)).await
-        };
+        // A block may have ended in this instant, before the task that waits for it has run.
+        let responded = clock.timeout(left.max(PING_PAUSE / 5), self.inner.application.responds(clock)).await;
         responded.ok_or_else(|| BLOCKED.to_owned())
     }
 }

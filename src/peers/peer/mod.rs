@@ -1,6 +1,6 @@
 //! The shared state of one incarnation of another server: its frame queue, its link and its counters.
 //!
-//! Queueing a frame never waits, with or without a link. Senders that accept backpressure wait in [`Peer::has_room`] first.
+//! Queueing a frame never waits, with or without a link. Senders that accept backpressure wait in [`Peer::has_capacity`] first.
 
 pub(crate) mod counters;
 mod state;
@@ -512,7 +512,7 @@ impl Peer {
     }
 
     /// Applies backpressure: waits until the backlog, as measured by `size`, is below `bytes`, or the peer has gone. Cancel safe.
-    pub(crate) async fn has_room(&self, size: fn(&Outbox) -> usize, bytes: usize) {
+    pub(crate) async fn has_capacity(&self, size: fn(&Outbox) -> usize, bytes: usize) {
         self.until(|| size(&self.outbox.lock()) < bytes).await;
     }
 

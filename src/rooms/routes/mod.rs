@@ -143,10 +143,10 @@ impl Routes {
     /// The number of peers that have reported members in a room. Peers over the room limit count for every room.
     pub(crate) fn peers_with(&self, room: RoomKey) -> usize {
         let (peers, shards) = (self.peers.lock(), self.lock(&[room]));
-        let has_room = |(slot, peer): &(&PeerSlot, &PeerRooms)| {
+        let has_capacity = |(slot, peer): &(&PeerSlot, &PeerRooms)| {
             peer.is_over_limit || shards.shard(room).has(room, **slot)
         };
-        peers.iter().filter(has_room).count()
+        peers.iter().filter(has_capacity).count()
     }
 
     /// Whether any peer has reported members in a room.
