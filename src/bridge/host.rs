@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::messages::{ClusterEvent, Message};
 use super::seeds::Seeds;
 use super::system::trim_memory;
+use super::workers::{Turn, Worker, has_settings};
 use super::{Options, Queue, Result};
 use crate::base::{parse, tasks};
 use crate::engine::router::Pushes;
@@ -34,8 +35,9 @@ pub struct Launch {
     builder: NodeBuilder,
     role: Role,
     has_replay: bool,
+    worker_keys: Vec<String>,
     seeds: Option<Arc<Seeds>>,
-    pub queue: Arc<Queue>,
+    queue: Arc<Queue>,
 }
 
 /// A server of the cluster, or an emitter.
@@ -47,6 +49,7 @@ pub struct Host {
     leaving: Mutex<Option<oneshot::Receiver<()>>>,
     role: Role,
     seeds: Option<Arc<Seeds>>,
+    worker: Option<Arc<Worker>>,
     pub queue: Arc<Queue>,
 }
 
@@ -56,33 +59,53 @@ struct Running {
 }
 
 impl Launch {
-    /// Reads the options and the environment. `wake` is called on any thread when the queue has messages, and must not block.
-    pub fn new(options: Options, role: Role, wake: impl Fn() + Send + Sync + 'static) -> Result<Self> {
-        let queue = Queue::new(options.queue_bytes.unwrap_or(64 << 20), wake);
+    /// Reads the options and the environment.
+    pub fn new(mut options: Options, role: Role, queue: Arc<Queue>) -> Result<Self> {
+        let worker_keys = std::mem::take(&mut options.worker_keys);
         let has_replay = options.keep_missed;
         let seeds = options.has_seed_function.then(|| Seeds::new(Arc::clone(&queue)));
         let mut builder = options.into_builder()?;
         if let Some(seeds) = seeds.clone() {
             builder = builder.seed_function(move || Arc::clone(&seeds).look_up());
         }
-        Ok(Self { builder, role, has_replay, seeds, queue })
+        Ok(Self { builder, role, has_replay, worker_keys, seeds, queue })
+    }
+
+    /// Whether it has any way to find a server.
+    pub fn can_find_servers(&self) -> bool {
+        self.builder.has_seeds() || !self.worker_keys.is_empty()
     }
 
     /// Starts the host. A server waits until it is linked to the others, because its clients would otherwise miss their messages.
     pub async fn start(self) -> Result<Host> {
-        let Self { builder, role, has_replay, seeds, queue } = self;
+        let Self { mut builder, role, has_replay, worker_keys, seeds, queue } = self;
+        let is_on_its_own = !has_settings(&builder);
+        let warn = |error: &std::io::Error| {
+            if is_on_its_own {
+                tracing::warn!(%error, "this worker cannot find the others: set TMPDIR to a writable folder, or set ROOMCAST_SECRET, ROOMCAST_LISTEN and ROOMCAST_SEEDS");
+            }
+        };
+        let mut turn = if worker_keys.is_empty() {
+            None
+        } else {
+            Turn::take(&worker_keys, &builder).await.inspect_err(warn).ok()
+        };
+        if let Some(turn) = &mut turn {
+            builder = turn.configure(builder, role == Role::Emitter)?;
+        }
         let node = match role {
             Role::Server => builder.start().await?,
             Role::Emitter => builder.start_as(true).await?,
         };
+        let worker = turn.and_then(|turn| turn.register(&node).inspect_err(warn).ok());
         tasks::spawn(trim_memory(Arc::downgrade(&node.engine().router.budget)));
         report_events(&node, &queue);
         let join = async {
-            if role == Role::Emitter {
-                return Ok(());
-            }
             if has_replay {
                 node.engine().replay.keep().map_err(|reason| StartError::Config(reason.into()))?;
+            }
+            if role == Role::Emitter {
+                return Ok(());
             }
             let event_loop = Arc::clone(&queue);
             node.watch_event_loop(Box::new(move || event_loop.probe()));
@@ -96,7 +119,7 @@ impl Launch {
         }
         let weak = Box::new(node.downgrade());
         let running = Mutex::new(Some(Running { node, status: Vec::new() }));
-        Ok(Host { running, weak, leaving: Mutex::default(), role, seeds, queue })
+        Ok(Host { running, weak, leaving: Mutex::default(), role, seeds, worker, queue })
     }
 }
 
@@ -118,6 +141,12 @@ impl Host {
             let Some(emitter) = emitter else { return Ok(()) };
             Ok(emitter.linked().await?)
         }
+    }
+
+    /// Whether it is certain that no server runs, so that an emitter's message has no recipients.
+    pub fn has_no_servers(&self) -> bool {
+        let (Some(worker), Ok(node)) = (&self.worker, self.node()) else { return false };
+        node.engine().router.peers().iter().all(|peer| peer.link().is_none()) && worker.has_no_servers(&node)
     }
 
     /// `None` for a server, and once the emitter is closed.
@@ -160,6 +189,30 @@ impl Host {
             running.status.push(server);
         }
         Ok(address)
+    }
+
+    /// Waits until the other servers have everything, or it is lost. Returns the number of messages that were lost so far.
+    pub fn flushed(&self) -> Result<impl Future<Output = u64> + use<>> {
+        let emitter = Emitter { node: self.node()? };
+        Ok(async move { emitter.flush().await.map_or_else(|lost| lost.frames, |()| 0) })
+    }
+
+    /// Announces that this server leaves, and answers the request `id` with the size of each batch of clients when it is due.
+    pub fn leave(&self, id: u64, clients: usize) -> Result<impl Future<Output = ()> + use<>> {
+        let node = self.node()?;
+        let queue = Arc::clone(&self.queue);
+        Ok(async move {
+            node.leave();
+            node.forwarder().upgrades.end().await;
+            let mut batches = node.client_slices(clients);
+            while let Some(size) = batches.next().await {
+                queue.put(
+                    &Message::Answer { answer_to: id, failed: false, attachments: &[] },
+                    size.to_string().as_bytes(),
+                );
+            }
+            queue.finish(id, Ok(Vec::new()));
+        })
     }
 
     /// Leaves the cluster when the other servers have received everything, then stops. Lost messages are reported as events.

@@ -71,6 +71,78 @@ pub(super) enum Message<'a, 'h> {
         #[serde(flatten)]
         part: ResponsePart,
     },
+    /// The payload is an event for the clients with these numbers.
+    Write {
+        receiver: u32,
+        to: Vec<u64>,
+        attachments: &'a [u32],
+        ack: Option<Ack>,
+    },
+    /// A command may have changed whether these clients are in these rooms.
+    Rooms {
+        receiver: u32,
+        to: Vec<u64>,
+        rooms: Vec<Value>,
+    },
+    /// A command to disconnect clients, and possibly to close their sessions.
+    Disconnect {
+        receiver: u32,
+        to: Vec<u64>,
+        close: bool,
+    },
+    /// A request of another server takes no more answers.
+    RequestEnded {
+        receiver: u32,
+        request: u64,
+    },
+    /// This session has the longest backlog, and must be closed.
+    Evict {
+        session: &'a str,
+    },
+    Exchange {
+        exchange: u64,
+        #[serde(flatten)]
+        step: Step<'a>,
+    },
+    /// The payload is a line for the log.
+    Log {
+        level: &'static str,
+    },
+}
+
+/// Who waits for the acknowledgements of an event.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Ack {
+    /// The binding's request with this number.
+    Own(u64),
+    /// A request of another server.
+    Request(u64),
+}
+
+/// The progress of a forwarded request. Bodies and WebSocket messages are the payload.
+#[derive(Serialize)]
+#[serde(tag = "step", rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub(super) enum Step<'a> {
+    /// `is_broken` means that the body was too large or incomplete.
+    Request {
+        method: &'a str,
+        query: &'a str,
+        headers: Vec<(String, String)>,
+        client: std::net::IpAddr,
+        is_broken: bool,
+    },
+    Response {
+        status: u16,
+        headers: Vec<(String, String)>,
+    },
+    Message {
+        is_text: bool,
+    },
+    Writable,
+    /// The binding has returned no credit for too long.
+    Stalled,
+    Closed,
 }
 
 #[derive(Serialize)]

@@ -4,8 +4,10 @@
 
 // host        starts, drains and stops a server or an emitter
 // namespace   the adapter for a binding that selects the recipients itself
+// clients     the adapter for a binding that is told the recipients
 // forwarding  requests for the sessions of other servers
 
+mod clients;
 mod forwarding;
 mod host;
 mod log;
@@ -17,12 +19,15 @@ mod reports;
 mod responses;
 mod seeds;
 mod system;
+mod workers;
 
+pub use self::clients::{Clients, Command, Event, Room, SessionBacklog};
 pub use self::forwarding::accept::{is_elsewhere, name_session, take_requests};
+pub use self::forwarding::exchanges::{ClientRequest, Exchanges, Headers};
 pub use self::forwarding::sockets::Connection;
 pub use self::forwarding::{ForwardedRequest, RequestOrigin, forward, forward_upgrade};
 pub use self::host::{Host, Launch, Role};
-pub use self::log::log_to_stderr;
+pub use self::log::{log_to_queue, log_to_stderr};
 pub use self::namespace::Namespace;
 pub use self::namespace::presence::WatchedRoom;
 pub use self::namespace::replay::ReplaySession;
@@ -30,6 +35,7 @@ pub use self::options::Options;
 pub use self::queue::{Queue, records};
 pub use self::reports::{count_unreadable, has_older, report_backlog, set_listening, upload_warning};
 pub use self::system::runtime;
+pub use crate::engine::forwarding::polls::DuplicatePollDetector;
 
 /// The error is a message for the binding's caller.
 pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;

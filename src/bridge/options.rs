@@ -1,8 +1,10 @@
 //! The settings of a host.
 
+use std::sync::Arc;
+
 use serde::Deserialize;
 
-use super::Result;
+use super::{Queue, Result};
 use crate::node::NodeBuilder;
 use crate::node::config::{FRAME_SIZES, FRAME_SIZES_TEXT};
 use crate::quic::tls::ClusterSecret;
@@ -34,13 +36,21 @@ pub struct Options {
     /// The memory limit of the replay log, in bytes.
     missed_bytes: Option<usize>,
     /// The limit of the message queue to the binding, in bytes. Default is 64 MiB.
-    pub(super) queue_bytes: Option<usize>,
+    queue_bytes: Option<usize>,
+    /// Names of the application. Processes of this user on this machine that share one are its workers.
+    #[serde(default)]
+    pub(super) worker_keys: Vec<String>,
     /// Whether roomcast logs from the level `DEBUG` up, and not only warnings and errors.
     #[serde(default)]
     pub verbose: bool,
 }
 
 impl Options {
+    /// A queue with the configured limit. `wake` is called on any thread when it has messages, and must not block.
+    pub fn queue(&self, wake: impl Fn() + Send + Sync + 'static) -> Arc<Queue> {
+        Queue::new(self.queue_bytes.unwrap_or(64 << 20), wake)
+    }
+
     pub(super) fn into_builder(self) -> Result<NodeBuilder> {
         let replaced = [
             ("ROOMCAST_SEEDS", self.seeds.is_some() || self.has_seed_function),

@@ -62,6 +62,15 @@ impl Queue {
         length
     }
 
+    /// Saves the wake-up for the next messages, because the binding is about to take them.
+    pub fn expect_take(&self) {
+        self.state.lock().is_awake = true;
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.state.lock().wake.is_some()
+    }
+
     /// Releases the wake-up function.
     pub fn end_wake_ups(&self) {
         self.state.lock().wake = None;

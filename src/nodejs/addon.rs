@@ -63,7 +63,8 @@ impl NativeNode {
         let wake = wake.build_threadsafe_function::<()>().weak::<true>().build()?;
         let wake = move || _ = wake.call((), ThreadsafeFunctionCallMode::NonBlocking);
         let role = if is_emitter { Role::Emitter } else { Role::Server };
-        let launch = Launch::new(options, role, wake).map_err(failed)?;
+        let queue = options.queue(wake);
+        let launch = Launch::new(options, role, queue).map_err(failed)?;
         Ok(Self { host: runtime()?.block_on(launch.start()).map_err(failed)? })
     }
 
@@ -189,7 +190,7 @@ impl NativeNode {
     /// Whether a session id encodes another server as its owner.
     #[napi]
     pub fn is_elsewhere(&self, id: String) -> bool {
-        self.host.until_left().is_some_and(|node| bridge::is_elsewhere(&node, &id))
+        self.host.until_left().is_some_and(|node| bridge::is_elsewhere(&node, &id) == Some(true))
     }
 
     /// Forwards a request from the client with this address to the owner encoded in its session id. JavaScript receives the response as

@@ -38,7 +38,7 @@ const LAYERS: &[&[&str]] = &[
     &["ingress"],
     &["status"],
     &["bridge", "env", "cli"],
-    &["lib", "fuzz", "nodejs"],
+    &["lib", "fuzz", "nodejs", "python"],
 ];
 
 /// Text that must not occur in the code of a pure file, because it indicates clocks, sockets, tasks or file access.
@@ -141,7 +141,7 @@ fn imports(module: &[String], text: &str) -> Vec<Vec<String>> {
 fn the_modules_of_a_folder_have_no_import_cycle() {
     let modules: BTreeMap<_, _> = files()
         .into_iter()
-        .filter(|(top, ..)| !["lib", "nodejs"].contains(&top.as_str()))
+        .filter(|(top, ..)| !["lib", "nodejs", "python"].contains(&top.as_str()))
         .map(|(_, path, text)| (module_of(&path), imports(&module_of(&path), &text)))
         .collect();
     let mut edges = BTreeSet::new();

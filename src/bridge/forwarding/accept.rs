@@ -18,14 +18,14 @@ pub fn name_session(node: &Node, id: &str) -> String {
     node.forwarder().name(id).split_off(id.len())
 }
 
-/// Whether a session id encodes another server as its owner.
-pub fn is_elsewhere(node: &Node, id: &str) -> bool {
+/// Whether a session id encodes another server as its owner. `None` if no server of this cluster has issued it.
+pub fn is_elsewhere(node: &Node, id: &str) -> Option<bool> {
     let forwarder = node.forwarder();
     let owner = forwarder.ids.read(id).map(|(_, owner)| owner);
     if owner.is_none() {
         forwarder.unknown();
     }
-    owner.is_some_and(|owner| owner != forwarder.owner())
+    owner.map(|owner| owner != forwarder.owner())
 }
 
 /// Queues a message for each forwarded connection, with a socket descriptor and the client's address. Must be called in the server's runtime.

@@ -4,6 +4,7 @@
 //! connection to the stream to the owner.
 
 pub(super) mod accept;
+pub(super) mod exchanges;
 pub(super) mod sockets;
 
 use std::borrow::Cow;

@@ -10,7 +10,7 @@ mod backlogs;
 #[cfg(feature = "status")]
 pub(crate) mod layer;
 #[cfg(feature = "status")]
-mod polls;
+pub(crate) mod polls;
 #[cfg(feature = "status")]
 pub(crate) mod pool;
 #[cfg(feature = "status")]

@@ -1,6 +1,8 @@
 //! Detects that a proxy or a browser has retried a long-poll. A retry means that the response to the first request was lost, along with the
 //! messages in it.
 
+#![cfg_attr(not(feature = "bridge"), expect(unreachable_pub, reason = "only the bridge exports it"))]
+
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
@@ -20,7 +22,7 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
 /// The last poll of each session on this server. Clients put a new cache-busting token into each URL (`t`), so a repeated token marks a
 /// retry.
 #[derive(Default)]
-pub(super) struct DuplicatePollDetector {
+pub struct DuplicatePollDetector {
     hasher: RandomState,
     sessions: Mutex<Sessions>,
 }
@@ -46,12 +48,12 @@ enum Last {
 
 impl DuplicatePollDetector {
     /// Records the token of a handshake.
-    pub(super) fn begin(&self, session: &str, token: &str) {
+    pub fn begin(&self, session: &str, token: &str) {
         self.note(session, |_| Last::Handshake(self.hasher.hash_one(token)));
     }
 
     /// Records the token of a poll. Returns whether the poll is a retry of the previous one.
-    pub(super) fn is_repeated(&self, session: &str, token: &str) -> bool {
+    pub fn is_repeated(&self, session: &str, token: &str) -> bool {
         if token.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'.')) {
             // .NET and Python clients use the time as the token, some in seconds.
             return false;

@@ -1,0 +1,235 @@
+//! Selects the local recipients of broadcasts, and executes requests and commands. Nothing here waits for the binding.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use serde_json::Value;
+use socketioxide_core::adapter::BroadcastFlags;
+
+use super::answers::short_id;
+use super::rooms::{Room, is_meant};
+use super::{Client, Clients};
+use crate::bridge::messages::{Ack, Message};
+use crate::engine::clients::Filter;
+use crate::engine::presence::{PresenceSource, SnapshotSink};
+use crate::engine::router::VOLATILE;
+use crate::engine::router::counters::Warning;
+use crate::engine::{Adapter, CLOSE, Gate, Reply, Request};
+use crate::peers::peer::count;
+use crate::quic::wire::events::{check_encoded, is_envelope};
+use crate::quic::wire::{BroadcastHeader, EndStatus, Op, PayloadKind, SocketRecord, parts};
+use crate::rooms::late_join::JOIN_GRACE_US;
+
+/// The name with which Node.js asks for sockets in its own format, and the prefix of their data in the response.
+const WITH_HANDSHAKE: &str = "\0";
+
+impl Adapter for Clients {
+    fn kind(&self) -> Option<PayloadKind> {
+        Some(self.kind)
+    }
+
+    fn clients(&self) -> usize {
+        self.table.locals.read().everyone.len()
+    }
+
+    fn deliver(
+        &self,
+        header: &BroadcastHeader<'_>,
+        payload: &Bytes,
+        late_us: Option<u64>,
+        _: Option<&mut Gate<'_>>,
+    ) {
+        let mut clients = self.select(header, None);
+        if clients.is_empty() || !self.is_readable(header, payload) {
+            return;
+        }
+        let has_joined = |client: &Client| {
+            late_us.is_none_or(|late_us| client.was_present(&header.rooms, late_us, JOIN_GRACE_US))
+        };
+        clients.retain(has_joined);
+        if header.flags & VOLATILE != 0 {
+            clients.retain(|client| client.sink.backlog.as_ref().is_none_or(|backlog| backlog.is_empty()));
+        }
+        self.write(&clients, payload, &header.attachments, None);
+    }
+
+    fn request(&self, request: &Request<'_, '_>, reply: &Reply) {
+        let header = request.header;
+        let select = || self.select(&header.to, request.late_us);
+        let is_done = match header.op {
+            Op::Deliver => self.deliver_with_ack(&select(), request, reply),
+            Op::Join | Op::Leave => self.change_rooms(&select(), request),
+            Op::Disconnect => {
+                let to = numbers(&select());
+                let close = header.names.contains(&CLOSE);
+                to.is_empty()
+                    || self.queue.offer(&Message::Disconnect { receiver: self.receiver, to, close }, &[])
+            }
+            Op::Sockets => {
+                return reply.respond_with_list(parts(
+                    select().iter().map(|client| record(client, request)).collect(),
+                ));
+            }
+            Op::Rooms | Op::Count | Op::RoomSizes => return self.table.answer(header.op, &select(), reply),
+            Op::ServerEvent | Op::WatchRooms | Op::WatchClients => return,
+        };
+        if !is_done {
+            reply.end_as(EndStatus::Busy);
+        }
+    }
+}
+
+impl PresenceSource for Clients {
+    fn rooms(&self) -> Vec<Arc<str>> {
+        self.table.rooms()
+    }
+
+    fn list(&self, room: &str, sink: &SnapshotSink) {
+        self.table.list(room, sink);
+    }
+
+    fn size(&self, room: &str) -> u64 {
+        self.table.size(room)
+    }
+}
+
+impl Clients {
+    /// The clients that a message selects, without those that came after `late_us`.
+    pub(super) fn select(&self, to: &BroadcastHeader<'_>, late_us: Option<u64>) -> Vec<Client> {
+        let mut clients = Vec::new();
+        if to.server.is_some_and(|server| *server != *self.server) {
+            return clients;
+        }
+        let is_to_all = to.flags & BroadcastFlags::Broadcast as u8 != 0
+            || (to.kind == PayloadKind::Native && to.socket.is_none());
+        self.table.each(
+            &Filter { rooms: &to.rooms, except: &to.except, late_us, ..Filter::default() },
+            |client| {
+                let is_selected = if !to.rooms.is_empty() {
+                    is_meant(client, &to.rooms, to.flags)
+                } else if is_to_all {
+                    client.sink.is_accepted.load(Ordering::Relaxed)
+                } else {
+                    to.socket.is_some_and(|id| *id == *client.sink.id || id == short_id(client))
+                };
+                clients.extend(is_selected.then(|| Arc::clone(client)));
+            },
+        );
+        clients
+    }
+
+    /// Tells the binding to write an event. Returns false if it is lost, because the queue is full.
+    pub(super) fn write(
+        &self,
+        clients: &[Client],
+        payload: &[u8],
+        attachments: &[u32],
+        ack: Option<Ack>,
+    ) -> bool {
+        if clients.is_empty() {
+            return true;
+        }
+        let all = &self.table.engine().backlogs;
+        let backlogs = || clients.iter().filter_map(|client| client.sink.backlog.as_ref());
+        let lease =
+            all.lease(payload.len()).inspect(|lease| backlogs().for_each(|backlog| backlog.charge(lease)));
+        let is_queued = self.queue.offer(
+            &Message::Write { receiver: self.receiver, to: numbers(clients), attachments, ack },
+            payload,
+        );
+        if !is_queued {
+            count(&self.table.router().counters.client_drops, 1);
+            lease.inspect(|lease| backlogs().for_each(|backlog| backlog.refund(lease)));
+        } else if lease.is_some() {
+            drop(lease);
+            all.enforce();
+        }
+        is_queued
+    }
+
+    fn deliver_with_ack(&self, clients: &[Client], request: &Request<'_, '_>, reply: &Reply) -> bool {
+        let to = &request.header.to;
+        if clients.is_empty() || !self.is_readable(to, request.payload) {
+            return true;
+        }
+        let open = reply.is_wanted().then(|| self.open_request(clients.len()));
+        let is_queued = self.write(
+            clients,
+            request.payload,
+            &to.attachments,
+            open.as_ref().map(|open| Ack::Request(open.number)),
+        );
+        if let Some(open) = open.filter(|_| is_queued) {
+            self.collect_acks(open, clients, request.header.timeout(), reply);
+        }
+        is_queued
+    }
+
+    /// Executes a join or leave command, and has the binding update its copy of the rooms.
+    fn change_rooms(&self, clients: &[Client], request: &Request<'_, '_>) -> bool {
+        let header = request.header;
+        let rooms: Vec<Room> = if header.op == Op::Join {
+            // The payload has the same rooms, with their types.
+            let typed: Value = serde_json::from_slice(request.payload).unwrap_or_default();
+            let room = |(index, name): (usize, &&str)| {
+                typed[index].as_i64().map_or_else(|| Room::text((*name).to_owned()), Room::number)
+            };
+            header.names.iter().enumerate().map(room).collect()
+        } else {
+            header.names.iter().flat_map(|name| Room::meant(name, header.to.flags)).collect()
+        };
+        for (client, room) in clients.iter().flat_map(|client| rooms.iter().map(move |room| (client, room))) {
+            let is_newer = |late_us| {
+                client
+                    .rooms
+                    .lock()
+                    .iter()
+                    .filter_map(|rooms| rooms.get(&*room.name))
+                    .any(|at_us| *at_us > late_us)
+            };
+            if header.op == Op::Join {
+                self.add_member(client, room, request.since_us);
+            } else if !request.late_us.is_some_and(is_newer) {
+                self.remove_member(client, room);
+            }
+        }
+        let rooms = rooms.iter().map(Room::to_json).collect();
+        clients.is_empty()
+            || self.queue.offer(&Message::Rooms { receiver: self.receiver, to: numbers(clients), rooms }, &[])
+    }
+
+    /// Whether the clients can read a message. Counts and logs an event that they cannot.
+    fn is_readable(&self, header: &BroadcastHeader<'_>, payload: &[u8]) -> bool {
+        static UNREADABLE: std::sync::LazyLock<Warning> = std::sync::LazyLock::new(Warning::default);
+        let checked = match header.kind {
+            PayloadKind::Native => return false,
+            kind if kind != self.kind || is_envelope(kind, payload) => {
+                Err("all servers and emitters must use the same serializer".into())
+            }
+            kind => check_encoded(kind, payload),
+        };
+        let Err(error) = checked else { return true };
+        count(&self.table.router().counters.client_drops, 1);
+        if UNREADABLE.is_due() {
+            tracing::warn!(ns = %self.table.ns(), error, "dropped an event");
+        }
+        false
+    }
+}
+
+fn numbers(clients: &[Client]) -> Vec<u64> {
+    clients.iter().map(|client| client.id.0).collect()
+}
+
+/// A client in the form that the requester expects.
+fn record(client: &Client, request: &Request<'_, '_>) -> SocketRecord {
+    if request.header.to.kind != PayloadKind::Native {
+        return SocketRecord { id: short_id(client).to_owned(), data: Vec::new(), ..client.plain_record() };
+    }
+    let mut record = client.record();
+    if request.header.names.contains(&WITH_HANDSHAKE) {
+        record.data = [WITH_HANDSHAKE.as_bytes(), br#"{"handshake":{},"data":"#, &record.data, b"}"].concat();
+    }
+    record
+}

@@ -1,0 +1,120 @@
+//! The adapter for a binding that lets Rust keep the rooms and select the recipients, as Python does.
+//!
+//! The binding is told which bytes to write to which clients, also for its own emits. So it needs no join times and no replay gate, and a
+//! command or query from another server does not wait for its event loop.
+
+mod answers;
+mod backlog;
+mod inbound;
+mod outbound;
+mod rooms;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+use self::answers::OpenRequests;
+pub use self::backlog::SessionBacklog;
+pub use self::outbound::{Command, Event};
+pub use self::rooms::Room;
+use self::rooms::RoomTypes;
+use super::{Host, Queue, Result};
+use crate::base::ids::NamespaceId;
+use crate::engine::AdapterHandle;
+use crate::engine::backlog::Backlog;
+use crate::engine::clients::{ClientId, ClientTable, Entry, Identity};
+use crate::quic::wire::PayloadKind;
+
+/// The clients of one namespace of a Socket.IO server. The binding knows each client by its number. Call all methods in the host's runtime.
+pub struct Clients {
+    table: ClientTable<Socket>,
+    /// The binding's number for this namespace.
+    receiver: u32,
+    kind: PayloadKind,
+    /// The id of the Socket.IO server.
+    server: Arc<str>,
+    queue: Arc<Queue>,
+    requests: Arc<OpenRequests>,
+}
+
+type Client = Arc<Entry<Socket>>;
+
+struct Socket {
+    id: Arc<str>,
+    server: Arc<str>,
+    backlog: Option<Arc<Backlog>>,
+    /// Until the application has accepted the client, it gets no broadcasts to the whole namespace.
+    is_accepted: AtomicBool,
+    types: RoomTypes,
+    /// Orders the joins and leaves of the binding with those of other servers. No delivery takes this lock.
+    changing: Mutex<()>,
+}
+
+impl Identity for Socket {
+    fn socket(&self) -> Option<(&Arc<str>, &str)> {
+        Some((&self.id, &self.server))
+    }
+}
+
+impl Clients {
+    /// Adds a namespace to the cluster, until the result is dropped. Fails if the path is invalid, or if there are too many namespaces.
+    pub fn open(host: &Host, path: &str, server: &str, receiver: u32, is_binary: bool) -> Result<Arc<Self>> {
+        let handle = AdapterHandle::new(host.node()?.engine(), &NamespaceId::of_user(path)?)?;
+        handle.has_server(server, true);
+        // Always, because other servers count the servers that have the namespace.
+        handle.has_clients(true);
+        Ok(Arc::new_cyclic(|clients: &Weak<Self>| {
+            handle.begin(clients.clone());
+            Self {
+                table: ClientTable::new(handle),
+                receiver,
+                kind: if is_binary { PayloadKind::SocketIoBytes } else { PayloadKind::SocketIoText },
+                server: server.into(),
+                queue: Arc::clone(&host.queue),
+                requests: Arc::default(),
+            }
+        }))
+    }
+
+    /// Adds the client with this socket id, and returns its number.
+    pub fn connect(&self, id: &str, backlog: Option<&SessionBacklog>) -> u64 {
+        let client = Arc::new(self.table.entry(Socket {
+            id: id.into(),
+            server: Arc::clone(&self.server),
+            backlog: backlog.map(SessionBacklog::shared),
+            is_accepted: AtomicBool::new(false),
+            types: RoomTypes::default(),
+            changing: Mutex::default(),
+        }));
+        *client.data.lock() = "{}".into();
+        self.table.connect(&client);
+        client.id.0
+    }
+
+    /// The application has accepted a client.
+    pub fn accept(&self, number: u64) {
+        if let Some(client) = self.client(number) {
+            client.sink.is_accepted.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub fn disconnect(&self, number: u64) {
+        if let Some(client) = self.client(number) {
+            self.table.disconnect(&client);
+        }
+    }
+
+    fn client(&self, number: u64) -> Option<Client> {
+        self.table.locals.read().everyone.get(&ClientId(number)).cloned()
+    }
+}
+
+impl Drop for Clients {
+    fn drop(&mut self) {
+        let everyone = Arc::clone(&self.table.locals.read().everyone);
+        everyone.keys().for_each(|id| self.disconnect(id.0));
+        self.table.handle.has_clients(false);
+        self.table.handle.has_server(&self.server, false);
+    }
+}

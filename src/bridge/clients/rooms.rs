@@ -1,0 +1,108 @@
+//! Joins and leaves. The number 7 and the text "7" are different rooms with the same name, and the flags of a message say which it means.
+
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::{Client, Clients};
+use crate::base::hash::HashMap;
+
+/// The flag of a message whose numeric room names are all numbers. Without this flag and [`TEXTS`], they mean both rooms.
+const NUMBERS: u8 = 16;
+const TEXTS: u8 = 32;
+
+/// A room as the application names it.
+pub struct Room {
+    pub(super) name: String,
+    /// [`NUMBERS`] or [`TEXTS`] for a numeric name, otherwise 0.
+    flag: u8,
+}
+
+/// The flags of a client's rooms with numeric names.
+#[derive(Default)]
+pub(super) struct RoomTypes(Mutex<HashMap<String, u8>>);
+
+impl Room {
+    pub fn text(name: String) -> Self {
+        let is_numeric = name.parse::<i64>().is_ok_and(|number| number.to_string() == name);
+        Self { name, flag: if is_numeric { TEXTS } else { 0 } }
+    }
+
+    pub fn number(number: i64) -> Self {
+        Self { name: number.to_string(), flag: NUMBERS }
+    }
+
+    /// The rooms that a name means in a message with these flags.
+    pub(super) fn meant(name: &str, flags: u8) -> Vec<Self> {
+        let text = Self::text(name.to_owned());
+        let number = || Self { name: name.to_owned(), flag: NUMBERS };
+        match flags & (NUMBERS | TEXTS) {
+            types if types == TEXTS || text.flag == 0 => vec![text],
+            NUMBERS => vec![number()],
+            _ => vec![text, number()],
+        }
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let number = self.name.parse::<i64>().ok().filter(|_| self.flag == NUMBERS);
+        number.map_or_else(|| self.name.as_str().into(), Value::from)
+    }
+
+    /// The flags of a message that names these rooms.
+    pub(super) fn flags<'a>(rooms: impl IntoIterator<Item = &'a Self>) -> u8 {
+        let flags = rooms.into_iter().fold(0, |flags, room| flags | room.flag);
+        if flags == NUMBERS | TEXTS { 0 } else { flags }
+    }
+}
+
+/// Whether a client in a room with one of these names is in one that the flags mean.
+pub(super) fn is_meant(client: &Client, names: &[&str], flags: u8) -> bool {
+    let flag = flags & (NUMBERS | TEXTS);
+    flag == 0 || names.is_empty() || names.iter().any(|name| is_in(client, name, flag))
+}
+
+fn is_in(client: &Client, name: &str, flag: u8) -> bool {
+    let has_name = client.rooms.lock().as_ref().is_some_and(|rooms| rooms.contains_key(name));
+    has_name && client.sink.types.0.lock().get(name).is_none_or(|types| types & flag != 0)
+}
+
+impl Clients {
+    pub fn join(&self, number: u64, room: &Room) {
+        if let Some(client) = self.client(number) {
+            self.add_member(&client, room, None);
+        }
+    }
+
+    pub fn leave(&self, number: u64, room: &Room) {
+        if let Some(client) = self.client(number) {
+            self.remove_member(&client, room);
+        }
+    }
+
+    pub fn is_member(&self, number: u64, room: &Room) -> bool {
+        self.client(number).is_some_and(|client| is_in(&client, &room.name, room.flag))
+    }
+
+    pub(super) fn add_member(&self, client: &Client, room: &Room, since_us: Option<u64>) {
+        let _changing = client.sink.changing.lock();
+        self.insert_member(client, room, since_us);
+    }
+
+    fn insert_member(&self, client: &Client, room: &Room, since_us: Option<u64>) {
+        if room.flag != 0 {
+            *client.sink.types.0.lock().entry(room.name.clone()).or_default() |= room.flag;
+        }
+        self.table.join(client, &room.name, since_us);
+    }
+
+    pub(super) fn remove_member(&self, client: &Client, room: &Room) {
+        let _changing = client.sink.changing.lock();
+        if let Some(types) = client.sink.types.0.lock().get_mut(&room.name) {
+            *types &= !room.flag;
+            if *types != 0 {
+                return;
+            }
+        }
+        self.table.leave(client, &room.name);
+        client.sink.types.0.lock().remove(&room.name);
+    }
+}

@@ -1,0 +1,332 @@
+//! Forwarding for a binding that has no access to its web server's sockets. HTTP and WebSocket end here on both servers, so the binding
+//! sees only requests, responses and WebSocket messages.
+//!
+//! Each forwarded request is an *exchange* with a number. Both directions of a WebSocket have credit-based flow control.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+
+use axum::body::{Body, to_bytes};
+use axum::http::header::{CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, UPGRADE};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
+use bytes::Bytes;
+use futures_util::{SinkExt, StreamExt};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::timeout;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message as Frame;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+
+use crate::base::hash::HashMap;
+use crate::base::tasks;
+use crate::bridge::messages::{Message, Step};
+use crate::bridge::{Queue, Result};
+use crate::engine::forwarding::{STALL_TIME, count_stalled};
+use crate::engine::router::Router;
+use crate::node::Node;
+
+/// How much of a WebSocket's data may wait for the binding, and as much for the other server. One message may be larger.
+const WINDOW_BYTES: u32 = 64 << 10;
+/// What a message takes of the window beside its data.
+const OVERHEAD_BYTES: usize = 256;
+/// The limit for a response or a message to a client, which its owner has already held in memory.
+const MAX_DOWNLOAD_BYTES: usize = 1 << 30;
+/// A WebSocket's key guards against caches, and there are none between two servers.
+const KEY: &str = "AAAAAAAAAAAAAAAAAAAAAA==";
+/// These describe the connection between the client and its web server.
+const NOT_FORWARDED: [&str; 5] =
+    ["content-length", "expect", "sec-websocket-extensions", "sec-websocket-key", "transfer-encoding"];
+
+pub type Headers = Vec<(String, Vec<u8>)>;
+
+/// A client's request for a session of another server.
+pub struct ClientRequest {
+    pub session: String,
+    pub client: Option<SocketAddr>,
+    pub method: String,
+    pub uri: String,
+    pub headers: Headers,
+    pub body: Bytes,
+}
+
+/// The open exchanges of a server. The forwarder limits their number.
+pub struct Exchanges {
+    queue: Arc<Queue>,
+    router: Weak<Router>,
+    open: Mutex<HashMap<u64, Handle>>,
+    last: AtomicU64,
+    /// The limit for a request or a message of a client.
+    max_upload_bytes: usize,
+}
+
+enum FromBinding {
+    Response(u16, Headers, Bytes),
+    Message(Frame),
+}
+
+struct Handle {
+    sender: mpsc::UnboundedSender<FromBinding>,
+    windows: Arc<Windows>,
+}
+
+struct Windows {
+    to_binding: Semaphore,
+    unsent_bytes: AtomicUsize,
+}
+
+/// Dropping it tells the binding that the exchange is over.
+struct Exchange {
+    all: Arc<Exchanges>,
+    number: u64,
+    windows: Arc<Windows>,
+}
+
+type Inbox = mpsc::UnboundedReceiver<FromBinding>;
+
+impl Exchanges {
+    /// Starts to accept the requests that other servers forward. Must be called in the server's runtime.
+    pub fn accept(node: &Node, queue: Arc<Queue>, max_upload_bytes: usize) -> Arc<Self> {
+        let router = Arc::downgrade(&node.engine().router);
+        let exchanges = Arc::new(Self {
+            queue,
+            router,
+            open: Mutex::default(),
+            last: AtomicU64::new(0),
+            max_upload_bytes,
+        });
+        let all = Arc::clone(&exchanges);
+        let mut streams = node.forwarder().listen();
+        tasks::spawn(async move {
+            while let Some((mut stream, client)) = streams.recv().await {
+                stream.is_served = true;
+                let all = Arc::clone(&all);
+                let service = service_fn(move |request| Arc::clone(&all).serve(request, client));
+                tasks::spawn(async {
+                    _ = http1::Builder::new()
+                        .serve_connection(TokioIo::new(stream), service)
+                        .with_upgrades()
+                        .await
+                });
+            }
+        });
+        exchanges
+    }
+
+    /// Sends a request to the owner of its session, and returns the number of the exchange. Must be called in the server's runtime.
+    pub fn forward(self: &Arc<Self>, node: &Node, from: ClientRequest) -> Result<u64> {
+        let forwarder = Arc::clone(node.forwarder());
+        let (_, owner) = forwarder.ids.read(&from.session).ok_or("the session id encodes no owner")?;
+        let mut request =
+            Request::builder().method(&*from.method).uri(from.uri).body(Body::from(from.body))?;
+        *request.headers_mut() = header_map(from.headers);
+        if request.headers().contains_key(UPGRADE) {
+            request.headers_mut().insert(SEC_WEBSOCKET_KEY, HeaderValue::from_static(KEY));
+        }
+        let (exchange, mut inbox) = self.begin();
+        let number = exchange.number;
+        tasks::spawn(async move {
+            let abandoned = async {
+                inbox.recv().await;
+                // A client's messages arrive even if it does not wait for the response.
+                if from.method == "POST" {
+                    tokio::time::sleep(STALL_TIME).await;
+                }
+            };
+            let response = tokio::select! {
+                response = forwarder.forward(owner, from.session, from.client, request) => response,
+                () = abandoned => return,
+            };
+            drop(forwarder);
+            let Ok(mut response) =
+                response.inspect_err(|error| tracing::debug!(error, "failed to forward a request"))
+            else {
+                return;
+            };
+            let head =
+                Step::Response { status: response.status().as_u16(), headers: listed(response.headers()) };
+            if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                exchange.tell(head, &[]);
+                exchange.relay(inbox, hyper::upgrade::on(&mut response), Role::Client).await;
+            } else if let Ok(body) = to_bytes(response.into_body(), MAX_DOWNLOAD_BYTES).await {
+                exchange.tell(head, &body);
+            }
+        });
+        Ok(number)
+    }
+
+    /// Responds to a request that another server has forwarded. The status 101 accepts a WebSocket.
+    pub fn respond(&self, number: u64, status: u16, headers: Headers, body: Bytes) {
+        if let Some(handle) = self.open.lock().get(&number) {
+            let _ = handle.sender.send(FromBinding::Response(status, headers, body));
+        }
+    }
+
+    /// Sends a WebSocket message. If it returns false, the binding must wait for the step `writable` or `closed` before the next one.
+    pub fn send(&self, number: u64, message: impl Into<Frame>) -> bool {
+        let frame = message.into();
+        let open = self.open.lock();
+        let Some(handle) = open.get(&number) else { return false };
+        let bytes = frame.len() + OVERHEAD_BYTES;
+        let unsent = handle.windows.unsent_bytes.fetch_add(bytes, Ordering::AcqRel) + bytes;
+        handle.sender.send(FromBinding::Message(frame)).is_ok() && unsent < WINDOW_BYTES as usize
+    }
+
+    /// The binding has passed on a WebSocket message of this length.
+    pub fn credit(&self, number: u64, bytes: usize) {
+        if let Some(handle) = self.open.lock().get(&number) {
+            handle.windows.to_binding.add_permits(permits(bytes) as usize);
+        }
+    }
+
+    /// Ends an exchange, after the messages that were sent.
+    pub fn end(&self, number: u64) {
+        if let Some(handle) = self.open.lock().remove(&number) {
+            handle.windows.to_binding.close();
+        }
+    }
+
+    fn begin(self: &Arc<Self>) -> (Exchange, Inbox) {
+        let number = self.last.fetch_add(1, Ordering::Relaxed);
+        let (sender, inbox) = mpsc::unbounded_channel();
+        let windows = Arc::new(Windows {
+            to_binding: Semaphore::new(WINDOW_BYTES as usize),
+            unsent_bytes: AtomicUsize::new(0),
+        });
+        self.open.lock().insert(number, Handle { sender, windows: Arc::clone(&windows) });
+        (Exchange { all: Arc::clone(self), number, windows }, inbox)
+    }
+
+    async fn serve(
+        self: Arc<Self>,
+        mut request: Request<Incoming>,
+        client: SocketAddr,
+    ) -> Result<Response<Body>> {
+        let upgrade = hyper::upgrade::on(&mut request);
+        let (head, body) = request.into_parts();
+        let body = to_bytes(Body::new(body), self.max_upload_bytes).await.ok();
+        // Backpressure for an event loop that is blocked.
+        while self.queue.is_full() {
+            let _ = self.queue.probe().await;
+        }
+        let (exchange, mut inbox) = self.begin();
+        let step = Step::Request {
+            method: head.method.as_str(),
+            query: head.uri.query().unwrap_or_default(),
+            headers: listed(&head.headers),
+            client: client.ip(),
+            is_broken: body.is_none(),
+        };
+        exchange.tell(step, &body.unwrap_or_default());
+        let Some(FromBinding::Response(status, headers, body)) = inbox.recv().await else {
+            return Err("no response".into());
+        };
+        let mut response = Response::builder().status(status).body(Body::from(body))?;
+        *response.headers_mut() = header_map(headers);
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let key = head.headers.get(SEC_WEBSOCKET_KEY).ok_or("not a WebSocket")?;
+            response.headers_mut().extend([
+                (CONNECTION, HeaderValue::from_static("Upgrade")),
+                (UPGRADE, HeaderValue::from_static("websocket")),
+                (SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()).try_into()?),
+            ]);
+            tasks::spawn(exchange.relay(inbox, upgrade, Role::Server));
+        }
+        Ok(response)
+    }
+}
+
+impl Exchange {
+    fn tell(&self, step: Step<'_>, payload: &[u8]) {
+        self.all.queue.put(&Message::Exchange { exchange: self.number, step }, payload);
+    }
+
+    /// Passes WebSocket messages in both directions, until either side closes or stalls.
+    async fn relay(self, mut inbox: Inbox, upgrade: OnUpgrade, role: Role) {
+        let Ok(connection) = upgrade.await else { return };
+        // A binding may count the characters of a text, and each has up to four bytes.
+        let limit = Some(if role == Role::Server {
+            self.all.max_upload_bytes.saturating_mul(4)
+        } else {
+            MAX_DOWNLOAD_BYTES
+        });
+        // The default read buffer has 128 KiB, and is zeroed before each read.
+        let config =
+            WebSocketConfig::default().read_buffer_size(4096).max_message_size(limit).max_frame_size(limit);
+        let (mut sink, mut source) =
+            WebSocketStream::from_raw_socket(TokioIo::new(connection), role, Some(config)).await.split();
+        let receive = async {
+            while let Some(Ok(frame)) = source.next().await {
+                if (frame.is_text() || frame.is_binary()) && self.reserve(permits(frame.len())).await? {
+                    self.tell(Step::Message { is_text: frame.is_text() }, &frame.into_data());
+                }
+            }
+            self.reserve(WINDOW_BYTES).await
+        };
+        let send = async {
+            while let Some(FromBinding::Message(frame)) = inbox.recv().await {
+                let bytes = frame.len() + OVERHEAD_BYTES;
+                let write =
+                    async { if inbox.is_empty() { sink.send(frame).await } else { sink.feed(frame).await } };
+                // After an error, the other direction ends too, once it has passed on the last messages.
+                let _ = timeout(STALL_TIME, write).await.ok()?;
+                let unsent = self.windows.unsent_bytes.fetch_sub(bytes, Ordering::AcqRel);
+                if (unsent - bytes + 1..=unsent).contains(&(WINDOW_BYTES as usize)) {
+                    self.tell(Step::Writable, &[]);
+                }
+            }
+            timeout(STALL_TIME, sink.close()).await.ok()
+        };
+        let mut receive = std::pin::pin!(receive);
+        tokio::select! {
+            _ = &mut receive => {}
+            // Dropping the stream now would reset it, and discard what the other server has not read yet.
+            closed = send => if closed.is_some() {
+                let _ = timeout(STALL_TIME, receive).await;
+            },
+        }
+    }
+
+    /// Waits for credit from the binding. Returns false if it has ended the exchange, and `None` if it stalls.
+    async fn reserve(&self, bytes: u32) -> Option<bool> {
+        let Ok(credit) = timeout(STALL_TIME, self.windows.to_binding.acquire_many(bytes)).await else {
+            count_stalled(&self.all.router);
+            self.tell(Step::Stalled, &[]);
+            return None;
+        };
+        Some(credit.map(|credit| credit.forget()).is_ok())
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        self.all.end(self.number);
+        self.tell(Step::Closed, &[]);
+    }
+}
+
+fn permits(bytes: usize) -> u32 {
+    (bytes + OVERHEAD_BYTES).min(WINDOW_BYTES as usize) as u32
+}
+
+/// Leaves out the headers that are not valid in HTTP/1.1.
+fn header_map(headers: Headers) -> HeaderMap {
+    let valid = headers.into_iter().filter_map(|(name, value)| {
+        Some((HeaderName::try_from(name).ok()?, HeaderValue::try_from(value).ok()?))
+    });
+    valid.filter(|(name, _)| !NOT_FORWARDED.contains(&name.as_str())).collect()
+}
+
+fn listed(headers: &HeaderMap) -> Vec<(String, String)> {
+    headers
+        .iter()
+        .map(|(name, value)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into()))
+        .collect()
+}

@@ -1,0 +1,45 @@
+//! Finds the sockets on which this process accepts connections. Wrapping a descriptor in Python could change its blocking mode.
+
+use pyo3::prelude::*;
+
+/// The descriptor and address of each server socket, and whether it listens yet. Looks at `among`, or else at all descriptors.
+#[pyfunction]
+pub(crate) fn listeners(among: Option<Vec<i32>>) -> Vec<(i32, String, bool)> {
+    let all = || {
+        let entries = std::fs::read_dir("/dev/fd").into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+    };
+    among.unwrap_or_else(all).into_iter().filter(|descriptor| *descriptor >= 0).filter_map(inspect).collect()
+}
+
+#[cfg(unix)]
+fn inspect(descriptor: i32) -> Option<(i32, String, bool)> {
+    #[expect(unsafe_code, reason = "the descriptor is only queried, which fails if it has been closed")]
+    let borrowed = unsafe { std::os::fd::BorrowedFd::borrow_raw(descriptor) };
+    let socket = socket2::SockRef::from(&borrowed);
+    if socket.r#type().ok()? != socket2::Type::STREAM || socket.peer_addr().is_ok() {
+        return None;
+    }
+    let local = socket.local_addr().ok()?;
+    #[cfg(target_os = "linux")]
+    let is_listening = socket.is_listener().ok()?;
+    #[cfg(not(target_os = "linux"))]
+    let is_listening = socket.reuse_address().ok()? || local.is_unix();
+    let address = match local.as_socket() {
+        // Some web servers bind early, and listen only once the application has started.
+        Some(address) if address.port() != 0 && (is_listening || socket.reuse_address().ok()?) => {
+            address.to_string()
+        }
+        Some(_) => return None,
+        None => match local.as_pathname() {
+            Some(path) => std::path::absolute(path).ok()?.display().to_string(),
+            None => format!("@{}", local.as_abstract_namespace()?.escape_ascii()),
+        },
+    };
+    Some((descriptor, address, is_listening))
+}
+
+#[cfg(not(unix))]
+fn inspect(_: i32) -> Option<(i32, String, bool)> {
+    None
+}

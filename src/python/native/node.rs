@@ -1,0 +1,263 @@
+//! A server or an emitter, with its queue and its forwarded requests.
+
+use std::io::Write;
+use std::net::{SocketAddr, TcpStream};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
+use std::time::Duration;
+
+use bytes::Bytes;
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyString};
+use roomcast::bridge::{
+    self, ClientRequest, Clients, DuplicatePollDetector, Exchanges, Headers, Host, Launch, Options, Queue,
+    Role, SessionBacklog,
+};
+use tokio::runtime::Runtime;
+
+use crate::failed;
+use crate::namespace::{Backlog, Namespace};
+
+/// A forked child must neither use nor drop its parent's node.
+#[pyclass(frozen)]
+pub(crate) struct Node {
+    runtime: &'static Runtime,
+    queue: Arc<Queue>,
+    launch: Mutex<Option<Launch>>,
+    started: Arc<OnceLock<(Host, Arc<Exchanges>)>>,
+    polls: DuplicatePollDetector,
+    #[pyo3(get)]
+    can_find_servers: bool,
+}
+
+#[pymethods]
+impl Node {
+    /// Takes over `wake`, a socket in non-blocking mode, and writes a byte to it when there are messages.
+    #[new]
+    fn new(options: &str, is_emitter: bool, wake: u64) -> PyResult<Self> {
+        let wake = adopt(wake);
+        let options: Options = serde_json::from_str(options).map_err(failed)?;
+        let queue = options.queue(move || _ = (&wake).write(&[0]));
+        bridge::log_to_queue(&queue, options.verbose);
+        let role = if is_emitter { Role::Emitter } else { Role::Server };
+        let launch = Launch::new(options, role, Arc::clone(&queue)).map_err(failed)?;
+        Ok(Self {
+            runtime: runtime()?,
+            queue,
+            can_find_servers: launch.can_find_servers(),
+            launch: Mutex::new(Some(launch)),
+            started: Arc::default(),
+            polls: DuplicatePollDetector::default(),
+        })
+    }
+
+    fn start(&self, id: u64, max_upload_bytes: usize) {
+        let launch = self.launch.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let started = Arc::clone(&self.started);
+        self.run(id, async move {
+            let host = launch.ok_or("the node has started before")?.start().await?;
+            let exchanges = Exchanges::accept(&host.node()?, Arc::clone(&host.queue), max_upload_bytes);
+            let _ = started.set((host, exchanges));
+            Ok(Vec::new())
+        });
+    }
+
+    fn has_no_servers(&self) -> PyResult<bool> {
+        let _runtime = self.runtime.enter();
+        Ok(self.host()?.has_no_servers())
+    }
+
+    fn link(&self, id: u64) -> PyResult<()> {
+        let linked = self.host()?.linked();
+        self.run(id, async { linked.await.map(|()| Vec::new()) });
+        Ok(())
+    }
+
+    /// The result is the number of messages that were lost so far, or nothing after the timeout.
+    fn flush(&self, id: u64, timeout_ms: u64) -> PyResult<()> {
+        let flushed = self.host()?.flushed().map_err(failed)?;
+        self.run(id, async move {
+            let lost = tokio::time::timeout(Duration::from_millis(timeout_ms), flushed).await;
+            Ok(lost.map(|lost| lost.to_string().into_bytes()).unwrap_or_default())
+        });
+        Ok(())
+    }
+
+    /// Announces that this server leaves. Each answer is the number of clients to close now.
+    fn leave(&self, id: u64, clients: usize) -> PyResult<()> {
+        let leave = self.host()?.leave(id, clients).map_err(failed)?;
+        self.runtime.spawn(leave);
+        Ok(())
+    }
+
+    fn drain(&self, id: u64) -> PyResult<()> {
+        let drain = self.host()?.drain();
+        self.run(id, async {
+            drain.await;
+            Ok(Vec::new())
+        });
+        Ok(())
+    }
+
+    /// Drains and blocks meanwhile, for a process that exits.
+    fn drain_now(&self, py: Python<'_>) {
+        let Ok(drain) = self.host().map(Host::drain) else { return };
+        let (sender, drained) = mpsc::channel();
+        self.runtime.spawn(async move {
+            drain.await;
+            sender.send(())
+        });
+        py.detach(move || _ = drained.recv());
+    }
+
+    /// Closes the socket that wakes Python.
+    fn close(&self) {
+        self.queue.end_wake_ups();
+    }
+
+    fn expect_take(&self) {
+        self.queue.expect_take();
+    }
+
+    /// All queued messages: a JSON list of their headers, and their payloads.
+    fn take<'py>(&self, py: Python<'py>) -> Option<(String, Vec<Bound<'py, PyBytes>>)> {
+        let mut batch = Vec::new();
+        self.queue.take(|records| {
+            batch = std::mem::take(records);
+            true
+        });
+        let mut headers = Vec::new();
+        let mut payloads = Vec::new();
+        for (header, payload) in bridge::records(&batch).flatten() {
+            headers.push(if payloads.is_empty() { b'[' } else { b',' });
+            headers.extend_from_slice(header);
+            payloads.push(PyBytes::new(py, payload));
+        }
+        headers.push(b']');
+        Some((String::from_utf8(headers).ok()?, payloads)).filter(|_| !batch.is_empty())
+    }
+
+    fn open(&self, path: &str, server: &str, receiver: u32, is_binary: bool) -> PyResult<Namespace> {
+        let _runtime = self.runtime.enter();
+        let clients = Clients::open(self.host()?, path, server, receiver, is_binary).map_err(failed)?;
+        Ok(Namespace { clients, runtime: self.runtime })
+    }
+
+    fn backlog(&self, session: String) -> PyResult<Backlog> {
+        Ok(Backlog(SessionBacklog::open(self.host()?, session).map_err(failed)?))
+    }
+
+    fn members(&self) -> PyResult<String> {
+        Ok(self.host()?.members())
+    }
+
+    fn set_listening(&self, is_listening: bool) -> PyResult<()> {
+        bridge::set_listening(&self.node()?, is_listening);
+        Ok(())
+    }
+
+    fn upload_warning(&self, bytes: usize) -> PyResult<Option<String>> {
+        Ok(bridge::upload_warning(
+            &self.node()?,
+            ("max_http_buffer_size", bytes),
+            ("queue_bytes", self.queue.limit),
+        ))
+    }
+
+    /// The session id that names this server. `token` is the parameter `t` of the handshake.
+    fn name_session(&self, plain: &str, token: &str) -> PyResult<String> {
+        let id = format!("{plain}{}", bridge::name_session(&self.node()?, plain));
+        self.polls.begin(&id, token);
+        Ok(id)
+    }
+
+    fn is_repeated_poll(&self, session: &str, token: &str) -> bool {
+        self.polls.is_repeated(session, token)
+    }
+
+    /// Whether a session belongs to another server. `None` if no server of this cluster has named it.
+    fn is_elsewhere(&self, session: &str) -> Option<bool> {
+        bridge::is_elsewhere(&self.node().ok()?, session)
+    }
+
+    fn forward(
+        &self,
+        session: String,
+        client: &str,
+        method: String,
+        uri: String,
+        headers: Headers,
+        body: &[u8],
+    ) -> PyResult<u64> {
+        let _runtime = self.runtime.enter();
+        let client = client.parse().ok().map(|ip| SocketAddr::new(ip, 0));
+        let request =
+            ClientRequest { session, client, method, uri, headers, body: Bytes::copy_from_slice(body) };
+        self.exchanges()?.forward(&self.node()?, request).map_err(failed)
+    }
+
+    fn respond(&self, exchange: u64, status: u16, headers: Headers, body: &[u8]) -> PyResult<()> {
+        self.exchanges().map(|all| all.respond(exchange, status, headers, Bytes::copy_from_slice(body)))
+    }
+
+    fn send(&self, exchange: u64, message: &Bound<'_, PyAny>) -> PyResult<bool> {
+        Ok(match message.cast::<PyString>() {
+            Ok(text) => self.exchanges()?.send(exchange, text.to_str()?),
+            Err(_) => self.exchanges()?.send(exchange, message.extract::<Vec<u8>>()?),
+        })
+    }
+
+    fn credit(&self, exchange: u64, bytes: usize) -> PyResult<()> {
+        self.exchanges().map(|all| all.credit(exchange, bytes))
+    }
+
+    fn end(&self, exchange: u64) -> PyResult<()> {
+        self.exchanges().map(|all| all.end(exchange))
+    }
+}
+
+impl Node {
+    fn started(&self) -> PyResult<&(Host, Arc<Exchanges>)> {
+        self.started.get().ok_or_else(|| failed("the server has not started"))
+    }
+
+    fn host(&self) -> PyResult<&Host> {
+        Ok(&self.started()?.0)
+    }
+
+    fn exchanges(&self) -> PyResult<&Arc<Exchanges>> {
+        Ok(&self.started()?.1)
+    }
+
+    fn node(&self) -> PyResult<roomcast::Node> {
+        self.host()?.until_left().ok_or_else(|| failed("the server has stopped"))
+    }
+
+    fn run(&self, id: u64, task: impl Future<Output = bridge::Result<Vec<u8>>> + Send + 'static) {
+        let queue = Arc::clone(&self.queue);
+        self.runtime.spawn(async move { queue.finish(id, task.await) });
+    }
+}
+
+/// The runtime of this process. It is never dropped, because in a forked child that would wait for threads that do not exist.
+fn runtime() -> PyResult<&'static Runtime> {
+    // Only locked under the GIL, so never at a fork.
+    static RUNTIME: Mutex<Option<(u32, &Runtime)>> = Mutex::new(None);
+    let mut current = RUNTIME.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some((_, runtime)) = current.filter(|(process, _)| *process == std::process::id()) {
+        return Ok(runtime);
+    }
+    let runtime: &Runtime = Box::leak(Box::new(bridge::runtime()?));
+    #[cfg(unix)]
+    runtime.spawn(crate::sigterm::limit_delay());
+    *current = Some((std::process::id(), runtime));
+    Ok(runtime)
+}
+
+/// The operating system writes to all stream sockets alike.
+#[expect(unsafe_code, reason = "Python has detached the socket, so nothing else owns it")]
+fn adopt(socket: u64) -> TcpStream {
+    #[cfg(unix)]
+    return unsafe { std::os::fd::FromRawFd::from_raw_fd(socket as i32) };
+    #[cfg(windows)]
+    return unsafe { std::os::windows::io::FromRawSocket::from_raw_socket(socket as _) };
+}

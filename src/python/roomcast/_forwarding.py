@@ -1,0 +1,222 @@
+"""Forwards requests to the worker that owns their session, and serves those that other workers forward."""
+
+import contextlib
+import io
+import types
+from collections import deque
+from collections.abc import Callable
+from http.client import responses
+from typing import Any
+from urllib.parse import parse_qsl, quote
+
+from . import _messages
+from ._node import Node
+from ._private import FORWARDED, Environ, Headers, Internals, client_address
+from ._runtime import Condition, Task, call, current_task
+from ._sessions import Connection, Sessions
+
+# The client's own web server sets these.
+OWN_HEADERS = {"connection", "content-length", "date", "keep-alive", "server", "transfer-encoding"}
+# The result of `forward` if the owner has not responded.
+FAILED = object()
+
+
+class Exchange:
+    """A forwarded request, on either server. After an upgrade, it is the WebSocket between them."""
+
+    def __init__(self, node: Node, internals: Internals, number: int) -> None:
+        self.number = number
+        self.response: tuple[_messages.HttpResponse, bytes] | None = None
+        self.connection: Connection | None = None
+        # Called if the exchange ends before this server has responded.
+        self.on_abandoned: Callable[[], None] | None = None
+        self.is_closed = False
+        self.changed = Condition(node.runtime)
+        self._native = node.native
+        self._internals = internals
+        self._inbox: deque[tuple[bool, bytes]] = deque()
+        self._uncredited: int | None = None
+        self._is_writable = True
+
+    def on_step(self, header: _messages.Step, payload: bytes) -> None:
+        if header["step"] == "message":
+            self._inbox.append((header["isText"], payload))
+        elif header["step"] == "response":
+            self.response = (header, payload)
+        elif header["step"] == "writable":
+            self._is_writable = True
+        elif header["step"] == "stalled" and self.connection:
+            self.connection.abort()
+        else:
+            self.is_closed = True
+            if self.on_abandoned:
+                self.on_abandoned()
+        self.changed.notify()
+
+    def respond(self, status: str, headers: Headers, body: bytes) -> None:
+        self.on_abandoned = None
+        self._native.respond(self.number, int(status[:3]), _encoded(headers), body)
+
+    def accept(self) -> Any:
+        """Returns a WebSocket with the interface of Engine.IO's drivers."""
+        self.respond("101", [], b"")
+        adapt = self._internals.adapt
+        return types.SimpleNamespace(send=adapt(self.send), wait=adapt(self.wait), close=adapt(lambda: call(self.end)), abort=self.end)
+
+    async def send(self, message: str | bytes) -> None:
+        if self.is_closed:
+            raise ConnectionError("the WebSocket has closed")
+        self._is_writable = False
+        if not self._native.send(self.number, message):
+            await self.changed.wait_for(lambda: self._is_writable or self.is_closed)
+
+    async def wait(self) -> str | bytes | None:
+        if self._uncredited is not None:
+            self._native.credit(self.number, self._uncredited)
+            self._uncredited = None
+        if not self._inbox:
+            await self.changed.wait_for(lambda: self._inbox or self.is_closed)
+        if not self._inbox:
+            return None
+        is_text, payload = self._inbox.popleft()
+        self._uncredited = len(payload)
+        return payload.decode() if is_text else payload
+
+    def end(self) -> None:
+        self._native.end(self.number)
+        self.is_closed = True
+        self.changed.notify()
+
+
+class Forwarding:
+    def __init__(self, node: Node, internals: Internals, sessions: Sessions, serve: Callable[[Environ, None], Task[Any]]) -> None:
+        # The polls and WebSockets that this server forwards, which last until they are ended.
+        self.lasting: set[Exchange] = set()
+        self._open: dict[int, Exchange] = {}
+        self._node = node
+        self._internals = internals
+        self._sessions = sessions
+        self._serve = serve
+        node.handlers["exchange"] = self._on_step
+
+    async def forward(self, session: str, environ: Environ, start_response: Any) -> Any:
+        internals = self._internals
+        method = environ["REQUEST_METHOD"]
+        headers = [(name.removeprefix("HTTP_").replace("_", "-"), value) for name, value in environ.items() if _is_header(name)]
+        path = quote(environ.get("SCRIPT_NAME", "") + environ["PATH_INFO"])
+        uri = f"{path}?{quote(environ['QUERY_STRING'], safe='%&=+')}"
+        body = await self._read_body(environ)
+        with self._node.lock:
+            exchange = self._add(self._node.native.forward(session, client_address(environ), method, uri, _encoded(headers), body))
+        if method == "GET":
+            self.lasting.add(exchange)
+        try:
+            await exchange.changed.wait_for(lambda: exchange.response or exchange.is_closed)
+            if exchange.response is None:
+                return FAILED
+            head, body = exchange.response
+            if head["status"] != 101:
+                status = f"{head['status']} {responses.get(head['status'], 'Error')}"
+                headers = [(name.title(), value) for name, value in head["headers"] if name not in OWN_HEADERS]
+                return await internals.respond(status, headers, body, environ, start_response)
+            result = await internals.accept_websocket(lambda client: self._relay(client, exchange), environ, start_response)
+            # Sanic needs a response after a WebSocket.
+            return await internals.respond("200 OK", [], b"", environ) if isinstance(result, dict) else result
+        finally:
+            self._remove(exchange)
+
+    def end_all(self) -> None:
+        for exchange in self._open.copy().values():
+            exchange.end()
+
+    async def _read_body(self, environ: Environ) -> bytes:
+        # One byte too many makes the owner end the session.
+        left = min(int(environ.get("CONTENT_LENGTH") or 0), int(self._internals.eio.max_http_buffer_size) + 1)
+        parts = []
+        while left > 0:
+            part = await call(environ["wsgi.input"].read, left)
+            if not part:
+                return b"1"  # the close packet, because the client's messages are incomplete
+            parts.append(part)
+            left -= len(part)
+        return b"".join(parts)
+
+    async def _relay(self, client: Any, owner: Exchange) -> list[bytes]:
+        is_writing = True
+
+        async def copy(source: Any, target: Any) -> None:
+            # Each web server has its own exceptions for a closed connection.
+            with contextlib.suppress(Exception):
+                while (message := await call(source.wait)) is not None:
+                    await call(target.send, message)
+            self._sessions.linger(connection)
+
+        async def write() -> None:
+            nonlocal is_writing
+            connection.tasks.add(current_task())
+            try:
+                await copy(owner, client)
+                with contextlib.suppress(Exception):
+                    await call(client.close)
+            finally:
+                is_writing = False
+                owner.end()
+
+        with self._sessions.track(client) as connection:
+            owner.connection = connection
+            self._node.runtime.spawn(write())
+            await copy(client, owner)
+            owner.end()
+            await owner.changed.wait_for(lambda: not is_writing)
+        return []
+
+    def _on_step(self, header: _messages.Step, payload: bytes) -> None:
+        if header["step"] == "request":
+            self._accept(header, payload)
+        elif exchange := self._open.get(header["exchange"]):
+            exchange.on_step(header, payload)
+
+    def _accept(self, request: _messages.HttpRequest, body: bytes) -> None:
+        exchange = self._add(request["exchange"])
+        query = dict(parse_qsl(request["query"]))
+        session = self._sessions.by_id.get(query.get("sid", ""))
+        if session and request["method"] == "GET" and query.get("transport") != "websocket":
+            # The messages in the response would be lost.
+            exchange.on_abandoned = lambda: self._node.runtime.spawn(session.close())
+        # The handshake supplies what HTTP does not carry, such as the scheme for the check of the origin.
+        environ = {name: value for name, value in self._internals.handshake(query.get("sid", "")).items() if not _is_header(name)}
+        for name, value in request["headers"]:
+            key = "CONTENT_TYPE" if name == "content-type" else "HTTP_" + name.upper().replace("-", "_")
+            environ[key] = f"{environ[key]},{value}" if key in environ else value
+        environ.update(REQUEST_METHOD=request["method"], QUERY_STRING=request["query"], CONTENT_LENGTH=str(len(body)))
+        environ.setdefault("REMOTE_ADDR", request["client"])
+        stream = io.BytesIO(body)
+        environ["wsgi.input"] = types.SimpleNamespace(read=self._internals.adapt(lambda size=None: call(stream.read, size)))
+        environ[FORWARDED] = exchange
+
+        async def serve() -> None:
+            try:
+                if session and request["isBroken"]:
+                    await session.close()
+                await self._serve(environ, None)
+            finally:
+                self._remove(exchange)
+
+        self._node.runtime.spawn(serve())
+
+    def _add(self, number: int) -> Exchange:
+        exchange = self._open[number] = Exchange(self._node, self._internals, number)
+        return exchange
+
+    def _remove(self, exchange: Exchange) -> None:
+        self._open.pop(exchange.number, None)
+        self.lasting.discard(exchange)
+        exchange.end()
+
+
+def _is_header(key: str) -> bool:
+    return key.startswith("HTTP_") or key == "CONTENT_TYPE"
+
+
+def _encoded(headers: Headers) -> list[tuple[str, bytes]]:
+    return [(name, str(value).encode(errors="replace")) for name, value in headers]

@@ -1,0 +1,217 @@
+"""The client managers. Both have the same methods, which are coroutines in `AsyncManager`."""
+
+import asyncio
+import sys
+from collections.abc import Callable, Hashable, Sequence
+from typing import Any
+
+import socketio
+
+from . import _options
+from ._codec import codec_for
+from ._core import Core
+from ._runtime import run
+
+
+class _Base:
+    def __init__(
+        self,
+        *,
+        write_only: bool = False,
+        cluster: str | None = None,
+        secret: str | None = None,
+        seeds: str | Sequence[str] | None = None,
+        listen: str | None = None,
+        advertise: str | None = None,
+        id: str | None = None,
+        also_accept: str | Sequence[str] | None = None,
+        memory_bytes: int | str | None = None,
+        client_memory_bytes: int | str | None = None,
+        max_frame_bytes: int | str | None = None,
+        queue_bytes: int | str | None = None,
+        callback_timeout: float = 300,
+        find_workers: bool = True,
+        handle_shutdown: bool = True,
+        auto_flush: bool = True,
+        serializer: Any = "default",
+        json: Any = None,
+    ) -> None:
+        """The workers of one application on one machine need no arguments.
+
+        Those from `cluster` to `max_frame_bytes` replace the `ROOMCAST_*` variable of the same name.
+
+        :param write_only: For a job or script, which emits but has no clients.
+        :param cluster: The name of the cluster. Without a secret, it joins all processes of this user on this machine that use it.
+        :param queue_bytes: The limit for messages that wait while this worker is blocked. The default is 64 MiB.
+        :param callback_timeout: How many seconds the callback of an emit waits for a client of another worker.
+        :param find_workers: Whether to look for the application's other workers on this machine.
+        :param handle_shutdown: Whether to send the clients away when the web server ends. Otherwise call `stop`.
+        :param auto_flush: Whether each emit of a job waits for the servers' confirmation. Otherwise call `flush`.
+        :param serializer: The servers' serializer, for a manager without a server.
+        :param json: The JSON module, for a manager without a server.
+        """
+        super().__init__()
+        engine: dict[str, object] = {
+            "cluster": _options.text("cluster", cluster),
+            "secret": _options.text("secret", secret),
+            "seeds": _options.texts("seeds", seeds),
+            "listen": _options.text("listen", listen),
+            "advertise": _options.text("advertise", advertise),
+            "id": _options.text("id", id),
+            "alsoAccept": _options.texts("also_accept", also_accept),
+            "memoryBytes": _options.size("memory_bytes", memory_bytes),
+            "clientMemoryBytes": _options.size("client_memory_bytes", client_memory_bytes),
+            "maxFrameBytes": _options.size("max_frame_bytes", max_frame_bytes),
+            "queueBytes": _options.size("queue_bytes", queue_bytes),
+        }
+        options = _options.Options(
+            engine=engine,
+            codec=codec_for(serializer, json),
+            write_only=write_only,
+            auto_flush=auto_flush,
+            find_workers=find_workers,
+            handle_shutdown=handle_shutdown,
+            callback_timeout=_options.seconds("callback_timeout", callback_timeout),
+        )
+        self._core = Core(options, isinstance(self, socketio.AsyncManager), sys._getframe(1).f_code.co_filename)
+
+    def set_server(self, server: Any) -> None:
+        socketio.Manager.set_server(self, server)
+        self._core.attach(server)
+
+    def get_rooms(self, sid: str, namespace: str) -> list[Hashable]:
+        found = self._core.find(sid, namespace)
+        return list(found[1].rooms.values()) if found else []
+
+    def _accept(self, sid: str | None, namespace: str) -> str | None:
+        if sid and (found := self._core.find(sid, namespace)):
+            found[0].native.accept(found[1].number)
+        return sid
+
+
+class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
+    """The manager for `socketio.AsyncServer`."""
+
+    async def start(self) -> None:
+        """Joins the cluster now. Otherwise uvicorn or gunicorn does, or the first request or emit. Raises `StartError`."""
+        await self._core.start()
+
+    async def stop(self) -> None:
+        """Sends the clients away in batches, and leaves the cluster without losing messages."""
+        await self._core.stop()
+
+    async def flush(self, timeout: float = 20) -> None:
+        """Waits until the other servers have all messages. Raises `LostError` after a loss since the last flush, or a timeout."""
+        await self._core.flush(_options.seconds("timeout", timeout))
+
+    async def emit(
+        self,
+        event: str,
+        data: Any = None,
+        namespace: str | None = None,
+        room: Any = None,
+        skip_sid: str | Sequence[str] | None = None,
+        callback: Callable[..., object] | None = None,
+        to: Any = None,
+        ignore_queue: bool = False,
+        **kwargs: Any,
+    ) -> None:
+        """Emits to a client, a room or a list of rooms on all servers, or else to the whole namespace."""
+        await self._core.emit(event, data, namespace, room if to is None else to, skip_sid, callback, ignore_queue)
+        # A loop of emits must let the clients' writers run.
+        await asyncio.sleep(0)
+
+    async def enter_room(self, sid: str, namespace: str | None, room: Hashable, eio_sid: str | None = None) -> None:
+        await self._core.enter_room(sid, namespace, room)
+
+    async def leave_room(self, sid: str, namespace: str | None, room: Hashable) -> None:
+        await self._core.leave_room(sid, namespace, room)
+
+    async def close_room(self, room: Hashable, namespace: str | None = None) -> None:
+        await self._core.close_room(room, namespace)
+
+    async def disconnect(self, sid: str, namespace: str | None = None, **kwargs: Any) -> None:
+        if kwargs.get("ignore_queue") or self._core.find(sid, namespace):
+            await super().disconnect(sid, namespace or "/")
+        else:
+            await self._core.disconnect_elsewhere(sid, namespace)
+
+    async def can_disconnect(self, sid: str, namespace: str) -> bool:
+        if self._core.find(sid, namespace):
+            return bool(await super().can_disconnect(sid, namespace))
+        await self._core.disconnect_elsewhere(sid, namespace)
+        return False
+
+    async def connect(self, sid: str, namespace: str) -> str | None:
+        with self._core.locked():
+            return self._accept(await super().connect(sid, namespace), namespace)
+
+
+class Manager(_Base, socketio.Manager):  # type: ignore[misc]
+    """The manager for `socketio.Server` and Flask-SocketIO, with threads or gevent."""
+
+    def start(self) -> None:
+        """Joins the cluster now. Otherwise uvicorn or gunicorn does, or the first request or emit. Raises `StartError`."""
+        run(self._core.start())
+
+    def stop(self) -> None:
+        """Sends the clients away in batches, and leaves the cluster without losing messages."""
+        run(self._core.stop())
+
+    def flush(self, timeout: float = 20) -> None:
+        """Waits until the other servers have all messages. Raises `LostError` after a loss since the last flush, or a timeout."""
+        run(self._core.flush(_options.seconds("timeout", timeout)))
+
+    def emit(
+        self,
+        event: str,
+        data: Any = None,
+        namespace: str | None = None,
+        room: Any = None,
+        skip_sid: str | Sequence[str] | None = None,
+        callback: Callable[..., object] | None = None,
+        to: Any = None,
+        ignore_queue: bool = False,
+        **kwargs: Any,
+    ) -> None:
+        """Emits to a client, a room or a list of rooms on all servers, or else to the whole namespace."""
+        run(self._core.emit(event, data, namespace, room if to is None else to, skip_sid, callback, ignore_queue))
+
+    def enter_room(self, sid: str, namespace: str | None, room: Hashable, eio_sid: str | None = None) -> None:
+        run(self._core.enter_room(sid, namespace, room))
+
+    def leave_room(self, sid: str, namespace: str | None, room: Hashable) -> None:
+        run(self._core.leave_room(sid, namespace, room))
+
+    def close_room(self, room: Hashable, namespace: str | None = None) -> None:
+        run(self._core.close_room(room, namespace))
+
+    def disconnect(self, sid: str, namespace: str | None = None, **kwargs: Any) -> None:
+        if kwargs.get("ignore_queue") or self._core.find(sid, namespace):
+            super().disconnect(sid, namespace or "/")
+        else:
+            run(self._core.disconnect_elsewhere(sid, namespace))
+
+    def can_disconnect(self, sid: str, namespace: str) -> bool:
+        if self._core.find(sid, namespace):
+            return bool(super().can_disconnect(sid, namespace))
+        run(self._core.disconnect_elsewhere(sid, namespace))
+        return False
+
+    def connect(self, sid: str, namespace: str) -> str | None:
+        with self._core.locked():
+            return self._accept(super().connect(sid, namespace), namespace)
+
+    # python-socketio changes its lists of pending clients without a lock.
+
+    def pre_connect(self, eio_sid: str, namespace: str) -> Any:
+        with self._core.locked():
+            return super().pre_connect(eio_sid, namespace)
+
+    def pre_disconnect(self, sid: str, namespace: str) -> Any:
+        with self._core.locked():
+            return super().pre_disconnect(sid, namespace)
+
+    def is_connected(self, sid: str, namespace: str) -> bool:
+        with self._core.locked():
+            return bool(super().is_connected(sid, namespace))

@@ -1,0 +1,253 @@
+"""Starts and stops a manager's node. A web worker is a server of the cluster, and any other process is an emitter."""
+
+import contextlib
+import logging
+import os
+import sys
+import threading
+
+from . import _messages, _native, _process
+from ._codec import Codec
+from ._errors import Error, LostError, StartError, warn_once
+from ._namespace import Namespaces
+from ._node import Node, Request
+from ._options import Options
+from ._private import Internals
+from ._runtime import Asyncio, AsyncioJobs, Gevent, Runtime, Threads
+from ._serving import Serving
+
+NO_SERVERS = (
+    "this process cannot find the Socket.IO servers: on one machine give its manager and theirs the same `cluster` name, or else set "
+    "ROOMCAST_SEEDS and ROOMCAST_SECRET"
+)
+
+
+class Running:
+    """A node with its clients, from its start to its stop."""
+
+    def __init__(self, node: Node, codec: Codec, internals: Internals | None, listeners: _process.Listeners) -> None:
+        self.node = node
+        self.namespaces = Namespaces(node, codec)
+        self.listeners = listeners
+        self.serving: Serving | None = None
+        self.has_lost_listeners = False
+        self.is_ready = False
+        self.is_linked = not node.is_emitter
+        self.upload_bytes = 0
+        self._lost = 0
+        if internals and not node.is_emitter:
+            self.namespaces.internals = internals
+            self.serving = Serving(node, internals)
+            self.upload_bytes = int(min(internals.eio.max_http_buffer_size, sys.maxsize))
+        node.handlers["overflow"] = self._on_overflow
+        node.runtime.enter()
+        self.starting: Request = node.request(lambda id: node.native.start(id, self.upload_bytes))
+
+    async def flush(self, timeout: float) -> None:
+        node = self.node
+        node.runtime.enter()
+        lost = await node.request(lambda id: node.native.flush(id, int(timeout * 1000))).result()
+        node.flush_log()
+        if not lost:
+            raise LostError(f"not all servers have confirmed the messages within {timeout} s: they are lost if this process ends now")
+        new = int(lost) - self._lost
+        if new > 0:
+            self._lost += new
+            raise LostError(f"{new} messages for servers were lost")
+
+    async def drain(self) -> None:
+        self.node.runtime.enter()
+        await self.starting.result()
+        await self.node.request(self.node.native.drain).result()
+
+    def close(self) -> None:
+        if self.serving and self.is_ready:
+            self.serving.forwarding.end_all()
+        self.node.close()
+        self.namespaces.close()
+
+    def _on_overflow(self, header: _messages.Overflow, _: bytes) -> None:
+        self.node.log(logging.WARNING, f"lost {header['lost']} messages while this worker was blocked: see the argument queue_bytes")
+
+
+class Membership:
+    def __init__(self, options: Options, is_async: bool, source: str) -> None:
+        self.options = options
+        self.codec = options.codec
+        self.internals: Internals | None = None
+        self.is_async = is_async
+        # Whether a web server is known to run in this process, whatever its sockets show.
+        self.is_worker = False
+        self.server: Running | None = None
+        self._emitter: Running | None = None
+        # Whether an emit must not start a server, because this process or its parent has had one.
+        self._has_served = False
+        self._keys: list[str] = []
+        self._ordinal: int | None = None
+        self._source = source
+        self._lock = threading.RLock()
+        _process.members.add(self)
+
+    def set_server(self, internals: Internals, codec: Codec) -> None:
+        self.internals = internals
+        self.codec = codec
+        if not self.options.write_only:
+            self._ordinal = len(_process.servers)
+            _process.add_server(self)
+
+    async def start(self) -> None:
+        await (self.sender() if self.options.write_only or self.internals is None else self.start_server())
+
+    async def restart_if_replaced(self, internals: Internals) -> None:
+        """Stops a node whose Socket.IO server or web server has a successor in this process, as happens in tests."""
+        running = self.server
+        if running and running.serving:
+            is_relisted = running.serving.is_leaving and running.has_lost_listeners and _process.Listeners().is_listening()
+            if is_relisted or running.namespaces.internals is not internals:
+                await self.stop()
+        self.internals = internals
+
+    async def start_server(self) -> Running:
+        if self.server and self.server.is_ready:
+            return self.server
+        with self._lock:
+            self.server = running = self.server or self._launch(is_emitter=False)
+        assert running
+        await self._started(running)
+        return running
+
+    async def sender(self) -> Running | None:
+        """The node through which this process emits. `None` if there is nobody to emit to."""
+        if self.server or (self._emitter is None and self._looks_like_worker()):
+            return await self.start_server()
+        with self._lock:
+            self._emitter = running = self._emitter or self._launch(is_emitter=True)
+        if running is None:
+            if self.options.write_only or self.internals is None:
+                raise StartError(NO_SERVERS)
+            warn_once(f"an emit before the web server has started reaches nobody. If this is a job, {NO_SERVERS}")
+            return None
+        await self._started(running)
+        if running.node.native.has_no_servers():
+            warn_once("an emit reaches nobody, because no server of this cluster runs for this user on this machine")
+            return None
+        if not running.is_linked:
+            try:
+                await running.node.request(running.node.native.link).result()
+            except Error as error:
+                raise StartError(str(error)) from None
+            running.is_linked = True
+        return running
+
+    async def flush(self, timeout: float) -> None:
+        for running in (self._emitter, self.server):
+            if running and running.is_ready:
+                await running.flush(timeout)
+
+    async def release_clients(self) -> None:
+        if self.server and self.server.serving and self.server.is_ready:
+            self.server.node.runtime.enter()
+            await self.server.serving.release_clients()
+
+    async def stop(self) -> None:
+        await self.release_clients()
+        for running in filter(None, (self._emitter, self.server)):
+            # It may never have started, or another caller may have stopped it.
+            with contextlib.suppress(Error):
+                await running.drain()
+            self._forget(running)
+
+    def serves_here(self) -> bool:
+        """Whether this manager ends with the web server on the current event loop."""
+        return self.options.handle_shutdown and self.server is not None and self.server.node.runtime.enter()
+
+    def on_exit(self) -> None:
+        for running in filter(None, (self._emitter, self.server)):
+            running.node.native.drain_now()
+            self._forget(running)
+
+    def on_fork(self) -> None:
+        for running in filter(None, (self._emitter, self.server)):
+            running.node.runtime.is_closed = True
+            # Its threads do not exist here, and its locks may be held.
+            _native.never_free(running)
+        self.server = self._emitter = None
+        self._lock = threading.RLock()
+
+    def _looks_like_worker(self) -> bool:
+        may_serve = self.internals is not None and not self.options.write_only and not self._has_served
+        return may_serve and (self.is_worker or bool(_process.Listeners().addresses()))
+
+    def _launch(self, is_emitter: bool) -> Running | None:
+        listeners = _process.Listeners()
+        if not self.options.find_workers:
+            self._keys = []
+        elif self.options.engine.get("cluster") or os.environ.get("ROOMCAST_CLUSTER"):
+            self._keys = ["named"]
+        elif not is_emitter or (_process.servers and not self._keys):
+            ordinal = len(_process.servers) - 1 if self._ordinal is None else self._ordinal
+            self._keys = _process.worker_keys(listeners, ordinal, "" if is_emitter else self._source)
+        try:
+            node = Node({**self.options.engine, "workerKeys": self._keys}, is_emitter, self._runtime(is_emitter))
+        except Error as error:
+            raise StartError(str(error)) from None
+        if is_emitter and not node.native.can_find_servers:
+            node.close()
+            node.runtime.wake.close()
+            return None
+        _process.hook_web_servers()
+        _process.drain_at_exit()
+        return Running(node, self.codec, self.internals, listeners)
+
+    def _runtime(self, is_emitter: bool) -> type[Runtime]:
+        if self.is_async:
+            return AsyncioJobs if is_emitter else Asyncio
+        mode = "threading" if is_emitter or self.internals is None else self.internals.eio.async_mode
+        if mode == "eventlet" and not sys.modules["eventlet"].patcher.is_monkey_patched("thread"):
+            raise StartError('eventlet works only after eventlet.monkey_patch(): call that first, or set async_mode="threading"')
+        return Gevent if mode in ("gevent", "gevent_uwsgi") else Threads
+
+    async def _started(self, running: Running) -> None:
+        node = running.node
+        node.runtime.enter()
+        try:
+            await running.starting.result()
+        except Error as error:
+            # The next call tries again.
+            self._forget(running)
+            raise StartError(str(error)) from None
+        with node.lock:
+            if not running.is_ready and running.serving:
+                self._begin_serving(running)
+            running.is_ready = True
+
+    def _begin_serving(self, running: Running) -> None:
+        node = running.node
+        self._has_served = True
+        running.namespaces.open("/")
+        node.native.set_listening(running.listeners.is_listening())
+        if warning := node.native.upload_warning(running.upload_bytes):
+            node.log(logging.WARNING, warning)
+
+        def watch_web_server() -> None:
+            if not running.listeners.is_listening():
+                running.listeners = _process.Listeners()
+                node.native.set_listening(running.listeners.is_listening())
+            elif self.options.handle_shutdown and (running.listeners.have_closed() or _process.is_ending(self)):
+                running.has_lost_listeners = not _process.Listeners().is_listening()
+                node.tickers.remove(watch_web_server)
+                node.runtime.spawn(_process.end(self))
+
+        node.tickers.append(watch_web_server)
+
+    def _forget(self, running: Running) -> None:
+        with self._lock:
+            if self.server is running:
+                self.server = None
+            elif self._emitter is running:
+                self._emitter = None
+            else:
+                return
+        running.close()
+        if running.serving:
+            _process.release_sigterm(self)

@@ -1,0 +1,82 @@
+"""The headers of the engine's messages, which `bridge/messages.rs` defines."""
+
+from typing import Literal, TypedDict
+
+
+class Answer(TypedDict):
+    answerTo: int
+    failed: bool
+    attachments: list[int]
+
+
+class Done(TypedDict):
+    answerTo: int
+    missing: list[str]
+    error: str | None
+
+
+class Log(TypedDict):
+    level: Literal["DEBUG", "INFO", "WARN", "ERROR"]
+
+
+class Overflow(TypedDict):
+    lost: int
+
+
+class Displaced(TypedDict):
+    displaced: bool
+
+
+class Evict(TypedDict):
+    session: str
+
+
+class Write(TypedDict):
+    to: list[int]
+    attachments: list[int]
+    ack: dict[Literal["own", "request"], int] | None
+
+
+class Rooms(TypedDict):
+    to: list[int]
+    rooms: list[str | int]
+
+
+class Disconnect(TypedDict):
+    to: list[int]
+    close: bool
+
+
+class RequestEnded(TypedDict):
+    request: int
+
+
+class HttpRequest(TypedDict):
+    exchange: int
+    step: Literal["request"]
+    method: str
+    query: str
+    headers: list[tuple[str, str]]
+    client: str
+    isBroken: bool
+
+
+class HttpResponse(TypedDict):
+    exchange: int
+    step: Literal["response"]
+    status: int
+    headers: list[tuple[str, str]]
+
+
+class WebSocketMessage(TypedDict):
+    exchange: int
+    step: Literal["message"]
+    isText: bool
+
+
+class ExchangeState(TypedDict):
+    exchange: int
+    step: Literal["writable", "stalled", "closed"]
+
+
+Step = HttpRequest | HttpResponse | WebSocketMessage | ExchangeState

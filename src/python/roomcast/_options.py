@@ -1,0 +1,49 @@
+"""Checks the arguments of a manager."""
+
+import dataclasses
+from collections.abc import Sequence
+
+from ._codec import Codec
+from ._native import read_bytes
+
+
+@dataclasses.dataclass(frozen=True)
+class Options:
+    # In the form of `bridge/options.rs`. They hold the secret.
+    engine: dict[str, object] = dataclasses.field(repr=False)
+    codec: Codec
+    write_only: bool
+    auto_flush: bool
+    find_workers: bool
+    handle_shutdown: bool
+    callback_timeout: float
+
+
+def text(name: str, value: object) -> str | None:
+    if value is None or isinstance(value, str):
+        return value
+    raise TypeError(f"invalid argument {name}: expected a string, not {type(value).__name__}")
+
+
+def texts(name: str, value: object) -> list[str] | None:
+    if value is None or isinstance(value, str):
+        return None if value is None else [value]
+    if isinstance(value, Sequence) and all(isinstance(item, str) for item in value):
+        return list(value)
+    raise TypeError(f"invalid argument {name}: expected a string or a list of strings")
+
+
+def size(name: str, value: object) -> int | None:
+    if value is None:
+        return None
+    parsed = read_bytes(str(value))
+    if parsed is None:
+        raise ValueError(f'invalid argument {name}: expected a number of bytes, like 67108864 or "64MiB", not {value!r}')
+    return parsed
+
+
+def seconds(name: str, value: object) -> float:
+    # The protocol has 32 bits for milliseconds.
+    if isinstance(value, int | float) and value > 0:
+        return min(max(value, 0.001), 4_000_000)
+    raise ValueError(f"invalid argument {name}: expected a positive number of seconds, not {value!r}")

@@ -1,0 +1,297 @@
+"""Every use of a private interface of python-socketio, python-engineio and the web servers.
+
+`Internals` checks those of the first two when a server is created. The others are optional, and looked up with a fallback.
+"""
+
+import contextlib
+import functools
+import importlib.metadata
+import inspect
+import operator
+import signal
+import socket
+import sys
+from collections.abc import Callable, Hashable
+from typing import Any, Protocol
+
+from ._errors import StartError
+from ._runtime import Task, call, run
+
+Environ = dict[str, Any]
+Function = Callable[..., Any]
+Headers = list[tuple[str, str]]
+
+_SERVER_NEEDS = (
+    "_handle_connect _handle_eio_connect _handle_eio_disconnect _send_eio_packet _send_packet environ packet_class "
+    "eio._async eio.generate_id eio.handle_request eio.sockets manager._generate_ack_id manager.basic_disconnect "
+    "manager.basic_enter_room manager.basic_leave_room manager.callbacks manager.rooms"
+)
+# In the environ of a request that another server has forwarded: its `Responder`.
+FORWARDED = "roomcast.forwarded"
+
+
+class Responder(Protocol):
+    def respond(self, status: str, headers: Headers, body: bytes) -> None: ...
+    def accept(self) -> Any: ...
+
+
+class Hooks(Protocol):
+    """Takes over parts of a server. Each `proceed` is the library's own behaviour."""
+
+    async def on_request(self, environ: Environ, start_response: Any) -> Any: ...
+    async def on_websocket(self, websocket: Any, proceed: Function) -> Any: ...
+    async def on_connect(self, eio_sid: str, path: str, auth: Any, proceed: Function) -> None: ...
+    def on_new_id(self, plain: str) -> str: ...
+    def on_session_opened(self, eio_sid: str) -> None: ...
+    def on_session_closed(self, eio_sid: str) -> None: ...
+    def on_packet(self, eio_sid: str, sent: Any) -> bool: ...
+    def on_enter(self, sid: str, namespace: str, room: Hashable, eio_sid: str | None = None) -> None: ...
+    def on_leave(self, sid: str, namespace: str, room: Hashable) -> None: ...
+    def on_disconnect(self, sid: str, namespace: str, **kwargs: Any) -> None: ...
+
+
+class Internals:
+    """A Socket.IO server with its manager and its Engine.IO server."""
+
+    def __init__(self, server: Any, is_async: bool) -> None:
+        try:
+            operator.attrgetter(*_SERVER_NEEDS.split())(server)
+            self._driver = server.eio._async
+            operator.itemgetter("websocket", *(["translate_request", "make_response"] if is_async else []))(self._driver)
+        except (AttributeError, KeyError) as error:
+            versions = " with ".join(f"{name} {importlib.metadata.version(name)}" for name in ["python-socketio", "python-engineio"])
+            raise StartError(f"roomcast does not support {versions} ({error}): install python-socketio 5.10 to 5.20") from error
+        self.server = server
+        self.eio = server.eio
+        self.is_async = is_async
+        self.packet_class = server.packet_class
+        manager = self._manager = server.manager
+        # Older versions count a client as connected while its connect handler runs.
+        self.hides_pending_clients = hasattr(manager, "is_pre_connected")
+        # From the class, because an application factory gives the same manager to several servers in turn.
+        self.enter_room: Function = functools.partial(type(manager).basic_enter_room, manager)
+        self.leave_room: Function = functools.partial(type(manager).basic_leave_room, manager)
+        self.remove_client: Function = functools.partial(type(manager).basic_disconnect, manager)
+        self.add_callback: Callable[[str, Function], int] = manager._generate_ack_id
+        self._handle_request = self.eio.handle_request
+
+    def install(self, hooks: Hooks) -> None:
+        self._manager.basic_enter_room = hooks.on_enter
+        self._manager.basic_leave_room = hooks.on_leave
+        self._manager.basic_disconnect = hooks.on_disconnect
+        self._hook_server(hooks)
+        self._hook_driver(hooks)
+
+    def adapt(self, function: Callable[..., Task[Any]]) -> Function:
+        """A coroutine function in the form that this server calls."""
+        return function if self.is_async else lambda *args, **kwargs: run(function(*args, **kwargs))
+
+    async def serve(self, environ: Environ, start_response: Any = None) -> Any:
+        """Lets Engine.IO handle a request."""
+        if self.is_async:
+            return await self._handle_request(environ)
+        if FORWARDED not in environ:
+            return await call(self._handle_request, environ, start_response)
+        head: list[Any] = []
+        body = self._handle_request(environ, lambda *args: head.extend(args))
+        return environ[FORWARDED].respond(head[0], head[1], b"".join(body)) if head else None
+
+    async def respond(self, status: str, headers: Headers, body: bytes, environ: Environ, start_response: Any = None) -> Any:
+        if FORWARDED in environ:
+            return environ[FORWARDED].respond(status, headers, body)
+        if not self.is_async:
+            start_response(status, headers)
+            return [body]
+        if getattr(environ.get("tornado.handler"), "ws_connection", None):
+            # Tornado has already accepted the WebSocket.
+            return environ["tornado.handler"].close()
+        return await call(self._driver["make_response"], status, headers, body, environ)
+
+    async def accept_websocket(self, handler: Callable[[Any], Task[Any]], environ: Environ, start_response: Any = None) -> Any:
+        if FORWARDED in environ:
+            await handler(environ[FORWARDED].accept())
+            return None
+        websocket = self._driver["websocket"](self.adapt(handler), self.eio)
+        if tornado := environ.get("tornado.handler"):
+            # The driver does not wait for its writes, so Tornado would buffer without a limit.
+            async def send(message: str | bytes) -> None:
+                await tornado.write_message(message, binary=isinstance(message, bytes))
+
+            websocket.send = send
+        return await (websocket(environ) if self.is_async else call(websocket, environ, start_response))
+
+    def handshake(self, eio_sid: str) -> Environ:
+        return dict(self.server.environ.get(eio_sid, {}))
+
+    def remove_callback(self, sid: str, ack: int) -> None:
+        self._manager.callbacks.get(sid, {}).pop(ack, None)
+
+    def send_unmanaged(self, eio_sid: str, frame: object) -> Any:
+        """Sends to a client without a session. Flask-SocketIO's test client replaces this method of the server."""
+        return self.server._send_eio_packet(eio_sid, frame)
+
+    def _hook_server(self, hooks: Hooks) -> None:
+        server = self.server
+        handle_connect = server._handle_connect
+        open_session = server._handle_eio_connect
+        close_session = server._handle_eio_disconnect
+        send_packet = server._send_packet
+        generate_id = self.eio.generate_id
+
+        async def connect(eio_sid: str, path: str | None, auth: Any) -> None:
+            await hooks.on_connect(eio_sid, path or "/", auth, functools.partial(handle_connect, eio_sid, path))
+
+        async def opened(eio_sid: str, environ: Environ) -> Any:
+            if eio_sid in self.eio.sockets:
+                hooks.on_session_opened(eio_sid)
+            return await call(open_session, eio_sid, environ)
+
+        async def closed(eio_sid: str, *reason: str) -> None:
+            try:
+                # Newer versions of Engine.IO pass a reason that older versions of Socket.IO do not take.
+                await call(close_session, eio_sid, *reason[:reasons])
+            finally:
+                hooks.on_session_closed(eio_sid)
+
+        async def send(eio_sid: str, packet: Any) -> None:
+            if not hooks.on_packet(eio_sid, packet):
+                await call(send_packet, eio_sid, packet)
+
+        reasons = len(inspect.signature(close_session).parameters) - 1
+        server._handle_connect = self.adapt(connect)
+        server._handle_eio_connect = self.adapt(opened)
+        server._handle_eio_disconnect = self.adapt(closed)
+        server._send_packet = self.adapt(send)
+        self.eio.on("connect", server._handle_eio_connect)
+        self.eio.on("disconnect", server._handle_eio_disconnect)
+        self.eio.generate_id = lambda: hooks.on_new_id(generate_id())
+
+    def _hook_driver(self, hooks: Hooks) -> None:
+        """Wraps Engine.IO's driver, which already hides the differences between web servers."""
+
+        async def handle_request(request: Any, *args: Any, **kwargs: Any) -> Any:
+            environ = await call(self._driver["translate_request"], request, *args, **kwargs)
+            return await hooks.on_request(environ, None) if environ else None
+
+        def websocket(proceed: Function, _: object) -> Function:
+            async def handler(websocket: Any) -> Any:
+                return await hooks.on_websocket(websocket, proceed)
+
+            return self.adapt(functools.partial(self.accept_websocket, handler))
+
+        self.eio.handle_request = handle_request if self.is_async else self.adapt(hooks.on_request)
+        self.eio._async = {
+            **self._driver,
+            "websocket": self._driver["websocket"] and websocket,
+            "translate_request": lambda environ: environ,
+            "make_response": self.respond,
+        }
+
+
+class EngineSocket:
+    """The socket of an Engine.IO session. Its transport takes all queued packets at once, by calling `poll`."""
+
+    def __init__(self, internals: Internals, eio_sid: str, poll: Callable[[], Task[list[Any]]]) -> None:
+        self._socket = internals.eio.sockets[eio_sid]
+        self._empty = internals.eio.get_queue_empty_exception()
+        self.put: Callable[[object], None] = self._socket.queue.put_nowait
+        self.poll: Function = self._socket.poll
+        self._socket.poll = internals.adapt(poll)
+
+    def is_busy(self) -> bool:
+        return bool(self._socket.upgrading or not self._socket.queue.empty())
+
+    def end_upgrade(self) -> None:
+        """After a broken upgrade, Engine.IO would answer every poll with nothing."""
+        self._socket.upgrading = False
+
+    def clear(self) -> None:
+        with contextlib.suppress(self._empty):
+            while True:
+                self._socket.queue.get_nowait()
+                self._socket.queue.task_done()
+
+    async def close(self) -> None:
+        """Closes without a close packet, after which Python clients would not reconnect."""
+        await call(self._socket.close, wait=False, abort=True)
+
+
+def client_address(environ: Environ) -> str:
+    """The asynchronous drivers report the loopback address for every client."""
+    sources: dict[str, Function] = {
+        "asgi.scope": lambda scope: (scope.get("client") or [""])[0],
+        "aiohttp.request": lambda request: request.remote,
+        "sanic.request": lambda request: request.ip,
+        "tornado.handler": lambda handler: handler.request.remote_ip,
+        "REMOTE_ADDR": str,
+    }
+    return next((str(read(environ[key])) for key, read in sources.items() if key in environ), "")
+
+
+def abort_websocket(websocket: Any) -> None:
+    """Drops the TCP connection of a driver's WebSocket, where the web server exposes it."""
+    ways: list[Callable[[], object]] = [
+        lambda: websocket.ws.sock.shutdown(socket.SHUT_RDWR),
+        lambda: websocket._sock.handler.socket.shutdown(socket.SHUT_RDWR),
+        lambda: websocket.asgi_send.__self__.transport.abort(),
+        lambda: websocket.environ["aiohttp.request"].transport.abort(),
+        lambda: websocket.environ["sanic.request"].transport.abort(),
+        lambda: websocket.tornado_handler.ws_connection.stream.close(),
+        lambda: websocket.abort(),
+    ]
+    for abort in ways:
+        with contextlib.suppress(AttributeError, KeyError, OSError):
+            abort()
+
+
+def _sigterm_owner(module: str, name: str) -> Any:
+    owner = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    return owner if isinstance(owner, getattr(sys.modules.get(module), name, ())) else None
+
+
+def is_under_uvicorn() -> bool:
+    return _sigterm_owner("uvicorn.server", "Server") is not None
+
+
+def is_gunicorn_worker_alive() -> bool | None:
+    """`None` in another process. A worker ends after SIGTERM, a reload or `max_requests`, once its connections have closed."""
+    return getattr(_sigterm_owner("gunicorn.workers.base", "Worker"), "alive", None)
+
+
+def hook_gunicorn(on_loaded: Callable[[], None]) -> None:
+    """Calls a function in each worker once it has the application, with or without preloading."""
+    worker = getattr(sys.modules.get("gunicorn.workers.base"), "Worker", None)
+    # Each kind of worker has its own main loop, and all begin it with this method.
+    if worker is None or not hasattr(worker, "notify") or hasattr(worker, "_has_roomcast"):
+        return
+    notify = worker.notify
+
+    def notify_first(self: Any) -> None:
+        notify(self)
+        if not self._has_roomcast:
+            self._has_roomcast = True
+            on_loaded()
+
+    worker._has_roomcast = False
+    worker.notify = notify_first
+
+
+def hook_uvicorn(on_startup: Callable[[Function], Task[None]], on_shutdown: Callable[[Function], Task[None]]) -> None:
+    """Wraps uvicorn's startup and shutdown. By itself it closes all WebSockets at once, waits for every poll, and skips `atexit`."""
+    server = getattr(sys.modules.get("uvicorn.server"), "Server", None)
+    if server is None or hasattr(server, "_has_roomcast"):
+        return
+    startup = server.startup
+    shutdown = server.shutdown
+
+    async def start(self: Any, *args: Any, **kwargs: Any) -> None:
+        await on_startup(functools.partial(startup, self, *args, **kwargs))
+
+    async def stop(self: Any, *args: Any, **kwargs: Any) -> None:
+        for listener in getattr(self, "servers", ()):
+            listener.close()
+        await on_shutdown(functools.partial(shutdown, self, *args, **kwargs))
+
+    server._has_roomcast = True
+    server.startup = start
+    server.shutdown = stop

@@ -1,0 +1,165 @@
+"""A worker that serves clients: routes their requests, and sends them away when it ends."""
+
+import contextvars
+import dataclasses
+import itertools
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import parse_qsl
+
+from . import _messages
+from ._errors import warn_once
+from ._forwarding import FAILED, Forwarding
+from ._node import Node
+from ._private import FORWARDED, Environ, Function, Internals
+from ._runtime import Condition, call
+from ._sessions import Session, Sessions
+
+# The length of a session id that names a Python or Node.js server.
+NAMED_ID_LENGTH = 36
+# How long the last clients get to close their connections, in steps of `STEP_SECONDS`.
+CLOSING_STEPS = 100
+STEP_SECONDS = 0.02
+
+
+@dataclasses.dataclass
+class _Request:
+    session: Session | None
+    # The parameter `t` of a handshake, until its session has an id.
+    handshake_token: str | None
+
+
+_current: contextvars.ContextVar[_Request | None] = contextvars.ContextVar("roomcast_request", default=None)
+
+
+class Serving:
+    def __init__(self, node: Node, internals: Internals) -> None:
+        self.sessions = Sessions(node, internals)
+        self.forwarding = Forwarding(node, internals, self.sessions, self.handle)
+        self.is_leaving = False
+        self._node = node
+        self._internals = internals
+        self._is_displaced = False
+        self._forwards = True
+        self._is_released = False
+        self._changed = Condition(node.runtime)
+        node.handlers["displaced"] = self._on_displaced
+
+    async def handle(self, environ: Environ, start_response: Any) -> Any:
+        native = self._node.native
+        query = dict(reversed(parse_qsl(environ.get("QUERY_STRING", ""))))
+        eio_sid = query.get("sid")
+        session = self.sessions.by_id.get(eio_sid or "")
+        if eio_sid is None:
+            if self.is_leaving or self._is_displaced:
+                return await self._refuse("503 Service Unavailable", environ, start_response)
+            self._check_web_server(environ)
+        elif session:
+            is_poll = environ["REQUEST_METHOD"] == "GET" and query.get("transport") == "polling"
+            if is_poll and native.is_repeated_poll(eio_sid, query.get("t", "")):
+                # The response to the first one was lost, and the client must notice that.
+                await session.close()
+                return await self._refuse("400 Bad Request", environ, start_response)
+        else:
+            is_elsewhere = native.is_elsewhere(eio_sid)
+            if is_elsewhere and self._forwards and FORWARDED not in environ:
+                response = await self.forwarding.forward(eio_sid, environ, start_response)
+                if response is not FAILED:
+                    return response
+            if is_elsewhere:
+                return await self._refuse("400 Bad Request", environ, start_response)
+            if is_elsewhere is None and len(eio_sid) == NAMED_ID_LENGTH and not self.is_leaving:
+                warn_once(
+                    "got a request for a session of another cluster. That is normal just after all workers were restarted. Otherwise they "
+                    "do not find each other: on one machine give them the same `cluster` name, and on several set ROOMCAST_SECRET, "
+                    "ROOMCAST_LISTEN and ROOMCAST_SEEDS"
+                )
+        request = _Request(session, query.get("t", "") if eio_sid is None else None)
+        _current.set(request)
+        try:
+            return await self._internals.serve(environ, start_response)
+        finally:
+            # Tasks and threads keep their context after the request.
+            request.session = request.handshake_token = None
+
+    def name_session(self, plain: str) -> str:
+        """Adds this server to the id of a new session. The same function makes socket ids, which stay as they are."""
+        request = _current.get()
+        if request is None or request.handshake_token is None:
+            return plain
+        named = self._node.native.name_session(plain, request.handshake_token)
+        request.handshake_token = None
+        return named
+
+    def open_session(self, eio_sid: str) -> None:
+        session = self.sessions.open(eio_sid)
+        if request := _current.get():
+            request.session = session
+
+    async def serve_websocket(self, websocket: Any, proceed: Function) -> Any:
+        request = _current.get()
+        session = request.session if request else None
+        with self.sessions.track(websocket) as connection:
+            if session is None or session.connection:
+                return await call(proceed, websocket)
+            session.connection = connection
+            try:
+                return await call(proceed, websocket)
+            finally:
+                session.connection = None
+                session.socket.end_upgrade()
+                if session.is_closed:
+                    session.discard()
+        return []
+
+    async def release_clients(self) -> None:
+        """Sends all clients away in batches, so that they do not reconnect to the other workers at once."""
+        with self._node.lock:
+            if not self.is_leaving:
+                self.is_leaving = True
+                self._node.runtime.spawn(self._release())
+        await self._changed.wait_for(lambda: self._is_released)
+
+    async def _release(self) -> None:
+        def close_batch(_: _messages.Answer, size: bytes) -> None:
+            for close in itertools.islice(remaining, int(size)):
+                close()
+
+        try:
+            closers = self._closers()
+            remaining = iter(closers)
+            await self._node.request(lambda id: self._node.native.leave(id, len(closers)), close_batch).result()
+            self._forwards = False
+            for _ in range(CLOSING_STEPS):
+                if not (self.sessions.by_id or self.sessions.connections or self.forwarding.lasting):
+                    break
+                for close in self._closers():
+                    close()
+                await self._node.runtime.sleep(STEP_SECONDS)
+            for connection in self.sessions.connections.copy():
+                connection.abort()
+        finally:
+            self._is_released = True
+            self._changed.notify()
+
+    def _closers(self) -> list[Callable[[], None]]:
+        runtime = self._node.runtime
+
+        def closer(session: Session) -> Callable[[], None]:
+            return lambda: runtime.spawn(session.close_when_idle(runtime))
+
+        own = [closer(session) for session in self.sessions.by_id.copy().values() if not session.is_closed]
+        return own + [exchange.end for exchange in self.forwarding.lasting.copy()]
+
+    def _on_displaced(self, header: _messages.Displaced, _: bytes) -> None:
+        self._is_displaced = header["displaced"]
+        if self._is_displaced:
+            for close in self._closers():
+                close()
+
+    async def _refuse(self, status: str, environ: Environ, start_response: Any) -> Any:
+        return await self._internals.respond(status, [("Content-Type", "text/plain")], b'"Connect again"', environ, start_response)
+
+    def _check_web_server(self, environ: Environ) -> None:
+        if environ.get("wsgi.multithread") is False and self._internals.eio.async_mode == "threading":
+            warn_once("this worker serves one request at a time, so one client blocks it: use gunicorn's --threads 100 or -k gevent")

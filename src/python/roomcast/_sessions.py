@@ -1,0 +1,158 @@
+"""Engine.IO sessions and WebSocket connections: tells the engine how far each client is behind, and closes them."""
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from engineio.exceptions import QueueEmpty
+
+from . import _messages, _native
+from ._codec import Frame
+from ._node import Node
+from ._private import EngineSocket, Internals, abort_websocket
+from ._runtime import Runtime, call, current_task
+
+# How long a WebSocket may outlast its session, to write the last messages.
+LINGER_SECONDS = 20
+
+
+class Connection:
+    """A WebSocket that can be aborted while its client does not read."""
+
+    def __init__(self, websocket: Any) -> None:
+        self.websocket = websocket
+        self.tasks = {current_task()}
+        self.is_aborted = False
+
+    def abort(self) -> None:
+        if self.is_aborted:
+            return
+        self.is_aborted = True
+        abort_websocket(self.websocket)
+        # ASGI has no way to drop a connection, except to return.
+        for task in filter(None, self.tasks):
+            self.websocket.close = lambda: asyncio.sleep(0)
+            task.cancel()
+
+
+class Session:
+    def __init__(self, internals: Internals, eio_sid: str, backlog: _native.Backlog) -> None:
+        self.socket = EngineSocket(internals, eio_sid, self._poll)
+        self.backlog: _native.Backlog | None = backlog
+        self.connection: Connection | None = None
+        # Whether it takes no more messages.
+        self.is_closed = False
+        # The packets that a WebSocket is writing, and the size of the transport's last batch.
+        self._batch: list[Any] = []
+        self._batch_bytes = 0
+
+    def write(self, frames: list[Frame]) -> None:
+        if not self.is_closed:
+            for frame in frames:
+                self.socket.put(frame)
+
+    async def close(self) -> None:
+        """Ends the session as a broken connection does, so that its client reconnects."""
+        self.is_closed = True
+        self.socket.put(None)
+        await self.socket.close()
+
+    async def close_when_idle(self, runtime: Runtime) -> None:
+        """Gives the client a second to fetch its messages. If it were closed during its upgrade, it would not notice."""
+        self.is_closed = True
+        for _ in range(50):
+            if not self.socket.is_busy():
+                break
+            await runtime.sleep(0.02)
+        await self.close()
+
+    def discard(self) -> None:
+        """Frees the messages that the client has not taken."""
+        self.is_closed = True
+        self.backlog = None
+        self._batch.clear()
+        self.socket.clear()
+        self.socket.put(None)
+
+    async def _poll(self) -> list[Any]:
+        self._batch = []
+        if backlog := self.backlog:
+            backlog.set_ready(self._batch_bytes)
+        self._batch_bytes = 0
+        try:
+            packets: list[Any] = await call(self.socket.poll)
+        finally:
+            if backlog:
+                backlog.set_behind()
+        if not packets and self.is_closed:
+            # Engine.IO responds with an error, instead of a payload that clients cannot parse.
+            raise QueueEmpty
+        for packet in packets:
+            self._batch_bytes += getattr(packet, "charged", 0)
+        if connection := self.connection:
+            self._batch = packets
+            connection.tasks.add(current_task())
+        return packets
+
+
+class Sessions:
+    def __init__(self, node: Node, internals: Internals) -> None:
+        self.by_id: dict[str, Session] = {}
+        self.connections: set[Connection] = set()
+        self._node = node
+        self._internals = internals
+        self._deadlines: dict[Connection, float] = {}
+        node.handlers["evict"] = self._on_evict
+        node.tickers.append(self._abort_overdue)
+
+    def open(self, eio_sid: str) -> Session:
+        session = self.by_id[eio_sid] = Session(self._internals, eio_sid, self._node.native.backlog(eio_sid))
+        return session
+
+    def forget(self, eio_sid: str) -> None:
+        if session := self.by_id.pop(eio_sid, None):
+            session.is_closed = True
+            session.backlog = None
+            if connection := session.connection:
+                self.linger(connection)
+
+    @contextlib.contextmanager
+    def track(self, websocket: Any) -> Iterator[Connection]:
+        connection = Connection(websocket)
+        self.connections.add(connection)
+        try:
+            yield connection
+        except asyncio.CancelledError:
+            if not connection.is_aborted:
+                raise
+        finally:
+            connection.tasks.clear()
+            self.connections.discard(connection)
+            self._deadlines.pop(connection, None)
+
+    def linger(self, connection: Connection) -> None:
+        """Aborts a connection unless it closes in time."""
+        self._deadlines.setdefault(connection, time.monotonic() + LINGER_SECONDS)
+
+    def evict(self, session: Session) -> None:
+        async def close() -> None:
+            await session.close()
+            if connection := session.connection:
+                connection.abort()
+
+        session.discard()
+        self._node.runtime.spawn(close())
+
+    def _on_evict(self, header: _messages.Evict, _: bytes) -> None:
+        if session := self.by_id.get(header["session"]):
+            self.evict(session)
+
+    def _abort_overdue(self) -> None:
+        for connection, deadline in self._deadlines.copy().items():
+            if deadline > time.monotonic():
+                return
+            self._deadlines.pop(connection, None)
+            if connection in self.connections:
+                connection.abort()
