@@ -252,8 +252,11 @@ impl Membership {
         self.router().event(event);
     }
 
-    /// Publishes the members, this server first. A conflict that began, changed or ended is logged once.
+    /// Publishes the recent goodbyes and the members, this server first. A conflict that began, changed or ended is logged once.
     fn publish(&self) {
+        if let Some(gossip) = &self.deps.gossip {
+            gossip.publish_goodbyes(&self.servers.goodbyes(self.now_ms()));
+        }
         let router = self.router();
         let mut own = own_member(&self.deps.engine, &self.deps.identity, self.stage());
         own.conflict = self.servers.conflict().cloned();

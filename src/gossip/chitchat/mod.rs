@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use self::transport::{LinkTransport, MAX_COUNT};
-use crate::base::ids::{Incarnation, NodeId};
+use crate::base::ids::{Incarnation, InstanceId, NodeId};
 use crate::gossip::discovery::can_be_dialled;
 use crate::gossip::member::Facts;
 use crate::gossip::table::GossipEntry;
@@ -27,6 +27,10 @@ use crate::peers::handshake::ServerIdentity;
 const KEY: &str = "f";
 /// The chitchat key that holds a server's new address. chitchat itself keeps a server's initial address.
 const MOVED: &str = "a";
+/// The chitchat key that lists the incarnations whose goodbye a server has recently received.
+const GOODBYES: &str = "g";
+/// The maximum length of that list; older goodbyes are omitted. With full lists, the state of 900 servers still fits into one message.
+const MAX_GOODBYES: usize = 12;
 /// The delay before restarting chitchat after it has terminated unexpectedly.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
@@ -156,6 +160,9 @@ impl Gossip {
         let listed = chitchat.node_states().iter().filter(|(incarnation, _)| !doomed.contains(incarnation));
         self.incarnations.store(listed.clone().count(), Ordering::Relaxed);
         let others = listed.filter(|(incarnation, _)| *incarnation != chitchat.self_chitchat_id());
+        let lists = others.clone().filter_map(|(_, state)| state.get(GOODBYES));
+        let tags = lists.flat_map(|list| list.split(' ').take(MAX_GOODBYES));
+        let goodbyes: HashSet<u32> = tags.filter_map(|tag| u32::from_str_radix(tag, 16).ok()).collect();
         let mut all_moved = self.moved.lock();
         all_moved.clear();
         let line = |(incarnation, state): (&ChitchatId, &chitchat::NodeState)| {
@@ -163,8 +170,10 @@ impl Gossip {
             let mut number = || fields.next().and_then(|number| number.parse().ok()).unwrap_or(0);
             let moved = state.get(MOVED).and_then(|addr| addr.parse().ok());
             all_moved.extend(moved.map(|addr| (incarnation.gossip_advertise_addr, addr)));
+            let id = NodeId::new(&incarnation.node_id).ok()?;
             Some(GossipEntry {
-                id: NodeId::new(&incarnation.node_id).ok()?,
+                has_left: goodbyes.contains(&goodbye_tag(&id, Incarnation(incarnation.generation_id))),
+                id,
                 incarnation: Incarnation(incarnation.generation_id),
                 addr: moved.or(Some(incarnation.gossip_advertise_addr)).filter(can_be_dialled)?,
                 has_moved: moved.is_some(),
@@ -203,6 +212,18 @@ impl Gossip {
         }
     }
 
+    /// Publishes the incarnations that have just left, given newest first. Does nothing while chitchat is busy or restarting.
+    pub(crate) fn publish_goodbyes(&self, goodbyes: &[(&NodeId, Incarnation)]) {
+        let Some(chitchat) = self.handle() else { return };
+        let Ok(mut chitchat) = chitchat.chitchat().try_lock_owned() else { return };
+        let tags = goodbyes.iter().map(|(id, incarnation)| format!("{:08x}", goodbye_tag(id, *incarnation)));
+        let text = tags.take(MAX_GOODBYES).collect::<Vec<_>>().join(" ");
+        let state = chitchat.self_node_state();
+        if state.max_version() <= MAX_COUNT && state.get(GOODBYES).unwrap_or_default() != text {
+            state.set(GOODBYES, text);
+        }
+    }
+
     /// Sets whether the cluster is stable: all members have links, and none has changed for a while. Gossip then carries no updates, so
     /// this server gossips less often.
     pub(crate) fn set_stable(&self, is_stable: bool) {
@@ -217,6 +238,12 @@ impl Gossip {
     fn handle(&self) -> Option<Arc<ChitchatHandle>> {
         self.chitchat.lock().upgrade()
     }
+}
+
+/// Identifies an incarnation in [`GOODBYES`].
+fn goodbye_tag(id: &NodeId, incarnation: Incarnation) -> u32 {
+    let InstanceId([tag @ .., _, _]) = InstanceId::new(id, incarnation);
+    u32::from_be_bytes(tag)
 }
 
 #[cfg(test)]

@@ -129,6 +129,20 @@ async fn until(holds: impl Fn() -> bool) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_newest_goodbyes_spread_and_apply_to_one_incarnation() {
+    let nodes = Arc::new(Net::default()).cluster(4).await;
+    let [third, fourth] = [3, 4].map(name);
+    let mut goodbyes = vec![(&third, Incarnation(1))];
+    goodbyes.resize(MAX_GOODBYES, (&fourth, Incarnation(0)));
+    goodbyes.push((&fourth, Incarnation(1)));
+    nodes[0].publish_goodbyes(&goodbyes);
+    until(|| nodes[1].find(3).unwrap().has_left).await;
+    assert!(!nodes[1].find(4).unwrap().has_left);
+    nodes[0].publish_goodbyes(&[]);
+    until(|| !nodes[1].find(3).unwrap().has_left).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn nodes_find_each_other_through_one_contact() {
     let net = Arc::<Net>::default();
     let begin = Instant::now();

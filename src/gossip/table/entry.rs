@@ -115,10 +115,15 @@ impl MemberEntry {
         }
     }
 
-    /// Whether gossip from before the server's goodbye may still arrive. Without this entry, that would make it a member again.
-    pub(super) fn has_just_left(&self, now_ms: u64) -> bool {
-        self.end == Some(End::Goodbye)
-            && matches!(self.link, LinkSignal::Never { since_ms } if now_ms < since_ms + LATE_GOSSIP_MS)
+    /// Whether this incarnation is or has been a member.
+    pub(super) fn was_member(&self) -> bool {
+        self.forgotten || self.member.as_ref().is_some_and(|member| member.incarnation == self.incarnation)
+    }
+
+    /// The time of the server's goodbye, while earlier gossip may still arrive. Without this entry, that would make it a member again.
+    pub(super) fn recent_goodbye_ms(&self, now_ms: u64) -> Option<u64> {
+        let LinkSignal::Never { since_ms } = self.link else { return None };
+        (self.end == Some(End::Goodbye) && now_ms < since_ms + LATE_GOSSIP_MS).then_some(since_ms)
     }
 
     /// Records the failure detector's verdict. While `may_err` is set, only an alive verdict counts.

@@ -119,6 +119,8 @@ pub(crate) struct GossipEntry {
     pub heartbeat: u64,
     /// Whether the server has announced that it is leaving.
     pub leaving: bool,
+    /// Whether another server has received its goodbye.
+    pub has_left: bool,
     pub facts: Facts,
 }
 
@@ -127,7 +129,17 @@ impl GossipEntry {
     pub(crate) fn from_record(MemberRecord { id, incarnation, addr }: MemberRecord) -> Option<Self> {
         let (id, incarnation) = (NodeId::new(id).ok()?, Incarnation(incarnation));
         let (has_moved, heartbeat, leaving, facts) = Default::default();
-        Some(Self { id, incarnation, addr, has_moved, alive: true, heartbeat, leaving, facts })
+        Some(Self {
+            id,
+            incarnation,
+            addr,
+            has_moved,
+            alive: true,
+            heartbeat,
+            leaving,
+            has_left: false,
+            facts,
+        })
     }
 
     pub(crate) fn instance(&self) -> Instance {
@@ -281,6 +293,16 @@ impl MemberTable {
         self.addr(&instance.id, instance.incarnation).is_some() && self.has_ended(&instance.id)
     }
 
+    /// The members that have just left with a goodbye, newest first. Goodbyes known only from gossip are not passed on.
+    pub(crate) fn goodbyes(&self, now_ms: u64) -> Vec<(&NodeId, Incarnation)> {
+        let members = self.servers.iter().filter(|(_, server)| server.forgotten);
+        let mut left: Vec<_> = members
+            .filter_map(|(id, it)| Some((it.recent_goodbye_ms(now_ms)?, id, it.incarnation)))
+            .collect();
+        left.sort_unstable();
+        left.into_iter().rev().map(|(_, id, incarnation)| (id, incarnation)).collect()
+    }
+
     /// The addresses of servers that have a link and are not in gossip yet.
     pub(crate) fn unheard(&self) -> impl Iterator<Item = SocketAddr> {
         self.servers.values().filter(|it| it.link == LinkSignal::Up && !it.in_gossip).map(|it| it.addr)
@@ -307,7 +329,8 @@ impl MemberTable {
     fn settle(&mut self, now_ms: u64) {
         self.servers.retain(|id, server| {
             server.settle(id, now_ms, self.stall_ms, &self.config, &mut self.out);
-            let is_known = server.in_gossip || server.bootstrap.is_some() || server.has_just_left(now_ms);
+            let is_known =
+                server.in_gossip || server.bootstrap.is_some() || server.recent_goodbye_ms(now_ms).is_some();
             is_known || server.link == LinkSignal::Up || server.member.is_some()
         });
         self.out.push(Output::Publish);
@@ -364,6 +387,11 @@ impl MemberTable {
                     server.link = LinkSignal::Never { since_ms: now_ms };
                 }
                 server.in_gossip = true;
+                // The last heartbeats of a server keep spreading after its goodbye, and would make it a member here. An existing member
+                // is not affected, because its clients may have missed the messages that are queued for it.
+                if gossiped.has_left && !server.was_member() {
+                    server.end = Some(End::Goodbye);
+                }
                 (server.leaving, server.facts) = (gossiped.leaving, gossiped.facts);
                 // While the link is up, the gossiped address only wins if the server has moved.
                 if server.link != LinkSignal::Up || gossiped.has_moved {

@@ -275,6 +275,37 @@ fn a_goodbye_counts_at_once_whatever_gossip_says() {
 }
 
 #[test]
+fn a_goodbye_is_published_for_a_while_and_a_crash_is_not() {
+    for (how, expected) in [(End::Goodbye, [1, 0]), (End::Crash, [0, 0])] {
+        let mut servers = servers();
+        up(&mut servers, "a", 1, 1, 0);
+        end(&mut servers, how, 0);
+        assert_eq!([29_999, 30_000].map(|now_ms| servers.goodbyes(now_ms).len()), expected);
+    }
+}
+
+#[test]
+fn a_server_that_has_said_goodbye_to_others_does_not_become_a_member() {
+    let mut servers = servers();
+    take(&mut servers, Input::Members { by: id("b"), members: vec![(instance("a", 1, 1), 100)] }, 0);
+    assert_eq!(servers.named().count(), 1);
+    let left = GossipEntry { has_left: true, ..gossiped("a", 1, 1, true) };
+    assert_eq!(apply_gossip(&mut servers, &[left], 1), NOTHING);
+    assert_eq!(apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 2), NOTHING);
+    assert_eq!(servers.named().count(), 0, "no messages are queued for it");
+    assert!(servers.goodbyes(2).is_empty());
+    assert_eq!(apply_gossip(&mut servers, &[gossiped("a", 2, 1, true)], 3), ["a@2 joined at 1"]);
+}
+
+#[test]
+fn an_unreachable_member_is_not_removed_by_a_goodbye_to_others() {
+    let mut servers = servers();
+    apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 0);
+    let left = GossipEntry { has_left: true, ..gossiped("a", 1, 1, false) };
+    assert_eq!(apply_gossip(&mut servers, &[left], 5_000), ["a@1 dead"]);
+}
+
+#[test]
 fn a_server_that_is_killed_while_it_leaves_is_dead() {
     let mut servers = servers();
     up(&mut servers, "a", 1, 1, 0);
