@@ -106,6 +106,34 @@ fn a_server_that_starts_while_another_one_drains_reports_no_loss() {
     });
 }
 
+/// The survivors hold different last heartbeats of the server that has left. In ascending order, these look like a live server's.
+#[test]
+fn a_server_that_starts_right_after_another_one_has_left_reports_no_loss() {
+    seeded::play([1], |seed| {
+        Cluster::simulate(Setup { servers: 5, seed, ..Setup::default() }, async |cluster: &mut Cluster| {
+            cluster.traffic(0, "lobby", Duration::from_millis(200)).await;
+            cluster.shut_down(0).await;
+            // Once gossip takes that server for dead, each round reaches all the others.
+            cluster.sleep(Duration::from_secs(8)).await;
+            // The survivors are too far apart to agree before the new server asks them. The farthest from it has the last heartbeat.
+            cluster.delay([1], [3, 4], Duration::from_millis(900)).await;
+            cluster.delay([3], [4], Duration::from_millis(900)).await;
+            for (survivor, ms) in [(3, 20), (4, 40)] {
+                cluster.delay([0, AWAY], [survivor], Duration::from_millis(ms)).await;
+            }
+            // Just after a round of gossip.
+            cluster.sleep(Duration::from_millis(11_150) - cluster.now()).await;
+            cluster.shut_down(AWAY).await;
+            let since = cluster.now();
+            cluster.restart(0).await;
+            cluster.sleep(Duration::from_secs(3)).await;
+            cluster.restart(AWAY).await;
+            cluster.sleep(Duration::from_secs(1)).await;
+            assert_no_loss_report(cluster, since);
+        });
+    });
+}
+
 /// The stalled server still had its clients.
 #[test]
 fn a_server_that_starts_during_a_stall_reports_its_loss_after_the_crash() {
