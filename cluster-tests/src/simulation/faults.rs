@@ -28,7 +28,7 @@ pub(super) enum Cause {
     ClockBack(usize),
     /// Lasts until the server starts again.
     Crash(usize),
-    /// A graceful shutdown, which is no fault. Lasts until the server starts again.
+    /// A graceful shutdown, which does not count as a failure. Lasts until the server starts again.
     Leave(usize),
 }
 

@@ -30,7 +30,7 @@ pub(super) struct Detector {
 enum Phase {
     #[default]
     Normal,
-    /// Single packets, until enough of those sent `since` are acknowledged.
+    /// Packets are sent individually until the peer has acknowledged another `missing_bytes` of the data sent after `since`.
     Control { since: Instant, missing_bytes: u64 },
     /// One flight with large writes, then single packets until its outcome is known.
     Trial,

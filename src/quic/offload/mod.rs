@@ -92,7 +92,7 @@ impl Controller for ObservedCubic {
         // An event without lost bytes is an ECN mark.
         let is_strike =
             lost_bytes > 0 && CURRENT.with_borrow_mut(|current| current.detector.lost(now, sent, lost_bytes));
-        // Strikes are no sign of congestion, and would shrink the window to its minimum.
+        // A dropped trial write does not indicate congestion. Reporting each one to CUBIC would shrink the window to its minimum.
         if !is_strike {
             self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
         }
