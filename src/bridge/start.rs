@@ -75,10 +75,9 @@ pub fn set_event_loop_probe(node: &Node, probe: impl Fn() -> oneshot::Receiver<(
     node.watch_event_loop(Box::new(probe));
 }
 
-/// The application has an HTTP server for clients, which listens or will do so.
+/// Reports whether any of the application's HTTP servers accepts clients.
 pub fn set_listening(node: &Node, is_listening: bool) {
-    let application = &node.inner.application;
-    if is_listening { application.listens() } else { application.expect_listener() }
+    node.inner.application.set_listening(is_listening);
 }
 
 /// Tells the other servers that this process exits with an error. [`Node::stop`] must follow.

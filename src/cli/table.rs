@@ -49,7 +49,6 @@ pub(super) fn own_table(report: &Report, cluster: Option<&ClusterReport>) -> Str
         let server = surveyed(&member.id);
         let state = match server.map(|server| server.state.as_str()) {
             Some("ready" | "too_old") => "live",
-            Some("ended") => "dead",
             Some(state) => state,
             None => &member.state,
         };

@@ -1,8 +1,9 @@
-//! The state of the application around a server: whether it accepts clients yet, and whether its event loop runs.
+//! The state of the application around a server: whether it accepts clients, and whether its event loop runs.
 //!
 //! Every status route derives its readiness from [`Node::why_not_serving`]. [`Node::ready`] does not, because applications await it before
 //! they listen.
 
+pub(crate) mod listeners;
 pub(crate) mod probe;
 
 use std::sync::{Arc, OnceLock};
@@ -12,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use self::listeners::Listeners;
 use super::Node;
 use super::actors::RESPONSE_TIMEOUT;
 use crate::base::clock::active::ActiveClock;
@@ -23,6 +25,7 @@ const PING_PAUSE: Duration = Duration::from_millis(500);
 /// How long a block is remembered, in microseconds. That covers the time until the next one is noticed, if it follows at once.
 const BLOCK_MEMORY_US: u64 = 2_000_000;
 const BLOCKED: &str = "the event loop of Node.js does not answer: something is blocking it";
+const CLOSED: &str = "its application has closed its listener for clients";
 
 /// Pings an event loop, which responds by dropping the sender.
 type Ping = Box<dyn Fn() -> oneshot::Receiver<()> + Send + Sync>;
@@ -30,6 +33,7 @@ type Ping = Box<dyn Fn() -> oneshot::Receiver<()> + Send + Sync>;
 #[derive(Default)]
 pub(crate) struct Application {
     startup: Mutex<Startup>,
+    listeners: Mutex<Listeners>,
     ping: OnceLock<Ping>,
     pulse: Mutex<Pulse>,
 }
@@ -43,7 +47,7 @@ enum Startup {
     Expected,
     /// `ROOMCAST_APP_PROBE` decides, and has failed for this reason.
     Probing(String),
-    /// This state is final.
+    /// Startup is complete. From here on, [`Listeners`] decides.
     Listening,
 }
 
@@ -80,7 +84,7 @@ impl Application {
         }
     }
 
-    pub(crate) fn listens(&self) {
+    fn listens(&self) {
         let mut startup = self.startup.lock();
         if !matches!(*startup, Startup::Probing(_)) {
             *startup = Startup::Listening;
@@ -113,6 +117,7 @@ impl Node {
         self.why_not_ready()
             .or_else(|| is_blocked().then(|| BLOCKED.to_owned()))
             .or_else(|| self.why_application_starts())
+            .or_else(|| self.inner.application.closed_for().map(|_| CLOSED.to_owned()))
     }
 
     /// What the application still has to do before it accepts its first client.
@@ -180,6 +185,9 @@ impl Node {
 #[cfg(feature = "status")]
 #[cfg(test)]
 mod tests {
+    use axum::serve::Listener;
+    use tokio::net::TcpListener;
+
     use super::*;
     use crate::connections::Connections;
 
@@ -193,8 +201,33 @@ mod tests {
         assert_eq!(node.why_not_serving(), None);
         let connections = Connections::of(&node);
         assert!(node.is_ready() && node.why_not_serving().unwrap().contains("does not listen"));
-        let _listener = connections.listener(tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let _listener = connections.listener(TcpListener::bind("127.0.0.1:0").await.unwrap());
         let _layer = crate::any_server(&node);
+        assert_eq!(node.why_not_serving(), None);
+    }
+
+    #[tokio::test]
+    async fn a_server_does_not_serve_while_all_its_listeners_are_closed() {
+        let node = start().await;
+        let connections = Connections::of(&node);
+        let listen = async || connections.listener(TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let first = listen().await;
+        drop(listen().await);
+        assert_eq!(node.why_not_serving(), None);
+        drop(first);
+        assert_eq!(node.why_not_serving().as_deref(), Some(CLOSED));
+        let mut again = listen().await;
+        assert_eq!(node.why_not_serving(), None);
+        connections.stop_accepting();
+        assert!(tokio::time::timeout(Duration::ZERO, again.accept()).await.is_err());
+        assert_eq!(node.why_not_serving().as_deref(), Some(CLOSED));
+    }
+
+    #[tokio::test]
+    async fn the_probe_none_ignores_a_closed_listener() {
+        let node = start().await;
+        probe::AppProbe::None.start(&node);
+        drop(Connections::of(&node).listener(TcpListener::bind("127.0.0.1:0").await.unwrap()));
         assert_eq!(node.why_not_serving(), None);
     }
 

@@ -44,7 +44,7 @@ impl AppProbe {
     /// Probes until the first success.
     pub(crate) fn start(self, node: &Node) {
         let application = Arc::clone(&node.inner.application);
-        let Self::Port { port, path } = self else { return application.listens() };
+        let Self::Port { port, path } = self else { return application.ignore_listeners() };
         let name = format!("ROOMCAST_APP_PROBE={port}{}", path.as_deref().unwrap_or_default());
         let failing = move |error: &str| {
             Startup::Probing(format!("its application does not accept clients yet ({name}: {error})"))

@@ -13,6 +13,7 @@ use tokio_util::either::Either;
 
 use super::{Connection, Connections};
 use crate::engine::forwarding::Stream;
+use crate::node::application::listeners::ListenerGuard;
 
 /// TCP keepalive: once a connection has been idle for this time, the operating system probes the client periodically. It closes the
 /// connection after a few minutes without a response.
@@ -24,6 +25,8 @@ const KEEPALIVE: TcpKeepalive =
 pub struct Tracked<L> {
     /// `None` when it is closed.
     listener: Option<L>,
+    /// Keeps the server ready while the listener is open.
+    guard: Option<ListenerGuard>,
     /// Connections forwarded by other servers, with the client addresses.
     forwarded: Option<mpsc::Receiver<(Stream, SocketAddr)>>,
     closed: watch::Receiver<bool>,
@@ -35,6 +38,7 @@ impl<L> Tracked<L> {
     pub(super) fn new(listener: L, connections: &Connections) -> Self {
         Self {
             listener: Some(listener),
+            guard: connections.application.upgrade().map(|application| application.add_listener()),
             forwarded: connections.forwarder.upgrade().map(|forwarded| forwarded.listen()),
             closed: connections.closed.subscribe(),
             is_displaced: connections.engine.upgrade().map(|engine| engine.is_displaced.subscribe()),
@@ -61,6 +65,7 @@ impl<L: Listener> Listener for Tracked<L> {
                 }
                 () = async { drop(closed.wait_for(|closed| *closed).await) }, if listener.is_some() => {
                     self.listener = None;
+                    self.guard = None;
                 }
                 Some((io, addr)) = async { Some(listener.as_mut()?.accept().await) } => {
                     if let Some(tcp) = (&io as &dyn Any).downcast_ref::<TcpStream>() {

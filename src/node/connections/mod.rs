@@ -138,10 +138,8 @@ impl Connections {
     ///
     /// With [`of`](Self::of), the first listener in use also yields the connections that other servers [forward](crate::any_server). Each
     /// of them cancels and restarts the inner listener's `accept`, so a TLS listener should run its handshakes in separate tasks.
+    /// `/readyz` fails while all listeners of the node are closed or dropped.
     pub fn listener<L: Listener>(&self, listener: L) -> Tracked<L> {
-        if let Some(application) = self.application.upgrade() {
-            application.listens();
-        }
         Tracked::new(listener, self)
     }
 

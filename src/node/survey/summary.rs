@@ -146,7 +146,11 @@ impl Node {
         let now_ms = router.clock.now_ms();
         let uptime_ms = router.clock.uptime_ms();
         let awaits_application = self.is_ready() && self.why_application_starts().is_some();
+        // Read before the phase, so that a listener that closes in between is not reported as a problem.
+        let why_not_serving = self.why_not_serving();
+        let application = &self.inner.application;
         let phase = match (*self.inner.stage.borrow(), self.readiness()) {
+            (Stage::Running, Readiness::Ready) if application.is_closing() => Phase::Leaving,
             (Stage::Running, Readiness::Ready) if !awaits_application => Phase::Running,
             (Stage::Running, _) => Phase::Starting,
             (Stage::Leaving, _) => Phase::Leaving,
@@ -154,8 +158,9 @@ impl Node {
         };
         let blocked_ms = self.event_loop_blocked().max(self.last_block()).as_millis() as u64;
         let stuck = || ("its membership actor is blocked".to_owned(), BLOCKED_TIME.as_millis() as u64);
-        let not_ready = (self.why_not_serving())
-            .map(|why| (why, if phase == Phase::Starting { uptime_ms } else { blocked_ms }))
+        let closed_ms = application.closed_for().unwrap_or_default().as_millis() as u64;
+        let not_ready = why_not_serving
+            .map(|why| (why, if phase == Phase::Starting { uptime_ms } else { blocked_ms.max(closed_ms) }))
             .or_else(|| absent.is_none().then(stuck));
 
         let now = router.counters.sample(uptime_ms);

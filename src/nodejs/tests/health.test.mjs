@@ -7,6 +7,7 @@ import { createServer } from "node:http";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { Server } from "socket.io";
+import { io as connect } from "socket.io-client";
 import { Node, createAdapter } from "../dist/index.js";
 import { CHAT, startChat } from "./chat.mjs";
 import { SECRET, metrics, until } from "./cluster.mjs";
@@ -58,6 +59,35 @@ test("a server is starting until it listens, which is healthy and does not count
   await until("the check passes", async () => (await cli(status, "--check", "--expect", "1"))[0] === 0);
 });
 
+test("a server is leaving while all its listeners are closed, even if clients remain", OPTIONS, async (t) => {
+  const { node, status } = startNode(t);
+  const attach = (http) => {
+    const io = new Server(http, { adapter: createAdapter(node) });
+    t.after(() => io.close());
+    return http;
+  };
+  const listen = (http) => once(http.listen(0, "127.0.0.1"), "listening");
+  const first = createServer();
+  await listen(first);
+  attach(first);
+  const second = attach(createServer());
+  await agree(status, true);
+  await listen(second);
+  const client = connect(`http://127.0.0.1:${second.address().port}`, { transports: ["websocket"], reconnection: false });
+  t.after(() => client.close());
+  await once(client, "connect");
+  first.close();
+  await agree(status, true);
+  second.close();
+  assert.match(await agree(status, false), /^leaving: its application has closed its listener/);
+  assert.ok(client.connected);
+  await until("the check passes", async () => (await cli(status, "--check"))[0] === 0);
+  await listen(first);
+  await agree(status, true);
+  first.close();
+  await agree(status, false);
+});
+
 test("a server that only emits is ready", OPTIONS, async (t) => {
   const bare = startNode(t);
   new Server({ adapter: createAdapter(bare.node) });
@@ -103,4 +133,12 @@ test("crashes, stops, restarts and refusals are named, and a drain is not", OPTI
   const [code, printed] = await cli(seed.status, "--check");
   assert.equal(code, 1);
   assert.match(printed, /s ago: 127.0.0.1:\d+ was refused: .*ROOMCAST_SECRET[^]*s ago: kill crashed[^]*not healthy:\n- kill .*crashed/);
+});
+
+test("both tables of roomcast status give a crashed server the same state", OPTIONS, async (t) => {
+  const seed = startNode(t);
+  const { child } = await startChild(t, "victim", seed);
+  await until("it is a member", () => seed.node.members().length === 2);
+  child.kill("SIGKILL");
+  await until("both say ended", async () => (await cli(seed.status))[1].match(/^victim +ended /gm)?.length === 2);
 });
