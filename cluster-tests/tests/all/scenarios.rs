@@ -95,6 +95,13 @@ fn passes_and_repeats(scenario: &Scenario, servers: usize, seed: u64) {
     }
 }
 
+/// With this seed, a survey reaches a new server through a relay, and the first query gets no response.
+#[test]
+fn a_lost_relayed_query_is_repeated() {
+    let scenario = Scenario::find("rollout").unwrap();
+    passes_and_repeats(scenario, scenario.servers, 134);
+}
+
 /// Large clusters run on several threads.
 #[test]
 fn a_simulation_on_several_threads_repeats() {

@@ -179,6 +179,8 @@ impl Node {
                     rechecks += 1;
                     if rechecks.is_power_of_two() {
                         direct.iter().for_each(|id| query.send(id, id));
+                        // The next iteration repeats the relayed queries that have no response.
+                        relayed.clear();
                     }
                     self.refresh(&mut responses).await;
                 }
