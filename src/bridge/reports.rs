@@ -12,10 +12,9 @@ pub fn upload_warning(node: &Node, upload: (&str, usize), queue: (&str, usize)) 
     node.config().upload_warning(upload, Some(queue))
 }
 
-/// The application has an HTTP server for clients, which listens or will do so.
+/// Reports whether any of the application's HTTP servers accepts clients.
 pub fn set_listening(node: &Node, is_listening: bool) {
-    let application = &node.inner.application;
-    if is_listening { application.listens() } else { application.expect_listener() }
+    node.inner.application.set_listening(is_listening);
 }
 
 /// Counts an unreadable message as dropped, if this server has clients.
