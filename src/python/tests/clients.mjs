@@ -1,0 +1,56 @@
+// Official clients for `harness.py`: reads commands from stdin and reports to stdout, one JSON object a line.
+
+import { createRequire } from "node:module";
+import { createInterface } from "node:readline";
+
+const require = createRequire(new URL("../../../cluster-tests/js/", import.meta.url));
+const { io } = require("socket.io-client");
+const sockets = new Map();
+
+function encodeBytes(key, value) {
+  return Buffer.isBuffer(this[key]) || this[key] instanceof ArrayBuffer ? { $: Buffer.from(this[key]).toString("base64") } : value;
+}
+
+function decodeBytes(_, value) {
+  return typeof value?.$ === "string" ? Buffer.from(value.$, "base64") : value;
+}
+
+function report(client, type, fields) {
+  console.log(JSON.stringify({ client, type, ...fields }, encodeBytes));
+}
+
+const commands = {
+  connect({ client, url, options: { msgpack, ...options } }) {
+    const parser = msgpack && { parser: require("socket.io-msgpack-parser") };
+    const socket = io(url, { forceNew: true, reconnection: false, timeout: 60_000, ...parser, ...options });
+    sockets.set(client, socket);
+    socket.io.on("open", () => socket.io.engine.once("upgrade", () => report(client, "upgrade")));
+    socket.on("connect", () => report(client, "connect", { sid: socket.id, transport: socket.io.engine.transport.name }));
+    socket.on("connect_error", (error) => report(client, "error", { reason: error.message }));
+    socket.on("disconnect", (reason) => report(client, "disconnect", { reason }));
+    socket.onAny((event, ...args) => {
+      const acknowledge = typeof args.at(-1) === "function" ? args.pop() : undefined;
+      report(client, "event", { event, args });
+      acknowledge?.(...args);
+    });
+  },
+  emit({ client, event, args }) {
+    sockets.get(client).emit(event, ...args);
+  },
+  call({ client, call, event, args }) {
+    const answer = sockets.get(client).emitWithAck(event, ...args);
+    answer.then(
+      (value) => report(client, "answer", { call, value }),
+      (error) => report(client, "answer", { call, error: error.message }),
+    );
+  },
+  close({ client }) {
+    sockets.get(client).close();
+  },
+};
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const message = JSON.parse(line, decodeBytes);
+  commands[message.command](message);
+}
+process.exit();

@@ -1,0 +1,48 @@
+"""Isolates the tests from the machine, and shows the output of their processes when they fail."""
+
+import os
+import tempfile
+
+import pytest
+
+pytest.register_assert_rewrite("harness")
+
+import harness  # noqa: E402
+
+IS_SLOW = os.environ.get("ROOMCAST_SLOW") == "1"
+collect_ignore = ["apps"]
+
+
+def pytest_configure(config):
+    config.addinivalue_line("markers", "slow: runs only with ROOMCAST_SLOW=1")
+    for name in list(os.environ):
+        if name.startswith("ROOMCAST_") or name.lower() in ("http_proxy", "https_proxy", "all_proxy"):
+            del os.environ[name]
+
+
+def pytest_collection_modifyitems(items):
+    for item in items:
+        if item.get_closest_marker("slow") and not IS_SLOW:
+            item.add_marker(pytest.mark.skip(reason="slow: set ROOMCAST_SLOW=1"))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport():
+    report = yield
+    if report.failed:
+        report.sections += [(process.name, process.output[-10_000:]) for process in harness.started if process.output]
+    return report
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _module_scope():
+    """Gives each test module its own temporary folder, so that it finds no other module's workers."""
+    with tempfile.TemporaryDirectory(prefix="rc") as folder, pytest.MonkeyPatch.context() as patch, harness.scope():
+        patch.setenv("TMPDIR", folder)
+        yield
+
+
+@pytest.fixture(autouse=True)
+def _test_scope():
+    with harness.scope():
+        yield
