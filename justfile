@@ -43,6 +43,14 @@ newest-crates:
 lint:
     cluster-tests/js/node_modules/.bin/eslint --config cluster-tests/js/eslint.config.mjs . && src/nodejs/node_modules/.bin/tsc --project cluster-tests/js
 
+# Installs ruff and mypy for `lint-python`, in the pinned versions.
+python-linters:
+    python3 -m venv target/python-linters && target/python-linters/bin/pip install --quiet --no-compile --disable-pip-version-check --constraint src/python/tests/requirements.txt --constraint src/python/tests/requirements-slow.txt ruff mypy
+
+# Runs ruff on all Python, and mypy in strict mode on the package; needs the recipe `python-linters`.
+lint-python:
+    PATH="$PWD/target/python-linters/bin:$PATH" && ruff check && ruff format --check && cd src/python && mypy
+
 # Runs all tests. A test whose tool is missing is skipped with a reason, unless ROOMCAST_REQUIRE_ALL=1.
 test:
     cargo test --workspace

@@ -1,4 +1,7 @@
-"""Checks what check.sh makes of the manifests of a user: `manifests.py FILE`. They have been given other names, a namespace and a common label."""
+"""Checks what check.sh makes of the manifests of a user: `manifests.py FILE`.
+
+They have been given other names, a namespace and a common label.
+"""
 
 import re
 import sys

@@ -1,9 +1,9 @@
-//! Runs the npm package's own tests, which need Node.js, so that `cargo test --workspace` covers everything. They take longer than any
+//! Runs the tests of the npm package and the Python package, so that `cargo test --workspace` covers everything. They take longer than any
 //! other test. Tests start in alphabetical order, so this module's name sorts first.
 
 use tokio::process::Command;
 
-use crate::{nodejs, processes};
+use crate::{nodejs, processes, python};
 
 /// The files that belong to the slow tests: long variants of what other files test, and those that pack, install or check types.
 const SLOW_FILES: [&str; 17] = [
@@ -44,7 +44,12 @@ async fn the_npm_package_passes_its_tests() {
     }
 }
 
-/// The test files of this run.
+#[tokio::test]
+async fn the_python_package_passes_its_tests() {
+    python::run_tests().await;
+}
+
+/// The npm package's test files for this run.
 fn files() -> Vec<String> {
     let entries = std::fs::read_dir(format!("{}/tests", processes::PACKAGE)).unwrap();
     let mut files: Vec<_> =

@@ -23,6 +23,7 @@ mod node_api;
 mod nodejs;
 mod presence;
 mod processes;
+mod python;
 mod redis_emitters;
 mod reference;
 mod released;

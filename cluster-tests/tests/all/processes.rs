@@ -297,6 +297,11 @@ pub(crate) fn returns() -> &'static Path {
     program("example", "returns")
 }
 
+/// The server whose clients order operations: `tests/selects/server.rs`.
+pub(crate) fn selects() -> &'static Path {
+    program("example", "selects")
+}
+
 /// A plain socketioxide program that was migrated to roomcast: `tests/moved/server.rs`.
 pub(crate) fn moved() -> &'static Path {
     program("example", "moved")
@@ -319,10 +324,19 @@ pub(crate) fn roomcast() -> &'static Path {
 
 /// The addon of the npm package.
 pub(crate) fn addon() -> &'static Path {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    // `cargo test` does not build it. With an example, the dependencies have the same features as for tests.
-    let build = || cargo_build(ROOT, "the addon", &["--lib", "--example", "chat"]);
-    BUILT.get_or_init(|| find(&build(), "cdylib", "roomcast_nodejs").to_owned())
+    binding("roomcast_nodejs")
+}
+
+/// The extension module of the Python package.
+pub(crate) fn extension() -> &'static Path {
+    binding("roomcast_python")
+}
+
+fn binding(name: &str) -> &'static Path {
+    static BUILT: OnceLock<Vec<(String, String, PathBuf)>> = OnceLock::new();
+    // `cargo test` does not build them. With an example, the dependencies have the same features as for tests.
+    let build = || cargo_build(ROOT, "a binding", &["--lib", "--example", "chat"]);
+    find(BUILT.get_or_init(build), "cdylib", name)
 }
 
 /// The names and files of the workspace's libraries and all their dependencies.
@@ -460,23 +474,30 @@ fn install(folder: &str) -> Result<(), String> {
 /// Python with packages from PyPI, which are installed on demand into a folder in `target`; `None` if the test must be skipped.
 pub(crate) fn python_with(folder: &str, packages: &[&str]) -> Option<PathBuf> {
     let python = tool("python3")?;
-    let folder = Path::new(ROOT).join("target").join(folder);
+    let target = Path::new(ROOT).join("target");
+    fs::create_dir_all(&target).unwrap();
+    // Other tests, also in another process, may want the same folder.
+    let lock = File::create(target.join(format!("{folder}.lock"))).unwrap();
+    lock.lock().unwrap();
+    let folder = target.join(folder);
     let [own, done] = ["bin/python", "installed"].map(|file| folder.join(file));
-    if !done.is_file() {
-        print_line(&format!("pip installs {}", packages.join(" ")));
+    let wanted = packages.join("\n");
+    let is_installed = || own.is_file() && fs::read_to_string(&done).is_ok_and(|listed| listed == wanted);
+    if !is_installed() {
+        print_line(&format!("pip installs the packages of {}", folder.display()));
         let run = |program: &Path, args: &[&str]| {
             let ended = std::process::Command::new(program).args(args).stdout(Stdio::null()).status();
             ended.is_ok_and(|status| status.success())
         };
         let install = ["-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check"];
         let pip = [&install, packages].concat();
-        if with_lower_priority(|| run(&python, &["-m", "venv", folder.to_str().unwrap()]) && run(&own, &pip))
-        {
-            fs::write(&done, "").unwrap();
+        let venv = ["-m", "venv", "--clear", folder.to_str().unwrap()];
+        if with_lower_priority(|| run(&python, &venv) && run(&own, &pip)) {
+            fs::write(&done, &wanted).unwrap();
         }
     }
     let install = "install python3-venv, and let pip reach PyPI";
-    require("packages from PyPI", install, done.is_file().then_some(own))
+    require("packages from PyPI", install, is_installed().then_some(own))
 }
 
 /// A folder with the newest Node.js and the newest packages that the npm package allows, installed on demand; `None` if the test must be
