@@ -7,6 +7,8 @@ use crate::base::ids::NodeId;
 use crate::base::parse::{bytes, closest, duration, list, plain};
 use crate::node::application::probe::AppProbe;
 use crate::node::builder::IdSource;
+#[cfg(feature = "status")]
+use crate::node::builder::{Port, Service};
 use crate::node::config::{Config, FRAME_SIZES, FRAME_SIZES_TEXT};
 use crate::node::error::StartError;
 use crate::node::{Node, NodeBuilder};
@@ -88,30 +90,18 @@ impl NodeBuilder {
             }));
         }
         #[cfg(feature = "status")]
-        if let Some(addr) = get("ROOMCAST_STATUS") {
-            builder.on_start.push(Box::new(move |node| {
-                crate::status::serve_until_stopped(node, &addr).map_err(|error| {
-                    StartError::Config(format!(
-                        "cannot serve the status on ROOMCAST_STATUS={addr}: {error}; expected an address of this machine and a free \
-                         port, like 127.0.0.1:9001"
-                    ))
-                })
-            }));
+        if let Some(setting) = get("ROOMCAST_STATUS") {
+            let serve = crate::status::serve_until_stopped;
+            builder.ports.push(Port { service: Service::Status, setting, serve });
         }
         #[cfg(all(feature = "events", feature = "status"))]
-        if let Some(addr) = get("ROOMCAST_REDIS") {
+        if let Some(setting) = get("ROOMCAST_REDIS") {
             if builder.emit_token.is_none() {
                 let reason = "ROOMCAST_REDIS needs ROOMCAST_EMIT_TOKEN, which is the password for emitters";
                 return Err(StartError::Config(reason.to_owned()));
             }
-            builder.on_start.push(Box::new(move |node| {
-                crate::ingress::redis::serve_until_stopped(node, &addr).map_err(|error| {
-                    StartError::Config(format!(
-                        "cannot listen on ROOMCAST_REDIS={addr}: {error}; expected an address of this machine and a free port, like \
-                         127.0.0.1:6379"
-                    ))
-                })
-            }));
+            let serve = crate::ingress::redis::serve_until_stopped;
+            builder.ports.push(Port { service: Service::Redis, setting, serve });
         }
         read_config(&mut builder.config, &get)?;
         let origin = |name: &str| format!("environment variable {name}");

@@ -11,15 +11,15 @@ use tokio::time::timeout;
 use super::messages::{ClusterEvent, Message};
 use super::seeds::Seeds;
 use super::system::trim_memory;
-use super::workers::{Turn, Worker, has_settings};
+use super::workers::{Turn, Worker, has_settings, ports};
 use super::{Options, Queue, Result};
 use crate::base::{parse, tasks};
 use crate::engine::router::Pushes;
 use crate::ingress::emitter::Emitter;
+use crate::node::builder::Service;
 use crate::node::error::StartError;
 use crate::node::{Node, NodeBuilder};
 use crate::peers::close::End;
-use crate::status::StatusServer;
 
 /// How long an exiting process waits to notify the other servers that this one has stopped.
 const STOP_TIMEOUT: Duration = Duration::from_millis(200);
@@ -36,6 +36,8 @@ pub struct Launch {
     role: Role,
     has_replay: bool,
     worker_keys: Vec<String>,
+    /// Seeds that do not count as settings.
+    more_seeds: Vec<String>,
     seeds: Option<Arc<Seeds>>,
     queue: Arc<Queue>,
 }
@@ -43,7 +45,7 @@ pub struct Launch {
 /// A server of the cluster, or an emitter.
 pub struct Host {
     /// `None` once [`drain`](Self::drain) was called, which then owns the server and frees its port at the end.
-    running: Mutex<Option<Running>>,
+    running: Mutex<Option<Node>>,
     weak: Box<dyn Fn() -> Option<Node> + Send + Sync>,
     /// Completes when the server has left. `None` before [`drain`](Self::drain) is called.
     leaving: Mutex<Option<oneshot::Receiver<()>>>,
@@ -53,22 +55,18 @@ pub struct Host {
     pub queue: Arc<Queue>,
 }
 
-struct Running {
-    node: Node,
-    status: Vec<StatusServer>,
-}
-
 impl Launch {
     /// Reads the options and the environment.
     pub fn new(mut options: Options, role: Role, queue: Arc<Queue>) -> Result<Self> {
         let worker_keys = std::mem::take(&mut options.worker_keys);
+        let more_seeds = std::mem::take(&mut options.more_seeds);
         let has_replay = options.keep_missed;
         let seeds = options.has_seed_function.then(|| Seeds::new(Arc::clone(&queue)));
         let mut builder = options.into_builder()?;
         if let Some(seeds) = seeds.clone() {
             builder = builder.seed_function(move || Arc::clone(&seeds).look_up());
         }
-        Ok(Self { builder, role, has_replay, worker_keys, seeds, queue })
+        Ok(Self { builder, role, has_replay, worker_keys, more_seeds, seeds, queue })
     }
 
     /// Whether it has any way to find a server.
@@ -78,7 +76,7 @@ impl Launch {
 
     /// Starts the host. A server waits until it is linked to the others, because its clients would otherwise miss their messages.
     pub async fn start(self) -> Result<Host> {
-        let Self { mut builder, role, has_replay, worker_keys, seeds, queue } = self;
+        let Self { mut builder, role, has_replay, worker_keys, more_seeds, seeds, queue } = self;
         let is_on_its_own = !has_settings(&builder);
         let warn = |error: &std::io::Error| {
             if is_on_its_own {
@@ -93,6 +91,8 @@ impl Launch {
         if let Some(turn) = &mut turn {
             builder = turn.configure(builder, role == Role::Emitter)?;
         }
+        builder = builder.seeds(more_seeds);
+        let ports = std::mem::take(&mut builder.ports);
         let node = match role {
             Role::Server => builder.start().await?,
             Role::Emitter => builder.start_as(true).await?,
@@ -109,6 +109,10 @@ impl Launch {
             }
             let event_loop = Arc::clone(&queue);
             node.watch_event_loop(Box::new(move || event_loop.probe()));
+            for port in &ports {
+                let opening = ports::open(&node, worker.as_deref(), port.service, port.addr());
+                opening.await.map_err(|error| port.error(&error))?;
+            }
             // A seed function cannot run while the binding waits for this start.
             if seeds.is_none() { node.bootstrap().await } else { Ok(()) }
         };
@@ -118,7 +122,7 @@ impl Launch {
             return Err(error.into());
         }
         let weak = Box::new(node.downgrade());
-        let running = Mutex::new(Some(Running { node, status: Vec::new() }));
+        let running = Mutex::new(Some(node));
         Ok(Host { running, weak, leaving: Mutex::default(), role, seeds, worker, queue })
     }
 }
@@ -126,7 +130,7 @@ impl Launch {
 impl Host {
     /// The server, until it drains.
     pub fn node(&self) -> Result<Node> {
-        Ok(self.running.lock().as_ref().ok_or("the server has stopped")?.node.clone())
+        Ok(self.running.lock().clone().ok_or("the server has stopped")?)
     }
 
     /// The server, until it has left. While it drains, it still forwards requests to the owners of their sessions.
@@ -176,19 +180,20 @@ impl Host {
 
     /// Serves status, metrics, probes and the dashboard. Returns the address.
     pub async fn serve_status(&self, address: &str) -> Result<String> {
-        let addresses = parse::own_addresses(address);
-        if addresses.is_empty() {
-            return Err(format!(
-                "invalid status address {address:?}: expected ip:port, like 127.0.0.1:9090 or [::1]:9090"
-            )
-            .into());
-        }
-        let server = crate::status::serve(&self.node()?, &addresses[..]).await?;
-        let address = server.local_addr().to_string();
-        if let Some(running) = &mut *self.running.lock() {
-            running.status.push(server);
-        }
-        Ok(address)
+        let address = match parse::own_addresses(address)[..] {
+            [] => {
+                let expected = "expected ip:port, like 127.0.0.1:9090 or [::1]:9090";
+                return Err(format!("invalid status address {address:?}: {expected}").into());
+            }
+            [only] => only.to_string(),
+            _ => address.to_owned(),
+        };
+        Ok(ports::open(&self.node()?, self.worker.as_deref(), Service::Status, &address).await?.to_string())
+    }
+
+    /// Whether a listening socket of this process belongs to roomcast. `address` is `ip:port`, or `@` and an abstract name.
+    pub fn is_own_listener(address: &str) -> bool {
+        ports::is_own(address)
     }
 
     /// Waits until the other servers have everything, or it is lost. Returns the number of messages that were lost so far.
@@ -226,8 +231,8 @@ impl Host {
                 let _ = earlier.await;
             }
             let Some(running) = running else { return };
-            running.node.drain().await;
-            running.node.stop().await;
+            running.drain().await;
+            running.stop().await;
             drop(running);
             // The events of the last losses go ahead of the response, after which the process may exit.
             tokio::task::yield_now().await;

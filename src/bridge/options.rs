@@ -20,7 +20,7 @@ pub struct Options {
     seeds: Option<Vec<String>>,
     /// Further seeds, which do not replace those of the environment.
     #[serde(default)]
-    more_seeds: Vec<String>,
+    pub(super) more_seeds: Vec<String>,
     /// Whether the seeds come from a function: see `Seeds`.
     #[serde(default)]
     pub(super) has_seed_function: bool,
@@ -64,7 +64,7 @@ impl Options {
         ];
         let replaced = replaced.into_iter().filter_map(|(name, is_replaced)| is_replaced.then_some(name));
         let mut builder = NodeBuilder::from_env_without(&replaced.collect::<Vec<_>>())?;
-        builder = builder.seeds(self.seeds.unwrap_or_default()).seeds(self.more_seeds);
+        builder = builder.seeds(self.seeds.unwrap_or_default());
         if let Some(cluster) = self.cluster {
             builder = builder.cluster(cluster);
         }

@@ -1,12 +1,14 @@
 //! [`NodeBuilder`] collects a server's settings. The setters never fail: values are validated at startup.
 
+use std::io;
+use std::net::TcpListener;
 use std::sync::Arc;
 
 use quinn::AsyncUdpSocket;
 
 use super::Node;
 use crate::base::ids::Incarnation;
-use crate::base::parse::{list, plain};
+use crate::base::parse::{bind, list, plain};
 use crate::base::trace::Tracer;
 use crate::gossip::discovery::{Resolver, SeedFunction, SystemResolver};
 use crate::node::config::Config;
@@ -16,6 +18,43 @@ use crate::quic::tls::{ClusterSecret, PemFiles};
 
 /// A hook that runs once the server has started.
 pub(crate) type OnStart = Box<dyn FnOnce(&Node) -> Result<(), StartError> + Send + Sync>;
+
+/// What a TCP port of a server is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Service {
+    Status,
+    Redis,
+}
+
+/// A TCP port that an environment variable asks for. It opens once the server has started.
+pub(crate) struct Port {
+    pub(crate) service: Service,
+    /// The value of the variable.
+    pub(crate) setting: String,
+    /// Serves the port until the server stops.
+    pub(crate) serve: fn(&Node, TcpListener) -> io::Result<()>,
+}
+
+impl Port {
+    pub(crate) fn addr(&self) -> &str {
+        let scheme = match self.service {
+            Service::Status => "http://",
+            Service::Redis => "redis://",
+        };
+        self.setting.strip_prefix(scheme).unwrap_or(&self.setting)
+    }
+
+    pub(crate) fn error(&self, error: &io::Error) -> StartError {
+        let (action, example) = match self.service {
+            Service::Status => ("serve the status on ROOMCAST_STATUS", 9001),
+            Service::Redis => ("listen on ROOMCAST_REDIS", 6379),
+        };
+        StartError::Config(format!(
+            "cannot {action}={}: {error}; expected an address of this machine and a free port, like 127.0.0.1:{example}",
+            self.setting
+        ))
+    }
+}
 
 /// Where the server id comes from. Several processes can share one environment, so an id from there may need a suffix.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,6 +89,7 @@ pub struct NodeBuilder {
     pub(super) resolver: Arc<dyn Resolver>,
     pub(super) platform: Arc<dyn Platform>,
     pub(crate) on_start: Vec<OnStart>,
+    pub(crate) ports: Vec<Port>,
     /// For simulations: the socket, the random seed and the incarnation.
     pub(super) simulated: Option<(Arc<dyn AsyncUdpSocket>, u64, Incarnation)>,
 }
@@ -75,6 +115,7 @@ impl NodeBuilder {
             platform: Arc::new(Os),
             tracer: None,
             on_start: Vec::new(),
+            ports: Vec::new(),
             simulated: None,
         }
     }
@@ -169,7 +210,7 @@ impl NodeBuilder {
     #[doc(hidden)]
     pub fn seed_function<F>(mut self, function: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
-        F: Future<Output = std::io::Result<Vec<String>>> + Send + 'static,
+        F: Future<Output = io::Result<Vec<String>>> + Send + 'static,
     {
         self.seed_function = Some(SeedFunction(Arc::new(move || Box::pin(function()))));
         self
@@ -214,8 +255,13 @@ impl NodeBuilder {
     /// [`StartError`]. Nothing is left running.
     pub async fn start(mut self) -> Result<Node, StartError> {
         let on_start = std::mem::take(&mut self.on_start);
+        let ports = std::mem::take(&mut self.ports);
         let node = self.start_as(false).await?;
         on_start.into_iter().try_for_each(|on_start| on_start(&node))?;
+        for port in ports {
+            let serving = bind(port.addr()).and_then(|listener| (port.serve)(&node, listener));
+            serving.map_err(|error| port.error(&error))?;
+        }
         Ok(node)
     }
 }

@@ -307,7 +307,7 @@ impl Node {
     }
 
     /// Returns a weak handle: a function that yields a clone as long as another clone exists. It does not keep the server running.
-    pub(crate) fn downgrade(&self) -> impl Fn() -> Option<Self> + Send + 'static + use<> {
+    pub(crate) fn downgrade(&self) -> impl Fn() -> Option<Self> + Send + Sync + 'static + use<> {
         let inner = Arc::downgrade(&self.inner);
         move || inner.upgrade().map(|inner| Self { inner })
     }

@@ -1,7 +1,10 @@
 //! The accept loop of the status port. Probes are served even when other connections fill the port, or when the process has run out of
 //! file descriptors. Otherwise a server that still serves its clients would be restarted.
 
+use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::Router;
@@ -24,16 +27,23 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HEADER_BYTES: usize = 16 * 1024;
 /// The number of spare file descriptors. They are closed to make room for connections when the process runs out of descriptors.
 const SPARE_FILES: usize = 16;
+/// How long a deferring process leaves a connection to the other processes with the same socket.
+const DEFERRAL: Duration = Duration::from_millis(20);
 
 /// Serves connections until `router` returns `None`.
-pub(super) async fn accept(listener: TcpListener, router: impl Fn() -> Option<Router>) {
-    accept_into(&mut Connections::default(), listener, router).await;
+pub(super) async fn accept(
+    listener: TcpListener,
+    router: impl Fn() -> Option<Router>,
+    defers: impl Fn() -> bool + Sync,
+) {
+    accept_into(&mut Connections::default(), listener, router, defers).await;
 }
 
 async fn accept_into(
     connections: &mut Connections,
     listener: TcpListener,
     router: impl Fn() -> Option<Router>,
+    defers: impl Fn() -> bool + Sync,
 ) {
     let mut spares = Vec::new();
     let refill = |spares: &mut Vec<Socket>| {
@@ -46,7 +56,7 @@ async fn accept_into(
     refill(&mut spares);
     loop {
         tokio::select! {
-            accepted = listener.accept() => match accepted {
+            accepted = next(&listener, &defers) => match accepted {
                 Ok((stream, _)) => {
                     while connections.len() >= MAX_CONNECTIONS {
                         connections.make_room().await;
@@ -62,6 +72,24 @@ async fn accept_into(
             // Client connections may take the freed descriptor, so the spares are refilled immediately.
             Some(()) = connections.join_next() => refill(&mut spares),
             () = sleep(GRACE), if spares.len() < SPARE_FILES => refill(&mut spares),
+        }
+    }
+}
+
+/// Accepts a connection. While `defers` holds, it only looks for one after each [`DEFERRAL`]. Cancel safe.
+async fn next(
+    listener: &TcpListener,
+    defers: &(impl Fn() -> bool + Sync),
+) -> io::Result<(TcpStream, SocketAddr)> {
+    loop {
+        let eager =
+            poll_fn(|cx| if defers() { Poll::Ready(None) } else { listener.poll_accept(cx).map(Some) });
+        if let Some(accepted) = eager.await {
+            return accepted;
+        }
+        sleep(DEFERRAL).await;
+        if let Poll::Ready(accepted) = poll_fn(|cx| Poll::Ready(listener.poll_accept(cx))).await {
+            return accepted;
         }
     }
 }
@@ -106,7 +134,7 @@ mod tests {
             }
         };
         tokio::select! {
-            () = accept_into(&mut connections, listener, || Some(router.clone())) => unreachable!(),
+            () = accept_into(&mut connections, listener, || Some(router.clone()), || false) => unreachable!(),
             () = probes => {}
         }
         assert!(connections.handles() < 10, "{}", connections.handles());

@@ -52,7 +52,7 @@ pub(super) fn text(report: &Report, is_live: bool) -> String {
         ["version", "cluster", "node"],
         [(build, 1.0)],
     );
-    page.add("live", "1 while the server is alive, as reported by /livez", [], [([], flag(is_live))]);
+    page.live(is_live);
     for (name, help, value) in SERVER {
         page.add(name, help, [], [([], value(report))]);
     }
@@ -64,6 +64,14 @@ pub(super) fn text(report: &Report, is_live: bool) -> String {
         page.add(name, help, ["peer"], report.links.iter().map(|link| ([&*link.peer], value(link))));
     }
     page.links(&report.links);
+    page.0
+}
+
+/// The metrics of a server that does not respond.
+#[cfg(feature = "bridge")]
+pub(crate) fn of_stalled_server() -> String {
+    let mut page = Page(String::new());
+    page.live(false);
     page.0
 }
 
@@ -88,6 +96,10 @@ impl Page {
             let labels = if N == 0 { labels } else { format!("{{{labels}}}") };
             let _ = writeln!(self.0, "roomcast_{name}{labels} {value}");
         }
+    }
+
+    fn live(&mut self, is_live: bool) {
+        self.add("live", "1 while the server is alive, as reported by /livez", [], [([], flag(is_live))]);
     }
 
     fn labelled(&mut self, report: &Report) {

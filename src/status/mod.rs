@@ -19,7 +19,7 @@
 //! ```
 
 mod accept;
-mod metrics;
+pub(crate) mod metrics;
 mod report;
 
 use std::io;
@@ -35,7 +35,6 @@ use tokio::task::JoinHandle;
 
 use self::accept::accept;
 pub use self::report::{LinkReport, MemberReport, MemoryReport, Report, SeedReport, Traffic};
-use crate::base::parse::bind;
 use crate::base::tasks;
 use crate::node::Node;
 pub use crate::node::survey::{
@@ -108,16 +107,31 @@ pub fn serve_on(node: &Node, listener: TcpListener) -> io::Result<StatusServer> 
     let addr = listener.local_addr()?;
     tracing::info!(node = %node.id(), %addr, "the status endpoint listens");
     let router = router(node);
-    Ok(StatusServer { addr, task: tasks::spawn(accept(listener, move || Some(router.clone()))) })
+    Ok(StatusServer { addr, task: tasks::spawn(accept(listener, move || Some(router.clone()), || false)) })
 }
 
 /// Like [`serve`], until the server stops. Does not keep the server running.
-pub(crate) fn serve_until_stopped(node: &Node, addr: &str) -> io::Result<()> {
-    let listener = bind(addr.strip_prefix("http://").unwrap_or(addr))?;
+pub(crate) fn serve_until_stopped(node: &Node, listener: std::net::TcpListener) -> io::Result<()> {
     tracing::info!(node = %node.id(), addr = %listener.local_addr()?, "the status endpoint listens");
+    serve_with(node, listener, router, |_| false)
+}
+
+/// Like [`serve_until_stopped`], with other routes. While `defers` holds, other processes with the same socket get its connections first.
+pub(crate) fn serve_with(
+    node: &Node,
+    listener: std::net::TcpListener,
+    routes: impl Fn(&Node) -> Router + Send + 'static,
+    defers: fn(&Node) -> bool,
+) -> io::Result<()> {
     node.inner.surveys.expect_callers();
-    let (listener, get_node) = (TcpListener::from_std(listener)?, node.downgrade());
-    node.run_until_stopped(accept(listener, move || get_node().as_ref().map(router)));
+    let listener = TcpListener::from_std(listener)?;
+    let for_routes = node.downgrade();
+    let for_deferral = node.downgrade();
+    node.run_until_stopped(accept(
+        listener,
+        move || for_routes().as_ref().map(&routes),
+        move || for_deferral().as_ref().is_some_and(defers),
+    ));
     Ok(())
 }
 
@@ -158,10 +172,13 @@ async fn cluster(State(node): State<Node>) -> Response {
     Json(&*ClusterReport::collect(&node).await).into_response()
 }
 
-async fn metrics(State(node): State<Node>) -> impl IntoResponse {
+async fn metrics(State(node): State<Node>) -> Response {
     let is_live = node.check_live().await.is_ok();
-    let text = metrics::text(&Report::collect(&node), is_live);
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
+    metrics_response(metrics::text(&Report::collect(&node), is_live))
+}
+
+pub(crate) fn metrics_response(text: String) -> Response {
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 
 /// The dashboard. Its content security policy allows only its own script, and only requests to this server.

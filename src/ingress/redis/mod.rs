@@ -20,7 +20,6 @@ use tokio::time::{sleep, timeout};
 use self::emitter_payloads::{decode_publish, decode_stream_entry, excerpt};
 use self::resp::{Decoder, Limits, Reply, RespCommand};
 use super::command::{Action, Command, is_token, wait_for_bootstrap};
-use crate::base::parse;
 use crate::base::tcp_port::{Connections, Proof};
 use crate::engine::router::counters::Warning;
 use crate::node::Node;
@@ -52,9 +51,9 @@ struct Port {
     old_emitters: Warning,
 }
 
-/// Accepts commands on `addr` until the server stops. Does not keep the server running.
-pub(crate) fn serve_until_stopped(node: &Node, addr: &str) -> io::Result<()> {
-    serve(node, parse::bind(addr.strip_prefix("redis://").unwrap_or(addr))?, MAX_CONNECTIONS)
+/// Accepts commands until the server stops. Does not keep the server running.
+pub(crate) fn serve_until_stopped(node: &Node, listener: std::net::TcpListener) -> io::Result<()> {
+    serve(node, listener, MAX_CONNECTIONS)
 }
 
 fn serve(node: &Node, listener: std::net::TcpListener, max_connections: usize) -> io::Result<()> {
@@ -376,6 +375,7 @@ mod tests {
 
     use super::*;
     use crate::ClusterSecret;
+    use crate::base::parse;
 
     #[tokio::test]
     async fn emitters_wait_until_bootstrap_is_complete() {

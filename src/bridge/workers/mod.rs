@@ -1,0 +1,226 @@
+//! Lets the workers of one application on one machine find each other, and share a generated secret if they have no settings.
+//!
+//! Each worker lists itself in a private folder, under the keys by which the binding names the application. Workers with a common key are
+//! *siblings*. They start one at a time, so each sees all earlier ones.
+
+// folder   the locked files that list the workers
+// ports    TCP ports that siblings serve together
+// lending  passes a listening socket to a sibling
+// status   the status endpoint on a shared port
+// metrics  merges the metrics of siblings
+
+mod folder;
+mod lending;
+mod metrics;
+pub(super) mod ports;
+mod status;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use self::folder::{Folder, Locked};
+use super::Result;
+use crate::base::parse::{MAX_PORTS, own_addresses};
+use crate::node::builder::IdSource;
+use crate::node::{Node, NodeBuilder};
+use crate::quic::tls::ClusterSecret;
+
+/// How often a worker looks for siblings.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Record {
+    id: String,
+    /// The advertised address. `None` for an emitter.
+    address: Option<SocketAddr>,
+    /// The listen address of a server, as it was configured.
+    listen: Option<String>,
+    /// Only a generated one.
+    secret: Option<String>,
+    /// A digest of the seeds with each secret or authority that the worker accepts. Only siblings with a common one dial each other.
+    trust: Vec<Vec<u8>>,
+}
+
+/// A worker's turn to start. No other worker of this user starts until it is dropped.
+pub(super) struct Turn {
+    worker: Worker,
+    siblings: Vec<Record>,
+    /// The worker's only port, if it may take another one because a sibling may have it.
+    widened: Option<SocketAddr>,
+    _lock: Locked,
+}
+
+pub(super) struct Worker {
+    folder: Folder,
+    keys: Vec<String>,
+    own: Record,
+    /// Whether its siblings are its seeds.
+    has_sibling_seeds: bool,
+}
+
+/// Whether the user has said how this process joins a cluster.
+pub(super) fn has_settings(builder: &NodeBuilder) -> bool {
+    let has_address = builder.has_env_listen || builder.listen != NodeBuilder::new().listen;
+    has_address || builder.secret.is_some() || builder.pem.is_some() || builder.has_seeds()
+}
+
+impl Turn {
+    pub(super) async fn take(keys: &[String], builder: &NodeBuilder) -> io::Result<Self> {
+        let folder = Folder::find()?;
+        let lock = folder.take_turn().await?;
+        // Containers can share a temporary folder without sharing their loopback interface.
+        let network = std::fs::read_link("/proc/self/ns/net").unwrap_or_default();
+        let scope =
+            format!("{} {} {}", network.display(), builder.cluster.to_lowercase(), has_settings(builder));
+        let keys: Vec<_> = keys.iter().map(|key| format!("{scope} {key}")).collect();
+        let mut siblings = folder.list(&keys)?;
+        if siblings.is_empty() && !has_settings(builder) {
+            // A second secret would split the workers for good.
+            folder.await_repairs().await?;
+            siblings = folder.list(&keys)?;
+        }
+        let worker = Worker { folder, keys, own: Record::default(), has_sibling_seeds: false };
+        Ok(Self { worker, siblings, widened: None, _lock: lock })
+    }
+
+    /// Supplies the settings that a worker lacks, and keeps it from using the id or the port of a sibling.
+    pub(super) fn configure(&mut self, mut builder: NodeBuilder, is_emitter: bool) -> Result<NodeBuilder> {
+        let is_on_its_own = !has_settings(&builder);
+        if is_on_its_own {
+            let shared = self.siblings.iter().find_map(|sibling| sibling.secret.as_deref());
+            let secret = shared.map_or_else(ClusterSecret::generate, ClusterSecret::parse)?;
+            self.worker.own.secret = Some(secret.to_text());
+            builder.advertise = None;
+            builder.is_pod = false;
+            builder = builder.listen("127.0.0.1:0").secret(secret);
+        }
+        if !is_emitter {
+            self.worker.own.listen = Some(builder.listen.clone());
+            self.widen_port(&mut builder);
+        }
+        self.worker.own.trust = trust(&builder);
+        let has_servers = !addresses(&self.siblings, &self.worker.own.trust).is_empty();
+        // With seeds, the start waits for the links, so that the first clients miss nothing.
+        if is_on_its_own || has_servers && !builder.has_seeds() {
+            self.worker.has_sibling_seeds = true;
+            let folder = self.worker.folder.clone();
+            let keys = self.worker.keys.clone();
+            let trust = self.worker.own.trust.clone();
+            builder = builder.seed_function(move || {
+                let found = folder.list(&keys).map(|siblings| addresses(&siblings, &trust));
+                std::future::ready(found.map(|found| found.iter().map(SocketAddr::to_string).collect()))
+            });
+        }
+        Ok(self.avoid_taken_id(builder, is_emitter))
+    }
+
+    /// Lists the worker until it stops.
+    pub(super) fn register(self, node: &Node) -> io::Result<Arc<Worker>> {
+        if let Some(listen) = self.widened.filter(|listen| listen.port() != node.local_addr().port()) {
+            tracing::warn!(%listen, "another worker has this port, so this one takes the next free one: give ROOMCAST_LISTEN and \
+                ROOMCAST_SEEDS a range with two ports for each worker, like 7946-7953, or other machines may not find the workers after a reload");
+        }
+        let mut worker = self.worker;
+        worker.own.id = node.id().to_string();
+        worker.own.address = (!node.engine().router.config.is_emitter).then(|| node.advertise_addr());
+        node.run_until_stopped(worker.folder.register(&worker.keys, &worker.own)?.keep());
+        let worker = Arc::new(worker);
+        if worker.own.secret.is_some() {
+            node.run_until_stopped(Arc::clone(&worker).warn_of_second_secret());
+        } else if !worker.has_sibling_seeds {
+            node.run_until_stopped(Arc::clone(&worker).keep_dialling(node.downgrade()));
+        }
+        Ok(worker)
+    }
+
+    fn widen_port(&mut self, builder: &mut NodeBuilder) {
+        let [listen] = own_addresses(&builder.listen)[..] else { return };
+        if listen.port() != 0 && self.siblings.iter().any(|it| it.listen == self.worker.own.listen) {
+            builder.listen = format!("{listen}-{}", listen.port().saturating_add(MAX_PORTS as u16 - 1));
+            self.widened = Some(listen);
+        }
+    }
+
+    fn avoid_taken_id(&self, builder: NodeBuilder, is_emitter: bool) -> NodeBuilder {
+        let gets_suffix = if is_emitter {
+            builder.id_source != IdSource::Code
+        } else {
+            builder.id_source == IdSource::PodName && own_addresses(&builder.listen).len() > 1
+        };
+        let is_taken = |id: &&String| !gets_suffix && self.siblings.iter().any(|it| it.id == **id);
+        let Some(id) = builder.id.as_ref().filter(is_taken) else { return builder };
+        // An id has at most 63 characters, and pod names differ in their last ones.
+        let end: String = id.chars().skip(id.len().saturating_sub(52)).collect();
+        builder.id(format!("{end}.{}", std::process::id()))
+    }
+}
+
+impl Worker {
+    /// Whether the cluster is confined to this machine, and none of its servers runs.
+    pub(super) fn has_no_servers(&self, node: &Node) -> bool {
+        if self.own.secret.is_none() {
+            return false;
+        }
+        let Ok(servers) = self.servers() else { return false };
+        let is_empty = servers.is_empty();
+        dial(node, servers);
+        is_empty
+    }
+
+    /// The listed servers that this worker can link to, including itself.
+    fn servers(&self) -> io::Result<Vec<SocketAddr>> {
+        Ok(addresses(&self.folder.list(&self.keys)?, &self.own.trust))
+    }
+
+    /// The configured seeds may not lead to the siblings. A worker that never has any keeps only its configured seeds.
+    async fn keep_dialling(self: Arc<Self>, node: impl Fn() -> Option<Node>) {
+        let mut has_had_siblings = false;
+        loop {
+            let servers = self.servers().unwrap_or_default();
+            has_had_siblings |= servers.iter().any(|address| Some(*address) != self.own.address);
+            if let Some(node) = node().filter(|_| has_had_siblings) {
+                dial(&node, servers);
+            }
+            sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    async fn warn_of_second_secret(self: Arc<Self>) {
+        let is_other = |sibling: &Record| sibling.secret != self.own.secret;
+        while !self.folder.list(&self.keys).is_ok_and(|siblings| siblings.iter().any(is_other)) {
+            sleep(10 * LOOK_INTERVAL).await;
+        }
+        tracing::error!(node = %self.own.id, "the workers form separate clusters, because one started while it could not see the others: \
+            restart all workers at once, or set ROOMCAST_SECRET");
+    }
+}
+
+fn dial(node: &Node, servers: Vec<SocketAddr>) {
+    // An empty list would count as a failed lookup.
+    if !servers.is_empty() {
+        node.look_at("the other workers", servers);
+    }
+}
+
+fn addresses(siblings: &[Record], trust: &[Vec<u8>]) -> Vec<SocketAddr> {
+    let can_link = |sibling: &&Record| sibling.trust.iter().any(|it| trust.contains(it));
+    siblings.iter().filter(can_link).filter_map(|sibling| sibling.address).collect()
+}
+
+fn trust(builder: &NodeBuilder) -> Vec<Vec<u8>> {
+    let texts = match (&builder.pem, &builder.secret) {
+        (Some(files), _) => vec![files.ca.display().to_string()],
+        (None, Some(secret)) => builder.accepted.iter().chain([secret]).map(ClusterSecret::to_text).collect(),
+        (None, None) => Vec::new(),
+    };
+    // Workers with different seeds may be meant for different clusters.
+    let with_seeds = texts.iter().map(|text| format!("{text} {:?}", builder.seeds));
+    with_seeds.map(|text| digest(&SHA256, text.as_bytes()).as_ref().to_vec()).collect()
+}
