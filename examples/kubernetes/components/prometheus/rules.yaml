@@ -14,10 +14,10 @@ spec:
         # conditions are needed. A server that leaves counts, because it may take long until its clients have gone.
         - alert: RoomcastSplit
           expr: >-
-            min by (namespace, cluster) (sum without (state) (roomcast_members{state=~"live|leaving"}) * on (namespace, pod, instance) group_left (cluster) roomcast_build_info)
+            min by (namespace, cluster) (sum without (state) (roomcast_members{state=~"live|leaving"}) * on (namespace, pod, instance, worker) group_left (cluster) roomcast_build_info)
             < on (namespace, cluster)
             (
-            max by (namespace, cluster) (sum without (state) (roomcast_members{state=~"live|leaving"}) * on (namespace, pod, instance) group_left (cluster) roomcast_build_info)
+            max by (namespace, cluster) (sum without (state) (roomcast_members{state=~"live|leaving"}) * on (namespace, pod, instance, worker) group_left (cluster) roomcast_build_info)
             > on (namespace, cluster) count by (namespace, cluster) (roomcast_build_info)
             or
             count by (namespace, cluster) (roomcast_build_info)
@@ -32,12 +32,12 @@ spec:
         # again at once is never listed as dead, and counts as restarted.
         - alert: RoomcastServerDead
           expr: >-
-            max by (namespace, cluster) (roomcast_members{state="dead"} * on (namespace, pod, instance) group_left (cluster) roomcast_build_info)
+            max by (namespace, cluster) (roomcast_members{state="dead"} * on (namespace, pod, instance, worker) group_left (cluster) roomcast_build_info)
             > 0 and on (namespace, cluster)
-            max by (namespace, cluster) (sum without (state) (roomcast_members) * on (namespace, pod, instance) group_left (cluster) roomcast_build_info)
+            max by (namespace, cluster) (sum without (state) (roomcast_members) * on (namespace, pod, instance, worker) group_left (cluster) roomcast_build_info)
             > on (namespace, cluster) count by (namespace, cluster) (roomcast_build_info)
             or
-            max by (namespace, cluster) (increase(roomcast_member_changes_total{change="restarted"}[2m]) * on (namespace, pod, instance) group_left (cluster) roomcast_build_info)
+            max by (namespace, cluster) (increase(roomcast_member_changes_total{change="restarted"}[2m]) * on (namespace, pod, instance, worker) group_left (cluster) roomcast_build_info)
             > 0
           labels:
             severity: warning
@@ -46,9 +46,9 @@ spec:
             description: It crashed, was killed or stands still. Its clients miss messages until they are on other servers.
         - alert: RoomcastAlone
           expr: >-
-            (sum by (namespace, pod, instance) (roomcast_members{state=~"live|leaving"}) == 1)
-            and on (namespace, pod, instance)
-            (sum by (namespace, pod, instance) (roomcast_discovery_addresses) > 1)
+            (sum by (namespace, pod, instance, worker) (roomcast_members{state=~"live|leaving"}) == 1)
+            and on (namespace, pod, instance, worker)
+            (sum by (namespace, pod, instance, worker) (roomcast_discovery_addresses{source!="the other workers"}) > 1)
           for: 5m
           labels:
             severity: warning
@@ -90,7 +90,7 @@ spec:
           annotations:
             summary: The memory of {{ $labels.pod }} for messages to other servers is nearly used up
         - alert: RoomcastNotReady
-          expr: roomcast_ready == 0 unless on (namespace, pod, instance) roomcast_draining == 1
+          expr: roomcast_ready == 0 unless on (namespace, pod, instance, worker) roomcast_draining == 1
           for: 5m
           labels:
             severity: warning
@@ -127,8 +127,8 @@ spec:
         - alert: RoomcastGossipLarge
           expr: |
             roomcast_gossip_digest_nodes > 300
-              and on (namespace, pod, instance)
-                (roomcast_gossip_digest_nodes > on (namespace, pod, instance) 1.5 * sum by (namespace, pod, instance) (roomcast_members{state="live"}))
+              and on (namespace, pod, instance, worker)
+                (roomcast_gossip_digest_nodes > on (namespace, pod, instance, worker) 1.5 * sum by (namespace, pod, instance, worker) (roomcast_members{state="live"}))
           for: 5m
           labels:
             severity: warning
