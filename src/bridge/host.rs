@@ -40,6 +40,8 @@ pub struct Launch {
     more_seeds: Vec<String>,
     seeds: Option<Arc<Seeds>>,
     queue: Arc<Queue>,
+    /// Runs before the node has a link.
+    pub(super) prepare: Box<dyn FnOnce(&Node) -> Result<()> + Send>,
 }
 
 /// A server of the cluster, or an emitter.
@@ -66,7 +68,16 @@ impl Launch {
         if let Some(seeds) = seeds.clone() {
             builder = builder.seed_function(move || Arc::clone(&seeds).look_up());
         }
-        Ok(Self { builder, role, has_replay, worker_keys, more_seeds, seeds, queue })
+        Ok(Self {
+            builder,
+            role,
+            has_replay,
+            worker_keys,
+            more_seeds,
+            seeds,
+            queue,
+            prepare: Box::new(|_| Ok(())),
+        })
     }
 
     /// Whether it has any way to find a server.
@@ -76,7 +87,7 @@ impl Launch {
 
     /// Starts the host. A server waits until it is linked to the others, because its clients would otherwise miss their messages.
     pub async fn start(self) -> Result<Host> {
-        let Self { mut builder, role, has_replay, worker_keys, more_seeds, seeds, queue } = self;
+        let Self { mut builder, role, has_replay, worker_keys, more_seeds, seeds, queue, prepare } = self;
         let is_on_its_own = !has_settings(&builder);
         let warn = |error: &std::io::Error| {
             if is_on_its_own {
@@ -97,10 +108,12 @@ impl Launch {
             Role::Server => builder.start().await?,
             Role::Emitter => builder.start_as(true).await?,
         };
+        let prepared = prepare(&node);
         let worker = turn.and_then(|turn| turn.register(&node).inspect_err(warn).ok());
         tasks::spawn(trim_memory(Arc::downgrade(&node.engine().router.budget)));
         report_events(&node, &queue);
         let join = async {
+            prepared.map_err(|error| StartError::Config(error.to_string()))?;
             if has_replay {
                 node.engine().replay.keep().map_err(|reason| StartError::Config(reason.into()))?;
             }

@@ -95,6 +95,12 @@ pub(super) enum Message<'a, 'h> {
         receiver: u32,
         request: u64,
     },
+    /// The payload is the data of an event from another server, which the binding answers with the number `event`.
+    ServerEvent {
+        event: u64,
+        handler: u32,
+        server: &'a str,
+    },
     /// This session has the longest backlog, and must be closed.
     Evict {
         session: &'a str,
@@ -111,7 +117,7 @@ pub(super) enum Message<'a, 'h> {
 }
 
 /// Who waits for the acknowledgements of an event.
-#[derive(Serialize)]
+#[derive(Clone, Copy, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Ack {
     /// The binding's request with this number.

@@ -5,9 +5,11 @@
 // host        starts, drains and stops a server or an emitter
 // namespace   the adapter for a binding that selects the recipients itself
 // clients     the adapter for a binding that is told the recipients
+// cluster     queries, presence and server events for such a binding
 // forwarding  requests for the sessions of other servers
 
 mod clients;
+mod cluster;
 mod forwarding;
 mod host;
 mod log;
@@ -22,6 +24,7 @@ mod system;
 mod workers;
 
 pub use self::clients::{Clients, Command, Event, Room, SessionBacklog};
+pub use self::cluster::{ClusterNamespace, Push, ServerEvents, Subscription, Watch};
 pub use self::forwarding::accept::{is_elsewhere, name_session, take_requests};
 pub use self::forwarding::exchanges::{ClientRequest, Exchanges, Headers};
 pub use self::forwarding::sockets::Connection;
@@ -33,7 +36,9 @@ pub use self::namespace::presence::WatchedRoom;
 pub use self::namespace::replay::ReplaySession;
 pub use self::options::Options;
 pub use self::queue::{Queue, records};
-pub use self::reports::{count_unreadable, has_older, report_backlog, set_listening, upload_warning};
+pub use self::reports::{
+    check_event, count_unreadable, has_older, report_backlog, set_listening, upload_warning,
+};
 pub use self::system::runtime;
 pub use crate::engine::forwarding::polls::DuplicatePollDetector;
 

@@ -12,6 +12,11 @@ pub fn upload_warning(node: &Node, upload: (&str, usize), queue: (&str, usize)) 
     node.config().upload_warning(upload, Some(queue))
 }
 
+/// Fails if clients would take an event with this name for one of their own.
+pub fn check_event(name: &str) -> super::Result<()> {
+    Ok(crate::quic::wire::events::check_name(name.as_bytes())?)
+}
+
 /// Reports whether any of the application's HTTP servers accepts clients.
 pub fn set_listening(node: &Node, is_listening: bool) {
     node.inner.application.set_listening(is_listening);

@@ -49,8 +49,8 @@ impl Clients {
             number: *last,
             answers,
             all: Arc::clone(&self.requests),
-            queue: Arc::clone(&self.queue),
-            receiver: self.receiver,
+            queue: Arc::clone(&self.writer.queue),
+            receiver: self.writer.receiver,
         }
     }
 

@@ -9,10 +9,11 @@ use socketioxide_core::adapter::BroadcastFlags;
 
 use super::answers::short_id;
 use super::rooms::{Room, is_meant};
+use super::writer::Write;
 use super::{Client, Clients};
 use crate::bridge::messages::{Ack, Message};
 use crate::engine::clients::Filter;
-use crate::engine::presence::{PresenceSource, SnapshotSink};
+use crate::engine::replay::Session;
 use crate::engine::router::VOLATILE;
 use crate::engine::router::counters::Warning;
 use crate::engine::{Adapter, CLOSE, Gate, Reply, Request};
@@ -38,7 +39,7 @@ impl Adapter for Clients {
         header: &BroadcastHeader<'_>,
         payload: &Bytes,
         late_us: Option<u64>,
-        _: Option<&mut Gate<'_>>,
+        mut gate: Option<&mut Gate<'_>>,
     ) {
         let mut clients = self.select(header, None);
         if clients.is_empty() || !self.is_readable(header, payload) {
@@ -47,11 +48,17 @@ impl Adapter for Clients {
         let has_joined = |client: &Client| {
             late_us.is_none_or(|late_us| client.was_present(&header.rooms, late_us, JOIN_GRACE_US))
         };
-        clients.retain(has_joined);
-        if header.flags & VOLATILE != 0 {
-            clients.retain(|client| client.sink.backlog.as_ref().is_none_or(|backlog| backlog.is_empty()));
+        if let Some(gate) = &mut gate {
+            self.pass_gate(gate, &mut clients, has_joined);
         }
-        self.write(&clients, payload, &header.attachments, None);
+        clients.retain(has_joined);
+        let is_volatile = header.flags & VOLATILE != 0;
+        if is_volatile {
+            clients.retain(|client| client.sink.recipient.backlog.as_ref().is_none_or(|it| it.is_empty()));
+        }
+        if !self.write_plain(&clients, payload, &header.attachments) && !is_volatile && gate.is_none() {
+            clients.iter().filter_map(|client| client.sink.replay.get()).for_each(Session::report_drop);
+        }
     }
 
     fn request(&self, request: &Request<'_, '_>, reply: &Reply) {
@@ -64,7 +71,10 @@ impl Adapter for Clients {
                 let to = numbers(&select());
                 let close = header.names.contains(&CLOSE);
                 to.is_empty()
-                    || self.queue.offer(&Message::Disconnect { receiver: self.receiver, to, close }, &[])
+                    || self
+                        .writer
+                        .queue
+                        .offer(&Message::Disconnect { receiver: self.writer.receiver, to, close }, &[])
             }
             Op::Sockets => {
                 return reply.respond_with_list(parts(
@@ -77,20 +87,6 @@ impl Adapter for Clients {
         if !is_done {
             reply.end_as(EndStatus::Busy);
         }
-    }
-}
-
-impl PresenceSource for Clients {
-    fn rooms(&self) -> Vec<Arc<str>> {
-        self.table.rooms()
-    }
-
-    fn list(&self, room: &str, sink: &SnapshotSink) {
-        self.table.list(room, sink);
-    }
-
-    fn size(&self, room: &str) -> u64 {
-        self.table.size(room)
     }
 }
 
@@ -120,30 +116,10 @@ impl Clients {
     }
 
     /// Tells the binding to write an event. Returns false if it is lost, because the queue is full.
-    pub(super) fn write(
-        &self,
-        clients: &[Client],
-        payload: &[u8],
-        attachments: &[u32],
-        ack: Option<Ack>,
-    ) -> bool {
-        if clients.is_empty() {
-            return true;
-        }
-        let all = &self.table.engine().backlogs;
-        let backlogs = || clients.iter().filter_map(|client| client.sink.backlog.as_ref());
-        let lease =
-            all.lease(payload.len()).inspect(|lease| backlogs().for_each(|backlog| backlog.charge(lease)));
-        let is_queued = self.queue.offer(
-            &Message::Write { receiver: self.receiver, to: numbers(clients), attachments, ack },
-            payload,
-        );
+    pub(super) fn write(&self, clients: &[Client], write: Write<'_>) -> bool {
+        let is_queued = self.writer.offer(clients.iter().map(|client| &client.sink.recipient), write);
         if !is_queued {
             count(&self.table.router().counters.client_drops, 1);
-            lease.inspect(|lease| backlogs().for_each(|backlog| backlog.refund(lease)));
-        } else if lease.is_some() {
-            drop(lease);
-            all.enforce();
         }
         is_queued
     }
@@ -154,12 +130,9 @@ impl Clients {
             return true;
         }
         let open = reply.is_wanted().then(|| self.open_request(clients.len()));
-        let is_queued = self.write(
-            clients,
-            request.payload,
-            &to.attachments,
-            open.as_ref().map(|open| Ack::Request(open.number)),
-        );
+        let ack = open.as_ref().map(|open| Ack::Request(open.number));
+        let is_queued =
+            self.write(clients, Write { payload: request.payload, attachments: &to.attachments, ack });
         if let Some(open) = open.filter(|_| is_queued) {
             self.collect_acks(open, clients, request.header.timeout(), reply);
         }
@@ -196,7 +169,10 @@ impl Clients {
         }
         let rooms = rooms.iter().map(Room::to_json).collect();
         clients.is_empty()
-            || self.queue.offer(&Message::Rooms { receiver: self.receiver, to: numbers(clients), rooms }, &[])
+            || self
+                .writer
+                .queue
+                .offer(&Message::Rooms { receiver: self.writer.receiver, to: numbers(clients), rooms }, &[])
     }
 
     /// Whether the clients can read a message. Counts and logs an event that they cannot.

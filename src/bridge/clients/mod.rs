@@ -7,34 +7,37 @@ mod answers;
 mod backlog;
 mod inbound;
 mod outbound;
+mod presence;
+mod replay;
 mod rooms;
+mod writer;
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 
 use self::answers::OpenRequests;
 pub use self::backlog::SessionBacklog;
 pub use self::outbound::{Command, Event};
+use self::presence::Lists;
 pub use self::rooms::Room;
 use self::rooms::RoomTypes;
-use super::{Host, Queue, Result};
+use self::writer::{Recipient, Writer};
+use super::{Host, Result};
 use crate::base::ids::NamespaceId;
 use crate::engine::AdapterHandle;
-use crate::engine::backlog::Backlog;
 use crate::engine::clients::{ClientId, ClientTable, Entry, Identity};
+use crate::engine::replay::Session;
 use crate::quic::wire::PayloadKind;
 
 /// The clients of one namespace of a Socket.IO server. The binding knows each client by its number. Call all methods in the host's runtime.
 pub struct Clients {
     table: ClientTable<Socket>,
-    /// The binding's number for this namespace.
-    receiver: u32,
     kind: PayloadKind,
     /// The id of the Socket.IO server.
     server: Arc<str>,
-    queue: Arc<Queue>,
+    writer: Arc<Writer>,
     requests: Arc<OpenRequests>,
 }
 
@@ -43,7 +46,11 @@ type Client = Arc<Entry<Socket>>;
 struct Socket {
     id: Arc<str>,
     server: Arc<str>,
-    backlog: Option<Arc<Backlog>>,
+    recipient: Recipient,
+    /// Set before the client is in the table.
+    replay: OnceLock<Session>,
+    /// Lock this before the client's rooms.
+    lists: Mutex<Lists>,
     /// Until the application has accepted the client, it gets no broadcasts to the whole namespace.
     is_accepted: AtomicBool,
     types: RoomTypes,
@@ -66,43 +73,63 @@ impl Clients {
         handle.has_clients(true);
         Ok(Arc::new_cyclic(|clients: &Weak<Self>| {
             handle.begin(clients.clone());
+            let writer = Writer::new(Arc::clone(&host.queue), receiver, Arc::clone(&handle.engine.backlogs));
             Self {
                 table: ClientTable::new(handle),
-                receiver,
                 kind: if is_binary { PayloadKind::SocketIoBytes } else { PayloadKind::SocketIoText },
                 server: server.into(),
-                queue: Arc::clone(&host.queue),
+                writer: Arc::new(writer),
                 requests: Arc::default(),
             }
         }))
     }
 
-    /// Adds the client with this socket id, and returns its number.
-    pub fn connect(&self, id: &str, backlog: Option<&SessionBacklog>) -> u64 {
-        let client = Arc::new(self.table.entry(Socket {
+    /// Adds the client with this socket id, and returns its number. `replay` is the field `roomcast` of its `auth`, in JSON.
+    pub fn connect(&self, id: &str, backlog: Option<&SessionBacklog>, replay: Option<&str>) -> u64 {
+        let mut client = self.table.entry(Socket {
             id: id.into(),
             server: Arc::clone(&self.server),
-            backlog: backlog.map(SessionBacklog::shared),
+            recipient: Recipient { number: 0, backlog: backlog.map(SessionBacklog::shared) },
+            replay: OnceLock::new(),
+            lists: Mutex::default(),
             is_accepted: AtomicBool::new(false),
             types: RoomTypes::default(),
             changing: Mutex::default(),
-        }));
-        *client.data.lock() = "{}".into();
+        });
+        client.sink.recipient.number = client.id.0;
+        *client.data.get_mut() = "{}".into();
+        let client = Arc::new(client);
+        if let Some(field) = replay {
+            self.open_session(&client, field);
+        }
         self.table.connect(&client);
         client.id.0
     }
 
-    /// The application has accepted a client.
+    /// The client gets broadcasts to the whole namespace from now on. With replay, it gets them once it is [`connected`](Self::connected).
     pub fn accept(&self, number: u64) {
-        if let Some(client) = self.client(number) {
+        if let Some(client) = self.client(number).filter(|client| client.sink.replay.get().is_none()) {
             client.sink.is_accepted.store(true, Ordering::Relaxed);
         }
     }
 
-    pub fn disconnect(&self, number: u64) {
-        if let Some(client) = self.client(number) {
-            self.table.disconnect(&client);
+    /// The binding has written the client's CONNECT packet.
+    pub fn connected(&self, number: u64) {
+        let Some(client) = self.client(number) else { return };
+        client.sink.is_accepted.store(true, Ordering::Relaxed);
+        if let Some(session) = client.sink.replay.get() {
+            session.connected();
         }
+        client.sink.lists.lock().connect(&client.sink.id);
+    }
+
+    pub fn disconnect(&self, number: u64) {
+        let Some(client) = self.client(number) else { return };
+        // First, because its cursor must not pass the messages of rooms that no longer select it.
+        if let Some(session) = client.sink.replay.get() {
+            session.close();
+        }
+        self.table.disconnect(&client);
     }
 
     fn client(&self, number: u64) -> Option<Client> {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use socketioxide_core::adapter::BroadcastFlags;
 
+use super::writer::Write;
 use super::{Clients, Room};
 use crate::adapters::native::EmitError;
 use crate::base::tasks;
@@ -39,7 +40,7 @@ impl Clients {
         let header = self.event_header(event);
         let payload = &event.payload;
         if self.stays_here(event) {
-            self.write(&self.select(&header, None), payload, &event.attachments, None);
+            self.deliver(&header, payload, None, None);
             return Ok(());
         }
         let engine = self.table.engine();
@@ -54,11 +55,15 @@ impl Clients {
     /// Emits an event that clients acknowledge. The acknowledgements from other servers are the responses to the request `id`.
     pub fn emit_with_ack(&self, event: &Event, id: u64, timeout: Duration) -> Result<()> {
         let to = self.event_header(event);
-        let write =
-            || self.write(&self.select(&to, None), &event.payload, &event.attachments, Some(Ack::Own(id)));
+        let write = || {
+            self.write(
+                &self.select(&to, None),
+                Write { payload: &event.payload, attachments: &event.attachments, ack: Some(Ack::Own(id)) },
+            )
+        };
         if self.stays_here(event) {
             write();
-            self.queue.finish(id, Ok(Vec::new()));
+            self.writer.queue.finish(id, Ok(Vec::new()));
             return Ok(());
         }
         let engine = self.table.engine();
@@ -72,7 +77,7 @@ impl Clients {
         engine.rpc.check(&request, event.payload.len()).map_err(EmitError::from)?;
         let responses = engine.rpc.request(request, Some(timeout), &event.payload)?;
         write();
-        tasks::spawn(collect(Arc::clone(engine), Arc::clone(&self.queue), id, Op::Deliver, responses));
+        tasks::spawn(collect(Arc::clone(engine), Arc::clone(&self.writer.queue), id, Op::Deliver, responses));
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use super::replay::ticket_name;
 use super::{Client, Clients};
 use crate::base::hash::HashMap;
 
@@ -84,10 +85,18 @@ impl Clients {
 
     pub(super) fn add_member(&self, client: &Client, room: &Room, since_us: Option<u64>) {
         let _changing = client.sink.changing.lock();
+        let Some((session, name)) =
+            client.sink.replay.get().and_then(|it| Some((it, [ticket_name(client, room)?])))
+        else {
+            return self.insert_member(client, room, since_us);
+        };
+        session.join(&name, since_us);
         self.insert_member(client, room, since_us);
+        session.joined(&name);
     }
 
-    fn insert_member(&self, client: &Client, room: &Room, since_us: Option<u64>) {
+    /// The caller holds the client's lock `changing`, and updates its replay session.
+    pub(super) fn insert_member(&self, client: &Client, room: &Room, since_us: Option<u64>) {
         if room.flag != 0 {
             *client.sink.types.0.lock().entry(room.name.clone()).or_default() |= room.flag;
         }
@@ -102,7 +111,12 @@ impl Clients {
                 return;
             }
         }
+        // First, because the client's cursor must not pass messages of a room that it still considers joined.
+        if let Some(session) = client.sink.replay.get() {
+            session.leave(ticket_name(client, room).as_slice());
+        }
         self.table.leave(client, &room.name);
+        client.sink.lists.lock().leave(&room.name);
         client.sink.types.0.lock().remove(&room.name);
     }
 }

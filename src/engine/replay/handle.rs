@@ -60,7 +60,7 @@ impl Session {
     }
 
     /// The client has missed an unlogged broadcast, because its buffer was full.
-    #[cfg(feature = "socketioxide")]
+    #[cfg(any(feature = "socketioxide", feature = "bridge"))]
     pub(crate) fn report_drop(&self) {
         self.change(&[], |session, cx| session.report_gap(Incomplete::Unkept, cx));
     }

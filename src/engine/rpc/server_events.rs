@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::Poll;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -145,7 +145,7 @@ impl Rpc {
                 }
             };
             // The whole task belongs to the event's trace, even the part that runs later.
-            start(task.in_current_span());
+            tasks::start(task.in_current_span());
         }
     }
 }
@@ -159,12 +159,4 @@ async fn caught(handler: impl Fn() -> Handling) -> <Handling as Future>::Output 
         catch_unwind(AssertUnwindSafe(poll)).unwrap_or_else(|_| Poll::Ready(Err("it panicked".to_owned())))
     })
     .await
-}
-
-/// Polls a task once before returning, so that handlers start in the order of the events. The rest runs in the background.
-fn start(task: impl Future<Output = ()> + Send + 'static) {
-    let mut task = Box::pin(task);
-    if task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
-        tasks::spawn(task);
-    }
 }

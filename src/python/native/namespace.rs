@@ -34,12 +34,16 @@ impl From<RoomName> for Room {
 
 #[pymethods]
 impl Namespace {
-    fn connect(&self, sid: &str, backlog: Option<&Backlog>) -> u64 {
-        self.with(|clients| clients.connect(sid, backlog.map(|backlog| &backlog.0)))
+    fn connect(&self, sid: &str, backlog: Option<&Backlog>, replay: Option<&str>) -> u64 {
+        self.with(|clients| clients.connect(sid, backlog.map(|backlog| &backlog.0), replay))
     }
 
     fn accept(&self, client: u64) {
         self.clients.accept(client);
+    }
+
+    fn connected(&self, client: u64) {
+        self.with(|clients| clients.connected(client));
     }
 
     fn disconnect(&self, client: u64) {
@@ -48,6 +52,19 @@ impl Namespace {
 
     fn join(&self, client: u64, room: RoomName) {
         self.with(|clients| clients.join(client, &room.into()));
+    }
+
+    fn rejoin(&self, id: u64, client: u64, rooms: Vec<RoomName>, since_ms: Option<u64>) {
+        let rooms: Vec<_> = rooms.into_iter().map(Room::from).collect();
+        self.with(|clients| clients.rejoin(client, &rooms, since_ms, id));
+    }
+
+    fn set_data(&self, client: u64, data: &str) -> PyResult<()> {
+        self.with(|clients| clients.set_data(client, data.as_bytes())).map_err(failed)
+    }
+
+    fn resync(&self, client: u64, event: &str) {
+        self.clients.resync(client, event);
     }
 
     fn leave(&self, client: u64, room: RoomName) {

@@ -10,10 +10,11 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
 use roomcast::bridge::{
     self, ClientRequest, Clients, DuplicatePollDetector, Exchanges, Headers, Host, Launch, Options, Queue,
-    Role, SessionBacklog,
+    Role, ServerEvents, SessionBacklog,
 };
 use tokio::runtime::Runtime;
 
+use crate::cluster::ClusterNamespace;
 use crate::failed;
 use crate::namespace::{Backlog, Namespace};
 
@@ -25,6 +26,7 @@ pub(crate) struct Node {
     launch: Mutex<Option<Launch>>,
     started: Arc<OnceLock<(Host, Arc<Exchanges>)>>,
     polls: DuplicatePollDetector,
+    server_events: Arc<ServerEvents>,
     #[pyo3(get)]
     can_find_servers: bool,
 }
@@ -39,9 +41,10 @@ impl Node {
         let queue = options.queue(move || _ = (&wake).write(&[0]));
         bridge::log_to_queue(&queue, options.verbose);
         let role = if is_emitter { Role::Emitter } else { Role::Server };
-        let launch = Launch::new(options, role, Arc::clone(&queue)).map_err(failed)?;
+        let mut launch = Launch::new(options, role, Arc::clone(&queue)).map_err(failed)?;
         Ok(Self {
             runtime: runtime()?,
+            server_events: ServerEvents::new(&mut launch, &queue),
             queue,
             can_find_servers: launch.can_find_servers(),
             launch: Mutex::new(Some(launch)),
@@ -140,6 +143,22 @@ impl Node {
         let _runtime = self.runtime.enter();
         let clients = Clients::open(self.host()?, path, server, receiver, is_binary).map_err(failed)?;
         Ok(Namespace { clients, runtime: self.runtime })
+    }
+
+    fn cluster(&self, path: &str) -> PyResult<ClusterNamespace> {
+        let _runtime = self.runtime.enter();
+        let ns = bridge::ClusterNamespace::open(self.host()?, path).map_err(failed)?;
+        Ok(ClusterNamespace { ns, runtime: self.runtime })
+    }
+
+    fn listen(&self, path: &str, event: &str, handler: u32) -> PyResult<()> {
+        self.server_events.listen(path, event, handler).map_err(failed)
+    }
+
+    /// `ack` is the result of the handler in JSON, or `None` if it has failed.
+    fn answer_event(&self, event: u64, ack: Option<String>) {
+        self.server_events
+            .answer(event, ack.map(String::into_bytes).ok_or_else(|| "it raised an exception".into()));
     }
 
     fn backlog(&self, session: String) -> PyResult<Backlog> {

@@ -8,9 +8,9 @@ from typing import Any
 
 from socketio import packet
 
-from . import _messages, _native, _options
+from . import _messages, _native, _options, _replay
 from ._codec import codec_for, frames_of
-from ._errors import Error, LostError, logger
+from ._errors import Error, LostError, logger, warn_once
 from ._membership import Membership, Running
 from ._namespace import Client, Namespace
 from ._private import Environ, Function, Internals
@@ -31,6 +31,8 @@ class Core(Membership):
         internals = Internals(server, self.is_async)
         internals.install(ServerHooks(self, internals))
         self.set_server(internals, codec_for(internals.packet_class))
+        for path, event in self.pushes:
+            self.accept_resync(path, event)
         original = server.call
         signature = inspect.signature(original)
 
@@ -43,6 +45,16 @@ class Core(Membership):
                 _call_timeout.reset(token)
 
         server.call = internals.adapt(call_with_timeout)
+
+    def accept_resync(self, path: str, event: str) -> None:
+        """Lets clients ask for new snapshots of a presence event."""
+
+        def resync(sid: str, *_: object) -> None:
+            if found := self.find(sid, path):
+                found[0].native.resync(found[1].number, event)
+
+        assert self.internals
+        self.internals.server.on(f"{event}?", resync, namespace=path)
 
     def find(self, sid: str, path: str | None) -> tuple[Namespace, Client] | None:
         return self.server.namespaces.find(sid, path or "/") if self.server else None
@@ -78,6 +90,24 @@ class Core(Membership):
             if found := self.find(sid, path):
                 return found[0].enter(found[1], room)
         await self.send(path, lambda _, native: native.join_all(name_of(sid), name_of(room)))
+
+    async def rejoin(self, sid: str, rooms: Any, path: str | None, since: object) -> _replay.Verdict:
+        since_ms = _replay.unix_ms(since)
+        if not self.options.keep_missed:
+            warn_once("`rejoin` only joins: replay needs the manager's argument keep_missed=True")
+        running = self.server
+        with self.locked():
+            found = self.find(sid, path)
+            if running is None or found is None:
+                return _replay.Verdict("pending")
+            namespace, client = found
+            names = [namespace.list_in(client, room) for room in (rooms if isinstance(rooms, list | set) else [rooms]) if room is not None]
+            request = running.node.request(lambda id: namespace.native.rejoin(id, client.number, names, since_ms))
+        with contextlib.suppress(Error):
+            await request.result()
+            return _replay.Verdict(*request.missing)
+        # This server has stopped.
+        return _replay.Verdict("pending")
 
     async def leave_room(self, sid: str, path: str | None, room: Hashable) -> None:
         with self.locked():
@@ -123,12 +153,16 @@ class ServerHooks:
     def __init__(self, core: Core, internals: Internals) -> None:
         self._core = core
         self._internals = internals
+        # The resume requests of the clients that are connecting, by session and namespace.
+        self._resuming: dict[tuple[str, str], str | None] = {}
 
     @property
     def _serving(self) -> Serving | None:
         return self._core.server.serving if self._core.server else None
 
     async def on_request(self, environ: Environ, start_response: Any) -> Any:
+        if file := _replay.client_file(environ):
+            return await self._internals.respond(*file, environ, start_response)
         await self._core.restart_if_replaced(self._internals)
         running = await self._core.start_server()
         running.node.runtime.enter(is_serving=True)
@@ -143,11 +177,14 @@ class ServerHooks:
             # A test client makes no requests.
             await self._core.restart_if_replaced(self._internals)
             await self._core.start_server()
+        auth, self._resuming[eio_sid, path] = _replay.split_auth(auth)
         try:
             await call(proceed, auth)
         except NamespaceRefused as error:
             logger.warning("refused a client: %s", error)
             self.on_packet(eio_sid, self._internals.packet_class(packet.CONNECT_ERROR, data="Unable to connect", namespace=path))
+        finally:
+            self._resuming.pop((eio_sid, path), None)
         found = self._core.find(self._internals.server.manager.sid_from_eio_sid(eio_sid, path), path)
         if found and found[1].is_leaving:
             await found[0].send_away(found[1])
@@ -170,11 +207,14 @@ class ServerHooks:
             return False
         frames = frames_of(sent.encode())
         with self._core.locked():
-            if sent.packet_type == packet.CONNECT and (found := self._core.find(sent.data["sid"], sent.namespace)):
-                found[0].native.accept(found[1].number)
+            if self._core.options.keep_missed and self._core.server:
+                # A ticket must precede the acknowledgement of a join, and its end must precede the DISCONNECT packet.
+                self._core.server.node.read()
             if backlog := session.backlog:
                 backlog.charge(sum(frame.charged for frame in frames))
             session.write(frames)
+            if sent.packet_type == packet.CONNECT and (found := self._core.find(sent.data["sid"], sent.namespace)):
+                found[0].native.connected(found[1].number)
         return True
 
     def on_enter(self, sid: str, namespace: str, room: Hashable, eio_sid: str | None = None) -> None:
@@ -191,7 +231,8 @@ class ServerHooks:
             except Error as error:
                 raise NamespaceRefused(error) from None
             self._internals.enter_room(sid, namespace, None, eio_sid=eio_sid)
-            client = opened.connect(sid, eio_sid, running.serving.sessions.by_id.get(eio_sid))
+            session = running.serving.sessions.by_id.get(eio_sid)
+            client = opened.connect(sid, eio_sid, session, self._resuming.get((eio_sid, namespace)) if session else None)
             if not self._internals.hides_pending_clients:
                 opened.native.accept(client.number)
 

@@ -2,6 +2,7 @@
 
 import functools
 import logging
+from typing import Any
 
 from ._native import Error as Error
 
@@ -14,6 +15,20 @@ class StartError(Error):
 
 class LostError(Error):
     """Some servers have not confirmed all messages."""
+
+
+class IncompleteError(Error):
+    """Some servers have not responded in time, or their handlers have failed."""
+
+    def __init__(self, missing: list[str], partial: Any) -> None:
+        super().__init__(missing, partial)
+        #: The ids of those servers.
+        self.missing = missing
+        #: The result without them.
+        self.partial = partial
+
+    def __str__(self) -> str:
+        return f"no response from the servers {', '.join(self.missing)}"
 
 
 @functools.cache

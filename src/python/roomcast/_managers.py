@@ -3,14 +3,21 @@
 import asyncio
 import sys
 from collections.abc import Callable, Hashable, Sequence
-from typing import Any
+from datetime import datetime
+from typing import Any, TypeVar
 
 import socketio
 
 from . import _options
+from ._cluster import Cluster
 from ._codec import codec_for
-from ._core import Core
+from ._events import ClusterEvent, Member, ServerHandler
+from ._presence import ClientInfo, PresenceChange, PresenceCount, PresenceList
+from ._replay import Verdict
 from ._runtime import run
+
+_OnClusterEvent = TypeVar("_OnClusterEvent", bound=Callable[[ClusterEvent], object])
+_OnServerEvent = TypeVar("_OnServerEvent", bound=Callable[[str, Any], object])
 
 
 class _Base:
@@ -18,6 +25,7 @@ class _Base:
         self,
         *,
         write_only: bool = False,
+        keep_missed: bool = False,
         cluster: str | None = None,
         secret: str | None = None,
         seeds: str | Sequence[str] | None = None,
@@ -41,6 +49,7 @@ class _Base:
         Those from `cluster` to `max_frame_bytes` replace the `ROOMCAST_*` variable of the same name.
 
         :param write_only: For a job or script, which emits but has no clients.
+        :param keep_missed: Whether to keep broadcasts for `rejoin`. Set it on all servers and jobs.
         :param cluster: The name of the cluster. Without a secret, it joins all processes of this user on this machine that use it.
         :param queue_bytes: The limit for messages that wait while this worker is blocked. The default is 64 MiB.
         :param callback_timeout: How many seconds the callback of an emit waits for a client of another worker.
@@ -62,18 +71,20 @@ class _Base:
             "memoryBytes": _options.size("memory_bytes", memory_bytes),
             "clientMemoryBytes": _options.size("client_memory_bytes", client_memory_bytes),
             "maxFrameBytes": _options.size("max_frame_bytes", max_frame_bytes),
+            "keepMissed": bool(keep_missed),
             "queueBytes": _options.size("queue_bytes", queue_bytes),
         }
         options = _options.Options(
             engine=engine,
             codec=codec_for(serializer, json),
+            keep_missed=keep_missed,
             write_only=write_only,
             auto_flush=auto_flush,
             find_workers=find_workers,
             handle_shutdown=handle_shutdown,
             callback_timeout=_options.seconds("callback_timeout", callback_timeout),
         )
-        self._core = Core(options, isinstance(self, socketio.AsyncManager), sys._getframe(1).f_code.co_filename)
+        self._core = Cluster(options, isinstance(self, socketio.AsyncManager), sys._getframe(1).f_code.co_filename)
 
     def set_server(self, server: Any) -> None:
         socketio.Manager.set_server(self, server)
@@ -82,6 +93,52 @@ class _Base:
     def get_rooms(self, sid: str, namespace: str) -> list[Hashable]:
         found = self._core.find(sid, namespace)
         return list(found[1].rooms.values()) if found else []
+
+    def set_data(self, sid: str, data: Any, namespace: str | None = None) -> None:
+        """Sets the JSON value, of at most 1,024 bytes, that all servers see of a client of this worker. Raises `KeyError` for any other."""
+        self._core.set_data(sid, data, namespace)
+
+    def inform_presence(
+        self,
+        event: str,
+        rooms: Any = None,
+        *,
+        prefix: str | None = None,
+        key: str | None = None,
+        fields: Sequence[str] | None = None,
+        namespace: str | None = None,
+    ) -> None:
+        """Pushes the list of each selected room to its clients, where `listPresence` reads it. Call it on every server.
+
+        :param rooms: A room, or a list of rooms.
+        :param prefix: Selects the rooms whose names begin with this.
+        :param key: The field of the clients' data that groups them. Clients without it are left out. By default, the key is the `sid`.
+        :param fields: The fields that clients see of an entry, from its oldest client. By default, they see its number of clients.
+        """
+        self._core.inform(event, rooms, prefix, key, fields, namespace)
+
+    def members(self) -> list[Member]:
+        """The servers of the cluster, this one first. Empty unless this process is a server that has joined."""
+        return self._core.members()
+
+    def on_cluster_event(self, handler: _OnClusterEvent) -> _OnClusterEvent:
+        """A decorator for a handler that hears of servers that join and leave, and of lost messages."""
+        self._core.handlers.cluster.append(handler)
+        return handler
+
+    def on_server_event(self, event: str, namespace: str | None = None) -> Callable[[_OnServerEvent], _OnServerEvent]:
+        """A decorator for the handler of an event from other servers. It gets the sender's id and the data, and returns the answer.
+
+        The handlers of server events and cluster events run one at a time, in the order of the events.
+        """
+        if not isinstance(event, str):
+            raise TypeError('on_server_event needs the name of the event, as in @manager.on_server_event("reload")')
+
+        def register(handler: _OnServerEvent) -> _OnServerEvent:
+            self._core.add_server_handler(ServerHandler(namespace or "/", event, handler))
+            return handler
+
+        return register
 
     def _accept(self, sid: str | None, namespace: str) -> str | None:
         if sid and (found := self._core.find(sid, namespace)):
@@ -129,6 +186,51 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
 
     async def close_room(self, room: Hashable, namespace: str | None = None) -> None:
         await self._core.close_room(room, namespace)
+
+    async def rejoin(self, sid: str, room: Any, namespace: str | None = None, *, since: datetime | float | None = None) -> Verdict:
+        """Puts a client of this worker into a room or a list of rooms, and replays the broadcasts that it has missed there.
+
+        It needs `keep_missed=True` and a client with `keepUp`, and is a plain join otherwise. The client joins whatever the verdict.
+
+        :param since: Nothing is replayed from before this time, for example when the user was last admitted.
+        """
+        return await self._core.rejoin(sid, room, namespace, since)
+
+    async def count(self, room: Any = None, namespace: str | None = None, *, timeout: float = 5) -> int:
+        """The number of clients in a room, a list of rooms or the whole namespace, on all servers. Raises `IncompleteError`."""
+        return await self._core.count(room, namespace, timeout)
+
+    async def clients(self, room: Any = None, namespace: str | None = None, *, timeout: float = 5) -> list[ClientInfo]:
+        """The clients in a room, a list of rooms or the whole namespace, on all servers. Raises `IncompleteError`."""
+        return await self._core.clients(room, namespace, timeout)
+
+    async def watch_presence(
+        self,
+        room: Hashable,
+        on_change: Callable[[list[PresenceChange]], object] | None = None,
+        *,
+        key: str | None = None,
+        namespace: str | None = None,
+    ) -> PresenceList:
+        """Keeps a list of a room's clients on all servers up to date, until it is closed.
+
+        :param key: The field of the clients' data that groups them. Clients without it are left out. By default, the key is the `sid`.
+        """
+        return await self._core.watch_list(room, on_change, key, namespace)
+
+    async def watch_presence_count(
+        self, room: Hashable, on_change: Callable[[int], object] | None = None, *, namespace: str | None = None
+    ) -> PresenceCount:
+        """Like `watch_presence`, for only the number of clients."""
+        return await self._core.watch_count(room, on_change, namespace)
+
+    async def emit_to_servers(self, event: str, data: Any = None, namespace: str | None = None) -> None:
+        """Emits a JSON value to the handlers of all other servers: see `on_server_event`."""
+        await self._core.emit_to_servers(event, data, namespace)
+
+    async def call_servers(self, event: str, data: Any = None, namespace: str | None = None, *, timeout: float = 5) -> dict[str, Any]:
+        """Like `emit_to_servers`, and returns the result of each server's handler by the server's id. Raises `IncompleteError`."""
+        return await self._core.call_servers(event, data, namespace, timeout)
 
     async def disconnect(self, sid: str, namespace: str | None = None, **kwargs: Any) -> None:
         if kwargs.get("ignore_queue") or self._core.find(sid, namespace):
@@ -185,6 +287,51 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
 
     def close_room(self, room: Hashable, namespace: str | None = None) -> None:
         run(self._core.close_room(room, namespace))
+
+    def rejoin(self, sid: str, room: Any, namespace: str | None = None, *, since: datetime | float | None = None) -> Verdict:
+        """Puts a client of this worker into a room or a list of rooms, and replays the broadcasts that it has missed there.
+
+        It needs `keep_missed=True` and a client with `keepUp`, and is a plain join otherwise. The client joins whatever the verdict.
+
+        :param since: Nothing is replayed from before this time, for example when the user was last admitted.
+        """
+        return run(self._core.rejoin(sid, room, namespace, since))
+
+    def count(self, room: Any = None, namespace: str | None = None, *, timeout: float = 5) -> int:
+        """The number of clients in a room, a list of rooms or the whole namespace, on all servers. Raises `IncompleteError`."""
+        return run(self._core.count(room, namespace, timeout))
+
+    def clients(self, room: Any = None, namespace: str | None = None, *, timeout: float = 5) -> list[ClientInfo]:
+        """The clients in a room, a list of rooms or the whole namespace, on all servers. Raises `IncompleteError`."""
+        return run(self._core.clients(room, namespace, timeout))
+
+    def watch_presence(
+        self,
+        room: Hashable,
+        on_change: Callable[[list[PresenceChange]], object] | None = None,
+        *,
+        key: str | None = None,
+        namespace: str | None = None,
+    ) -> PresenceList:
+        """Keeps a list of a room's clients on all servers up to date, until it is closed.
+
+        :param key: The field of the clients' data that groups them. Clients without it are left out. By default, the key is the `sid`.
+        """
+        return run(self._core.watch_list(room, on_change, key, namespace))
+
+    def watch_presence_count(
+        self, room: Hashable, on_change: Callable[[int], object] | None = None, *, namespace: str | None = None
+    ) -> PresenceCount:
+        """Like `watch_presence`, for only the number of clients."""
+        return run(self._core.watch_count(room, on_change, namespace))
+
+    def emit_to_servers(self, event: str, data: Any = None, namespace: str | None = None) -> None:
+        """Emits a JSON value to the handlers of all other servers: see `on_server_event`."""
+        run(self._core.emit_to_servers(event, data, namespace))
+
+    def call_servers(self, event: str, data: Any = None, namespace: str | None = None, *, timeout: float = 5) -> dict[str, Any]:
+        """Like `emit_to_servers`, and returns the result of each server's handler by the server's id. Raises `IncompleteError`."""
+        return run(self._core.call_servers(event, data, namespace, timeout))
 
     def disconnect(self, sid: str, namespace: str | None = None, **kwargs: Any) -> None:
         if kwargs.get("ignore_queue") or self._core.find(sid, namespace):

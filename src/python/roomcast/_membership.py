@@ -1,6 +1,7 @@
 """Starts and stops a manager's node. A web worker is a server of the cluster, and any other process is an emitter."""
 
 import contextlib
+import json
 import logging
 import os
 import sys
@@ -9,6 +10,7 @@ import threading
 from . import _messages, _native, _process
 from ._codec import Codec
 from ._errors import Error, LostError, StartError, warn_once
+from ._events import ClusterEvent, Dispatcher, Handlers, members_of
 from ._namespace import Namespaces
 from ._node import Node, Request
 from ._options import Options
@@ -25,7 +27,7 @@ NO_SERVERS = (
 class Running:
     """A node with its clients, from its start to its stop."""
 
-    def __init__(self, node: Node, codec: Codec, internals: Internals | None, listeners: _process.Listeners) -> None:
+    def __init__(self, node: Node, codec: Codec, internals: Internals | None, listeners: _process.Listeners, handlers: Handlers) -> None:
         self.node = node
         self.namespaces = Namespaces(node, codec)
         self.listeners = listeners
@@ -35,13 +37,23 @@ class Running:
         self.is_linked = not node.is_emitter
         self.upload_bytes = 0
         self._lost = 0
+        self._pushes: dict[tuple[str, str], _native.Subscription] = {}
+        self._events: Dispatcher | None = None
         if internals and not node.is_emitter:
             self.namespaces.internals = internals
             self.serving = Serving(node, internals)
             self.upload_bytes = int(min(internals.eio.max_http_buffer_size, sys.maxsize))
+            self._events = Dispatcher(node, handlers)
+            for number, handler in enumerate(handlers.server):
+                node.native.listen(handler.namespace, handler.event, number)
         node.handlers["overflow"] = self._on_overflow
         node.runtime.enter()
         self.starting: Request = node.request(lambda id: node.native.start(id, self.upload_bytes))
+
+    def push(self, path: str, event: str, push: dict[str, object]) -> None:
+        """Pushes presence lists, instead of any earlier ones with this event name."""
+        options = json.dumps({**push, "isBinary": self.namespaces.codec.is_binary})
+        self._pushes[path, event] = self.node.native.cluster(path).push(options)
 
     async def flush(self, timeout: float) -> None:
         node = self.node
@@ -63,11 +75,15 @@ class Running:
     def close(self) -> None:
         if self.serving and self.is_ready:
             self.serving.forwarding.end_all()
+        self._pushes.clear()
         self.node.close()
         self.namespaces.close()
 
     def _on_overflow(self, header: _messages.Overflow, _: bytes) -> None:
         self.node.log(logging.WARNING, f"lost {header['lost']} messages while this worker was blocked: see the argument queue_bytes")
+        if self._events:
+            for own in members_of(self.node)[:1]:
+                self._events.report(ClusterEvent("lost", own.id, messages=header["lost"]))
 
 
 class Membership:
@@ -79,6 +95,9 @@ class Membership:
         # Whether a web server is known to run in this process, whatever its sockets show.
         self.is_worker = False
         self.server: Running | None = None
+        self.handlers = Handlers()
+        # The arguments of `inform_presence`, by namespace and event.
+        self.pushes: dict[tuple[str, str], dict[str, object]] = {}
         self._emitter: Running | None = None
         # Whether an emit must not start a server, because this process or its parent has had one.
         self._has_served = False
@@ -197,7 +216,7 @@ class Membership:
             return None
         _process.hook_web_servers()
         _process.drain_at_exit()
-        return Running(node, self.codec, self.internals, listeners)
+        return Running(node, self.codec, self.internals, listeners, self.handlers)
 
     def _runtime(self, is_emitter: bool) -> type[Runtime]:
         if self.is_async:
@@ -225,6 +244,8 @@ class Membership:
         node = running.node
         self._has_served = True
         running.namespaces.open("/")
+        for (path, event), push in self.pushes.items():
+            running.push(path, event, push)
         node.native.set_listening(running.listeners.is_listening())
         if warning := node.native.upload_warning(running.upload_bytes):
             node.log(logging.WARNING, warning)

@@ -31,6 +31,24 @@ class Evict(TypedDict):
     session: str
 
 
+class _Event(TypedDict):
+    event: Literal["join", "state", "leave", "lost"]
+    id: str
+
+
+class Event(_Event, total=False):
+    address: str
+    state: str
+    messages: int
+    outgoing: bool
+
+
+class ServerEvent(TypedDict):
+    event: int
+    handler: int
+    server: str
+
+
 class Write(TypedDict):
     to: list[int]
     attachments: list[int]

@@ -44,8 +44,12 @@ class Namespace:
         self._asked: dict[int, list[Client]] = {}
         self._all = all
 
-    def connect(self, sid: str, eio_sid: str, session: Session | None) -> Client:
-        number = self.native.connect(sid, session.backlog if session else None)
+    @functools.cached_property
+    def cluster(self) -> _native.ClusterNamespace:
+        return self._all.node.native.cluster(self.path)
+
+    def connect(self, sid: str, eio_sid: str, session: Session | None, replay: str | None) -> Client:
+        number = self.native.connect(sid, session.backlog if session else None, replay)
         client = self.by_sid[sid] = self._by_number[number] = Client(sid, eio_sid, number, session)
         return client
 

@@ -12,6 +12,7 @@ class Options:
     # In the form of `bridge/options.rs`. They hold the secret.
     engine: dict[str, object] = dataclasses.field(repr=False)
     codec: Codec
+    keep_missed: bool
     write_only: bool
     auto_flush: bool
     find_workers: bool

@@ -2,6 +2,7 @@
 
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
+import { keepUp, listPresence } from "../../client/client.mjs";
 
 const require = createRequire(new URL("../../../cluster-tests/js/", import.meta.url));
 const { io } = require("socket.io-client");
@@ -20,10 +21,11 @@ function report(client, type, fields) {
 }
 
 const commands = {
-  connect({ client, url, options: { msgpack, ...options } }) {
+  connect({ client, url, options: { msgpack, replay, presence, ...options } }) {
     const parser = msgpack && { parser: require("socket.io-msgpack-parser") };
     const socket = io(url, { forceNew: true, reconnection: false, timeout: 60_000, ...parser, ...options });
-    sockets.set(client, socket);
+    sockets.set(client, replay ? keepUp(socket) : socket);
+    if (presence) listPresence(socket, presence, (list, room) => report(client, "event", { event: "list", args: [[room, Object.fromEntries(list)]] }));
     socket.io.on("open", () => socket.io.engine.once("upgrade", () => report(client, "upgrade")));
     socket.on("connect", () => report(client, "connect", { sid: socket.id, transport: socket.io.engine.transport.name }));
     socket.on("connect_error", (error) => report(client, "error", { reason: error.message }));
@@ -43,6 +45,11 @@ const commands = {
       (value) => report(client, "answer", { call, value }),
       (error) => report(client, "answer", { call, error: error.message }),
     );
+  },
+  open({ client, url }) {
+    const socket = sockets.get(client);
+    socket.io.uri = url;
+    socket.connect();
   },
   close({ client }) {
     sockets.get(client).close();

@@ -236,6 +236,16 @@ class JsClient(Client):
     def close(self):
         self._command("close")
 
+    def leave(self):
+        self.close()
+        until(lambda: not self.connected, lambda: self)
+
+    def reconnect(self, url):
+        """Connects the same socket again, to any server."""
+        connects = self.connects
+        self._command("open", url=url)
+        until(lambda: self.connects > connects, lambda: self)
+
     def _command(self, command, **fields):
         text = json.dumps({"command": command, "client": self._number, **fields}, default=lambda it: {"$": base64.b64encode(it).decode()})
         self._driver.write_line(text)
@@ -262,7 +272,8 @@ class JsClient(Client):
 def js_clients(url, count=1, *, wait=True, **options):
     """Connects `socket.io-client`s in one Node.js process. The URL may end with a namespace.
 
-    `options` are those of `io()`, where `reconnection` is off by default, and `msgpack=True` selects that parser.
+    `options` are those of `io()`, where `reconnection` is off by default, and `msgpack=True` selects that parser. `replay=True`
+    adds `keepUp`, and `presence="event"` adds `listPresence`, whose calls appear as the event `list` with `[room, entries]`.
     """
 
     def on_line(line):

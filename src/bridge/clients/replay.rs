@@ -1,0 +1,130 @@
+//! Replay sessions. Their messages and controls go through the binding's queue, in order with all other events.
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use socketioxide_core::Value;
+
+use super::writer::{Recipient, Write, Writer};
+use super::{Client, Clients, Room};
+use crate::bridge::Queue;
+use crate::bridge::messages::Message;
+use crate::engine::replay::offset::Encoded;
+use crate::engine::replay::{Admission, ReplayTarget, ResumeRequest, RoomName, Session, Version};
+use crate::engine::{Gate, Incomplete};
+use crate::quic::wire::PayloadKind;
+
+/// The engine's view of a client.
+struct Target {
+    writer: Arc<Writer>,
+    recipient: Recipient,
+    kind: PayloadKind,
+}
+
+/// Ends the binding's request for a verdict when it is dropped, which also happens if the client disconnects.
+struct Verdict {
+    queue: Arc<Queue>,
+    id: u64,
+    result: Result<(), Incomplete>,
+}
+
+impl Clients {
+    /// Joins rooms, and replays them from the Unix time `since_ms` on. The request `id` ends with the reason in `missing` if the replay
+    /// is incomplete.
+    pub fn rejoin(&self, number: u64, rooms: &[Room], since_ms: Option<u64>, id: u64) {
+        let verdict = Verdict { queue: Arc::clone(&self.writer.queue), id, result: Err(Incomplete::Pending) };
+        let Some(client) = self.client(number) else { return };
+        let _changing = client.sink.changing.lock();
+        let insert = || rooms.iter().for_each(|room| self.insert_member(&client, room, None));
+        let Some(session) = client.sink.replay.get() else {
+            insert();
+            return verdict.end(Ok(()));
+        };
+        let names: Vec<_> = rooms.iter().filter_map(|room| ticket_name(&client, room)).collect();
+        let since = since_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
+        session.rejoin(&names, since, move |result| verdict.end(result));
+        insert();
+        session.joined(&names);
+    }
+
+    /// Begins the session of a client, if replay is on. `field` is `auth.roomcast` in JSON.
+    pub(super) fn open_session(&self, client: &Client, field: &str) {
+        let replay = &self.table.engine().replay;
+        if !replay.is_enabled() {
+            return;
+        }
+        let request = ResumeRequest::read(&serde_json::from_str(field).unwrap_or_default());
+        let target = Target {
+            writer: Arc::clone(&self.writer),
+            recipient: client.sink.recipient.clone(),
+            kind: self.kind,
+        };
+        let (session, _) = Session::open(replay, self.table.ns(), &client.sink.id, request, Box::new(target));
+        let _ = client.sink.replay.set(session);
+    }
+
+    /// Delivers a logged message to the clients with replay, and leaves only those in the list that get the plain event.
+    pub(super) fn pass_gate(
+        &self,
+        gate: &mut Gate<'_>,
+        clients: &mut Vec<Client>,
+        has_joined: impl Fn(&Client) -> bool,
+    ) {
+        self.writer.merging(|| {
+            clients.retain(|client| {
+                let session = client.sink.replay.get();
+                session.is_none_or(|session| gate.deliver(session.id, has_joined(client)) == Admission::Plain)
+            });
+        });
+    }
+
+    /// Writes an event without an offset. A page of 0.2.0 gets it escaped if it would take the last argument for one.
+    pub(super) fn write_plain(&self, clients: &[Client], payload: &Bytes, attachments: &[u32]) -> bool {
+        let is_legacy =
+            |client: &Client| client.sink.replay.get().is_some_and(|it| it.version == Version::Legacy);
+        let write = Write { payload, attachments, ack: None };
+        let encoded = Encoded { kind: self.kind, attachments, payload };
+        let Some(escaped) = clients.iter().any(is_legacy).then(|| encoded.escaped()).flatten() else {
+            return self.write(clients, write);
+        };
+        let (legacy, others): (Vec<_>, Vec<_>) = clients.iter().cloned().partition(is_legacy);
+        self.write(&others, write) & self.write(&legacy, Write { payload: &escaped, ..write })
+    }
+}
+
+/// The name under which a room has a ticket. The room of the client's own id has none.
+pub(super) fn ticket_name(client: &Client, room: &Room) -> Option<RoomName> {
+    (*room.name != *client.sink.id).then(|| Some(room.name.as_str().into()))
+}
+
+impl ReplayTarget for Target {
+    fn kind(&self) -> PayloadKind {
+        self.kind
+    }
+
+    fn send(&self, event: Value, is_control: bool) -> bool {
+        let has_capacity = || {
+            !self.writer.queue.is_full()
+                && self.recipient.backlog.as_ref().is_none_or(|backlog| backlog.has_capacity())
+        };
+        let is_sent = is_control || has_capacity();
+        if is_sent {
+            self.writer.put(&self.recipient, event);
+        }
+        is_sent
+    }
+}
+
+impl Verdict {
+    fn end(mut self, result: Result<(), Incomplete>) {
+        self.result = result;
+    }
+}
+
+impl Drop for Verdict {
+    fn drop(&mut self) {
+        let missing = Vec::from_iter(self.result.err().map(|reason| reason.name()));
+        self.queue.put(&Message::Done { answer_to: self.id, missing: &missing, error: None }, &[]);
+    }
+}

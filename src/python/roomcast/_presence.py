@@ -1,0 +1,114 @@
+"""The clients of a room on all servers: their lists, and watches that keep them up to date."""
+
+import dataclasses
+import json
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Generic, Literal, TypeVar
+
+from . import _native
+from ._errors import Error, logger
+from ._node import Node
+from ._runtime import call
+
+T = TypeVar("T")
+
+
+@dataclasses.dataclass(frozen=True)
+class ClientInfo:
+    """A client of any server."""
+
+    sid: str
+    #: The id of its server.
+    server: str
+    #: The value of `set_data`, or in Node.js of `socket.data`. Initially `{}`.
+    data: Any
+    #: The names of its rooms. Empty in a presence list.
+    rooms: list[str]
+
+
+@dataclasses.dataclass(frozen=True)
+class PresenceChange:
+    #: `came` for the first client with this key, `left` for the last one, and `changed` for any other, or for new data.
+    type: Literal["came", "changed", "left"]
+    key: str
+    #: The clients with this key, oldest first.
+    clients: list[ClientInfo]
+
+
+def clients_of(listed: Iterable[dict[str, Any]] = ()) -> list[ClientInfo]:
+    return [ClientInfo(**client) for client in listed]
+
+
+class _Watch(ABC, Generic[T]):
+    def __init__(self, node: Node, native: _native.Watch, on_change: Callable[[T], object] | None) -> None:
+        #: The servers that had not responded when the watch began. Their clients arrive later, as changes.
+        self.missing: list[str] = []
+        self._node = node
+        self._native = native
+        self._on_change = on_change
+        self._is_closed = False
+
+    def close(self) -> None:
+        """Ends the watch. It also ends when this server stops."""
+        self._is_closed = True
+        self._native.close()
+
+    async def _start(self) -> None:
+        try:
+            request = self._node.request(self._native.next)
+            self._apply(json.loads(await request.result()))
+        except BaseException:
+            self.close()
+            raise
+        self.missing = request.missing
+        self._node.runtime.spawn(self._follow())
+
+    async def _follow(self) -> None:
+        """The engine coalesces changes while the callback runs."""
+        while True:
+            try:
+                response = await self._node.request(self._native.next).result()
+            except Error:
+                return
+            if self._is_closed:
+                return
+            change = self._apply(json.loads(response))
+            if change is not None and self._on_change:
+                try:
+                    await call(self._on_change, change)
+                except Exception:
+                    logger.exception("the callback of a presence watch has failed")
+
+    @abstractmethod
+    def _apply(self, response: Any) -> T | None: ...
+
+
+class PresenceList(_Watch[list[PresenceChange]]):
+    """The live list of a room's clients, from `watch_presence`."""
+
+    #: The clients by key, oldest first. Each change replaces the mapping, so it can be iterated at any time.
+    entries: Mapping[str, list[ClientInfo]] = {}
+
+    def _apply(self, response: list[tuple[str, list[dict[str, Any]]]]) -> list[PresenceChange] | None:
+        entries = dict(self.entries)
+        changes = []
+        for key, listed in response:
+            clients = clients_of(listed)
+            if clients:
+                changes.append(PresenceChange("changed" if key in entries else "came", key, clients))
+                entries[key] = clients
+            elif entries.pop(key, None):
+                changes.append(PresenceChange("left", key, []))
+        self.entries = entries
+        return changes or None
+
+
+class PresenceCount(_Watch[int]):
+    """The live number of a room's clients, from `watch_presence_count`."""
+
+    count = 0
+
+    def _apply(self, response: int) -> int:
+        self.count = response
+        return response

@@ -1,0 +1,159 @@
+"""A server with replay, presence and server events. MODE is its `async_mode`, and SERIALIZER its serializer."""
+
+import asyncio
+import dataclasses
+import functools
+import inspect
+import logging
+import os
+import time
+
+import roomcast
+import socketio
+
+logging.basicConfig(format="%(name)s %(levelname)s %(message)s")
+IS_ASYNC = os.environ["MODE"] == "asgi"
+arguments = {"keep_missed": True, "queue_bytes": os.environ.get("QUEUE_BYTES")}
+manager = roomcast.AsyncManager(**arguments) if IS_ASYNC else roomcast.Manager(**arguments)
+manager.inform_presence("people", prefix="hall", key="user")
+options = {"async_mode": os.environ["MODE"], "serializer": os.environ.get("SERIALIZER", "default"), "ping_timeout": 120}
+sio = (socketio.AsyncServer if IS_ASYNC else socketio.Server)(client_manager=manager, **options)
+app = (socketio.ASGIApp if IS_ASYNC else socketio.WSGIApp)(sio)
+manager.inform_presence("cards", ["cards", 7], key="user", fields=["colour"])
+seen = {"cluster": [], "notes": [], "changes": [], "counts": [], "verdicts": []}
+watches = {}
+
+
+async def done(result):
+    return await result if inspect.iscoroutine(result) else result
+
+
+def on(event, namespace="/"):
+    """Registers a coroutine, which suspends only with asyncio."""
+
+    def run(handler, *args):
+        try:
+            handler(*args).send(None)
+        except StopIteration as end:
+            return end.value
+
+    return lambda handler: sio.on(event, handler if IS_ASYNC else functools.partial(run, handler), namespace)
+
+
+@on("connect")
+async def connect(sid, environ, auth=None):
+    auth = auth or {}
+    assert "roomcast" not in auth
+    manager.set_data(sid, auth.get("data", {}))
+    for room in auth.get("join", []):
+        await done(sio.enter_room(sid, room))
+    if "rejoin" in auth:
+        seen["verdicts"].append((await done(manager.rejoin(sid, auth["rejoin"]))).reason)
+        await done(sio.emit("welcome", sid, to=auth["rejoin"]))
+    if auth.get("refuse") or os.environ.get("REFUSE"):
+        # Long enough for a list or a replay to arrive, if it were sent.
+        await done(sio.sleep(0.5))
+        return False
+    return True
+
+
+@on("connect", "/plain")
+async def connect_without_auth(sid, environ):
+    pass
+
+
+@on("do")
+async def do(sid, method, *args):
+    try:
+        result = await done((globals().get(method) or getattr(manager, method))(*(sid if arg == "me" else arg for arg in args)))
+    except roomcast.IncompleteError as error:
+        return {"missing": error.missing, "partial": error.partial}
+    except Exception as error:
+        return f"{type(error).__name__}: {error}"
+    return plain(result)
+
+
+def plain(value):
+    if isinstance(value, list):
+        return [plain(item) for item in value]
+    return dataclasses.asdict(value) if dataclasses.is_dataclass(value) else value
+
+
+def get(name):
+    return plain(seen[name])
+
+
+async def say(room, values, skip=None):
+    for value in values:
+        await done(sio.emit("said", value, to=room, skip_sid=skip))
+
+
+async def flood(room, count, size):
+    for number in range(count):
+        await done(sio.emit("large", (number, "x" * size), to=room))
+
+
+async def rejoin_since(sid, room, since):
+    return await done(manager.rejoin(sid, room, since=since))
+
+
+async def kick(sid, room):
+    await done(sio.leave_room(sid, room))
+    await done(sio.disconnect(sid))
+
+
+async def count_briefly(room):
+    return await done(manager.count(room, timeout=0.5))
+
+
+async def watch(room, key):
+    watches["list"] = await done(manager.watch_presence(room, seen["changes"].extend, key=key))
+    watches["count"] = await done(manager.watch_presence_count(room, seen["counts"].append))
+    return watched()
+
+
+def watched():
+    return [{key: [client.sid for client in clients] for key, clients in watches["list"].entries.items()}, watches["count"].count]
+
+
+def unwatch():
+    for watch in watches.values():
+        watch.close()
+
+
+def block(path):
+    """Blocks the event loop while a file exists."""
+    print("blocked")
+    while os.path.exists(path):
+        time.sleep(0.05)
+
+
+async def send_notes(count):
+    for number in range(count):
+        await done(manager.emit_to_servers("note", number))
+
+
+@manager.on_cluster_event
+def on_cluster_event(event):
+    seen["cluster"].append(event)
+    if event.type == "join":
+        return manager.emit_to_servers("note", "greeting")
+
+
+if IS_ASYNC:
+
+    @manager.on_server_event("note")
+    async def note(server, data):
+        await asyncio.sleep(0.05 if data == 0 else 0)
+        seen["notes"].append([server, data])
+else:
+
+    @manager.on_server_event("note")
+    def note(server, data):
+        sio.sleep(0.05 if data == 0 else 0)
+        seen["notes"].append([server, data])
+
+
+@manager.on_server_event("divide")
+def divide(server, numbers):
+    return numbers[0] / numbers[1]

@@ -1,0 +1,161 @@
+"""Counts, lists and presence of clients; members, cluster events and server events."""
+
+import signal
+
+import pytest
+import roomcast
+from features import Cluster
+from harness import js_clients, until
+
+
+@pytest.fixture(
+    scope="module",
+    params=[
+        pytest.param((["asgi", "threading", "gevent"], "default"), id="json"),
+        pytest.param((["gevent", "asgi", "threading"], "msgpack"), id="msgpack", marks=pytest.mark.slow),
+    ],
+)
+def cluster(request):
+    modes, serializer = request.param
+    return Cluster(*modes, SERIALIZER=serializer)
+
+
+def shows(client, room, expected):
+    def last():
+        return [None, *(entries for name, entries in client.received("list") if name == room)][-1]
+
+    until(lambda: last() == expected, lambda: client.events)
+
+
+def test_every_server_counts_and_lists_all_clients(cluster):
+    clients = [cluster.client(server, auth={"join": ["counted", server.id], "data": {"at": server.id}}) for server in cluster.servers]
+    expected = [
+        {"sid": client.sid, "server": server.id, "data": {"at": server.id}, "rooms": sorted([client.sid, "counted", server.id])}
+        for client, server in zip(clients, cluster.servers, strict=True)
+    ]
+    for server in cluster.servers:
+        assert [server.do("count", room) for room in ["counted", ["s0", "s1", "counted"], ["s0", "s1"], "empty", [], None]] == [
+            3,
+            3,
+            2,
+            0,
+            0,
+            6,
+        ]
+        assert sorted(server.do("clients", "counted"), key=lambda client: client["server"]) == expected
+        assert server.do("count", None, "/other") == 0
+
+
+def test_data_is_checked(cluster):
+    first, second, _ = cluster.servers
+    assert "1024" in first.do("set_data", "me", "x" * 1024)
+    assert first.do("set_data", second.control.sid, {}).startswith("KeyError")
+    assert first.do("set_data", "me", {"bytes": b"1"}).startswith("TypeError")
+
+
+def test_a_watch_follows_the_clients_of_all_servers(cluster):
+    first, second, third = cluster.servers
+    ann = cluster.client(first, auth={"join": ["watched"], "data": {"user": "ann"}})
+    cluster.client(second, auth={"join": ["watched"]})
+    for server in cluster.servers:
+        assert server.do("watch", "watched", "user") == [{"ann": [ann.sid]}, 2]
+
+    def expect(entries, count):
+        for server in cluster.servers:
+            until(lambda server=server: server.do("watched") == [entries, count], lambda server=server: server.do("watched"))
+
+    tab = cluster.client(third, auth={"join": ["watched"], "data": {"user": "ann"}})
+    expect({"ann": [ann.sid, tab.sid]}, 3)
+    ann.leave()
+    expect({"ann": [tab.sid]}, 2)
+    tab.call("do", "set_data", "me", {"user": 7})
+    expect({"7": [tab.sid]}, 2)
+    for server in cluster.servers:
+        changes = [(change["type"], change["key"]) for change in server.do("get", "changes")]
+        assert (changes[:2], sorted(changes[2:])) == ([("changed", "ann")] * 2, [("came", "7"), ("left", "ann")])
+        assert server.do("get", "counts") == [3, 2]
+    first.do("unwatch")
+    tab.leave()
+    until(lambda: second.do("watched") == [{}, 1])
+    assert first.do("watched") == [{"7": [tab.sid]}, 2]
+
+
+def test_lists_are_pushed_to_the_members_of_a_room(cluster):
+    first, second, third = cluster.servers
+    viewer = cluster.client(first, presence="people", auth={"join": ["hall 1", "other"]})
+    shows(viewer, "hall 1", {})
+    tabs = [cluster.client(server, presence="people", auth={"join": ["hall 1"], "data": {"user": "ann"}}) for server in [second, third]]
+    for client in [viewer, *tabs]:
+        shows(client, "hall 1", {"ann": 2})
+    tabs[0].call("do", "leave_room", "me", "/", "hall 1")
+    shows(viewer, "hall 1", {"ann": 1})
+    for client in [viewer, tabs[1]]:
+        client.events.clear()
+        client.call("people?")
+        until(lambda client=client: ("people", [[["ann", 1]], True, "hall 1"]) in client.events, lambda client=client: client.events)
+    assert {room for room, _ in viewer.received("list")} == {"hall 1"}
+    shows(tabs[0], "hall 1", {"ann": 2})
+
+
+def test_clients_see_only_the_selected_fields(cluster):
+    client = cluster.client(
+        cluster.servers[0], presence="cards", auth={"join": [7], "data": {"user": "bob", "colour": "red", "token": "t"}}
+    )
+    shows(client, "7", {"bob": {"colour": "red"}})
+
+
+def test_a_refused_client_gets_no_list(cluster):
+    [client] = js_clients(cluster.servers[0].url, wait=False, auth={"join": ["hall 2"], "refuse": True}, **cluster.options)
+    until(lambda: client.errors)
+    client._command("open", url=cluster.servers[0].url)
+    assert client.events == []
+
+
+def test_inform_presence_checks_its_arguments():
+    manager = roomcast.Manager()
+    with pytest.raises(ValueError, match="rooms or prefix"):
+        manager.inform_presence("people")
+    with pytest.raises(roomcast.Error, match="reserved"):
+        manager.inform_presence("disconnect", "lobby")
+    with pytest.raises(TypeError, match="key"):
+        manager.inform_presence("people", "lobby", key=lambda client: client)
+    assert manager.members() == []
+
+
+def test_server_events_arrive_in_order_and_are_answered(cluster):
+    for sender in cluster.servers:
+        others = [server for server in cluster.servers if server is not sender]
+        sender.do("send_notes", 50)
+        # Handlers run one at a time, so the answer comes after all notes.
+        assert sender.do("call_servers", "divide", [1, 4]) == {server.id: 0.25 for server in others}
+        for server in others:
+            assert [data for id, data in server.do("get", "notes") if id == sender.id and data != "greeting"] == list(range(50))
+        assert sender.do("call_servers", "unknown") == {}
+    failed = cluster.servers[0].do("call_servers", "divide", [1, 0])
+    assert (sorted(failed["missing"]), failed["partial"]) == (["s1", "s2"], {})
+    cluster.servers[1].wait_for("ZeroDivisionError")
+
+
+def test_a_server_hears_of_others_that_come_and_go():
+    cluster = Cluster("asgi")
+    [first] = cluster.servers
+    second = cluster.attach(cluster.launch("threading"))
+    address = f"127.0.0.1:{cluster.first_port + 1}"
+    until(lambda: first.do("members")[1:] == [{"id": "s1", "address": address, "state": "live"}])
+    # The first server has emitted this as soon as it knew the second one.
+    until(lambda: second.do("get", "notes") == [["s0", "greeting"]])
+    second.signal()
+    until(lambda: first.do("get", "cluster")[-1]["type"] == "leave")
+    events = [(event["type"], event["server"], event["address"]) for event in first.do("get", "cluster") if event["type"] != "state"]
+    assert events == [("join", "s1", address), ("leave", "s1", None)]
+
+
+@pytest.mark.slow
+def test_a_count_names_the_server_that_does_not_respond():
+    first, second = Cluster("threading", "asgi").servers
+    first.do("enter_room", "me", "/", "room")
+    second.do("enter_room", "me", "/", "room")
+    second.signal(signal.SIGSTOP)
+    until(lambda: first.do("count_briefly", "room") == {"missing": ["s1"], "partial": 1})
+    second.signal(signal.SIGCONT)
+    until(lambda: first.do("count_briefly", "room") == 2)

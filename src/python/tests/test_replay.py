@@ -1,0 +1,203 @@
+"""Replay, as official clients with `keepUp` see it."""
+
+import time
+import urllib.error
+import urllib.request
+
+import pytest
+import roomcast
+from features import Cluster, verdicts
+from harness import js_clients, python, until
+
+
+@pytest.fixture(
+    scope="module",
+    params=[
+        pytest.param((["asgi", "threading", "gevent"], "default"), id="json"),
+        pytest.param((["gevent", "asgi", "threading"], "msgpack"), id="msgpack", marks=pytest.mark.slow),
+    ],
+)
+def cluster(request):
+    modes, serializer = request.param
+    return Cluster(*modes, SERIALIZER=serializer)
+
+
+def joined(cluster, server, room, **options):
+    client = cluster.client(server, replay=True, **options)
+    assert client.call("do", "rejoin", "me", room) == {"reason": None}
+    until(lambda: verdicts(client, room) == [None])
+    return client
+
+
+@pytest.mark.parametrize("transports", [["polling", "websocket"], ["polling"]])
+def test_a_client_misses_nothing_while_it_moves_between_servers(cluster, transports):
+    room = f"moving {transports}"
+    client = joined(cluster, cluster.servers[0], room, transports=transports)
+    expected = []
+    for turn, server in enumerate([*cluster.servers[1:], cluster.servers[0]]):
+        client.leave()
+        missed = [f"{turn} text", bytes([turn, 0, 255]), {"nested": [bytes([turn])]}]
+        cluster.servers[0].do("say", room, missed)
+        client.reconnect(server.url)
+        assert client.call("do", "rejoin", "me", room) == {"reason": None}
+        cluster.servers[0].do("say", room, [f"{turn} live"])
+        expected += [*missed, f"{turn} live"]
+        until(lambda expected=expected: len(client.received("said")) >= len(expected), lambda: client.events)
+    assert client.received("said") == expected
+    assert verdicts(client, room) == [None] * 4
+
+
+def test_a_connect_handler_can_rejoin_and_emit(cluster):
+    first, second, third = cluster.servers
+    client = cluster.client(first, replay=True, auth={"rejoin": ["a", 5]})
+    for number, server in enumerate([second, third], 1):
+        until(lambda number=number: len(client.received("welcome")) == len(verdicts(client, "5")) == number, lambda: client.events)
+        client.leave()
+        first.do("say", 5, [f"room {number}"])
+        first.do("say", None, [f"all {number}"])
+        client.reconnect(server.url)
+        until(lambda number=number: len(client.received("said")) == 2 * number, lambda: client.events)
+    assert sorted(client.received("said")) == ["all 1", "all 2", "room 1", "room 2"]
+    assert second.do("get", "verdicts") == third.do("get", "verdicts") == [None]
+    client.leave()
+
+
+def test_replay_leaves_out_the_skipped_client_and_the_time_before_since(cluster):
+    first, second, _ = cluster.servers
+    client = joined(cluster, first, "rights")
+    client.leave()
+    first.do("say", "rights", ["before"])
+    # The contract allows 50 ms.
+    time.sleep(0.2)
+    since = time.time()
+    time.sleep(0.2)
+    first.do("say", "rights", ["own"], client.sid)
+    first.do("say", "rights", ["after"])
+    client.reconnect(second.url)
+    assert "expected a datetime or a Unix time in seconds" in client.call("do", "rejoin_since", "me", "rights", since * 1000)
+    assert client.call("do", "rejoin_since", "me", "rights", since) == {"reason": None}
+    assert client.received("said") == ["after"]
+
+
+def test_a_client_that_was_removed_gets_no_replay(cluster):
+    first, second, _ = cluster.servers
+    client = joined(cluster, first, "staff")
+    client.emit("do", "kick", "me", "staff")
+    until(lambda: not client.connected)
+    first.do("say", "staff", ["secret"])
+    time.sleep(0.2)
+    client.reconnect(second.url)
+    assert client.call("do", "rejoin", "me", "staff") == {"reason": None}
+    first.do("say", "staff", ["new"])
+    until(lambda: client.received("said"))
+    assert client.received("said") == ["new"]
+
+
+def test_a_join_from_another_server_gives_a_ticket(cluster):
+    first, second, third = cluster.servers
+    client = cluster.client(second, replay=True)
+    first.do("enter_room", client.sid, "/", "invited")
+    first.do("say", "invited", ["live"])
+    until(lambda: client.received("said"))
+    client.leave()
+    first.do("say", "invited", ["missed"])
+    client.reconnect(third.url)
+    assert client.call("do", "rejoin", "me", "invited") == {"reason": None}
+    assert client.received("said") == ["live", "missed"]
+
+
+def test_clients_without_keep_up_get_plain_events(cluster):
+    first, second, _ = cluster.servers
+    plain = cluster.client(second)
+    pages = [joined(cluster, second, "mixed") for _ in range(2)]
+    assert plain.call("do", "rejoin", "me", "mixed") == {"reason": None}
+    first.do("say", "mixed", ["hello"])
+    until(lambda: all(client.received("said") for client in [plain, *pages]))
+    assert plain.events == [("said", ["hello"])]
+    assert [page.received("said") for page in pages] == [["hello"], ["hello"]]
+    assert first.do("rejoin", plain.sid, "elsewhere") == {"reason": "pending"}
+
+
+def test_a_connect_handler_without_auth_accepts_keep_up(cluster):
+    assert js_clients(cluster.servers[0].url + "/plain", replay=True, **cluster.options)[0].connected
+
+
+@pytest.mark.parametrize(("keep_missed", "reason", "said"), [(True, None, ["job"]), (False, "unkept", [])])
+def test_the_messages_of_a_job_are_replayed_or_reported(cluster, keep_missed, reason, said):
+    room = f"job {keep_missed}"
+    client = joined(cluster, cluster.servers[0], room)
+    # Without a member, a job that keeps nothing has no reason to send its message.
+    cluster.servers[1].do("enter_room", "me", "/", room)
+    client.leave()
+    manager = f"roomcast.Manager(write_only=True, keep_missed={keep_missed}, serializer={cluster.env['SERIALIZER']!r})"
+    assert python("-c", f"import roomcast; {manager}.emit('said', 'job', to={room!r})", env=cluster.env).wait() == 0
+    client.reconnect(cluster.servers[2].url)
+    assert client.call("do", "rejoin", "me", room) == {"reason": reason}
+    assert (client.received("said"), verdicts(client, room)) == (said, [None, reason])
+
+
+def test_the_browser_client_is_served(cluster):
+    for server in cluster.servers:
+        with urllib.request.urlopen(f"{server.url}/socket.io/roomcast/client.mjs") as response:
+            assert (response.read().decode(), response.headers["Content-Type"]) == (roomcast.client.MODULE, roomcast.client.CONTENT_TYPE)
+        with pytest.raises(urllib.error.HTTPError, match="304"):
+            urllib.request.urlopen(urllib.request.Request(response.url, headers={"If-None-Match": response.headers["ETag"]}))
+        assert server.get("/socket.io/roomcast/client.global.js") == roomcast.client.SCRIPT
+
+
+def test_a_verdict_is_true_only_if_it_is_complete():
+    assert roomcast.Verdict()
+    assert not roomcast.Verdict("expired")
+
+
+@pytest.mark.slow
+def test_an_expired_message_is_reported():
+    cluster = Cluster("asgi", ROOMCAST_MISSED_TIME="1s")
+    [server] = cluster.servers
+    client = joined(cluster, server, "room")
+    client.leave()
+    server.do("say", "room", ["old"])
+    time.sleep(4)
+    client.reconnect(server.url)
+    assert client.call("do", "rejoin", "me", "room") == {"reason": "expired"}
+    assert (client.received("said"), verdicts(client, "room")) == ([], [None, "expired"])
+
+
+@pytest.mark.slow
+def test_a_refused_client_gets_no_replay():
+    cluster = Cluster("asgi")
+    [server] = cluster.servers
+    refusing = cluster.launch("threading", REFUSE="1").wait_until_listening()
+    client = cluster.client(server, replay=True, auth={"rejoin": "room"})
+    until(lambda: verdicts(client, "room"))
+    client.leave()
+    server.do("say", "room", ["missed"])
+    client._command("open", url=refusing.url)
+    until(lambda: client.errors)
+    assert client.received("said") == []
+    client.close()
+    client.reconnect(server.url)
+    until(lambda: len(verdicts(client, "room")) == 2)
+    assert (client.received("said"), verdicts(client, "room")) == (["missed"], [None, None])
+
+
+@pytest.mark.slow
+def test_a_blocked_worker_catches_up_from_the_log_and_reports_other_losses(tmp_path):
+    cluster = Cluster("threading", "asgi", QUEUE_BYTES="1MiB")
+    sender, blocked = cluster.servers
+    page = joined(cluster, blocked, "room")
+    plain = cluster.client(blocked, auth={"join": ["room"]})
+    (file := tmp_path / "blocked").touch()
+    blocked.control.emit("do", "block", str(file))
+    blocked.wait_for("blocked\n")
+    sender.do("flood", "room", 100, 30_000)
+    # The engine answers after it has received the messages, whatever the event loop does.
+    assert sender.do("count", "room") == 2
+    file.unlink()
+    until(lambda: len(page.received("large")) >= 100)
+    assert (page.received("large"), verdicts(page, "room")) == (list(range(100)), [None])
+
+    def lost():
+        return sum(event["messages"] for event in blocked.do("get", "cluster") if (event["type"], event["server"]) == ("lost", blocked.id))
+
+    until(lambda: lost() and len(plain.received("large")) + lost() == 100, lambda: (len(plain.received("large")), lost()))
