@@ -1,7 +1,9 @@
 // Gives `io.close()` the same shutdown order in every version of Socket.IO. The HTTP server reports `close` only after the node has drained.
 
 import type { IncomingMessage, Server, ServerResponse } from "node:http";
+import { onAttached } from "./listening";
 import type { Node } from "./node";
+import { type Engine, QuietConnections } from "./quiet-connections";
 import { nextTurn, sleep } from "./timers";
 
 /** How often a closing HTTP server is checked for open connections, in milliseconds. */
@@ -13,6 +15,8 @@ const POLL_MS = 10;
  */
 export function closeInOrder(io: any, node: Node): void {
   const close = io.close.bind(io);
+  const quiet = new QuietConnections();
+  onAttached(io, (httpServer, engine) => quiet.watch(httpServer, engine as Engine | undefined));
   io.close = async (listener?: (error?: Error) => void): Promise<void> => {
     node.catchUp();
     // Collected now, because a namespace may be removed with its last client.
@@ -24,7 +28,9 @@ export function closeInOrder(io: any, node: Node): void {
     }
     let onAdaptersClosed = () => {};
     const adapters = new Promise<void>((resolve) => (onAdaptersClosed = resolve));
-    const departed = node.departure.close(adapters, finishRequests(io.httpServer)).finally(end);
+    const requests = finishRequests(io.httpServer);
+    quiet.endUntil(requests);
+    const departed = node.departure.close(adapters, requests).finally(end);
     const closed = new Promise<void>((resolve, reject) => {
       // Without an HTTP server, Socket.IO calls this right after the adapters.
       const over = async (error?: Error) => {

@@ -10,8 +10,9 @@ const REASON = "the server is closing";
 /** Makes a Socket.IO server refuse new clients, until its HTTP server listens again or the returned function is called. */
 export function refuseClients({ engine, httpServer }: any): () => void {
   const { allowRequest } = engine.opts;
-  // Prepended, so that the original function is restored last if this is called twice.
-  httpServer?.prependOnceListener("listening", () => (engine.opts.allowRequest = allowRequest));
+  if (!refusals.has(allowRequest)) {
+    httpServer?.prependOnceListener("listening", () => (engine.opts.allowRequest = allowRequest));
+  }
   const refuse = (req: any, callback: unknown): unknown => {
     if (typeof callback !== "function") {
       // `@socket.io/bun-engine` also calls this for the requests of open sessions, and awaits a promise.

@@ -6,6 +6,7 @@ import type { NativeNode } from "./native";
 
 interface SocketIoServer {
   httpServer?: Server;
+  engine?: unknown;
   bind(engine: unknown): unknown;
 }
 
@@ -15,18 +16,23 @@ type Engine = Pick<NativeNode, "setListening">;
 const accepting = new WeakMap<Engine, Set<Server>>();
 
 export function reportListening(io: SocketIoServer, native: Engine): void {
-  const watch = ({ httpServer }: SocketIoServer): void => {
+  onAttached(io, (httpServer) => watchServer(httpServer, native));
+}
+
+/** Calls `listener` for the HTTP server that a Socket.IO server is attached to, and for each later one. */
+export function onAttached(io: SocketIoServer, listener: (httpServer: Server, engine: unknown) => void): void {
+  const watch = ({ httpServer }: SocketIoServer, engine: unknown): void => {
     if (typeof httpServer?.listening === "boolean") {
-      watchServer(httpServer, native);
+      listener(httpServer, engine);
     }
   };
   // `attach` calls this once it has set the HTTP server.
   const { bind } = io;
   io.bind = (engine) => {
-    watch(io);
+    watch(io, engine);
     return bind.call(io, engine);
   };
-  watch(io);
+  watch(io, io.engine);
 }
 
 function watchServer(httpServer: Server, native: Engine): void {

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { Agent, createServer, get } from "node:http";
+import { connect } from "node:net";
 import { describe, test } from "node:test";
 import { Server } from "socket.io";
 import { Server as Oldest } from "socket.io-oldest";
@@ -28,6 +29,26 @@ describe("shutdown", { timeout: 250_000, concurrency: true }, () => {
       await until("the order has arrived", () => orders.length === 1);
     });
   }
+
+  test("a silent WebSocket and a connection without a request are ended, but no running request", async (t) => {
+    const { options } = await startRemaining(t);
+    const io = new Server(await startHttp(), { adapter: patientAdapter(options), pingTimeout: 600_000 });
+    const finish = await startRequest(t, io);
+    const { port } = io.httpServer.address();
+    const open = async () => [connect(port, "127.0.0.1").on("error", () => {}), ...(await once(io.httpServer, "connection"))];
+    const [unused, unusedHere] = await open();
+    const [silent, silentHere] = await open();
+    t.after(() => [unused, silent].forEach((socket) => socket.destroy()));
+    const upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==";
+    silent.write(`GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: a\r\n${upgrade}\r\n\r\n`);
+    const [session] = await once(io.engine, "connection");
+    // Otherwise `ws` gives up after 30 s.
+    session.transport.socket.close = () => {};
+    const closed = io.close();
+    await until("both connections have ended", () => unusedHere.destroyed && silentHere.destroyed);
+    await finish();
+    await closed;
+  });
 
   for (const isShared of [false, true]) {
     test(`a node waits for all its Socket.IO servers, on ${isShared ? "one HTTP server" : "two HTTP servers"}`, async (t) => {
