@@ -61,11 +61,20 @@ impl NodeBuilder {
         variables.filter_map(|(name, value)| unknown(name.to_str()?, &value.to_string_lossy())).collect()
     }
 
+    /// The limit of a binding's queue, which exists before its builder does.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn queue_bytes_from_env() -> Result<usize, StartError> {
+        let mut bytes = 64 << 20;
+        SIZE.read(
+            &|name| setting(name, |name| std::env::var(name).ok()),
+            "ROOMCAST_QUEUE_BYTES",
+            &mut bytes,
+        )?;
+        Ok(bytes)
+    }
+
     fn from_vars(get: impl Fn(&str) -> Option<String>) -> Result<Self, StartError> {
-        let get = |name: &str| {
-            let value = expanded(get(name)?, &get);
-            Some(plain(&value).to_owned()).filter(|value| !value.is_empty())
-        };
+        let get = |name: &str| setting(name, &get);
         let mut builder = Self::new();
         if let Some(id) = get("ROOMCAST_ID") {
             (builder.id, builder.id_source) = (Some(id), IdSource::Variable);
@@ -124,6 +133,12 @@ impl NodeBuilder {
         };
         Ok(builder)
     }
+}
+
+/// The value of a variable, without quotes. `None` if it is missing or empty.
+fn setting(name: &str, get: impl Fn(&str) -> Option<String>) -> Option<String> {
+    let value = expanded(get(name)?, &get);
+    Some(plain(&value).to_owned()).filter(|value| !value.is_empty())
 }
 
 /// Reads the variables that set fields of [`Config`].

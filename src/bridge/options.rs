@@ -35,7 +35,7 @@ pub struct Options {
     pub(super) keep_missed: bool,
     /// The memory limit of the replay log, in bytes.
     missed_bytes: Option<usize>,
-    /// The limit of the message queue to the binding, in bytes. Default is 64 MiB.
+    /// The limit of the message queue to the binding, in bytes.
     queue_bytes: Option<usize>,
     /// Names of the application. Processes of this user on this machine that share one are its workers.
     #[serde(default)]
@@ -47,8 +47,8 @@ pub struct Options {
 
 impl Options {
     /// A queue with the configured limit. `wake` is called on any thread when it has messages, and must not block.
-    pub fn queue(&self, wake: impl Fn() + Send + Sync + 'static) -> Arc<Queue> {
-        Queue::new(self.queue_bytes.unwrap_or(64 << 20), wake)
+    pub fn queue(&self, wake: impl Fn() + Send + Sync + 'static) -> Result<Arc<Queue>> {
+        Ok(Queue::new(self.queue_bytes.map_or_else(NodeBuilder::queue_bytes_from_env, Ok)?, wake))
     }
 
     pub(super) fn into_builder(self) -> Result<NodeBuilder> {

@@ -63,7 +63,7 @@ impl NativeNode {
         let wake = wake.build_threadsafe_function::<()>().weak::<true>().build()?;
         let wake = move || _ = wake.call((), ThreadsafeFunctionCallMode::NonBlocking);
         let role = if is_emitter { Role::Emitter } else { Role::Server };
-        let queue = options.queue(wake);
+        let queue = options.queue(wake).map_err(failed)?;
         let launch = Launch::new(options, role, queue).map_err(failed)?;
         Ok(Self { host: runtime()?.block_on(launch.start()).map_err(failed)? })
     }
@@ -125,7 +125,7 @@ impl NativeNode {
         bridge::upload_warning(
             &self.node().ok()?,
             ("maxHttpBufferSize", bytes as usize),
-            ("queueBytes", self.host.queue.limit),
+            ("ROOMCAST_QUEUE_BYTES", self.host.queue.limit),
         )
     }
 
@@ -141,6 +141,12 @@ impl NativeNode {
     #[napi]
     pub fn drain_timeout_ms(&self) -> Result<f64> {
         Ok(self.node()?.config().drain_timeout.as_millis() as f64)
+    }
+
+    /// The memory limit of the queue, in bytes.
+    #[napi]
+    pub fn queue_bytes(&self) -> f64 {
+        self.host.queue.limit as f64
     }
 
     /// The memory limit for all client backlogs, in bytes.

@@ -64,6 +64,7 @@ export interface NativeNode {
   countUnreadable(): void;
   backlogLimit(): number;
   drainTimeoutMs(): number;
+  queueBytes(): number;
   reportBacklog(bytes: number, evicted: number[]): void;
   hasOlder(): boolean;
   uploadWarning(bytes: number): string | null;

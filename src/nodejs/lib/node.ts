@@ -156,14 +156,14 @@ export class Node extends EventEmitter {
   ) {
     super();
     const { requestsTimeout = 5000, partialSockets = false, anyServer = true, presenceData = ({ data }) => data, ...sizes } = readOptions(options);
-    const { keepMissed = false, recoveryBytes = 64 << 20, queueBytes = 64 << 20, maxDataBytes = 1024, seeds, ...others } = sizes;
+    const { keepMissed = false, recoveryBytes = 64 << 20, queueBytes, maxDataBytes = 1024, seeds, ...others } = sizes;
     const rest = typeof seeds === "function" ? { ...others, hasSeedFunction: true } : { ...others, seeds };
     this.seedFunction = typeof seeds === "function" ? seeds : undefined;
-    this.options = { requestsTimeout, partialSockets, keepMissed, recoveryBytes, queueBytes, maxDataBytes, presenceData };
     // The engine keeps this function as long as it lives. With `this` in it, both would stay in memory for ever.
     const self = new WeakRef(this);
     const missedBytes = sizes.recoveryBytes === undefined ? undefined : Math.ceil(recoveryBytes);
     this.engine = start({ ...rest, moreSeeds, queueBytes, keepMissed, missedBytes, verbose: debug.enabled }, isEmitter, () => self.deref()?.read());
+    this.options = { requestsTimeout, partialSockets, keepMissed, recoveryBytes, queueBytes: this.engine.queueBytes(), maxDataBytes, presenceData };
     this.departure = new Departure<Node>(this, this.engine.drainTimeoutMs());
     this.emitterOptions = isEmitter ? undefined : { ...sizes, id: undefined, advertise: undefined, listen: sizes.listen?.replace(/[\d-]+$/, "0") };
     running.add(this);

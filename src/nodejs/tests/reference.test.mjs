@@ -61,6 +61,7 @@ test("the reference lists exactly the declared options", () => {
 test("the documented defaults of options are those of the code", async () => {
   const { cluster, memory } = await (await fetch(`http://${status}/status`)).json();
   const actual = new Map(Object.entries({ cluster, memoryBytes: memory.limit, clientMemoryBytes: memory.clients_limit }));
+  actual.set("queueBytes", first.options.queueBytes);
   for (const [prefix, , file] of OPTIONS.filter(([, , file]) => file)) {
     for (const [name, value] of constantDefaults(file)) {
       actual.set(prefix + name, value);
@@ -203,7 +204,7 @@ function declaration(name) {
   return found;
 }
 
-/** The numeric and boolean defaults in the destructuring patterns of a file, such as `{ queueBytes = 64 << 20 }`. */
+/** The numeric and boolean defaults in the destructuring patterns of a file, such as `{ recoveryBytes = 64 << 20 }`. */
 function constantDefaults(file) {
   const defaults = [];
   const visit = (node) => {

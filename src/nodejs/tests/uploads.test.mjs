@@ -30,7 +30,7 @@ test("a server that runs alone names the limits that are too low, once", OPTIONS
   await until("it warns", () => texts.length > 0);
   await startClient(server, "/other");
   assert.equal(texts.length, 1);
-  assert.match(texts[0], /raise ROOMCAST_MAX_FRAME_BYTES, ROOMCAST_CLIENT_MEMORY_BYTES, queueBytes to at least 96MiB/);
+  assert.match(texts[0], /raise ROOMCAST_MAX_FRAME_BYTES, ROOMCAST_CLIENT_MEMORY_BYTES, ROOMCAST_QUEUE_BYTES to at least 96MiB/);
 });
 
 test("an upload above the limit reaches the local clients, and is reported as lost", OPTIONS, async (t) => {

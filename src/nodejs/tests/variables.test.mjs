@@ -11,6 +11,7 @@ test("the error for an invalid value names the variable and its format", () => {
   for (const [name, value, expected] of [
     ["ROOMCAST_DRAIN_TIMEOUT", "10", "a duration"],
     ["ROOMCAST_MISSED_MEMORY_BYTES", "much", "a number of bytes"],
+    ["ROOMCAST_QUEUE_BYTES", "much", "a number of bytes"],
     ["ROOMCAST_MAX_ROOMS_PER_PEER", "-1", "a whole number"],
     ["ROOMCAST_MAX_FRAME_BYTES", "32", "a size from 16MiB to 1GiB"],
     ["ROOMCAST_WINDOW_BYTES", "4GiB", "a size from 64KiB to 1GiB"],
@@ -18,6 +19,14 @@ test("the error for an invalid value names the variable and its format", () => {
   ]) {
     const start = () => withVariables({ [name]: value }, () => new Node({ listen: "127.0.0.1:0" }));
     assert.throws(start, new RegExp(`invalid ${name}="${value}": expected ${expected}`));
+  }
+});
+
+test("ROOMCAST_QUEUE_BYTES limits the queue, unless queueBytes is set", async () => {
+  for (const [queueBytes, expected] of [[undefined, 1 << 20], ["2MiB", 2 << 20]]) {
+    const node = withVariables({ ROOMCAST_QUEUE_BYTES: "1MiB" }, () => new Node({ listen: "127.0.0.1:0", queueBytes }));
+    await node.drain();
+    assert.equal(node.options.queueBytes, expected);
   }
 });
 

@@ -38,7 +38,7 @@ impl Node {
     fn new(options: &str, is_emitter: bool, wake: u64) -> PyResult<Self> {
         let wake = adopt(wake);
         let options: Options = serde_json::from_str(options).map_err(failed)?;
-        let queue = options.queue(move || _ = (&wake).write(&[0]));
+        let queue = options.queue(move || _ = (&wake).write(&[0])).map_err(failed)?;
         bridge::log_to_queue(&queue, options.verbose);
         let role = if is_emitter { Role::Emitter } else { Role::Server };
         let mut launch = Launch::new(options, role, Arc::clone(&queue)).map_err(failed)?;
@@ -178,7 +178,7 @@ impl Node {
         Ok(bridge::upload_warning(
             &self.node()?,
             ("max_http_buffer_size", bytes),
-            ("queue_bytes", self.queue.limit),
+            ("ROOMCAST_QUEUE_BYTES", self.queue.limit),
         ))
     }
 

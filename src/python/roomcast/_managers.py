@@ -46,12 +46,11 @@ class _Base:
     ) -> None:
         """The workers of one application on one machine need no arguments.
 
-        Those from `cluster` to `max_frame_bytes` replace the `ROOMCAST_*` variable of the same name.
+        Those from `cluster` to `queue_bytes` replace the `ROOMCAST_*` variable of the same name.
 
         :param write_only: For a job or script, which emits but has no clients.
         :param keep_missed: Whether to keep broadcasts for `rejoin`. Set it on all servers and jobs.
         :param cluster: The name of the cluster. Without a secret, it joins all processes of this user on this machine that use it.
-        :param queue_bytes: The limit for messages that wait while this worker is blocked. The default is 64 MiB.
         :param callback_timeout: How many seconds the callback of an emit waits for a client of another worker.
         :param find_workers: Whether to look for the application's other workers on this machine.
         :param handle_shutdown: Whether to send the clients away when the web server ends. Otherwise call `stop`.

@@ -80,7 +80,7 @@ class Running:
         self.namespaces.close()
 
     def _on_overflow(self, header: _messages.Overflow, _: bytes) -> None:
-        self.node.log(logging.WARNING, f"lost {header['lost']} messages while this worker was blocked: see the argument queue_bytes")
+        self.node.log(logging.WARNING, f"lost {header['lost']} messages while this worker was blocked: see ROOMCAST_QUEUE_BYTES")
         if self._events:
             for own in members_of(self.node)[:1]:
                 self._events.report(ClusterEvent("lost", own.id, messages=header["lost"]))

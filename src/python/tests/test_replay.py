@@ -183,7 +183,7 @@ def test_a_refused_client_gets_no_replay():
 
 @pytest.mark.slow
 def test_a_blocked_worker_catches_up_from_the_log_and_reports_other_losses(tmp_path):
-    cluster = Cluster("threading", "asgi", QUEUE_BYTES="1MiB")
+    cluster = Cluster("threading", "asgi", ROOMCAST_QUEUE_BYTES="1MiB")
     sender, blocked = cluster.servers
     page = joined(cluster, blocked, "room")
     plain = cluster.client(blocked, auth={"join": ["room"]})

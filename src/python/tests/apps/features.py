@@ -13,8 +13,7 @@ import socketio
 
 logging.basicConfig(format="%(name)s %(levelname)s %(message)s")
 IS_ASYNC = os.environ["MODE"] == "asgi"
-arguments = {"keep_missed": True, "queue_bytes": os.environ.get("QUEUE_BYTES")}
-manager = roomcast.AsyncManager(**arguments) if IS_ASYNC else roomcast.Manager(**arguments)
+manager = roomcast.AsyncManager(keep_missed=True) if IS_ASYNC else roomcast.Manager(keep_missed=True)
 manager.inform_presence("people", prefix="hall", key="user")
 options = {"async_mode": os.environ["MODE"], "serializer": os.environ.get("SERIALIZER", "default"), "ping_timeout": 120}
 sio = (socketio.AsyncServer if IS_ASYNC else socketio.Server)(client_manager=manager, **options)
