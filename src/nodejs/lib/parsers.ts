@@ -67,7 +67,8 @@ export class ParserPackets extends Packets {
     const isText = this.kind === "SocketIoText";
     this.plain = isText ? new Packets(defaultParser, new defaultParser.Encoder() as any, nsp, this.kind) : this.framed!;
     this.canSplice = !!this.framed && (!isText || isDefaultEncoder(encoder));
-    this.readsAddedValues = this.canSplice || this.keepsAddedValues();
+    // Any other decoder may fail on a default packet, and an asynchronous one does so where the error cannot be caught.
+    this.readsAddedValues = this.canSplice || (!!this.framed && this.keepsAddedValues());
   }
 
   override encode(data: unknown[], type = EVENT): Payload {
