@@ -1,0 +1,328 @@
+"""The servers of a test, each in its own process, and the faults between them."""
+
+import dataclasses
+import itertools
+import math
+import os
+import secrets
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from types import TracebackType
+from typing import Any
+
+from ._client import AsyncClient, Connection
+from ._launch import Launch
+from ._relay import Relay, Rule
+from ._server import OWN_SETTINGS, Server
+from ._trace import Trace
+from ._waiting import ClusterError, Waiter
+
+__tracebackhide__ = True
+# The least time that a process gets to start or to end.
+PROCESS_SECONDS = 60
+# The number of ended incarnations whose output is kept.
+MAX_ENDED = 10
+
+# For the report of a failed test.
+open_clusters: list["AsyncCluster"] = []
+
+
+class AsyncCluster:
+    """The servers of an asynchronous test, numbered from 0, with the ids `s0`, `s1` and so on. Create it with `start`.
+
+    It works under asyncio and Trio, and belongs to no event loop. Times are in seconds.
+    """
+
+    def __init__(self, count: int, launch: Launch, socketio_path: str, timeout: float, is_blocking: bool) -> None:
+        if sys.platform == "win32":
+            raise NotImplementedError("roomcast.testing needs Linux or macOS")
+        if type(count) is not int or count < 1:
+            raise ValueError(f"invalid argument count: expected a number of servers, not {count!r}")
+        self._waiter = Waiter(_number("timeout", timeout), is_blocking, self._find_problem, self.trace)
+        self._process_timeout = max(timeout, PROCESS_SECONDS)
+        self._count = count
+        self._launch = launch
+        self._path = f"/{socketio_path.strip('/')}/"
+        self._secret = secrets.token_hex(32)
+        self._running: dict[int, Server] = {}
+        self._ended: list[Server] = []
+        self._connections: list[Connection] = []
+        self._trace = Trace()
+        self._is_closed = False
+        self._folder = tempfile.mkdtemp(prefix="roomcast-")
+        self._relay = Relay()
+        open_clusters.append(self)
+
+    @classmethod
+    async def start(
+        cls,
+        count: int,
+        server: str | Sequence[str],
+        *,
+        cwd: str | os.PathLike[str] | None = None,
+        env: Mapping[str, str] | None = None,
+        socketio_path: str = "socket.io",
+        timeout: float = 10,
+    ) -> "AsyncCluster":
+        """Starts the servers, and waits until they are linked. Use the result in `async with`, or call `close`.
+
+        The arguments are those of `Cluster.start`.
+        """
+        cluster = cls(count, Launch(server, cwd, env or {}), socketio_path, timeout, is_blocking=False)
+        await cluster._start()
+        return cluster
+
+    def url(self, server: int) -> str:
+        """The URL of a running server for clients. It changes with a restart."""
+        return self._server(server).url
+
+    async def client(
+        self, server: int, *, namespace: str = "/", prepare: Callable[[Any], object] | None = None, **options: Any
+    ) -> AsyncClient:
+        """Connects an official client to a server. The arguments are those of `Cluster.client`."""
+        name = f"client {len(self._connections)}"
+        defaults = {"transports": ["websocket"], "socketio_path": self._path, "request_timeout": self._process_timeout}
+        connection = Connection(name, self._server(server), self._successor, self._trace, namespace, {**defaults, **options})
+        if prepare:
+            prepare(connection.socket)
+        self._connections.append(connection)
+        connection.connect(self._waiter.timeout)
+        await self._waiter.until(lambda: connection.refusal or connection.has_connected, lambda: f"{name} did not connect to s{server}")
+        if not connection.has_connected:
+            raise self._waiter.error(f"{name} did not connect to s{server}: {connection.refusal}")
+        return AsyncClient(connection, self._waiter)
+
+    async def partition(self, one: Iterable[int], other: Iterable[int]) -> None:
+        """Drops all packets between the servers in `one` and those in `other`, until `heal`."""
+        self._between(list(one), list(other), "all packets are lost", cut=True)
+
+    async def isolate(self, server: int) -> None:
+        """Drops all packets from and to a server, until `heal`. Its clients still reach it."""
+        await self.partition([server], [other for other in range(self._count) if other != server])
+
+    async def delay(self, one: Iterable[int], other: Iterable[int], seconds: float) -> None:
+        """Delays all packets between the servers in `one` and those in `other`, in each direction, until `heal`."""
+        self._between(list(one), list(other), f"packets take {seconds} s longer", delay=_number("seconds", seconds))
+
+    async def disturb(self, sender: int, recipient: int, *, cut: bool = False, loss: float = 0, delay: float = 0) -> None:
+        """Replaces the faults for the packets in one direction, until `heal`. `loss` is a fraction from 0 to 1."""
+        self._check(sender, recipient)
+        self._relay.rules[sender, recipient] = Rule(cut, _number("loss", loss, most=1), _number("delay", delay))
+        self._trace.add("*", f"from s{sender} to s{recipient}: {cut=}, {loss=}, {delay=}")
+
+    async def heal(self) -> None:
+        """Removes all network faults."""
+        self._check()
+        self._trace.add("*", "the network is healed")
+        self._relay.rules.clear()
+
+    async def freeze(self, server: int) -> None:
+        """Stalls a server with SIGSTOP, until `thaw`."""
+        frozen = self._server(server)
+        self._trace.add(frozen.id, "is frozen")
+        frozen.is_frozen = True
+        frozen.program.signal_all(signal.SIGSTOP)
+
+    async def thaw(self, server: int) -> None:
+        """Resumes a frozen server."""
+        thawed = self._server(server)
+        self._trace.add(thawed.id, "is thawed")
+        thawed.is_frozen = False
+        thawed.program.signal_all(signal.SIGCONT)
+
+    async def kill(self, server: int) -> None:
+        """Ends a server with SIGKILL."""
+        killed = self._take(server, "is killed")
+        killed.kill()
+        await self._wait_for_end(killed, "SIGKILL")
+
+    async def shut_down(self, server: int) -> None:
+        """Sends SIGTERM to a server, as in a rolling update, and waits until it has ended."""
+        leaving = self._take(server, "shuts down")
+        leaving.program.terminate()
+        leaving.program.signal_all(signal.SIGCONT)
+        try:
+            await self._wait_for_end(leaving, "SIGTERM")
+        finally:
+            leaving.kill()
+
+    async def restart(self, server: int) -> None:
+        """Starts a server again under its id, and waits until it is ready. One that still runs is killed first.
+
+        While a server is cut off or frozen, this waits only for the start, because the new one may not become ready.
+        """
+        self._check(server)
+        if server in self._running:
+            await self.kill(server)
+        started = self._spawn(server)
+        is_split = any(rule.cut or rule.loss == 1 for rule in self._relay.rules.values())
+        is_hindered = is_split or any(other.is_frozen for other in self._running.values())
+        await self._until_no(lambda: None if is_hindered and started.report else started.why_not_ready(), self._process_timeout)
+
+    async def converged(self) -> None:
+        """Waits until all servers that run and are not frozen are ready, linked, and list exactly each other as live."""
+        since = time.monotonic()
+        await self._until_no(lambda: self._why_not_converged(since), self._waiter.timeout)
+
+    async def eventually(self, condition: Callable[[], object], what: str | None = None) -> None:
+        """Waits until a function, which may be asynchronous, returns a true value. `what` describes it in the error."""
+        if not callable(condition) or not isinstance(what, str | None):
+            raise TypeError("expected a function, and perhaps a text: `timeout` is an argument of `start`")
+        code = getattr(condition, "__code__", None)
+        place = f"the condition at {os.path.basename(code.co_filename)}:{code.co_firstlineno}" if code else repr(condition)
+        await self._waiter.until(condition, lambda: f"this did not become true: {what or place}")
+
+    async def sleep(self, seconds: float) -> None:
+        """Lets time pass. It fails early if a server does."""
+        end = time.monotonic() + _number("seconds", seconds)
+        await self._waiter.until(lambda: time.monotonic() >= end, str, math.inf)
+
+    def trace(self) -> str:
+        """The events of the network, the servers and the clients so far, and the end of each server's output."""
+        servers = sorted([*self._ended, *self._running.values()], key=lambda server: (len(server.id), server.id))
+        outputs = [f"The output of {it.id} at {it.url}:\n{output}" for it in servers if (output := str(it.program.output))]
+        return "\n\n".join([str(self._trace), *outputs])
+
+    async def close(self) -> None:
+        """Kills the servers, and ends the clients."""
+        self._close()
+
+    async def __aenter__(self) -> "AsyncCluster":
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
+        self._close()
+        if error is None or isinstance(error, ClusterError):
+            return
+        if sys.version_info >= (3, 11):
+            error.add_note(f"\n{self.trace()}")
+        else:
+            print(self.trace(), file=sys.stderr)
+
+    async def _start(self) -> None:
+        try:
+            since = time.monotonic()
+            for server in range(self._count):
+                self._spawn(server)
+            await self._until_no(lambda: self._why_not_converged(since, f". Note that {OWN_SETTINGS}"), self._process_timeout)
+        except BaseException:
+            self._close()
+            raise
+
+    def _close(self) -> None:
+        if self._is_closed:
+            return
+        self._is_closed = True
+        open_clusters.remove(self)
+        for connection in self._connections:
+            connection.close()
+        servers = [*self._running.values(), *self._ended]
+        for server in servers:
+            server.kill()
+        for server in servers:
+            server.program.join()
+        for connection in self._connections:
+            connection.release_sockets()
+        self._relay.close()
+        shutil.rmtree(self._folder, ignore_errors=True)
+
+    def _spawn(self, number: int) -> Server:
+        # Servers that share a temporary folder would find each other through it, and also those of other tests.
+        folder = os.path.join(self._folder, str(number))
+        os.makedirs(folder, exist_ok=True)
+        seeds = [server.address for server in self._running.values()]
+        env = {"ROOMCAST_SECRET": self._secret, "TMPDIR": folder}
+        server = self._running[number] = Server(number, self._launch, self._path, self._relay, self._trace, seeds, env)
+        return server
+
+    def _take(self, number: int, what: str) -> Server:
+        server = self._server(number)
+        del self._running[number]
+        server.is_ending = True
+        self._ended = [old for old in self._ended[:-MAX_ENDED] if old.program.exit_code is None] + self._ended[-MAX_ENDED:] + [server]
+        self._trace.add(server.id, what)
+        return server
+
+    async def _wait_for_end(self, server: Server, cause: str) -> None:
+        program = server.program
+        await self._waiter.until(
+            lambda: program.exit_code is not None, lambda: f"{server.id} did not end after {cause}", self._process_timeout
+        )
+        self._trace.add(server.id, f"has ended with the exit code {program.exit_code}")
+        # From here on, `socket.connected` means that a client has reconnected.
+        await self._waiter.until(
+            lambda: not any(it.socket.connected and it.server is server for it in self._connections),
+            lambda: f"the clients of {server.id} are still connected",
+            self._process_timeout,
+        )
+
+    def _successor(self, server: Server) -> Server:
+        """The server to which a client of this one connects."""
+        if not server.is_ending:
+            return server
+        number = int(server.id[1:])
+        candidates = (self._running.get((number + step) % self._count) for step in range(self._count))
+        return next((it for it in candidates if it and not it.is_frozen and not it.why_not_ready()), server)
+
+    def _between(self, one: list[int], other: list[int], what: str, **faults: Any) -> None:
+        self._check(*one, *other)
+        self._trace.add("*", f"between {one} and {other}: {what}")
+        rules = self._relay.rules
+        for path in [*itertools.product(one, other), *itertools.product(other, one)]:
+            if path[0] != path[1]:
+                rules[path] = dataclasses.replace(rules.get(path, Rule()), **faults)
+
+    async def _until_no(self, obstacle: Callable[[], str | None], timeout: float) -> None:
+        last: str | None = None
+
+        def is_gone() -> bool:
+            nonlocal last
+            last = obstacle()
+            return last is None
+
+        await self._waiter.until(is_gone, lambda: str(last), timeout)
+
+    def _why_not_converged(self, since: float, advice: str = "") -> str | None:
+        servers = [server for server in self._running.values() if not server.is_frozen]
+        # The addresses tell a restarted server from its previous incarnation.
+        expected = {server.id: server.address for server in servers}
+        for server in servers:
+            if reason := server.why_not_ready():
+                return reason
+        for server in servers:
+            report = server.report
+            if report is None or report.asked_at < since:
+                return f"{server.id} does not respond on its status port"
+            live = {member: report.addresses[member] for member, state in report.states.items() if state == "live"}
+            if live != expected or not report.linked >= expected.keys() - {server.id}:
+                view = f"{server.id} lists {sorted(live)} as live, and is linked to {sorted(report.linked)}"
+                return f"the servers have not converged: {view}{advice}"
+        return None
+
+    def _find_problem(self) -> str | None:
+        if self._is_closed:
+            return "the cluster is closed"
+        return next(filter(None, (server.problem() for server in self._running.values())), None)
+
+    def _server(self, number: int) -> Server:
+        self._check(number)
+        if number not in self._running:
+            raise ValueError(f"s{number} does not run: restart it first")
+        return self._running[number]
+
+    def _check(self, *numbers: int) -> None:
+        if self._is_closed:
+            raise self._waiter.error("the cluster is closed")
+        for number in numbers:
+            if type(number) is not int or not 0 <= number < self._count:
+                raise ValueError(f"there is no server {number!r}: expected a number from 0 to {self._count - 1}")
+
+
+def _number(name: str, value: object, most: float = 86_400) -> float:
+    if isinstance(value, int | float) and 0 <= value <= most:
+        return value
+    raise ValueError(f"invalid argument {name}: expected a number from 0 to {most}, not {value!r}")
