@@ -13,6 +13,10 @@ class StartError(Error):
     """This process cannot join the cluster. The message says what to set."""
 
 
+class SettingError(StartError):
+    """A setting is invalid, so another attempt would fail too."""
+
+
 class LostError(Error):
     """Some servers have not confirmed all messages."""
 

@@ -1,5 +1,6 @@
 """Forwards requests to the worker that owns their session, and serves those that other workers forward."""
 
+import asyncio
 import contextlib
 import io
 import types
@@ -146,10 +147,12 @@ class Forwarding:
 
         async def copy(source: Any, target: Any) -> None:
             # Each web server has its own exceptions for a closed connection.
-            with contextlib.suppress(Exception):
-                while (message := await call(source.wait)) is not None:
-                    await call(target.send, message)
-            self._sessions.linger(connection)
+            try:
+                with contextlib.suppress(Exception):
+                    while (message := await call(source.wait)) is not None:
+                        await call(target.send, message)
+            finally:
+                self._sessions.linger(connection)
 
         async def write() -> None:
             nonlocal is_writing
@@ -165,7 +168,9 @@ class Forwarding:
         with self._sessions.track(client) as connection:
             owner.connection = connection
             self._node.runtime.spawn(write())
-            await copy(client, owner)
+            # This is how Sanic reports a closed connection. The wait below ends in any case, because the connection lingers.
+            with contextlib.suppress(asyncio.CancelledError):
+                await copy(client, owner)
             owner.end()
             await owner.changed.wait_for(lambda: not is_writing)
         return []

@@ -9,7 +9,7 @@ import threading
 
 from . import _messages, _native, _process
 from ._codec import Codec
-from ._errors import Error, LostError, StartError, warn_once
+from ._errors import Error, LostError, SettingError, StartError, warn_once
 from ._events import ClusterEvent, Dispatcher, Handlers, members_of
 from ._namespace import Namespaces
 from ._node import Node, Request
@@ -209,7 +209,7 @@ class Membership:
         try:
             node = Node({**self.options.engine, "workerKeys": self._keys}, is_emitter, self._runtime(is_emitter))
         except Error as error:
-            raise StartError(str(error)) from None
+            raise SettingError(str(error)) from None
         if is_emitter and not node.native.can_find_servers:
             node.close()
             node.runtime.wake.close()
@@ -223,7 +223,7 @@ class Membership:
             return AsyncioJobs if is_emitter else Asyncio
         mode = "threading" if is_emitter or self.internals is None else self.internals.eio.async_mode
         if mode == "eventlet" and not sys.modules["eventlet"].patcher.is_monkey_patched("thread"):
-            raise StartError('eventlet works only after eventlet.monkey_patch(): call that first, or set async_mode="threading"')
+            raise SettingError('eventlet works only after eventlet.monkey_patch(): call that first, or set async_mode="threading"')
         return Gevent if mode in ("gevent", "gevent_uwsgi") else Threads
 
     async def _started(self, running: Running) -> None:

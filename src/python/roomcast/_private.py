@@ -194,12 +194,16 @@ class EngineSocket:
     def __init__(self, internals: Internals, eio_sid: str, poll: Callable[[], Task[list[Any]]]) -> None:
         self._socket = internals.eio.sockets[eio_sid]
         self._empty = internals.eio.get_queue_empty_exception()
-        self.put: Callable[[object], None] = self._socket.queue.put_nowait
+        self._queue = self._socket.queue
+        self.put: Callable[[object], None] = self._queue.put_nowait
         self.poll: Function = self._socket.poll
         self._socket.poll = internals.adapt(poll)
 
+    def limit_batches(self, packets: int) -> None:
+        self._socket.queue = _BatchedQueue(self._queue, packets, self._empty)
+
     def is_busy(self) -> bool:
-        return bool(self._socket.upgrading or not self._socket.queue.empty())
+        return bool(self._socket.upgrading or not self._queue.empty())
 
     def end_upgrade(self) -> None:
         """After a broken upgrade, Engine.IO would answer every poll with nothing."""
@@ -208,12 +212,37 @@ class EngineSocket:
     def clear(self) -> None:
         with contextlib.suppress(self._empty):
             while True:
-                self._socket.queue.get_nowait()
-                self._socket.queue.task_done()
+                self._queue.get_nowait()
+                self._queue.task_done()
 
     async def close(self) -> None:
         """Closes without a close packet, after which Python clients would not reconnect."""
         await call(self._socket.close, wait=False, abort=True)
+
+
+class _BatchedQueue:
+    """A poll waits for one packet, and then takes more until the queue is empty. This one seems empty after `limit` packets."""
+
+    def __init__(self, queue: Any, limit: int, empty: type[Exception]) -> None:
+        self._queue = queue
+        self._limit = limit
+        self._empty = empty
+        self._taken = 0
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._queue, name)
+
+    def get(self, block: bool = True, **timeout: float) -> Any:
+        if not block:
+            return self.get_nowait()
+        self._taken = 1
+        return self._queue.get(**timeout)
+
+    def get_nowait(self) -> Any:
+        if self._taken >= self._limit:
+            raise self._empty
+        self._taken += 1
+        return self._queue.get_nowait()
 
 
 def client_address(environ: Environ) -> str:
@@ -288,10 +317,28 @@ def hook_uvicorn(on_startup: Callable[[Function], Task[None]], on_shutdown: Call
         await on_startup(functools.partial(startup, self, *args, **kwargs))
 
     async def stop(self: Any, *args: Any, **kwargs: Any) -> None:
-        for listener in getattr(self, "servers", ()):
-            listener.close()
+        # During a lame-duck period, a load balancer may still send requests.
+        if not getattr(self.config, "timeout_lame_duck", 0):
+            for listener in getattr(self, "servers", ()):
+                listener.close()
         await on_shutdown(functools.partial(shutdown, self, *args, **kwargs))
 
     server._has_roomcast = True
     server.startup = start
     server.shutdown = stop
+
+
+def hook_sanic(on_shutdown: Callable[[], Task[None]]) -> None:
+    """Calls a function before Sanic closes all WebSockets at once. Its workers get SIGINT, which is not held back."""
+    app = getattr(sys.modules.get("sanic.app"), "Sanic", None)
+    if app is None or not hasattr(app, "_server_event") or hasattr(app, "_has_roomcast"):
+        return
+    server_event = app._server_event
+
+    async def on_event(self: Any, *args: Any, **kwargs: Any) -> None:
+        if args[:2] == ("shutdown", "before"):
+            await on_shutdown()
+        await server_event(self, *args, **kwargs)
+
+    app._has_roomcast = True
+    app._server_event = on_event

@@ -9,8 +9,12 @@ import weakref
 from typing import Protocol
 
 from . import _native, _private
+from ._errors import SettingError, logger
 from ._private import Function
 from ._runtime import call, run
+
+# After this exit code, gunicorn and uvicorn stop instead of starting the worker again.
+BOOT_FAILURE = 3
 
 
 class Member(Protocol):
@@ -72,6 +76,7 @@ def add_server(member: Member) -> None:
 def hook_web_servers() -> None:
     _private.hook_uvicorn(_start_with_uvicorn, _stop_with_uvicorn)
     _private.hook_gunicorn(_start_with_gunicorn)
+    _private.hook_sanic(_release_served)
 
 
 def drain_at_exit() -> None:
@@ -112,19 +117,35 @@ def _newest_server(is_async: bool) -> Member | None:
     return member if member and member.is_async == is_async else None
 
 
+async def _boot(member: Member) -> None:
+    try:
+        await member.start_server()
+    except SettingError as error:
+        logger.error("roomcast cannot start: %s", error)
+        sys.exit(BOOT_FAILURE)
+
+
 async def _start_with_uvicorn(startup: Function) -> None:
     member = _newest_server(is_async=True)
     if member:
         member.is_worker = True
     await call(startup)
     if member:
-        await member.start_server()
+        await _boot(member)
+
+
+def _served() -> list[Member]:
+    return [member for member in members if member.is_async and member.serves_here()]
+
+
+async def _release_served() -> None:
+    for member in _served():
+        await member.release_clients()
 
 
 async def _stop_with_uvicorn(shutdown: Function) -> None:
-    served = [member for member in members if member.is_async and member.serves_here()]
-    for member in served:
-        await member.release_clients()
+    served = _served()
+    await _release_served()
     try:
         await call(shutdown)
     finally:
@@ -134,7 +155,7 @@ async def _stop_with_uvicorn(shutdown: Function) -> None:
 
 def _start_with_gunicorn() -> None:
     if member := _newest_server(is_async=False):
-        run(member.start_server())
+        run(_boot(member))
 
 
 @atexit.register

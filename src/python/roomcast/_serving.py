@@ -20,6 +20,8 @@ NAMED_ID_LENGTH = 36
 # How long the last clients get to close their connections, in steps of `STEP_SECONDS`.
 CLOSING_STEPS = 100
 STEP_SECONDS = 0.02
+# python-socketio's client disconnects if the response to a poll has more packets.
+PYTHON_CLIENT_PACKETS = 16
 
 
 @dataclasses.dataclass
@@ -27,6 +29,7 @@ class _Request:
     session: Session | None
     # The parameter `t` of a handshake, until its session has an id.
     handshake_token: str | None
+    user_agent: str
 
 
 _current: contextvars.ContextVar[_Request | None] = contextvars.ContextVar("roomcast_request", default=None)
@@ -74,7 +77,7 @@ class Serving:
                     "do not find each other: on one machine give them the same `cluster` name, and on several set ROOMCAST_SECRET, "
                     "ROOMCAST_LISTEN and ROOMCAST_SEEDS"
                 )
-        request = _Request(session, query.get("t", "") if eio_sid is None else None)
+        request = _Request(session, query.get("t", "") if eio_sid is None else None, environ.get("HTTP_USER_AGENT", ""))
         _current.set(request)
         try:
             return await self._internals.serve(environ, start_response)
@@ -95,6 +98,8 @@ class Serving:
         session = self.sessions.open(eio_sid)
         if request := _current.get():
             request.session = session
+            if request.user_agent.lower().startswith("python"):
+                session.socket.limit_batches(PYTHON_CLIENT_PACKETS)
 
     async def serve_websocket(self, websocket: Any, proceed: Function) -> Any:
         request = _current.get()

@@ -47,6 +47,7 @@ class Session:
         # The packets that a WebSocket is writing, and the size of the transport's last batch.
         self._batch: list[Any] = []
         self._batch_bytes = 0
+        self._is_polled = False
 
     def write(self, frames: list[Frame]) -> None:
         if not self.is_closed:
@@ -68,6 +69,11 @@ class Session:
             await runtime.sleep(0.02)
         await self.close()
 
+    async def end_poll(self) -> None:
+        """After a client has left, the asynchronous Engine.IO lets its last poll wait for 45 s, and a web server's shutdown with it."""
+        if self._is_polled and not self.socket.is_busy():
+            self.socket.put(None)
+
     def discard(self) -> None:
         """Frees the messages that the client has not taken."""
         self.is_closed = True
@@ -81,9 +87,11 @@ class Session:
         if backlog := self.backlog:
             backlog.set_ready(self._batch_bytes)
         self._batch_bytes = 0
+        self._is_polled = True
         try:
             packets: list[Any] = await call(self.socket.poll)
         finally:
+            self._is_polled = False
             if backlog:
                 backlog.set_behind()
         if not packets and self.is_closed:
@@ -117,6 +125,9 @@ class Sessions:
             session.backlog = None
             if connection := session.connection:
                 self.linger(connection)
+            elif self._internals.is_async:
+                # By the time that this runs, Engine.IO has queued its close packet, if it sends one.
+                self._node.runtime.spawn(session.end_poll())
 
     @contextlib.contextmanager
     def track(self, websocket: Any) -> Iterator[Connection]:
