@@ -46,3 +46,9 @@ def _module_scope():
 def _test_scope():
     with harness.scope():
         yield
+
+
+@pytest.fixture
+def is_slow():
+    """Whether a test runs its long variant."""
+    return IS_SLOW

@@ -8,6 +8,7 @@ until(lambda: all(client.received("said") == ["hello"] for client in clients))
 
 import base64
 import contextlib
+import functools
 import itertools
 import json
 import os
@@ -60,7 +61,8 @@ def until(condition, describe=None, timeout=DEADLINE_SECONDS):
     """Returns the first true result of `condition`. `describe` is a text for the failure, or a function that returns the state."""
     deadline = time.monotonic() + timeout
     while not (result := condition()):
-        assert time.monotonic() < deadline, f"timed out: {describe() if callable(describe) else describe or condition}"
+        if time.monotonic() > deadline:
+            raise AssertionError(f"timed out: {describe() if callable(describe) else describe or condition}")
         time.sleep(0.02)
     return result
 
@@ -306,7 +308,9 @@ class PythonClient(Client):
         trigger = self.sio.eio._trigger_event
         self.sio.eio._trigger_event = lambda event, *args, **_: trigger(event, *args, run_async=False)
         at_end(self.close)
-        self.sio.connect(url, namespaces=[namespace], wait_timeout=DEADLINE_SECONDS, **options)
+        # This also applies to reconnections, which would wait for one second.
+        self.sio.connect = functools.partial(self.sio.connect, wait_timeout=DEADLINE_SECONDS)
+        self.sio.connect(url, namespaces=[namespace], **options)
         until(lambda: self.connects)
 
     def emit(self, event, *args):
@@ -323,6 +327,10 @@ class PythonClient(Client):
 
     def close(self):
         self.sio.reconnection = False
+        if self.sio.connected and self.transport == "polling":
+            # The client's own `disconnect` can drop its close packet.
+            with contextlib.suppress(OSError):
+                urllib.request.urlopen(self.sio.eio.base_url, b"1", DEADLINE_SECONDS).close()
         self.sio.eio.disconnect(abort=True) if self.sio.connected else self.sio.shutdown()
 
     def _on_connect(self):

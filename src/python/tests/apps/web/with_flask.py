@@ -1,0 +1,50 @@
+import os
+
+import roomcast
+from flask import Flask, request, session
+from flask_socketio import SocketIO
+
+from . import probes
+
+app = Flask(__name__)
+app.secret_key = "for tests"
+manager = roomcast.Manager(**probes.OPTIONS)
+sio = SocketIO(app, async_mode=os.environ.get("ASYNC_MODE", "threading"), ping_interval=300, client_manager=manager)
+
+
+@sio.event
+def connect():
+    session["name"] = request.headers.get("X-Name")
+
+
+@sio.event
+def disconnect(*_):
+    probes.on_disconnect(request.sid)
+
+
+@sio.event
+def describe():
+    return {**probes.describe(request.environ), "session": session["name"]}
+
+
+@sio.event
+def say(message):
+    sio.emit("said", message)
+
+
+@app.get("/app/<action>/<text>")
+def route(action, text):
+    if action == "start":
+        manager.start()
+    elif action == "stop":
+        manager.stop()
+    elif action == "say":
+        sio.emit("said", text)
+    elif action == "fill":
+        sio.emit("said", os.urandom(int(text) // 2).hex())
+    elif action == "later":
+        probes.report("waiting for", text)
+        while not os.path.exists(os.path.join(os.environ["TMPDIR"], text)):
+            sio.sleep(0.02)
+        sio.emit("said", text)
+    return probes.state(manager)

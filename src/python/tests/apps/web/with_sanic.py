@@ -1,0 +1,23 @@
+import os
+
+from sanic import Sanic, response
+
+from . import chat
+
+sio, route = chat.create("sanic")
+app = Sanic("chat")
+app.config.update(GRACEFUL_SHUTDOWN_TIMEOUT=120, RESPONSE_TIMEOUT=300, WEBSOCKET_PING_INTERVAL=300)
+sio.attach(app)
+
+
+@app.get("/app/<action>/<text>")
+async def handle(_, action, text):
+    return response.text(await route(action, text))
+
+
+if __name__ == "__main__":
+    from sanic.worker.manager import WorkerManager
+
+    # Tenths of a second for the start of the workers.
+    WorkerManager.THRESHOLD = 1200
+    app.run("127.0.0.1", int(os.environ["PORT"]), workers=int(os.environ["WORKERS"]), motd=False)

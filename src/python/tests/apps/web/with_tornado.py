@@ -1,0 +1,28 @@
+"""Each worker opens a port of its own before the shared one."""
+
+import asyncio
+import os
+
+import socketio
+from tornado import process, web
+
+from . import chat
+
+sio, route = chat.create("tornado")
+
+
+class Handler(web.RequestHandler):
+    async def get(self, action, text):
+        self.write(await route(action, text))
+
+
+async def main():
+    app = web.Application([("/socket.io/", socketio.get_tornado_handler(sio)), ("/app/(.*)/(.*)", Handler)])
+    app.listen(0, "127.0.0.1")
+    app.listen(int(os.environ["PORT"]), "127.0.0.1", reuse_port=True)
+    await asyncio.Event().wait()
+
+
+if int(os.environ["WORKERS"]) > 1:
+    process.fork_processes(int(os.environ["WORKERS"]))
+asyncio.run(main())

@@ -1,0 +1,175 @@
+"""A worker that ends sends its clients away in batches, and leaves the cluster last."""
+
+import os
+import re
+import secrets
+import signal
+from pathlib import Path
+
+import pytest
+from harness import js_clients, python_clients, until
+from web_servers import SETUPS, PinnedClient, ask, complaints, find_workers, link_to, slow, start
+
+QUICK = ["uvicorn"]
+RECONNECTING = {"reconnection": True, "reconnectionDelay": 200, "reconnectionDelayMax": 500}
+
+
+@pytest.fixture(scope="module")
+def witness():
+    """A worker that stays in the cluster `ending`."""
+    return start("uvicorn", workers=1, cluster="ending")
+
+
+def finish_request(name):
+    Path(os.environ["TMPDIR"], name).touch()
+
+
+def begin_request(server, pid):
+    """Starts a request that emits its own name after `finish_request`."""
+    name = secrets.token_hex(4)
+    link = link_to(server, pid)
+    link.request("GET", f"/app/later/{name}")
+    server.wait_for(f"waiting for {name}")
+    return name, link
+
+
+def assert_all_get_a_broadcast(server, clients):
+    """Repeats it, because a client may not have noticed yet that its worker has gone."""
+
+    def all_get_it():
+        text = secrets.token_hex(4)
+        connects = [client.connects for client in clients]
+        if not all(client.connected for client in clients):
+            return False
+        server.get(f"/app/say/{text}")
+        pairs = list(zip(clients, connects, strict=True))
+        until(lambda: all(text in it.received("said") or len(it.disconnects) >= count for it, count in pairs), lambda: clients)
+        return all(text in client.received("said") for client in clients)
+
+    until(all_get_it, lambda: clients)
+
+
+@pytest.mark.parametrize("name", [*QUICK, *slow(*(name for name in SETUPS if name not in [*QUICK, "fastapi"]))])
+def test_sigterm_closes_clients_in_batches_and_running_requests_still_emit(witness, name):
+    server = start(name, workers=1, cluster="ending")
+    listener = PinnedClient(witness, witness.pids[0], witness.pids[0], "websocket")
+    clients = js_clients(server.url, 40) + js_clients(server.url, 20, transports=["polling"])
+    until(lambda: all(client.transport == "websocket" for client in clients[:40]), lambda: clients)
+    # Tornado has no graceful shutdown.
+    request = name != "tornado" and begin_request(server, server.pids[0])
+    server.signal()
+    until(lambda: not any(client.connected for client in clients), lambda: clients)
+    # After any other reason, clients do not reconnect.
+    assert {reason for client in clients for reason in client.disconnects} <= {"transport close", "transport error"}
+    batches = [(int(size), int(closed)) for size, closed in re.findall(r"batch of (\d+) after (\d+)", server.output)]
+    assert [size for size, _ in batches] == [50, 10]
+    assert batches[0][1] == 0
+    assert batches[1][1] <= 50
+    if request:
+        finish_request(request[0])
+        assert request[1].getresponse().status == 200
+        request[1].close()
+        assert listener.said() == request[0]
+    server.wait()
+    until(lambda: len(ask(witness, witness.pids[0])["members"]) == 1, lambda: ask(witness, witness.pids[0]))
+    listener.close()
+    assert all(f"disconnected {client.sid}" in server.output for client in clients)
+    assert complaints(server) + complaints(witness) == []
+
+
+def test_the_poll_of_a_client_that_has_left_ends(witness):
+    """A web server would wait for it when it shuts down."""
+    pid = witness.pids[0]
+    client = PinnedClient(witness, pid, pid, "polling")
+    poll = client.link
+    poll.request("GET", client.path)
+    # The worker has read the poll by the time that it responds on a later connection.
+    client.link = link_to(witness, pid)
+    client.close()
+    assert poll.getresponse().status == 400
+
+
+@pytest.mark.slow
+def test_uvicorn_keeps_its_port_open_during_its_lame_duck_period():
+    server = start("uvicorn", "--timeout-lame-duck", "300", workers=1)
+    client = js_clients(server.url)[0]
+    server.signal()
+    until(lambda: not client.connected)
+    server.wait_for("Lame duck")
+    assert ask(server, server.pids[0])["members"]
+
+
+@pytest.mark.parametrize("name", slow("uvicorn", "threads", "gevent-preload", "uvicorn-worker-preload"))
+def test_clients_return_after_a_reload(name):
+    server = start(name, workers=2)
+    clients = js_clients(server.url, 10, **RECONNECTING) + js_clients(server.url, 10, transports=["polling"], **RECONNECTING)
+    clients += python_clients(server.url, reconnection=True) + python_clients(server.url, reconnection=True, transports=["polling"])
+    server.signal(signal.SIGHUP)
+    until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in server.pids), "the end of the old workers")
+    find_workers(server, 2, without=server.pids)
+    until(lambda: all(client.connects > 1 for client in clients), lambda: clients)
+    assert_all_get_a_broadcast(server, clients)
+    assert [line for line in complaints(server) if "just after all workers were restarted" not in line] == []
+
+
+@pytest.mark.parametrize("name", slow("threads-preload", "gevent", "uvicorn-worker"))
+def test_a_worker_ends_in_order_after_max_requests(witness, name):
+    server = start(name, "--max-requests", "150", workers=1, cluster="ending")
+    listener = PinnedClient(witness, witness.pids[0], witness.pids[0], "websocket")
+    clients = js_clients(server.url, 5, **RECONNECTING)
+    request, link = begin_request(server, server.pids[0])
+    counter = link_to(server, server.pids[0])
+    until(lambda: use_up(counter) and not any(client.connected for client in clients), lambda: clients)
+    server.wait_for("batch of 5 after 0")
+    finish_request(request)
+    assert link.getresponse().status == 200
+    link.close()
+    assert listener.said() == request
+    listener.close()
+    until(lambda: all(client.connects > 1 for client in clients), lambda: clients)
+    assert_all_get_a_broadcast(witness, clients)
+    server.signal()
+    server.wait()
+    assert complaints(server) + complaints(witness) == []
+
+
+def use_up(link):
+    """Makes a request, and returns whether the worker has closed the connection."""
+    try:
+        if link.sock:
+            link.ask()
+    except OSError:
+        link.close()
+    return link.sock is None
+
+
+@pytest.mark.parametrize("name", slow("uvicorn", "threads-preload"))
+def test_a_killed_worker_costs_one_reconnect(name):
+    server = start(name, workers=3)
+    victim, owner, other = server.pids
+    clients = js_clients(server.url, 10, **RECONNECTING) + js_clients(server.url, 10, transports=["polling"], **RECONNECTING)
+    owners = [client.call("describe")["pid"] for client in clients]
+    orphans = [PinnedClient(server, victim, other, transport) for transport in ("polling", "websocket")]
+    unaffected = PinnedClient(server, owner, other, "websocket")
+    forwarded = PinnedClient(server, owner, victim, "websocket")
+    assert [client.call("describe")["pid"] for client in [*orphans, unaffected, forwarded]] == [victim, victim, owner, owner]
+    os.kill(victim, signal.SIGKILL)
+    assert [client.receive() for client in [*orphans, forwarded]] == [None] * 3
+    server.wait_for(f"disconnected {forwarded.sid}")
+    until(lambda: all(client.connects > 1 for client, pid in zip(clients, owners, strict=True) if pid == victim), lambda: clients)
+    find_workers(server, 3, without=[victim])
+    assert_all_get_a_broadcast(server, clients)
+    assert unaffected.said()
+    assert max(client.connects for client in clients) <= 2
+
+
+@pytest.mark.parametrize("name", slow("uvicorn", "gevent"))
+def test_the_application_can_handle_the_shutdown_itself(witness, name):
+    server = start(name, workers=1, cluster="ending", handle_shutdown=False)
+    clients = js_clients(server.url, 3)
+    assert ask(server, server.pids[0], "stop")["members"] == []
+    until(lambda: not any(client.connected for client in clients), lambda: clients)
+    server.wait_for("batch of 3 after 0")
+    server.signal()
+    server.wait()
+    assert complaints(server) + complaints(witness) == []

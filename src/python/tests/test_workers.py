@@ -1,0 +1,155 @@
+"""How the workers of an application start and find each other."""
+
+import fcntl
+import json
+import os
+import secrets
+import stat
+from pathlib import Path
+
+import pytest
+from harness import free_port, js_clients, python, serve, until
+from web_servers import PinnedClient, ask, complaints, find_workers, launch, link_to, start
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def folder(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    return tmp_path / f"roomcast-{os.geteuid()}"
+
+
+def members(server, pid):
+    return {member["id"]: member["address"] for member in ask(server, pid, "start")["members"]}
+
+
+def wait_for_cluster(*servers):
+    """Waits until the workers of these web servers know each other, and nobody else."""
+    workers = [(server, pid) for server in servers for pid in server.pids]
+    until(lambda: [len(members(*worker)) for worker in workers] == [len(workers)] * len(workers), lambda: [members(*it) for it in workers])
+    return members(*workers[0])
+
+
+def test_two_applications_never_mix_and_keep_their_secrets_private(folder):
+    servers = [start("uvicorn", workers=2) for _ in range(2)]
+    first, second = map(wait_for_cluster, servers)
+    assert first.keys().isdisjoint(second)
+    assert all(address.startswith("127.0.0.1:") for address in [*first.values(), *second.values()])
+    clients = [PinnedClient(server, *server.pids, "websocket") for server in servers]
+    for text in ("early", "late"):
+        for server, client in zip(servers, clients, strict=True):
+            server.get(f"/app/say/{text}-{server.port}")
+            assert client.said() == f"{text}-{server.port}"
+
+    assert stat.S_IMODE(folder.lstat().st_mode) == 0o700
+    generated = {json.loads(file.read_text())["secret"] for file in folder.glob("*.worker")}
+    assert len(generated) == 2
+    for server in servers:
+        visible = server.output + "".join(Path(f"/proc/{pid}/{it}").read_text() for pid in server.pids for it in ("cmdline", "environ"))
+        assert not any(secret in visible for secret in generated)
+
+    link = link_to(servers[1], servers[1].pids[0])
+    statuses = [link.fetch("GET", f"/socket.io/?EIO=4&transport=polling&sid={clients[0].session}").status for _ in range(3)]
+    assert statuses == [400] * 3
+
+    for server in servers:
+        server.signal()
+    for client, server in zip(clients, servers, strict=True):
+        assert client.receive() is None
+        server.wait()
+    assert servers[1].output.count("a session of another cluster") == 1
+    assert list(folder.glob("*.worker")) == []
+
+
+def test_a_folder_that_others_can_enter_gets_no_secret(folder):
+    folder.mkdir()
+    folder.chmod(0o755)
+    server = start("uvicorn", workers=1)
+    server.wait_for("is not a private folder of this user")
+    assert js_clients(server.url)[0].call("describe")["pid"] == server.pids[0]
+    assert list(folder.iterdir()) == []
+    assert len(complaints(server)) == 1
+
+
+def test_workers_with_ports_of_their_own_form_one_cluster():
+    wait_for_cluster(start("tornado", workers=3))
+
+
+def test_servers_on_several_ports_form_a_cluster_by_its_name():
+    wait_for_cluster(start("uvicorn", workers=1, cluster="chat"), start("gevent", workers=1, env={"ROOMCAST_CLUSTER": "chat"}))
+
+
+def test_workers_stay_apart_without_find_workers_and_say_so_once(folder):
+    server = start("uvicorn", workers=2, find_workers=False)
+    owner, other = server.pids
+    assert [len(members(server, pid)) for pid in server.pids] == [1, 1]
+    client = PinnedClient(server, owner, owner, "polling")
+    client.link = link_to(server, other)
+    assert [client.request("GET").status for _ in range(3)] == [400] * 3
+    server.signal()
+    server.wait()
+    assert server.output.count("do not find each other") == 1
+    assert not folder.exists()
+
+
+def test_workers_of_several_machines_share_the_same_variables(tmp_path):
+    ports = [free_port(4) for _ in range(2)]
+    ranges = [f"127.0.0.1:{port}-{port + 3}" for port in ports]
+    shared = {"ROOMCAST_SECRET": secrets.token_hex(32), "ROOMCAST_SEEDS": ",".join(ranges)}
+    servers = []
+    for name, listen in zip(["uvicorn", "threads-preload"], ranges, strict=True):
+        (tmp_path / name).mkdir()
+        servers.append(start(name, workers=2, env={**shared, "ROOMCAST_LISTEN": listen, "ROOMCAST_ID": name, "TMPDIR": tmp_path / name}))
+    assert set(wait_for_cluster(*servers).values()) == {f"127.0.0.1:{port + offset}" for port in ports for offset in (0, 1)}
+    client = PinnedClient(servers[0], servers[0].pids[0], servers[0].pids[0], "polling")
+    client.link = link_to(servers[1], servers[1].pids[1])
+    assert client.call("describe")["pid"] == servers[0].pids[0]
+    ask(servers[1], servers[1].pids[0], "say", "across")
+    assert client.said() == "across"
+    assert not any(shared["ROOMCAST_SECRET"] in file.read_text() for file in tmp_path.rglob("*.worker"))
+
+
+def test_a_process_that_is_no_worker_joins_nothing(folder):
+    source = "from web.with_flask import manager, probes, sio; sio.emit('said', 1); sio.emit('said', 2); print(probes.state(manager))"
+    script = python("-c", source)
+    assert script.wait() == 0
+    assert '"members": []' in script.output
+    assert script.output.count("reaches nobody") == 1
+    assert not folder.exists()
+
+
+def test_a_worker_that_serves_one_request_at_a_time_says_so_once():
+    server = serve("gunicorn", "web.with_flask:app")
+    for _ in range(3):
+        server.get("/socket.io/?EIO=4&transport=polling")
+    server.wait_for("one request at a time")
+    assert len(complaints(server)) == 1
+
+
+@pytest.mark.parametrize("name", ["uvicorn", "threads", "gevent", "uvicorn-worker"])
+def test_a_wrong_setting_stops_the_web_server_and_is_named_once(name):
+    server = launch(name, workers=1, env={"ROOMCAST_SECRET": "short"}, wait=False)
+    assert server.wait() != 0
+    assert ["ROOMCAST_SECRET" in line for line in complaints(server) if line.startswith("roomcast")] == [True]
+
+
+@pytest.mark.parametrize("name", ["threads-preload", "gevent-preload", "uvicorn-worker-preload"])
+def test_nodes_start_after_the_fork_without_a_request(folder, name):
+    server = launch(name, workers=2)
+    until(lambda: len(list(folder.glob("*.worker"))) >= 2)
+    assert {int(file.stem.split("-")[-2]) for file in folder.glob("*.worker")} == find_workers(server, 2)
+
+
+@pytest.mark.parametrize("name", ["uvicorn", "aiohttp", "gevent"])
+def test_a_start_that_waits_does_not_block_the_event_loop(folder, name):
+    folder.mkdir(mode=0o700)
+    with (folder / "turn").open("w") as turn:
+        # Another worker is starting.
+        fcntl.flock(turn, fcntl.LOCK_EX)
+        server = start(name, workers=1)
+        handshake = link_to(server, server.pids[0])
+        handshake.request("GET", "/socket.io/?EIO=4&transport=polling")
+        assert ask(server, server.pids[0])["members"] == []
+    assert handshake.getresponse().status == 200
+    assert len(ask(server, server.pids[0])["members"]) == 1
