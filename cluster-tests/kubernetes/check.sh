@@ -31,6 +31,11 @@ if has kubectl "the manifests"; then
     validate "$out/chat.yaml"
     kubectl kustomize examples/nodejs/kubernetes >"$out/nodejs.yaml"
     validate "$out/nodejs.yaml"
+    kubectl kustomize examples/python/kubernetes >"$out/python.yaml"
+    validate "$out/python.yaml"
+
+    echo "each worker of a pod has a port that the seeds list and the network policy allows"
+    "$out/venv/bin/python" cluster-tests/kubernetes/workers.py "$out/python.yaml"
 
     echo "the plain YAML has what the component adds"
     validate examples/kubernetes/plain.yaml

@@ -18,7 +18,9 @@ spec:
             matchExpressions:
               - { key: roomcast, operator: In, values: [server, emitter] }
       ports:
+        # The ports after the first are for pods with several workers.
         - port: 7946
+          endPort: 7961
           protocol: UDP
         # ROOMCAST_REDIS
         - port: 6379
@@ -46,6 +48,7 @@ spec:
               - { key: roomcast, operator: In, values: [server] }
       ports:
         - port: 7946
+          endPort: 7961
           protocol: UDP
     # DNS, which is a pod, a cache on the machine or a service of the cloud. Its pods listen on 5353 in OpenShift.
     - ports:
