@@ -1,0 +1,67 @@
+"""Runs the Python code of the manual as it is printed."""
+
+import re
+
+import pytest
+from harness import REPOSITORY, free_port, js_clients, python, serve, until
+
+pytestmark = pytest.mark.slow
+
+AROUND = """
+import roomcast, socketio
+manager = roomcast.AsyncManager()
+sio = socketio.AsyncServer(async_mode="asgi", client_manager=manager)
+app = socketio.ASGIApp(sio)
+
+@sio.event
+async def run(sid, name):
+    await globals()[name]()
+    return state
+"""
+
+
+def blocks(page):
+    return re.findall(r"^```python\n(.*?)^```", (REPOSITORY / page).read_text(), re.MULTILINE | re.DOTALL)
+
+
+def start(folder, source, **env):
+    (folder / "printed.py").write_text(source)
+    return serve("uvicorn", "printed:app", "--app-dir", folder, env={"ROOMCAST_CLUSTER": folder.name.replace("_", "-"), **env})
+
+
+def test_the_readme_has_replay_and_presence(tmp_path):
+    [source] = [block for block in blocks("src/python/README.md") if "keep_missed" in block]
+    [job] = [block for block in blocks("src/python/README.md") if "write_only" in block]
+    first, second = [start(tmp_path, source, ROOMCAST_CLUSTER="chat") for _ in range(2)]
+    [ann] = js_clients(first.url, replay=True, presence="people", auth={"user": "Ann"})
+    until(lambda: ann.received("list") == [["lobby", {"Ann": 1}]] and "lobby" in ann.received("rejoined"), lambda: ann.events)
+    ann.leave()
+    assert python("-c", job.replace("write_only=True", "write_only=True, keep_missed=True")).wait() == 0
+    ann.reconnect(second.url)
+    until(lambda: ann.received("said") == ["the report is ready"], lambda: ann.events)
+
+
+def test_the_guides_for_presence_and_shared_state(tmp_path):
+    source = "\n".join([AROUND, *blocks("docs/presence.md"), *blocks("docs/share-state.md")])
+    first = start(tmp_path, source, ROOMCAST_ID="first")
+    [ann] = js_clients(first.url, presence="people", auth={"user": "Ann"})
+    ann.call("vote")
+    ann.call("run", "watch_lobby")
+    second = start(tmp_path, source, ROOMCAST_ID="second")
+    [bob] = js_clients(second.url, auth={"user": "Bob"})
+    assert bob.call("run", "load_votes") == {"votes": 1}
+    bob.call("vote")
+    until(lambda: ann.call("run", "describe_lobby") == {"votes": 2})
+    for line in ["1 people are here", "Bob came", "2 clients", "Bob is on second"]:
+        first.wait_for(line)
+    until(lambda: ann.received("list")[-1:] == [["lobby", {"Ann": 1, "Bob": 1}]], lambda: ann.events)
+
+
+def test_a_redis_manager_of_a_job_reaches_the_workers(tmp_path):
+    port = free_port()
+    env = {"ROOMCAST_REDIS": f"127.0.0.1:{port}", "ROOMCAST_EMIT_TOKEN": "TOKEN"}
+    servers = [start(tmp_path, blocks("src/python/README.md")[0], **env) for _ in range(2)]
+    clients = [js_clients(server.url)[0] for server in servers]
+    job = f"import socketio; socketio.RedisManager('redis://:TOKEN@127.0.0.1:{port}', write_only=True).emit('said', 'hello')"
+    assert python("-c", job).wait() == 0
+    until(lambda: [client.received("said") for client in clients] == [["hello"], ["hello"]], lambda: clients)
