@@ -7,6 +7,7 @@ pub(crate) mod active;
 pub(crate) mod offset;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -15,6 +16,8 @@ use self::active::ActiveClock;
 
 /// A multiple of all tick intervals, in microseconds.
 const TICK_CYCLE_US: u64 = 60_000_000;
+/// How long a link may take to notice a jump by itself, in milliseconds of active time. A link that is silent for longer has closed.
+const JUMP_NOTICED_MS: u64 = 10_000;
 
 pub(crate) struct Clock {
     started: Instant,
@@ -22,6 +25,8 @@ pub(crate) struct Clock {
     cycle_start: Instant,
     /// The clock for timeouts.
     pub(crate) active: Arc<ActiveClock>,
+    /// The active time at which a link to a server has last shown a jump, in milliseconds.
+    jumped_ms: AtomicU64,
 }
 
 impl Clock {
@@ -30,7 +35,23 @@ impl Clock {
         let started = Instant::now();
         let into_cycle = Duration::from_micros(wall_clock_us % TICK_CYCLE_US);
         let cycle_start = started.checked_sub(into_cycle).unwrap_or(started);
-        Arc::new(Self { started, cycle_start, active: Arc::new(ActiveClock::new(started)) })
+        Arc::new(Self {
+            started,
+            cycle_start,
+            active: Arc::new(ActiveClock::new(started)),
+            jumped_ms: AtomicU64::new(0),
+        })
+    }
+
+    /// This clock, or that of another server, has jumped.
+    pub(crate) fn note_jump(&self) {
+        self.jumped_ms.store(self.now_ms(), Ordering::Relaxed);
+    }
+
+    /// Whether a link that began at this active time may still have its clock offset from before a jump.
+    pub(crate) fn may_have_jumped_since(&self, began_ms: u64) -> bool {
+        let jumped_ms = self.jumped_ms.load(Ordering::Relaxed);
+        began_ms < jumped_ms && self.now_ms() < jumped_ms + JUMP_NOTICED_MS
     }
 
     /// The first multiple of `interval` after `after`, counted from the start of a wall-clock minute. Periodic work runs on these ticks,

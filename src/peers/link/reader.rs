@@ -66,6 +66,8 @@ pub(super) struct Reader {
     /// Whether the first [`Header::Start`] has arrived.
     has_started: bool,
     clock_offset: ClockOffset,
+    /// The active time at which the link began.
+    began_ms: u64,
     /// Set while late messages arrive: see [`LinkHost::deliver`].
     late_us: Option<u64>,
     /// The shortest round-trip time so far, in microseconds.
@@ -100,6 +102,7 @@ impl Reader {
         let clock_offset = peer.last_clock_offset.lock().for_next_link();
         let held = std::mem::take(&mut *peer.held.lock());
         Self {
+            began_ms: host.clock().now_ms(),
             reader,
             datagrams,
             inbox,
@@ -281,13 +284,7 @@ impl Reader {
                 let _ = to_writer.send(resume);
             }
             Header::Start { first } => self.start(Seq(first))?,
-            Header::QueuedBefore { before_us } => {
-                self.late_us = self.clock_offset.late_since(self.host.clock().now_us(), before_us);
-                if self.peer.slot == PeerSlot::EMITTER {
-                    let early_us = self.clock_offset.before_start_us(self.host.clock().now_us(), before_us);
-                    self.peer.before_start_us.store(early_us, Ordering::Relaxed);
-                }
-            }
+            Header::QueuedBefore { before_us } => self.date_messages(before_us),
             Header::LostCount { messages } => self.lost_count = Some(messages),
             Header::Backdated { than, place } => self.backdated = Some((Seq(than), place)),
             Header::Barrier { .. } | Header::Members => {
@@ -296,6 +293,23 @@ impl Reader {
             _ => return Err(LinkError::Violation("a hello in the middle of a link".into())),
         }
         Ok(())
+    }
+
+    /// The next messages were emitted before this time on the peer's clock.
+    fn date_messages(&mut self, before_us: u64) {
+        let clock = self.host.clock();
+        let now_us = clock.now_us();
+        self.late_us = self.clock_offset.late_since(now_us, before_us);
+        if self.peer.slot != PeerSlot::EMITTER {
+            return;
+        }
+        let mut early_us = self.clock_offset.before_start_us(now_us, before_us);
+        // A paused emitter has not noticed a jump. Its messages have no stamps, so a wrong age would hide them from a replay.
+        if clock.may_have_jumped_since(self.began_ms) {
+            self.late_us = None;
+            early_us = 0;
+        }
+        self.peer.before_start_us.store(early_us, Ordering::Relaxed);
     }
 
     /// The `late_us` for [`LinkHost::deliver`]. A command carries its own timestamp, because it must not disconnect clients that certainly
@@ -409,6 +423,7 @@ impl Reader {
                 "the clock of this server or of the other one has jumped: one of the machines was paused or migrated");
             // No replay ticket holds a time from an emitter's clock. A jump of the local clock also shows on the other links.
             if self.peer.slot != PeerSlot::EMITTER {
+                self.host.clock().note_jump();
                 self.host.jumped();
             }
         }

@@ -81,6 +81,31 @@ fn a_retained_message_does_not_reach_a_client_that_joined_after_it_was_emitted()
 }
 
 #[test]
+fn a_clock_jump_during_the_pause_of_an_emitter_does_not_hide_its_next_message() {
+    directed(async |world| {
+        reconnect(world, 0).await;
+        let server = world.server_of(0).unwrap();
+        let emitter = world.connect_emitter().await;
+        world.rate = 0;
+        world.run(SECOND).await;
+        world.pause_emitter(emitter);
+        // The link to the emitter survives this jump.
+        world.jump_clock(server, 2 * SECOND);
+        world.run(SECOND).await;
+        world.add(0, "added");
+        world.run(SECOND / 2).await;
+        world.disconnect(0, SECOND);
+        world.clients[0].back.1 = Some(server);
+        world.resume_emitter(emitter);
+        let id = world.publish(emitter, Some("added"), None);
+        world.run(SECOND / 2).await;
+        reconnect(world, 0).await;
+        world.finish().await;
+        assert!(has(world, id));
+    });
+}
+
+#[test]
 fn a_page_gets_the_messages_of_an_emitter_that_cannot_reach_its_server_and_ends() {
     let Some(()) = processes::slow() else { return };
     directed(async |world| {
