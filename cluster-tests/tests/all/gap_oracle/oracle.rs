@@ -289,11 +289,12 @@ impl History {
         self.emitter_cuts.iter().chain(&self.silences).any(|cut| overlaps(during, cut, NOTICED))
     }
 
-    /// Whether servers were replaced just after a crash, or a clock jump ended their links. Only a link reveals a crash, so they cannot tell
-    /// the crashed server from a stalled one.
+    /// Whether the witnesses of a crash were replaced or crashed just after it, or a clock jump ended their links. Only a link reveals a
+    /// crash, so the others cannot tell the crashed server from a stalled one.
     pub(super) fn has_forgotten_crash(&self, during: &Range<Duration>) -> bool {
         self.crashes.values().map(|at| *at..*at).any(|crash| {
             let is_unseen = self.drains.iter().any(|drain| overlaps(drain, &crash, NOTICED))
+                || self.crashes.values().any(|next| crash.end < *next && *next < crash.end + NOTICED)
                 || self.clock_jumps.iter().any(|jump| (crash.start..crash.end + NOTICED).contains(jump));
             is_unseen && overlaps(during, &crash, NOTICED)
         })

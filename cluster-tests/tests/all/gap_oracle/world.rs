@@ -215,8 +215,20 @@ impl<'c> World<'c> {
     pub(super) async fn resume(&mut self, silence: usize) {
         self.cluster.heal().await;
         for server in 0..SERVERS {
-            if self.servers[server].as_mut().is_some_and(|server| std::mem::take(&mut server.is_stalled)) {
-                self.cluster.thaw(server).await;
+            let Some(stalled) = self.servers[server].as_mut().filter(|server| server.is_stalled) else {
+                continue;
+            };
+            stalled.is_stalled = false;
+            let process = stalled.process;
+            self.cluster.thaw(server).await;
+            // A command from the instant of the stall has waited in the server's channel.
+            let began = self.history.silences[silence].start;
+            let now = self.now();
+            for said in
+                self.history.said.iter_mut().filter(|said| said.process == process && said.at == began)
+            {
+                said.at = now;
+                said.due = now;
             }
         }
         self.history.silences[silence].end = self.now();
