@@ -138,7 +138,7 @@ async fn connections_without_a_request_make_room_for_others() {
         "slow"
     };
     let router = Router::new().route("/", axum::routing::get("ok")).route("/slow", axum::routing::get(slow));
-    let server = tokio::spawn(accept(listener, move || Some(router.clone())));
+    let server = tokio::spawn(accept(listener, move || Some(router.clone()), || false));
     let slow = tokio::spawn(get(addr, "/slow"));
     requested.notified().await;
     let mut silent = Vec::new();

@@ -106,6 +106,8 @@ impl Evidence<'_> {
             (None, Some(linked)) if linked.can_answer => State::NoAnswer,
             (None, Some(_)) => State::TooOld,
             (None, None) if any(Absence::Connecting) && !any(Absence::Down) => State::Starting,
+            // A server can be killed while it drains.
+            (None, None) if any(Absence::Leaving) && end == Some(End::Vanished) => State::Ended,
             (None, None) if any(Absence::Leaving) => State::Leaving,
             (None, None) if any(Absence::Ended) => State::Ended,
             (None, None) => State::Unreachable,
