@@ -41,7 +41,8 @@ def on(event, namespace="/"):
 
 @on("connect")
 async def connect(sid, environ, auth=None):
-    auth = auth or {}
+    # With MessagePack, `undefined` arrives as an extension type.
+    auth = auth if isinstance(auth, dict) else {}
     assert "roomcast" not in auth
     manager.set_data(sid, auth.get("data", {}))
     for room in auth.get("join", []):
