@@ -1,5 +1,5 @@
-//! Replay under faults: official clients are disconnected, while Rust and Node.js servers are killed, shut down and frozen. No client may
-//! miss a message.
+//! Replay under faults: official clients are disconnected, while Rust, Node.js and Python servers are killed, shut down and frozen. No
+//! client may miss a message.
 //!
 //! `ROOMCAST_CLIENTS=1000` runs more clients than CI does, and `ROOMCAST_SEED` reproduces a run.
 
@@ -22,6 +22,9 @@ const ROOMS: usize = 3;
 /// The interval between a server's messages, for each client. The servers do not wait for the clients, so the rate must leave a slow machine
 /// with spare CPU time: clients that fall behind for longer than the retention time rightly get an incomplete verdict.
 const PAUSE_US: usize = 1600;
+/// The same with Python servers, which need several times the CPU time for a delivery.
+#[cfg(unix)]
+const PYTHON_PAUSE_US: usize = 3 * PAUSE_US;
 
 /// With several of these tests at the same time, the clients fall behind the senders.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
@@ -52,6 +55,12 @@ fn programs() -> [&'static Path; 3] {
     [processes::returns(), Path::new(node_js), processes::returns()]
 }
 
+/// It uses asyncio as the first server, threads as the second, and gevent as the third.
+#[cfg(unix)]
+fn python_server() -> &'static Path {
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../src/python/tests/apps/returns.py"))
+}
+
 /// Three servers, and clients behind a proxy.
 struct ReplayCluster {
     programs: [PathBuf; 3],
@@ -73,18 +82,39 @@ impl ReplayCluster {
 
     /// Like [`start`](Self::start), with other programs, and with pages that use the `keepUp` of these npm packages.
     async fn of(programs: [&Path; 3], packages: &[&Path], is_alone: bool, parser: &str) -> Option<Self> {
+        // 0.2.0 decides by elapsed time, so its replay fails once the servers fall seconds behind on a busy machine.
+        let pause_us = if packages.len() > 1 { 2 * PAUSE_US } else { PAUSE_US };
+        Self::launch(programs, packages, is_alone, parser, pause_us, Vec::new()).await
+    }
+
+    /// Like [`start`](Self::start), with programs that may be the [`python_server`].
+    #[cfg(unix)]
+    async fn with_python(programs: [&Path; 3]) -> Option<Self> {
+        let python = crate::python::interpreter()?;
+        // The script starts the first `python3` in the path.
+        let path = format!("{}:{}", python.parent().unwrap().display(), std::env::var("PATH").unwrap());
+        let packages = [Path::new(processes::PACKAGE)];
+        Self::launch(programs, &packages, false, "json", PYTHON_PAUSE_US, vec![("PATH", path)]).await
+    }
+
+    async fn launch(
+        programs: [&Path; 3],
+        packages: &[&Path],
+        is_alone: bool,
+        parser: &str,
+        pause_us: usize,
+        mut variables: Vec<(&'static str, String)>,
+    ) -> Option<Self> {
         crate::nodejs::node().await?;
         let turn = ONE_AT_A_TIME.lock().await;
         let mut clients = RpcProcess::start("returning.mjs")?;
         let all = std::env::var("ROOMCAST_CLIENTS").map_or(CLIENTS, |number| number.parse().unwrap());
         let rooms = if is_alone { all } else { ROOMS };
-        // 0.2.0 decides by elapsed time, so its replay fails once the servers fall seconds behind on a busy machine.
-        let pause_us = if packages.len() > 1 { 2 * PAUSE_US } else { PAUSE_US };
-        let variables = vec![
+        variables.extend([
             ("ROOMS", rooms.to_string()),
             ("PAUSE_US", (pause_us * all).to_string()),
             ("PARSER", parser.into()),
-        ];
+        ]);
         let given: Vec<_> = variables.iter().map(|(name, value)| (*name, value.as_str())).collect();
         let servers = Server::cluster_of(programs, &given).await;
         let programs = programs.map(Path::to_owned);
@@ -296,6 +326,43 @@ async fn a_client_alone_in_its_room_misses_nothing_of_a_killed_server() {
     cluster.all_decided().await;
     cluster.restart(1, "KILL").await;
     cluster.judge("alone").await;
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_of_python_servers_miss_nothing() {
+    let Some(()) = processes::slow() else { return };
+    let Some(mut cluster) = ReplayCluster::with_python([python_server(); 3]).await else { return };
+    // Each server has all clients when it ends.
+    for (server, signal) in [(2, "TERM"), (1, "KILL"), (0, "TERM")] {
+        cluster.move_to(server).await;
+        cluster.all_decided().await;
+        cluster.restart(server, signal).await;
+    }
+    cluster.judge("Python").await;
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_that_move_between_python_node_js_and_rust_miss_nothing() {
+    let Some(()) = processes::slow() else { return };
+    let [rust, node_js, _] = programs();
+    let Some(mut cluster) = ReplayCluster::with_python([python_server(), node_js, rust]).await else {
+        return;
+    };
+    for server in [0, 1, 2, 0] {
+        cluster.move_to(server).await;
+    }
+    cluster.all_decided().await;
+    cluster.restart(0, "KILL").await;
+    // Python takes the place of Node.js, and then gives it back.
+    for program in [python_server(), node_js] {
+        cluster.programs[1] = program.to_owned();
+        cluster.move_to(1).await;
+        cluster.all_decided().await;
+        cluster.restart(1, "TERM").await;
+    }
+    cluster.judge("languages").await;
 }
 
 #[cfg(unix)]
