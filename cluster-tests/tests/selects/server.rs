@@ -1,4 +1,6 @@
-//! A server whose clients order operations on any selection, for `src/nodejs/tests/socket-ids.test.mjs`.
+//! A server whose clients order operations on any selection, for `src/nodejs/tests/socket-ids.test.mjs`. It also has presence.
+
+mod presence;
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -38,11 +40,13 @@ async fn main() -> Result<()> {
     tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
     let node = Node::from_env()?.start().await?;
     let main = node.namespace("/")?;
+    presence::inform(&main);
     let builder = socketioxide::SocketIo::builder().max_payload(20_000_000);
     let (layer, io) =
         builder.with_adapter::<RoomcastAdapter<_>>(RoomcastAdapterCtr::new(&node)).build_layer();
     let prepare = async move |socket: SocketRef, Data(auth): Data<serde_json::Value>| {
         socket.join(Vec::<String>::deserialize(&auth["rooms"]).unwrap_or_default());
+        presence::prepare(main.clone(), &socket, &auth);
         socket.on("adapter", async |io: SocketIo, Data(order), ack: AckSender| {
             let _ = ack.send(&(with_adapter(&io, order).await.expect("it succeeds"),));
         });
