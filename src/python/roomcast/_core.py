@@ -57,9 +57,11 @@ class Core(Membership):
         self.internals.server.on(f"{event}?", resync, namespace=path)
 
     def find(self, sid: str, path: str | None) -> tuple[Namespace, Client] | None:
+        self.resume()
         return self.server.namespaces.find(sid, path or "/") if self.server else None
 
     def locked(self) -> contextlib.AbstractContextManager[object]:
+        self.resume()
         return self.server.node.lock if self.server else contextlib.nullcontext()
 
     async def emit(self, event: str, data: Any, path: str | None, to: Any, skip: Any, callback: Function | None, is_local: bool) -> None:
@@ -67,6 +69,7 @@ class Core(Membership):
         payload, attachments = self.codec.encode(args)
         rooms = [] if to is None else names_of(to)
         skipped = [] if skip is None else [str(name) for name in names_of(skip)]
+        self.resume()
         if (to is not None and not rooms) or (is_local and self.server is None):
             return
 
@@ -87,8 +90,10 @@ class Core(Membership):
 
     async def enter_room(self, sid: str, path: str | None, room: Hashable) -> None:
         with self.locked():
-            if found := self.find(sid, path):
-                return found[0].enter(found[1], room)
+            if self.internals and self.find(sid, path):
+                # It comes back to `on_enter`, through the admin UI's wrapper if there is one.
+                self.internals.server.manager.basic_enter_room(sid, path or "/", room)
+                return
         await self.send(path, lambda _, native: native.join_all(name_of(sid), name_of(room)))
 
     async def rejoin(self, sid: str, rooms: Any, path: str | None, since: object) -> _replay.Verdict:
@@ -111,8 +116,9 @@ class Core(Membership):
 
     async def leave_room(self, sid: str, path: str | None, room: Hashable) -> None:
         with self.locked():
-            if found := self.find(sid, path):
-                return found[0].leave(found[1], room)
+            if self.internals and self.find(sid, path):
+                self.internals.server.manager.basic_leave_room(sid, path or "/", room)
+                return
         await self.send(path, lambda _, native: native.leave_all(name_of(sid), name_of(room)))
 
     async def close_room(self, room: Hashable, path: str | None) -> None:
@@ -176,7 +182,7 @@ class ServerHooks:
         if eio_sid not in (self._serving.sessions.by_id if self._serving else ()):
             # A test client makes no requests.
             await self._core.restart_if_replaced(self._internals)
-            await self._core.start_server()
+            await self._core.start_for_test_client()
         auth, self._resuming[eio_sid, path] = _replay.split_auth(auth)
         try:
             await call(proceed, auth)

@@ -6,6 +6,8 @@ import logging
 import os
 import sys
 import threading
+import weakref
+from collections.abc import Hashable
 
 from . import _messages, _native, _process
 from ._codec import Codec
@@ -13,15 +15,19 @@ from ._errors import Error, LostError, SettingError, StartError, warn_once
 from ._events import ClusterEvent, Dispatcher, Handlers, members_of
 from ._namespace import Namespaces
 from ._node import Node, Request
-from ._options import Options
+from ._options import Options, with_argument_names
 from ._private import Internals
-from ._runtime import Asyncio, AsyncioJobs, Gevent, Runtime, Threads
+from ._runtime import Asyncio, AsyncioJobs, Gevent, Runtime, Threads, run
 from ._serving import Serving
 
 NO_SERVERS = (
     "this process cannot find the Socket.IO servers: on one machine give its manager and theirs the same `cluster` name, or else set "
     "ROOMCAST_SEEDS and ROOMCAST_SECRET"
 )
+# How long `stop` waits for the confirmations of an emitter that other managers still use.
+STOP_FLUSH_SECONDS = 20
+# How many nodes run for test clients at a time. Each has about ten open files.
+MAX_TEST_NODES = 8
 
 
 class Running:
@@ -34,6 +40,9 @@ class Running:
         self.serving: Serving | None = None
         self.has_lost_listeners = False
         self.is_ready = False
+        self.is_closed = False
+        # The managers that share an emitter.
+        self.users: weakref.WeakSet[Membership] = weakref.WeakSet()
         self.is_linked = not node.is_emitter
         self.upload_bytes = 0
         self._lost = 0
@@ -47,7 +56,6 @@ class Running:
             for number, handler in enumerate(handlers.server):
                 node.native.listen(handler.namespace, handler.event, number)
         node.handlers["overflow"] = self._on_overflow
-        node.runtime.enter()
         self.starting: Request = node.request(lambda id: node.native.start(id, self.upload_bytes))
 
     def push(self, path: str, event: str, push: dict[str, object]) -> None:
@@ -73,6 +81,7 @@ class Running:
         await self.node.request(self.node.native.drain).result()
 
     def close(self) -> None:
+        self.is_closed = True
         if self.serving and self.is_ready:
             self.serving.forwarding.end_all()
         self._pushes.clear()
@@ -84,6 +93,22 @@ class Running:
         if self._events:
             for own in members_of(self.node)[:1]:
                 self._events.report(ClusterEvent("lost", own.id, messages=header["lost"]))
+
+
+class Emitters:
+    """The emitters of this process, by their settings. Their owners drain them at the exit, and abandon them after a fork."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self.owners: dict[str, Membership] = {}
+        self.lock = threading.RLock()
+
+
+_emitters = Emitters()
+# The managers whose nodes were started for test clients, from the least recently started.
+_tested: "list[Membership]" = []
 
 
 class Membership:
@@ -104,12 +129,15 @@ class Membership:
         self._keys: list[str] = []
         self._ordinal: int | None = None
         self._source = source
+        # While its node is paused: the namespace, the two ids and the rooms of each test client.
+        self._paused: list[tuple[str, str, str, list[Hashable]]] | None = None
         self._lock = threading.RLock()
         _process.members.add(self)
 
     def set_server(self, internals: Internals, codec: Codec) -> None:
         self.internals = internals
         self.codec = codec
+        self._paused = None
         if not self.options.write_only:
             self._ordinal = len(_process.servers)
             _process.add_server(self)
@@ -131,16 +159,48 @@ class Membership:
             return self.server
         with self._lock:
             self.server = running = self.server or self._launch(is_emitter=False)
-        assert running
+            assert running
+            # Only now, because this can switch greenlets, and a lock from before monkey patching does not keep them out.
+            running.node.runtime.enter()
         await self._started(running)
         return running
 
+    async def start_for_test_client(self) -> None:
+        """A test suite may create an application for each test and never stop one, so this pauses the nodes of earlier ones."""
+        is_new = self.server is None and not self.is_async
+        clients, self._paused = self._paused or [], None
+        running = await self.start_server()
+        with running.node.lock:
+            for path, sid, eio_sid, rooms in clients:
+                namespace = running.namespaces.open(path)
+                client = namespace.connect(sid, eio_sid, None, None)
+                namespace.native.accept(client.number)
+                for room in rooms:
+                    namespace.enter(client, room)
+        if is_new:
+            _tested[:] = [*(other for other in _tested if other.server and other is not self), self]
+            if len(_tested) > MAX_TEST_NODES:
+                await _tested.pop(0)._pause()
+
+    def resume(self) -> None:
+        """Starts a paused node again."""
+        if self._paused is not None:
+            run(self.start_for_test_client())
+
+    async def _pause(self) -> None:
+        running = self.server
+        if running is None or running.serving is None or running.serving.sessions.by_id or running.listeners.is_listening():
+            return
+        clients = [(path, client) for path, namespace in running.namespaces.by_path.items() for client in namespace.by_sid.values()]
+        await self.stop()
+        self._paused = [(path, client.sid, client.eio_sid, list(client.rooms.values())) for path, client in clients]
+
     async def sender(self) -> Running | None:
         """The node through which this process emits. `None` if there is nobody to emit to."""
+        self.resume()
         if self.server or (self._emitter is None and self._looks_like_worker()):
             return await self.start_server()
-        with self._lock:
-            self._emitter = running = self._emitter or self._launch(is_emitter=True)
+        running = self._emitter if self._emitter and not self._emitter.is_closed else self._share_emitter()
         if running is None:
             if self.options.write_only or self.internals is None:
                 raise StartError(NO_SERVERS)
@@ -170,6 +230,9 @@ class Membership:
 
     async def stop(self) -> None:
         await self.release_clients()
+        if (shared := self._emitter) and not self._leave_emitter(shared) and shared.is_ready:
+            with contextlib.suppress(Error):
+                await shared.flush(STOP_FLUSH_SECONDS)
         for running in filter(None, (self._emitter, self.server)):
             # It may never have started, or another caller may have stopped it.
             with contextlib.suppress(Error):
@@ -191,14 +254,44 @@ class Membership:
             # Its threads do not exist here, and its locks may be held.
             _native.never_free(running)
         self.server = self._emitter = None
+        _emitters.reset()
         self._lock = threading.RLock()
 
     def _looks_like_worker(self) -> bool:
         may_serve = self.internals is not None and not self.options.write_only and not self._has_served
         return may_serve and (self.is_worker or bool(_process.Listeners().addresses()))
 
-    def _launch(self, is_emitter: bool) -> Running | None:
-        listeners = _process.Listeners()
+    def _share_emitter(self) -> Running | None:
+        """Jobs often create a manager for each emit. So those with equal settings share an emitter, which lasts until the exit."""
+        variables = sorted(item for item in os.environ.items() if item[0].startswith("ROOMCAST_") or item[0] == "TMPDIR")
+        with _emitters.lock:
+            self._find_keys(_process.Listeners(), is_emitter=True)
+            settings = repr((self.options.engine, variables, self._keys, self.is_async, self.codec.is_binary))
+            owner = _emitters.owners.get(settings)
+            running = owner._emitter if owner else None
+            if running is None or running.is_closed:
+                running = self._launch(is_emitter=True)
+                if running is None:
+                    return None
+                # It has no server, so the application's objects can be collected.
+                owner = _emitters.owners[settings] = Membership(self.options, self.is_async, "")
+                owner._emitter = running
+            running.users.add(self)
+            self._emitter = running
+            running.node.runtime.enter()
+            return running
+
+    def _leave_emitter(self, running: Running) -> bool:
+        """Returns whether this manager was the last user, and has to stop it."""
+        with _emitters.lock:
+            running.users.discard(self)
+            if running.users:
+                self._emitter = None
+                return False
+            _emitters.owners = {settings: owner for settings, owner in _emitters.owners.items() if owner._emitter is not running}
+            return True
+
+    def _find_keys(self, listeners: _process.Listeners, is_emitter: bool) -> None:
         if not self.options.find_workers:
             self._keys = []
         elif self.options.engine.get("cluster") or os.environ.get("ROOMCAST_CLUSTER"):
@@ -206,10 +299,14 @@ class Membership:
         elif not is_emitter or (_process.servers and not self._keys):
             ordinal = len(_process.servers) - 1 if self._ordinal is None else self._ordinal
             self._keys = _process.worker_keys(listeners, ordinal, "" if is_emitter else self._source)
+
+    def _launch(self, is_emitter: bool) -> Running | None:
+        listeners = _process.Listeners()
+        self._find_keys(listeners, is_emitter)
         try:
             node = Node({**self.options.engine, "workerKeys": self._keys}, is_emitter, self._runtime(is_emitter))
         except Error as error:
-            raise SettingError(str(error)) from None
+            raise SettingError(with_argument_names(str(error), self.options)) from None
         if is_emitter and not node.native.can_find_servers:
             node.close()
             node.runtime.wake.close()
@@ -253,7 +350,8 @@ class Membership:
         def watch_web_server() -> None:
             if not running.listeners.is_listening():
                 running.listeners = _process.Listeners()
-                node.native.set_listening(running.listeners.is_listening())
+                with contextlib.suppress(Error):  # it is draining
+                    node.native.set_listening(running.listeners.is_listening())
             elif self.options.handle_shutdown and (running.listeners.have_closed() or _process.is_ending(self)):
                 running.has_lost_listeners = not _process.Listeners().is_listening()
                 node.tickers.remove(watch_web_server)

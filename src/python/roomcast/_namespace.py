@@ -126,7 +126,10 @@ class Namespace:
 
     def on_rooms(self, header: _messages.Rooms, _: bytes) -> None:
         for client, name in itertools.product(self._clients(header["to"]), header["rooms"]):
-            if not self.native.is_member(client.number, name):
+            if name == client.sid and name in client.rooms:
+                # Only a client's own server can tell that `close_room` names its id.
+                self.native.join(client.number, name)
+            elif not self.native.is_member(client.number, name):
                 self.unlist(client, name)
             elif name not in client.rooms:
                 try:
@@ -150,7 +153,8 @@ class Namespace:
                 await client.session.close_when_idle(self._all.node.runtime)
 
     def _clients(self, numbers: list[int]) -> list[Client]:
-        return list(filter(None, map(self._by_number.get, numbers)))
+        """In the order in which they connected, as python-socketio serves them."""
+        return list(filter(None, map(self._by_number.get, sorted(numbers))))
 
     def _acknowledge(self, request: int, client: Client, *args: Any) -> None:
         with self._all.node.lock:

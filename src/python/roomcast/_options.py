@@ -1,6 +1,7 @@
 """Checks the arguments of a manager."""
 
 import dataclasses
+import re
 from collections.abc import Sequence
 
 from ._codec import Codec
@@ -18,6 +19,13 @@ class Options:
     find_workers: bool
     handle_shutdown: bool
     callback_timeout: float
+
+
+def with_argument_names(error: str, options: Options) -> str:
+    """The engine names an argument as Node.js does."""
+    for name in options.engine:
+        error = error.replace(f"option {name}", "argument " + re.sub("[A-Z]", lambda capital: "_" + capital[0].lower(), name))
+    return error
 
 
 def text(name: str, value: object) -> str | None:

@@ -1,0 +1,134 @@
+"""Jobs that emit `["job", n]` to the room in ROOM. As a script, it runs the function that its argument names."""
+
+import asyncio
+import gc
+import multiprocessing
+import os
+import resource
+import sys
+import threading
+
+import roomcast
+import socketio
+
+ROOM = os.environ.get("ROOM")
+COUNT = 40
+# Created before any fork, as in a module of tasks.
+manager = roomcast.Manager(write_only=True)
+
+
+def emit(number, through=manager):
+    return through.emit("job", number, to=ROOM)
+
+
+def exit_at_once():
+    for number in range(COUNT):
+        emit(number)
+    os._exit(0)
+
+
+def exit_normally():
+    batching = roomcast.Manager(write_only=True, auto_flush=False)
+    for number in range(COUNT):
+        batching.emit("job", (number, b"x" * 100_000), to=ROOM)
+
+
+def flush_and_exit():
+    batching = roomcast.Manager(write_only=True, auto_flush=False)
+    for number in range(COUNT):
+        batching.emit("job", (number, b"x" * 100_000), to=ROOM)
+    batching.flush(60)
+    os._exit(0)
+
+
+def fork_children(count=COUNT, each=10):
+    """The parent emits before, between and after its children."""
+    for first in range(0, count, each):
+        emit(first)
+        if (child := os.fork()) == 0:
+            for number in range(first + 1, first + each - 1):
+                emit(number)
+            os._exit(0)
+        assert os.waitpid(child, 0)[1] == 0
+        emit(first + each - 1)
+
+
+def fork_many_children():
+    fork_children(300, 3)
+
+
+def _emit_without_flush(numbers):
+    batching = roomcast.Manager(write_only=True, auto_flush=False)
+    for number in numbers:
+        emit(number, batching)
+
+
+def use_multiprocessing():
+    children = [multiprocessing.get_context("fork").Process(target=_emit_without_flush, args=[range(n, COUNT, 2)]) for n in range(2)]
+    for child in children:
+        child.start()
+    for child in children:
+        child.join()
+
+
+def use_threads():
+    threads = [threading.Thread(target=emit, args=[number]) for number in range(COUNT)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    os._exit(0)
+
+
+def use_gevent():
+    from gevent import joinall, monkey, spawn
+
+    monkey.patch_all()
+    patched = roomcast.Manager(write_only=True)
+    joinall([spawn(emit, number, patched) for number in range(COUNT)], raise_error=True)
+
+
+def use_a_loop_for_each_job():
+    asynchronous = roomcast.AsyncManager(write_only=True)
+
+    async def job(first):
+        await asyncio.gather(*(emit(number, asynchronous) for number in range(first, first + 10)))
+
+    for first in range(0, COUNT, 10):
+        asyncio.run(job(first))
+    os._exit(0)
+
+
+def use_the_flask_application():
+    """A job that imports the application uses its manager, which is not `write_only`."""
+    from flask import Flask
+    from flask_socketio import SocketIO
+
+    extension = SocketIO(Flask(__name__), client_manager=roomcast.Manager())
+    for number in range(COUNT):
+        emit(number, extension)
+    os._exit(0)
+
+
+def use_a_manager_for_each_emit():
+    resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
+    gc.disable()
+    for number in range(COUNT):
+        sio = socketio.Server(async_mode="threading", client_manager=roomcast.Manager(write_only=True, auto_flush=False))
+        emit(number, sio)
+        if number % 10 == 0:
+            sio.manager.stop()
+
+
+def follow_orders():
+    """Emits each line of its input, or flushes, and prints the outcome."""
+    for line in map(str.strip, sys.stdin):
+        try:
+            manager.flush(0.5) if line == "flush" else emit(line)
+            print(f"{line}: done")
+        except roomcast.Error as error:
+            print(f"{line}: {type(error).__name__}: {error}")
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]]()

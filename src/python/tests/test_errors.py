@@ -1,0 +1,142 @@
+"""Bad arguments and settings get errors that say what to change. Nothing here has other servers."""
+
+import asyncio
+import logging
+import socket
+import subprocess
+import sys
+
+import pytest
+import roomcast
+import socketio
+from harness import at_end, free_port, until
+
+SECRET = "5f" * 32
+
+
+def started(**options):
+    """A server with one client, and the list of the messages that it gets."""
+    manager = roomcast.Manager(**options)
+    at_end(manager.stop)
+    sio = socketio.Server(async_mode="threading", client_manager=manager)
+    sent = []
+    sio._send_eio_packet = lambda _, packet: sent.append(packet.data)
+    manager.start()
+    return sio, manager.connect("session", "/"), sent
+
+
+@pytest.mark.parametrize("kind", [roomcast.Manager, roomcast.AsyncManager])
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        *[("secret", b"bytes"), ("cluster", 7), ("listen", 7946), ("seeds", [7946]), ("seeds", b"a:1"), ("also_accept", 1)],
+        *[("memory_bytes", "lots"), ("queue_bytes", -1), ("max_frame_bytes", 1.5), ("callback_timeout", 0), ("callback_timeout", "1")],
+        *[("serializer", "pickle"), ("channel", "socketio")],
+    ],
+)
+def test_a_bad_argument_is_named(kind, name, value):
+    with pytest.raises((TypeError, ValueError), match=name):
+        kind(**{name: value})
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ({"secret": "short"}, "secret"),
+        ({"secret": SECRET, "listen": "nowhere"}, "nowhere"),
+        ({"secret": SECRET, "listen": "127.0.0.1:0", "also_accept": "short"}, "also_accept"),
+        ({"listen": "127.0.0.1:0", "seeds": f"127.0.0.1:{free_port()}"}, "ROOMCAST_SECRET"),
+        ({"max_frame_bytes": 1}, "max_frame_bytes"),
+        ({"id": "a b"}, '"a b"'),
+    ],
+)
+def test_a_bad_setting_is_named_at_the_start(options, expected):
+    with pytest.raises(roomcast.StartError, match=expected) as error:
+        started(**options)
+    assert SECRET not in str(error.value)
+
+
+def test_a_bad_variable_is_named_and_an_argument_replaces_it(monkeypatch):
+    monkeypatch.setenv("ROOMCAST_MEMORY_BYTES", "lots")
+    with pytest.raises(roomcast.StartError, match="ROOMCAST_MEMORY_BYTES"):
+        started()
+    started(memory_bytes="256MiB")
+
+
+def test_a_start_can_be_repeated_once_the_port_is_free():
+    with socket.socket(type=socket.SOCK_DGRAM) as holder:
+        holder.bind(("127.0.0.1", 0))
+        listen = f"127.0.0.1:{holder.getsockname()[1]}"
+        manager = roomcast.Manager(secret=SECRET, listen=listen)
+        at_end(manager.stop)
+        socketio.Server(async_mode="threading", client_manager=manager)
+        with pytest.raises(roomcast.StartError, match=listen):
+            manager.start()
+    manager.start()
+
+
+def test_the_wrong_manager_is_refused():
+    with pytest.raises(TypeError, match=r"roomcast\.AsyncManager"):
+        socketio.AsyncServer(async_mode="asgi", client_manager=roomcast.Manager())
+    with pytest.raises(TypeError, match=r"roomcast\.Manager"):
+        socketio.Server(async_mode="threading", client_manager=roomcast.AsyncManager())
+
+
+def test_a_job_without_settings_says_what_to_set():
+    with pytest.raises(roomcast.StartError, match=r"`cluster` name.*ROOMCAST_SEEDS"):
+        roomcast.Manager(write_only=True).emit("event")
+    with pytest.raises(roomcast.StartError, match=r"`cluster` name.*ROOMCAST_SEEDS"):
+        asyncio.run(roomcast.AsyncManager(write_only=True).emit("event"))
+
+
+@pytest.mark.parametrize("missing", ["_send_eio_packet", "_handle_connect"])
+def test_a_missing_private_interface_is_found_at_the_start(missing, monkeypatch):
+    monkeypatch.delattr(socketio.Server, missing)
+    with pytest.raises(roomcast.StartError, match=rf"python-socketio \d.*{missing}.*install python-socketio"):
+        socketio.Server(async_mode="threading", client_manager=roomcast.Manager())
+
+
+def test_a_failed_emit_sends_nothing_and_harms_nothing():
+    sio, sid, sent = started()
+    with pytest.raises(TypeError, match="not JSON serializable"):
+        sio.emit("object", object())
+    with pytest.raises(TypeError, match="unhashable"):
+        sio.emit("event", to={"a": 1})
+    with pytest.raises(TypeError, match="unhashable"):
+        sio.enter_room(sid, ["a"])
+    with pytest.raises(roomcast.Error, match="invalid namespace"):
+        sio.emit("event", namespace="/" + "x" * 255)
+    with pytest.raises(ValueError, match="timeout"):
+        sio.manager.flush(-1)
+    sio.emit("fine")
+    assert sent == ['2["fine"]']
+
+
+def test_the_logger_reports_a_dropped_event_and_may_emit(caplog):
+    sio, _, sent = started()
+    handler = logging.Handler()
+    handler.emit = lambda record: sio.emit("log", record.levelname)
+    logging.getLogger("roomcast").addHandler(handler)
+    at_end(logging.getLogger("roomcast").removeHandler, handler)
+    sio.emit("connect")
+    [record] = until(lambda: [record for record in caplog.records if "dropped an event" in record.message])
+    assert (record.name, record.levelname) == ("roomcast", "WARNING")
+    assert "connect" in record.message
+    assert set(sent) == {'2["log","WARNING"]'}
+
+
+def test_debug_logging_shows_the_engine_and_no_secret(caplog):
+    caplog.set_level(logging.DEBUG, "roomcast")
+    sio, _, _ = started(secret=SECRET, listen="127.0.0.1:0")
+    sio.manager.stop()
+    assert any(record.levelno < logging.WARNING for record in caplog.records)
+    assert SECRET not in caplog.text
+
+
+def test_the_command_runs_as_a_module():
+    def run(*args):
+        return subprocess.run([sys.executable, "-m", "roomcast", *args], capture_output=True, text=True, timeout=60)
+
+    assert run("--version").stdout.split() == ["roomcast", roomcast.__version__]
+    refused = run("unknown")
+    assert (refused.returncode, "unknown" in refused.stderr) == (2, True)

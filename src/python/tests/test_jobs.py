@@ -1,0 +1,181 @@
+"""Scripts and job runners emit through managers without clients."""
+
+import shutil
+import signal
+import socket
+
+import pytest
+from apps.job import COUNT
+from harness import Process, free_port, python, until
+from puppets import Puppet, unique
+
+CLUSTER = {"ROOMCAST_CLUSTER": "jobs"}
+SECRET = "5f" * 32
+
+
+def slow(*values):
+    return [pytest.param(value, marks=pytest.mark.slow) for value in values]
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    puppets = [Puppet(mode, **CLUSTER) for mode in ["asgi", "threading"]]
+    return [puppet.wait() for puppet in puppets]
+
+
+@pytest.fixture
+def room():
+    return unique("room")
+
+
+@pytest.fixture
+def clients(cluster, room):
+    return [puppet.connect(room) for puppet in cluster]
+
+
+@pytest.fixture(scope="module")
+def redis_url(tmp_path_factory):
+    if not shutil.which("redis-server"):
+        pytest.skip("redis-server")
+    port = free_port()
+    Process("redis-server", "--bind", "127.0.0.1", "--port", port, "--save", "", "--dir", tmp_path_factory.mktemp("redis")).wait_for(
+        "Ready"
+    )
+    return f"redis://127.0.0.1:{port}"
+
+
+def assert_delivered(clients, count):
+    until(lambda: all(len(client.received("job")) >= count for client in clients), lambda: clients)
+    assert [sorted(client.received("job")) for client in clients] == [list(range(count))] * len(clients)
+
+
+def order(job, line):
+    job.write_line(line)
+    return until(lambda: next((it for it in job.lines if it.startswith(f"{line}: ")), None)).removeprefix(f"{line}: ").strip()
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        *["exit_normally", "fork_children", "use_a_loop_for_each_job"],
+        *slow("exit_at_once", "flush_and_exit", "use_multiprocessing", "use_threads", "use_gevent", "use_the_flask_application"),
+        *slow("use_a_manager_for_each_emit"),
+    ],
+)
+def test_a_script_loses_nothing(script, clients, room):
+    assert python("job.py", script, env={**CLUSTER, "ROOM": room}).wait() == 0
+    assert_delivered(clients, COUNT)
+
+
+@pytest.mark.slow
+def test_a_hundred_short_jobs_do_not_disturb_the_servers(cluster, clients, room):
+    job = python("job.py", "fork_many_children", env={**CLUSTER, "ROOM": room})
+    until(lambda: not job.is_running(), lambda: clients, timeout=600)
+    assert job.wait() == 0
+    assert_delivered(clients, 300)
+    assert [line for puppet in cluster for line in puppet.server.lines if "roomcast ERROR" in line] == []
+
+
+def test_a_job_changes_rooms_asks_and_disconnects(clients, room):
+    source = f"""
+import queue, roomcast
+manager = roomcast.Manager(write_only=True)
+answers = queue.Queue()
+manager.enter_room({clients[0].sid!r}, "/", "new")
+manager.emit("job", 0, room="new", callback=answers.put)
+assert answers.get(timeout=60) == 0
+manager.close_room("new")
+manager.emit("job", 1, room="new")
+manager.leave_room({clients[0].sid!r}, "/", {room!r})
+manager.emit("job", 2, to={room!r})
+for sid in {[client.sid for client in clients]!r}:
+    manager.disconnect(sid)
+"""
+    assert python("-c", source, env=CLUSTER).wait() == 0
+    until(lambda: not any(client.connected for client in clients), lambda: clients)
+    assert [client.received("job") for client in clients] == [[0], [2]]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_settings", [False, True])
+def test_a_job_runner_outlives_its_servers(has_settings, room):
+    env = {"ROOMCAST_CLUSTER": f"restarts-{has_settings}"}
+    listen = {}
+    if has_settings:
+        port = free_port(2)
+        env |= {"ROOMCAST_SECRET": SECRET, "ROOMCAST_SEEDS": f"127.0.0.1:{port}-{port + 1}"}
+        listen = {"ROOMCAST_LISTEN": f"127.0.0.1:{port}-{port + 1}"}
+    job = python("job.py", "follow_orders", env={**env, "ROOM": room})
+    if not has_settings:
+        assert order(job, "too early") == "done"
+        job.wait_for("no server of this cluster runs")
+    for end in [signal.SIGTERM, signal.SIGKILL, signal.SIGTERM]:
+        puppet = Puppet("asgi", **env, **listen).wait()
+        client = puppet.connect(room)
+        text = unique("next")
+        assert order(job, text) == "done"
+        until(lambda client=client, text=text: text in client.received("job"), client)
+        puppet.server.signal(end)
+        puppet.server.wait()
+
+
+@pytest.mark.slow
+def test_a_stalled_server_makes_emit_warn_and_flush_raise(room):
+    env = {"ROOMCAST_CLUSTER": "stalls"}
+    puppet = Puppet("asgi", **env).wait()
+    client = puppet.connect(room)
+    job = python("job.py", "follow_orders", env={**env, "ROOM": room})
+    assert order(job, "first") == "done"
+    puppet.server.signal(signal.SIGSTOP)
+    until(lambda: is_stopped(puppet.server.pid))
+    assert order(job, "second") == "done"
+    job.wait_for("not all servers have confirmed")
+    assert order(job, "flush").startswith("LostError")
+    puppet.server.signal(signal.SIGCONT)
+    until(lambda: client.received("job") == ["first", "second"], client)
+
+
+def is_stopped(pid):
+    threads = Process("ps", "-L", "-o", "state=", "-p", pid)
+    threads.wait()
+    return set(threads.output.split()) == {"T"}
+
+
+@pytest.mark.slow
+def test_a_job_says_that_no_server_answers():
+    with socket.socket(type=socket.SOCK_DGRAM) as silent:
+        silent.bind(("127.0.0.1", 0))
+        seed = f"127.0.0.1:{silent.getsockname()[1]}"
+        job = python("job.py", "follow_orders", env={"ROOMCAST_SECRET": SECRET, "ROOMCAST_SEEDS": seed, "ROOMCAST_LISTEN": "127.0.0.1:0"})
+        outcome = order(job, "anybody")
+    assert outcome.startswith("StartError") and seed in outcome
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", ["", "--max-tasks-per-child 1"])
+def test_celery_with_prefork_loses_nothing(options, clients, room, redis_url):
+    from celery import Celery
+
+    queue = room.replace(" ", "-")
+    with Celery(broker=redis_url) as app:
+        for number in range(12):
+            app.send_task("emit", [number], queue=queue)
+    command = f"-m celery --app celery_tasks worker --concurrency 3 --queues {queue} --without-mingle --without-gossip {options}"
+    worker = python(*command.split(), env={**CLUSTER, "ROOM": room, "BROKER": redis_url})
+    assert_delivered(clients, 12)
+    worker.signal()
+    assert worker.wait() == 0
+    assert "Traceback" not in worker.output
+
+
+@pytest.mark.slow
+def test_rq_loses_nothing(clients, room, redis_url):
+    from redis import Redis
+    from rq import Queue
+
+    with Redis.from_url(redis_url) as redis:
+        jobs = [Queue(connection=redis).enqueue("job.emit", number) for number in range(4)]
+        worker = python("-m", "rq.cli", "worker", "--burst", "--url", redis_url, env={**CLUSTER, "ROOM": room})
+        assert_delivered(clients, len(jobs))
+        assert worker.wait() == 0
+        assert [job.get_status() for job in jobs] == ["finished"] * len(jobs)
