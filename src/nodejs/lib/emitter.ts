@@ -204,6 +204,7 @@ export class Emitter<
   async close(): Promise<void> {
     try {
       await this.node.linked();
+      await this.node.flushesLinked;
     } finally {
       await this.node.drain();
     }

@@ -310,12 +310,17 @@ export class Node extends EventEmitter {
     }
   }
 
+  /** @internal Resolves when no flush waits for the first link. The engine takes no flush once it drains. */
+  flushesLinked: Promise<void> | undefined;
+
   /** @internal Waits until the servers have everything that this emitter has emitted. Throws if anything was lost. */
   async flushed(): Promise<void> {
     if (this.hasLeft) {
       throw new Error("the emitter is closed");
     }
-    await this.linked();
+    const linked = this.linked();
+    this.flushesLinked = Promise.allSettled([this.flushesLinked, linked]).then(() => {});
+    await linked;
     this.outgoing.flush();
     await this.wait((id) => this.engine.flush(id));
     if (this.outgoing.lost > 0) {

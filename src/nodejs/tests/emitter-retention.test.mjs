@@ -71,6 +71,15 @@ describe("an emitter", { timeout: 120_000, concurrency: true }, () => {
     await assert.rejects(emitter.flush(), /the emitter is closed/);
   });
 
+  test("can be closed while flushes wait for the first link", async (t) => {
+    const server = await add(t, []);
+    for (let round = 0; round < 5; round++) {
+      const emitter = new Emitter({ seeds: [server.node.address], secret: SECRET });
+      emitter.emit("said", round);
+      await assert.doesNotReject(Promise.all([emitter.flush(), emitter.flush(), emitter.close(), emitter.close()]));
+    }
+  });
+
   test("reports a message that it drops before it is linked", async (t) => {
     const [server] = await startReplayCluster(t, 1);
     const emitter = new Emitter({ seeds: [await silentAddress()], secret: SECRET, queueBytes: 1000 });
