@@ -142,3 +142,52 @@ test("both tables of roomcast status give a crashed server the same state", OPTI
   child.kill("SIGKILL");
   await until("both say ended", async () => (await cli(seed.status))[1].match(/^victim +ended /gm)?.length === 2);
 });
+
+test("a server that is killed while it leaves has ended", OPTIONS, async (t) => {
+  const seed = startNode(t);
+  const { child } = await startChild(t, "victim", seed);
+  const state = async () => (await json(seed.status, "cluster")).servers.find(({ id }) => id === "victim")?.state;
+  child.send("leave");
+  await until("the seed knows that it leaves", () => seed.node.members()[1]?.state === "leaving");
+  child.kill("SIGKILL");
+  await until("it has crashed", async () => (await json(seed.status, "cluster")).incidents.some(({ kind }) => kind === "crashed"));
+  assert.equal(await state(), "ended");
+  await until("both tables say ended", async () => (await cli(seed.status))[1].match(/^victim +ended /gm)?.length === 2);
+});
+
+test("losses name the server that has crashed", OPTIONS, async (t) => {
+  const seed = startNode(t, { id: "survivor" });
+  const io = new Server({ adapter: createAdapter(seed.node) });
+  const { child } = await startChild(t, "victim", seed);
+  await until("it is a member", () => seed.node.members().length === 2);
+  child.kill("SIGKILL");
+  io.serverSideEmit("note");
+  const losses = async () => (await json(seed.status, "cluster")).problems.find(({ kind }) => kind === "losses")?.servers;
+  await until("the loss is a problem", async () => (await losses())?.join() === "victim,survivor");
+});
+
+test("a message that both servers report as lost counts once", OPTIONS, async (t) => {
+  const seed = startNode(t, { memoryBytes: "17MiB" });
+  const io = new Server({ adapter: createAdapter(seed.node) });
+  const { child, status } = await startChild(t, "receiver", seed);
+  // A server without clients misses nothing.
+  child.send("serve");
+  await until("it has a client", async () => (await io.fetchSockets().catch(() => [])).length === 1);
+  child.kill("SIGSTOP");
+  for (let count = 0; count < 40; count++) io.serverSideEmit("note", "x".repeat(1 << 20));
+  const lost = async (at) => Number(/^roomcast_gap_frames_total\S* ([1-9]\d*)$/m.exec(await metrics(at))?.[1] ?? 0);
+  await until("the sender has lost messages", async () => (await lost(seed.status)) > 0);
+  child.kill("SIGCONT");
+  await until("the total is that of each side", async () => {
+    const [sent, received, { outcomes }] = await Promise.all([lost(seed.status), lost(status), json(status, "cluster")]);
+    return sent === received && outcomes.lost === sent;
+  });
+});
+
+test("short blocks of the event loop are the problem `blocked`", OPTIONS, async (t) => {
+  const seed = startNode(t);
+  const { child } = await startChild(t, "busy", seed);
+  child.send("stutter");
+  const blocked = async () => (await json(seed.status, "cluster")).problems.find(({ kind }) => kind === "blocked")?.servers;
+  await until("it is a problem", async () => (await blocked())?.join() === "busy");
+});
