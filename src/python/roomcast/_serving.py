@@ -3,6 +3,7 @@
 import contextvars
 import dataclasses
 import itertools
+import json
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import parse_qsl
@@ -69,14 +70,15 @@ class Serving:
                 response = await self.forwarding.forward(eio_sid, environ, start_response)
                 if response is not FAILED:
                     return response
-            if is_elsewhere:
-                return await self._refuse("400 Bad Request", environ, start_response)
-            if is_elsewhere is None and len(eio_sid) == NAMED_ID_LENGTH and not self.is_leaving:
+            is_foreign = self._is_alone() if is_elsewhere else is_elsewhere is None and len(eio_sid) == NAMED_ID_LENGTH
+            if is_foreign and not self.is_leaving:
                 warn_once(
                     "got a request for a session of another cluster. That is normal just after all workers were restarted. Otherwise they "
                     "do not find each other: on one machine give them the same `cluster` name, and on several set ROOMCAST_SECRET, "
                     "ROOMCAST_LISTEN and ROOMCAST_SEEDS"
                 )
+            if is_elsewhere:
+                return await self._refuse("400 Bad Request", environ, start_response)
         request = _Request(session, query.get("t", "") if eio_sid is None else None, environ.get("HTTP_USER_AGENT", ""))
         _current.set(request)
         try:
@@ -164,6 +166,11 @@ class Serving:
 
     async def _refuse(self, status: str, environ: Environ, start_response: Any) -> Any:
         return await self._internals.respond(status, [("Content-Type", "text/plain")], b'"Connect again"', environ, start_response)
+
+    def _is_alone(self) -> bool:
+        """Servers without any secret take each other's session ids for those of their own cluster."""
+        native = self._node.native
+        return not native.can_find_servers and len(json.loads(native.members())) <= 1
 
     def _check_web_server(self, environ: Environ) -> None:
         if environ.get("wsgi.multithread") is False and self._internals.eio.async_mode == "threading":
