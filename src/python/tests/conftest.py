@@ -39,6 +39,8 @@ def _module_scope():
     """Gives each test module its own temporary folder, so that it finds no other module's workers."""
     with tempfile.TemporaryDirectory(prefix="rc") as folder, pytest.MonkeyPatch.context() as patch, harness.scope():
         patch.setenv("TMPDIR", folder)
+        # For gunicorn's control socket.
+        patch.setenv("XDG_RUNTIME_DIR", folder)
         yield
 
 

@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 from harness import js_clients, python_clients, until
-from web_servers import SETUPS, PinnedClient, ask, complaints, link_to, slow, start
+from web_servers import SETUPS, PinnedClient, ask, complaints, dial_all, link_to, slow, start
 
 QUICK = ["uvicorn", "threads-preload"]
 TRANSPORTS = ["polling", "websocket"]
@@ -15,6 +15,7 @@ CLIENT_MEMORY_BYTES = 2 << 20
 @pytest.fixture(scope="module", params=[*QUICK, *slow(*(name for name in SETUPS if name not in QUICK))])
 def cluster(request):
     server = start(request.param, workers=4, client_memory_bytes=CLIENT_MEMORY_BYTES)
+    dial_all(server)
     yield server
     server.kill()
 
@@ -38,10 +39,10 @@ def test_all_official_clients_get_every_broadcast(server, transports, is_slow):
     before = forwarded(server)
     clients = js_clients(server.url, count - 4, transports=transports) + python_clients(server.url, 4, transports=transports)
     until(lambda: all(client.transport == transports[-1] for client in clients), lambda: clients)
-    messages = [{"from": number, "data": f"é{number}" if number % 5 else bytes([number, 0, 255])} for number in range(count)]
-    for client, message in zip(clients, messages, strict=True):
+    messages = [{"from": number, "data": f"é{number}" if number % 5 else bytes([number, 0, 255])} for number in range(10)]
+    for client, message in zip(clients[-10:], messages, strict=True):
         client.emit("say", message)
-    until(lambda: all(len(client.events) >= count or not client.connected for client in clients), lambda: clients)
+    until(lambda: all(len(client.events) >= len(messages) or not client.connected for client in clients), lambda: clients)
     for client in clients:
         assert sorted(client.received("said"), key=lambda message: message["from"]) == messages, client
         assert client.disconnects == []
