@@ -131,7 +131,7 @@ const operations = {
   },
   speak() {
     clients.forEach(({ socket, rooms }, number) => {
-      if (socket.connected) socket.emit("say", [rooms[0], `${number} ${Math.random()}`]);
+      if (socket.connected) socket.emit("say", rooms[0], `${number} ${Math.random()}`);
     });
   },
   // New clients claim to be reconnecting, with tickets that are not their own or are for another room. Returns, for each attempt, whether
