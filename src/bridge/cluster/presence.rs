@@ -24,7 +24,7 @@ pub struct Push {
     /// Also selects the rooms whose names begin with this.
     prefix: Option<String>,
     key: KeyField,
-    /// The fields of an entry's oldest client that form its value. Without them, the value is the number of its clients.
+    /// The fields of one of an entry's clients that form its value. Without them, the value is the number of its clients.
     fields: Option<Vec<String>>,
     is_binary: bool,
 }
@@ -63,9 +63,10 @@ impl ClusterNamespace {
             inform = inform.by(group);
         }
         let value = move |entry: &Present| {
-            let oldest = entry.clients.first().filter(|_| key.lists(entry))?;
+            // Servers learn of clients in different orders.
+            let chosen = entry.clients.iter().min_by_key(|client| &client.id).filter(|_| key.lists(entry))?;
             let Some(fields) = &fields else { return Some(Value::from(entry.clients.len())) };
-            let data = data_of(oldest);
+            let data = data_of(chosen);
             Some(fields.iter().filter_map(|name| Some((name.clone(), data.get(name)?.clone()))).collect())
         };
         // The name was checked, so it cannot fail.
@@ -148,6 +149,8 @@ impl KeyField {
 fn key_of(client: &SocketInfo, field: &str) -> Option<String> {
     match data_of(client).get(field)? {
         Value::String(text) => Some(text.clone()),
+        // As in JavaScript, 7.0 is "7".
+        Value::Number(number) if number.is_f64() => number.as_f64().map(|number| number.to_string()),
         Value::Number(number) => Some(number.to_string()),
         _ => None,
     }

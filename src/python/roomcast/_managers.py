@@ -112,7 +112,7 @@ class _Base:
         :param rooms: A room, or a list of rooms.
         :param prefix: Selects the rooms whose names begin with this.
         :param key: The field of the clients' data that groups them. Clients without it are left out. By default, the key is the `sid`.
-        :param fields: The fields that clients see of an entry, from its oldest client. By default, they see its number of clients.
+        :param fields: The fields that clients see of an entry, from one of its clients. By default, they see its number of clients.
         """
         self._core.inform(event, rooms, prefix, key, fields, namespace)
 

@@ -32,7 +32,7 @@ class PresenceChange:
     #: `came` for the first client with this key, `left` for the last one, and `changed` for any other, or for new data.
     type: Literal["came", "changed", "left"]
     key: str
-    #: The clients with this key, oldest first.
+    #: The clients with this key, in the order in which this server learned of them.
     clients: list[ClientInfo]
 
 
@@ -87,7 +87,7 @@ class _Watch(ABC, Generic[T]):
 class PresenceList(_Watch[list[PresenceChange]]):
     """The live list of a room's clients, from `watch_presence`."""
 
-    #: The clients by key, oldest first. Each change replaces the mapping, so it can be iterated at any time.
+    #: The clients by key. Each change replaces the mapping, so it can be iterated at any time.
     entries: Mapping[str, list[ClientInfo]] = {}
 
     def _apply(self, response: list[tuple[str, list[dict[str, Any]]]]) -> list[PresenceChange] | None:

@@ -68,7 +68,7 @@ def test_a_watch_follows_the_clients_of_all_servers(cluster):
     expect({"ann": [ann.sid, tab.sid]}, 3)
     ann.leave()
     expect({"ann": [tab.sid]}, 2)
-    tab.call("do", "set_data", "me", {"user": 7})
+    tab.call("do", "set_data", "me", {"user": 7.0})
     expect({"7": [tab.sid]}, 2)
     for server in cluster.servers:
         changes = [(change["type"], change["key"]) for change in server.do("get", "changes")]
