@@ -43,9 +43,9 @@ newest-crates:
 lint:
     cluster-tests/js/node_modules/.bin/eslint --config cluster-tests/js/eslint.config.mjs . && src/nodejs/node_modules/.bin/tsc --project cluster-tests/js
 
-# Installs ruff and mypy for `lint-python`, in the pinned versions.
+# Installs ruff, mypy and the types of pytest for `lint-python`, in the pinned versions.
 python-linters:
-    python3 -m venv target/python-linters && target/python-linters/bin/pip install --quiet --no-compile --disable-pip-version-check --constraint src/python/tests/requirements.txt --constraint src/python/tests/requirements-slow.txt ruff mypy
+    python3 -m venv target/python-linters && target/python-linters/bin/pip install --quiet --no-compile --disable-pip-version-check --constraint src/python/tests/requirements.txt --constraint src/python/tests/requirements-slow.txt ruff mypy pytest
 
 # Runs ruff on all Python, and mypy in strict mode on the package; needs the recipe `python-linters`.
 lint-python:
