@@ -16,6 +16,7 @@ import { lastPause, watchPauses } from "./patience";
 import { type SeedFunction, lookUpSeeds } from "./seeds";
 import { Uploads } from "./uploads";
 import { Warnings } from "./warnings";
+import { type WorkerSlot, findWorkerSlot } from "./workers";
 import { clearInterval, performance, setInterval, sleep } from "./timers";
 
 const debug = debugModule("roomcast");
@@ -139,6 +140,7 @@ export class Node extends EventEmitter {
   readonly departure: Departure<Node>;
   /** The options for the emitter of `departure`. None if this node must not start one. */
   private emitterOptions: NodeOptions | undefined;
+  private readonly workerSlot: WorkerSlot | undefined;
 
   /**
    * Starts it, and waits until it has met the other servers: some milliseconds, or half a second where none answers. Throws when it cannot
@@ -147,22 +149,28 @@ export class Node extends EventEmitter {
    */
   constructor(options?: NodeOptions);
   /** @internal */
-  constructor(options: NodeOptions, isEmitter: boolean, moreSeeds?: string[]);
+  constructor(options: NodeOptions, isEmitter: boolean, moreSeeds?: string[], serverKey?: string);
   constructor(
     options: NodeOptions = {},
     /** @internal */
     readonly isEmitter = false,
     moreSeeds: string[] = [],
+    serverKey?: string,
   ) {
     super();
     const { requestsTimeout = 5000, partialSockets = false, anyServer = true, presenceData = ({ data }) => data, ...sizes } = readOptions(options);
-    const { keepMissed = false, recoveryBytes = 64 << 20, queueBytes, maxDataBytes = 1024, seeds, ...others } = sizes;
+    const { keepMissed = false, recoveryBytes = 64 << 20, queueBytes, maxDataBytes = 1024, findWorkers = true, seeds, ...others } = sizes;
     const rest = typeof seeds === "function" ? { ...others, hasSeedFunction: true } : { ...others, seeds };
     this.seedFunction = typeof seeds === "function" ? seeds : undefined;
     // The engine keeps this function as long as it lives. With `this` in it, both would stay in memory for ever.
     const self = new WeakRef(this);
     const missedBytes = sizes.recoveryBytes === undefined ? undefined : Math.ceil(recoveryBytes);
-    this.engine = start({ ...rest, moreSeeds, queueBytes, keepMissed, missedBytes, verbose: debug.enabled }, isEmitter, () => self.deref()?.read());
+    this.workerSlot = findWorkers && !isEmitter ? findWorkerSlot(sizes.cluster) : undefined;
+    // The emitter of a worker that has left needs the secret that the workers have generated.
+    const workerKey = this.workerSlot?.key ?? serverKey;
+    const settings = { ...rest, moreSeeds, workerKeys: workerKey ? [workerKey] : [], queueBytes, keepMissed, missedBytes, verbose: debug.enabled };
+    this.engine = start(settings, isEmitter, () => self.deref()?.read());
+    this.workerSlot?.take();
     this.options = { requestsTimeout, partialSockets, keepMissed, recoveryBytes, queueBytes: this.engine.queueBytes(), maxDataBytes, presenceData };
     this.departure = new Departure<Node>(this, this.engine.drainTimeoutMs());
     this.emitterOptions = isEmitter ? undefined : { ...sizes, id: undefined, advertise: undefined, listen: sizes.listen?.replace(/[\d-]+$/, "0") };
@@ -251,6 +259,7 @@ export class Node extends EventEmitter {
   }
 
   private async stop(): Promise<void> {
+    this.workerSlot?.free();
     const wordsMs = this.lastGone + LAST_WORDS_MS - performance.now();
     if (wordsMs > 0) {
       this.engine.leave();
@@ -263,7 +272,7 @@ export class Node extends EventEmitter {
     if (this.emitterOptions && remaining.length > 0) {
       // It also gets the seeds of this node, because the remaining servers may be replaced before a request ends.
       const options = this.emitterOptions;
-      this.departure.leave(() => new Node(options, true, remaining.map(({ address }) => address)));
+      this.departure.leave(() => new Node(options, true, remaining.map(({ address }) => address), this.workerSlot?.key));
     }
     await this.wait((id) => this.engine.drain(id));
     running.delete(this);

@@ -109,6 +109,12 @@ export interface RoomcastOptions {
    * @default true
    */
   anyServer?: boolean | undefined;
+  /**
+   * Whether the workers of one application under PM2 or `node:cluster` find each other. Without `listen`, `seeds` and `secret`, they form a
+   * cluster on loopback. With them, they can all have the same id and ports.
+   * @default true
+   */
+  findWorkers?: boolean | undefined;
 }
 
 /** The settings that a server or emitter accepts: `RoomcastOptions`, in which the seeds can also be a function. */
@@ -156,6 +162,7 @@ const OPTIONS: Record<keyof RoomcastOptions, Kind> = {
   presenceData: FUNCTION,
   maxNamespaces: WHOLE,
   anyServer: BOOLEAN,
+  findWorkers: BOOLEAN,
 };
 
 /** Unknown options that a warning has named. */
