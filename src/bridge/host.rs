@@ -126,6 +126,9 @@ impl Launch {
                 let opening = ports::open(&node, worker.as_deref(), port.service, port.addr());
                 opening.await.map_err(|error| port.error(&error))?;
             }
+            if let Some(worker) = &worker {
+                worker.meet_siblings(&node).await;
+            }
             // A seed function cannot run while the binding waits for this start.
             if seeds.is_none() { node.bootstrap().await } else { Ok(()) }
         };

@@ -28,7 +28,7 @@ const MAX_HEADER_BYTES: usize = 16 * 1024;
 /// The number of spare file descriptors. They are closed to make room for connections when the process runs out of descriptors.
 const SPARE_FILES: usize = 16;
 /// How long a deferring process leaves a connection to the other processes with the same socket.
-const DEFERRAL: Duration = Duration::from_millis(20);
+const DEFERRAL: Duration = Duration::from_millis(250);
 
 /// Serves connections until `router` returns `None`.
 pub(super) async fn accept(
@@ -82,15 +82,16 @@ async fn next(
     defers: &(impl Fn() -> bool + Sync),
 ) -> io::Result<(TcpStream, SocketAddr)> {
     loop {
+        // Connections that no other process has taken are accepted one after another.
+        if let Poll::Ready(accepted) = poll_fn(|cx| Poll::Ready(listener.poll_accept(cx))).await {
+            return accepted;
+        }
         let eager =
             poll_fn(|cx| if defers() { Poll::Ready(None) } else { listener.poll_accept(cx).map(Some) });
         if let Some(accepted) = eager.await {
             return accepted;
         }
         sleep(DEFERRAL).await;
-        if let Poll::Ready(accepted) = poll_fn(|cx| Poll::Ready(listener.poll_accept(cx))).await {
-            return accepted;
-        }
     }
 }
 

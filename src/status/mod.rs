@@ -121,7 +121,7 @@ pub(crate) fn serve_with(
     node: &Node,
     listener: std::net::TcpListener,
     routes: impl Fn(&Node) -> Router + Send + 'static,
-    defers: fn(&Node) -> bool,
+    defers: impl Fn(&Node) -> bool + Send + Sync + 'static,
 ) -> io::Result<()> {
     node.inner.surveys.expect_callers();
     let listener = TcpListener::from_std(listener)?;
@@ -130,7 +130,7 @@ pub(crate) fn serve_with(
     node.run_until_stopped(accept(
         listener,
         move || for_routes().as_ref().map(&routes),
-        move || for_deferral().as_ref().is_some_and(defers),
+        move || for_deferral().as_ref().is_some_and(&defers),
     ));
     Ok(())
 }

@@ -22,17 +22,21 @@ use std::time::Duration;
 
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use self::folder::{Folder, Locked};
 use super::Result;
 use crate::base::parse::{MAX_PORTS, own_addresses};
+use crate::gossip::readiness::Readiness;
 use crate::node::builder::IdSource;
 use crate::node::{Node, NodeBuilder};
 use crate::quic::tls::ClusterSecret;
 
 /// How often a worker looks for siblings.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a start waits for a listed sibling, which may be stalled, and how often it checks.
+const MEET_TIMEOUT: Duration = Duration::from_secs(10);
+const MEET_POLL: Duration = Duration::from_millis(10);
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -63,6 +67,8 @@ pub(super) struct Worker {
     own: Record,
     /// Whether its siblings are its seeds.
     has_sibling_seeds: bool,
+    /// Whether it started after a server that it can link to.
+    has_older_sibling: bool,
 }
 
 /// Whether the user has said how this process joins a cluster.
@@ -86,7 +92,13 @@ impl Turn {
             folder.await_repairs().await?;
             siblings = folder.list(&keys)?;
         }
-        let worker = Worker { folder, keys, own: Record::default(), has_sibling_seeds: false };
+        let worker = Worker {
+            folder,
+            keys,
+            own: Record::default(),
+            has_sibling_seeds: false,
+            has_older_sibling: false,
+        };
         Ok(Self { worker, siblings, widened: None, _lock: lock })
     }
 
@@ -106,9 +118,9 @@ impl Turn {
             self.widen_port(&mut builder);
         }
         self.worker.own.trust = trust(&builder);
-        let has_servers = !addresses(&self.siblings, &self.worker.own.trust).is_empty();
+        self.worker.has_older_sibling = !addresses(&self.siblings, &self.worker.own.trust).is_empty();
         // With seeds, the start waits for the links, so that the first clients miss nothing.
-        if is_on_its_own || has_servers && !builder.has_seeds() {
+        if is_on_its_own || self.worker.has_older_sibling && !builder.has_seeds() {
             self.worker.has_sibling_seeds = true;
             let folder = self.worker.folder.clone();
             let keys = self.worker.keys.clone();
@@ -163,6 +175,21 @@ impl Turn {
 }
 
 impl Worker {
+    /// Waits until the node has found a server, if one is known to run. A worker gets clients as soon as it listens, ready or not.
+    pub(super) async fn meet_siblings(&self, node: &Node) {
+        if self.has_older_sibling {
+            let is_looking = || matches!(node.readiness(), Readiness::Looking | Readiness::Unlisted);
+            let is_alone =
+                || self.servers().is_ok_and(|servers| servers.iter().all(|it| Some(*it) == self.own.address));
+            let meeting = async {
+                while is_looking() && !is_alone() {
+                    sleep(MEET_POLL).await;
+                }
+            };
+            let _ = timeout(MEET_TIMEOUT, meeting).await;
+        }
+    }
+
     /// Whether the cluster is confined to this machine, and none of its servers runs.
     pub(super) fn has_no_servers(&self, node: &Node) -> bool {
         if self.own.secret.is_none() {

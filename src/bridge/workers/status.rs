@@ -49,11 +49,13 @@ pub(super) fn serve(
     siblings: impl Fn() -> Option<Vec<Sibling>> + Send + Sync + 'static,
 ) -> io::Result<()> {
     let siblings: Siblings = Arc::new(siblings);
+    let listed = Arc::clone(&siblings);
+    // A worker that is starting does not know the cluster yet, and one that is leaving may exit during a request.
+    let defers = move |node: &Node| !node.is_ready() && listed().is_some_and(|siblings| !siblings.is_empty());
     let router = move |node: &Node| {
         crate::status::router(node).layer(from_fn_with_state((node.clone(), Arc::clone(&siblings)), respond))
     };
-    // A worker that is starting does not know the cluster yet, and one that is leaving may exit during a request.
-    crate::status::serve_with(node, listener, router, |node| !node.is_ready())
+    crate::status::serve_with(node, listener, router, defers)
 }
 
 async fn respond(State((node, siblings)): State<(Node, Siblings)>, request: Request, own: Next) -> Response {
