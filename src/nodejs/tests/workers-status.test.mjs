@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { readFileSync, readdirSync } from "node:fs";
 import { createServer } from "node:net";
 import { test } from "node:test";
 import { Emitter } from "@socket.io/redis-emitter";
@@ -24,6 +25,13 @@ async function byWorker(status, name) {
 async function probe(status, route) {
   const response = await fetch(`http://${status}/${route}`);
   return `${response.status} ${await response.text()}`;
+}
+
+/** Stops a process. Until all its threads have stopped, it can still accept a connection. */
+async function stall({ pid }) {
+  process.kill(pid, "SIGSTOP");
+  const isStopped = (thread) => /^State:\s+T/m.test(readFileSync(`/proc/${pid}/task/${thread}/status`, "utf8"));
+  await until("all threads have stopped", () => readdirSync(`/proc/${pid}/task`).every(isStopped));
 }
 
 /** Checks the rules of the text format: each metric is one block with one HELP and one TYPE line, and no series is repeated. */
@@ -89,7 +97,7 @@ test("workers share one status port and one Redis port", OPTIONS, async (t) => {
   });
 
   await t.test("a stalled process does not hang a request, even if it has bound the port", async () => {
-    process.kill(first.pid, "SIGSTOP");
+    await stall(first);
     await untilMetric("live", [0, 1, 1]);
     assert.equal(await probe(status, "readyz"), "200 ok");
     assert.notEqual((await cluster()).node, first.id);
