@@ -101,7 +101,9 @@ def ask(server, pid, action="state", text="-"):
 
 def complaints(server):
     """Warnings and errors of roomcast, and exceptions of any origin."""
-    return re.findall(r"^(?:roomcast (?:WARNING|ERROR)|Traceback|.*never (?:awaited|retrieved)).*", server.output, re.MULTILINE)
+    # Engine.IO's driver gives Sanic a response after each WebSocket, and Sanic logs an error if the connection is half closed by then.
+    output = re.sub(r"Traceback.*\n(?: .*\n)+RuntimeError: Cannot call write\(\) after write_eof\(\)", "", server.output)
+    return re.findall(r"^(?:roomcast (?:WARNING|ERROR)|Traceback|.*never (?:awaited|retrieved)).*", output, re.MULTILINE)
 
 
 def _links(server, source="127.0.0.1"):
