@@ -8,7 +8,7 @@ use serde_json::Value;
 use socketioxide_core::adapter::BroadcastFlags;
 
 use super::answers::short_id;
-use super::rooms::{Room, is_meant};
+use super::rooms::{Room, SOCKET_ID, is_meant};
 use super::writer::Write;
 use super::{Client, Clients};
 use crate::bridge::messages::{Ack, Message};
@@ -64,11 +64,18 @@ impl Adapter for Clients {
     fn request(&self, request: &Request<'_, '_>, reply: &Reply) {
         let header = request.header;
         let select = || self.select(&header.to, request.late_us);
+        let commanded = || {
+            let mut clients = select();
+            clients.retain(|client| {
+                header.to.flags & SOCKET_ID == 0 || header.to.rooms.contains(&&*client.sink.id)
+            });
+            clients
+        };
         let is_done = match header.op {
             Op::Deliver => self.deliver_with_ack(&select(), request, reply),
-            Op::Join | Op::Leave => self.change_rooms(&select(), request),
+            Op::Join | Op::Leave => self.change_rooms(&commanded(), request),
             Op::Disconnect => {
-                let to = numbers(&select());
+                let to = numbers(&commanded());
                 let close = header.names.contains(&CLOSE);
                 to.is_empty()
                     || self

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use socketioxide_core::adapter::BroadcastFlags;
 
+use super::rooms::SOCKET_ID;
 use super::writer::Write;
 use super::{Clients, Room};
 use crate::adapters::native::EmitError;
@@ -29,10 +30,12 @@ pub struct Event {
     pub is_local: bool,
 }
 
+/// A command for the client with some id, or with [`Close`](Self::Close) for a room.
 pub enum Command {
     Join(Room),
     Leave(Room),
     Disconnect,
+    Close,
 }
 
 impl Clients {
@@ -81,7 +84,7 @@ impl Clients {
         Ok(())
     }
 
-    /// Sends a command for the clients in a room, on all servers.
+    /// Sends a command to all servers.
     pub fn command(&self, selected: &Room, command: &Command) -> Result<()> {
         let mut to = self.header(std::slice::from_ref(selected));
         let mut payload = Bytes::new();
@@ -95,7 +98,11 @@ impl Clients {
                 (Op::Leave, Some(room))
             }
             Command::Disconnect => (Op::Disconnect, None),
+            Command::Close => (Op::Leave, Some(selected)),
         };
+        if !matches!(command, Command::Close) {
+            to.flags |= SOCKET_ID;
+        }
         let names = room.iter().map(|room| room.name.as_str()).collect();
         let request = OutgoingRequest { op, names, to, targets: Targets::All, here: true };
         let rpc = &self.table.engine().rpc;

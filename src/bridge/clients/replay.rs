@@ -6,12 +6,13 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use socketioxide_core::Value;
 
+use super::rooms::ticket_name;
 use super::writer::{Recipient, Write, Writer};
 use super::{Client, Clients, Room};
 use crate::bridge::Queue;
 use crate::bridge::messages::Message;
 use crate::engine::replay::offset::Encoded;
-use crate::engine::replay::{Admission, ReplayTarget, ResumeRequest, RoomName, Session, Version};
+use crate::engine::replay::{Admission, ReplayTarget, ResumeRequest, Session, Version};
 use crate::engine::{Gate, Incomplete};
 use crate::quic::wire::PayloadKind;
 
@@ -91,11 +92,6 @@ impl Clients {
         let (legacy, others): (Vec<_>, Vec<_>) = clients.iter().cloned().partition(is_legacy);
         self.write(&others, write) & self.write(&legacy, Write { payload: &escaped, ..write })
     }
-}
-
-/// The name under which a room has a ticket. The room of the client's own id has none.
-pub(super) fn ticket_name(client: &Client, room: &Room) -> Option<RoomName> {
-    (*room.name != *client.sink.id).then(|| Some(room.name.as_str().into()))
 }
 
 impl ReplayTarget for Target {

@@ -3,13 +3,15 @@
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::replay::ticket_name;
 use super::{Client, Clients};
 use crate::base::hash::HashMap;
+use crate::engine::replay::RoomName;
 
 /// The flag of a message whose numeric room names are all numbers. Without this flag and [`TEXTS`], they mean both rooms.
 const NUMBERS: u8 = 16;
 const TEXTS: u8 = 32;
+/// The flag of a command whose room is meant as a socket id. It selects no other members of a room with that name.
+pub(super) const SOCKET_ID: u8 = 0x40;
 
 /// A room as the application names it.
 pub struct Room {
@@ -53,6 +55,11 @@ impl Room {
         let flags = rooms.into_iter().fold(0, |flags, room| flags | room.flag);
         if flags == NUMBERS | TEXTS { 0 } else { flags }
     }
+}
+
+/// The name under which a room has a ticket. The room of the client's own id has none.
+pub(super) fn ticket_name(client: &Client, room: &Room) -> Option<RoomName> {
+    (*room.name != *client.sink.id).then(|| Some(room.name.as_str().into()))
 }
 
 /// Whether a client in a room with one of these names is in one that the flags mean.

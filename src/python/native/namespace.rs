@@ -96,15 +96,19 @@ impl Namespace {
         emitted.map_err(failed)
     }
 
-    fn join_all(&self, selected: RoomName, room: RoomName) -> PyResult<()> {
+    fn join_elsewhere(&self, selected: RoomName, room: RoomName) -> PyResult<()> {
         self.command(selected, &Command::Join(room.into()))
     }
 
-    fn leave_all(&self, selected: RoomName, room: RoomName) -> PyResult<()> {
+    fn leave_elsewhere(&self, selected: RoomName, room: RoomName) -> PyResult<()> {
         self.command(selected, &Command::Leave(room.into()))
     }
 
-    fn disconnect_all(&self, selected: RoomName) -> PyResult<()> {
+    fn close_room(&self, room: RoomName) -> PyResult<()> {
+        self.command(room, &Command::Close)
+    }
+
+    fn disconnect_elsewhere(&self, selected: RoomName) -> PyResult<()> {
         self.command(selected, &Command::Disconnect)
     }
 

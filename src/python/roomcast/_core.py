@@ -94,7 +94,7 @@ class Core(Membership):
                 # It comes back to `on_enter`, through the admin UI's wrapper if there is one.
                 self.internals.server.manager.basic_enter_room(sid, path or "/", room)
                 return
-        await self.send(path, lambda _, native: native.join_all(name_of(sid), name_of(room)))
+        await self.send(path, lambda _, native: native.join_elsewhere(name_of(sid), name_of(room)))
 
     async def rejoin(self, sid: str, rooms: Any, path: str | None, since: object) -> _replay.Verdict:
         since_ms = _replay.unix_ms(since)
@@ -119,16 +119,16 @@ class Core(Membership):
             if self.internals and self.find(sid, path):
                 self.internals.server.manager.basic_leave_room(sid, path or "/", room)
                 return
-        await self.send(path, lambda _, native: native.leave_all(name_of(sid), name_of(room)))
+        await self.send(path, lambda _, native: native.leave_elsewhere(name_of(sid), name_of(room)))
 
     async def close_room(self, room: Hashable, path: str | None) -> None:
         name = name_of(room)
         if isinstance(name, str) and self.find(name, path):
             raise ValueError("cannot close a sid room")
-        await self.send(path, lambda _, native: native.leave_all(name, name))
+        await self.send(path, lambda _, native: native.close_room(name))
 
     async def disconnect_elsewhere(self, sid: str, path: str | None) -> None:
-        await self.send(path, lambda _, native: native.disconnect_all(name_of(sid)))
+        await self.send(path, lambda _, native: native.disconnect_elsewhere(name_of(sid)))
 
     async def send(self, path: str | None, action: Callable[[Running, _native.Namespace], None]) -> None:
         """Passes a message to the engine. Local clients have it when this returns, so that an acknowledgement cannot overtake it."""

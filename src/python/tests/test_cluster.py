@@ -46,6 +46,18 @@ def test_every_server_counts_and_lists_all_clients(cluster):
         assert server.do("count", None, "/other") == 0
 
 
+def test_the_name_of_a_room_is_no_sid(cluster):
+    first, second, _ = cluster.servers
+    member = cluster.client(second, auth={"join": ["crowd"]})
+    first.do("enter_room", "crowd", "/", "staff")
+    first.do("leave_room", "crowd", "/", "crowd")
+    first.do("disconnect", "crowd")
+    first.do("say", "crowd", ["still here"])
+    until(lambda: member.received("said"))
+    assert [first.do("count", room) for room in ["crowd", "staff"]] == [1, 0]
+    assert member.call("do", "count", "crowd") == 1
+
+
 def test_data_is_checked(cluster):
     first, second, _ = cluster.servers
     assert "1024" in first.do("set_data", "me", "x" * 1024)
