@@ -36,7 +36,7 @@ fn inspect(descriptor: i32) -> Option<(i32, String, bool)> {
             None => format!("@{}", local.as_abstract_namespace()?.escape_ascii()),
         },
     };
-    Some((descriptor, address, is_listening))
+    (!roomcast::bridge::Host::is_own_listener(&address)).then_some((descriptor, address, is_listening))
 }
 
 #[cfg(not(unix))]
