@@ -24,7 +24,7 @@ const EXPECTED_MS: u64 = 120_000;
 const PING_PAUSE: Duration = Duration::from_millis(500);
 /// How long a block is remembered, in microseconds. That covers the time until the next one is noticed, if it follows at once.
 const BLOCK_MEMORY_US: u64 = 2_000_000;
-const BLOCKED: &str = "the event loop of Node.js does not answer: something is blocking it";
+const BLOCKED: &str = "the event loop does not answer: something is blocking it";
 const CLOSED: &str = "its application has closed its listener for clients";
 
 /// Pings an event loop, which responds by dropping the sender.

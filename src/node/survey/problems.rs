@@ -75,12 +75,7 @@ pub(super) fn find(
         if u128::from(summary.blocked_ms) >= BLOCKED_TIME.as_millis()
             && summary.metrics.uptime_ms >= STARTING_MS
         {
-            found.add(
-                "blocked",
-                &[id],
-                summary.blocked_ms,
-                format!("the Node.js event loop of {id} is blocked"),
-            );
+            found.add("blocked", &[id], summary.blocked_ms, format!("the event loop of {id} is blocked"));
         }
     }
     losses(&responders, &mut found);

@@ -111,7 +111,7 @@ test("a Rust server waits for the path in ROOMCAST_APP_PROBE", { ...OPTIONS, ski
 test("all routes agree while the event loop is blocked", OPTIONS, async (t) => {
   const { child, status } = await startChild(t, "busy", startNode(t));
   child.send("block");
-  assert.match(await agree(status, false), /the event loop of Node.js does not answer/);
+  assert.match(await agree(status, false), /the event loop does not answer/);
   child.stdin.write("go on");
   await agree(status, true);
 });

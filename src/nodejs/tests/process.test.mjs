@@ -96,7 +96,7 @@ test("a node tells about the cluster, and serves its status", { timeout }, async
   // Asked by another process, for which this one waits without running its event loop.
   const ask = (path) => `fetch("http://${status}${path}").then(async (got) => console.log(got.status, await got.text()));`;
   const answers = String(execFileSync(process.execPath, ["-e", ask("/livez") + ask("/readyz")]));
-  assert.match(answers, /^(503 the event loop of Node.js does not answer.*\n){2}$/);
+  assert.match(answers, /^(503 the event loop does not answer.*\n){2}$/);
   for (const path of ["/livez", "/readyz"]) {
     assert.equal((await fetch(`http://${status}${path}`)).status, 200);
   }
