@@ -139,6 +139,9 @@ impl LinkHost for Engine {
             self.replay.on_copies_lost();
         } else if gap.frames > 0 {
             self.replay.on_gap(peer);
+            if peer.slot == PeerSlot::EMITTER {
+                self.replay.relay_gap(peer);
+            }
         }
         if !outgoing {
             let _ = self.rpc.serving.cancel_all(peer);

@@ -72,7 +72,7 @@ pub(crate) struct Engine {
     #[cfg(feature = "events")]
     pub(crate) recovery_offsets: recovery::RecoveryOffsets,
     pub(crate) backlogs: Arc<Backlogs>,
-    pub(crate) directory: Directory,
+    pub(crate) directory: Arc<Directory>,
     pub(crate) links: Links,
     /// Whether the cluster has replaced this process with a newer one that has the same id. Then it serves no clients.
     pub(crate) is_displaced: watch::Sender<bool>,
@@ -91,14 +91,15 @@ impl Engine {
             adapters.of(request.header.to.ns).iter().for_each(|adapter| adapter.request(request, reply));
         });
         tap::register(&rpc);
+        let directory = Arc::<Directory>::default();
         Arc::new(Self {
             presence: Presence::new(&rpc, Arc::<AdapterTable>::clone(&adapters)),
             #[cfg(feature = "events")]
-            replay: replay::Replay::new(&rpc, link.clone()),
+            replay: replay::Replay::new(&rpc, link.clone(), Arc::clone(&directory)),
             #[cfg(feature = "events")]
             recovery_offsets: recovery::RecoveryOffsets::default(),
             backlogs: Backlogs::new(&router),
-            directory: Directory::default(),
+            directory,
             links: Links::new(link),
             is_displaced: watch::Sender::new(false),
             router,

@@ -118,8 +118,8 @@ fn the_features_are_those_of_the_manifest() {
     let manifest = read("Cargo.toml");
     let section = manifest.split_once("\n[features]\n").unwrap().1.split("\n[").next().unwrap();
     let names = section.lines().filter_map(|line| Some(line.split_once(" = [")?.0.to_owned()));
-    // `nodejs` is only for the addon of the npm package.
-    let actual = names.filter(|name| name != "default" && name != "nodejs");
+    // `bridge`, and its other name `nodejs`, are only for the bindings.
+    let actual = names.filter(|name| !["default", "bridge", "nodejs"].contains(&name.as_str()));
     let documented = rows(&read(PAGE), &["feature"]).into_iter().map(|row| row["feature"].replace('`', ""));
     assert_same("features", documented, actual);
 }

@@ -50,7 +50,7 @@ pub(super) enum Kind {
     EmitterLoss,
     /// Reports that the sender, an emitter of 0.3.0, has sent messages of this origin before it knew of the receiver. It has no response.
     EmittedBeforeLink(InstanceId),
-    /// As [`Fetch`](Self::Fetch), and also requests the emitters that have changed since `emitters_version`. This variant and the next one
+    /// As [`Fetch`](Self::Fetch), and also requests the emitters that have changed since `emitters_version`. This variant and the later ones
     /// are only for servers that support [`Extension::Retention`](crate::quic::wire::extensions::Extension::Retention).
     FetchWithEmitters {
         version: u64,
@@ -60,6 +60,8 @@ pub(super) enum Kind {
     },
     /// Requests the messages of emitters after these offsets. For each origin, the response has all of them or none.
     Journals(Vec<Offset>),
+    /// Reports that the sender has lost messages of this emitter. It has no response.
+    EmitterGap(InstanceId),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -85,9 +85,11 @@ use super::router::Router;
 use super::rpc::Rpc;
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::{InstanceId, NamespaceId, PeerSlot};
+use crate::engine::directory::Directory;
 use crate::engine::router::counters::Warning;
 use crate::peers::config::LinkConfig;
 use crate::peers::peer::{Peer, count};
+use crate::quic::wire::extensions::Extension;
 
 const NO_KEY: &str = "replay (`keep_missed`, `keepMissed`) needs a secret to sign its tickets, also with certificates from files: give \
                       all servers the same one, as ROOMCAST_SECRET or with `secret`; `openssl rand -hex 32` makes one";
@@ -127,6 +129,7 @@ pub(crate) struct Replay {
     router: Arc<Router>,
     rpc: Arc<Rpc>,
     link: LinkConfig,
+    directory: Arc<Directory>,
     state: Mutex<State>,
     /// The limits, and the keys for tickets. Set at the start of the server.
     settings: OnceLock<(MissedConfig, Vec<hmac::Key>)>,
@@ -242,7 +245,7 @@ impl Context<'_> {
 
 impl Replay {
     /// Creates the state, and registers the handlers for the backfills and handovers of peers.
-    pub(super) fn new(rpc: &Arc<Rpc>, link: LinkConfig) -> Arc<Self> {
+    pub(super) fn new(rpc: &Arc<Rpc>, link: LinkConfig, directory: Arc<Directory>) -> Arc<Self> {
         let router = Arc::clone(&rpc.router);
         let own = InstanceId::new(&router.id, router.incarnation);
         let clock = LogicalClock::new(router.incarnation.0);
@@ -251,6 +254,7 @@ impl Replay {
             router,
             rpc: Arc::clone(rpc),
             link,
+            directory,
             state: Mutex::new(State { own, clock, log, ..State::default() }),
             settings: OnceLock::new(),
             is_enabled: AtomicBool::new(false),
@@ -407,6 +411,25 @@ impl Replay {
             self.apply(state, Input::Checkpoint);
         }
         if self.is_enabled() {
+            self.report_gap(state);
+        }
+    }
+
+    /// Tells the other servers of a gap in an emitter's messages. It may not reach them before they drain, or before it ends.
+    pub(crate) fn relay_gap(&self, emitter: &Peer) {
+        if !self.is_active.load(Ordering::SeqCst) {
+            return;
+        }
+        for peer in self.router.peers().iter().filter(|peer| peer.knows(Extension::Retention)) {
+            drop(self.request(peer, exchange::Kind::EmitterGap(instance_of(emitter))));
+        }
+    }
+
+    /// Another server has relayed a gap. An emitter with a link to this server reports its own gaps there.
+    fn on_relayed_gap(&self, state: &mut State, emitter: InstanceId) {
+        let has_link =
+            self.directory.emitters().iter().any(|peer| instance_of(peer) == emitter && is_linked(peer));
+        if self.is_enabled() && !has_link {
             self.report_gap(state);
         }
     }

@@ -63,6 +63,7 @@ impl Replay {
                 drop(state);
                 return self.on_gap(from);
             }
+            Kind::EmitterGap(emitter) => return self.on_relayed_gap(&mut state, emitter),
             Kind::EmittedBeforeLink(_) => {
                 self.apply(&mut state, Input::RefetchEmitters);
                 return;

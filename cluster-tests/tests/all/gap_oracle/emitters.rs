@@ -138,6 +138,23 @@ fn a_page_that_is_away_is_told_of_messages_that_reached_no_server() {
 }
 
 #[test]
+fn a_connected_page_is_told_of_messages_whose_loss_only_another_server_hears_of() {
+    directed(async |world| {
+        reconnect(world, 0).await;
+        let emitter = world.connect_emitter().await;
+        world.rate = 0;
+        world.cut_emitter(emitter, &world.serving());
+        world.publish(emitter, Some("user 0"), None);
+        world.run(22 * SECOND).await;
+        let new = world.unused()[0];
+        world.start(new, 0).await;
+        world.run(12 * SECOND).await;
+        world.kill_emitter(emitter);
+        assert_eq!(world.clients[0].witness.reasons().first(), Some(&"lost"));
+    });
+}
+
+#[test]
 fn ten_emitters_a_second_leave_nothing_in_the_cursor() {
     let Some(()) = processes::slow() else { return };
     directed(async |world| {
