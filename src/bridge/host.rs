@@ -30,6 +30,8 @@ pub enum Role {
     Emitter,
 }
 
+type Prepare = Box<dyn FnOnce(&Node) -> Result<()> + Send>;
+
 /// A host whose settings are read, and that has not started.
 pub struct Launch {
     builder: NodeBuilder,
@@ -41,7 +43,7 @@ pub struct Launch {
     seeds: Option<Arc<Seeds>>,
     queue: Arc<Queue>,
     /// Runs before the node has a link.
-    pub(super) prepare: Box<dyn FnOnce(&Node) -> Result<()> + Send>,
+    pub(super) prepare: Prepare,
 }
 
 /// A server of the cluster, or an emitter.

@@ -13,7 +13,9 @@ use super::Queue;
 use super::messages::Message;
 
 /// The queues that can take the log, each with its process. A lock could be held at a fork.
-static QUEUES: LazyLock<ArcSwap<Vec<(u32, Weak<Queue>)>>> = LazyLock::new(ArcSwap::default);
+static QUEUES: LazyLock<ArcSwap<Vec<ProcessQueue>>> = LazyLock::new(ArcSwap::default);
+
+type ProcessQueue = (u32, Weak<Queue>);
 
 /// Sends the log to the binding, through the newest of its queues that is still read. Lines are dropped while that is half full.
 pub fn log_to_queue(queue: &Arc<Queue>, is_verbose: bool) {

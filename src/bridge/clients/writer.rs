@@ -27,13 +27,16 @@ pub(super) struct Write<'a> {
     pub(super) ack: Option<Ack>,
 }
 
+/// An event with all its recipients.
+type Merged = (Value, Vec<Recipient>);
+
 pub(super) struct Writer {
     pub(super) queue: Arc<Queue>,
     /// The binding's number for the namespace.
     pub(super) receiver: u32,
     backlogs: Arc<Backlogs>,
     /// The events of replay sessions during [`merging`](Self::merging).
-    merged: Mutex<Option<Vec<(Value, Vec<Recipient>)>>>,
+    merged: Mutex<Option<Vec<Merged>>>,
 }
 
 impl Writer {

@@ -53,7 +53,7 @@ impl ClusterNamespace {
         let this = self.clone();
         tasks::start(async move {
             let count = this.select(rooms.as_deref()).timeout(timeout).count().await;
-            this.finish(id, count, |count| serde_json::to_vec(count));
+            this.finish(id, count, serde_json::to_vec);
         });
     }
 
