@@ -25,6 +25,8 @@ pub(crate) struct Node {
     queue: Arc<Queue>,
     launch: Mutex<Option<Launch>>,
     started: Arc<OnceLock<(Host, Arc<Exchanges>)>>,
+    /// A forked child reads it without a lock.
+    address: Arc<OnceLock<SocketAddr>>,
     polls: DuplicatePollDetector,
     server_events: Arc<ServerEvents>,
     #[pyo3(get)]
@@ -49,6 +51,7 @@ impl Node {
             can_find_servers: launch.can_find_servers(),
             launch: Mutex::new(Some(launch)),
             started: Arc::default(),
+            address: Arc::default(),
             polls: DuplicatePollDetector::default(),
         })
     }
@@ -56,8 +59,10 @@ impl Node {
     fn start(&self, id: u64, max_upload_bytes: usize) {
         let launch = self.launch.lock().unwrap_or_else(PoisonError::into_inner).take();
         let started = Arc::clone(&self.started);
+        let address = Arc::clone(&self.address);
         self.run(id, async move {
             let host = launch.ok_or("the node has started before")?.start().await?;
+            let _ = address.set(host.node()?.local_addr());
             let exchanges = Exchanges::accept(&host.node()?, Arc::clone(&host.queue), max_upload_bytes);
             let _ = started.set((host, exchanges));
             Ok(Vec::new())
@@ -110,6 +115,14 @@ impl Node {
             sender.send(())
         });
         py.detach(move || _ = drained.recv());
+    }
+
+    /// For a forked child, which would keep the port open after its parent has crashed. The others would take that for a stall.
+    fn release_port(&self) {
+        #[cfg(unix)]
+        if let Some(address) = self.address.get() {
+            crate::listeners::release_udp(*address);
+        }
     }
 
     /// Closes the socket that wakes Python.
