@@ -3,7 +3,8 @@
 #
 #   cluster.sh check                                         fails with the reason if this machine cannot run it
 #   cluster.sh up
-#   cluster.sh load-image NAME UID PROGRAM [FILE:PLACE]...   PROGRAM is the entry point, with $ARGUMENT if set; its libraries are added
+#   cluster.sh load-image NAME UID PROGRAM [FILE:PLACE]...   PROGRAM is the entry point, with the words of $ARGUMENTS, and runs in /app;
+#                                                            its libraries are added
 #   cluster.sh exec COMMAND...                               inside: kubectl works, services and pods can be reached
 #   cluster.sh down
 #
@@ -61,7 +62,7 @@ up() {
       unshare --net --mount --pid --uts --ipc --cgroup --fork --kill-child --mount-proc "$SELF" boot "$STATE"
   ) </dev/null &>"$STATE/log/boot" &
   until_ok test -e "$STATE/booted"
-  ARGUMENT=infinity load_image pause 65535 "$(command -v sleep)"
+  ARGUMENTS=infinity load_image pause 65535 "$(command -v sleep)"
   load_image coredns 65534 "$(command -v coredns)"
   until_ok inside kubectl -n kube-system get serviceaccount default
   dns | inside kubectl -n kube-system apply -f - >/dev/null
@@ -218,20 +219,24 @@ END
 }
 
 load_image() {
-  local name=$1 user=$2 program=$3 work entry file
+  local name=$1 user=$2 program=$3 work entry file word
   shift 3
   work=$(mktemp -d -p "$STATE") entry="\"/usr/local/bin/${program##*/}\""
-  [ -z "${ARGUMENT:-}" ] || entry+=", \"$ARGUMENT\""
+  for word in ${ARGUMENTS:-}; do entry+=", \"$word\""; done
+  mkdir -p "$work/root/app"
   for file in "$program:/usr/local/bin/${program##*/}" "$@"; do
     mkdir -p "$(dirname "$work/root${file#*:}")"
-    cp -rL "${file%%:*}" "$work/root${file#*:}"
+    # Python ignores bytecode if the time of its source has changed.
+    cp -rLT --preserve=timestamps "${file%%:*}" "$work/root${file#*:}"
   done
-  for file in $( (find "$work/root" -name '*.node' -exec ldd {} \; ; ldd "$program" || true) 2>/dev/null | grep -o '/[^ ]*' | sort -u); do
+  libraries() { find "$work/root" \( -name '*.node' -o -name '*.so' \) -exec ldd {} \; ; ldd "$program" || true; }
+  for file in $(libraries 2>/dev/null | grep -o '/[^ ]*' | sort -u); do
     install -D "$file" "$work/root$file"
   done
   tar -cf "$work/layer.tar" -C "$work/root" --mode a+rX .
   cat >"$work/config.json" <<END
-{ "os": "linux", "architecture": "$(dpkg --print-architecture)", "config": { "User": "$user:$user", "Entrypoint": [$entry] },
+{ "os": "linux", "architecture": "$(dpkg --print-architecture)",
+  "config": { "User": "$user:$user", "WorkingDir": "/app", "Entrypoint": [$entry] },
   "rootfs": { "type": "layers", "diff_ids": ["sha256:$(sha256sum <"$work/layer.tar" | cut -c-64)"] } }
 END
   echo "[{ \"Config\": \"config.json\", \"RepoTags\": [\"$name:latest\"], \"Layers\": [\"layer.tar\"] }]" >"$work/manifest.json"

@@ -1,7 +1,7 @@
 // Official clients with `keepUp` that exchange numbered messages through the service, and verify their delivery.
 
 import { io } from "socket.io-client";
-import { keepUp } from "../../../src/nodejs/dist/client.js";
+import { keepUp, listPresence } from "../../../src/nodejs/dist/client.js";
 import { until } from "./site.mjs";
 
 const TRANSPORTS = [["websocket"], ["polling"], ["polling", "websocket"]];
@@ -11,7 +11,7 @@ const PAUSE_MS = 600;
 /** A killed server may not have sent the messages that it acknowledged this shortly before its death, in milliseconds. */
 const UNSENT_MS = 300;
 
-/** The events of the two examples. */
+/** The events of the examples. `presence` is the event with the list of the clients' names. */
 const PROTOCOLS = {
   rust: {
     join: (socket) => socket.emit("join", "lobby"),
@@ -24,6 +24,7 @@ const PROTOCOLS = {
     listen: (socket, hear) => socket.on("said", hear),
   },
 };
+PROTOCOLS.python = { ...PROTOCOLS.nodejs, presence: "people" };
 
 export class Audience {
   #clients = [];
@@ -45,8 +46,9 @@ export class Audience {
 
   #connect(number, protocol, url) {
     const transports = TRANSPORTS[number % TRANSPORTS.length];
-    const socket = keepUp(io(url, { transports, forceNew: true, autoConnect: false, reconnectionDelayMax: 2000, timeout: 5000 }));
     const name = `client ${number} (${transports})`;
+    const options = { transports, forceNew: true, autoConnect: false, reconnectionDelayMax: 2000, timeout: 5000 };
+    const socket = keepUp(io(url, protocol.presence ? { ...options, auth: { name } } : options));
     const client = { name, socket, got: new Set(), isLive: false, connection: 0, ends: [] };
     /** The highest sequence number per sender connection: order is only guaranteed among messages from the same server. */
     const newest = new Map();
@@ -64,6 +66,10 @@ export class Audience {
       newest.set(sender, Number(sequence));
       this.#longestDelayMs = Math.max(this.#longestDelayMs, Date.now() - sentAt);
     });
+    if (protocol.presence) {
+      client.people = new Map();
+      listPresence(socket, protocol.presence, (people) => (client.people = people));
+    }
     socket.on("connect", () => protocol.join(socket));
     socket.on("rejoined", (room, _ticket, isComplete, reason) => {
       client.isLive ||= room === "lobby";
@@ -76,6 +82,13 @@ export class Audience {
     });
     socket.connect();
     return client;
+  }
+
+  /** Each presence list must have every client, with one connection. */
+  #wrongLists() {
+    const isRight = (people) => people.size === CLIENTS && this.#clients.every(({ name }) => people.get(name) === 1);
+    const wrong = this.#clients.filter(({ people }) => people && !isRight(people));
+    return wrong.map(({ name, people }) => `${name} has the presence list ${JSON.stringify([...people])}`);
   }
 
   #allLive() {
@@ -98,11 +111,13 @@ export class Audience {
     const complete = this.#clients.filter(({ name }) => !told.has(name));
     const missed = () => complete.flatMap(({ name, got }) => owed.filter(({ text }) => !got.has(text)).map(({ text }) => `${name} missed "${text}"`));
     await until("all messages have arrived", () => missed().length === 0, 200, 30_000).catch(() => {});
-    const figures = `${owed.length * CLIENTS} deliveries, ${this.#reconnects} reconnects, longest delay ${(this.#longestDelayMs / 1000).toFixed(1)} s`;
+    await until("all lists are right", () => this.#wrongLists().length === 0, 200, 60_000).catch(() => {});
+    const lost = told.size > 0 ? `${told.size} clients told of a loss, ` : "";
+    const figures = `${owed.length * complete.length} deliveries, ${lost}${this.#reconnects} reconnects, longest delay ${(this.#longestDelayMs / 1000).toFixed(1)} s`;
     [this.#reconnects, this.#longestDelayMs] = [0, 0];
     const reloads = this.#reloads.splice(0).filter((reload) => !isAllowed(reload));
     const verdicts = reloads.map(({ name, room, reason, at }) => `${name} was told to reload ${room} at ${at}: ${reason}`);
-    return { faults: [...this.#faults.splice(0), ...verdicts, ...missed()], figures };
+    return { faults: [...this.#faults.splice(0), ...verdicts, ...missed(), ...this.#wrongLists()], figures };
   }
 
   stop() {

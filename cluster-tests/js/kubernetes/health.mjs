@@ -31,7 +31,7 @@ export class HealthLoop {
     this.#loop = this.#run();
   }
 
-  /** Ends the loop with a check for three ready servers, and returns the faults and figures. */
+  /** Ends the loop with a check for three ready pods, and returns the faults and figures. */
   async finish() {
     this.#isFinished = true;
     await this.#loop;
@@ -80,9 +80,10 @@ export class HealthLoop {
   }
 }
 
-/** The result of `--check --expect 3` on each pod. */
+/** The result of `--check` on each pod, expecting the servers of three pods. */
 export async function checkAll(site) {
-  return Promise.all((await site.pods()).map(({ metadata, status }) => check(metadata.name, status.podIP, ["--expect", "3"])));
+  const flags = ["--expect", String(3 * site.workers)];
+  return Promise.all((await site.pods()).map(({ metadata, status }) => check(metadata.name, status.podIP, flags)));
 }
 
 /** Waits until the problems of an earlier scene have expired. */

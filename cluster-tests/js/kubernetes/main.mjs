@@ -11,7 +11,7 @@ const SHOWN = 12;
 
 const { values, positionals } = parseArgs({
   allowPositionals: true,
-  options: { short: { type: "boolean" }, rollouts: { type: "string" }, language: { type: "string", multiple: true, default: ["rust", "nodejs"] } },
+  options: { short: { type: "boolean" }, rollouts: { type: "string" }, language: { type: "string", multiple: true } },
 });
 const unknown = positionals.find((name) => !(name in SCENES));
 if (unknown) {

@@ -22,7 +22,11 @@ const CRASH_PROBLEM_MS = 60_000;
 /** How long linked pods are kept from listening, in milliseconds: two periods of the readiness probe. */
 const HOLD_MS = 4000;
 /** Moves each example from port 3000, where clients and probes expect it, to 3001. */
-const OTHER_PORT = { rust: { name: "ROOMCAST_HTTP", value: "0.0.0.0:3001" }, nodejs: { name: "PORT", value: "3001" } };
+const OTHER_PORT = {
+  rust: { name: "ROOMCAST_HTTP", value: "0.0.0.0:3001" },
+  nodejs: { name: "PORT", value: "3001" },
+  python: { name: "UVICORN_PORT", value: "3001" },
+};
 
 async function seconds(action) {
   const began = performance.now();
@@ -43,6 +47,22 @@ async function processId(status) {
 async function busiest(site) {
   const [pods, clients] = [await site.pods(), await site.metric("clients")];
   return pods[clients.indexOf(Math.max(...clients))];
+}
+
+/** The process of the worker that has a pod's UDP port. */
+async function workerProcessId(status, port) {
+  const sockets = await run("nsenter", ["--target", await processId(status), "--net", "ss", "-Huanp", `sport = :${port}`]);
+  return Number(/pid=(\d+)/.exec(sockets)[1]);
+}
+
+/** Every pod's report must name the servers that `isKilled` selects by their ids, `count` in all. */
+async function expectCrash(site, killedAt, count, isKilled) {
+  for (const { error, report } of await checkAll(site)) {
+    const named = new Set(report?.incidents.filter(({ kind, server }) => kind === "crashed" && isKilled(server)).map(({ server }) => server));
+    assert.equal(named.size, count, `the report does not name the killed servers: ${JSON.stringify(report ?? error)}`);
+    const fails = error && report.problems.some(({ kind, servers }) => kind === "crashed" && servers.some(isKilled));
+    assert.ok(fails || Date.now() - killedAt >= CRASH_PROBLEM_MS, `the crash is not a problem: ${JSON.stringify(report)}`);
+  }
 }
 
 /** The kubelet kills the process 2 s after SIGTERM. On a busy machine, it may still be draining then. */
@@ -71,8 +91,7 @@ async function listenLate(site, { hasRollouts }, { env = [], ...server } = {}) {
   let added;
   const areLinked = async () => {
     added = (await site.pods()).filter(({ metadata, status }) => !names(old).includes(metadata.name) && status.containerStatuses?.[0].state.running);
-    const members = await site.metric('members{state="live"}', added).catch(() => []);
-    return members.filter((count) => count === 6).length === 3;
+    return added.length === 3 && site.areLinked(6, added).catch(() => false);
   };
   await until("three new pods are linked to the old ones", areLinked, 700);
   await sleep(HOLD_MS);
@@ -96,7 +115,8 @@ export async function firstStart(site, { isShort }) {
     await site.apply(isShort ? { pause: SHORT_PAUSE } : {});
     await site.kubectl("rollout", "status", site.workload, "--timeout=120s");
   });
-  await until("all pods are linked", async () => (await site.metric('members{state="live"}')).every((members) => members === 3), 300, 10_000);
+  if (site.workers > 1) await site.workersReady();
+  await until("all pods are linked", () => site.areLinked(3), 300, 10_000);
   return { note: `ready after ${time}` };
 }
 
@@ -220,6 +240,31 @@ export const SCENES = {
     },
   },
   // After the orderly scenes, which would have to wait until the crash is no longer a problem.
+  "killed-worker": {
+    languages: ["python"],
+    isShort: true,
+    async play(site) {
+      await sleep(POSITION_MS);
+      const pod = await busiest(site);
+      const workers = async () => (await site.samples("clients", [pod]))[0];
+      const before = await workers();
+      const { worker } = before.reduce((most, other) => (other.value > most.value ? other : most));
+      // The worker on the first port has no port in its id.
+      const port = /\.(\d{4})$/.exec(worker)?.[1] ?? 7946;
+      const pid = await workerProcessId(pod.status, port);
+      const killedAt = Date.now();
+      process.kill(pid, "SIGKILL");
+      await until("a new worker has the port", async () => (await workerProcessId(pod.status, port).catch(() => pid)) !== pid, 500);
+      await site.settled();
+      const ids = (samples) => samples.map(({ worker }) => worker);
+      assert.deepEqual(ids(await workers()), ids(before), "the new worker has the id of the old one");
+      const { status } = (await site.pods()).find(({ metadata }) => metadata.uid === pod.metadata.uid);
+      assert.deepEqual(status.conditions, pod.status.conditions, "the pod has stayed ready");
+      assert.equal(containerId(status), containerId(pod.status));
+      await expectCrash(site, killedAt, 1, (server) => server === worker);
+      return { killedAt };
+    },
+  },
   "killed-container": {
     isShort: true,
     async play(site) {
@@ -230,13 +275,9 @@ export const SCENES = {
       process.kill(pid, "SIGKILL");
       await site.kubectl("wait", `pod/${metadata.name}`, "--for=jsonpath={.status.containerStatuses[0].restartCount}=1", "--timeout=120s");
       await site.settled();
-      for (const { error, report } of await checkAll(site)) {
-        const named = report?.incidents.some(({ kind, server }) => kind === "crashed" && server.split(".")[0] === metadata.name);
-        assert.ok(named, `the report does not name ${metadata.name}: ${JSON.stringify(report ?? error)}`);
-        const fails = error && report.problems.some(({ kind, message }) => kind === "crashed" && message.includes(metadata.name));
-        assert.ok(fails || Date.now() - killedAt >= CRASH_PROBLEM_MS, `the crash is not a problem: ${JSON.stringify(report)}`);
-      }
-      return { killedAt };
+      await expectCrash(site, killedAt, site.workers, (server) => server.split(".")[0] === metadata.name);
+      // A message has two copies, and the workers of one pod may hold both.
+      return { killedAt, mayBeLost: site.workers > 1 };
     },
   },
   "stateful-forced-delete": {

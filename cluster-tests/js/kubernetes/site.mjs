@@ -10,7 +10,15 @@ const OUT = "target/kubernetes-e2e";
 /** Where the kubelet keeps the logs, until it removes a pod. */
 const LOGS = "/var/log/pods";
 const RUNTIME_LOG = "/var/log/containerd";
-const MANIFESTS = { rust: "examples/kubernetes", nodejs: "examples/nodejs/kubernetes" };
+const COMPONENTS = "../../../../examples/kubernetes/components";
+/** `workers` is the number of servers in each pod. */
+const EXAMPLES = {
+  rust: { manifests: "examples/kubernetes", workers: 1 },
+  nodejs: { manifests: "examples/nodejs/kubernetes", workers: 1 },
+  python: { manifests: "examples/python/kubernetes", workers: 2 },
+};
+/** python-engineio logs the first request for a session that has just been closed as an error. Its client reconnects. */
+const LATE_REQUEST = /engineio\.server: ('Session is disconnected'|Invalid session) /;
 /** The `preStop` pause in most scenes, in seconds. kube-proxy is the only load balancer here. */
 export const SHORT_PAUSE = 3;
 
@@ -31,6 +39,7 @@ export class Site {
 
   constructor(language) {
     this.language = this.namespace = language;
+    this.workers = EXAMPLES[language].workers;
     this.folder = `${OUT}/${language}`;
     this.kind = "Deployment";
     mkdirSync(this.folder, { recursive: true });
@@ -53,7 +62,7 @@ export class Site {
     const changes = Object.entries(limits ?? {}).map(([name, value]) => ({ op: "add", path: `${container}/resources/limits/${name}`, value }));
     if (limits?.cpu) changes.push({ op: "add", path: `${container}/resources/requests/cpu`, value: limits.cpu });
     if (pause !== undefined) changes.push({ op: "replace", path: `${container}/lifecycle/preStop/sleep/seconds`, value: pause });
-    let resources = [`../../../${MANIFESTS[this.language]}`];
+    let resources = [`../../../${EXAMPLES[this.language].manifests}`];
     if (kind === "StatefulSet") resources = [await this.#asStatefulSet(resources[0].slice(9))];
     const patches = changes.length > 0 ? [{ target: { kind }, patch: JSON.stringify(changes) }] : [];
     if (server) {
@@ -76,7 +85,8 @@ export class Site {
     const set = { apiVersion: "apps/v1", kind: "StatefulSet", metadata: { name: "chat", labels: { roomcast: "server" } }, spec };
     mkdirSync(folder, { recursive: true });
     writeFileSync(`${folder}/set.yaml`, JSON.stringify(set));
-    writeFileSync(`${folder}/kustomization.yaml`, JSON.stringify({ resources: ["set.yaml"], components: ["../../../../examples/kubernetes/components/roomcast"] }));
+    const components = [`${COMPONENTS}/roomcast`, ...(this.workers > 1 ? [`${COMPONENTS}/workers`] : [])];
+    writeFileSync(`${folder}/kustomization.yaml`, JSON.stringify({ resources: ["set.yaml"], components }));
     return "stateful";
   }
 
@@ -102,7 +112,7 @@ export class Site {
     return line && Date.parse(/time="(.*?)"/.exec(line)[1]);
   }
 
-  /** Waits until exactly `count` servers are running, and all are ready and up to date. */
+  /** Waits until exactly `count` pods are running, and all are ready and up to date. */
   async settled(count = 3) {
     await this.kubectl("rollout", "status", this.workload, "--timeout=400s");
     const isReady = ({ metadata, status }) => !metadata.deletionTimestamp && status.containerStatuses?.[0].ready;
@@ -111,6 +121,12 @@ export class Site {
       return pods.length === count && pods.every(isReady) && (await this.containers()).length === count;
     };
     await until(`${count} pods are ready, and the others have ended`, holds, 700);
+    if (this.workers > 1) await this.workersReady();
+  }
+
+  /** A pod is ready with its first worker. This waits for the others. */
+  workersReady() {
+    return until("all workers are ready", async () => (await this.metric("ready")).every((ready) => ready === this.workers), 300);
   }
 
   /** Replaces all pods by those of the shipped manifests, with the short pause. */
@@ -123,10 +139,21 @@ export class Site {
     return `http://${await this.kubectl("get", "service", "chat", "--output", "jsonpath={.spec.clusterIP}")}`;
   }
 
-  /** The value of a metric on each of `pods`, by default on all. */
+  /** The value of a metric on each of `pods`, by default on all. It is the sum over a pod's workers. */
   async metric(name, pods) {
+    return (await this.samples(name, pods)).map((samples) => samples.reduce((sum, { value }) => sum + value, 0));
+  }
+
+  /** Whether all workers of `pods` see `count` pods with all their workers. */
+  async areLinked(count, pods) {
+    const members = (await this.samples('members{state="live"}', pods)).flat();
+    return members.length === (pods?.length ?? count) * this.workers && members.every(({ value }) => value === count * this.workers);
+  }
+
+  /** For each of `pods`, the `{ worker, value }` of each worker. A single worker has no id. */
+  async samples(name, pods) {
     const read = async ({ status }) => (await fetch(`http://${status.podIP}:9001/metrics`)).text();
-    return (await Promise.all((pods ?? (await this.pods())).map(read))).map((text) => Number(new RegExp(`^roomcast_${name} (\\S+)`, "m").exec(text)[1]));
+    return (await Promise.all((pods ?? (await this.pods())).map(read))).map((page) => samplesOf(page, `roomcast_${name}`));
   }
 
   /** The highest peak resident memory among the running servers, in MiB. */
@@ -153,9 +180,18 @@ export class Site {
       log.rest = lines.pop();
       const named = lines.map((line) => `${log.name} ${line}`);
       appendFileSync(`${this.folder}/pods.log`, named.map((line) => `${line}\n`).join(""));
-      this.#warnings.push(...named.filter((line) => /WARN|ERROR|Warning:|Error|panicked/.test(line)));
+      this.#warnings.push(...named.filter((line) => /WARN|ERROR|Warning:|Error|Traceback|panicked/.test(line) && !LATE_REQUEST.test(line)));
     }
   }
+}
+
+function samplesOf(page, series) {
+  const samples = page.split("\n").flatMap((line) => {
+    const [name, value] = line.replace(/worker="[^"]*",?/, "").replace("{}", "").split(" ");
+    return name === series ? [{ worker: /worker="([^"]*)"/.exec(line)?.[1], value: Number(value) }] : [];
+  });
+  if (samples.length === 0) throw new Error(`the metrics have no series ${series}`);
+  return samples;
 }
 
 /** The kubelet can remove a folder at any time. */
