@@ -5,6 +5,7 @@
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 use std::time::Duration;
 
 use ring::rand::{SystemRandom, generate};
@@ -52,7 +53,16 @@ impl Folder {
         // A container with a read-only root file system still has `/dev/shm`.
         open(&std::env::temp_dir()).or_else(|error| {
             let shared_memory = Path::new("/dev/shm");
-            if shared_memory.is_dir() { open(shared_memory).or(Err(error)) } else { Err(error) }
+            let Some(Ok(folder)) = shared_memory.is_dir().then(|| open(shared_memory)) else {
+                return Err(error);
+            };
+            if std::env::temp_dir().join(own_name()).exists() {
+                static WARNED: Once = Once::new();
+                WARNED.call_once(|| {
+                    tracing::warn!(%error, "the workers use /dev/shm to find each other: remove the unusable folder, or change TMPDIR");
+                });
+            }
+            Ok(folder)
         })
     }
 

@@ -43,7 +43,7 @@ def test_two_applications_never_mix_and_keep_their_secrets_private(folder):
             assert client.said() == f"{text}-{server.port}"
 
     assert stat.S_IMODE(folder.lstat().st_mode) == 0o700
-    generated = {json.loads(file.read_text())["secret"] for file in folder.glob("*.worker")}
+    generated = {json.loads(file.read_text())["record"]["secret"] for file in folder.glob("*.worker")}
     assert len(generated) == 2
     for server in servers:
         visible = server.output + "".join(Path(f"/proc/{pid}/{it}").read_text() for pid in server.pids for it in ("cmdline", "environ"))
