@@ -116,7 +116,7 @@ pub(super) enum Message<'a, 'h> {
     },
 }
 
-/// Who waits for the acknowledgements of an event.
+/// The recipient of an event's acknowledgements.
 #[derive(Clone, Copy, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Ack {

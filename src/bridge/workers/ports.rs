@@ -76,7 +76,7 @@ pub(in crate::bridge) fn is_own(address: &str) -> bool {
 async fn share(node: &Node, worker: &Worker, service: Service, addr: &str) -> io::Result<SocketAddr> {
     let keys: Vec<_> = worker.keys.iter().map(|key| format!("{service:?} {addr} {key}")).collect();
     let _turn = worker.folder.take_turn().await?;
-    // Without a sibling on the port, whoever has it is an unrelated process.
+    // If no sibling serves the port, an unrelated process has bound it.
     let (listener, bound) = match worker.folder.list::<Share>(&keys)?.first() {
         Some(sibling) => (None, sibling.bound),
         None => {
