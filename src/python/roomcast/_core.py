@@ -16,10 +16,12 @@ from ._namespace import Client, Namespace
 from ._private import Environ, Function, Internals
 from ._rooms import name_of, names_of
 from ._runtime import call
-from ._serving import Serving
+from ._serving import Serving, refuse
 
 # How long a job's emit waits for the servers' confirmation.
 AUTO_FLUSH_SECONDS = 2
+# How long a client may outlast its session, because its disconnect handler still runs.
+HANDLER_SECONDS = 5
 # The timeout of the `call` that is being emitted.
 _call_timeout: contextvars.ContextVar[float | None] = contextvars.ContextVar("roomcast_call_timeout", default=None)
 
@@ -132,19 +134,23 @@ class Core(Membership):
 
     async def send(self, path: str | None, action: Callable[[Running, _native.Namespace], None]) -> None:
         """Passes a message to the engine. Local clients have it when this returns, so that an acknowledgement cannot overtake it."""
-        running = self.server if self.server and self.server.is_ready else await self.sender()
-        if running is None:
-            return
-        node = running.node
-        may_read = node.runtime.enter()
-        with node.lock:
-            try:
-                if may_read:
-                    node.native.expect_take()
-                action(running, running.namespaces.open(path or "/").native)
-            finally:
-                if may_read:
-                    node.read()
+        while True:
+            running = self.server if self.server and self.server.is_ready and not self.server.is_draining else await self.sender()
+            if running is None:
+                return
+            node = running.node
+            may_read = node.runtime.enter()
+            with node.lock:
+                if running.is_draining:
+                    continue
+                try:
+                    if may_read:
+                        node.native.expect_take()
+                    action(running, running.namespaces.open(path or "/").native)
+                    break
+                finally:
+                    if may_read:
+                        node.read()
         if node.is_emitter and self.options.auto_flush:
             # A job's process can end with `os._exit` at any moment.
             try:
@@ -169,6 +175,8 @@ class ServerHooks:
     async def on_request(self, environ: Environ, start_response: Any) -> Any:
         if file := _replay.client_file(environ):
             return await self._internals.respond(*file, environ, start_response)
+        if self._core.is_stopped():
+            return await refuse(self._internals, "503 Service Unavailable", environ, start_response)
         await self._core.restart_if_replaced(self._internals)
         running = await self._core.start_server()
         running.node.runtime.enter(is_serving=True)
@@ -189,6 +197,10 @@ class ServerHooks:
         except NamespaceRefused as error:
             logger.warning("refused a client: %s", error)
             self.on_packet(eio_sid, self._internals.packet_class(packet.CONNECT_ERROR, data="Unable to connect", namespace=path))
+        except BaseException:
+            if not self._internals.server.always_connect:
+                self._remove(eio_sid, path)
+            raise
         finally:
             self._resuming.pop((eio_sid, path), None)
         found = self._core.find(self._internals.server.manager.sid_from_eio_sid(eio_sid, path), path)
@@ -202,9 +214,32 @@ class ServerHooks:
         if self._serving:
             self._serving.open_session(eio_sid)
 
+    def on_session_closing(self, eio_sid: str) -> None:
+        session = self._serving.sessions.by_id.get(eio_sid) if self._serving else None
+        if session and self._core.options.keep_missed:
+            # Disconnect handlers often leave rooms. The client must not hear of that, or it would give up its tickets.
+            session.is_closed = True
+
     def on_session_closed(self, eio_sid: str) -> None:
-        if self._serving:
-            self._serving.sessions.forget(eio_sid)
+        running = self._core.server
+        if running is None or running.serving is None:
+            return
+        running.serving.sessions.forget(eio_sid)
+        sid_of = self._internals.server.manager.sid_from_eio_sid
+        for path in list(running.namespaces.by_path):
+            if sid_of(eio_sid, path):
+                running.node.runtime.spawn(self._remove_later(running, eio_sid, path))
+
+    async def _remove_later(self, running: Running, eio_sid: str, path: str) -> None:
+        await running.node.runtime.sleep(HANDLER_SECONDS)
+        while (eio_sid, path) in self._resuming:
+            await running.node.runtime.sleep(HANDLER_SECONDS)
+        self._remove(eio_sid, path)
+
+    def _remove(self, eio_sid: str, path: str) -> None:
+        """python-socketio keeps a client for ever if its connect or disconnect handler has raised an exception."""
+        if sid := self._internals.server.manager.sid_from_eio_sid(eio_sid, path):
+            self.on_disconnect(sid, path)
 
     def on_packet(self, eio_sid: str, sent: Any) -> bool:
         """Queues a packet so that no other thread's comes between it and its attachments."""

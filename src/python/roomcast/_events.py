@@ -10,10 +10,10 @@ from typing import Any, Literal
 
 from . import _messages
 from ._errors import logger
-from ._node import Node
+from ._node import LEFT, Node
 from ._runtime import Task, call
 
-# Further cluster events are dropped while this many events wait. The engine limits the server events among them.
+# Further cluster events are dropped while this many wait. The engine limits the server events.
 MAX_WAITING = 65_536
 
 
@@ -66,19 +66,57 @@ def members_of(node: Node) -> list[Member]:
     return [Member(**member) for member in json.loads(node.native.members())]
 
 
+class InOrder:
+    """Runs handlers one at a time."""
+
+    def __init__(self, node: Node) -> None:
+        self.waiting: deque[Callable[[], Task[None]]] = deque()
+        self._node = node
+
+    def add(self, handle: Callable[[], Task[None]]) -> None:
+        """Call it with the node's lock."""
+        self.waiting.append(handle)
+        if len(self.waiting) == 1:
+            self._node.runtime.spawn(self._run())
+
+    async def _run(self) -> None:
+        while True:
+            try:
+                await self.waiting[0]()
+            except Exception as error:
+                if error.args == (LEFT,):
+                    logger.warning("an event handler could not finish: %s", error)
+                else:
+                    logger.exception("an event handler has failed")
+            except BaseException:
+                # A cancellation or a timeout of gevent ends this task.
+                if self._advance():
+                    self._node.runtime.spawn(self._run())
+                raise
+            if not self._advance():
+                return
+
+    def _advance(self) -> bool:
+        with self._node.lock:
+            self.waiting.popleft()
+            return bool(self.waiting)
+
+
 class Dispatcher:
     def __init__(self, node: Node, handlers: Handlers) -> None:
         self._node = node
         self._handlers = handlers
-        self._waiting: deque[Callable[[], Task[None]]] = deque()
+        # Apart, so that two servers can call each other when they meet.
+        self._cluster_events = InOrder(node)
+        self._server_events = InOrder(node)
         node.handlers["event"] = self._on_cluster_event
         node.handlers["serverEvent"] = self._on_server_event
 
     def report(self, event: ClusterEvent) -> None:
-        if len(self._waiting) >= MAX_WAITING:
+        if len(self._cluster_events.waiting) >= MAX_WAITING:
             return self._node.log(logging.WARNING, f"dropped a cluster event, because a handler is too slow: {event}")
         for handler in self._handlers.cluster:
-            self._queue(functools.partial(call, handler, event))
+            self._cluster_events.add(functools.partial(call, handler, event))
 
     def _on_cluster_event(self, header: _messages.Event, _: bytes) -> None:
         details = (header.get("address"), header.get("state"), header.get("messages", 0), header.get("outgoing", False))
@@ -92,21 +130,4 @@ class Dispatcher:
             finally:
                 self._node.native.answer_event(header["event"], ack)
 
-        self._queue(handle)
-
-    def _queue(self, handle: Callable[[], Task[None]]) -> None:
-        """Call it with the node's lock."""
-        self._waiting.append(handle)
-        if len(self._waiting) == 1:
-            self._node.runtime.spawn(self._run())
-
-    async def _run(self) -> None:
-        while True:
-            try:
-                await self._waiting[0]()
-            except Exception:
-                logger.exception("an event handler has failed")
-            with self._node.lock:
-                self._waiting.popleft()
-                if not self._waiting:
-                    return
+        self._server_events.add(handle)

@@ -128,7 +128,7 @@ class _Base:
     def on_server_event(self, event: str, namespace: str | None = None) -> Callable[[_OnServerEvent], _OnServerEvent]:
         """A decorator for the handler of an event from other servers. It gets the sender's id and the data, and returns the answer.
 
-        The handlers of server events and cluster events run one at a time, in the order of the events.
+        Handlers run one at a time, in the order of the events.
         """
         if not isinstance(event, str):
             raise TypeError('on_server_event needs the name of the event, as in @manager.on_server_event("reload")')
@@ -153,8 +153,8 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         await self._core.start()
 
     async def stop(self) -> None:
-        """Sends the clients away in batches, and leaves the cluster without losing messages."""
-        await self._core.stop()
+        """Sends the clients away in batches, and leaves the cluster without losing messages. Refuses clients until `start`."""
+        await self._core.stop_for_good()
 
     async def flush(self, timeout: float = 20) -> None:
         """Waits until the other servers have all messages. Raises `LostError` after a loss since the last flush, or a timeout."""
@@ -256,8 +256,8 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         run(self._core.start())
 
     def stop(self) -> None:
-        """Sends the clients away in batches, and leaves the cluster without losing messages."""
-        run(self._core.stop())
+        """Sends the clients away in batches, and leaves the cluster without losing messages. Refuses clients until `start`."""
+        run(self._core.stop_for_good())
 
     def flush(self, timeout: float = 20) -> None:
         """Waits until the other servers have all messages. Raises `LostError` after a loss since the last flush, or a timeout."""

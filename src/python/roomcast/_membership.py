@@ -6,18 +6,19 @@ import logging
 import os
 import sys
 import threading
+import time
 import weakref
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterator
 
 from . import _messages, _native, _process
 from ._codec import Codec
 from ._errors import Error, LostError, SettingError, StartError, warn_once
 from ._events import ClusterEvent, Dispatcher, Handlers, members_of
 from ._namespace import Namespaces
-from ._node import Node, Request
+from ._node import LEFT, Node, Request
 from ._options import Options, with_argument_names
 from ._private import Internals
-from ._runtime import Asyncio, AsyncioJobs, Gevent, Runtime, Threads, run
+from ._runtime import Asyncio, AsyncioJobs, Condition, Gevent, Runtime, Threads, run
 from ._serving import Serving
 
 NO_SERVERS = (
@@ -28,6 +29,11 @@ NO_SERVERS = (
 STOP_FLUSH_SECONDS = 20
 # How many nodes run for test clients at a time. Each has about ten open files.
 MAX_TEST_NODES = 8
+# How long a worker with a replay log waits for its successor. gunicorn kills it after 30 s.
+SUCCESSOR_SECONDS = 20
+# Within this time, a worker hears that another one is leaving too.
+GOSSIP_SECONDS = 1
+POLL_SECONDS = 0.1
 
 
 class Running:
@@ -40,7 +46,11 @@ class Running:
         self.serving: Serving | None = None
         self.has_lost_listeners = False
         self.is_ready = False
+        # From then on, the engine takes no more messages.
+        self.is_draining = False
         self.is_closed = False
+        self._changed = Condition(node.runtime)
+        self._ending_since: float | None = None
         # The managers that share an emitter.
         self.users: weakref.WeakSet[Membership] = weakref.WeakSet()
         self.is_linked = not node.is_emitter
@@ -78,7 +88,34 @@ class Running:
     async def drain(self) -> None:
         self.node.runtime.enter()
         await self.starting.result()
+        with self.node.lock:
+            self.is_draining = True
         await self.node.request(self.node.native.drain).result()
+
+    def drain_now(self) -> None:
+        """Blocks, for a process that exits."""
+        with self.node.lock:
+            self.is_draining = True
+        self.node.native.drain_now()
+
+    async def closed(self) -> None:
+        await self._changed.wait_for(lambda: self.is_closed)
+
+    def begin_ending(self) -> None:
+        self._ending_since = self._ending_since or time.monotonic()
+
+    def pauses_for_successor(self) -> Iterator[float]:
+        """In a reload, gunicorn ends all old workers before a new one has loaded the application and can take the replay log over."""
+        if not self.is_ready or self.is_draining or not _process.has_younger_sibling():
+            return
+        self.begin_ending()
+        assert self._ending_since
+        self.node.request(lambda id: self.node.native.leave(id, 0))
+        alone_at = time.monotonic()
+        while time.monotonic() < min(alone_at + GOSSIP_SECONDS, self._ending_since + SUCCESSOR_SECONDS) and _process.has_younger_sibling():
+            yield POLL_SECONDS
+            if not any(member.state == "live" for member in members_of(self.node)[1:]):
+                alone_at = time.monotonic()
 
     def close(self) -> None:
         self.is_closed = True
@@ -87,6 +124,7 @@ class Running:
         self._pushes.clear()
         self.node.close()
         self.namespaces.close()
+        self._changed.notify()
 
     def _on_overflow(self, header: _messages.Overflow, _: bytes) -> None:
         self.node.log(logging.WARNING, f"lost {header['lost']} messages while this worker was blocked: see ROOMCAST_QUEUE_BYTES")
@@ -126,6 +164,9 @@ class Membership:
         self._emitter: Running | None = None
         # Whether an emit must not start a server, because this process or its parent has had one.
         self._has_served = False
+        self._is_exiting = False
+        # The web server's sockets when the application called `stop`. Their requests do not start a server again.
+        self._stopped_on: _process.Listeners | None = None
         self._keys: list[str] = []
         self._ordinal: int | None = None
         self._source = source
@@ -138,6 +179,7 @@ class Membership:
         self.internals = internals
         self.codec = codec
         self._paused = None
+        self._stopped_on = None
         if not self.options.write_only:
             self._ordinal = len(_process.servers)
             _process.add_server(self)
@@ -157,6 +199,7 @@ class Membership:
     async def start_server(self) -> Running:
         if self.server and self.server.is_ready:
             return self.server
+        self._stopped_on = None
         with self._lock:
             self.server = running = self.server or self._launch(is_emitter=False)
             assert running
@@ -198,6 +241,14 @@ class Membership:
     async def sender(self) -> Running | None:
         """The node through which this process emits. `None` if there is nobody to emit to."""
         self.resume()
+        if self._is_exiting:
+            raise Error(LEFT)
+        for running in (self.server, self._emitter):
+            if running and running.is_draining:
+                # Earlier messages go first.
+                await running.closed()
+        if self.server is None and self.internals and _process.is_reloader():
+            return None
         if self.server or (self._emitter is None and self._looks_like_worker()):
             return await self.start_server()
         running = self._emitter if self._emitter and not self._emitter.is_closed else self._share_emitter()
@@ -225,11 +276,24 @@ class Membership:
 
     async def release_clients(self) -> None:
         if self.server and self.server.serving and self.server.is_ready:
+            self.server.begin_ending()
             self.server.node.runtime.enter()
             await self.server.serving.release_clients()
 
+    async def stop_for_good(self) -> None:
+        if self.server:
+            self._stopped_on = self.server.listeners
+        await self.stop()
+
+    def is_stopped(self) -> bool:
+        listeners = self._stopped_on
+        return self.server is None and listeners is not None and listeners.is_listening() and not listeners.have_closed()
+
     async def stop(self) -> None:
         await self.release_clients()
+        if (server := self.server) and self.options.keep_missed:
+            for pause in server.pauses_for_successor():
+                await server.node.runtime.sleep(pause)
         if (shared := self._emitter) and not self._leave_emitter(shared) and shared.is_ready:
             with contextlib.suppress(Error):
                 await shared.flush(STOP_FLUSH_SECONDS)
@@ -244,15 +308,22 @@ class Membership:
         return self.options.handle_shutdown and self.server is not None and self.server.node.runtime.enter()
 
     def on_exit(self) -> None:
+        if server := self.server:
+            server.node.tickers.clear()
+            for pause in server.pauses_for_successor() if self.options.keep_missed else ():
+                time.sleep(pause)
+        self._is_exiting = True
         for running in filter(None, (self._emitter, self.server)):
-            running.node.native.drain_now()
+            running.drain_now()
             self._forget(running)
+        self._is_exiting = False
 
     def on_fork(self) -> None:
         for running in filter(None, (self._emitter, self.server)):
             running.node.runtime.is_closed = True
             # Its threads do not exist here, and its locks may be held.
             _native.never_free(running)
+            running.node.native.release_port()
         self.server = self._emitter = None
         _emitters.reset()
         self._lock = threading.RLock()

@@ -79,6 +79,10 @@ class _Watch(ABC, Generic[T]):
                     await call(self._on_change, change)
                 except Exception:
                     logger.exception("the callback of a presence watch has failed")
+                except BaseException:
+                    # A cancellation or a timeout of gevent ends this task.
+                    self._node.runtime.spawn(self._follow())
+                    raise
 
     @abstractmethod
     def _apply(self, response: Any) -> T | None: ...

@@ -43,6 +43,7 @@ class Hooks(Protocol):
     async def on_connect(self, eio_sid: str, path: str, auth: Any, proceed: Function) -> None: ...
     def on_new_id(self, plain: str) -> str: ...
     def on_session_opened(self, eio_sid: str) -> None: ...
+    def on_session_closing(self, eio_sid: str) -> None: ...
     def on_session_closed(self, eio_sid: str) -> None: ...
     def on_packet(self, eio_sid: str, sent: Any) -> bool: ...
     def on_enter(self, sid: str, namespace: str, room: Hashable, eio_sid: str | None = None) -> None: ...
@@ -147,6 +148,7 @@ class Internals:
             return await call(open_session, eio_sid, environ)
 
         async def closed(eio_sid: str, *reason: str) -> None:
+            hooks.on_session_closing(eio_sid)
             try:
                 # Newer versions of Engine.IO pass a reason that older versions of Socket.IO do not take.
                 await call(close_session, eio_sid, *reason[:reasons])
@@ -266,11 +268,18 @@ def abort_websocket(websocket: Any) -> None:
         lambda: websocket.environ["aiohttp.request"].transport.abort(),
         lambda: websocket.environ["sanic.request"].transport.abort(),
         lambda: websocket.tornado_handler.ws_connection.stream.close(),
+        lambda: _close_with_granian(websocket.asgi_send),
         lambda: websocket.abort(),
     ]
     for abort in ways:
         with contextlib.suppress(AttributeError, KeyError, OSError):
             abort()
+
+
+def _close_with_granian(send: Any) -> None:
+    """Granian leaves the connection open if the application returns during a blocked write. Its `send` runs without being awaited."""
+    if type(send.__self__).__module__ == "granian._granian":
+        send({"type": "websocket.close"})
 
 
 def _sigterm_owner(module: str, name: str) -> Any:
@@ -285,6 +294,10 @@ def is_under_uvicorn() -> bool:
 def is_gunicorn_worker_alive() -> bool | None:
     """`None` in another process. A worker ends after SIGTERM, a reload or `max_requests`, once its connections have closed."""
     return getattr(_sigterm_owner("gunicorn.workers.base", "Worker"), "alive", None)
+
+
+def is_gunicorn_loaded() -> bool:
+    return "gunicorn.workers.base" in sys.modules
 
 
 def hook_gunicorn(on_loaded: Callable[[], None]) -> None:

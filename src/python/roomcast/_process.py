@@ -6,6 +6,7 @@ import multiprocessing.util
 import os
 import sys
 import weakref
+from pathlib import Path
 from typing import Protocol
 
 from . import _native, _private
@@ -66,6 +67,33 @@ def worker_keys(listeners: Listeners, ordinal: int, source: str) -> list[str]:
     parent = multiprocessing.parent_process()
     # Some workers bind their sockets after the application's startup.
     return keys or ([f"python {ordinal} {parent.pid} {source}"] if parent and source else [])
+
+
+def is_reloader() -> bool:
+    """Whether this is the parent in Flask's debug mode. It holds the socket and runs the application's code, but only watches files."""
+    return "WERKZEUG_SERVER_FD" in os.environ and "WERKZEUG_RUN_MAIN" not in os.environ
+
+
+def has_younger_sibling() -> bool:
+    """Whether gunicorn has started a worker after this one that still runs. Only Linux can tell."""
+    if not _private.is_gunicorn_loaded():
+        return False
+    parent = os.getppid()
+    try:
+        siblings = Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
+    except OSError:
+        siblings = [path.name for path in Path("/proc").glob("[0-9]*")]
+    own = _birth(str(os.getpid()), parent)
+    return own is not None and any(birth > own for pid in siblings if (birth := _birth(pid, parent)))
+
+
+def _birth(pid: str, parent: int) -> tuple[int, int] | None:
+    """Orders the running children of a process by their start."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    except OSError:
+        return None
+    return (int(fields[19]), int(pid)) if fields[0] != "Z" and int(fields[1]) == parent else None
 
 
 def add_server(member: Member) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 from . import _messages
-from ._errors import warn_once
+from ._errors import Error, warn_once
 from ._forwarding import FAILED, Forwarding
 from ._node import Node
 from ._private import FORWARDED, Environ, Function, Internals
@@ -56,14 +56,14 @@ class Serving:
         session = self.sessions.by_id.get(eio_sid or "")
         if eio_sid is None:
             if self.is_leaving or self._is_displaced:
-                return await self._refuse("503 Service Unavailable", environ, start_response)
+                return await refuse(self._internals, "503 Service Unavailable", environ, start_response)
             self._check_web_server(environ)
         elif session:
             is_poll = environ["REQUEST_METHOD"] == "GET" and query.get("transport") == "polling"
             if is_poll and native.is_repeated_poll(eio_sid, query.get("t", "")):
                 # The response to the first one was lost, and the client must notice that.
                 await session.close()
-                return await self._refuse("400 Bad Request", environ, start_response)
+                return await refuse(self._internals, "400 Bad Request", environ, start_response)
         else:
             is_elsewhere = native.is_elsewhere(eio_sid)
             if is_elsewhere and self._forwards and FORWARDED not in environ:
@@ -78,7 +78,7 @@ class Serving:
                     "ROOMCAST_LISTEN and ROOMCAST_SEEDS"
                 )
             if is_elsewhere:
-                return await self._refuse("400 Bad Request", environ, start_response)
+                return await refuse(self._internals, "400 Bad Request", environ, start_response)
         request = _Request(session, query.get("t", "") if eio_sid is None else None, environ.get("HTTP_USER_AGENT", ""))
         _current.set(request)
         try:
@@ -145,6 +145,8 @@ class Serving:
                 await self._node.runtime.sleep(STEP_SECONDS)
             for connection in self.sessions.connections.copy():
                 connection.abort()
+        except Error:
+            pass  # the process exits, and has drained
         finally:
             self._is_released = True
             self._changed.notify()
@@ -164,9 +166,6 @@ class Serving:
             for close in self._closers():
                 close()
 
-    async def _refuse(self, status: str, environ: Environ, start_response: Any) -> Any:
-        return await self._internals.respond(status, [("Content-Type", "text/plain")], b'"Connect again"', environ, start_response)
-
     def _is_alone(self) -> bool:
         """Servers without any secret take each other's session ids for those of their own cluster."""
         native = self._node.native
@@ -175,3 +174,7 @@ class Serving:
     def _check_web_server(self, environ: Environ) -> None:
         if environ.get("wsgi.multithread") is False and self._internals.eio.async_mode == "threading":
             warn_once("this worker serves one request at a time, so one client blocks it: use gunicorn's --threads 100 or -k gevent")
+
+
+async def refuse(internals: Internals, status: str, environ: Environ, start_response: Any) -> Any:
+    return await internals.respond(status, [("Content-Type", "text/plain")], b'"Connect again"', environ, start_response)

@@ -48,6 +48,7 @@ class Session:
         self._batch: list[Any] = []
         self._batch_bytes = 0
         self._is_polled = False
+        self._is_discarded = False
 
     def write(self, frames: list[Frame]) -> None:
         if not self.is_closed:
@@ -76,6 +77,7 @@ class Session:
 
     def discard(self) -> None:
         """Frees the messages that the client has not taken."""
+        self._is_discarded = True
         self.is_closed = True
         self.backlog = None
         self._batch.clear()
@@ -94,7 +96,8 @@ class Session:
             self._is_polled = False
             if backlog:
                 backlog.set_behind()
-        if not packets and self.is_closed:
+        # On another thread, `discard` may have taken packets from between these.
+        if self._is_discarded or (not packets and self.is_closed):
             # Engine.IO responds with an error, instead of a payload that clients cannot parse.
             raise QueueEmpty
         for packet in packets:

@@ -148,14 +148,33 @@ def test_server_events_arrive_in_order_and_are_answered(cluster):
     cluster.servers[1].wait_for("ZeroDivisionError")
 
 
+def test_a_cancelled_handler_does_not_stop_later_ones(cluster):
+    for sender in cluster.servers[:2]:
+        sender.do("emit_to_servers", "cancel")
+        assert list(sender.do("call_servers", "divide", [1, 2]).values()) == [0.5, 0.5]
+
+
+@pytest.mark.parametrize("handler", ["connect", pytest.param("disconnect", marks=pytest.mark.slow)])
+def test_a_failed_handler_leaves_no_client_behind(cluster, handler):
+    auth = {"join": [handler], "fail": handler}
+    failures = [server.output.count("the database is down") for server in cluster.servers]
+    clients = [js_clients(server.url, wait=handler != "connect", auth=auth, **cluster.options)[0] for server in cluster.servers]
+    for client, server, before in zip(clients, cluster.servers, failures, strict=True):
+        if handler == "disconnect":
+            client.leave()
+        server.wait_for("the database is down", before + 1)
+    until(lambda: cluster.servers[0].do("count", handler) == 0)
+
+
 def test_a_server_hears_of_others_that_come_and_go():
-    cluster = Cluster("asgi")
+    cluster = Cluster("asgi", ASK_ON_JOIN="1")
     [first] = cluster.servers
     second = cluster.attach(cluster.launch("threading"))
     address = f"127.0.0.1:{cluster.first_port + 1}"
     until(lambda: first.do("members")[1:] == [{"id": "s1", "address": address, "state": "live"}])
     # The first server has emitted this as soon as it knew the second one.
     until(lambda: second.do("get", "notes") == [["s0", "greeting"]])
+    until(lambda: [server.do("get", "answers") for server in [first, second]] == [[{"s1": 0.5}], [{"s0": 0.5}]])
     second.signal()
     until(lambda: first.do("get", "cluster")[-1]["type"] == "leave")
     events = [(event["type"], event["server"], event["address"]) for event in first.do("get", "cluster") if event["type"] != "state"]

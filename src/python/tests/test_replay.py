@@ -1,5 +1,8 @@
 """Replay, as official clients with `keepUp` see it."""
 
+import os
+import re
+import signal
 import time
 import urllib.error
 import urllib.request
@@ -7,7 +10,7 @@ import urllib.request
 import pytest
 import roomcast
 from features import Cluster, verdicts
-from harness import js_clients, python, until
+from harness import js_clients, python, serve, until
 
 
 @pytest.fixture(
@@ -91,6 +94,17 @@ def test_a_client_that_was_removed_gets_no_replay(cluster):
     first.do("say", "staff", ["new"])
     until(lambda: client.received("said"))
     assert client.received("said") == ["new"]
+
+
+def test_a_leave_in_the_disconnect_handler_keeps_the_ticket(cluster):
+    client = joined(cluster, cluster.servers[0], "tidy", transports=["websocket"])
+    for turn, (server, next_server) in enumerate(zip(cluster.servers, [*cluster.servers[1:], cluster.servers[0]], strict=True), 1):
+        server.do("time_out", client.sid)
+        until(lambda: not client.connected)
+        client.reconnect(next_server.url)
+        assert client.call("do", "rejoin", "me", "tidy") == {"reason": None}
+        assert client.received("said") == ["left"] * turn
+    assert verdicts(client, "tidy") == [None] * 4
 
 
 def test_a_join_from_another_server_gives_a_ticket(cluster):
@@ -201,3 +215,48 @@ def test_a_blocked_worker_catches_up_from_the_log_and_reports_other_losses(tmp_p
         return sum(event["messages"] for event in blocked.do("get", "cluster") if (event["type"], event["server"]) == ("lost", blocked.id))
 
     until(lambda: lost() and len(plain.received("large")) + lost() == 100, lambda: (len(plain.received("large")), lost()))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["asgi", "threading"])
+def test_emits_during_a_stop_arrive_and_the_server_stays_stopped(mode):
+    cluster = Cluster("asgi", mode)
+    stays, stops = cluster.servers
+    page = joined(cluster, stays, "talk")
+    stops.control.emit("do", "stop_while_talking")
+    stops.wait_for(" numbers")
+    count = int(re.search(r"said (\d+) numbers", stops.output)[1])
+    until(lambda: len(page.received("said")) >= count, lambda: (count, page.received("said")))
+    assert page.received("said") == list(range(count))
+    with pytest.raises(urllib.error.HTTPError, match="503"):
+        stops.get("/socket.io/?EIO=4&transport=polling")
+
+
+@pytest.mark.slow
+def test_a_forked_child_does_not_hide_the_crash_of_its_worker():
+    cluster = Cluster("threading", "asgi")
+    stays, crashes = cluster.servers
+    os.kill(crashes.do("fork"), signal.SIGKILL)
+    stays.wait_for("another server is dead")
+    assert "its process has ended" in stays.output
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("mode", "args"), [("threading", "--threads 100"), ("asgi", "--worker-class uvicorn_worker.UvicornWorker")])
+def test_the_log_survives_a_reload_of_gunicorn(mode, args):
+    server = serve("gunicorn", "features:app", *args.split(), "--graceful-timeout=120", workers=2, env={"MODE": mode, "LOAD_SECONDS": 2})
+    [client] = js_clients(server.url, replay=True, transports=["websocket"])
+    [sender] = js_clients(server.url, transports=["websocket"])
+    until(lambda: len(sender.call("do", "members")) == 2)
+    assert client.call("do", "rejoin", "me", "room") == {"reason": None}
+    client.leave()
+    sender.call("do", "say", "room", ["before the reload"])
+    server.signal(signal.SIGHUP)
+    server.wait_for("Worker exiting" if mode == "threading" else "Finished server process", 2)
+    client.reconnect(server.url)
+    client.call("do", "rejoin", "me", "room")
+    until(lambda: len(verdicts(client, "room")) == 2)
+    assert (client.received("said"), verdicts(client, "room")) == (["before the reload"], [None, None])
+    server.signal()
+    assert server.wait() == 0
+    assert "Traceback" not in server.output

@@ -19,23 +19,25 @@ options = {"async_mode": os.environ["MODE"], "serializer": os.environ.get("SERIA
 sio = (socketio.AsyncServer if IS_ASYNC else socketio.Server)(client_manager=manager, **options)
 app = (socketio.ASGIApp if IS_ASYNC else socketio.WSGIApp)(sio)
 manager.inform_presence("cards", ["cards", 7], key="user", fields=["colour"])
-seen = {"cluster": [], "notes": [], "changes": [], "counts": [], "verdicts": []}
+seen = {"cluster": [], "notes": [], "changes": [], "counts": [], "verdicts": [], "answers": []}
 watches = {}
+failing = set()
+time.sleep(float(os.environ.get("LOAD_SECONDS", 0)))
 
 
 async def done(result):
     return await result if inspect.iscoroutine(result) else result
 
 
+def run(handler, *args):
+    try:
+        handler(*args).send(None)
+    except StopIteration as end:
+        return end.value
+
+
 def on(event, namespace="/"):
     """Registers a coroutine, which suspends only with asyncio."""
-
-    def run(handler, *args):
-        try:
-            handler(*args).send(None)
-        except StopIteration as end:
-            return end.value
-
     return lambda handler: sio.on(event, handler if IS_ASYNC else functools.partial(run, handler), namespace)
 
 
@@ -50,11 +52,24 @@ async def connect(sid, environ, auth=None):
     if "rejoin" in auth:
         seen["verdicts"].append((await done(manager.rejoin(sid, auth["rejoin"]))).reason)
         await done(sio.emit("welcome", sid, to=auth["rejoin"]))
+    if auth.get("fail") == "connect":
+        raise RuntimeError("the database is down")
+    if auth.get("fail") == "disconnect":
+        failing.add(sid)
     if auth.get("refuse") or os.environ.get("REFUSE"):
         # Long enough for a list or a replay to arrive, if it were sent.
         await done(sio.sleep(0.5))
         return False
     return True
+
+
+@on("disconnect")
+async def disconnect(sid, reason=None):
+    if sid in failing:
+        raise RuntimeError("the database is down")
+    if "tidy" in sio.rooms(sid):
+        await done(sio.leave_room(sid, "tidy"))
+        await done(sio.emit("said", "left", to="tidy"))
 
 
 @on("connect", "/plain")
@@ -128,6 +143,38 @@ def block(path):
         time.sleep(0.05)
 
 
+async def time_out(sid):
+    """Ends a session as a ping timeout does, while its transport still writes."""
+    await done(sio.eio.sockets[manager.eio_sid_from_sid(sid, "/")].close(wait=False))
+
+
+async def stop_while_talking():
+    """Emits numbers until after the server has stopped, and prints how many."""
+
+    async def talk():
+        number = 0
+        while number < 20 or not stopped:
+            await done(sio.emit("said", number, to="talk"))
+            number += 1
+            await done(sio.sleep(0.002))
+        print(f"said {number} numbers")
+
+    async def stop():
+        await done(manager.stop())
+        stopped.append(True)
+
+    stopped = []
+    for task in [talk, stop]:
+        sio.start_background_task(task if IS_ASYNC else functools.partial(run, task))
+
+
+def fork():
+    if os.fork() == 0:
+        time.sleep(120)
+        os._exit(0)
+    return os.getpid()
+
+
 async def send_notes(count):
     for number in range(count):
         await done(manager.emit_to_servers("note", number))
@@ -137,7 +184,18 @@ async def send_notes(count):
 def on_cluster_event(event):
     seen["cluster"].append(event)
     if event.type == "join":
-        return manager.emit_to_servers("note", "greeting")
+        return greet() if IS_ASYNC else run(greet)
+
+
+async def greet():
+    await done(manager.emit_to_servers("note", "greeting"))
+    if os.environ.get("ASK_ON_JOIN"):
+        seen["answers"].append(await done(manager.call_servers("divide", [1, 2], timeout=600)))
+
+
+@manager.on_server_event("cancel")
+def cancel(server, data):
+    raise asyncio.CancelledError
 
 
 if IS_ASYNC:
