@@ -16,13 +16,34 @@ pub(super) const ALONE_MS: u64 = 10_000;
 const STILL_ALONE_MS: u64 = 600_000;
 
 impl Membership {
+    /// Whether this server has no link, or is new and has reached only the other workers of its pod while other pods may be running.
+    pub(super) fn lacks_cluster(&self) -> bool {
+        let Deps { identity, discovery, readiness, .. } = &self.deps;
+        if self.peers.is_alone() {
+            return true;
+        }
+        if !discovery.lists_own || identity.is_emitter || *readiness.borrow() == Readiness::Ready {
+            return false;
+        }
+        let ip = identity.advertise.ip();
+        let mut linked = self.peers.servers.values().filter(|entry| entry.is_linked());
+        linked.all(|entry| entry.instance().addr.ip() == ip)
+            && (discovery.is_behind(ip) || !discovery.only_own(|addr| addr.ip() == ip))
+    }
+
     /// Decides whether this server is ready for clients.
     pub(super) fn check_ready(&mut self, ctx: &mut Context<Self>) {
-        let (now_ms, is_alone) = (self.now_ms(), self.peers.is_alone());
+        let (now_ms, is_alone) = (self.now_ms(), self.lacks_cluster());
         let (servers, dialer, deps) = (&self.servers, self.servers.dialer(), &self.deps);
         let own = deps.identity.advertise;
         let alone = || {
-            let seeds = deps.discovery.seeds();
+            let mut seeds = deps.discovery.seeds();
+            if !self.peers.is_alone() {
+                // The workers of its own pod have responded.
+                for seed in &mut seeds {
+                    seed.addresses.retain(|addr| addr.ip() != own.ip());
+                }
+            }
             let is_unlisted = deps.discovery.is_behind(own.ip());
             let strangers = dialer.strangers(&seeds, own).map(LinkError::to_string);
             match strangers.or_else(|| deps.loopback_error()) {

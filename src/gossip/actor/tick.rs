@@ -77,7 +77,7 @@ impl Membership {
         self.router().log_lost(now_ms, |id| self.why_no_link(id));
         let lookup_ticks = if self.needs_seeds() { LOOKUP_TICKS_ALONE } else { LOOKUP_TICKS };
         if self.ticks.is_multiple_of(lookup_ticks) {
-            let unlisted = self.peers.is_alone().then(|| self.deps.identity.advertise.ip());
+            let unlisted = self.lacks_cluster().then(|| self.deps.identity.advertise.ip());
             self.deps.discovery.look_up(&self.deps.runtime, unlisted);
         }
         self.router()
@@ -94,7 +94,7 @@ impl Membership {
     }
 
     fn needs_seeds(&self) -> bool {
-        self.peers.is_alone() || self.emitter.is_searching
+        self.lacks_cluster() || self.emitter.is_searching
     }
 
     /// Detects a change of this machine's address, for example after a start without a network.

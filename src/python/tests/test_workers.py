@@ -1,15 +1,17 @@
 """How the workers of an application start and find each other."""
 
+import contextlib
 import fcntl
 import json
 import os
 import secrets
+import socket
 import stat
 from pathlib import Path
 
 import pytest
 from harness import free_port, js_clients, python, serve, until
-from web_servers import PinnedClient, ask, complaints, find_workers, launch, link_to, start
+from web_servers import Link, PinnedClient, ask, complaints, find_workers, launch, link_to, start
 
 pytestmark = pytest.mark.slow
 
@@ -108,6 +110,26 @@ def test_workers_of_several_machines_share_the_same_variables(tmp_path):
     ask(servers[1], servers[1].pids[0], "say", "across")
     assert client.said() == "across"
     assert not any(shared["ROOMCAST_SECRET"] in file.read_text() for file in tmp_path.rglob("*.worker"))
+
+
+def test_the_workers_of_a_new_pod_are_not_ready_until_they_reach_another_pod(tmp_path):
+    port, status = free_port(2), free_port()
+    shared = {"ROOMCAST_SECRET": secrets.token_hex(32), "ROOMCAST_SEEDS": f"127.0.0.1:{port}-{port + 1},127.0.0.2:{port}"}
+
+    def readiness():
+        with contextlib.closing(Link("127.0.0.1", status)) as link:
+            return link.fetch("GET", "/readyz")
+
+    with socket.socket(type=socket.SOCK_DGRAM) as silent:
+        silent.bind(("127.0.0.2", port))
+        own = {"POD_IP": "127.0.0.1", "ROOMCAST_LISTEN": f"127.0.0.1:{port}-{port + 1}", "ROOMCAST_STATUS": f"127.0.0.1:{status}"}
+        pod = start("uvicorn", workers=2, env={**shared, **own})
+        wait_for_cluster(pod)
+        until(lambda: (found := readiness()).status == 200 or found.text.count("none answers") == 2)
+        assert readiness().status == 503
+    other = start("uvicorn", workers=1, env={**shared, "ROOMCAST_LISTEN": f"127.0.0.2:{port}", "TMPDIR": tmp_path})
+    wait_for_cluster(pod, other)
+    until(lambda: readiness().status == 200)
 
 
 def test_a_process_that_is_no_worker_joins_nothing(folder):
