@@ -358,6 +358,7 @@ impl NodeBuilder {
         let limits =
             FrameLimits { max_frame_bytes: link.max_frame_bytes, max_room_bytes: link.max_room_bytes };
         let router = RouterConfig {
+            host: identity.advertise.ip(),
             limits,
             memory_bytes: config.memory_bytes,
             max_rooms_per_peer: config.max_rooms_per_peer,

@@ -276,8 +276,7 @@ export const SCENES = {
       await site.kubectl("wait", `pod/${metadata.name}`, "--for=jsonpath={.status.containerStatuses[0].restartCount}=1", "--timeout=120s");
       await site.settled();
       await expectCrash(site, killedAt, site.workers, (server) => server.split(".")[0] === metadata.name);
-      // A message has two copies, and the workers of one pod may hold both.
-      return { killedAt, mayBeLost: site.workers > 1 };
+      return { killedAt };
     },
   },
   "stateful-forced-delete": {

@@ -71,6 +71,8 @@ struct Host {
     is_frozen: bool,
     /// How often the address of the server was changed.
     moves: u8,
+    /// The server whose IP address this one has.
+    beside: Option<usize>,
     starts: u64,
     incarnation: u64,
     /// The error of the wall clock, in microseconds.
@@ -295,6 +297,11 @@ impl Simulation {
         self.faults.set(Cause::ClockBack(server), off_ms < 0, self.now);
     }
 
+    /// Gives a server the IP address of another one and its own port, as the workers of a pod have. It applies from the next start.
+    pub fn place_beside(&mut self, server: usize, other: usize) {
+        self.host(server).beside = Some(other);
+    }
+
     fn host(&mut self, server: usize) -> &mut Host {
         if self.hosts.len() <= server {
             self.hosts.resize_with(server + 1, Host::default);
@@ -360,6 +367,9 @@ impl Simulation {
 
     fn address(&mut self, server: usize) -> SocketAddr {
         let [high, low] = u16::try_from(server + 1).expect("a simulation has fewer servers").to_be_bytes();
+        if let Some(other) = self.host(server).beside {
+            return SocketAddr::new(self.address(other).ip(), PORT + u16::from(low));
+        }
         SocketAddr::from(([10, self.host(server).moves, high, low], PORT))
     }
 

@@ -79,6 +79,9 @@ pub(super) enum Part {
     Emitter(Summary),
     /// When the preceding message of an emitter had reached a server. Its age cannot tell, because stamps jump when a clock is ahead.
     Arrival(Stamp),
+    /// The sender's messages after this stamp have a copy on another host. Only for servers that support
+    /// [`Extension::HostReplicas`](crate::quic::wire::extensions::Extension::HostReplicas).
+    SingleHostUntil(Stamp),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use super::backfill::{Backfill, Fetched, Queries, Query};
 use super::clock::Stamp;
 use super::emitters::Summary;
 use super::exchange::{Kind, Part, Status};
-use super::ledger::Record;
+use super::ledger::{Host, Record};
 use super::log::Message;
 use super::rounds::Input;
 use super::verdict::Loss;
@@ -39,6 +39,7 @@ struct Response {
     messages: Vec<(Message, u32)>,
     emitters_version: Option<u64>,
     emitters: Vec<Summary>,
+    single_host_until: Option<Stamp>,
 }
 
 impl Replay {
@@ -124,7 +125,10 @@ impl Replay {
             fetched.watermark =
                 Some(fetched.watermark.map_or(status.watermark, |first| first.min(status.watermark)));
             peer.set_replica(status.has_replay);
-            self.state.lock().merge(id, status, response.records, self.router.clock.now_us());
+            let mut state = self.state.lock();
+            state.merge(id, status, response.records, self.router.clock.now_us());
+            let until = response.single_host_until.filter(|_| !state.handover.is_draining);
+            state.ledger.place(id, until.map(|until| Host { ip: peer.advertise.ip(), until }));
         }
         // Emitters come first, because their messages to the queried rooms must not overtake earlier ones to other rooms.
         if let Some(version) = response.emitters_version {
@@ -186,6 +190,7 @@ impl Replay {
                             .into_iter()
                             .for_each(|(message, _)| message.arrival = stamp);
                     }
+                    Part::SingleHostUntil(stamp) => response.single_host_until = Some(stamp),
                     Part::Accepted | Part::TakenOver(_) => {}
                 }
             }

@@ -41,7 +41,10 @@ pub(super) struct Handover {
 impl Replay {
     /// Hands the log over, and notifies the other servers. `is_leaving` returns whether a server has announced that it leaves.
     pub(crate) async fn hand_over(self: &Arc<Self>, is_leaving: impl Fn(&NodeId) -> bool, deadline: Instant) {
-        self.state.lock().handover.is_draining = true;
+        self.with_state(|state, _| {
+            state.handover.is_draining = true;
+            state.ledger.forget_hosts();
+        });
         if !self.is_active.load(Ordering::SeqCst) {
             return;
         }

@@ -4,7 +4,12 @@
 //! harmless. A crash after an earlier end may take the last copy of anything older than that end, and moves the [`Horizon`] there. A server
 //! that merely stops responding may still accept messages, so it moves the horizon to the present.
 //!
+//! The second copy is on another [`Host`] if there is one. Then crashes on one host count as a single end, as when a pod with several
+//! workers is killed.
+//!
 //! Servers exchange their ledgers in every backfill, which is how a new server inherits the history of the cluster.
+
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +17,7 @@ use super::clock::Stamp;
 use super::verdict::Horizon;
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::InstanceId;
+use crate::engine::router::Replica;
 
 /// The maximum number of instances. Above it, the oldest ends are forgotten, and pages with a position from these servers get the verdict
 /// [`Lost`](super::Incomplete::Lost).
@@ -40,6 +46,15 @@ enum Status {
     Lost(Stamp),
 }
 
+/// The servers that share an IP address, and the stamp after which their messages have a copy elsewhere.
+///
+/// A server knows this only of other hosts, and only while it is a replica for them. Otherwise the stamp could grow without its knowledge.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Host {
+    pub(super) ip: IpAddr,
+    pub(super) until: Stamp,
+}
+
 #[derive(Debug)]
 struct Instance {
     status: Status,
@@ -56,6 +71,7 @@ struct Instance {
     is_linked: bool,
     /// Its own [`Horizon::single_copy_until`].
     single_copy_until: Stamp,
+    host: Option<Host>,
     /// Whether it has a log. `None` until it has reported that.
     has_replay: Option<bool>,
     /// The stamp at which its monotonic clock was 0, for tickets in the format of 0.2.0.
@@ -88,6 +104,10 @@ pub(super) struct Ledger {
     last_end: Stamp,
     /// The latest [`Horizon::single_copy_until`] of any other instance.
     last_single_copy: Stamp,
+    /// The host of the last crash. Its stamp also covers every end elsewhere.
+    crashed_host: Option<Host>,
+    /// Up to this stamp, messages of this server may have no copy on another host.
+    pub(super) single_host_until: Stamp,
 }
 
 impl Ledger {
@@ -99,6 +119,8 @@ impl Ledger {
         let instance = self.instance(id);
         if std::mem::replace(&mut instance.is_linked, is_linked) != is_linked {
             instance.gone = now;
+            // Without the link, it may have had no replica elsewhere.
+            instance.host.take_if(|_| is_linked);
             self.touch(id);
         }
         let instance = self.instance(id);
@@ -167,7 +189,9 @@ impl Ledger {
     pub(super) fn lose(&mut self, id: InstanceId, now: Stamp) {
         if self.is_alive(id) {
             self.instance(id).status = Status::Lost(now);
-            (self.horizon.lost_until, self.horizon.last_end, self.last_end) = (now, now, now);
+            self.horizon.lost_until = now;
+            self.horizon.last_end = now;
+            self.note_end(now);
             self.crashes += 1;
             tracing::debug!(?id, ?now, "an instance is declared lost");
             self.touch(id);
@@ -192,6 +216,29 @@ impl Ledger {
         if let Some(instance) = self.instances.get_mut(&from) {
             instance.single_copy_until = instance.single_copy_until.max(horizon.single_copy_until);
         }
+    }
+
+    /// Notes where the replica of a message that this server has accepted is.
+    pub(super) fn note_copies(&mut self, replica: Replica, stamp: Stamp) {
+        if replica == Replica::None {
+            self.horizon.single_copy_until = self.horizon.single_copy_until.max(stamp);
+        }
+        if replica != Replica::OtherHost {
+            self.single_host_until = self.single_host_until.max(stamp);
+        }
+    }
+
+    /// Records what an instance has reported about its host. Responses to overlapping rounds can come in any order.
+    pub(super) fn place(&mut self, id: InstanceId, host: Option<Host>) {
+        if let Some(instance) = self.instances.get_mut(&id) {
+            let before = instance.host.map_or(Stamp::ZERO, |host| host.until);
+            instance.host = host.map(|host| Host { until: host.until.max(before), ..host });
+        }
+    }
+
+    /// This server is no longer a replica for the others.
+    pub(super) fn forget_hosts(&mut self) {
+        self.instances.values_mut().for_each(|instance| instance.host = None);
     }
 
     /// Records the properties that an instance has reported about itself.
@@ -220,7 +267,7 @@ impl Ledger {
         match ended {
             Some((end, stamp)) if is_new => {
                 self.instance(id).status = Status::Ended(end, stamp);
-                self.last_end = self.last_end.max(if has_replay == Some(false) { Stamp::ZERO } else { gone });
+                self.note_end(if has_replay == Some(false) { Stamp::ZERO } else { gone });
             }
             Some((end, _)) => self.report(id, end, now),
             None => {}
@@ -310,13 +357,18 @@ impl Ledger {
         else {
             return;
         };
-        let Instance { has_replay, has_sent_farewell, single_copy_until, gone, .. } = *instance;
+        let Instance { has_replay, has_sent_farewell, single_copy_until, gone, host, .. } = *instance;
+        // The last end that, with this one, may have taken both copies of a message.
+        let sibling = self.crashed_host.filter(|crashed| host.is_some_and(|host| host.ip == crashed.ip));
+        let apart = sibling.map_or(self.last_end, |sibling| sibling.until);
+        let host =
+            host.filter(|_| end == End::Crashed).map(|host| Host { until: host.until.max(apart), ..host });
+        let previous_end = host.map_or(self.last_end, |host| host.until.min(self.last_end));
         let is_handed_over = matches!(end, End::HandedOver { began, .. } if !self.has_crash_since(began));
         match has_replay {
             _ if is_handed_over => {}
             Some(true) => {
-                let previous_end = self.last_end.max(single_copy_until);
-                self.horizon.lost_until = self.horizon.lost_until.max(previous_end);
+                self.horizon.lost_until = self.horizon.lost_until.max(previous_end).max(single_copy_until);
             }
             Some(false) => self.horizon.unkept_until = now,
             None => self.horizon.lost_until = now,
@@ -325,10 +377,18 @@ impl Ledger {
         self.instance(id).status = Status::Ended(end, now);
         self.crashes += u64::from(!has_sent_farewell);
         if has_replay != Some(false) {
-            self.last_end = self.last_end.max(gone);
+            self.note_end(gone);
+            self.crashed_host = host;
             self.horizon.last_end = self.horizon.last_end.max(gone);
         }
         self.touch(id);
+    }
+
+    fn note_end(&mut self, gone: Stamp) {
+        self.last_end = self.last_end.max(gone);
+        if let Some(host) = &mut self.crashed_host {
+            host.until = host.until.max(gone);
+        }
     }
 
     fn has_crash_since(&self, began: Stamp) -> bool {
@@ -366,6 +426,7 @@ impl Ledger {
             has_diverged: false,
             is_linked: false,
             single_copy_until: Stamp::ZERO,
+            host: None,
             has_replay: None,
             epoch: None,
             version,
@@ -421,6 +482,51 @@ mod tests {
         let mut ledger = ledger();
         end(&mut ledger, A, handover(9), 10);
         assert_eq!([end(&mut ledger, B, End::Crashed, 20), end(&mut ledger, C, End::Crashed, 30)], [10, 20]);
+    }
+
+    /// A ledger in which A, B and C are on these hosts, and had no replica elsewhere until these stamps.
+    fn placed(hosts: [(u8, u64); 3]) -> Ledger {
+        let mut ledger = ledger();
+        for (id, (host, until)) in [A, B, C].into_iter().zip(hosts) {
+            ledger.place(id, Some(Host { ip: [10, 0, 0, host].into(), until: Stamp(until) }));
+        }
+        ledger
+    }
+
+    fn crash_all(mut ledger: Ledger) -> [u64; 3] {
+        [(A, 10), (B, 20), (C, 30)].map(|(id, now)| end(&mut ledger, id, End::Crashed, now))
+    }
+
+    #[test]
+    fn crashes_on_one_host_count_as_one_end() {
+        assert_eq!(crash_all(placed([(1, 0), (1, 0), (1, 0)])), [0, 0, 0]);
+        assert_eq!(crash_all(placed([(1, 0), (1, 0), (2, 0)])), [0, 0, 20]);
+        assert_eq!(crash_all(placed([(2, 0), (1, 0), (1, 0)])), [0, 10, 10]);
+        assert_eq!(crash_all(placed([(1, 0), (2, 0), (1, 0)])), [0, 10, 20]);
+    }
+
+    #[test]
+    fn messages_that_never_left_a_host_are_lost_with_its_second_server() {
+        assert_eq!(crash_all(placed([(1, 5), (1, 0), (1, 0)])), [0, 5, 5]);
+        assert_eq!(crash_all(placed([(1, 0), (1, 15), (1, 0)])), [0, 10, 15]);
+    }
+
+    #[test]
+    fn a_handover_within_a_host_counts_as_an_end() {
+        let mut ledger = placed([(1, 0); 3]);
+        end(&mut ledger, A, handover(9), 10);
+        assert_eq!(end(&mut ledger, C, End::Crashed, 20), 10);
+    }
+
+    #[test]
+    fn a_host_is_known_only_while_this_server_is_its_replica() {
+        let mut relinked = placed([(1, 0); 3]);
+        relinked.set_linked(B, false, Stamp(2));
+        relinked.set_linked(B, true, Stamp(3));
+        assert_eq!(crash_all(relinked), [0, 10, 20]);
+        let mut draining = placed([(1, 0); 3]);
+        draining.forget_hosts();
+        assert_eq!(crash_all(draining), [0, 10, 20]);
     }
 
     #[test]

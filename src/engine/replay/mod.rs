@@ -86,6 +86,7 @@ use super::rpc::Rpc;
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::{InstanceId, NamespaceId, PeerSlot};
 use crate::engine::directory::Directory;
+use crate::engine::router::Replica;
 use crate::engine::router::counters::Warning;
 use crate::peers::config::LinkConfig;
 use crate::peers::peer::{Peer, count};
@@ -445,7 +446,7 @@ impl Replay {
 
     /// Messages to another server were lost, so some may have no second copy.
     pub(super) fn on_copies_lost(&self) {
-        self.with_state(|state, now| state.ledger.horizon.single_copy_until = now);
+        self.with_state(|state, now| state.ledger.note_copies(Replica::None, now));
     }
 
     /// The clock of this server or of a peer has jumped.

@@ -21,7 +21,7 @@ use super::{Admission, SessionId, State, client_hash};
 use crate::base::hash::HashSet;
 use crate::base::ids::{NamespaceId, PeerSlot, RoomKey};
 use crate::engine::replay::Replay;
-use crate::engine::router::{Copies, Receipt, VOLATILE};
+use crate::engine::router::{Copies, Receipt, Replica, VOLATILE};
 use crate::peers::peer::Peer;
 use crate::quic::wire::events::check_encoded;
 use crate::quic::wire::extensions::Extension;
@@ -142,11 +142,8 @@ impl Replay {
                 let logged = state.log.add(message, self.log_time_ms());
                 let delivered = self.deliver_logged(&mut state, logged, None, deliver);
                 let copies = if state.handover.is_draining { Copies::Everywhere } else { Copies::Two };
-                let (receipt, has_replica) = self.router.emit_copies(ns, route, trailed, &wire, copies);
-                if !has_replica {
-                    state.ledger.horizon.single_copy_until =
-                        stamp.max(state.ledger.horizon.single_copy_until);
-                }
+                let (receipt, replica) = self.router.emit_copies(ns, route, trailed, &wire, copies);
+                state.ledger.note_copies(replica, stamp);
                 state.note_activity(now_us);
                 return (delivered, receipt);
             }
@@ -198,9 +195,13 @@ impl Replay {
             let age_us = late_us.map_or(0, |late_us| now_us.saturating_sub(late_us));
             message.stamp =
                 message.arrival.minus_us(age_us).minus_us(from.before_start_us.load(Ordering::Relaxed));
-            if !state.ledger.has_replica() {
-                state.ledger.horizon.single_copy_until = message.arrival;
-            }
+            // An emitter sends every message to every server.
+            let replica = if state.ledger.has_replica() {
+                self.router.best_replica().max(Replica::SameHost)
+            } else {
+                Replica::None
+            };
+            state.ledger.note_copies(replica, message.arrival);
         }
         let logged = if from.slot == PeerSlot::EMITTER {
             self.log_from_emitter(&mut state, from, header.flags, message)

@@ -15,6 +15,7 @@ use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, PeerSlot, RoomKey};
 use crate::engine::Reply;
 use crate::engine::replay::Replay;
+use crate::engine::router::Replica;
 use crate::peers::peer::Peer;
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{EndStatus, RESPONSE_BYTES, decode_body};
@@ -37,7 +38,7 @@ impl Replay {
             self.note_sender(&mut state, from, &request);
         }
         let now = state.clock.now(self.router.clock.now_us());
-        let parts = match request.kind {
+        let mut parts = match request.kind {
             Kind::Fetch { version, alive, queries } => self.response(&state, now, version, &alive, queries),
             Kind::FetchWithEmitters { version, emitters_version, alive, queries } => {
                 let mut parts = self.response(&state, now, version, &alive, queries);
@@ -69,8 +70,12 @@ impl Replay {
                 return;
             }
         };
-        drop(state);
+        // Under the lock, so that every message after the reported stamp finds this replica.
         from.set_replica(request.has_replay);
+        if from.knows(Extension::HostReplicas) && self.router.replica(from) == Replica::OtherHost {
+            parts.push(Outgoing::Part(Part::SingleHostUntil(state.ledger.single_host_until)));
+        }
+        drop(state);
         reply.spawn(Arc::clone(self).send_parts(parts, from.knows(Extension::Retention), reply.clone()));
     }
 

@@ -14,6 +14,7 @@ mod tracing;
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
+use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -70,14 +71,24 @@ pub struct Receipt {
 pub(crate) enum Copies {
     /// At most this server's log.
     One,
-    /// One replica as well, in case this server crashes.
+    /// One replica as well, in case this server crashes. It is on another host if possible, because workers often crash together.
     Two,
     /// All logs, because this server has handed its own over.
     Everywhere,
 }
 
+/// Where the most distant replica of a broadcast is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Replica {
+    None,
+    SameHost,
+    OtherHost,
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct RouterConfig {
+    /// The advertised IP address. Servers that share it count as one host.
+    pub(crate) host: IpAddr,
     pub(crate) limits: FrameLimits,
     /// The memory budget for the frames of all peers together, in bytes.
     pub(crate) memory_bytes: usize,
@@ -179,7 +190,7 @@ impl Router {
         self.emit_copies(ns, rooms, header, payload, Copies::One).0
     }
 
-    /// As [`emit`](Self::emit), but also sends to replicas. Also returns whether a server with a replay log receives the message.
+    /// As [`emit`](Self::emit), but also sends to replicas. Also returns where a replay log receives the message.
     pub(crate) fn emit_copies(
         &self,
         ns: &NamespaceId,
@@ -187,11 +198,11 @@ impl Router {
         mut header: BroadcastHeader<'_>,
         payload: &Bytes,
         copies: Copies,
-    ) -> (Receipt, bool) {
+    ) -> (Receipt, Replica) {
         let is_volatile = header.flags & VOLATILE != 0;
         count(if is_volatile { &self.counters.volatile } else { &self.counters.ordinary }, 1);
         if self.is_alone.load(Ordering::Relaxed) {
-            return (Receipt::default(), false);
+            return (Receipt::default(), Replica::None);
         }
         let scope = Scope { namespace: ns.everyone(), rooms };
         let span = self.begin_span(header.ns, "broadcast");
@@ -203,7 +214,7 @@ impl Router {
                 if let Some(retention) = &self.retention {
                     let receipt = retention.send(self, frame);
                     self.free_memory();
-                    return (receipt, false);
+                    return (receipt, Replica::None);
                 }
                 self.rooms.routes.send(scope, frame, || self.clock.now_us(), &pushes)
             }
@@ -220,8 +231,24 @@ impl Router {
         let dropped = pushes.dropped.into_inner();
         (
             Receipt { targeted: targets.len(), queued: targets.len() - dropped.len(), dropped },
-            pushes.has_replica.get(),
+            pushes.replica.get(),
         )
+    }
+
+    /// What kind of replica a peer is.
+    pub(crate) fn replica(&self, peer: &Peer) -> Replica {
+        if !peer.is_replica() {
+            Replica::None
+        } else if peer.advertise.ip() == self.config.host {
+            Replica::SameHost
+        } else {
+            Replica::OtherHost
+        }
+    }
+
+    /// The most distant replica among all peers.
+    pub(crate) fn best_replica(&self) -> Replica {
+        self.peers.load().iter().flatten().map(|peer| self.replica(peer)).max().unwrap_or(Replica::None)
     }
 
     /// The routing keys for an event. Empty if a room may be a socket id: Rust servers do not announce their sockets, so all of them have
@@ -472,13 +499,13 @@ impl RegistryHost for Router {
 pub(crate) struct Pushes<'r> {
     router: &'r Router,
     copies: Copies,
-    has_replica: Cell<bool>,
+    replica: Cell<Replica>,
     dropped: RefCell<Vec<(NodeId, DropReason)>>,
 }
 
 impl<'r> Pushes<'r> {
     pub(crate) fn new(router: &'r Router) -> Self {
-        Self { router, copies: Copies::One, has_replica: Cell::new(false), dropped: RefCell::default() }
+        Self { router, copies: Copies::One, replica: Cell::new(Replica::None), dropped: RefCell::default() }
     }
 
     fn dropped(&self, peer: &Peer, reason: DropReason) {
@@ -525,18 +552,26 @@ impl Queues for Pushes<'_> {
             return;
         }
         let peers = self.router.peers.load();
-        let replicas = || peers.iter().flatten().filter(|peer| peer.is_replica());
-        let is_replica =
-            |slot: PeerSlot| matches!(peers.get(usize::from(slot.0)), Some(Some(peer)) if peer.is_replica());
+        let reached = |targets: &PeerSet| {
+            let targets = targets.iter().filter_map(|slot| peers.get(usize::from(slot.0))?.as_ref());
+            targets.map(|peer| self.router.replica(peer)).max().unwrap_or(Replica::None)
+        };
         if self.copies == Copies::Everywhere {
-            replicas().for_each(|peer| _ = targets.insert(peer.slot));
-        } else if !targets.iter().any(is_replica) {
+            peers
+                .iter()
+                .flatten()
+                .filter(|peer| peer.is_replica())
+                .for_each(|peer| _ = targets.insert(peer.slot));
+        } else if let best = self.router.best_replica()
+            && reached(targets) < best
+        {
             // Picks the same replica for a room each time, and spreads rooms over the replicas.
+            let replicas = || peers.iter().flatten().filter(|peer| self.router.replica(peer) == best);
             let index = room.0.checked_rem(replicas().count() as u64);
             if let Some(peer) = index.and_then(|index| replicas().nth(index as usize)) {
                 targets.insert(peer.slot);
             }
         }
-        self.has_replica.set(targets.iter().any(is_replica));
+        self.replica.set(reached(targets));
     }
 }

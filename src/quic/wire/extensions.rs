@@ -37,6 +37,8 @@ pub(crate) enum Extension {
     /// An emitter retains its messages and numbers them consecutively. A server also lists the servers that seem dead for such an emitter,
     /// and compares emitter messages with other servers in each backfill.
     Retention = 13,
+    /// The server sends each logged message to a replica on another host if it can, and reports in each backfill when it last could not.
+    HostReplicas = 14,
 }
 
 /// The value of [`Extension::Forwarding`] on a forwarding connection.
@@ -84,6 +86,7 @@ pub(crate) fn encode(is_for_forwarding: bool) -> Vec<u8> {
         (Extension::Tap, b""),
         (Extension::MemberTtl, b""),
         (Extension::Retention, b""),
+        (Extension::HostReplicas, b""),
     ] {
         if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
             out.extend_from_slice(&encoded);

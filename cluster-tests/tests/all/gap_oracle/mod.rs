@@ -4,6 +4,7 @@
 
 mod emitter;
 mod emitters;
+mod hosts;
 mod oracle;
 mod page;
 mod server;
