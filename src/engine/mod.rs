@@ -6,7 +6,7 @@
 
 mod adapter;
 #[cfg_attr(
-    not(all(feature = "socketioxide", feature = "status")),
+    not(any(feature = "bridge", all(feature = "socketioxide", feature = "status"))),
     expect(dead_code, reason = "adapters charge, and listeners credit")
 )]
 pub(crate) mod backlog;
