@@ -3,15 +3,17 @@
 //! `bench-worker emit SYSTEM ADDRESS BYTES SECONDS` sends messages to `bench-worker receive SYSTEM ADDRESS`. `ADDRESS` is the
 //! broker's or the emitter's listen address. `bench-worker serve SYSTEM NAME ADDRESS` is a Socket.IO server, and
 //! `bench-worker clients PLAN` or `many-clients PLAN` runs all clients. `bench-worker relay SERVER` is a TCP proxy in front of a
-//! server. Results are printed as lines: name, tab, value.
+//! server. `bench-worker certificate IP FOLDER` prepares TLS for a broker. Results are printed as lines: name, tab, value.
 
+mod certificate;
 #[cfg(feature = "clients")]
 mod clients;
 #[cfg(feature = "clients")]
 mod many_clients;
 mod measure;
 mod message;
-#[cfg(any(feature = "clients", feature = "redis"))]
+mod payload;
+#[cfg(feature = "redis")]
 mod redis_client;
 #[cfg(feature = "clients")]
 mod relay;
@@ -61,6 +63,7 @@ fn run(words: &[&str]) -> Outcome<()> {
             [role @ ("emit" | "receive"), system, address, plan @ ..] => {
                 server_to_server::run(role, system, address.parse()?, plan).await
             }
+            ["certificate", ip, folder] => certificate::write(ip.parse()?, folder.as_ref()),
             #[cfg(feature = "clients")]
             ["serve", system, name, address] => serve::run(system, name, address.parse()?).await,
             #[cfg(feature = "clients")]

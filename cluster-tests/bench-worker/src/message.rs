@@ -1,4 +1,4 @@
-//! The message format: a sequence number with flags, a length, and padding up to the measured size.
+//! The message format: a sequence number with flags, a length, and JSON up to the measured size.
 
 use crate::Outcome;
 
@@ -11,9 +11,9 @@ pub(crate) const STREAM: u64 = 1 << 62;
 /// Probes whether a receiver is listening.
 pub(crate) const PROBE: u64 = 1 << 61;
 /// The maximum message size, in bytes. A larger length is invalid.
-const MAX: usize = 1 << 20;
+pub(crate) const MAX: usize = 1 << 20;
 
-/// One message, without its padding.
+/// One message, without its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Message {
     /// The sequence number and the flags.
@@ -25,10 +25,9 @@ pub(crate) struct Message {
 impl Message {
     /// Appends the encoded message.
     pub(crate) fn write(self, to: &mut Vec<u8>) {
-        let end = to.len() + self.bytes.max(HEAD);
         to.extend_from_slice(&self.word.to_le_bytes());
         to.extend_from_slice(&(self.bytes as u32).to_le_bytes());
-        to.resize(end, 7);
+        crate::payload::write(self.number(), self.bytes.saturating_sub(HEAD), to);
     }
 
     /// The encoded message.

@@ -181,17 +181,36 @@ pub(crate) fn output(command: &mut Command) -> Outcome<String> {
 }
 
 /// Starts a system's broker, if it has one, without waiting for it to listen. `command` builds the command for its program.
+/// With `tls`, the folder of its certificate, the broker accepts only TLS.
 pub(crate) fn broker(
     system: &str,
     address: SocketAddr,
+    tls: Option<&Path>,
     command: impl FnOnce(&str) -> Command,
 ) -> Outcome<Option<Running>> {
     let (ip, port) = (address.ip().to_string(), address.port().to_string());
+    let files =
+        tls.map(|folder| ["certificate.pem", "key.pem"].map(|name| folder.join(name).display().to_string()));
     let (program, args) = match system {
         "redis" | "socketioxide-redis" => {
-            ("redis-server", vec!["--bind", &ip, "--port", &port, "--save", "", "--protected-mode", "no"])
+            let mut args = vec!["--bind", &ip, "--save", "", "--protected-mode", "no"];
+            if let Some([certificate, key]) = &files {
+                args.extend(["--port", "0", "--tls-port", &port, "--tls-auth-clients", "no"]);
+                args.extend(["--tls-cert-file", certificate, "--tls-key-file", key]);
+                // The cipher of roomcast and of NATS.
+                args.extend(["--tls-ciphersuites", "TLS_AES_128_GCM_SHA256"]);
+            } else {
+                args.extend(["--port", &port]);
+            }
+            ("redis-server", args)
         }
-        "nats" => ("nats-server", vec!["-a", &ip, "-p", &port]),
+        "nats" => {
+            let mut args = vec!["-a", &ip, "-p", &port];
+            if let Some([certificate, key]) = &files {
+                args.extend(["--tls", "--tlscert", certificate, "--tlskey", key]);
+            }
+            ("nats-server", args)
+        }
         _ => return Ok(None),
     };
     let quiet = |mut command: Command, args: &[&str]| {

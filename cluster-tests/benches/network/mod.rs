@@ -24,7 +24,8 @@ for host in 1 2 3; do
     ip -n $host link set eth0 up
     ip -n $host link set lo up
 done
-ip netns exec 1 true
+# With TLS, Redis disconnects a subscriber if it has to repeat a write. This buffer holds all that is in flight.
+ip netns exec 3 sh -c 'echo 4096 8388608 8388608 >/proc/sys/net/ipv4/tcp_wmem'
 echo ready
 exec cat
 "#;

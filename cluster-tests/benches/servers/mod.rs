@@ -9,7 +9,7 @@ use crate::common::{Outcome, Running, broker};
 
 /// Starts the broker of a system, if it has one, and waits until it listens.
 pub(crate) fn listening_broker(system: &str, address: SocketAddr) -> Outcome<Option<Running>> {
-    let mut broker = broker(system, address, |program| Command::new(program))?;
+    let mut broker = broker(system, address, None, |program| Command::new(program))?;
     while let Some(Running(broker)) = &mut broker
         && TcpStream::connect(address).is_err()
     {

@@ -1,6 +1,6 @@
 //! Core NATS with the crate `async-nats` and its default settings: publish, with a flush after each batch.
 
-use async_nats::Client;
+use async_nats::{Client, ConnectOptions};
 use futures_util::StreamExt;
 
 use super::{Place, Sink, Wire};
@@ -15,7 +15,11 @@ pub(crate) struct Nats {
 impl Wire for Nats {
     async fn open(place: Place, sink: Sink) -> Outcome<Self> {
         let (listens, to) = place.names();
-        let client = async_nats::connect(place.address.to_string()).await?;
+        let options = match crate::certificate::trusted() {
+            Some(certificate) => ConnectOptions::new().require_tls(true).add_root_certificates(certificate),
+            None => ConnectOptions::new(),
+        };
+        let client = options.connect(place.address.to_string()).await?;
         let mut messages = client.subscribe(listens).await?;
         client.flush().await?;
         tokio::spawn(async move {
