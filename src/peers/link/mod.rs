@@ -2,6 +2,7 @@
 //! and are dropped if they cannot be sent immediately.
 
 mod batching;
+mod chunks;
 mod heartbeat;
 mod reader;
 #[cfg(test)]

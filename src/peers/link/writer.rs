@@ -17,6 +17,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
 use super::batching::BatchTimer;
+use super::chunks::{CHUNK_BYTES, Chunks};
 use super::heartbeat::HeartbeatSchedule;
 use super::{LinkHost, Shared, Signals};
 use crate::base::ids::{PeerSlot, Seq};
@@ -32,9 +33,6 @@ use crate::quic::wire::{Frame, Header, Heartbeat, Kind, Resume, encode_header};
 const WRITE_BYTES: usize = 128 * 1024;
 /// Frames in one write were queued within this time, in milliseconds, because [`Header::QueuedBefore`] has only one time for all of them.
 const WRITE_MS: u64 = 20;
-/// The size of the chunks into which small frames are copied. Larger chunks are slower, because the allocator returns their memory to the
-/// system after each use.
-const CHUNK_BYTES: usize = 32 * 1024;
 
 /// The number of snapshot frames in one write.
 const SNAPSHOT_PARTS: usize = 2;
@@ -55,13 +53,23 @@ pub(super) struct Writer {
     out: Vec<Bytes>,
     /// The last chunk, into which small frames are copied.
     small: Vec<u8>,
+    chunks: Chunks,
     batch_timer: BatchTimer,
 }
 
 impl Writer {
     pub(super) fn new(send: OutStream, shared: Shared) -> Self {
         let Shared { peer, host, signals } = shared;
-        Self { send, peer, host, signals, out: Vec::new(), small: Vec::new(), batch_timer: BatchTimer::new() }
+        Self {
+            send,
+            peer,
+            host,
+            signals,
+            out: Vec::new(),
+            small: Vec::new(),
+            chunks: Chunks::default(),
+            batch_timer: BatchTimer::new(),
+        }
     }
 
     pub(super) async fn run(
@@ -136,8 +144,8 @@ impl Writer {
                 let copied = frame.copied();
                 if self.small.capacity() - self.small.len() < copied {
                     // A single frame can be larger than a chunk.
-                    let next = Vec::with_capacity(left.min(CHUNK_BYTES).max(copied));
-                    self.out.extend(chunk(std::mem::replace(&mut self.small, next)));
+                    let next = self.chunks.take(left.min(CHUNK_BYTES).max(copied));
+                    self.out.extend(self.chunks.lend(std::mem::replace(&mut self.small, next)));
                 }
                 // Less is copied than expected if a block has become full meanwhile.
                 left = left.saturating_sub(copied);
@@ -160,7 +168,7 @@ impl Writer {
                     () = self.peer.has_broadcasts.notified() => {
                         self.batch_timer.wait(self.host.load(), &self.peer).await;
                     }
-                    () = sleep_until(next_heartbeat) => {}
+                    () = sleep_until(next_heartbeat) => self.chunks.release(),
                 }
             }
         }
@@ -222,7 +230,7 @@ impl Writer {
     }
 
     async fn write(&mut self) -> Result<(), LinkError> {
-        self.out.extend(chunk(std::mem::take(&mut self.small)));
+        self.out.extend(self.chunks.lend(std::mem::take(&mut self.small)));
         let written = {
             let mut writing = pin!(self.send.write_all_chunks(&mut self.out));
             let poll = poll_fn(|cx| {
@@ -242,8 +250,4 @@ impl Writer {
         self.out.clear();
         Ok(())
     }
-}
-
-fn chunk(bytes: Vec<u8>) -> Option<Bytes> {
-    (!bytes.is_empty()).then(|| bytes.into())
 }
