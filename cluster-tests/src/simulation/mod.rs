@@ -169,7 +169,7 @@ impl Simulation {
         let builder = Node::builder()
             .id(id(host))
             .secret(self.secret.clone())
-            .seeds((0..servers).map(|seed| format!("{}:{PORT}", id(seed))))
+            .seeds((0..servers).map(|seed| format!("{}:{}", id(seed), self.address(seed).port())))
             .config(config)
             .resolver(Arc::clone(&self.names) as Arc<dyn Resolver>);
         let random_seed = self.seed ^ ((host as u64) << 48) ^ (self.host(host).starts << 16);

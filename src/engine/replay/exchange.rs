@@ -11,7 +11,7 @@ use smallvec::smallvec;
 use super::backfill::Query;
 use super::clock::Stamp;
 use super::emitters::Summary;
-use super::ledger::{End, Record};
+use super::ledger::{End, Host, Record};
 use super::log::Message;
 use super::offset::Offset;
 use super::verdict::{Horizon, Loss};
@@ -82,6 +82,8 @@ pub(super) enum Part {
     /// The sender's messages after this stamp have a copy on another host. Only for servers that support
     /// [`Extension::HostReplicas`](crate::quic::wire::extensions::Extension::HostReplicas).
     SingleHostUntil(Stamp),
+    /// The host of the preceding [`Server`](Self::Server). For the same servers.
+    Host(Host),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -191,6 +191,9 @@ impl Replay {
                             .for_each(|(message, _)| message.arrival = stamp);
                     }
                     Part::SingleHostUntil(stamp) => response.single_host_until = Some(stamp),
+                    Part::Host(host) => {
+                        response.records.last_mut().into_iter().for_each(|it| it.host = Some(host))
+                    }
                     Part::Accepted | Part::TakenOver(_) => {}
                 }
             }

@@ -48,8 +48,9 @@ enum Status {
 
 /// The servers that share an IP address, and the stamp after which their messages have a copy elsewhere.
 ///
-/// A server knows this only of other hosts, and only while it is a replica for them. Otherwise the stamp could grow without its knowledge.
-#[derive(Debug, Clone, Copy)]
+/// A server learns this only from other hosts, and only while it is a replica for them. Otherwise the stamp could grow without its
+/// knowledge. Once the link has ended, it passes its knowledge on, for example to the restarted workers of that host.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Host {
     pub(super) ip: IpAddr,
     pub(super) until: Stamp,
@@ -89,6 +90,9 @@ pub(super) struct Record {
     pub(super) gone: Stamp,
     pub(super) has_replay: Option<bool>,
     pub(super) epoch: Option<i64>,
+    /// For an instance without a link. It travels in a part of its own.
+    #[serde(skip)]
+    pub(super) host: Option<Host>,
 }
 
 /// All other instances that this server knows of. Methods that take `now` take the current stamp.
@@ -104,7 +108,7 @@ pub(super) struct Ledger {
     last_end: Stamp,
     /// The latest [`Horizon::single_copy_until`] of any other instance.
     last_single_copy: Stamp,
-    /// The host of the last crash. Its stamp also covers every end elsewhere.
+    /// The host of the last end, if that was a crash. Its stamp also covers the ends elsewhere.
     crashed_host: Option<Host>,
     /// Up to this stamp, messages of this server may have no copy on another host.
     pub(super) single_host_until: Stamp,
@@ -191,7 +195,7 @@ impl Ledger {
             self.instance(id).status = Status::Lost(now);
             self.horizon.lost_until = now;
             self.horizon.last_end = now;
-            self.note_end(now);
+            self.note_end(now, None);
             self.crashes += 1;
             tracing::debug!(?id, ?now, "an instance is declared lost");
             self.touch(id);
@@ -253,13 +257,16 @@ impl Ledger {
     }
 
     /// Merges a record from another server's ledger. That server's horizon already reflects ends that this one has not witnessed.
-    pub(super) fn merge(&mut self, Record { id, ended, gone, has_replay, epoch }: Record, now: Stamp) {
+    pub(super) fn merge(&mut self, Record { id, ended, gone, has_replay, epoch, host }: Record, now: Stamp) {
         let known = self.instances.get(&id);
         let (is_new, epoch) = (known.is_none(), known.and_then(|known| known.epoch).or(epoch));
         if is_new && !self.make_room() {
             return;
         }
         let instance = self.instance(id);
+        if !instance.is_linked {
+            instance.host = instance.host.or(host);
+        }
         if ended.is_some() && instance.status == Status::Alive {
             instance.gone = instance.gone.max(gone);
         }
@@ -267,7 +274,9 @@ impl Ledger {
         match ended {
             Some((end, stamp)) if is_new => {
                 self.instance(id).status = Status::Ended(end, stamp);
-                self.note_end(if has_replay == Some(false) { Stamp::ZERO } else { gone });
+                if has_replay != Some(false) {
+                    self.note_end(gone, host.filter(|_| end == End::Crashed));
+                }
             }
             Some((end, _)) => self.report(id, end, now),
             None => {}
@@ -289,6 +298,7 @@ impl Ledger {
                     gone: instance.gone,
                     has_replay: instance.has_replay,
                     epoch: instance.epoch,
+                    host: instance.host.filter(|_| !instance.is_linked),
                 })
             },
         )
@@ -358,17 +368,13 @@ impl Ledger {
             return;
         };
         let Instance { has_replay, has_sent_farewell, single_copy_until, gone, host, .. } = *instance;
-        // The last end that, with this one, may have taken both copies of a message.
-        let sibling = self.crashed_host.filter(|crashed| host.is_some_and(|host| host.ip == crashed.ip));
-        let apart = sibling.map_or(self.last_end, |sibling| sibling.until);
-        let host =
-            host.filter(|_| end == End::Crashed).map(|host| Host { until: host.until.max(apart), ..host });
-        let previous_end = host.map_or(self.last_end, |host| host.until.min(self.last_end));
+        let host = host.filter(|_| end == End::Crashed);
         let is_handed_over = matches!(end, End::HandedOver { began, .. } if !self.has_crash_since(began));
         match has_replay {
             _ if is_handed_over => {}
             Some(true) => {
-                self.horizon.lost_until = self.horizon.lost_until.max(previous_end).max(single_copy_until);
+                let previous_end = self.previous_end(host).max(single_copy_until);
+                self.horizon.lost_until = self.horizon.lost_until.max(previous_end);
             }
             Some(false) => self.horizon.unkept_until = now,
             None => self.horizon.lost_until = now,
@@ -377,18 +383,28 @@ impl Ledger {
         self.instance(id).status = Status::Ended(end, now);
         self.crashes += u64::from(!has_sent_farewell);
         if has_replay != Some(false) {
-            self.note_end(gone);
-            self.crashed_host = host;
+            self.note_end(gone, host);
             self.horizon.last_end = self.horizon.last_end.max(gone);
         }
         self.touch(id);
     }
 
-    fn note_end(&mut self, gone: Stamp) {
+    /// The last end that may have taken one copy of a message whose other copy is on this host.
+    fn previous_end(&self, host: Option<Host>) -> Stamp {
+        self.with_ends_elsewhere(host).map_or(self.last_end, |host| host.until.min(self.last_end))
+    }
+
+    /// Raises the stamp of a host to the last end that was no crash there.
+    fn with_ends_elsewhere(&self, host: Option<Host>) -> Option<Host> {
+        let Host { ip, until } = host?;
+        let elsewhere = self.crashed_host.filter(|it| it.ip == ip).map_or(self.last_end, |it| it.until);
+        Some(Host { ip, until: until.max(elsewhere) })
+    }
+
+    /// `host` is set only for a crash.
+    fn note_end(&mut self, gone: Stamp, host: Option<Host>) {
+        self.crashed_host = self.with_ends_elsewhere(host);
         self.last_end = self.last_end.max(gone);
-        if let Some(host) = &mut self.crashed_host {
-            host.until = host.until.max(gone);
-        }
     }
 
     fn has_crash_since(&self, began: Stamp) -> bool {
@@ -512,6 +528,24 @@ mod tests {
     }
 
     #[test]
+    fn a_restarted_worker_learns_the_host_from_the_others() {
+        for has_ended in [false, true] {
+            let mut old = placed([(1, 0), (1, 0), (2, 0)]);
+            old.set_linked(A, false, Stamp(10));
+            old.set_linked(B, false, Stamp(10));
+            if has_ended {
+                old.report(A, End::Crashed, Stamp(11));
+            }
+            let mut new = Ledger::default();
+            old.records(0).for_each(|record| new.merge(record, Stamp(12)));
+            new.process_ended(A, Stamp(13));
+            new.process_ended(B, Stamp(13));
+            new.expire(Stamp(13 + FAREWELL_US));
+            assert_eq!((new.alive().count(), new.horizon.lost_until.0), (1, 0));
+        }
+    }
+
+    #[test]
     fn a_handover_within_a_host_counts_as_an_end() {
         let mut ledger = placed([(1, 0); 3]);
         end(&mut ledger, A, handover(9), 10);
@@ -564,6 +598,7 @@ mod tests {
                 gone: Stamp(12),
                 has_replay: None,
                 epoch: None,
+                host: None,
             },
             Stamp(30),
         );
@@ -649,6 +684,7 @@ mod tests {
                     gone: Stamp(number),
                     has_replay: None,
                     epoch: None,
+                    host: None,
                 },
                 Stamp(0),
             );

@@ -259,6 +259,7 @@ impl Replay {
                         gone,
                         has_replay: Some(true),
                         epoch: Some(epoch.saturating_sub(ahead_us)),
+                        host: None,
                     },
                     now,
                 );

@@ -385,6 +385,7 @@ impl Replay {
                         gone: now,
                         has_replay: Some(true),
                         epoch,
+                        host: None,
                     },
                     now,
                 );

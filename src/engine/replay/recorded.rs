@@ -109,7 +109,14 @@ fn response_parts_match_the_released_bytes() {
     check("status", Part::Status(from_fields(status)));
     check(
         "live server",
-        Part::Server(Record { id: A, ended: None, gone: Stamp(0), has_replay: None, epoch: None }),
+        Part::Server(Record {
+            id: A,
+            ended: None,
+            gone: Stamp(0),
+            has_replay: None,
+            epoch: None,
+            host: None,
+        }),
     );
     for (name, end) in [("crashed server", End::Crashed), ("drained server", HANDED_OVER)] {
         let ended = Some((end, Stamp(STAMP + 1)));
@@ -121,6 +128,7 @@ fn response_parts_match_the_released_bytes() {
                 gone: Stamp(STAMP + 2),
                 has_replay: Some(true),
                 epoch: Some(-70_000),
+                host: None,
             }),
         );
     }

@@ -76,7 +76,7 @@ impl Replay {
             parts.push(Outgoing::Part(Part::SingleHostUntil(state.ledger.single_host_until)));
         }
         drop(state);
-        reply.spawn(Arc::clone(self).send_parts(parts, from.knows(Extension::Retention), reply.clone()));
+        reply.spawn(Arc::clone(self).send_parts(parts, Arc::clone(from), reply.clone()));
     }
 
     /// Merges what every request says about its server.
@@ -140,7 +140,8 @@ impl Replay {
     }
 
     /// Sends the parts in batches, under the requester's flow control.
-    async fn send_parts(self: Arc<Self>, parts: Vec<Outgoing>, has_arrivals: bool, reply: Reply) {
+    async fn send_parts(self: Arc<Self>, parts: Vec<Outgoing>, to: Arc<Peer>, reply: Reply) {
+        let has_arrivals = to.knows(Extension::Retention);
         let (now_ms, largest) = (self.log_time_ms(), self.router.config.limits.max_frame_bytes);
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for part in parts {
@@ -151,6 +152,10 @@ impl Replay {
             }
             bytes += size;
             match part {
+                Outgoing::Part(Part::Server(record)) => {
+                    batch.push(Part::Server(record));
+                    batch.extend(record.host.filter(|_| to.knows(Extension::HostReplicas)).map(Part::Host));
+                }
                 Outgoing::Part(part) => batch.push(part),
                 // The response has a longer header than the broadcast had.
                 Outgoing::Entry(entry)
@@ -178,7 +183,14 @@ impl State {
             && successor != self.own
         {
             self.ledger.merge(
-                Record { id: successor, ended: None, gone: Stamp::ZERO, has_replay: Some(true), epoch: None },
+                Record {
+                    id: successor,
+                    ended: None,
+                    gone: Stamp::ZERO,
+                    has_replay: Some(true),
+                    epoch: None,
+                    host: None,
+                },
                 now,
             );
         }

@@ -57,8 +57,7 @@ fn every_verdict_is_right_when_hosts_crash() {
 }
 
 /// No server has a member of these rooms, so each message has only two copies.
-#[test]
-fn a_gap_survives_the_crash_of_a_host() {
+fn host_crashes(is_restarted: bool) {
     directed(async |world| {
         share_hosts(world);
         world.start(HOSTS, 0).await;
@@ -71,9 +70,25 @@ fn a_gap_survives_the_crash_of_a_host() {
         let said: Vec<usize> = rooms.iter().map(|room| world.say(0, Some(room), Source::Adapter)).collect();
         world.run(SECOND).await;
         kill_host(world, 0).await;
+        if is_restarted {
+            world.start(0, 0).await;
+            world.start(HOSTS, 0).await;
+        }
         assert_eq!(reconnect(world, 0).await, [""; 0]);
         assert!(said.iter().all(|id| world.clients[0].witness.got.contains_key(id)));
     });
+}
+
+#[test]
+fn a_gap_survives_the_crash_of_a_host() {
+    host_crashes(false);
+}
+
+/// The new workers hear of the old ones before anybody has noticed the crash.
+#[test]
+fn a_gap_survives_the_crash_of_a_host_that_restarts_at_once() {
+    let Some(()) = processes::slow() else { return };
+    host_crashes(true);
 }
 
 #[test]
