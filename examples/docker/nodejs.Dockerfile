@@ -11,7 +11,7 @@ FROM node:24-trixie AS build
 # Rust, because npm builds roomcast when it comes from a git URL. The next three lines are only for that.
 COPY --from=rust:slim-trixie /usr/local/cargo /usr/local/cargo
 COPY --from=rust:slim-trixie /usr/local/rustup /usr/local/rustup
-ENV CARGO_HOME=/usr/local/cargo RUSTUP_HOME=/usr/local/rustup PATH=/usr/local/cargo/bin:$PATH ROOMCAST_BUILD=published
+ENV CARGO_HOME=/usr/local/cargo RUSTUP_HOME=/usr/local/rustup PATH=/usr/local/cargo/bin:$PATH
 WORKDIR /app
 # Without the rest of the package, so that only other dependencies are a reason to install them anew.
 COPY package.json package-lock.json ./

@@ -8,7 +8,7 @@
 FROM node:24-trixie AS build
 COPY --from=rust:slim-trixie /usr/local/cargo /usr/local/cargo
 COPY --from=rust:slim-trixie /usr/local/rustup /usr/local/rustup
-ENV CARGO_HOME=/usr/local/cargo RUSTUP_HOME=/usr/local/rustup PATH=/usr/local/cargo/bin:$PATH ROOMCAST_BUILD=published
+ENV CARGO_HOME=/usr/local/cargo RUSTUP_HOME=/usr/local/rustup PATH=/usr/local/cargo/bin:$PATH
 COPY . /src
 RUN cd /src/src/nodejs && npm ci && npm pack --pack-destination /tmp
 WORKDIR /app

@@ -7,7 +7,7 @@
 FROM python:3.13-trixie AS build
 COPY --from=rust:slim-trixie /usr/local/cargo /usr/local/cargo
 COPY --from=rust:slim-trixie /usr/local/rustup /usr/local/rustup
-ENV CARGO_HOME=/usr/local/cargo RUSTUP_HOME=/usr/local/rustup PATH=/usr/local/cargo/bin:$PATH MATURIN_PEP517_ARGS="--profile published"
+ENV CARGO_HOME=/usr/local/cargo RUSTUP_HOME=/usr/local/rustup PATH=/usr/local/cargo/bin:$PATH
 COPY . /src
 RUN python -m venv /venv && /venv/bin/pip install --requirement /src/examples/python/requirements.txt /src/src/python
 

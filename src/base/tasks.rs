@@ -1,7 +1,7 @@
 //! Spawns tasks that return no result.
 //!
-//! The compiler monomorphizes tokio's task code for each future type. Boxed futures share one type, so this crate compiles in 42 s instead
-//! of 47 s (`cargo build --profile addon --timings`, two cores).
+//! The compiler monomorphizes tokio's task code for each future type. Boxed futures share one type, so this crate compiles about a tenth
+//! faster.
 
 use std::pin::Pin;
 

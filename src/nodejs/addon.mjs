@@ -1,5 +1,5 @@
-// Builds the addon for this machine and puts it where the package looks first. Needs Rust. `npm run addon published` builds it as it is
-// published, which takes longer. Where npm runs this, the variable ROOMCAST_BUILD=published asks for that.
+// Builds the addon for this machine and puts it where the package looks first. Needs Rust. `npm run addon dev` builds it without
+// optimisation, which is quicker. Where npm runs this, the variable ROOMCAST_BUILD names the profile.
 //
 // `node addon.mjs published linux-arm64 FILE` builds it for another Linux. Needs cargo-zigbuild and the target in Rust.
 
