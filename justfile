@@ -69,6 +69,11 @@ bench-many-clients *OPTIONS:
     cd src/nodejs && npm run build && npm run addon published
     cargo bench -p roomcast-testing --bench many_clients -- {{OPTIONS}}
 
+# Benchmarks the Python managers against the Redis managers; `just bench-python 1 asgi` for one round in one mode. Needs the recipe `client`.
+bench-python *OPTIONS:
+    python3 -m venv target/python-bench && target/python-bench/bin/pip install --quiet ./src/python uvicorn websockets gunicorn gevent packaging redis hiredis
+    node src/python/bench/index.mjs "$PWD/target/python-bench/bin/python" {{OPTIONS}}
+
 # Measures how a simulated cluster's overhead grows with its size; `just bench-scale 3 10` for other sizes.
 bench-scale *OPTIONS:
     cargo bench -p roomcast-testing --bench scale -- {{OPTIONS}}

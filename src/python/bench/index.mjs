@@ -2,7 +2,8 @@
 //
 //   node src/python/bench/index.mjs PYTHON [ROUNDS=3] [MODES=asgi,gevent]
 //
-// PYTHON has roomcast, uvicorn, websockets, gunicorn, gevent, redis and hiredis. Each worker has its own port, so that the clients can be placed.
+// PYTHON has roomcast, uvicorn, websockets, gunicorn, gevent, packaging, redis and hiredis: `just bench-python` installs them. Each worker has
+// its own port, so that the clients can be placed.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
