@@ -177,6 +177,6 @@ def test_rq_loses_nothing(clients, room, redis_url):
         jobs = [Queue(connection=redis).enqueue("job.emit", number) for number in range(4)]
         worker = python("-m", "rq.cli", "worker", "--burst", "--url", redis_url, env={**CLUSTER, "ROOM": room})
         assert_delivered(clients, len(jobs))
-        # RQ's own exit can take a minute: it may wait for its subscriber thread. Only the work horses load roomcast, and they have ended here.
+        # RQ's exit can wait a minute for its own subscriber thread. Only the work horses load roomcast, and they have ended here.
         worker.wait_for("done, quitting")
         assert [job.get_status() for job in jobs] == ["finished"] * len(jobs)
