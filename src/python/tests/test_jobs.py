@@ -175,8 +175,8 @@ def test_rq_loses_nothing(clients, room, redis_url):
 
     with Redis.from_url(redis_url) as redis:
         jobs = [Queue(connection=redis).enqueue("job.emit", number) for number in range(4)]
-        worker = python("-m", "rq.cli", "worker", "--burst", "--url", redis_url, env={**CLUSTER, "ROOM": room})
+        command = f"-m rq.cli worker --burst --worker-class rq_worker.Worker --url {redis_url}"
+        worker = python(*command.split(), env={**CLUSTER, "ROOM": room})
         assert_delivered(clients, len(jobs))
-        # RQ's exit can wait a minute for its own subscriber thread. Only the work horses load roomcast, and they have ended here.
-        worker.wait_for("done, quitting")
+        assert worker.wait() == 0
         assert [job.get_status() for job in jobs] == ["finished"] * len(jobs)
