@@ -82,7 +82,7 @@ pub(super) enum Part {
     /// The sender's messages after this stamp have a copy on another host. Only for servers that support
     /// [`Extension::HostReplicas`](crate::quic::wire::extensions::Extension::HostReplicas).
     SingleHostUntil(Stamp),
-    /// The host of the preceding [`Server`](Self::Server). For the same servers.
+    /// The host of the preceding [`Server`](Self::Server). Needs the same extension.
     Host(Host),
 }
 

@@ -123,7 +123,7 @@ impl Ledger {
         let instance = self.instance(id);
         if std::mem::replace(&mut instance.is_linked, is_linked) != is_linked {
             instance.gone = now;
-            // Without the link, it may have had no replica elsewhere.
+            // While the link was down, its messages may have stayed on its host.
             instance.host.take_if(|_| is_linked);
             self.touch(id);
         }
@@ -240,7 +240,7 @@ impl Ledger {
         }
     }
 
-    /// This server is no longer a replica for the others.
+    /// Clears the reported hosts. A draining server gets no more copies, so the reports may become outdated.
     pub(super) fn forget_hosts(&mut self) {
         self.instances.values_mut().for_each(|instance| instance.host = None);
     }
