@@ -5,6 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use roomcast::status::ClusterReport;
 use roomcast_testing::Rule;
 use roomcast_testing::agent::id;
@@ -311,6 +313,56 @@ fn a_rollout_is_healthy_throughout_and_a_crash_is_a_problem_for_a_minute() {
         simulation.run(45 * SECOND);
         let report = collect_report(&mut simulation, 2);
         assert!(report.healthy && report.incidents.iter().any(|it| it.kind == "crashed"), "{report:?}");
+    });
+}
+
+/// Several servers start and leave during one survey, as the workers of pods do on a busy machine.
+#[test]
+fn a_rollout_is_healthy_while_servers_start_and_leave_at_once() {
+    const OLD: usize = 6;
+    seeded::play(1..=2, |seed| {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut pick = |longest_ms| Duration::from_millis(random.random_range(0..longest_ms));
+        let mut simulation = start(seed, OLD, OLD);
+        for one in 0..2 * OLD {
+            for other in 0..one {
+                let delay = pick(150);
+                let rule = Rule { delay: delay..delay, ..Rule::default() };
+                set_between(&mut simulation, &[one], &[other], &rule);
+            }
+        }
+        simulation.run(3 * SECOND);
+        let (reports, collected) = std::sync::mpsc::channel();
+        let check_throughout = |simulation: &mut Simulation, server, after| {
+            let reports = reports.clone();
+            simulation.on(server, SECOND, async move |node| {
+                tokio::spawn(async move {
+                    node.ready().await;
+                    sleep(after).await;
+                    while reports.send(ClusterReport::collect(&node).await).is_ok() {
+                        sleep(SECOND).await;
+                    }
+                });
+            });
+        };
+        for server in 0..OLD {
+            check_throughout(&mut simulation, server, pick(1_000));
+        }
+        simulation.run(2 * SECOND);
+        for old in 0..OLD {
+            simulation.start(OLD + old, OLD + old);
+            check_throughout(&mut simulation, OLD + old, Duration::ZERO);
+            simulation.run(pick(1_000));
+            if old % 2 == 1 {
+                simulation.leave_together(&[old - 1, old]);
+            }
+        }
+        simulation.run(6 * SECOND);
+        for report in collected.try_iter() {
+            assert!(report.healthy, "{report:?}");
+        }
+        let report = collect_report(&mut simulation, OLD);
+        assert_eq!(states(&report).iter().filter(|state| **state == "ready").count(), OLD);
     });
 }
 

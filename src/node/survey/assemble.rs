@@ -7,9 +7,10 @@ use super::evidence::{Evidence, Response, STARTING_MS, Server, State};
 use super::report::{BrokenLink, ClusterReport, Outcomes, ServerReport};
 use super::summary::{Linked, Phase, Summary};
 use super::{incidents, problems};
-use crate::gossip::departures::Departure;
+use crate::gossip::departures::{Departure, SKEW_MS};
 use crate::gossip::member::Facts;
 use crate::gossip::table::Absence;
+use crate::peers::close::End;
 
 /// The responses to a survey. They include the requester's own, with its list of linked servers.
 pub(super) struct Responses {
@@ -20,14 +21,42 @@ pub(super) struct Responses {
 }
 
 impl Responses {
+    /// Adds a response. A second one from the same process only updates its departures: a newer list of links could name servers that have
+    /// no time left to respond.
+    pub(super) fn add(&mut self, id: String, response: Response) {
+        let Some(Response { summary: first, .. }) = self.by_server.get_mut(&id) else {
+            self.by_server.insert(id, response);
+            return;
+        };
+        let Summary { incarnation, phase, departures, .. } = response.summary;
+        if incarnation == first.incarnation && phase != Phase::Draining {
+            first.departures = departures;
+        }
+    }
+
+    /// Whether a server has said goodbye to the requester during the survey, or after all links to it that the responses list came up.
+    pub(super) fn has_left(&self, id: &str, elapsed_ms: u64) -> bool {
+        let links = || {
+            self.by_server.values().flat_map(|it| it.summary.linked.iter().flatten()).filter(|it| it.id == id)
+        };
+        self.by_server[&self.requester].summary.departures.iter().any(|departure| {
+            departure.id == id
+                && departure.end > End::Vanished
+                && (departure.age_ms <= elapsed_ms
+                    || departure.restart_age_ms.is_none()
+                        && links().all(|link| link.age_ms > departure.age_ms))
+        })
+    }
+
     /// The responding server itself, and the servers with a working link to it.
     fn linked<'a>(&'a self, response: &'a Response) -> &'a [Linked] {
         let requester_list = || self.by_server.get(&self.requester)?.summary.linked.as_deref();
         response.summary.linked.as_deref().or_else(requester_list).unwrap_or_default()
     }
 
-    /// The servers that have not responded and are not in `queried`, each paired with a server that can relay the query.
-    pub(super) fn relays(&self, queried: &BTreeSet<String>) -> Vec<(String, String)> {
+    /// The servers that have not responded and are not in `queried`, each paired with a server that can relay the query. Each
+    /// attempt takes the next relay, because a relay may leave.
+    pub(super) fn relays(&self, queried: &BTreeSet<String>, attempt: usize) -> Vec<(String, String)> {
         let mut relays: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
         for (id, response) in
             self.by_server.iter().filter(|(id, it)| **id != self.requester && it.relayed_by.is_none())
@@ -40,7 +69,7 @@ impl Responses {
         }
         // Round-robin, so that no single server relays for half of the cluster.
         let choose = |(turn, (target, relays)): (usize, (&String, Vec<&String>))| {
-            (target.clone(), relays[turn % relays.len()].clone())
+            (target.clone(), relays[(turn + attempt) % relays.len()].clone())
         };
         relays.into_iter().enumerate().map(choose).collect()
     }
@@ -50,7 +79,9 @@ impl Responses {
         for (id, response) in &self.by_server {
             all.entry(id).or_default().response = Some(response);
             for linked in response.summary.linked.iter().flatten() {
-                all.entry(&linked.id).or_default().linked.get_or_insert(linked);
+                let evidence = all.entry(&linked.id).or_default();
+                evidence.linked.get_or_insert(linked);
+                evidence.is_established |= *id == self.requester || linked.age_ms >= SKEW_MS;
             }
             // A draining server has closed its links itself.
             for unlinked in

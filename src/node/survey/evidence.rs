@@ -55,7 +55,9 @@ pub(super) struct Evidence<'a> {
     pub(super) response: Option<&'a Response>,
     /// The report of a server with a working link to it.
     pub(super) linked: Option<&'a Linked>,
-    /// The reports of the servers without one.
+    /// Whether the requester had a link to it when the survey began, or another server has had one for longer than a survey.
+    pub(super) is_established: bool,
+    /// The reports of the servers without a working link.
     pub(super) unlinked: Vec<&'a Unlinked>,
     /// The newest incarnation that has lost a link and has not responded since.
     pub(super) departure: Option<&'a Departure>,
@@ -103,6 +105,15 @@ impl Evidence<'_> {
                 State::Ended
             }
             (None, Some(linked)) if linked.is_leaving => State::Leaving,
+            // Its first links can be to servers that cannot relay a query, because they are new too, or are leaving.
+            (None, Some(linked))
+                if linked.can_answer
+                    && !self.is_established
+                    && !any(Absence::Down)
+                    && !any(Absence::Silent) =>
+            {
+                State::Starting
+            }
             (None, Some(linked)) if linked.can_answer => State::NoAnswer,
             (None, Some(_)) => State::TooOld,
             (None, None) if any(Absence::Connecting) && !any(Absence::Down) => State::Starting,

@@ -32,7 +32,6 @@ use super::start::wall_clock;
 use crate::base::tasks;
 use crate::gossip::actor::Stage;
 use crate::gossip::readiness::Readiness;
-use crate::peers::close::End;
 
 /// How long a report is cached.
 const CACHE_TIME: Duration = Duration::from_secs(1);
@@ -147,37 +146,48 @@ impl Node {
         let mut responses =
             Responses { requester: self.id().to_string(), by_server: BTreeMap::new(), gossiped };
         responses.by_server.insert(responses.requester.clone(), own);
-        let (mut relayed, mut is_late, mut rechecks) = (BTreeSet::new(), false, 0_u32);
+        let mut relayed = BTreeSet::new();
+        let mut is_relaying = false;
+        let mut recheck = pin!(sleep(RECHECK_PAUSE));
+        let mut rechecks = 0_usize;
         loop {
-            if is_late || direct.is_empty() {
-                for (target, relay) in responses.relays(&relayed) {
+            let elapsed_ms = began.elapsed().as_millis() as u64;
+            let is_done =
+                |id: &String| responses.by_server.contains_key(id) || responses.has_left(id, elapsed_ms);
+            is_relaying |= direct.iter().all(is_done);
+            if is_relaying {
+                let mut witnesses = BTreeSet::new();
+                for (target, relay) in responses.relays(&relayed, rechecks / 2) {
                     query.send(&target, &relay);
                     relayed.insert(target);
+                    witnesses.insert(relay);
+                }
+                // The target may have left without ever linking to this server. Then only its relay has heard the goodbye.
+                for id in witnesses.iter().filter(|_| rechecks > 0) {
+                    query.send(id, id);
                 }
             }
             let own = &responses.by_server[&responses.requester].summary;
-            let has_left = |id: &String| {
-                own.departures.iter().any(|it| {
-                    it.id == *id && it.end > End::Vanished && it.age_ms <= began.elapsed().as_millis() as u64
-                })
-            };
-            let is_done = |id| responses.by_server.contains_key(id) || has_left(id);
             if own.phase == Phase::Draining || direct.iter().chain(&relayed).all(is_done) {
                 break;
             }
             tokio::select! {
                 biased;
                 Some((id, response)) = query.next() => {
-                    if direct.remove(&id) || relayed.contains(&id) {
-                        responses.by_server.entry(id).or_insert(response);
+                    if direct.remove(&id) || relayed.contains(&id) || responses.by_server.contains_key(&id) {
+                        responses.add(id, response);
                     }
                 }
-                () = &mut direct_time, if !is_late => is_late = true,
+                () = &mut direct_time, if !is_relaying => is_relaying = true,
                 () = &mut survey_time => break,
-                () = sleep(RECHECK_PAUSE) => {
-                    // A query or its response is lost when its link is replaced.
+                () = &mut recheck => {
+                    recheck.set(sleep(RECHECK_PAUSE));
                     rechecks += 1;
-                    if rechecks.is_power_of_two() {
+                    // A query or its response is lost when its link is replaced, or is not up at both ends yet.
+                    if rechecks == 1 || rechecks.is_multiple_of(2) {
+                        // A new server may have linked to this one meanwhile.
+                        relayed.retain(|id| !responses.by_server.contains_key(id));
+                        direct.extend(self.linked().into_iter().map(|it| it.id).filter(|id| relayed.contains(id)));
                         direct.iter().for_each(|id| query.send(id, id));
                         // The next iteration repeats the relayed queries that have no response.
                         relayed.clear();
