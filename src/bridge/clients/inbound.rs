@@ -71,6 +71,11 @@ impl Adapter for Clients {
             });
             clients
         };
+        let listed = || {
+            let mut clients = select();
+            clients.retain(|client| !client.sink.is_disconnecting.load(Ordering::SeqCst));
+            clients
+        };
         let is_done = match header.op {
             Op::Deliver => self.deliver_with_ack(&select(), request, reply),
             Op::Join | Op::Leave => self.change_rooms(&commanded(), request),
@@ -85,10 +90,10 @@ impl Adapter for Clients {
             }
             Op::Sockets => {
                 return reply.respond_with_list(parts(
-                    select().iter().map(|client| record(client, request)).collect(),
+                    listed().iter().map(|client| record(client, request)).collect(),
                 ));
             }
-            Op::Rooms | Op::Count | Op::RoomSizes => return self.table.answer(header.op, &select(), reply),
+            Op::Rooms | Op::Count | Op::RoomSizes => return self.table.answer(header.op, &listed(), reply),
             Op::ServerEvent | Op::WatchRooms | Op::WatchClients => return,
         };
         if !is_done {

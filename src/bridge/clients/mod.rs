@@ -53,6 +53,8 @@ struct Socket {
     lists: Mutex<Lists>,
     /// Until the application has accepted the client, it gets no broadcasts to the whole namespace.
     is_accepted: AtomicBool,
+    /// While its disconnect handler runs, the client is in no count or list.
+    is_disconnecting: AtomicBool,
     types: RoomTypes,
     /// Orders the joins and leaves of the binding with those of other servers. No delivery takes this lock.
     changing: Mutex<()>,
@@ -93,6 +95,7 @@ impl Clients {
             replay: OnceLock::new(),
             lists: Mutex::default(),
             is_accepted: AtomicBool::new(false),
+            is_disconnecting: AtomicBool::new(false),
             types: RoomTypes::default(),
             changing: Mutex::default(),
         });
@@ -121,6 +124,13 @@ impl Clients {
             session.connected();
         }
         client.sink.lists.lock().connect(&client.sink.id);
+    }
+
+    /// The client's disconnect handler is about to run. Of two clients that leave at once, at least one handler then finds the room empty.
+    pub fn disconnecting(&self, number: u64) {
+        if let Some(client) = self.client(number) {
+            client.sink.is_disconnecting.store(true, Ordering::SeqCst);
+        }
     }
 
     pub fn disconnect(&self, number: u64) {

@@ -146,6 +146,11 @@ fn decode_python(message: View<'_>, warn: impl FnOnce(&'static str)) -> Result<C
         "leave_room" => command(one("sid")?, Action::Leave(names(message.get("room"))?)),
         "close_room" => command(one("room")?, Action::Leave(names(message.get("room"))?)),
         "disconnect" => command(one("sid")?, Action::Disconnect { close: false }),
+        "" => {
+            return Err(
+                "the message has no python-socketio method: use RedisManager instead of KombuManager".into()
+            );
+        }
         method => return Err(format!("unsupported python-socketio method {:?}", excerpt(method.as_bytes()))),
     })
 }

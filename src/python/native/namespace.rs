@@ -46,6 +46,10 @@ impl Namespace {
         self.with(|clients| clients.connected(client));
     }
 
+    fn disconnecting(&self, client: u64) {
+        self.clients.disconnecting(client);
+    }
+
     fn disconnect(&self, client: u64) {
         self.with(|clients| clients.disconnect(client));
     }

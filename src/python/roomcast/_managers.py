@@ -89,6 +89,12 @@ class _Base:
         socketio.Manager.set_server(self, server)
         self._core.attach(server)
 
+    def pre_disconnect(self, sid: str, namespace: str) -> Any:
+        with self._core.locked():
+            if found := self._core.find(sid, namespace):
+                found[0].native.disconnecting(found[1].number)
+            return socketio.Manager.pre_disconnect(self, sid, namespace)
+
     def get_rooms(self, sid: str, namespace: str) -> list[Hashable]:
         found = self._core.find(sid, namespace)
         return list(found[1].rooms.values()) if found else []
@@ -353,10 +359,6 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     def pre_connect(self, eio_sid: str, namespace: str) -> Any:
         with self._core.locked():
             return super().pre_connect(eio_sid, namespace)
-
-    def pre_disconnect(self, sid: str, namespace: str) -> Any:
-        with self._core.locked():
-            return super().pre_disconnect(sid, namespace)
 
     def is_connected(self, sid: str, namespace: str) -> bool:
         with self._core.locked():

@@ -29,10 +29,12 @@ NO_SERVERS = (
 STOP_FLUSH_SECONDS = 20
 # How many nodes run for test clients at a time. Each has about ten open files.
 MAX_TEST_NODES = 8
-# How long a worker with a replay log waits for its successor. gunicorn kills it after 30 s.
+# How long a worker with state waits for its successor. gunicorn kills it after 30 s.
 SUCCESSOR_SECONDS = 20
 # Within this time, a worker hears that another one is leaving too.
 GOSSIP_SECONDS = 1
+# How long a successor has to request the application's state.
+STARTUP_SECONDS = 4
 POLL_SECONDS = 0.1
 
 
@@ -105,17 +107,17 @@ class Running:
         self._ending_since = self._ending_since or time.monotonic()
 
     def pauses_for_successor(self) -> Iterator[float]:
-        """In a reload, gunicorn ends all old workers before a new one has loaded the application and can take the replay log over."""
+        """In a reload, gunicorn ends all old workers before a new one has loaded the application and can take their state over."""
         if not self.is_ready or self.is_draining or not _process.has_younger_sibling():
             return
         self.begin_ending()
         assert self._ending_since
         self.node.request(lambda id: self.node.native.leave(id, 0))
-        alone_at = time.monotonic()
-        while time.monotonic() < min(alone_at + GOSSIP_SECONDS, self._ending_since + SUCCESSOR_SECONDS) and _process.has_younger_sibling():
+        end = time.monotonic() + GOSSIP_SECONDS
+        while time.monotonic() < min(end, self._ending_since + SUCCESSOR_SECONDS) and _process.has_younger_sibling():
             yield POLL_SECONDS
             if not any(member.state == "live" for member in members_of(self.node)[1:]):
-                alone_at = time.monotonic()
+                end = time.monotonic() + STARTUP_SECONDS
 
     def close(self) -> None:
         self.is_closed = True
@@ -291,7 +293,7 @@ class Membership:
 
     async def stop(self) -> None:
         await self.release_clients()
-        if (server := self.server) and self.options.keep_missed:
+        if (server := self.server) and self._has_state():
             for pause in server.pauses_for_successor():
                 await server.node.runtime.sleep(pause)
         if (shared := self._emitter) and not self._leave_emitter(shared) and shared.is_ready:
@@ -310,7 +312,7 @@ class Membership:
     def on_exit(self) -> None:
         if server := self.server:
             server.node.tickers.clear()
-            for pause in server.pauses_for_successor() if self.options.keep_missed else ():
+            for pause in server.pauses_for_successor() if self._has_state() else ():
                 time.sleep(pause)
         self._is_exiting = True
         for running in filter(None, (self._emitter, self.server)):
@@ -327,6 +329,10 @@ class Membership:
         self.server = self._emitter = None
         _emitters.reset()
         self._lock = threading.RLock()
+
+    def _has_state(self) -> bool:
+        """Whether a successor needs this worker: for its replay log, or to request the application's state with a server event."""
+        return self.options.keep_missed or bool(self.handlers.server)
 
     def _looks_like_worker(self) -> bool:
         may_serve = self.internals is not None and not self.options.write_only and not self._has_served

@@ -46,6 +46,13 @@ def test_every_server_counts_and_lists_all_clients(cluster):
         assert server.do("count", None, "/other") == 0
 
 
+def test_a_disconnect_handler_does_not_count_its_own_client(cluster):
+    tabs = [cluster.client(server, auth={"join": ["tabs"]}, transports=["websocket"]) for server in cluster.servers]
+    for remaining, tab, server in zip([2, 1, 0], tabs, cluster.servers, strict=True):
+        tab.leave()
+        assert until(lambda server=server: server.do("get", "tabs")) == [[remaining, remaining]]
+
+
 def test_the_name_of_a_room_is_no_sid(cluster):
     first, second, _ = cluster.servers
     member = cluster.client(second, auth={"join": ["crowd"]})

@@ -1,6 +1,7 @@
 """Runs the Python code of the manual as it is printed."""
 
 import re
+import signal
 
 import pytest
 from harness import REPOSITORY, free_port, js_clients, python, serve, until
@@ -55,6 +56,20 @@ def test_the_guides_for_presence_and_shared_state(tmp_path):
     for line in ["1 people are here", "Bob came", "2 clients", "Bob is on second"]:
         first.wait_for(line)
     until(lambda: ann.received("list")[-1:] == [["lobby", {"Ann": 1, "Bob": 1}]], lambda: ann.events)
+
+
+def test_shared_state_survives_a_reload_of_gunicorn(tmp_path):
+    source = [AROUND, *blocks("docs/share-state.md"), "app = socketio.ASGIApp(sio, on_startup=load_votes)", "async def nothing(): pass"]
+    (tmp_path / "printed.py").write_text("\n".join([*source, "import time; time.sleep(2)"]))
+    server = serve(
+        "gunicorn", "printed:app", "--pythonpath", tmp_path, "--worker-class=uvicorn_worker.UvicornWorker", "--graceful-timeout=120"
+    )
+    [ann] = js_clients(server.url, transports=["websocket"])
+    ann.call("vote")
+    server.signal(signal.SIGHUP)
+    server.wait_for("Finished server process")
+    [bob] = js_clients(server.url, transports=["websocket"])
+    assert bob.call("run", "nothing") == {"votes": 1}
 
 
 def test_a_redis_manager_of_a_job_reaches_the_workers(tmp_path):

@@ -19,7 +19,7 @@ options = {"async_mode": os.environ["MODE"], "serializer": os.environ.get("SERIA
 sio = (socketio.AsyncServer if IS_ASYNC else socketio.Server)(client_manager=manager, **options)
 app = (socketio.ASGIApp if IS_ASYNC else socketio.WSGIApp)(sio)
 manager.inform_presence("cards", ["cards", 7], key="user", fields=["colour"])
-seen = {"cluster": [], "notes": [], "changes": [], "counts": [], "verdicts": [], "answers": []}
+seen = {"cluster": [], "notes": [], "changes": [], "counts": [], "verdicts": [], "answers": [], "tabs": []}
 watches = {}
 failing = set()
 time.sleep(float(os.environ.get("LOAD_SECONDS", 0)))
@@ -67,6 +67,8 @@ async def connect(sid, environ, auth=None):
 async def disconnect(sid, reason=None):
     if sid in failing:
         raise RuntimeError("the database is down")
+    if "tabs" in sio.rooms(sid):
+        seen["tabs"].append([await done(manager.count("tabs")), len(await done(manager.clients("tabs")))])
     if "tidy" in sio.rooms(sid):
         await done(sio.leave_room(sid, "tidy"))
         await done(sio.emit("said", "left", to="tidy"))
