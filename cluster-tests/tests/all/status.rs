@@ -366,6 +366,24 @@ fn a_rollout_is_healthy_while_servers_start_and_leave_at_once() {
     });
 }
 
+/// A dial finds the port closed during the restart, and ends only after the new process has linked and stalled.
+#[test]
+fn a_server_that_stalls_just_after_its_restart_stays_unreachable() {
+    seeded::play([1], |seed| {
+        for down_ms in [2_500, 4_000, 5_500] {
+            let mut simulation = start(seed, 2, 2);
+            simulation.leave(1);
+            simulation.run(Duration::from_millis(down_ms));
+            simulation.start(1, 2);
+            simulation.run(SECOND / 5);
+            simulation.freeze(1);
+            simulation.run(20 * SECOND);
+            let report = collect_report(&mut simulation, 0);
+            assert_eq!(problems(&report)[0], format!("unreachable {}", id(1)), "down for {down_ms} ms");
+        }
+    });
+}
+
 #[test]
 fn a_second_caller_gets_no_report_from_before_a_crash() {
     seeded::play([1], |seed| {

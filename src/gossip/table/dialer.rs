@@ -181,6 +181,11 @@ impl Dialer {
         (address.failed, address.has_ended) = (None, false);
     }
 
+    /// Whether a link to a server at this address has come up after a time.
+    pub(crate) fn has_linked_after(&self, addr: SocketAddr, time_ms: u64) -> bool {
+        self.addresses.get(&addr).is_some_and(|address| address.up_ms > time_ms)
+    }
+
     /// Records that the server at this address has crashed, or was leaving when its link closed.
     pub(crate) fn server_ended(&mut self, addr: SocketAddr) {
         self.addresses.get_mut(&addr).into_iter().for_each(|address| address.has_ended = true);

@@ -50,6 +50,13 @@ impl MemberTable {
         result: Result<Instance, LinkError>,
         now: &Now<'_>,
     ) {
+        let result = match result {
+            // The port was closed only before that server started.
+            Err(LinkError::Deserted) if self.dialer.has_linked_after(addr, begun_ms) => {
+                Err(LinkError::Lost("no answer".into()))
+            }
+            result => result,
+        };
         let is_refuted =
             matches!(result, Err(LinkError::Replaced { newer }) if self.handle_conflict(newer, None, now));
         match &result {
