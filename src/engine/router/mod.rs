@@ -573,5 +573,12 @@ impl Queues for Pushes<'_> {
             }
         }
         self.replica.set(reached(targets));
+        // The copy for a stalled server stays in its queue, where a crash of this server would lose it.
+        let responsive = || peers.iter().flatten().filter(|peer| peer.is_replica() && !peer.is_silent());
+        if !responsive().any(|peer| targets.contains(peer.slot))
+            && let Some(peer) = responsive().max_by_key(|peer| self.router.replica(peer))
+        {
+            targets.insert(peer.slot);
+        }
     }
 }

@@ -49,7 +49,9 @@ impl Membership {
         let mut silent = Vec::new();
         // A silent server stays suspect when its link closes. Otherwise it would briefly be live before it is dead.
         for entry in self.peers.servers.values_mut().filter(|entry| entry.is_linked()) {
-            silent.push(Input::Silent(entry.instance(), entry.peer.is_quiet(now_ms, SILENT_MS)));
+            let is_silent = entry.peer.is_quiet(now_ms, SILENT_MS);
+            entry.peer.set_silent(is_silent);
+            silent.push(Input::Silent(entry.instance(), is_silent));
             let knows = entry.peer.knows(Extension::LostCount);
             let has = |servers: &PeerSet| servers.contains(entry.peer.slot);
             entry.peer.set_clients(!knows || has(&with_clients), knows && !has(&without_recovery));

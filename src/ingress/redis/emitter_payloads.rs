@@ -148,7 +148,7 @@ fn decode_python(message: View<'_>, warn: impl FnOnce(&'static str)) -> Result<C
         "disconnect" => command(one("sid")?, Action::Disconnect { close: false }),
         "" => {
             return Err(
-                "the message has no python-socketio method: use RedisManager instead of KombuManager".into()
+                "the message has no python-socketio method: use RedisManager instead of KombuManager".into(),
             );
         }
         method => return Err(format!("unsupported python-socketio method {:?}", excerpt(method.as_bytes()))),

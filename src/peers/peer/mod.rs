@@ -62,6 +62,7 @@ pub(crate) struct Peer {
     pub(crate) applied: AtomicU64,
     /// When data last arrived from the peer, in milliseconds on the local clock.
     heard_ms: AtomicU64,
+    is_silent: AtomicBool,
     /// The clock offset that heartbeats report to the peer, in microseconds. `i64::MAX` if it is unknown.
     pub(crate) difference_us: AtomicI64,
     /// The connection that forwards client requests whose sessions are on the peer. It is dialled on the first request.
@@ -133,6 +134,7 @@ impl Peer {
             added_us: 0,
             applied: AtomicU64::new(0),
             heard_ms: AtomicU64::new(0),
+            is_silent: AtomicBool::new(false),
             difference_us: AtomicI64::new(i64::MAX),
             for_forwarding: tokio::sync::Mutex::default(),
             forwarding_permits: Arc::new(Semaphore::new(MAX_FORWARDED as usize)),
@@ -306,6 +308,15 @@ impl Peer {
         let has_waited = |since_ms| now_ms.saturating_sub(since_ms) >= quiet_ms;
         silent_ms >= quiet_ms
             && (silent_ms >= quiet_ms + IDLE_HEARTBEAT_MS || self.depth().2.is_some_and(has_waited))
+    }
+
+    /// Whether membership has found the peer [quiet](Self::is_quiet) at its last tick.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.is_silent.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_silent(&self, is_silent: bool) {
+        self.is_silent.store(is_silent, Ordering::Relaxed);
     }
 
     /// Records whether the peer has clients, and whether they recover missed messages on another server.

@@ -92,6 +92,28 @@ fn a_gap_survives_the_crash_of_a_host_that_restarts_at_once() {
 }
 
 #[test]
+fn a_sibling_gets_the_copy_while_the_only_other_host_is_silent() {
+    directed(async |world| {
+        share_hosts(world);
+        world.start(HOSTS, 0).await;
+        world.drain(2);
+        world.drained().await;
+        world.run(6 * SECOND).await;
+        go_away(world).await;
+        let silence = world.isolate(1).await;
+        world.say(0, None, Source::Adapter);
+        world.run(5 * SECOND / 2).await;
+        let said = world.say(0, Some("user 0"), Source::Adapter);
+        world.run(SECOND / 5).await;
+        world.kill(0).await;
+        world.resume(silence).await;
+        reconnect(world, 0).await;
+        world.run(10 * SECOND).await;
+        assert!(world.clients[0].witness.got.contains_key(&said));
+    });
+}
+
+#[test]
 fn messages_from_before_a_second_host_are_lost_with_the_first() {
     let Some(()) = processes::slow() else { return };
     directed(async |world| {
