@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 use crate::processes::{self, Process};
 
-/// Longer than all Node.js tests take on a busy machine.
-const DEADLINE: Duration = Duration::from_secs(1_500);
+/// Ends a suite that hangs; each of its tests has its own deadline. The slow Python suite takes over 20 minutes on a busy machine.
+const DEADLINE: Duration = Duration::from_secs(3_000);
 /// The arguments of Node.js that compile TypeScript. The run is so short that it is faster without the optimiser of Node.js.
 pub(crate) const COMPILER: [&str; 2] = ["--no-opt", "node_modules/typescript/bin/tsc"];
 /// The same secret as in `src/nodejs/tests/cluster.mjs`.
