@@ -1,8 +1,8 @@
 //! Encoded frames in memory. A frame is encoded once, shared by all peer queues, and charged to the [`Budget`] once.
 
 use std::ops::Deref;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -20,8 +20,13 @@ const SHARED_BYTES: usize = BLOCK_BYTES / 2;
 /// Small frames share blocks of this size, to save allocations. A block is freed when all its frames are dropped, so a single queued frame
 /// can pin a whole block.
 const BLOCK_BYTES: usize = 8192;
-/// The capacity of a block. The header of the last frame may end after [`BLOCK_BYTES`].
-const BLOCK_CAPACITY: usize = BLOCK_BYTES + 256;
+/// Payloads from [`INLINE_BYTES`] to [`COPIED_BYTES`] share blocks of this size, so that no link has to copy them. A link then carries a tenth
+/// more messages of 4 KiB in `just bench-server-to-server`.
+const MEDIUM_BLOCK_BYTES: usize = 32 * 1024;
+/// They do so only while less than this fraction of the budget is in use, because the backlog of a stalled peer would pin mostly unused blocks.
+const MEDIUM_PART: usize = 8;
+/// The capacity of a block beyond its size, for the header of its last frame.
+const HEADER_SLACK: usize = 256;
 /// The memory for one entry in a peer queue, excluding the block. Entry timestamps are not counted: a queue stores at most one per
 /// millisecond, in 16 bytes.
 const QUEUE_ENTRY_BYTES: usize = 24;
@@ -30,7 +35,7 @@ const QUEUE_ENTRY_BYTES: usize = 24;
 const BLOCK_FRAMES: usize = 30;
 /// The memory for a block, excluding its bytes and queue entries.
 const BLOCK_OVERHEAD: usize = 96;
-/// The maximum number of free blocks pooled for reuse. Reuse is faster than fresh memory from the system, which is zeroed first.
+/// The maximum number of free blocks of each size that are pooled for reuse. Reuse is faster than fresh memory from the system, which is zeroed first.
 const SPARE_BLOCKS: usize = 64;
 
 /// The memory budget for all frames of this server. A frame counts once, regardless of how many peers it is queued for.
@@ -41,6 +46,8 @@ pub(crate) struct Budget {
     memory: Arc<Usage>,
     /// The block to which new small frames are appended.
     open: Mutex<Arc<Block>>,
+    /// The same for medium frames. It is freed with its last frame.
+    open_medium: Mutex<Weak<Block>>,
 }
 
 /// The memory usage of all blocks.
@@ -51,14 +58,28 @@ struct Usage {
     /// The highest value of `used` when a block was freed.
     peak: AtomicUsize,
     /// The buffers of free blocks.
-    spare: Mutex<Vec<Vec<u8>>>,
+    spare: Spare,
+    spare_medium: Spare,
+}
+
+type Spare = Mutex<Vec<Vec<u8>>>;
+
+impl Usage {
+    /// The pool for buffers with this capacity.
+    fn pool(&self, capacity: usize) -> Option<&Spare> {
+        match capacity.checked_sub(HEADER_SLACK)? {
+            BLOCK_BYTES => Some(&self.spare),
+            MEDIUM_BLOCK_BYTES => Some(&self.spare_medium),
+            _ => None,
+        }
+    }
 }
 
 impl Budget {
     pub(crate) fn new(limit: usize) -> Arc<Self> {
         let memory = Arc::default();
-        let open = Mutex::new(Block::small(&memory));
-        Arc::new(Self { limit, memory, open })
+        let open = Mutex::new(Block::empty(&memory, BLOCK_BYTES));
+        Arc::new(Self { limit, memory, open, open_medium: Mutex::default() })
     }
 
     /// The bytes currently used by frames, including the open block.
@@ -119,8 +140,8 @@ impl AsRef<[u8]> for Buffer {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        let mut spare = self.memory.spare.lock();
-        if self.bytes.capacity() == BLOCK_CAPACITY && spare.len() < SPARE_BLOCKS {
+        let Some(mut spare) = self.memory.pool(self.bytes.capacity()).map(Mutex::lock) else { return };
+        if spare.len() < SPARE_BLOCKS {
             self.bytes.clear();
             spare.push(std::mem::take(&mut self.bytes));
         }
@@ -145,14 +166,15 @@ impl Block {
         Arc::new(block)
     }
 
-    /// A block for small frames.
-    fn small(memory: &Arc<Usage>) -> Arc<Self> {
-        let spare = memory.spare.lock().pop();
-        let bytes = spare.unwrap_or_else(|| Vec::with_capacity(BLOCK_CAPACITY));
+    /// A block for several frames.
+    fn empty(memory: &Arc<Usage>, block_bytes: usize) -> Arc<Self> {
+        let capacity = block_bytes + HEADER_SLACK;
+        let spare = memory.pool(capacity).and_then(|pool| pool.lock().pop());
+        let bytes = spare.unwrap_or_else(|| Vec::with_capacity(capacity));
         Self::new(None, Bytes::new(), bytes, BLOCK_FRAMES, memory)
     }
 
-    /// Seals a block of small frames.
+    /// Seals a block of several frames.
     fn close(&self) {
         let mut content = self.bytes.lock();
         if let Content::Open(bytes) = &mut *content {
@@ -180,7 +202,7 @@ pub(crate) struct Frame {
     block: Arc<Block>,
     /// Where the frame ends in the block.
     end: u32,
-    /// Where the frame begins in the block. At most [`BLOCK_BYTES`].
+    /// Where the frame begins in the block. At most [`MEDIUM_BLOCK_BYTES`].
     start: u16,
     kind: Kind,
     /// Whether the frame has a [long header](header_size). If so, the whole frame is stored as the payload of its block.
@@ -199,35 +221,54 @@ impl Frame {
         if header_size::is_long(header, limits)? {
             return Self::long(header, payload, max_bytes, budget);
         }
-        if payload.len() > INLINE_BYTES {
-            let mut bytes = Vec::new();
-            encode(header, payload.len(), &[], max_bytes, &mut bytes)?;
-            let end = bytes.len() as u32;
-            let block = Block::new(None, payload.clone(), bytes, 1, &budget.memory);
-            return Ok(Self { block, start: 0, end, kind: header.kind(), is_long: false });
+        if payload.len() <= INLINE_BYTES {
+            return Self::packed(header, payload, max_bytes, &mut budget.open.lock(), BLOCK_BYTES);
         }
-        let mut open = budget.open.lock();
+        if payload.len() <= COPIED_BYTES && budget.used() + MEDIUM_BLOCK_BYTES <= budget.limit / MEDIUM_PART {
+            let mut open = budget.open_medium.lock();
+            let mut block =
+                open.upgrade().unwrap_or_else(|| Block::empty(&budget.memory, MEDIUM_BLOCK_BYTES));
+            let frame = Self::packed(header, payload, max_bytes, &mut block, MEDIUM_BLOCK_BYTES);
+            *open = Arc::downgrade(&block);
+            return frame;
+        }
+        let mut bytes = Vec::new();
+        encode(header, payload.len(), &[], max_bytes, &mut bytes)?;
+        let end = bytes.len() as u32;
+        let block = Block::new(None, payload.clone(), bytes, 1, &budget.memory);
+        Ok(Self { block, start: 0, end, kind: header.kind(), is_long: false })
+    }
+
+    /// Appends a frame with its payload to the open block, or replaces that block if it is full.
+    #[inline]
+    fn packed(
+        header: &Header<'_>,
+        payload: &[u8],
+        max_bytes: usize,
+        open: &mut Arc<Block>,
+        block_bytes: usize,
+    ) -> Result<Self, FrameError> {
         loop {
             if let Content::Open(bytes) = &mut *open.bytes.lock()
-                && bytes.len() + payload.len() <= BLOCK_BYTES
+                && bytes.len() + payload.len() <= block_bytes
             {
-                let (start, capacity) = (bytes.len(), bytes.capacity());
+                let start = bytes.len();
+                let capacity = bytes.capacity();
                 encode(header, payload.len(), payload, max_bytes, bytes)?;
                 if bytes.capacity() > capacity {
                     open.count(bytes.capacity() - capacity);
                 }
-                // Both casts are lossless: the frame starts at or before `BLOCK_BYTES`, and a short header is at most 64 KiB.
-                let (start, end) = (start as u16, bytes.len() as u32);
+                // Both casts are lossless: the frame starts at or before `MEDIUM_BLOCK_BYTES`, and a short header is at most 64 KiB.
                 return Ok(Self {
-                    block: Arc::clone(&open),
-                    start,
-                    end,
+                    block: Arc::clone(open),
+                    start: start as u16,
+                    end: bytes.len() as u32,
                     kind: header.kind(),
                     is_long: false,
                 });
             }
             open.close();
-            *open = Block::small(&budget.memory);
+            *open = Block::empty(&open.memory, block_bytes);
         }
     }
 

@@ -176,6 +176,24 @@ fn a_frame_counts_once_for_the_budget() {
 }
 
 #[test]
+fn medium_frames_share_blocks_and_waste_at_most_an_eighth_of_the_budget() {
+    let budget = Budget::new(8 << 20);
+    let idle = budget.used();
+    let header = Header::Response { id: 1 };
+    let payload = |number: usize| Bytes::from(vec![number as u8; 4_096]);
+    let frames = (0..5_000).map(|number| Frame::new(&header, &payload(number), &LIMITS, &budget).unwrap());
+    // A stalled peer needs one frame of ten.
+    let backlog: Vec<_> = frames.enumerate().filter(|(number, _)| number % 10 == 0).collect();
+    assert_eq!(backlog[0].1.copied(), 0);
+    for (number, frame) in &backlog {
+        assert_eq!(frame.to_bytes(), encode(&header, &payload(*number)).unwrap());
+    }
+    assert!(budget.used() <= backlog.len() * 4_300 + budget.limit / 8, "{}", budget.used());
+    drop(backlog);
+    assert_eq!(budget.used(), idle);
+}
+
+#[test]
 fn links_share_the_small_frames_of_a_full_block() {
     let (budget, header) = (Budget::new(usize::MAX), Header::Response { id: 1 });
     let frame = |number: u8| Frame::new(&header, &vec![number; 1_000].into(), &LIMITS, &budget).unwrap();
