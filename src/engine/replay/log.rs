@@ -99,6 +99,8 @@ impl Entry {
 pub(super) struct List {
     pub(super) origin: InstanceId,
     entries: VecDeque<Arc<Entry>>,
+    /// The highest number that the list has had. Reading it from the last entry would cost two cache misses for each new message.
+    highest: u64,
     /// The newest message that was dropped, and its [`Entry::at_ms`].
     dropped: Option<(Loss, i64)>,
 }
@@ -182,7 +184,8 @@ impl ReplayLog {
         let (mut lists, mut is_known) = (0, false);
         for room in entry.message.rooms() {
             let (list, room_bytes) = self.list(room, offset.origin);
-            let index = if list.newest() < Some(offset) {
+            let index = if list.highest < offset.number {
+                list.highest = offset.number;
                 Err(list.entries.len())
             } else {
                 list.entries.binary_search_by_key(&offset, |other| other.message.offset)
@@ -291,7 +294,7 @@ impl ReplayLog {
     fn list(&mut self, room: RoomKey, origin: InstanceId) -> (&mut List, &mut usize) {
         let RoomLog { lists, bytes } = self.rooms.entry(room).or_default();
         let index = lists.iter().position(|list| list.origin == origin).unwrap_or_else(|| {
-            lists.push(List { origin, entries: VecDeque::new(), dropped: None });
+            lists.push(List { origin, entries: VecDeque::new(), highest: 0, dropped: None });
             self.bytes += LIST_BYTES;
             lists.len() - 1
         });

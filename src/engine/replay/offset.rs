@@ -9,7 +9,7 @@
 //! User data can imitate the second form, so an event without an offset gets an empty one there if its last argument looks like one. It
 //! cannot imitate the third.
 
-use std::fmt;
+use std::fmt::{self, Write};
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64URL;
@@ -56,7 +56,9 @@ impl Offset {
 
 impl fmt::Display for Offset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", origin_name(self.origin), self.number)
+        let mut origin = [0; ORIGIN_CHARS];
+        BASE64URL.encode_slice(self.origin.0, &mut origin).map_err(|_| fmt::Error)?;
+        write!(f, "{}.{}", str::from_utf8(&origin).map_err(|_| fmt::Error)?, self.number)
     }
 }
 
@@ -65,7 +67,8 @@ pub(crate) fn origin_name(origin: InstanceId) -> String {
 }
 
 pub(super) fn parse_origin(name: &str) -> Option<InstanceId> {
-    Some(InstanceId(BASE64URL.decode(name).ok()?.try_into().ok()?))
+    let mut bytes = [0; InstanceId::BYTES];
+    (BASE64URL.decode_slice(name, &mut bytes) == Ok(InstanceId::BYTES)).then_some(InstanceId(bytes))
 }
 
 /// An encoded Socket.IO event, followed by its attachments. The methods return `None` if it is not a list with a name.
@@ -92,7 +95,9 @@ impl<'a> Encoded<'a> {
 
     /// The event inside the reserved one.
     pub(super) fn wrapped(self, offset: Offset) -> Option<Bytes> {
-        let (name, text) = (RESERVED_EVENT.as_bytes(), offset.to_string());
+        let name = RESERVED_EVENT.as_bytes();
+        let mut text = String::with_capacity(MAX_CHARS);
+        write!(text, "{offset}").ok()?;
         let parts: &[&[u8]] = if self.kind == PayloadKind::SocketIoText {
             &[b"[\"", name, b"\",\"", text.as_bytes(), b"\",", self.payload.strip_prefix(b"[")?]
         } else {

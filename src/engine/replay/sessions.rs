@@ -9,6 +9,7 @@ use super::catch_up::Next;
 use super::log::{Message, ReplayLog};
 use super::session::{Room, SessionState, Stage};
 use super::verdict::Incomplete;
+use crate::base::hash::HashMap;
 use crate::base::ids::{NamespaceId, RoomKey};
 use crate::rooms::RoomMap;
 
@@ -18,7 +19,7 @@ const LONGEST_RETRY_MS: u64 = 128;
 
 #[derive(Default)]
 pub(super) struct Sessions {
-    by_id: BTreeMap<SessionId, SessionState>,
+    by_id: HashMap<SessionId, SessionState>,
     last_id: u64,
     members: RoomMap<BTreeSet<SessionId>>,
     /// The sessions that need a step now.
@@ -50,6 +51,9 @@ impl Sessions {
 
     pub(super) fn remove(&mut self, id: SessionId) -> Option<SessionState> {
         let mut session = self.by_id.remove(&id)?;
+        if self.by_id.len() < self.by_id.capacity() / 8 {
+            self.by_id.shrink_to(2 * self.by_id.len());
+        }
         self.retries.remove(&id);
         session.rooms.keys().for_each(|room| self.set_member(*room, id, false));
         session.waiters.drain(..).for_each(|waiter| (waiter.end)(Err(Incomplete::Pending)));
