@@ -52,7 +52,7 @@ pub(crate) async fn run(plan: &Plan) -> Outcome<()> {
     many_files()?;
     let counted = Arc::new(Counted::default());
     let mut clients = Vec::new();
-    for room in 0..plan.rooms {
+    let join = async |room: usize| {
         // A room's members are on consecutive servers, starting at the room's index.
         let server = |number| &plan.servers[number % plan.servers.len()];
         let members = (0..plan.members).map(async |member| {
@@ -61,7 +61,12 @@ pub(crate) async fn run(plan: &Plan) -> Outcome<()> {
             let packets = Packets::connect(server(own), server(via), plan.polling).await?;
             Client::join(packets, room, &counted).await
         });
-        clients.extend(timeout(DEADLINE, try_join_all(members)).await??);
+        try_join_all(members).await
+    };
+    // Several rooms at a time, because each upgrade waits for a timer of the server.
+    for rooms in Vec::from_iter(0..plan.rooms).chunks(20) {
+        let joined = timeout(DEADLINE, try_join_all(rooms.iter().map(|room| join(*room)))).await??;
+        clients.extend(joined.into_iter().flatten());
     }
     let mut talk = Talk { plan, clients, counted, next: 0 };
     talk.until_all_hear().await?;
