@@ -19,6 +19,8 @@ pub(crate) struct Rooms {
     updates: AtomicU64,
     /// See [`opened_us`](Self::opened_us).
     opened_us: AtomicU64,
+    /// See [`take_changes`](Self::take_changes).
+    changes: AtomicU64,
     pub(crate) routes: Routes,
     /// Wakes the `RoomRegistry` actor after a change.
     pub(crate) changed: Notify,
@@ -31,6 +33,7 @@ impl Rooms {
             log: Mutex::default(),
             updates: AtomicU64::new(0),
             opened_us: AtomicU64::new(0),
+            changes: AtomicU64::new(0),
             routes: Routes::new(config),
             changed: Notify::new(),
         }
@@ -48,6 +51,7 @@ impl Rooms {
             if by > 0 && members == by.unsigned_abs() {
                 self.opened_us.store(now_us, Ordering::Release);
             }
+            self.changes.fetch_add(1, Ordering::Relaxed);
             (was_idle, members)
         };
         if was_idle {
@@ -96,6 +100,11 @@ impl Rooms {
     /// if neither has happened.
     pub(crate) fn opened_us(&self) -> u64 {
         self.opened_us.load(Ordering::Acquire)
+    }
+
+    /// How often a member count has changed since the last call.
+    pub(crate) fn take_changes(&self) -> u64 {
+        self.changes.swap(0, Ordering::Relaxed)
     }
 
     /// The number of updates so far. As long as it stays the same, links have nothing new to send.
