@@ -4,6 +4,7 @@ import { Adapter } from "socket.io-adapter";
 import type { NativeNamespace } from "../native";
 import type { Node } from "../node";
 import type { Packets } from "../packets";
+import { admit } from "./admission";
 import type { Host, Socket } from "./host";
 
 /** The parts of the adapter that replay uses. */
@@ -48,10 +49,12 @@ function keepHandshakes({ nsp }: AdapterParts): WeakMap<Socket, unknown> {
   const run = nsp.run.bind(nsp);
   nsp.run = (socket: Socket, done: (error?: Error) => void): void => {
     const handshake = socket.handshake.auth?.roomcast;
-    if (handshake !== undefined) {
-      handshakes.set(socket, handshake);
+    if (handshake === undefined) {
+      return run(socket, done);
     }
-    run(socket, done);
+    handshakes.set(socket, handshake);
+    // Socket.IO discards a socket whose connection has closed meanwhile. The error makes sure that it never connects without its middlewares.
+    admit(() => (socket.conn.readyState === "open" ? run(socket, done) : done(new Error("the connection has closed"))));
   };
   return handshakes;
 }
