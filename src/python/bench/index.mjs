@@ -17,6 +17,8 @@ const { io } = createRequire(new URL("../../../cluster-tests/js/", import.meta.u
 const [python, rounds = 3, modes = "asgi,gevent"] = process.argv.slice(2);
 const WORKERS = 4;
 const CLIENTS_PER_WORKER = 24;
+/** These connect at once at the end, and each joins a room of its own. */
+const STORM_CLIENTS = 800;
 const ROOM_SIZE = 4;
 const ROOMS_PER_WORKER = CLIENTS_PER_WORKER / ROOM_SIZE;
 /** The messages of each worker, and the seconds between them. */
@@ -109,6 +111,19 @@ async function measure(mode, system, record) {
       }
     }
     record("resident memory of a worker (MiB)", quantile(workers.map(residentMiB), 0.5));
+    // Forwarded clients begin with long-polling, which costs many times as much with any manager.
+    if (system === "forwarded") return;
+    const processes = [...workers, ...broker];
+    const totalKiB = () => processes.reduce((sum, pid) => sum + residentMiB(pid) * 1024, 0);
+    const before = { cpuUs: cpuUs(processes), kiB: totalKiB() };
+    const connectUser = async (user) => {
+      const client = await connect(ports[user % WORKERS]);
+      clients.push(client);
+      await client.emitWithAck("join", `user ${user}`);
+    };
+    await Promise.all(range(STORM_CLIENTS).map(connectUser));
+    record("connect: CPU time per client (µs)", (cpuUs(processes) - before.cpuUs) / STORM_CLIENTS);
+    record("resident memory per client (KiB)", (totalKiB() - before.kiB) / STORM_CLIENTS);
   } finally {
     clients.forEach((client) => client.close());
     for (const child of children.reverse()) {
@@ -127,7 +142,7 @@ for (const mode of modes.split(",")) {
   console.log(`\n| ${mode} | ${SYSTEMS.join(" | ")} |\n|---|---:|---:|---:|`);
   for (const [row, columns] of rows) {
     const [direct, forwarded, redis] = columns.map((values) => quantile(values, 0.5));
-    const [first, second, third] = [direct, forwarded, redis].map((value) => value.toLocaleString("en", { maximumSignificantDigits: 3 }));
+    const [first, second, third] = [direct, forwarded, redis].map((value) => value?.toLocaleString("en", { maximumSignificantDigits: 3 }) ?? "");
     console.log(`| ${row} | ${first} | ${second} | ${third} (${(direct / redis).toFixed(2)}) |`);
   }
 }
