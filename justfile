@@ -128,7 +128,7 @@ packages *PLATFORMS="linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl":
 semver:
     for released in 82a755f 7396061 a758daa d7dbae1; do cargo semver-checks --package roomcast --baseline-rev $released --release-type minor || exit 1; done
 
-# Runs all pre-release checks: licences, vulnerabilities, the API, links, the workflow, and both packages as users install them.
+# Runs all pre-release checks: licences, vulnerabilities, the API, links, the workflow, and the crate and both packages as users install them.
 release: deny deny-advisories docs semver packages
     cluster-tests/release.sh
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the crate as it is published, and both languages from git, and runs them outside of the checkout: for `just release`.
+# Builds the crate as it is published, and all three languages from git, and runs them outside of the checkout: for `just release`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # A test that lacks a tool fails.
@@ -23,7 +23,7 @@ target=$PWD/target/release-check
 "$folder/bin/roomcast" --version
 cargo run -q -p roomcast-testing --bin scenario -- --run "$folder/bin/hello" split
 
-# Both languages from the URL of the repository, as the README and the page on splits say. That is the last commit, without changes since.
+# All languages from the URL of the repository, as the README and the page on splits say. That is the last commit, without changes since.
 url=file://$PWD
 # The first block of a page that has this text.
 block() { awk -v text="$2" '/^```/ { if (index(block, text)) { printf "%s", block; exit } block = ""; next } { block = block $0 "\n" }' "$1"; }
@@ -33,6 +33,10 @@ change=$(block docs/test-a-split.md 'RoomcastAdapter')
 server=${server/"$(sed '/^+/d; s/^.//' <<<"$change")"/"$(sed '/^-/d; s/^.//' <<<"$change")"}
 test=$(block docs/test-a-split.md '#[tokio::test]')
 install=$(block README.md 'npm install' | sed "s#<URL of this repository>#$url#")
+pip_install=$(block README.md 'pip install' | sed "s#<URL of this repository>#$url#")
+cp src/python/tests/apps/installed.py "$folder"
+python3 -m venv "$folder/venv"
+(cd "$folder" && . venv/bin/activate && CARGO_TARGET_DIR=$target eval "$pip_install" && pip install uvicorn requests && timeout 300 python installed.py)
 (cd "$folder" && eval "$make" && mkdir tests && echo "$server" >src/lib.rs && echo "$test" >tests/split.rs && cargo test --test split --target-dir "$target")
 mkdir "$folder/node" && cd "$folder/node" && npm init -y >/dev/null && eval "$install"
 timeout 60 node -e '
