@@ -6,7 +6,7 @@ use tokio::process::Command;
 use crate::{nodejs, processes, python};
 
 /// The files that belong to the slow tests: long variants of what other files test, and those that pack, install or check types.
-const SLOW_FILES: [&str; 17] = [
+const SLOW_FILES: [&str; 18] = [
     "alongside-start",
     "alongside-timeouts",
     "build-tools",
@@ -19,6 +19,7 @@ const SLOW_FILES: [&str; 17] = [
     "frameworks-next",
     "frameworks-nuxt",
     "install",
+    "manual",
     "pack",
     "pages",
     "replaced",

@@ -1,5 +1,6 @@
 """Runs the Python code of the manual as it is printed."""
 
+import os
 import re
 import signal
 
@@ -28,6 +29,48 @@ def blocks(page):
 def start(folder, source, **env):
     (folder / "printed.py").write_text(source)
     return serve("uvicorn", "printed:app", "--app-dir", folder, env={"ROOMCAST_CLUSTER": folder.name.replace("_", "-"), **env})
+
+
+def test_the_first_example_connects_two_workers_without_settings(tmp_path):
+    [source] = blocks("README.md")
+    (tmp_path / "server.py").write_text(source + "import os; sio.on('pid', lambda sid: os.getpid())")
+    server = serve("uvicorn", "server:app", "--app-dir", tmp_path, workers=2)
+    server.wait_for("Application startup complete", 2)
+    [ann] = js_clients(server.url, transports=["websocket"])
+    first = ann.call("pid")
+    # The kernel may give every connection to the same worker.
+    os.kill(first, signal.SIGSTOP)
+    [bob] = js_clients(server.url, transports=["websocket"])
+    os.kill(first, signal.SIGCONT)
+    assert bob.call("pid") != first
+
+    def both_hear_each_other():
+        ann.call("say", "from Ann")
+        bob.call("say", "from Bob")
+        return "from Bob" in ann.received("said") and "from Ann" in bob.received("said")
+
+    until(both_hear_each_other, lambda: [ann, bob])
+
+
+def test_the_tutorial_has_replay_and_presence(tmp_path):
+    source = "\n".join(blocks("docs/tutorial.md"))
+    (tmp_path / "secret").write_text("5f" * 32 + "\n")
+    addresses = [f"127.0.0.1:{free_port()}" for _ in range(2)]
+    env = {"ROOMCAST_SECRET_FILE": tmp_path / "secret", "ROOMCAST_SEEDS": ",".join(addresses), "ROOMCAST_MISSED_TIME": "5m"}
+    first, second = [start(tmp_path, source, ROOMCAST_LISTEN=address, **env) for address in addresses]
+    ann, bob = [js_clients(server.url, replay=True, presence="people", transports=["websocket"])[0] for server in (first, second)]
+
+    def sees(client, count):
+        return [len(people) for _, people in client.received("list")[-1:]] == [count]
+
+    until(lambda: sees(ann, 2) and sees(bob, 2) and "lobby" in bob.received("rejoined"), lambda: [ann.events, bob.events])
+    assert "keepUp" in first.get("/socket.io/roomcast/client.mjs")
+    bob.leave()
+    until(lambda: sees(ann, 1), lambda: ann.events)
+    ann.call("say", "while away")
+    bob.reconnect(second.url)
+    until(lambda: bob.received("said") == ["while away"], lambda: bob.events)
+    assert ann.received("said") == []
 
 
 def test_the_readme_has_replay_and_presence(tmp_path):

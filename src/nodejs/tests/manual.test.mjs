@@ -1,0 +1,186 @@
+// Runs the Node.js code of the READMEs, the tutorial and the shutdown guide as it is printed, on free ports.
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+import { SECRET, listen, startClient, startConnecting, startServer, until } from "./cluster.mjs";
+import { stablePort } from "./ports.mjs";
+import { PACKAGE, REPOSITORY, run } from "./project.mjs";
+
+const OPTIONS = { timeout: 300_000, skip: process.platform === "win32" && "a Unix system" };
+/** On a busy machine, the defaults would cut a drain short, and let messages expire. */
+const PATIENT = { ROOMCAST_DRAIN_TIMEOUT: "60s", ROOMCAST_MISSED_TIME: "5m" };
+
+/** A folder with the packages, and the programs that run in it. */
+class Project {
+  folder = mkdtempSync(join(tmpdir(), "roomcast-manual-"));
+  #programs = [];
+
+  constructor(t, files) {
+    const modules = join(this.folder, "node_modules");
+    mkdirSync(modules);
+    symlinkSync(PACKAGE, join(modules, "roomcast"));
+    for (const name of ["socket.io", "socket.io-client"]) symlinkSync(join(PACKAGE, "node_modules", name), join(modules, name));
+    for (const [name, code] of Object.entries(files)) writeFileSync(join(this.folder, name), code);
+    t.after(async () => {
+      await Promise.all(this.#programs.map((program) => program.end("SIGKILL")));
+      if (!t.passed) this.#programs.forEach(({ command, output }) => t.diagnostic(`${command}\n${output}`));
+      rmSync(this.folder, { recursive: true, force: true, maxRetries: 10 });
+    });
+  }
+
+  /** Starts a command line of the form `VARIABLE=value node ...`, in its own process group. */
+  start(command) {
+    const script = replace(command, "node ", 'exec "$0" ');
+    const env = { PATH: process.env.PATH, TMPDIR: this.folder, ...PATIENT };
+    const child = spawn("sh", ["-c", script, process.execPath], { cwd: this.folder, env, detached: true });
+    const closed = once(child, "close").then(([code, signal]) => code ?? signal);
+    const program = {
+      command,
+      output: "",
+      type: (line) => child.stdin.write(`${line}\n`),
+      prints: (text) => until(`${command} prints ${text}`, () => program.output.includes(text)),
+      end(signal) {
+        if (child.exitCode === null && child.signalCode === null) process.kill(-child.pid, signal);
+        return closed;
+      },
+    };
+    for (const stream of [child.stdout, child.stderr]) stream.on("data", (text) => (program.output += text));
+    this.#programs.push(program);
+    return program;
+  }
+}
+
+test("the README's first example connects two workers without settings", OPTIONS, async (t) => {
+  const port = await stablePort();
+  let server = replace(block("README.md", "node:cluster"), "3000", port);
+  server = replace(server, "i < 4", "i < 2");
+  server = replace(server, 'socket.on("say"', 'socket.on("pid", (ack) => ack(process.pid)).on("say"');
+  new Project(t, { "server.mjs": server }).start("node server.mjs");
+
+  const byWorker = new Map();
+  await until("each worker has a client", async () => {
+    const client = await connect(t, port);
+    const pid = await client.emitWithAck("pid");
+    byWorker.get(pid)?.close();
+    return byWorker.set(pid, client).size === 2;
+  });
+  const [ann, bob] = byWorker.values();
+  await sayUntilHeard(ann, bob, "from Ann");
+  await sayUntilHeard(bob, ann, "from Bob");
+});
+
+test("the tutorial's servers and client have replay and presence", OPTIONS, async (t) => {
+  const printed = (...texts) => block("docs/tutorial.md", ...texts);
+  const withPorts = await mapPorts(["3001", "3002", "3003", "7001", "7002", "7003", "9001"]);
+  const [, client] = /<<'END'\n(.*)END\n/s.exec(printed("cat > client.mjs"));
+  const project = new Project(t, {
+    "server.mjs": withPorts(printed("keepMissed")) + printed("informPresence") + block("docs/shutdown.md", "closeInSlices"),
+    "client.mjs": client + printed("keepUp", '"roomcast/client"') + printed("listPresence"),
+  });
+  run("sh", ["-c", replace(printed("randomBytes"), "node ", '"$0" '), process.execPath], project.folder);
+  const serve = (id) => project.start(withPorts(printed(`ROOMCAST_ID=${id}`, "server.mjs")));
+  const [a, b, c] = ["a", "b", "c"].map(serve);
+  await Promise.all([a, b, c].map((server) => server.prints("listening on")));
+  const [ann, bob, carl] = [3001, 3002, 3003].map((port) => project.start(withPorts(`node client.mjs http://127.0.0.1:${port}`)));
+  await Promise.all([ann, bob, carl].map((each) => each.prints("3 in the lobby")));
+  ann.type("hello");
+  await carl.prints("> hello");
+
+  assert.equal(await c.end("SIGTERM"), 0);
+  await until("the list has shrunk", () => ann.output.match(/\d+ in the lobby/g).at(-1) === "2 in the lobby");
+  ann.type("while away");
+  await bob.prints("> while away");
+  serve("c");
+  await carl.prints("> while away");
+});
+
+test("the npm README's presence example groups clients by user", OPTIONS, async (t) => {
+  const port = await stablePort();
+  const printed = (text) => replace(block("src/nodejs/README.md", text), "3000", port);
+  const project = new Project(t, { "server.mjs": printed("informPresence"), "client.mjs": printed("listPresence") });
+  const server = project.start("node server.mjs");
+  await server.prints("[]");
+  const client = project.start("node client.mjs");
+  await client.prints("lobby Map(1) { 'ann' => 1 }");
+  await server.prints("ann came");
+  project.start("node client.mjs");
+  await client.prints("lobby Map(1) { 'ann' => 2 }");
+});
+
+for (const { signal, hasOwnNode } of [
+  { signal: "SIGINT", hasOwnNode: false },
+  { signal: "SIGTERM", hasOwnNode: true },
+]) {
+  test(`the shutdown code delivers the last emits on ${signal}, with ${hasOwnNode ? "its own" : "the adapter's"} node`, OPTIONS, async (t) => {
+    const remaining = await startServer();
+    const { client: bob } = await startClient(remaining, "/", { timeout: 60_000 });
+    t.after(() => {
+      bob.close();
+      return remaining.io.close();
+    });
+    let shutdown = block("docs/shutdown.md", "closeInSlices");
+    if (hasOwnNode) {
+      const diff = block("docs/shutdown.md", "setTimeout");
+      shutdown = replace(shutdown, diff.replace(/^\+.*\n/gm, "").replace(/^ /gm, ""), diff.replace(/^[+ ]/gm, ""));
+    }
+    const port = await stablePort();
+    const start = replace(block("src/nodejs/README.md", hasOwnNode ? "new Node" : 'io.emit("said"'), "3000", port);
+    const handlers = `
+      io.removeAllListeners("connection");
+      io.on("connection", (socket) => socket.on("say", (text) => io.emit("said", text)).on("disconnect", () => io.emit("gone", socket.id)));
+    `;
+    const settings = `ROOMCAST_SECRET=${SECRET} ROOMCAST_LISTEN=127.0.0.1:0 ROOMCAST_SEEDS=${remaining.node.address}`;
+    const server = new Project(t, { "server.mjs": start + handlers + shutdown }).start(`${settings} node server.mjs`);
+    const ann = await connect(t, port);
+    await sayUntilHeard(ann, bob, "linked");
+
+    const { id } = ann;
+    const gone = listen(bob, "gone");
+    assert.equal(await server.end(signal), 0);
+    await until("the emit of the disconnect handler has arrived", () => gone.flat().includes(id));
+    await until("the client is disconnected", () => !ann.connected);
+    assert.ok(ann.active, "the client tries to reconnect");
+  });
+}
+
+/** The page's only code block that contains all these texts. */
+function block(page, ...texts) {
+  const blocks = [...readFileSync(join(REPOSITORY, page), "utf8").matchAll(/^```\w*\n(.*?)^```/gms)].map(([, code]) => code);
+  const found = blocks.filter((code) => texts.every((text) => code.includes(text)));
+  assert.equal(found.length, 1, `${page} has one block with ${texts}`);
+  return found[0];
+}
+
+function replace(code, text, replacement) {
+  assert.ok(code.includes(text), `${text} is not in:\n${code}`);
+  return code.replace(text, () => replacement);
+}
+
+/** Returns a function that replaces each of these ports in a text with a different free one. */
+async function mapPorts(printed) {
+  const free = new Set();
+  while (free.size < printed.length) free.add(await stablePort());
+  return (text) => text.replace(new RegExp(printed.join("|"), "g"), (port) => [...free][printed.indexOf(port)]);
+}
+
+/** Retries until the server listens. */
+async function connect(t, port) {
+  const client = startConnecting(`http://127.0.0.1:${port}`, { reconnection: true, reconnectionDelay: 50, timeout: 60_000 });
+  t.after(() => client.close());
+  await until("the client is connected", () => client.connected);
+  return client;
+}
+
+/** Repeats the text, because the servers may not be linked yet. */
+async function sayUntilHeard(speaker, listener, text) {
+  const heard = listen(listener, "said");
+  await until(`"${text}" has arrived`, () => {
+    speaker.emit("say", text);
+    return heard.flat().includes(text);
+  });
+}
