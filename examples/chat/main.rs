@@ -88,7 +88,7 @@ async fn three() -> Result<(), BoxError> {
     if let Some(server) = &servers[0] {
         let kept = server.node.config().missed.time;
         say(format_args!(
-            "running servers keep messages for {kept:?}: a page that reconnects gets those it missed, or a warning"
+            "running servers keep messages for {kept:?}: a client that reconnects gets those it missed, or a warning"
         ));
     }
     let mut typed = typed();

@@ -2,7 +2,8 @@
 //! *page* is the client-side state that survives reconnects: its cursor, its position and its tickets.
 //!
 //! Invariant: "complete" is proven and never estimated. Every live server has responded, and no message that the page lacks can have
-//! disappeared. `docs/replay.md` has the contract and the client protocol, and `docs/design/replay.md` the reasons.
+//! disappeared. `docs/contract.md` has the guarantees, `docs/protocol.md` the client protocol, and `docs/design/replay.md`
+//! the reasons.
 //!
 //! | file | job |
 //! |---|---|

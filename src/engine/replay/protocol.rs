@@ -1,5 +1,5 @@
 //! The client protocol: the resume request that a page sends when it connects, and the control events that it receives (pure).
-//! `docs/replay.md` describes it.
+//! `docs/protocol.md` describes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -30,10 +30,10 @@ pub enum Incomplete {
     /// A server or an emitter without replay has emitted meanwhile.
     #[error("a server or emitter without replay sent messages")]
     Unkept,
-    /// The page sent a malformed `roomcast` field or an invalid ticket, or could not fit all its tickets into the field.
-    #[error("the page did not send a valid ticket")]
+    /// The client sent a malformed `roomcast` field or an invalid ticket, or could not fit all its tickets into the field.
+    #[error("the client did not send a valid ticket")]
     Invalid,
-    /// Not known yet, because a server is stalled or the client has disconnected. The page gets the verdict when there is one.
+    /// Not known yet, because a server is stalled or the client has disconnected. The client gets the verdict when there is one.
     #[error("a server has not responded yet")]
     Pending,
 }

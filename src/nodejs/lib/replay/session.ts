@@ -42,7 +42,7 @@ export class Session {
     private readonly onAbort: () => void,
   ) {
     socket.conn.once("close", onAbort);
-    closeOnDrop(socket.conn, () => host.warn("dropped", "a page was disconnected because uWebSockets.js dropped a message: raise `maxBackpressure`"));
+    closeOnDrop(socket.conn, () => host.warn("dropped", "disconnected a client because uWebSockets.js dropped a message: raise `maxBackpressure`"));
     this.version = native.version;
     this.gate(native.gated() ? [null] : []);
   }
