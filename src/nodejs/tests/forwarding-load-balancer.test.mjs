@@ -285,7 +285,7 @@ test("a server with a blocked event loop keeps forwarding WebSocket traffic", { 
   assert.equal((await once(client, "disconnect"))[0], "transport close");
 });
 
-test("forwarding supports several Socket.IO servers per process, HTTP servers attached later, and custom ids", { timeout: 250_000 }, async () => {
+test("forwarding supports several Socket.IO servers per process, HTTP servers attached later, and custom ids", { timeout: 250_000 }, async (t) => {
   const adapter = createAdapter({ listen: "127.0.0.1:0", secret: SECRET });
   const servers = ["one", "two"].map((name) => {
     const [io, http] = [new Server({ adapter }), createServer()];
@@ -294,6 +294,7 @@ test("forwarding supports several Socket.IO servers per process, HTTP servers at
     io.engine.generateId = ({ url }) => `${name} ${url.includes("transport") && ++last}`;
     return { io, http };
   });
+  t.after(() => Promise.all(servers.map(({ io }) => io.close())));
   await Promise.all(servers.map(({ http }) => http.listening || once(http, "listening")));
   const url = await balance(servers.map(({ http }) => `http://127.0.0.1:${http.address().port}`));
   const started = await startClients(url, 6);
@@ -302,7 +303,6 @@ test("forwarding supports several Socket.IO servers per process, HTTP servers at
   assert.ok(ids.every((id) => /^(one|two) \d+[\w-]{16}$/.test(id)), `${ids}`);
   assert.deepEqual(ids.map((id) => id.slice(0, -16)).toSorted(), sessions.toSorted());
   started.forEach((client) => client.disconnect());
-  await Promise.all(servers.map(({ io }) => io.close()));
 });
 
 test("@socket.io/sticky finds the worker of a session", { timeout: 250_000 }, async () => {

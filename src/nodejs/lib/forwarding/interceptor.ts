@@ -56,8 +56,8 @@ export class EngineIoInterceptor {
       onWebSocket: engine.onWebSocket?.bind(engine),
     };
     engine.on("flush", (socket, [packet]) => {
-      // Socket.IO 2 clients also use the session id as their socket id. A session that begins on a WebSocket has no further requests.
-      if (packet.type === "open" && socket.protocol === 4 && socket.transport.name !== "websocket") {
+      // Socket.IO 2 clients also use the session id as their socket id.
+      if (packet.type === "open" && socket.protocol === 4) {
         this.nameSession(socket, packet);
       }
     });
