@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use roomcast::{ClusterSecret, Node, ServerEvent, SocketInfo};
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
@@ -157,9 +157,19 @@ pub(crate) async fn run(command: &mut Command) -> String {
         .env_remove("ROOMCAST_SECRET")
         .env_remove(processes::EXTRA_CERTIFICATES)
         .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
         .kill_on_drop(true);
-    let output = timeout(DEADLINE, command.output()).await.expect("it ends").expect("it starts");
-    let text = [&output.stdout[..], &output.stderr].map(String::from_utf8_lossy).concat();
-    assert!(output.status.success(), "{command:?} failed:\n{text}");
+    let mut child = command.spawn().expect("it starts");
+    let (mut stdout, mut stderr) = (child.stdout.take().unwrap(), child.stderr.take().unwrap());
+    // These outlive the timeout, so that a program that hangs shows how far it got.
+    let (mut output, mut errors) = (Vec::new(), Vec::new());
+    let end = async {
+        tokio::try_join!(child.wait(), stdout.read_to_end(&mut output), stderr.read_to_end(&mut errors))
+    };
+    let end = timeout(DEADLINE, end).await;
+    let text = [&output[..], &errors].map(String::from_utf8_lossy).concat();
+    let Ok(end) = end else { panic!("{command:?} did not end:\n{text}") };
+    assert!(end.unwrap().0.success(), "{command:?} failed:\n{text}");
     text
 }
