@@ -44,8 +44,8 @@ class Project {
       output: "",
       type: (line) => child.stdin.write(`${line}\n`),
       prints: (text) => until(`${command} prints ${text}`, () => program.output.includes(text)),
-      end(signal) {
-        if (child.exitCode === null && child.signalCode === null) process.kill(-child.pid, signal);
+      end(signal, toGroup = true) {
+        if (child.exitCode === null && child.signalCode === null) process.kill(toGroup ? -child.pid : child.pid, signal);
         return closed;
       },
     };
@@ -145,6 +145,50 @@ for (const { signal, hasOwnNode } of [
     await until("the emit of the disconnect handler has arrived", () => gone.flat().includes(id));
     await until("the client is disconnected", () => !ann.connected);
     assert.ok(ann.active, "the client tries to reconnect");
+  });
+}
+
+for (const { signal, toGroup } of [
+  { signal: "SIGINT", toGroup: true },
+  { signal: "SIGTERM", toGroup: false },
+]) {
+  test(`a worker of node:cluster finishes its request after ${signal} to the ${toGroup ? "process group" : "primary"}`, OPTIONS, async (t) => {
+    const remaining = await startServer();
+    const { client: bob } = await startClient(remaining, "/", { timeout: 60_000 });
+    t.after(() => {
+      bob.close();
+      return remaining.io.close();
+    });
+    const port = await stablePort();
+    const worker = `
+      import { createServer } from "node:http";
+      import { createAdapter } from "roomcast";
+      import { Server } from "socket.io";
+      const http = createServer((request, response) => {
+        process.stdin.once("data", () => io.emit("late") && response.end("done"));
+        console.log("request is running");
+      });
+      const io = new Server(http.listen(${port}, "127.0.0.1"), { adapter: createAdapter() });
+      io.on("connection", (socket) => socket.on("say", (text) => io.emit("said", text)));
+      setInterval(() => http.listening || console.log("port is closed"), 100);
+    `;
+    const project = new Project(t, {
+      "primary.mjs": `${block("docs/shutdown.md", "cluster.workers")} cluster.setupPrimary({ exec: "worker.mjs" }); cluster.fork();`,
+      "worker.mjs": worker + block("docs/shutdown.md", "closeInSlices").replaceAll(".once(", ".on("),
+    });
+    const server = project.start(`ROOMCAST_SECRET=${SECRET} ROOMCAST_LISTEN=127.0.0.1:0 ROOMCAST_SEEDS=${remaining.node.address} node primary.mjs`);
+    await sayUntilHeard(await connect(t, port), bob, "linked");
+
+    const late = listen(bob, "late");
+    const body = fetch(`http://127.0.0.1:${port}`).then((response) => response.text(), String);
+    await server.prints("request is running");
+    server.output = "";
+    const ended = server.end(signal, toGroup);
+    await server.prints("port is closed");
+    server.type("finish");
+    assert.equal(await body, "done");
+    assert.equal(await ended, 0);
+    await until("the emit of the request has arrived", () => late.length === 1);
   });
 }
 
