@@ -56,6 +56,7 @@ if has kubectl "the commands"; then
     # Manifests of a user: a server with no more than the page asks for, one that sets all by itself, and a database.
     own=$out/own
     rm -rf "$own" && mkdir -p "$own" "$out/named" && cp -r examples/kubernetes/components "$own/"
+    cp examples/kubernetes/base/{service,disruption-budget}.yaml "$own/"
     block "kind: Kustomization" >"$own/kustomization.yaml"
     sed -i 's/^components:/&\n  - components\/network-policy/' "$own/kustomization.yaml"
     cat >>"$own/kustomization.yaml" <<'END'
