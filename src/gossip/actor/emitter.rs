@@ -83,9 +83,12 @@ impl Membership {
         }
         // Older servers omit a server that is merely stalled or cut off, so their lists do not show that one has gone.
         let exhaustive = lists.iter().filter(|(by, _)| by.knows(Extension::Retention)).count();
-        for peer in self.peers.servers.values().map(|entry| &entry.peer) {
+        for entry in self.peers.servers.values() {
+            let peer = &entry.peer;
             match listings.get(&(peer.id.as_str(), peer.incarnation.0)) {
                 Some(Listing { is_live: true, .. }) => peer.set_listed(true),
+                // ICMP errors are rate-limited, so this emitter may be the only witness of the crash.
+                _ if entry.has_crashed(peer.incarnation) => peer.set_listed(false),
                 away if away.map_or(0, |listing| listing.lists) < exhaustive => peer.set_listed(false),
                 _ => {}
             }

@@ -121,6 +121,37 @@ fn a_page_gets_the_messages_of_an_emitter_that_cannot_reach_its_server_and_ends(
     });
 }
 
+/// The partition hides the crash from the other servers, as the rate limit for ICMP errors can when several workers of a host crash.
+fn errors_after_a_hidden_crash(is_hidden_from_emitter: bool, expected: usize) {
+    directed(async |world| {
+        let emitter = world.connect_emitter().await;
+        world.rate = 0;
+        world.run(SECOND).await;
+        let partition = world.isolate(2).await;
+        if is_hidden_from_emitter {
+            world.cut_emitter(emitter, &[2]);
+        }
+        world.kill(2).await;
+        world.publish(emitter, Some(LOBBY), None);
+        world.run(2 * SECOND).await;
+        world.close_emitter(emitter);
+        world.run(24 * SECOND).await;
+        assert!(world.emitters().is_empty());
+        assert_eq!(world.emitter_errors.len(), expected, "{:?}", world.emitter_errors);
+        world.resume(partition).await;
+    });
+}
+
+#[test]
+fn an_emitter_reports_no_loss_for_a_dead_server_whose_crash_only_it_has_seen() {
+    errors_after_a_hidden_crash(false, 0);
+}
+
+#[test]
+fn an_emitter_reports_a_loss_for_a_dead_server_whose_crash_nobody_has_seen() {
+    errors_after_a_hidden_crash(true, 1);
+}
+
 #[test]
 fn a_page_that_is_away_is_told_of_messages_that_reached_no_server() {
     directed(async |world| {
