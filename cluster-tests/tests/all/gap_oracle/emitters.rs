@@ -121,7 +121,7 @@ fn a_page_gets_the_messages_of_an_emitter_that_cannot_reach_its_server_and_ends(
     });
 }
 
-/// The partition hides the crash from the other servers, as the rate limit for ICMP errors can when several workers of a host crash.
+/// The partition hides the crash from the other servers, as the rate limit for ICMP errors sometimes does.
 fn errors_after_a_hidden_crash(is_hidden_from_emitter: bool, expected: usize) {
     directed(async |world| {
         let emitter = world.connect_emitter().await;
