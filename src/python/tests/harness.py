@@ -13,6 +13,7 @@ import itertools
 import json
 import os
 import random
+import re
 import signal
 import socket
 import subprocess
@@ -37,6 +38,17 @@ WEB_SERVERS = {
     "granian": "granian {app} --interface asgi --port {port} --workers {workers}",
     "script": "{app}",
 }
+
+# Exceptions that these libraries also log without roomcast, when a connection closes at the wrong moment.
+UPSTREAM_RACES = [
+    # Engine.IO's driver gives Sanic a response after each WebSocket, even if the connection is half closed by then.
+    r"\nRuntimeError: Cannot call write\(\) after write_eof\(\)",
+    # gunicorn's gevent worker closes its listener between accepting a connection and handling it.
+    r"listener_name = listener.getsockname\(\)\n(?: .*\n)*OSError: \[Errno 9\]",
+    # Engine.IO's writer sends a close frame while the client or simple-websocket's reader closes the connection.
+    r"in writer\n +ws.close\(\)\n(?: .*\n)+.*simple_websocket/ws.py.* in close\n(?: .*\n)+"
+    r"(?:OSError: \[Errno 9\]|ConnectionResetError|\S+\.ConnectionClosed|\S+\.LocalProtocolError)",
+]
 
 # The processes of the current test and module, including those that have ended.
 started = []
@@ -111,6 +123,15 @@ class Process:
     @property
     def output(self):
         return "".join(self.lines)
+
+    @property
+    def tracebacks(self):
+        """Those in the output, except `UPSTREAM_RACES`. A process that runs may be in the middle of one, so this waits for its end."""
+        deadline = time.monotonic() + 5
+        while re.search(r"Traceback.*\n(?: .*\n)*\Z", output := self.output) and time.monotonic() < deadline:
+            time.sleep(0.02)
+        found = re.findall(r"Traceback.*\n?(?: .*\n)*.*", output)
+        return [text for text in found if not any(re.search(race, text) for race in UPSTREAM_RACES)]
 
     def is_running(self):
         return self.popen.poll() is None

@@ -118,4 +118,4 @@ def test_the_chat_spans_two_workers():
     pod.signal()
     assert pod.wait() == 0
     until(lambda: not any(client.connected for client in clients), lambda: clients)
-    assert "Traceback" not in pod.output
+    assert pod.tracebacks == []

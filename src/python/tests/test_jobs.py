@@ -165,7 +165,7 @@ def test_celery_with_prefork_loses_nothing(options, clients, room, redis_url):
     assert_delivered(clients, 12)
     worker.signal()
     assert worker.wait() == 0
-    assert "Traceback" not in worker.output
+    assert worker.tracebacks == []
 
 
 @pytest.mark.slow

@@ -35,7 +35,7 @@ def cluster(request, tmp_path_factory):
         modes = list(MODES) if request.param == "default" else ["asgi", "threading"]
         puppets = [Puppet(mode, SERIALIZER=request.param, **env) for mode in modes]
     yield [puppet.wait() for puppet in puppets]
-    assert [puppet.server.output for puppet in puppets if "Traceback" in puppet.server.output] == []
+    assert [text for puppet in puppets for text in puppet.server.tracebacks] == []
     for puppet in puppets:
         puppet.control.close()
         puppet.server.kill()

@@ -259,4 +259,4 @@ def test_the_log_survives_a_reload_of_gunicorn(mode, args):
     assert (client.received("said"), verdicts(client, "room")) == (["before the reload"], [None, None])
     server.signal()
     assert server.wait() == 0
-    assert "Traceback" not in server.output
+    assert server.tracebacks == []

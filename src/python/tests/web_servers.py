@@ -101,11 +101,7 @@ def ask(server, pid, action="state", text="-"):
 
 def complaints(server):
     """Warnings and errors of roomcast, and exceptions of any origin."""
-    # Engine.IO's driver gives Sanic a response after each WebSocket, and Sanic logs an error if the connection is half closed by then.
-    output = re.sub(r"Traceback.*\n(?: .*\n)+RuntimeError: Cannot call write\(\) after write_eof\(\)", "", server.output)
-    # With any application, gunicorn's gevent worker can close its listener between accepting a connection and handling it.
-    output = re.sub(r"Traceback.*\n(?: .*\n)+ +listener_name = listener.getsockname\(\)\n(?: .*\n)*OSError: \[Errno 9\]", "", output)
-    return re.findall(r"^(?:roomcast (?:WARNING|ERROR)|Traceback.*\n(?: .*\n)*|.*never (?:awaited|retrieved)).*", output, re.MULTILINE)
+    return re.findall(r"^(?:roomcast (?:WARNING|ERROR)|.*never (?:awaited|retrieved)).*", server.output, re.MULTILINE) + server.tracebacks
 
 
 def _links(server, source="127.0.0.1"):

@@ -10,7 +10,9 @@ import time
 
 import roomcast
 import socketio
+import thread_errors
 
+thread_errors.install()
 logging.basicConfig(format="%(name)s %(levelname)s %(message)s")
 IS_ASYNC = os.environ["MODE"] == "asgi"
 manager = roomcast.AsyncManager(keep_missed=True) if IS_ASYNC else roomcast.Manager(keep_missed=True)

@@ -138,6 +138,9 @@ class Puppet:
 
 
 if mode := os.environ.get("MODE"):
+    import thread_errors
+
+    thread_errors.install()
     logging.basicConfig(format="%(name)s %(levelname)s %(message)s")
     options = {"async_mode": mode, "serializer": serializer(os.environ.get("SERIALIZER", "default")), "ping_timeout": 120}
     if mode == "asgi":

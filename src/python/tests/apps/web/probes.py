@@ -5,6 +5,7 @@ import logging
 import os
 from collections import Counter
 
+import thread_errors
 from roomcast import _forwarding, _node
 
 OPTIONS = json.loads(os.environ.get("MANAGER", "{}"))
@@ -55,6 +56,7 @@ class _Log(logging.Handler):
         report("roomcast", record.levelname, self.format(record))
 
 
+thread_errors.install()
 _forwarding.Forwarding.forward = _count_forwarded
 _node.Node._answer = _report_batch
 logging.getLogger("roomcast").handlers = [_Log()]
