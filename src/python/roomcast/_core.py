@@ -10,6 +10,7 @@ from socketio import packet
 
 from . import _messages, _native, _options, _replay
 from ._codec import codec_for, frames_of
+from ._disconnects import HANDLER_SECONDS
 from ._errors import Error, LostError, logger, warn_once
 from ._membership import Membership, Running
 from ._namespace import Client, Namespace
@@ -20,8 +21,6 @@ from ._serving import Serving, refuse
 
 # How long a job's emit waits for the servers' confirmation.
 AUTO_FLUSH_SECONDS = 2
-# How long a client may outlast its session, because its disconnect handler still runs.
-HANDLER_SECONDS = 5
 # The timeout of the `call` that is being emitted.
 _call_timeout: contextvars.ContextVar[float | None] = contextvars.ContextVar("roomcast_call_timeout", default=None)
 

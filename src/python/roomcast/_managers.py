@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import socketio
 
-from . import _options
+from . import _disconnects, _options
 from ._cluster import Cluster
 from ._codec import codec_for
 from ._events import ClusterEvent, Member, ServerHandler
@@ -359,6 +359,12 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     def pre_connect(self, eio_sid: str, namespace: str) -> Any:
         with self._core.locked():
             return super().pre_connect(eio_sid, namespace)
+
+    def pre_disconnect(self, sid: str, namespace: str) -> Any:
+        with self._core.locked():
+            if internals := self._core.internals:
+                _disconnects.claim(sid, is_first=not internals.is_disconnected(sid, namespace))
+            return super().pre_disconnect(sid, namespace)
 
     def is_connected(self, sid: str, namespace: str) -> bool:
         with self._core.locked():

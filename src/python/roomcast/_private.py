@@ -14,6 +14,7 @@ import sys
 from collections.abc import Callable, Hashable
 from typing import Any, Protocol
 
+from . import _disconnects
 from ._errors import StartError
 from ._runtime import Task, call, run
 
@@ -22,9 +23,9 @@ Function = Callable[..., Any]
 Headers = list[tuple[str, str]]
 
 _SERVER_NEEDS = (
-    "_handle_connect _handle_eio_connect _handle_eio_disconnect _send_eio_packet _send_packet environ packet_class "
+    "_handle_connect _handle_disconnect _handle_eio_connect _handle_eio_disconnect _send_eio_packet _send_packet environ packet_class "
     "eio._async eio.generate_id eio.handle_request eio.sockets manager._generate_ack_id manager.basic_disconnect "
-    "manager.basic_enter_room manager.basic_leave_room manager.callbacks manager.rooms"
+    "manager.basic_enter_room manager.basic_leave_room manager.callbacks manager.pending_disconnect manager.rooms"
 )
 # In the environ of a request that another server has forwarded: its `Responder`.
 FORWARDED = "roomcast.forwarded"
@@ -82,6 +83,8 @@ class Internals:
         self._manager.basic_disconnect = hooks.on_disconnect
         self._hook_server(hooks)
         self._hook_driver(hooks)
+        if self.eio.async_mode == "threading":
+            self._hook_disconnects()
 
     def adapt(self, function: Callable[..., Task[Any]]) -> Function:
         """A coroutine function in the form that this server calls."""
@@ -123,6 +126,10 @@ class Internals:
 
     def handshake(self, eio_sid: str) -> Environ:
         return dict(self.server.environ.get(eio_sid, {}))
+
+    def is_disconnected(self, sid: str, path: str) -> bool:
+        """Also true while the client's disconnect handler runs."""
+        return sid not in self._manager.rooms.get(path, {}).get(None, ()) or sid in self._manager.pending_disconnect.get(path, ())
 
     def remove_callback(self, sid: str, ack: int) -> None:
         self._manager.callbacks.get(sid, {}).pop(ack, None)
@@ -167,6 +174,18 @@ class Internals:
         self.eio.on("connect", server._handle_eio_connect)
         self.eio.on("disconnect", server._handle_eio_disconnect)
         self.eio.generate_id = lambda: hooks.on_new_id(generate_id())
+
+    def _hook_disconnects(self) -> None:
+        server = self.server
+        handle_disconnect = server._handle_disconnect
+
+        def client_left(eio_sid: str, path: str | None, *args: Any, **kwargs: Any) -> None:
+            _disconnects.attempt(handle_disconnect, eio_sid, path, *args, **kwargs)
+            if sid := self._manager.sid_from_eio_sid(eio_sid, path or "/"):
+                _disconnects.wait_for_handler(sid)
+
+        server._handle_disconnect = client_left
+        server.disconnect = functools.wraps(server.disconnect)(functools.partial(_disconnects.attempt, server.disconnect))
 
     def _hook_driver(self, hooks: Hooks) -> None:
         """Wraps Engine.IO's driver, which already hides the differences between web servers."""
