@@ -31,13 +31,17 @@ pub(crate) fn block(page: &str, language: &str, text: &str) -> String {
 
 /// Runs a script in a shell with `roomcast` on the path. Returns whether it succeeded, and its output.
 pub(crate) async fn sh(script: &str) -> (bool, String) {
+    sh_within(DEADLINE, script).await
+}
+
+pub(crate) async fn sh_within(limit: Duration, script: &str) -> (bool, String) {
     let folder = processes::roomcast().parent().unwrap().display();
     let mut command = Command::new("sh");
     command
         .args(["-ec", &format!("PATH=\"{folder}:$PATH\"\n{script}")])
         .env("ROOMCAST_SECRET", processes::secret());
     let output =
-        timeout(DEADLINE, command.output()).await.unwrap_or_else(|_| panic!("it does not end: {script}"));
+        timeout(limit, command.output()).await.unwrap_or_else(|_| panic!("it does not end: {script}"));
     let output = output.unwrap();
     let printed = [output.stdout, output.stderr].concat();
     (output.status.success(), String::from_utf8(printed).unwrap())

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use crate::cli::{ROOT, block, blocks, sh};
+use crate::cli::{ROOT, block, blocks, sh, sh_within};
 use crate::processes::{self, Process};
 use crate::socketio_clients::{Clients, assert_all_received_in_order};
 
@@ -212,7 +212,8 @@ async fn a_split_is_tested_as_the_page_says() {
     let make = make.replace(&format!("--dev {url}"), "--dev --path ../roomcast/cluster-tests");
     let make = make.replace(url, "--path ../roomcast");
     let make = format!("cd {}\n{make}", folder.display());
-    let (is_success, printed) = sh(&make).await;
+    // `cargo add` waits for the registry, and for other cargo processes that hold the lock of its cache.
+    let (is_success, printed) = sh_within(10 * processes::DEADLINE, &make).await;
     assert!(is_success, "{printed}");
 
     let Split { server, changed, test } = Split::of(page);
