@@ -16,9 +16,12 @@ use crate::quic::wire::extensions::Extension;
 
 /// An emitter asks its seeds if no server has responded for this long: see [`Peer::is_quiet`](crate::peers::peer::Peer::is_quiet).
 const UNANSWERED_MS: u64 = 700;
+/// How much longer one member list may take to arrive than the next one.
+const LIST_DELAY_MS: u64 = 2_000;
 
 #[derive(Default)]
 pub(super) struct EmitterView {
+    /// Each time to live is replaced by the time at which it ends, except 0.
     lists: MemberLists,
     /// Whether no server responds. All of them may have been replaced.
     pub(super) is_searching: bool,
@@ -32,6 +35,8 @@ struct Listing<'a> {
     is_live: bool,
     /// The number of lists that name it, as live or as a server that seems dead but may return.
     lists: usize,
+    /// When the first list stops naming it, unless it returns.
+    expires_ms: Option<u64>,
 }
 
 impl Membership {
@@ -39,7 +44,12 @@ impl Membership {
     pub(super) fn follow_lists(&mut self, ctx: &mut Context<Self>) {
         let router = Arc::clone(self.router());
         let Some(retention) = &router.retention else { return };
-        retention.apply_lists(&router, |new| {
+        retention.apply_lists(&router, |mut new| {
+            let ttls =
+                new.iter_mut().flat_map(|(_, members)| members).filter_map(|(_, ttl_ms)| ttl_ms.as_mut());
+            for ttl_ms in ttls.filter(|ttl_ms| **ttl_ms > 0) {
+                *ttl_ms = self.now_ms().saturating_add(*ttl_ms);
+            }
             let mut lists = std::mem::take(&mut self.emitter.lists);
             let before = lists.len();
             lists.retain(|(peer, _)| {
@@ -72,23 +82,33 @@ impl Membership {
 
     fn apply_lists(&mut self, lists: &MemberLists, ctx: &mut Context<Self>) {
         let mut listings: HashMap<_, _> = HashMap::default();
-        for (record, ttl_ms) in lists.iter().flat_map(|(_, members)| members) {
+        for (record, expires_ms) in lists.iter().flat_map(|(_, members)| members) {
             let listing = listings.entry((&*record.id, record.incarnation)).or_insert(Listing {
                 record,
                 is_live: false,
                 lists: 0,
+                expires_ms: None,
             });
-            listing.is_live |= ttl_ms.is_none();
+            listing.is_live |= expires_ms.is_none();
+            listing.expires_ms = earliest(listing.expires_ms, expires_ms.filter(|at_ms| *at_ms > 0));
             listing.lists += 1;
         }
         // Older servers omit a server that is merely stalled or cut off, so their lists do not show that one has gone.
         let exhaustive = lists.iter().filter(|(by, _)| by.knows(Extension::Retention)).count();
-        for entry in self.peers.servers.values() {
+        let now_ms = self.now_ms();
+        for entry in self.peers.servers.values_mut() {
             let peer = &entry.peer;
-            match listings.get(&(peer.id.as_str(), peer.incarnation.0)) {
+            let listing = listings.get(&(peer.id.as_str(), peer.incarnation.0));
+            if let Some(listing) = listing {
+                entry.listing_expires_ms =
+                    earliest(entry.listing_expires_ms, listing.expires_ms).filter(|_| !listing.is_live);
+            }
+            match listing {
                 Some(Listing { is_live: true, .. }) => peer.set_listed(true),
                 // ICMP errors are rate-limited, so this emitter may be the only witness of the crash.
                 _ if entry.has_crashed(peer.incarnation) => peer.set_listed(false),
+                // The others have only given up on it, so it may still have clients. Its eviction reports the loss.
+                _ if entry.listing_expires_ms.is_some_and(|at_ms| at_ms <= now_ms + LIST_DELAY_MS) => {}
                 away if away.map_or(0, |listing| listing.lists) < exhaustive => peer.set_listed(false),
                 _ => {}
             }
@@ -111,4 +131,8 @@ impl Membership {
         // Every server of the lists has a peer now, with or without a link.
         self.deps.readiness.send_replace(Readiness::Ready);
     }
+}
+
+fn earliest(a_ms: Option<u64>, b_ms: Option<u64>) -> Option<u64> {
+    a_ms.into_iter().chain(b_ms).min()
 }

@@ -29,6 +29,8 @@ pub(super) struct Entry {
     pub(super) needed_ms: u64,
     /// Set while the server is known only from the member lists of others: until when this server lists it, too.
     pub(super) listed_until_ms: Option<u64>,
+    /// In an emitter, set while the server seems dead to all others: when the first of them stops listing it.
+    pub(super) listing_expires_ms: Option<u64>,
     /// Whether the server has sent a handshake. Until then, it has no clients, has already left, or is out of reach.
     pub(super) has_connected: bool,
     unanswered: Unanswered,
@@ -68,6 +70,7 @@ impl Entry {
             peer,
             needed_ms: now_ms,
             listed_until_ms: None,
+            listing_expires_ms: None,
             has_connected: false,
             unanswered: Unanswered::default(),
             has_crashed: Arc::default(),

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::emitter::DELIVERED;
-use super::world::{KEPT, LOBBY, SERVERS, World};
+use super::world::{self, KEPT, LOBBY, SERVERS, World};
 use super::{SECOND, directed, go_away, reconnect};
-use crate::processes;
+use crate::{processes, seeded};
 
 fn has(world: &World<'_>, id: usize) -> bool {
     world.clients[0].witness.got.contains_key(&id)
@@ -150,6 +150,28 @@ fn an_emitter_reports_no_loss_for_a_dead_server_whose_crash_only_it_has_seen() {
 #[test]
 fn an_emitter_reports_a_loss_for_a_dead_server_whose_crash_nobody_has_seen() {
     errors_after_a_hidden_crash(true, 1);
+}
+
+/// The other servers stop listing the silent one before the message expires. The seed decides whether the emitter evicts it first.
+#[test]
+fn an_emitter_reports_a_loss_for_a_message_late_in_a_partition() {
+    seeded::play([2, 3], |seed| {
+        world::play(seed, &async |world: &mut World<'_>| {
+            let emitter = world.connect_emitter().await;
+            world.rate = 0;
+            world.run(SECOND).await;
+            let partition = world.isolate(2).await;
+            world.cut_emitter(emitter, &[2]);
+            world.run(if seed.is_multiple_of(2) { 6 } else { 14 } * SECOND).await;
+            world.publish(emitter, Some("nobody's room"), None);
+            world.run(20 * SECOND).await;
+            world.close_emitter(emitter);
+            world.run(2 * SECOND).await;
+            assert!(world.emitters().is_empty());
+            assert_eq!(world.emitter_errors.len(), 1);
+            world.resume(partition).await;
+        });
+    });
 }
 
 #[test]
