@@ -252,8 +252,11 @@ class ServerHooks:
                 self._core.server.node.read()
             if backlog := session.backlog:
                 backlog.charge(sum(frame.charged for frame in frames))
+            found = self._core.find(sent.data["sid"], sent.namespace) if sent.packet_type == packet.CONNECT else None
+            if found:
+                self._internals.connect_early(found[1].sid, sent.namespace)
             session.write(frames)
-            if sent.packet_type == packet.CONNECT and (found := self._core.find(sent.data["sid"], sent.namespace)):
+            if found:
                 found[0].native.connected(found[1].number)
         return True
 

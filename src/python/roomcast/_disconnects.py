@@ -8,7 +8,7 @@ import contextvars
 import threading
 from collections.abc import Callable
 
-# How long to wait for a client's disconnect handler before its session is dropped, and again before the client is.
+# How long to wait for a client's disconnect handler before its session is dropped, the client is removed, or the worker ends.
 HANDLER_SECONDS = 5
 
 

@@ -352,6 +352,9 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
 
     def connect(self, sid: str, namespace: str) -> str | None:
         with self._core.locked():
+            if (internals := self._core.internals) and sid in internals.connected_early:
+                internals.connected_early.remove(sid)
+                return self._accept(sid, namespace)
             return self._accept(super().connect(sid, namespace), namespace)
 
     # python-socketio changes its lists of pending clients without a lock.

@@ -312,6 +312,8 @@ class Membership:
     def on_exit(self) -> None:
         if server := self.server:
             server.node.tickers.clear()
+            if server.serving and not self.is_async:
+                run(server.serving.sessions.wait_for_handlers())
             for pause in server.pauses_for_successor() if self._has_state() else ():
                 time.sleep(pause)
         self._is_exiting = True

@@ -14,6 +14,8 @@ import sys
 from collections.abc import Callable, Hashable
 from typing import Any, Protocol
 
+import socketio
+
 from . import _disconnects
 from ._errors import StartError
 from ._runtime import Task, call, run
@@ -70,6 +72,8 @@ class Internals:
         manager = self._manager = server.manager
         # Older versions count a client as connected while its connect handler runs.
         self.hides_pending_clients = hasattr(manager, "is_pre_connected")
+        # The clients between `connect_early` and python-socketio's own call.
+        self.connected_early: set[str] = set()
         # From the class, because an application factory gives the same manager to several servers in turn.
         self.enter_room: Function = functools.partial(type(manager).basic_enter_room, manager)
         self.leave_room: Function = functools.partial(type(manager).basic_leave_room, manager)
@@ -127,6 +131,12 @@ class Internals:
     def handshake(self, eio_sid: str) -> Environ:
         return dict(self.server.environ.get(eio_sid, {}))
 
+    def connect_early(self, sid: str, path: str) -> None:
+        """python-socketio counts a client as connected only after its CONNECT packet, and ignores other threads' calls until then."""
+        if self.eio.async_mode == "threading" and self.hides_pending_clients and self._manager.is_pre_connected(sid, path):
+            socketio.Manager.connect(self._manager, sid, path)
+            self.connected_early.add(sid)
+
     def is_disconnected(self, sid: str, path: str) -> bool:
         """Also true while the client's disconnect handler runs."""
         return sid not in self._manager.rooms.get(path, {}).get(None, ()) or sid in self._manager.pending_disconnect.get(path, ())
@@ -144,6 +154,7 @@ class Internals:
         open_session = server._handle_eio_connect
         close_session = server._handle_eio_disconnect
         send_packet = server._send_packet
+        drop_session = self.eio.disconnect
         generate_id = self.eio.generate_id
 
         async def connect(eio_sid: str, path: str | None, auth: Any) -> None:
@@ -166,6 +177,12 @@ class Internals:
             if not hooks.on_packet(eio_sid, packet):
                 await call(send_packet, eio_sid, packet)
 
+        async def drop(sid: str | None = None) -> None:
+            # Engine.IO calls this after a failed poll, and would delete the session while its disconnect handlers run.
+            session = self.eio.sockets.get(sid)
+            if session is None or session.closed or not session.closing:
+                await call(drop_session, sid)
+
         reasons = len(inspect.signature(close_session).parameters) - 1
         server._handle_connect = self.adapt(connect)
         server._handle_eio_connect = self.adapt(opened)
@@ -173,6 +190,7 @@ class Internals:
         server._send_packet = self.adapt(send)
         self.eio.on("connect", server._handle_eio_connect)
         self.eio.on("disconnect", server._handle_eio_disconnect)
+        self.eio.disconnect = self.adapt(drop)
         self.eio.generate_id = lambda: hooks.on_new_id(generate_id())
 
     def _hook_disconnects(self) -> None:

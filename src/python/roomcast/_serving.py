@@ -14,13 +14,12 @@ from ._forwarding import FAILED, Forwarding
 from ._node import Node
 from ._private import FORWARDED, Environ, Function, Internals
 from ._runtime import Condition, call
-from ._sessions import Session, Sessions
+from ._sessions import STEP_SECONDS, Session, Sessions
 
 # The length of a session id that names a Python or Node.js server.
 NAMED_ID_LENGTH = 36
 # How long the last clients get to close their connections, in steps of `STEP_SECONDS`.
 CLOSING_STEPS = 100
-STEP_SECONDS = 0.02
 # python-socketio's client disconnects if the response to a poll has more packets.
 PYTHON_CLIENT_PACKETS = 16
 
@@ -145,6 +144,7 @@ class Serving:
                 await self._node.runtime.sleep(STEP_SECONDS)
             for connection in self.sessions.connections.copy():
                 connection.abort()
+            await self.sessions.wait_for_handlers()
         except Error:
             pass  # the process exits, and has drained
         finally:

@@ -8,14 +8,16 @@ from typing import Any
 
 from engineio.exceptions import QueueEmpty
 
-from . import _messages, _native
+from . import _disconnects, _messages, _native
 from ._codec import Frame
+from ._errors import warn_once
 from ._node import Node
 from ._private import EngineSocket, Internals, abort_websocket
 from ._runtime import Runtime, call, current_task
 
 # How long a WebSocket may outlast its session, to write the last messages.
 LINGER_SECONDS = 20
+STEP_SECONDS = 0.02
 
 
 class Connection:
@@ -67,7 +69,7 @@ class Session:
         for _ in range(50):
             if not self.socket.is_busy():
                 break
-            await runtime.sleep(0.02)
+            await runtime.sleep(STEP_SECONDS)
         await self.close()
 
     async def end_poll(self) -> None:
@@ -115,6 +117,7 @@ class Sessions:
         self._node = node
         self._internals = internals
         self._deadlines: dict[Connection, float] = {}
+        self._handlers_deadline: float | None = None
         node.handlers["evict"] = self._on_evict
         node.tickers.append(self._abort_overdue)
 
@@ -131,6 +134,15 @@ class Sessions:
             elif self._internals.is_async:
                 # By the time that this runs, Engine.IO has queued its close packet, if it sends one.
                 self._node.runtime.spawn(session.end_poll())
+
+    async def wait_for_handlers(self) -> None:
+        """For a worker that ends. Disconnect handlers outlast their connections, so the web server does not wait for them."""
+        deadline = self._handlers_deadline = self._handlers_deadline or time.monotonic() + _disconnects.HANDLER_SECONDS
+        while unfinished := sum(session.is_closed for session in self.by_id.copy().values()):
+            if time.monotonic() > deadline:
+                warn_once(f"this worker ends before the disconnect handlers of {unfinished} clients have finished")
+                return
+            await self._node.runtime.sleep(STEP_SECONDS)
 
     @contextlib.contextmanager
     def track(self, websocket: Any) -> Iterator[Connection]:

@@ -1,5 +1,6 @@
 """With threads, a client can leave while the server disconnects it. Its handler runs once, and still has the request."""
 
+import json
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 
@@ -7,6 +8,8 @@ import flask
 import flask_socketio
 import pytest
 import roomcast
+import socketio
+import werkzeug.test
 from harness import DEADLINE_SECONDS, at_end
 from roomcast import _disconnects
 
@@ -118,3 +121,25 @@ def test_a_handler_that_has_failed_does_not_keep_the_session(scene):
 def test_a_handler_can_close_its_own_session(scene):
     scene.socketio.on_event("disconnect", lambda _: (scene.gone.append(flask.request.sid), scene.close()))
     scene.assert_gone_once(scene.start("kick"))
+
+
+@pytest.mark.parametrize("always_connect", [False, True])
+def test_a_client_can_be_disconnected_as_soon_as_it_knows_its_id(always_connect):
+    manager = roomcast.Manager()
+    server = socketio.Server(async_mode="threading", client_manager=manager, always_connect=always_connect, monitor_clients=False)
+    at_end(manager.stop)
+    gone = []
+    server.on("disconnect", lambda sid, _: gone.append(sid))
+    http = werkzeug.test.Client(socketio.WSGIApp(server))
+    path = "/socket.io/?EIO=4&transport=polling"
+    path += "&sid=" + json.loads(http.get(path).text[1:])["sid"]
+    connect = manager.connect
+
+    def disconnect_first(sid, namespace):
+        server.disconnect(json.loads(http.get(path).text[2:])["sid"])
+        return connect(sid, namespace)
+
+    manager.connect = disconnect_first
+    http.post(path, data="40")
+    assert (len(gone), manager.rooms) == (1, {})
+    assert http.get(path).text == "41"

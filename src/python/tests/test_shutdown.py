@@ -7,7 +7,8 @@ import signal
 from pathlib import Path
 
 import pytest
-from harness import js_clients, python_clients, until
+from harness import js_clients, python_clients, serve, until
+from puppets import MODES
 from web_servers import SETUPS, PinnedClient, ask, complaints, dial_all, find_workers, link_to, slow, start
 
 QUICK = ["uvicorn"]
@@ -75,6 +76,26 @@ def test_sigterm_closes_clients_in_batches_and_running_requests_still_emit(witne
     listener.close()
     assert all(f"disconnected {client.sid}" in server.output for client in clients)
     assert complaints(server) + complaints(witness) == []
+
+
+@pytest.mark.parametrize("mode", ["threading", *slow("gevent", "asgi")])
+def test_slow_disconnect_handlers_finish_with_their_sessions(witness, mode):
+    kind, _, *args = MODES[mode]
+    server = serve(kind, "farewell:app", *args, env={"MODE": mode, "ROOMCAST_CLUSTER": "ending"})
+    [listener] = js_clients(witness.url)
+    clients = js_clients(server.url, 2, transports=["websocket"]) + js_clients(server.url, 2, transports=["polling"])
+    server.signal()
+    server.wait()
+    until(lambda: all({client.sid: {}} in listener.received("farewell") for client in clients), lambda: listener.events)
+
+
+@pytest.mark.slow
+def test_a_disconnect_handler_that_hangs_is_reported_and_does_not_keep_the_worker():
+    server = serve("gunicorn", "farewell:app", "--threads=10", env={"MODE": "threading", "HANDLER_SECONDS": 600, "LIMIT": 0.1})
+    js_clients(server.url, 2, transports=["websocket"])
+    server.signal()
+    server.wait()
+    assert "before the disconnect handlers of 2 clients have finished" in server.output
 
 
 def test_the_poll_of_a_client_that_has_left_ends(witness):
