@@ -156,7 +156,7 @@ fn an_emitter_reports_a_loss_for_a_dead_server_whose_crash_nobody_has_seen() {
 #[test]
 fn an_emitter_reports_a_loss_for_a_message_late_in_a_partition() {
     seeded::play([2, 3], |seed| {
-        world::play(seed, &async |world: &mut World<'_>| {
+        world::play(seed, async |world: &mut World<'_>| {
             let emitter = world.connect_emitter().await;
             world.rate = 0;
             world.run(SECOND).await;
