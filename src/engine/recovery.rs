@@ -97,3 +97,18 @@ impl Lane {
         [RESERVED].into_iter().chain(digits).chain(self.sender.chars()).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn offsets_match_the_released_bytes() {
+        let mut recording = Recording::of("recovery offset");
+        let mut lane = Lane { sender: format!("{ENGINE_SENDER}f6b8ef07ef79-1"), last_us: 0 };
+        for name in ["first", "in the same microsecond"] {
+            recording.check_bytes(name, lane.next_offset(1_797_000_000_000_999));
+        }
+    }
+}

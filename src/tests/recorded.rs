@@ -2,9 +2,9 @@
 //!
 //! `recorded.txt` has one line for each kind of frame, response and gossip message, with its name and its bytes in hexadecimal. It also
 //! has the first byte of each kind of stream, which the link tests use. Lines are never changed. New messages get new lines when they are
-//! released. The lines for replay, surveys and taps are checked beside their private types, with a [`Recording`].
+//! released. The lines for other formats, such as replay, are checked beside their private types, with a [`Recording`].
 //!
-//! The JSON messages between Node.js servers are recorded in `src/nodejs/tests/released/messages.json`.
+//! The JSON messages between Node.js servers are recorded in `src/nodejs/tests/released`.
 
 use bytes::Bytes;
 use chitchat::Serializable;
@@ -14,6 +14,7 @@ use socketioxide_core::{Sid, Str, Value};
 use crate::base::trace::TraceContext;
 use crate::engine::presence::room_watch::RoomUpdate;
 use crate::gossip::chitchat::transport::read as read_gossip;
+use crate::peers::close::{CloseCode, End};
 use crate::quic::wire::acks::{NoAck, decode_ack, encode_ack};
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::recorded::{RECORDED, Recording, line};
@@ -252,6 +253,7 @@ fn extensions_match_the_released_bytes() {
         Extension::MemberTtl,
     ];
     recording.check_bytes("numbers", numbers.map(|extension| extension as u8));
+    recording.check_bytes("numbers of 0.4.0", [Extension::Retention as u8, Extension::HostReplicas as u8]);
     for (name, header) in [
         ("frame queued before", Header::QueuedBefore { before_us: 1 << 33 }),
         ("frame barrier", Header::Barrier { until_us: 1 << 33 }),
@@ -262,6 +264,15 @@ fn extensions_match_the_released_bytes() {
         let recorded = recording.check_bytes(name, encode(&header, b""));
         let (read, _) = decode_header(&recorded[LENGTH_BYTES..]).unwrap();
         assert_eq!(format!("{read:?}"), format!("{header:?}"));
+    }
+}
+
+#[test]
+fn goodbyes_match_the_released_bytes() {
+    let mut recording = Recording::of("close");
+    recording.check_bytes("code left", [CloseCode::Left as u8]);
+    for (name, end) in [("failed", End::Failed), ("stopped", End::Stopped), ("drained", End::Drained)] {
+        recording.check_bytes(&format!("reason {name}"), end.reason());
     }
 }
 

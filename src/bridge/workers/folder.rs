@@ -200,3 +200,25 @@ fn own_name() -> String {
 fn make_private(folder: &Path) -> io::Result<()> {
     fs::create_dir_all(folder)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn files_match_the_released_bytes() {
+        let mut recording = Recording::of("worker file");
+        let folder = Folder(std::env::temp_dir().join(format!("roomcast-test-{}", unique_name().unwrap())));
+        folder.turn_file().unwrap();
+        let turn = fs::read_dir(&folder.0).unwrap().next().unwrap().unwrap().file_name();
+        recording.check_bytes("name of the turn", turn.as_encoded_bytes());
+        let keys = ["one".to_owned(), "other".to_owned()];
+        let registration = folder.register(&keys, &7).unwrap();
+        recording.check_bytes("extension", registration.path.extension().unwrap().as_encoded_bytes());
+        recording.check_bytes("content", fs::read(&registration.path).unwrap());
+        assert_eq!(folder.list::<u8>(&keys[1..]).unwrap(), [7]);
+        drop(registration);
+        fs::remove_dir_all(folder.0).unwrap();
+    }
+}

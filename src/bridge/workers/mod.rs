@@ -251,3 +251,30 @@ fn trust(builder: &NodeBuilder) -> Vec<Vec<u8>> {
     let with_seeds = texts.iter().map(|text| format!("{text} {:?}", builder.seeds));
     with_seeds.map(|text| digest(&SHA256, text.as_bytes()).as_ref().to_vec()).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn records_match_the_released_bytes() {
+        let mut recording = Recording::of("worker record");
+        let secret = |byte: &str| ClusterSecret::parse(&byte.repeat(32)).unwrap();
+        let builder = || NodeBuilder::new().secret(secret("5e"));
+        let server = Record {
+            id: "a".into(),
+            address: Some(([127, 0, 0, 1], 7946).into()),
+            listen: Some("127.0.0.1:0".into()),
+            secret: Some(secret("5e").to_text()),
+            trust: trust(&builder()),
+        };
+        let with_settings = builder().seeds(["chat:7946-7947", "10.0.0.7:7946"]).also_accept(secret("6f"));
+        let emitter = Record { id: "b".into(), trust: trust(&with_settings), ..Record::default() };
+        for (name, record) in [("server", server), ("emitter with settings", emitter)] {
+            let recorded = recording.check_bytes(name, serde_json::to_vec(&record).unwrap());
+            let read: Record = serde_json::from_slice(&recorded).unwrap();
+            assert_eq!(serde_json::to_vec(&read).unwrap(), recorded);
+        }
+    }
+}

@@ -176,3 +176,25 @@ impl SharedPort {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn shares_match_the_released_bytes() {
+        let mut recording = Recording::of("worker port");
+        recording.check_bytes("services in keys", format!("{:?} {:?}", Service::Status, Service::Redis));
+        recording.check_bytes("lender prefix", lending::PREFIX);
+        let share = Share {
+            id: "a".into(),
+            bound: ([0, 0, 0, 0], 9001).into(),
+            lender: "7-00000000000000ff".into(),
+            private: Some(([127, 0, 0, 1], 40_000).into()),
+        };
+        let recorded = recording.check_bytes("share", serde_json::to_vec(&share).unwrap());
+        let read: Share = serde_json::from_slice(&recorded).unwrap();
+        assert_eq!(serde_json::to_vec(&read).unwrap(), recorded);
+    }
+}

@@ -56,6 +56,8 @@ mod tests {
 
     use super::*;
     use crate::base::ids::{Incarnation, NodeId};
+    use crate::quic::tls::ClusterSecret;
+    use crate::quic::wire::recorded::Recording;
     use crate::tests::cases;
 
     fn ids(keys: &[&str]) -> SessionIds {
@@ -110,5 +112,15 @@ mod tests {
         {
             assert_eq!(ids.read(wrong), None, "{wrong}");
         }
+    }
+
+    #[test]
+    fn an_id_matches_the_released_bytes() {
+        let mut recording = Recording::of("session");
+        let ids =
+            SessionIds::new(vec![ClusterSecret::parse(&"5e".repeat(32)).unwrap().session_key().unwrap()]);
+        let own = owner("a", 1_797_000_000_000_000);
+        let recorded = recording.check_bytes("id", ids.name("AAAAAAAAAAAAAAHs", own));
+        assert_eq!(ids.read(str::from_utf8(&recorded).unwrap()), Some(("AAAAAAAAAAAAAAHs", own)));
     }
 }

@@ -167,6 +167,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
+    use crate::quic::wire::recorded::Recording;
 
     #[tokio::test(start_paused = true)]
     async fn a_client_that_reads_nothing_loses_its_connection() {
@@ -175,5 +176,10 @@ mod tests {
         let begin = Instant::now();
         assert!(!splice(client, server).await.unwrap());
         assert_eq!(begin.elapsed(), STALL_TIME);
+    }
+
+    #[test]
+    fn the_refusal_matches_the_released_bytes() {
+        Recording::of("forwarding").check_body("refusal code", &REFUSED.into_inner());
     }
 }

@@ -1,4 +1,4 @@
-//! Wire compatibility of replay with 0.3.0: the current code must write the bytes in `src/tests/recorded.txt`, and read them to the same values.
+//! Wire compatibility of replay with releases: the current code must write the bytes in `src/tests/recorded.txt`, and read them to the same values.
 //!
 //! Fields of the same type have different values, so that a change of their order is detected.
 
@@ -12,14 +12,15 @@ use socketioxide_core::Value;
 
 use super::backfill::Query;
 use super::clock::Stamp;
+use super::emitters::Summary;
 use super::exchange::{Kind, Part, REQUEST, Request};
-use super::ledger::{End, Record};
+use super::ledger::{End, Host, Record};
 use super::log::Message;
 use super::offset::{Encoded, Offset};
 use super::protocol::{Control, ResumeRequest, Version};
 use super::publish::{FIRST_FLAG, HAS_TRAILER};
 use super::ticket::{Since, Ticket};
-use super::verdict::{Cursor, Horizon, Incomplete, Loss};
+use super::verdict::{ALL_EMITTERS, Cursor, Horizon, Incomplete, Loss};
 use super::{client_hash, legacy};
 use crate::base::ids::{Incarnation, InstanceId, NodeId};
 use crate::quic::tls::ClusterSecret;
@@ -147,6 +148,58 @@ fn response_parts_match_the_released_bytes() {
 }
 
 #[test]
+fn retention_matches_the_released_bytes() {
+    let mut recording = Recording::of("replay retention");
+    let newest = Offset { origin: A, number: 300 };
+    let query = Query {
+        room: ROOM,
+        position: Stamp(STAMP),
+        first_readable: Stamp(301),
+        cursor: vec![(A, 7), (ALL_EMITTERS, STAMP + 2)],
+    };
+    let fetch =
+        |queries| Kind::FetchWithEmitters { version: 9, emitters_version: 10, alive: vec![A, B], queries };
+    for (name, kind) in [
+        ("request fetch", fetch(Some(vec![query]))),
+        ("request fetch of all rooms", fetch(None)),
+        ("request journals", Kind::Journals(vec![newest, Offset { origin: B, number: 0 }])),
+        ("request emitter gap", Kind::EmitterGap(A)),
+    ] {
+        let request = Request {
+            stamp: Stamp(STAMP + 1),
+            horizon: HORIZON,
+            has_replay: true,
+            was_apart: false,
+            knows_emitters: true,
+            kind,
+        };
+        recording.check_body(name, &request);
+    }
+    let summary = Summary { newest, first_arrival: Stamp(STAMP), last_arrival: Stamp(STAMP + 1) };
+    for (name, part) in [
+        ("part emitters version", Part::EmittersVersion(300)),
+        ("part emitter", Part::Emitter(summary)),
+        ("part arrival", Part::Arrival(Stamp(STAMP))),
+    ] {
+        recording.check_body(name, &vec![part]);
+    }
+    for (parser, kind) in [("text", TEXT.kind), ("MessagePack", MSGPACK.kind)] {
+        let emitters = Some((Stamp(STAMP + 1), vec![A]));
+        let control = Control { position: Some(OFFSET), emitters, ..Control::default() };
+        recording.check_bytes(&format!("control in {parser}"), flushed(control, Version::Current, kind));
+    }
+}
+
+#[test]
+fn host_replicas_match_the_released_bytes() {
+    let mut recording = Recording::of("replay host");
+    recording.check_body("single until", &vec![Part::SingleHostUntil(Stamp(STAMP))]);
+    for (name, ip) in [("IPv4", "10.0.0.7"), ("IPv6", "fd00::7")] {
+        recording.check_body(name, &vec![Part::Host(Host { ip: ip.parse().unwrap(), until: Stamp(STAMP) })]);
+    }
+}
+
+#[test]
 fn the_exchange_with_0_2_0_matches_the_released_bytes() {
     let mut recording = Recording::of("replay legacy");
     recording.check_bytes("event", legacy::LEGACY_REQUEST);
@@ -208,21 +261,12 @@ fn control_events_match_the_released_bytes() {
         rejoined: [(None, None), (room("lobby"), Some(Incomplete::Evicted))].into(),
     };
     for (parser, kind) in [("text", TEXT.kind), ("MessagePack", MSGPACK.kind)] {
-        for (name, version, mut control) in [
+        for (name, version, control) in [
             ("hello", Version::Current, Control { is_hello: true, ..Control::default() }),
             ("update", Version::Current, update()),
             ("legacy events", Version::Legacy, update()),
         ] {
-            let sent = Cell::new(Vec::new());
-            control.flush(version, kind, |event| {
-                let bytes = match &event {
-                    Value::Str(text, _) => text.as_bytes(),
-                    Value::Bytes(bytes) => &bytes[..],
-                };
-                sent.set([&sent.take()[..], bytes].concat());
-                true
-            });
-            recording.check_bytes(&format!("{name} in {parser}"), sent.take());
+            recording.check_bytes(&format!("{name} in {parser}"), flushed(control, version, kind));
         }
     }
 }
@@ -242,6 +286,19 @@ fn the_resume_request_of_a_released_page_is_read() {
     assert_eq!(namespace.tickets, [(None, "x".into())]);
     assert_eq!(lobby.away_ms, Some(300));
     assert_eq!(lobby.tickets, [(Some("lobby".into()), "y".into())]);
+}
+
+fn flushed(mut control: Control, version: Version, kind: PayloadKind) -> Vec<u8> {
+    let sent = Cell::new(Vec::new());
+    control.flush(version, kind, |event| {
+        let bytes = match &event {
+            Value::Str(text, _) => text.as_bytes(),
+            Value::Bytes(bytes) => &bytes[..],
+        };
+        sent.set([&sent.take()[..], bytes].concat());
+        true
+    });
+    sent.take()
 }
 
 fn message(event: Encoded<'static>) -> Message {

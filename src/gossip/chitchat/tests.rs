@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
 use crate::quic::tls::ClusterName;
+use crate::quic::wire::recorded::Recording;
 
 fn addr(port: u16) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, 1], port))
@@ -357,4 +358,11 @@ async fn dropping_the_task_stops_gossip() {
     drop(nodes);
     sleep(Duration::from_secs(1)).await;
     assert!(gossip.upgrade().is_none());
+}
+
+#[test]
+fn goodbyes_match_the_released_bytes() {
+    let mut recording = Recording::of("goodbye");
+    recording.check_bytes("key", GOODBYES);
+    recording.check_bytes("tag", goodbye_tag(&name(1), Incarnation(1_797_000_000_000_000)).to_be_bytes());
 }

@@ -1,9 +1,12 @@
-//! Wire compatibility of surveys with 0.3.0: the current code must write the bytes in `src/tests/recorded.txt`, and read them to the same values.
+//! Wire compatibility of surveys with releases: the current code must write the bytes in `src/tests/recorded.txt`, and read them to the same values.
 
 use super::ServerMetrics;
 use super::exchange::{Message, respond};
 use super::summary::{Delivery, Linked, Phase, Summary, digest};
+use crate::engine::router::rejections::Rejection;
+use crate::gossip::departures::Departure;
 use crate::gossip::table::{Absence, Unlinked};
+use crate::peers::close::End;
 use crate::quic::wire::recorded::Recording;
 
 #[test]
@@ -42,6 +45,39 @@ fn states_match_the_released_bytes() {
     let absences = [Absence::Connecting, Absence::Leaving, Absence::Ended, Absence::Silent, Absence::Down];
     let recorded = recording.check_bytes("absences", serde_json::to_vec(&absences).unwrap());
     assert_eq!(serde_json::from_slice::<Vec<Absence>>(&recorded).unwrap(), absences);
+}
+
+#[test]
+fn departures_refusals_and_delivery_match_the_released_bytes() {
+    let mut recording = Recording::of("survey details");
+    let address = "10.0.0.9:7946".parse().unwrap();
+    let departure = |end| Departure {
+        id: "c".into(),
+        incarnation: 25,
+        address: (end == End::Vanished).then_some(address),
+        end,
+        age_ms: 26,
+        restart_age_ms: (end == End::Vanished).then_some(27),
+    };
+    let summary = Summary {
+        incarnation: Some(1_797_000_000_000_000),
+        awaits_application: true,
+        blocked_ms: 28,
+        departures: [End::Unknown, End::Vanished, End::Failed, End::Stopped, End::Drained]
+            .map(departure)
+            .into(),
+        refusals: vec![Rejection { address, reason: "why".into(), age_ms: 29 }],
+        delivery: Delivery {
+            loss_peers: vec!["a".into()],
+            lost_at_both_ends: 30,
+            replays: [("complete".into(), 31), ("lost".into(), 32)].into(),
+            ages_ms: [Some(33), None, Some(34)],
+        },
+        linked: None,
+        ..summary()
+    };
+    let recorded = recording.check_bytes("summary", serde_json::to_vec(&summary).unwrap());
+    assert_eq!(serde_json::from_slice::<Summary>(&recorded).unwrap(), summary);
 }
 
 fn summary() -> Summary {

@@ -2,15 +2,18 @@
 // messages, at most with additional fields.
 //
 // `released/messages.json` was recorded between two servers of that version, and is never edited. Ann is a client of the second server and
-// reconnects to the first one. Bob is a client of the second server, which closes.
+// reconnects to the first one. Bob is a client of the second server, which closes. `released/messages-0.4.0.json` has the additions of 0.4.0.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
+import { ParserPackets } from "../dist/parsers.js";
 import { Reader } from "../dist/records.js";
 import { startServer } from "./cluster.mjs";
+import { PARSERS } from "./fixtures/parsers.mjs";
 
 const RECORDED = JSON.parse(readFileSync(new URL("released/messages.json", import.meta.url)));
+const ADDED = JSON.parse(readFileSync(new URL("released/messages-0.4.0.json", import.meta.url)));
 const RECOVERY = "\0";
 const shown = JSON.parse(RECORDED.find(({ ask }) => ask === "Sockets").answer.slice(1));
 const ann = JSON.parse(find("take").answer).sessions[0].session;
@@ -177,4 +180,38 @@ test("a closing server hands its sessions over to the released version", async (
   adapter.persistSession(bob);
   await io.close();
   assert.deepEqual([...matched], ["heir", "hold", "inherit"].map(find));
+});
+
+test("the packets of custom parsers travel in the envelopes of 0.4.0", () => {
+  for (const { parser: name, data, kind, attachments, body } of ADDED.envelopes) {
+    const { parser } = PARSERS[name];
+    const packets = new ParserPackets(parser, new parser.Encoder(), "/chat");
+    const written = packets.encode(data);
+    assert.deepEqual([packets.kind, written.attachments, written.body.toString("hex")], [kind, attachments, body]);
+    assert.deepEqual(packets.decode({ body: Buffer.from(body, "hex"), attachments }), data);
+  }
+});
+
+test("a session is handed over with the offsets of emitters, as in 0.4.0", async (t) => {
+  const batches = [];
+  const { io, adapter, deliver } = await start(t, ({ ask }, payload) => {
+    const names = ask?.[3] ?? [];
+    if (names[0] === `${RECOVERY}inherit`) {
+      batches.push(JSON.parse(payload));
+    }
+    return RECORDED.find((recorded) => recorded.names?.[0] === names[0])?.answer;
+  });
+  deliver(ADDED.emitted);
+  adapter.persistSession(bob);
+  await io.close();
+  const offsetsOf = ({ entries, sessions }) => [entries.map(({ offset }) => offset), sessions.map(({ emitters }) => emitters)];
+  assert.deepEqual(batches.map(offsetsOf), [offsetsOf(ADDED.inherit)]);
+});
+
+test("a session from 0.4.0 does not get a message that an emitter sends again", async (t) => {
+  const { adapter } = await start(t, () => {});
+  const { sessions } = adapter.recovery;
+  // The log of the previous server no longer has the message.
+  sessions.unpack({ ...ADDED.inherit, entries: [] });
+  assert.deepEqual(sessions.clientsWith(ADDED.emitted.emit.except[0].slice(RECOVERY.length)), [bob.sid]);
 });
