@@ -4,7 +4,9 @@
 //! from there on. With a single seed, `RUST_LOG` enables the servers' logs.
 
 use std::env;
-use std::io::{BufRead, BufReader, Read};
+use std::fmt::Display;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::ops::AddAssign;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 
@@ -17,23 +19,55 @@ roomcast_testing::seeded_getrandom!();
 
 const SEED: &str = "ROOMCAST_SEED";
 const SEEDS: &str = "ROOMCAST_SEEDS";
+/// Precedes the JSON with which a child process reports its counts.
+const COUNTS: &str = "counts of the seed: ";
 
 /// Plays a test with each of these seeds. A test calls this once, and does nothing else.
 pub(crate) fn play(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) + Sync) {
-    let Some(seeds) = to_spawn(seeds, play) else { return };
+    if let Some(seeds) = to_spawn(seeds, play) {
+        run_children(seeds);
+    }
+}
+
+/// Like [`play`], and prints the sum of the counts that the plays return, even if the test passes.
+pub(crate) fn play_and_sum<T>(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) -> T + Sync)
+where
+    T: Default + AddAssign + Display + serde::Serialize + serde::de::DeserializeOwned,
+{
+    let name = test_name();
+    // Not `eprintln`, whose output is shown only for failed tests. One write keeps the lines of parallel tests apart.
+    let print = |counts: &T| _ = std::io::stderr().write_all(format!("{name}: {counts}\n").as_bytes());
+    let report = |seed| {
+        let counts = play(seed);
+        println!("{COUNTS}{}", serde_json::to_string(&counts).unwrap());
+        print(&counts);
+    };
+    let Some(seeds) = to_spawn(seeds, report) else { return };
+    let mut sum = T::default();
+    for output in run_children(seeds) {
+        let counts = output.lines().find_map(|line| line.strip_prefix(COUNTS));
+        sum += serde_json::from_str(counts.expect("the process reports its counts")).unwrap();
+    }
+    print(&sum);
+}
+
+/// Plays each seed in a child process, checks that all succeed, and returns the standard output of each.
+fn run_children(seeds: Vec<u64>) -> Vec<String> {
+    assert!(!seeds.is_empty(), "the test has no seed to play");
+    let mut outputs = Vec::new();
     let mut failed = Vec::new();
     for seed in seeds {
         let output = this_test(seed).output().unwrap();
-        assert!(
-            String::from_utf8_lossy(&output.stdout).contains("running 1 test"),
-            "the process has not found the test"
-        );
+        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(printed.contains("running 1 test"), "the process has not found the test");
+        outputs.push(printed);
         if !output.status.success() {
             eprintln!("{}", String::from_utf8_lossy(&output.stderr));
             failed.push(repeat(seed));
         }
     }
     assert!(failed.is_empty(), "the same again:\n{}", failed.join("\n"));
+    outputs
 }
 
 /// Like [`play`] with one seed, and checks that the seed repeats the history.

@@ -21,6 +21,16 @@ async fn replace(world: &mut World<'_>, count: usize) {
     }
 }
 
+/// Checks that a page gets new messages after a loss. If every room has reloaded, these are the only ones that the oracle can judge.
+async fn delivers_again(world: &mut World<'_>) {
+    world.run(10 * SECOND).await;
+    go_away(world).await;
+    reconnect(world, 0).await;
+    let id = world.say(0, Some(LOBBY), super::Source::Adapter);
+    world.run(SECOND).await;
+    assert!(has(world, id));
+}
+
 fn delivers_after_a_pause(pause: Duration, replaced: usize) {
     directed(async |world| {
         let emitter = world.connect_emitter().await;
@@ -155,7 +165,7 @@ fn an_emitter_reports_a_loss_for_a_dead_server_whose_crash_nobody_has_seen() {
 /// The other servers stop listing the silent one before the message expires. The seed decides whether the emitter evicts it first.
 #[test]
 fn an_emitter_reports_a_loss_for_a_message_late_in_a_partition() {
-    seeded::play([2, 3], |seed| {
+    seeded::play_and_sum([2, 3], |seed| {
         world::play(seed, async |world: &mut World<'_>| {
             let emitter = world.connect_emitter().await;
             world.rate = 0;
@@ -170,7 +180,8 @@ fn an_emitter_reports_a_loss_for_a_message_late_in_a_partition() {
             assert!(world.emitters().is_empty());
             assert_eq!(world.emitter_errors.len(), 1);
             world.resume(partition).await;
-        });
+            delivers_again(world).await;
+        })
     });
 }
 
@@ -204,6 +215,7 @@ fn a_connected_page_is_told_of_messages_whose_loss_only_another_server_hears_of(
         world.run(12 * SECOND).await;
         world.kill_emitter(emitter);
         assert_eq!(world.clients[0].witness.reasons().first(), Some(&"lost"));
+        delivers_again(world).await;
     });
 }
 

@@ -26,7 +26,7 @@ async fn kill_host(world: &mut World<'_>, host: usize) {
 #[test]
 fn every_verdict_is_right_when_hosts_crash() {
     let Some(()) = processes::slow() else { return };
-    seeded::play(1..=2, |seed| {
+    seeded::play_and_sum(1..=2, |seed| {
         world::play(seed, async |world| {
             share_hosts(world);
             for _ in 0..FAULTS {
@@ -52,7 +52,7 @@ fn every_verdict_is_right_when_hosts_crash() {
                 }
                 world.run_ms(0..6_000).await;
             }
-        });
+        })
     });
 }
 

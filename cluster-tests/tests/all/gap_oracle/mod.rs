@@ -1,6 +1,7 @@
 //! Replay in simulated clusters: servers and emitters end, stall and are partitioned, and an [`oracle`] judges every reconnect.
 //!
-//! `ROOMCAST_SEEDS=1000 cargo test --release -p roomcast-testing --test all gap_oracle::every_verdict` is the sweep.
+//! `ROOMCAST_SEEDS=1000 cargo test --release -p roomcast-testing --test all gap_oracle::every_verdict` is the sweep. Each test prints how
+//! often the oracle applied each [excuse](tally::Excuse).
 
 mod emitter;
 mod emitters;
@@ -8,6 +9,7 @@ mod hosts;
 mod oracle;
 mod page;
 mod server;
+mod tally;
 mod world;
 
 use std::time::Duration;
@@ -22,16 +24,16 @@ const FAULTS: usize = 9;
 
 #[test]
 fn every_verdict_is_right_whatever_happens() {
-    seeded::play(2..=if processes::runs_slow_tests() { 5 } else { 2 }, anything);
+    seeded::play_and_sum(2..=if processes::runs_slow_tests() { 5 } else { 2 }, anything);
 }
 
 #[test]
 fn a_seed_repeats_what_clients_get() {
     let Some(()) = processes::slow() else { return };
-    seeded::play_twice(1, anything);
+    seeded::play_twice(1, |seed| _ = anything(seed));
 }
 
-fn anything(seed: u64) {
+fn anything(seed: u64) -> tally::Tally {
     world::play(seed, async |world| {
         for _ in 0..FAULTS {
             let client = world.cluster.pick(0..CLIENTS as u64) as usize;
@@ -42,7 +44,7 @@ fn anything(seed: u64) {
             // Idle pages get neither messages nor positions for a long time.
             world.rate = world.pick(&[0, 5, 40, 40, 100]);
         }
-    });
+    })
 }
 
 async fn disturb_client(world: &mut World<'_>, client: usize) {
@@ -170,7 +172,7 @@ async fn roll_out(world: &mut World<'_>) {
 
 /// Plays a directed test with one seed. The oracle judges it, too.
 fn directed(test: impl AsyncFn(&mut World<'_>) + Sync) {
-    seeded::play([1], |seed| world::play(seed, &test));
+    seeded::play_and_sum([1], |seed| world::play(seed, &test));
 }
 
 /// Reconnects a client, and returns the reasons for all its incomplete replays so far.

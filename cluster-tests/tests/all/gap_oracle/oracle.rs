@@ -1,7 +1,8 @@
 //! Judges every replay verdict against the global history, which no single server knows.
 //!
 //! "Complete" implies that the page has every message since it joined, or since its last "incomplete". "Incomplete" implies that the stated
-//! reason holds. In addition, no page gets a message twice, out of order, or from before its join.
+//! reason holds. In addition, no page gets a message twice, out of order, or from before its join. Every exception is an [`Excuse`],
+//! and is counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::page::Room;
 use super::server::Source;
+use super::tally::{self, Excuse, Tally};
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -73,7 +75,7 @@ pub(super) struct PlainClient {
 
 impl PlainClient {
     /// Describes the first violation. Only a partition or a stall excuses a missing message.
-    pub(super) fn judge(&self, history: &History) -> Option<String> {
+    pub(super) fn judge(&self, history: &History, tally: &mut Tally) -> Option<String> {
         let got = self.got.lock();
         let mut newest = BTreeMap::new();
         for id in got.iter() {
@@ -81,19 +83,29 @@ impl PlainClient {
             if newest.insert(said.process, id) >= Some(id) {
                 return Some(format!("twice or out of order: {id} {said:?}"));
             }
-            if said.at + MOMENT < self.absent_until && !history.has_inexact_clocks(said.at..said.due) {
+            if said.at + MOMENT < self.absent_until && !tally.accepts(history.excuse_early(said.at..said.due))
+            {
                 return Some(format!("from before {:?}: {id} {said:?}", self.connected));
             }
         }
-        let is_owed = |said: &Said| {
-            said.source == Source::Emitter
-                && self.connected.start <= said.at
-                && said.due < self.connected.end
-                && !history.is_cut(&(said.at..said.due))
-                && !history.has_inexact_clocks(said.at..said.due)
-        };
-        let missing = history.said.iter().enumerate().find(|(id, said)| is_owed(said) && !got.contains(id));
-        missing.map(|missing| format!("missing in {:?}: {missing:?}", self.connected))
+        for (id, said) in history.said.iter().enumerate() {
+            if said.source != Source::Emitter || !self.connected.contains(&said.at) {
+                continue;
+            }
+            tally.plain_messages += 1;
+            if got.contains(&id) {
+                continue;
+            }
+            let excuse = tally::first([
+                (Excuse::ServerEndedFirst, said.due >= self.connected.end),
+                (Excuse::EmitterCutOff, history.is_cut(&(said.at..said.due))),
+                (Excuse::InexactClocks, history.has_inexact_clocks(said.at..said.due)),
+            ]);
+            if !tally.accepts(excuse) {
+                return Some(format!("missing in {:?}: {id} {said:?}", self.connected));
+            }
+        }
+        None
     }
 }
 
@@ -110,6 +122,8 @@ pub(super) struct Witness {
     pub(super) left: Duration,
     verdicts: Vec<Verdict>,
     pub(super) wrong: Vec<String>,
+    /// The excuses that were applied as messages arrived.
+    on_arrival: Tally,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -139,7 +153,8 @@ impl Witness {
         let may_repeat = said.source == Source::Unkept
             && now < said.at + 2 * SECOND
             && history.clock_jumps.iter().any(|jump| overlaps(&(said.at..now), &(*jump..*jump), NOTICED));
-        if self.got.insert(id, now).is_some() && !may_repeat {
+        let excuse = may_repeat.then_some(Excuse::TwiceAfterClockJump);
+        if self.got.insert(id, now).is_some() && !self.on_arrival.accepts(excuse) {
             self.wrong.push(format!("twice: {id} {said:?} at {now:?}"));
         }
         let newest = self.newest.entry((said.process, said.source, said.room.clone())).or_default();
@@ -149,13 +164,16 @@ impl Witness {
         let is_given_up = |silence: &Range<Duration>| {
             silence.end - silence.start >= GIVEN_UP && overlaps(&(said.at..said.at), silence, NOTICED)
         };
-        // There is no order across rooms from different `rejoin` calls.
-        if id < *newest
-            && is_owed
-            && said.also.is_none()
-            && !history.silences.iter().any(is_given_up)
-            && !history.may_be_unsent(said)
-        {
+        let excuse = || {
+            tally::first([
+                (Excuse::LateFromBeforeJoin, !is_owed),
+                // There is no order across rooms from different `rejoin` calls.
+                (Excuse::LateToTwoRooms, said.also.is_some()),
+                (Excuse::LateAfterGiveUp, history.silences.iter().any(is_given_up)),
+                (Excuse::LateAfterCrash, history.excuse_unsent(said).is_some()),
+            ])
+        };
+        if id < *newest && !self.on_arrival.accepts(excuse()) {
             self.wrong.push(format!("order: {id} {said:?} after {newest}, at {now:?}"));
         }
         if said.also.is_none() {
@@ -163,7 +181,7 @@ impl Witness {
         }
         let is_early =
             self.admitted.iter().all(|(room, admitted)| !said.is_for(room) || said.at + MOMENT < *admitted);
-        if is_early && !history.has_inexact_clocks(said.at..now) {
+        if is_early && !self.on_arrival.accepts(history.excuse_early(said.at..now)) {
             self.wrong.push(format!(
                 "rights: {id} {said:?} at {now:?}, admitted {:?}",
                 self.admitted.get(&said.room)
@@ -205,83 +223,128 @@ impl Witness {
     }
 
     /// Describes each violation. A later crash can excuse a missing message, so this needs the complete history.
-    pub(super) fn judge(&self, history: &History) -> Vec<String> {
+    pub(super) fn judge(&self, history: &History, tally: &mut Tally) -> Vec<String> {
         let mut wrong = self.wrong.clone();
+        // Several verdicts cover the same message, which counts once.
+        let mut covered = BTreeSet::new();
+        let mut excused = BTreeSet::new();
         for verdict in &self.verdicts {
-            let Verdict { room, membership, left, asked, at, reason } = verdict;
-            let lacked = |owed: Range<Duration>, until: Duration| -> Vec<(usize, &Said)> {
-                let said = history
-                    .said
-                    .iter()
-                    .enumerate()
-                    .filter(|(_, said)| said.is_for(room) && owed.contains(&said.at));
-                said.filter(|(id, _)| self.got.get(id).is_none_or(|got| *got > until)).collect()
-            };
-            let owed = membership.owed_from + MOMENT..asked.saturating_sub(MOMENT);
-            let Some(reason) = reason else {
-                let mut missing = lacked(owed, *at);
-                // A connected page is only guaranteed the messages that are kept for replay.
-                let is_owed =
-                    |said: &Said| said.due < *asked && (said.source != Source::Unkept || said.at > *left);
-                missing.retain(|(_, said)| is_owed(said) && !history.may_be_unsent(said));
-                if let Some(first) = missing.first() {
-                    wrong.push(format!(
-                        "wrongly complete: {verdict:?} lacks {} messages, first {first:?}",
-                        missing.len()
-                    ));
+            if let Some(reason) = &verdict.reason {
+                if !tally.accepts(self.excuse_incomplete(verdict, reason, history)) {
+                    wrong.push(format!("no such reason: {verdict:?}"));
                 }
                 continue;
-            };
-            let gap = history.gap_start(membership.live_until)..*at;
-            // An idle page has a position that is up to a ping old.
-            let since_position = history.gap_start(gap.start.saturating_sub(25 * SECOND))..*at;
-            let to_room =
-                || history.said.iter().filter(|said| said.is_for(room) && since_position.contains(&said.at));
-            let holds = match reason.as_str() {
-                "expired" => {
-                    let is_expired =
-                        |said: &Said, after| said.at + history.kept + after < *at + history.jumped(&gap);
-                    // No server knows how much of an interrupted replay the page received.
-                    let missed = lacked(
-                        membership.live_until.saturating_sub(*at - gap.start + SECOND)..*at,
-                        membership.live_until,
-                    );
-                    // An emitter may deliver a message long after it was emitted.
-                    let mut delayed = lacked(Duration::ZERO..*at, membership.live_until);
-                    delayed.retain(|(_, said)| said.source == Source::Emitter && said.due >= gap.start);
-                    missed.iter().chain(&delayed).any(|(_, said)| is_expired(said, Duration::ZERO))
-                        || to_room().any(|said| is_expired(said, 35 * SECOND))
+            }
+            let mut missing = Vec::new();
+            for (id, said) in history.said_to(&verdict.room, verdict.membership.owed_from..verdict.asked) {
+                covered.insert(id);
+                if !self.lacks(id, verdict.at) {
+                    continue;
                 }
-                "evicted" => room.as_deref() == Some(BUSY),
-                "unkept" => {
-                    // A server does not know the room of a broadcast that it has dropped at the full buffer of a connected page.
-                    let is_dropped = |(id, said): (usize, &Said)| {
-                        let is_owed =
-                            self.admitted.contains_key(&said.room) && (*asked..*at).contains(&said.at);
-                        said.source == Source::Unkept && is_owed && !self.got.contains_key(&id)
-                    };
-                    to_room().any(|said| said.source == Source::Unkept)
-                        || history.said.iter().enumerate().any(is_dropped)
+                match verdict.excuse_missing(said, history) {
+                    Some(excuse) => _ = excused.insert((id, excuse)),
+                    None => missing.push((id, said)),
                 }
-                "lost" => history.may_have_lost(&gap) || history.may_have_given_up(&gap),
-                _ => false,
-            };
-            if !holds {
-                wrong.push(format!("no such reason: {verdict:?}"));
+            }
+            if let Some(first) = missing.first() {
+                wrong.push(format!(
+                    "wrongly complete: {verdict:?} lacks {} messages, first {first:?}",
+                    missing.len()
+                ));
             }
         }
+        tally.verdicts += self.verdicts.len();
+        tally.messages += covered.len();
+        excused.into_iter().for_each(|(_, excuse)| tally.count(excuse));
+        *tally += self.on_arrival.clone();
         wrong
+    }
+
+    /// Why the stated reason of an incomplete verdict holds.
+    fn excuse_incomplete(&self, verdict: &Verdict, reason: &str, history: &History) -> Option<Excuse> {
+        let Verdict { room, membership, asked, at, .. } = verdict;
+        let gap = history.gap_start(membership.live_until)..*at;
+        // An idle page has a position that is up to a ping old.
+        let since_position = history.gap_start(gap.start.saturating_sub(25 * SECOND))..*at;
+        let mut to_room = history.said_to(room, since_position).map(|(_, said)| said);
+        match reason {
+            "expired" => {
+                let is_expired =
+                    |said: &Said, after| said.at + history.kept + after < *at + history.jumped(&gap);
+                let expired_since = |start: Duration| {
+                    let lacked = history
+                        .said_to(room, start..*at)
+                        .filter(|(id, _)| self.lacks(*id, membership.live_until));
+                    lacked.map(|(_, said)| said).filter(|said| is_expired(said, Duration::ZERO))
+                };
+                // No server knows how much of an interrupted replay the page received.
+                let missed_from = membership.live_until.saturating_sub(*at - gap.start + SECOND);
+                // An emitter may deliver a message long after it was emitted.
+                let is_delayed = |said: &Said| said.source == Source::Emitter && said.due >= gap.start;
+                tally::first([
+                    (Excuse::MissedExpired, expired_since(missed_from).next().is_some()),
+                    (Excuse::DelayedExpired, expired_since(Duration::ZERO).any(is_delayed)),
+                    (Excuse::ExpiredSincePosition, to_room.any(|said| is_expired(said, 35 * SECOND))),
+                ])
+            }
+            "evicted" => (room.as_deref() == Some(BUSY)).then_some(Excuse::BusyRoomEvicted),
+            "unkept" => {
+                // A server does not know the room of a broadcast that it has dropped at the full buffer of a connected page.
+                let is_dropped = |(id, said): (usize, &Said)| {
+                    let is_owed = self.admitted.contains_key(&said.room) && (*asked..*at).contains(&said.at);
+                    said.source == Source::Unkept && is_owed && !self.got.contains_key(&id)
+                };
+                tally::first([
+                    (Excuse::UnkeptInGap, to_room.any(|said| said.source == Source::Unkept)),
+                    (Excuse::UnkeptDropped, history.said.iter().enumerate().any(is_dropped)),
+                ])
+            }
+            "lost" => history.excuse_lost(&gap),
+            _ => None,
+        }
+    }
+
+    /// Whether the page did not have the message at that time.
+    fn lacks(&self, id: usize, at: Duration) -> bool {
+        self.got.get(&id).is_none_or(|got| *got > at)
+    }
+}
+
+impl Verdict {
+    /// Why this complete verdict holds although the page lacks the message.
+    fn excuse_missing(&self, said: &Said, history: &History) -> Option<Excuse> {
+        let excuse = tally::first([
+            (Excuse::EmittedAtJoin, said.at < self.membership.owed_from + MOMENT),
+            (Excuse::EmittedAtReconnect, said.at + MOMENT >= self.asked),
+            (Excuse::NotYetDue, said.due >= self.asked),
+            // A connected page is only guaranteed the messages that are kept for replay.
+            (Excuse::UnkeptWhileConnected, said.source == Source::Unkept && said.at <= self.left),
+        ]);
+        excuse.or_else(|| history.excuse_unsent(said))
     }
 }
 
 impl History {
-    /// Whether the message may have been lost with its server before any peer had it. The guarantee excludes that case.
-    fn may_be_unsent(&self, said: &Said) -> bool {
+    /// The messages to a room in a period, with their ids.
+    fn said_to(&self, room: &Room, during: Range<Duration>) -> impl Iterator<Item = (usize, &Said)> {
+        self.said.iter().enumerate().filter(move |(_, said)| said.is_for(room) && during.contains(&said.at))
+    }
+
+    /// Why the message may have been lost with its server before any peer had it. The guarantee excludes that case.
+    fn excuse_unsent(&self, said: &Said) -> Option<Excuse> {
+        let crash = self.crashes.get(&said.process)?;
         let is_cut_off =
             self.silences.iter().any(|silence| overlaps(&(said.at..said.at + MOMENT), silence, NOTICED));
-        self.crashes
-            .get(&said.process)
-            .is_some_and(|crash| *crash < said.at + 100 * MS || is_cut_off || said.source == Source::Unkept)
+        tally::first([
+            (Excuse::CrashBeforeSend, *crash < said.at + 100 * MS),
+            (Excuse::CrashAfterSilence, is_cut_off),
+            (Excuse::CrashAfterUnkept, said.source == Source::Unkept),
+        ])
+    }
+
+    /// Why a message that was in flight in this period may reach a client that joined after it was emitted.
+    fn excuse_early(&self, during: Range<Duration>) -> Option<Excuse> {
+        self.has_inexact_clocks(during).then_some(Excuse::EarlyByInexactClocks)
     }
 
     /// Whether an emitter may have been unable to reach a running server.
@@ -328,8 +391,8 @@ impl History {
         })
     }
 
-    /// Whether a crash follows another server's end, peers gave up on a server, a clock jumped, or no server was left to take over.
-    fn may_have_lost(&self, gap: &Range<Duration>) -> bool {
+    /// Why the servers may have lost messages of the gap.
+    fn excuse_lost(&self, gap: &Range<Duration>) -> Option<Excuse> {
         let during = |times: &[Range<Duration>]| times.iter().any(|time| overlaps(gap, time, Duration::ZERO));
         let crashes: BTreeSet<_> = self.crashes.iter().filter(|(_, at)| gap.contains(*at)).collect();
         let has_single_copies = |crash: Duration| {
@@ -341,15 +404,19 @@ impl History {
             self.silences.iter().any(|silence| overlaps(silence, &(*crash..*crash), NOTICED))
                 && overlaps(gap, &(*crash..*crash + GIVEN_UP + NOTICED), NOTICED)
         };
-        crashes.len() > 1
-            || self.crashes.values().any(is_unconfirmed)
-            || crashes.iter().any(|(_, at)| has_single_copies(**at))
-            || self
-                .silences
-                .iter()
-                .any(|silence| silence.end - silence.start >= GIVEN_UP && overlaps(gap, silence, NOTICED))
-            || self.clock_jumps.iter().any(|jump| overlaps(gap, &(*jump..*jump), 30 * SECOND))
-            || (during(&self.alone) && during(&self.drains))
+        let is_given_up = |silence: &Range<Duration>| {
+            silence.end - silence.start >= GIVEN_UP && overlaps(gap, silence, NOTICED)
+        };
+        let is_recent = |jump: &Duration| overlaps(gap, &(*jump..*jump), 30 * SECOND);
+        tally::first([
+            (Excuse::SeveralCrashes, crashes.len() > 1),
+            (Excuse::UnconfirmedCrash, self.crashes.values().any(is_unconfirmed)),
+            (Excuse::CrashWithOneCopy, crashes.iter().any(|(_, at)| has_single_copies(**at))),
+            (Excuse::ServerGivenUp, self.silences.iter().any(is_given_up)),
+            (Excuse::ClockJump, self.clock_jumps.iter().any(is_recent)),
+            (Excuse::NoSuccessor, during(&self.alone) && during(&self.drains)),
+            (Excuse::EmitterGaveUp, self.may_have_given_up(gap)),
+        ])
     }
 }
 

@@ -14,6 +14,7 @@ use super::emitter::Job;
 use super::oracle::{BUSY, History, Membership, PlainClient, Said, Witness};
 use super::page::{Page, Room};
 use super::server::{Command, Connection, Memberships, Source, serve};
+use super::tally::Tally;
 
 /// Half of the servers run at first. The others are for rolling updates.
 pub(super) const SERVERS: usize = 6;
@@ -80,14 +81,16 @@ struct Link {
 }
 
 /// Plays a test, and judges every verdict that the pages received.
-pub(super) fn play(seed: u64, test: impl AsyncFnOnce(&mut World<'_>)) {
+pub(super) fn play(seed: u64, test: impl AsyncFnOnce(&mut World<'_>)) -> Tally {
+    let mut tally = Tally::default();
     let configure =
         |config: &mut roomcast::Config| (config.missed.time, config.missed.memory_bytes) = (KEPT, 1 << 20);
     Cluster::simulate(Setup { servers: SERVERS, seed, configure, ..Setup::default() }, async |cluster| {
         let mut world = World::new(cluster).await;
         test(&mut world).await;
-        world.finish().await;
+        tally = world.finish().await;
     });
+    tally
 }
 
 impl<'c> World<'c> {
@@ -484,8 +487,8 @@ impl<'c> World<'c> {
         self.command(server, Command::Connect(Connection { auth, send: sent, packets }));
     }
 
-    /// Reconnects every page once more, so that all its messages are judged.
-    pub(super) async fn finish(&mut self) {
+    /// Reconnects every page once more, so that all its messages are judged. Returns the counts since the start of the play.
+    pub(super) async fn finish(&mut self) -> Tally {
         self.rate = 0;
         self.is_busy = false;
         self.finish_emitters().await;
@@ -499,8 +502,10 @@ impl<'c> World<'c> {
             assert!(self.now() < end, "client {client} gets no verdict");
             self.tick().await;
         }
+        let mut tally = Tally::default();
         for (index, client) in self.clients.iter().enumerate() {
-            let wrong = client.witness.judge(&self.history);
+            assert!(client.witness.verdicts() > 0, "client {index} has no verdict to judge");
+            let wrong = client.witness.judge(&self.history, &mut tally);
             assert!(wrong.is_empty(), "client {index}:\n{}", wrong[..wrong.len().min(5)].join("\n"));
             trace::line(format_args!(
                 "client {index} had {} verdicts: {:?}",
@@ -509,8 +514,14 @@ impl<'c> World<'c> {
             ));
         }
         for (process, client) in &self.plain {
-            assert_eq!(client.judge(&self.history), None, "the client without replay of process {process}");
+            assert_eq!(
+                client.judge(&self.history, &mut tally),
+                None,
+                "the client without replay of process {process}"
+            );
         }
+        assert!(tally.verdicts > 0 && tally.messages > 0, "the play proves nothing: {tally}");
+        tally
     }
 
     /// Whether all rooms of a client are live.
