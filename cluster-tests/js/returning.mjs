@@ -15,6 +15,8 @@ const clients = [];
 const pairs = new Set();
 let servers = [];
 let turn = 0;
+// The parser option of all clients.
+let options = {};
 // The baseline per room and server: the ledger only expects messages with a higher number.
 let from = new Map();
 let returns = 0;
@@ -22,6 +24,7 @@ let incomplete = 0;
 let waits = [];
 
 const proxy = net.createServer((client) => {
+  if (servers.length === 0) return client.destroy();
   const [host, port] = servers[turn++ % servers.length].split(":");
   const server = net.connect(Number(port), host);
   const pair = () => [client, server].forEach((socket) => socket.destroy());
@@ -40,8 +43,9 @@ class Client {
   decided = new Set();
   // The number of messages with a corrupted payload.
   broken = 0;
+  hasReturned = false;
 
-  constructor(number, url, rooms, options, keepUp) {
+  constructor(number, url, rooms, keepUp) {
     this.rooms = rooms;
     const socket = io(url, { forceNew: true, autoConnect: false, reconnectionDelayMax: 1000, timeout: 10000, transports: ["websocket"], ...options });
     socket.auth = { rooms };
@@ -65,6 +69,7 @@ class Client {
     // The server's own result is also false while the verdict is pending.
     socket.on("joined", (_isWhole, us) => {
       this.joined = true;
+      this.hasReturned = true;
       returns += 1;
       waits.push(us / 1000);
     });
@@ -99,13 +104,13 @@ const operations = {
   },
   // Each client joins two of the rooms, or with `isAlone` a room of its own. Clients take `keepUp` from `packages` in rotation.
   connect({ count, rooms, isAlone, parser, packages }) {
-    const options = parser === "msgpack" ? { parser: msgpack } : {};
+    options = parser === "msgpack" ? { parser: msgpack } : {};
     const url = `http://127.0.0.1:${proxy.address().port}`;
     for (let i = 0; i < count; i += 1) {
       const number = clients.length;
       const names = isAlone ? [number] : [number % rooms, (number + 1) % rooms];
       const { keepUp } = require(`${packages[number % packages.length]}/dist/client.js`);
-      clients.push(new Client(number, url, [...new Set(names)].map((room) => `room${room}`), options, keepUp));
+      clients.push(new Client(number, url, [...new Set(names)].map((room) => `room${room}`), keepUp));
     }
   },
   joined() {
@@ -114,11 +119,29 @@ const operations = {
   decided() {
     return clients.filter(({ joined, decided, rooms }) => joined && [null, ...rooms].every((room) => decided.has(room))).length;
   },
-  // `said` holds the number of the last message sent to each room, which may have had no recipient.
+  heard() {
+    return clients.filter(({ others }) => others.length > 0).length;
+  },
+  // `said` holds the number of the last message sent to each room, which may have had no recipient. Returns the baseline.
   begin({ said }) {
     from = newest();
     for (const [key, last] of Object.entries(said)) from.set(key, Math.max(from.get(key) ?? -1, last));
     [returns, incomplete, waits] = [0, 0, []];
+    clients.forEach((client) => (client.hasReturned = false));
+    return Object.fromEntries(from);
+  },
+  // Returns a number above `after` up to which the messages of `key` have reached each of `peers`. A client without replay listens on
+  // each, so the evidence does not depend on the feature under test.
+  async witness({ peers, key, after }) {
+    const listen = async (peer) => {
+      const socket = io(`http://${peer}`, { forceNew: true, auth: { rooms: [] }, transports: ["websocket"], ...options });
+      const number = await new Promise((done) => {
+        socket.on("said", (room, name, count) => `${room} ${name}` === key && count > after && done(count));
+      });
+      socket.disconnect();
+      return number;
+    };
+    return Math.min(...(await Promise.all(peers.map(listen))));
   },
   cut() {
     [...pairs].forEach((pair) => pair());
@@ -173,20 +196,20 @@ const operations = {
     old.push(await listen({ seen: {}, away, was: [], tickets: [...clients[0].tickets] }, { expectsReplay: true }));
     return old.map((messages) => messages.length > 0);
   },
-  // The highest received number per room and server, which all clients should reach unless the caller knows what was sent.
-  newest() {
-    return Object.fromEntries(newest());
-  },
   ledger({ until }) {
     const ledger = { expected: 0, missed: 0, twice: 0, disordered: 0, own: 0, broken: 0, returns, incomplete };
+    const returned = clients.filter(({ hasReturned }) => hasReturned).length;
+    const expectedFrom = {};
     const missedFrom = {};
     for (const { rooms, got, own, others, broken } of clients) {
       for (const [key, last] of Object.entries(until)) {
-        if (!["all", ...rooms].includes(key.split(" ")[0])) continue;
+        const [room, sender] = key.split(" ");
+        if (!["all", ...rooms].includes(room)) continue;
         const list = got.get(key) ?? [];
         const set = new Set(list);
         for (let count = (from.get(key) ?? -1) + 1; count <= last; count += 1) {
           ledger.expected += 1;
+          expectedFrom[sender] = (expectedFrom[sender] ?? 0) + 1;
           if (set.has(count)) continue;
           ledger.missed += 1;
           (missedFrom[key] ??= []).push(`${count} (up to ${list.at(-1)})`);
@@ -206,7 +229,7 @@ const operations = {
     waits.sort((a, b) => a - b);
     const part = (of) => Math.round(waits[Math.floor((waits.length - 1) * of)] ?? 0);
     const missed = Object.entries(missedFrom).map(([key, counts]) => `${key}: ${counts.slice(0, 5)}`);
-    return { ...ledger, waitMs: [part(0.5), part(0.95), part(1)], missedFrom: missed.slice(0, 5) };
+    return { ...ledger, returned, expectedFrom, waitMs: [part(0.5), part(0.95), part(1)], missedFrom: missed.slice(0, 5) };
   },
 };
 

@@ -19,6 +19,7 @@ use crate::released::Release;
 
 const CLIENTS: usize = 24;
 const ROOMS: usize = 3;
+const IDS: [&str; 3] = ["a", "b", "c"];
 /// The interval between a server's messages, for each client. The servers do not wait for the clients, so the rate must leave a slow machine
 /// with spare CPU time: clients that fall behind for longer than the retention time rightly get an incomplete verdict.
 const PAUSE_US: usize = 1600;
@@ -29,8 +30,6 @@ const PYTHON_PAUSE_US: usize = 3 * PAUSE_US;
 /// With several of these tests at the same time, the clients fall behind the senders.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
-/// A server that is killed may not have sent its last messages.
-const UNSENT: usize = 20;
 /// After this many further messages from a server, its next one is certainly emitted after all clients have joined.
 const SETTLED: usize = 10;
 
@@ -38,12 +37,16 @@ const SETTLED: usize = 10;
 #[serde(rename_all = "camelCase")]
 struct Ledger {
     expected: u64,
+    /// The expected deliveries, by server incarnation.
+    expected_from: BTreeMap<String, usize>,
     missed: u64,
     twice: u64,
     disordered: u64,
     own: u64,
     broken: u64,
     returns: usize,
+    /// The clients that have returned at least once.
+    returned: usize,
     incomplete: usize,
     wait_ms: [u64; 3],
     missed_from: Vec<String>,
@@ -69,8 +72,12 @@ struct ReplayCluster {
     all: usize,
     is_alone: bool,
     variables: Vec<(&'static str, String)>,
-    /// The last message to each room of each server that has ended.
+    /// The last message to each room from each server before the ledger began.
+    baseline: BTreeMap<String, u64>,
+    /// The last message to each room that clients must get from each server that has ended.
     said: BTreeMap<String, u64>,
+    /// The names of the server incarnations that have ended.
+    ended: Vec<String>,
     began: Instant,
     _turn: MutexGuard<'static, ()>,
 }
@@ -119,9 +126,19 @@ impl ReplayCluster {
         let servers = Server::cluster_of(programs, &given).await;
         let programs = programs.map(Path::to_owned);
         clients.call("servers", json!({ "list": addrs(&servers, None) })).await;
-        let (said, began) = (BTreeMap::new(), Instant::now());
-        let mut cluster =
-            Self { programs, servers, clients, all, is_alone, variables, said, began, _turn: turn };
+        let mut cluster = Self {
+            programs,
+            servers,
+            clients,
+            all,
+            is_alone,
+            variables,
+            baseline: BTreeMap::new(),
+            said: BTreeMap::new(),
+            ended: Vec::new(),
+            began: Instant::now(),
+            _turn: turn,
+        };
         for connected in (0..all).step_by(100) {
             let count = (all - connected).min(100);
             let call = json!({ "count": count, "rooms": ROOMS, "isAlone": is_alone, "parser": parser, "packages": packages });
@@ -133,8 +150,14 @@ impl ReplayCluster {
             let before = server.process.lines_from(0).len();
             until("each server has said more", || server.process.lines_from(before).len() >= SETTLED).await;
         }
-        (0..3).for_each(|server| cluster.note(server, 0));
-        cluster.clients.call("begin", json!({ "said": std::mem::take(&mut cluster.said) })).await;
+        let said: BTreeMap<_, _> = (0..3).flat_map(|server| cluster.emitted(server)).collect();
+        let baseline = cluster.clients.call("begin", json!({ "said": said })).await;
+        cluster.baseline = serde_json::from_value(baseline).unwrap();
+        if !is_alone {
+            // Each client broadcasts to the others in its room. No replay may return that message to its sender.
+            cluster.clients.call("speak", json!({})).await;
+            cluster.all_have("heard", all).await;
+        }
         Some(cluster)
     }
 
@@ -158,7 +181,6 @@ impl ReplayCluster {
 
     async fn cut(&mut self) {
         self.clients.call("cut", json!({})).await;
-        self.clients.call("speak", json!({})).await;
     }
 
     /// Sends new connections to the other servers.
@@ -187,59 +209,86 @@ impl ReplayCluster {
 
     /// Terminates a server with a signal, and restarts it.
     async fn restart(&mut self, server: usize, signal: &str) {
-        self.without(Some(server)).await;
+        self.has_traffic(server).await;
+        self.ended.push(self.name(server));
         if self.is_alone {
-            // The server keeps emitting for a moment, so that no client has received its last messages.
+            // The proxy refuses the clients while the server keeps emitting, so that none has received its last messages.
+            self.clients.call("servers", json!({ "list": [] })).await;
             self.cut().await;
             sleep(Duration::from_millis(100)).await;
+        } else {
+            self.without(Some(server)).await;
         }
+        let sent = if signal == "KILL" { Some(self.sent(server).await) } else { None };
         self.servers[server].process.signal(signal).await;
         self.servers[server].process.end().await;
-        self.note(server, if signal == "KILL" { UNSENT } else { 0 });
+        self.without(Some(server)).await;
+        self.said.extend(sent.unwrap_or_else(|| self.emitted(server)));
         // The length of the outage.
         sleep(Duration::from_secs(1)).await;
         let Server { http, admin, listen, .. } = self.servers[server];
         let seeds = ("ROOMCAST_SEEDS", Server::seeds(&self.servers));
         let variables = self.variables.clone().into_iter().chain([seeds]);
-        let id = ["a", "b", "c"][server];
-        self.servers[server] = Server::of(&self.programs[server], id, [http, admin, listen], variables).await;
+        self.servers[server] =
+            Server::of(&self.programs[server], IDS[server], [http, admin, listen], variables).await;
         Server::linked(&self.servers).await;
         self.without(None).await;
         self.all_decided().await;
     }
 
-    /// Records the number of a server's last message to each room, ignoring its `unsent` last messages.
-    fn note(&mut self, server: usize, unsent: usize) {
-        let lines = self.servers[server].process.lines_from(0);
-        for line in &lines[..lines.len().saturating_sub(unsent)] {
-            if let Some((to, number)) = line.strip_prefix("said ").and_then(|said| said.rsplit_once(' ')) {
-                self.said.insert(to.to_owned(), number.parse().unwrap());
-            }
-        }
+    /// The name of a server's incarnation in its messages.
+    fn name(&self, server: usize) -> String {
+        format!("{}:{}", IDS[server], self.servers[server].process.id())
     }
 
-    /// Waits until every emitted message has arrived, and prints the result.
+    /// The room and the sender of a server's broadcasts to all clients.
+    fn to_all(&self, server: usize) -> String {
+        format!("all {}", self.name(server))
+    }
+
+    /// The number of a server's last message to each room.
+    fn emitted(&self, server: usize) -> BTreeMap<String, u64> {
+        self.servers[server].process.lines_from(0).iter().filter_map(|line| message(line)).collect()
+    }
+
+    /// Waits until a server has emitted a message that the ledger expects at every client.
+    async fn has_traffic(&self, server: usize) {
+        let to_all = self.to_all(server);
+        let is_expected = || self.emitted(server).get(&to_all) > self.baseline.get(&to_all);
+        until(format!("{} broadcasts to all clients", IDS[server]), is_expected).await;
+    }
+
+    /// Like [`emitted`](Self::emitted), but only for messages that have provably left the server, and so must survive its crash. Links
+    /// keep the order of messages, so this waits until a new broadcast has reached both peers, and returns the messages up to that one.
+    async fn sent(&mut self, server: usize) -> BTreeMap<String, u64> {
+        let to_all = self.to_all(server);
+        let peers = addrs(&self.servers, Some(server));
+        let call = json!({ "peers": peers, "key": to_all, "after": self.emitted(server)[&to_all] });
+        let number = self.clients.call("witness", call).await.as_u64().unwrap();
+        until("the server has printed that broadcast", || self.emitted(server)[&to_all] >= number).await;
+        let last = (to_all, number);
+        let lines = self.servers[server].process.lines_from(0);
+        let earlier = lines.iter().filter_map(|line| message(line)).take_while(|message| *message != last);
+        earlier.chain([last.clone()]).collect()
+    }
+
+    /// Waits until every emitted message has arrived, and prints the result. Every scenario disconnects each client at least once.
     async fn judge(mut self, scenario: &str) {
         self.all_decided().await;
-        let until = if self.is_alone {
-            (0..3).for_each(|server| self.note(server, 0));
-            json!(self.said)
-        } else {
-            let mut until = self.clients.call("newest", json!({})).await;
-            // The clients of a killed server may have received messages that no other server has.
-            for (to, last) in &self.said {
-                let seen = until[to].as_u64();
-                until[to] = json!(seen.map_or(*last, |seen| seen.min(*last)));
-            }
-            until
-        };
+        let mut until = self.said.clone();
+        let mut senders = self.ended.clone();
+        for server in 0..3 {
+            self.has_traffic(server).await;
+            until.extend(self.emitted(server));
+            senders.push(self.name(server));
+        }
         let end = Instant::now() + Duration::from_secs(30);
         loop {
             let ledger: Value = self.clients.call("ledger", json!({ "until": until })).await;
             let ledger: Ledger = serde_json::from_value(ledger).unwrap();
             let Ledger { expected, missed, twice, disordered, own, broken, .. } = ledger;
             let faults = missed + twice + disordered + own + broken;
-            if faults == 0 || Instant::now() > end {
+            if (faults == 0 && ledger.returned == self.all) || Instant::now() > end {
                 let (returns, seconds) = (ledger.returns, self.began.elapsed().as_secs());
                 let _ = writeln!(
                     std::io::stderr(),
@@ -250,11 +299,23 @@ impl ReplayCluster {
                 );
                 assert_eq!(faults, 0, "{:?}", ledger.missed_from);
                 assert_eq!(ledger.incomplete, 0, "nobody has to reload");
+                assert!(expected > 0, "no message was expected");
+                assert_eq!(ledger.returned, self.all, "the clients that have returned");
+                for sender in &senders {
+                    let expected = ledger.expected_from.get(sender).copied().unwrap_or(0);
+                    assert!(expected >= self.all, "only {expected} deliveries were expected from {sender}");
+                }
                 return;
             }
             sleep(Duration::from_millis(200)).await;
         }
     }
+}
+
+/// Parses a line that a server prints after an emit: the room with the sender, and the number.
+fn message(line: &str) -> Option<(String, u64)> {
+    let (to, number) = line.strip_prefix("said ")?.rsplit_once(' ')?;
+    Some((to.to_owned(), number.parse().unwrap()))
 }
 
 fn addrs(servers: &[Server], but: Option<usize>) -> Vec<String> {
