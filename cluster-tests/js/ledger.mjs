@@ -81,7 +81,7 @@ function joined(server, socket) {
 async function allGet(listeners, last, apart = []) {
   const isApart = (from, to) => apart.some((pair) => pair.includes(from.server) && pair.includes(to.server));
   const isHeard = ([from, number]) => listeners.every((to) => {
-    return !to.socket.connected || isApart(from, to) || to.accounts.get(from).next > number;
+    return (to.mayEnd && !to.socket.connected) || isApart(from, to) || to.accounts.get(from).next > number;
   });
   while (![...last].every(isHeard)) await sleep(PAUSE_MS);
 }

@@ -55,8 +55,9 @@ export class Audience {
     let count = 0;
     client.say = () => {
       const { connection } = client;
-      const text = `${number}.${connection} ${count++} ${Date.now()}`;
-      if (client.isLive) protocol.say(socket, text, () => this.#accepted.push({ text, at: Date.now(), client, connection }));
+      const sentAt = Date.now();
+      const text = `${number}.${connection} ${count++} ${sentAt}`;
+      if (client.isLive) protocol.say(socket, text, () => this.#accepted.push({ text, sentAt, at: Date.now(), client, connection }));
     };
     protocol.listen(socket, (text) => {
       const [sender, sequence, sentAt] = text.split(" ");
@@ -97,7 +98,7 @@ export class Audience {
 
   /**
    * Waits for every acknowledged message, and returns the faults and figures since the last call. `killedAt` is the time of a crash. With
-   * `mayBeLost`, a client may get the verdict `lost` instead of all messages.
+   * `mayBeLost`, a client may get the verdict `lost` instead of the messages that were sent before that verdict.
    */
   async judge(killedAt, mayBeLost) {
     await this.#allLive();
@@ -107,13 +108,18 @@ export class Audience {
     const mayBeUnsent = ({ at, client, connection }) => at > killedAt - UNSENT_MS && at < killedAt + UNSENT_MS && connection in client.ends;
     const owed = this.#accepted.splice(0).filter((message) => !mayBeUnsent(message));
     const isAllowed = ({ reason }) => mayBeLost && reason === "lost";
-    const told = new Set(this.#reloads.filter((reload) => isAllowed(reload) && reload.room === "lobby").map(({ name }) => name));
-    const complete = this.#clients.filter(({ name }) => !told.has(name));
-    const missed = () => complete.flatMap(({ name, got }) => owed.filter(({ text }) => !got.has(text)).map(({ text }) => `${name} missed "${text}"`));
+    const losses = this.#reloads.filter((reload) => isAllowed(reload) && reload.room === "lobby");
+    /** When each client was last told of a loss. */
+    const told = new Map(losses.map(({ name, at }) => [name, Date.parse(at)]));
+    const deliveries = this.#clients.flatMap(({ name, got }) =>
+      owed.filter(({ sentAt }) => sentAt > (told.get(name) ?? 0)).map(({ text }) => ({ name, got, text })),
+    );
+    if (deliveries.length === 0) this.#faults.push("no client was owed a message");
+    const missed = () => deliveries.filter(({ got, text }) => !got.has(text)).map(({ name, text }) => `${name} missed "${text}"`);
     await until("all messages have arrived", () => missed().length === 0, 200, 30_000).catch(() => {});
     await until("all lists are right", () => this.#wrongLists().length === 0, 200, 60_000).catch(() => {});
     const lost = told.size > 0 ? `${told.size} clients told of a loss, ` : "";
-    const figures = `${owed.length * complete.length} deliveries, ${lost}${this.#reconnects} reconnects, longest delay ${(this.#longestDelayMs / 1000).toFixed(1)} s`;
+    const figures = `${deliveries.length} deliveries, ${lost}${this.#reconnects} reconnects, longest delay ${(this.#longestDelayMs / 1000).toFixed(1)} s`;
     [this.#reconnects, this.#longestDelayMs] = [0, 0];
     const reloads = this.#reloads.splice(0).filter((reload) => !isAllowed(reload));
     const verdicts = reloads.map(({ name, room, reason, at }) => `${name} was told to reload ${room} at ${at}: ${reason}`);

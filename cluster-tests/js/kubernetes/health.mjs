@@ -83,7 +83,9 @@ export class HealthLoop {
 /** The result of `--check` on each pod, expecting the servers of three pods. */
 export async function checkAll(site) {
   const flags = ["--expect", String(3 * site.workers)];
-  return Promise.all((await site.pods()).map(({ metadata, status }) => check(metadata.name, status.podIP, flags)));
+  const pods = await site.pods();
+  if (pods.length < 3) throw new Error(`expected three pods to check, but found ${pods.length}`);
+  return Promise.all(pods.map(({ metadata, status }) => check(metadata.name, status.podIP, flags)));
 }
 
 /** Waits until the problems of an earlier scene have expired. */

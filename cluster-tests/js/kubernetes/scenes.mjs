@@ -46,6 +46,7 @@ async function processId(status) {
 /** The pod with the most clients. */
 async function busiest(site) {
   const [pods, clients] = [await site.pods(), await site.metric("clients")];
+  assert.ok(Math.max(...clients) > 0, "no pod has a client");
   return pods[clients.indexOf(Math.max(...clients))];
 }
 
@@ -86,6 +87,7 @@ async function deleteByForce(site) {
 async function listenLate(site, { hasRollouts }, { env = [], ...server } = {}) {
   const old = await site.pods();
   const clients = await site.metric("clients", old);
+  assert.ok(Math.max(...clients) > 0, "no old pod has a client");
   const names = (pods) => pods.map(({ metadata }) => metadata.name);
   await site.apply({ pause: SHORT_PAUSE, server: { ...server, env: [OTHER_PORT[site.language], ...env] } });
   let added;

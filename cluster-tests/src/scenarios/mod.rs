@@ -8,6 +8,7 @@ mod chaos;
 mod network;
 mod servers;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::pin::Pin;
 use std::time::Duration;
@@ -26,6 +27,8 @@ use crate::programs::Programs;
 const TRAFFIC: Duration = Duration::from_millis(100);
 /// The interval on a busy server. It is short enough to trigger write batching.
 const BUSY_TRAFFIC: Duration = Duration::from_millis(12);
+/// The time limit at the end of a scenario for its first lobby message to have reached another server.
+const TRAFFIC_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of rooms besides the lobby.
 const ROOMS: u64 = 8;
 /// The maximum number of joins and leaves during one pause. A message is emitted after each.
@@ -161,6 +164,7 @@ impl Scenario {
         }
         pause(cluster, 500..1500).await;
         (self.play)(cluster).await;
+        cluster.eventually(TRAFFIC_TIMEOUT, |cluster| has_lobby_traffic(cluster.history())).await;
     }
 }
 
@@ -264,6 +268,21 @@ async fn make_busy(cluster: &mut Cluster, server: usize) {
     cluster.note(format!("s{server} is busy"));
     cluster.simulation().saturate(server, true);
     cluster.traffic(server, LOBBY, BUSY_TRAFFIC).await;
+}
+
+/// Checks that a lobby message has reached another server. The checker finds no violation in a history without traffic.
+fn has_lobby_traffic(history: &[Entry]) -> Result<(), String> {
+    let mut emitted = BTreeSet::new();
+    for Entry { run, what, .. } in history {
+        match what {
+            What::Emitted { number, room, .. } if room == LOBBY => _ = emitted.insert((*run, *number)),
+            What::Delivered { from, number } if from.0 != run.0 && emitted.contains(&(*from, *number)) => {
+                return Ok(());
+            }
+            _ => {}
+        }
+    }
+    Err("a lobby message reaches another server".to_owned())
 }
 
 /// Asserts that no link has gone down so far.

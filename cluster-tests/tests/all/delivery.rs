@@ -146,6 +146,7 @@ async fn links_between_data_centres_stay_up_and_lose_nothing() {
         cluster.relay.delay(server, C, Duration::from_millis(80));
     }
     let ended = r#"roomcast_link_changes_total{change="down"}"#;
+    assert!(cluster.get(C, "/metrics").await.1.contains(ended), "there is no metric {ended}");
     let before = cluster.metric(C, ended).await;
     // An observation period, in which no link may go down.
     sleep(Duration::from_secs(5)).await;
@@ -173,7 +174,8 @@ async fn a_backlog_reaches_every_client_of_a_large_room() {
     cluster.call("say", json!({ "server": A, "count": BACKLOG })).await;
     sleep(Duration::from_secs(2)).await;
     cluster.cut_off(B, false);
-    cluster.judge("backlog for a large room").await;
+    let got = cluster.judge("backlog for a large room").await;
+    assert!(got >= u64::from(LISTENERS * BACKLOG), "only {got} messages were delivered");
 }
 
 /// The servers, each with a client that sends continuously.
@@ -307,8 +309,8 @@ impl Workload {
         self.trace("everyone hears everyone");
     }
 
-    /// Waits until every message has arrived or is reported as lost, and prints the result.
-    async fn judge(mut self, scenario: &str) {
+    /// Waits until every message has arrived or is reported as lost, and prints the result. Returns the number of deliveries.
+    async fn judge(mut self, scenario: &str) -> u64 {
         self.call("quiet", json!({})).await;
         let mut progress = (0, Instant::now());
         loop {
@@ -330,7 +332,9 @@ impl Workload {
                     self.started.elapsed().as_secs(),
                 );
                 assert!(faults.is_empty(), "{scenario}:\n{}", faults.join("\n"));
-                return;
+                let paths = rows.iter().filter(|row| row.got + row.lost > 0).count();
+                assert_eq!(paths, NAMES.len() * NAMES.len(), "{scenario}: the pairs of servers with traffic");
+                return sum(|row| row.got);
             }
             sleep(Duration::from_millis(500)).await;
         }

@@ -66,13 +66,13 @@ async fn reconnect_during_faults(programs: [&Path; 3], scenario: &str) {
     cluster.clients.call("connect", json!({ "url": direct, "count": DIRECT })).await;
     cluster.all_sending(cluster.all + DIRECT).await;
 
-    let id = cluster.session(B).await;
+    let id = cluster.session_beside_clients(B).await;
     cluster.restart(programs[B], B, "KILL").await;
     cluster.clients.call("killed", json!({ "id": id })).await;
     cluster.all_have_left(&id).await;
     cluster.all_sending(cluster.all + DIRECT).await;
 
-    let id = cluster.session(C).await;
+    let id = cluster.session_beside_clients(C).await;
     cluster.servers[C].process.signal("STOP").await;
     // The time that a real balancer's health check would need to detect the stall.
     sleep(Duration::from_secs(1)).await;
@@ -104,11 +104,13 @@ async fn affinity_ends_after_a_rolling_update() {
             let session = "/socket.io/?EIO=4&transport=polling&sid=AAAAAAAAAAAAAAAA";
             assert_eq!(get(cluster.servers[A].http, session).await.0, 400);
             let metrics = get(cluster.servers[A].admin, "/metrics").await.1;
-            assert!(!metrics.contains("roomcast_detours_failed_total 0"), "{metrics}");
+            let failed = metrics.lines().find_map(|line| line.strip_prefix("roomcast_detours_failed_total "));
+            assert!(failed.is_some_and(|count| count != "0"), "{metrics}");
         }
     }
     let url = json!({ "url": format!("http://{}", cluster.balancer.addr) });
     let before = cluster.count(url.clone()).await.ever;
+    assert!(before >= cluster.all, "only {before} sessions went through the balancer");
     cluster.balancer.set_affinity(false);
     // Expects a few forwarded requests for each long-polling client.
     let end = Instant::now() + DEADLINE;
@@ -179,10 +181,12 @@ impl Roaming {
         self.trace("another one runs in its place");
     }
 
-    /// Opens a session on a server, and returns its id.
-    async fn session(&self, server: usize) -> String {
+    /// Opens a session on a server, and returns its id. The server must have clients, or its failure would prove nothing.
+    async fn session_beside_clients(&mut self, server: usize) -> String {
         let (_, opened) = get(self.servers[server].http, "/socket.io/?EIO=4&transport=polling").await;
-        opened.split('"').nth(3).unwrap().to_owned()
+        let id = opened.split('"').nth(3).unwrap().to_owned();
+        assert!(self.count(json!({ "id": id })).await.there > 0, "server {server} has no client");
+        id
     }
 
     async fn count(&mut self, what: Value) -> Count {
@@ -248,6 +252,8 @@ impl Roaming {
                     self.started.elapsed().as_secs()
                 );
                 assert_eq!(twice + disordered + lost, 0);
+                // Each client has received at least one of its own messages.
+                assert!(got >= self.all.max(1) as u64, "only {got} messages were delivered");
                 return;
             }
             sleep(Duration::from_millis(100)).await;

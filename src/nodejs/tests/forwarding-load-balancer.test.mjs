@@ -227,8 +227,15 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
   });
 
   test("clients of a killed or closing server reconnect to other servers", async () => {
-    const started = await startClients(url, 12, { reconnection: true, reconnectionDelay: 20, reconnectionDelayMax: 100 });
     const [, closing, killed] = servers;
+    const sessions = () => Promise.all([closing, killed].map(async (server) => (await stateOf(server)).sessions));
+    const before = await sessions();
+    const started = [];
+    // The order of the requests decides where the balancer puts a session.
+    await until("both servers have some of the clients", async () => {
+      started.push(...(await startClients(url, 12, { reconnection: true, reconnectionDelay: 20, reconnectionDelayMax: 100 })));
+      return (await sessions()).every((count, index) => count > before[index]);
+    });
     const leave = async ({ url, child }, end) => {
       urls.splice(urls.indexOf(url), 1);
       const exit = once(child, "exit");

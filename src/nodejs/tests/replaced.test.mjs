@@ -47,6 +47,11 @@ class Cluster {
     child.send("emit");
   }
 
+  /** Waits until every client has a message from each of these servers. Otherwise `missed` could count all their messages as `away`. */
+  async heard(servers) {
+    await until("every client hears them", () => this.clients.every(({ got }) => servers.every(({ child }) => got.has(child.pid))));
+  }
+
   async end(server) {
     const { child } = server;
     this.servers.splice(this.servers.indexOf(server), 1);
@@ -123,11 +128,16 @@ for (const [title, kinds] of Object.entries({ ...(COMPARE && OLD), "new servers,
       for (let old = SERVERS; old > 0; old--) {
         await cluster.start(isNew);
         cluster.emit(cluster.servers.at(-1));
-        await cluster.end(cluster.servers[random(old)]);
+        const server = cluster.servers[random(old)];
+        await cluster.heard([server]);
+        await cluster.end(server);
       }
+      await cluster.heard(cluster.servers);
       t.diagnostic(JSON.stringify(cluster.missed()));
     }
-    const { connected, twice } = cluster.missed();
+    const { messages, connected, twice } = cluster.missed();
+    // Each of the clients has heard each stopped server.
+    assert.ok(messages >= 2 * SERVERS * kinds.length * SERVERS, `only ${messages} deliveries were expected`);
     assert.deepEqual({ connected, twice }, { connected: 0, twice: 0 });
     await cluster.close();
   });

@@ -420,6 +420,7 @@ test("an emitter's messages are replayed to a reconnecting client", { timeout: 1
   await until("it has what it missed", () => got.length === 3);
   // Broadcasts to the whole namespace may arrive first.
   assert.deepEqual(got.flat().toSorted(), [1, 2, 3]);
+  await until("it has the verdicts of its replay", () => rejoined.length >= 4);
   assert.ok(rejoined.every(([, , isComplete]) => isComplete));
 });
 

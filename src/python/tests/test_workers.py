@@ -109,7 +109,9 @@ def test_workers_of_several_machines_share_the_same_variables(tmp_path):
     assert client.call("describe")["pid"] == servers[0].pids[0]
     ask(servers[1], servers[1].pids[0], "say", "across")
     assert client.said() == "across"
-    assert not any(shared["ROOMCAST_SECRET"] in file.read_text() for file in tmp_path.rglob("*.worker"))
+    records = [file.read_text() for file in tmp_path.rglob("*.worker")]
+    assert len(records) >= 4
+    assert not any(shared["ROOMCAST_SECRET"] in record for record in records)
 
 
 def test_the_workers_of_a_new_pod_are_not_ready_until_they_reach_another_pod(tmp_path):
