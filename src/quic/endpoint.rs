@@ -90,6 +90,15 @@ impl Default for QuicConfig {
 }
 
 impl QuicConfig {
+    /// The longest silence that an established connection survives. The first keep-alive packet restarts the idle timer.
+    pub(crate) fn max_silence(&self) -> Duration {
+        self.keep_alive_interval() + self.idle_timeout
+    }
+
+    fn keep_alive_interval(&self) -> Duration {
+        self.idle_timeout / 2
+    }
+
     /// The transport settings for links, both dialled and accepted.
     fn transport(&self, discovery: MtuDiscovery) -> TransportConfig {
         let mut transport = TransportConfig::default();
@@ -101,7 +110,7 @@ impl QuicConfig {
         congestion.initial_window(INITIAL_WINDOW_BYTES.max(discovery.bytes_of(INITIAL_WINDOW_PACKETS)));
         let total_window = u64::from(self.window_bytes) + u64::from(SIDE_BYTES);
         transport
-            .keep_alive_interval(Some(self.idle_timeout / 2))
+            .keep_alive_interval(Some(self.keep_alive_interval()))
             .max_idle_timeout(IdleTimeout::try_from(self.idle_timeout).ok())
             // The peer's stream window limits frames. quinn counts acknowledged data until it frees the buffer, so frames may occupy two
             // windows here. The rest stays free for volatile messages and gossip.
@@ -162,7 +171,7 @@ pub(crate) fn async_socket(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSock
 /// Dialling does not require address validation first: certificates authenticate the dialler, and until its address is validated QUIC sends
 /// at most three times as much as it received (RFC 9000, section 8.1). Under load, `accept_all` requires validation (Retry).
 pub(crate) struct Endpoint {
-    config: QuicConfig,
+    pub(crate) config: QuicConfig,
     pub(crate) identity: Identity,
     /// Whether it accepts connections. An emitter does not.
     accepts: bool,

@@ -16,7 +16,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use super::endpoint::{Endpoint, NoSocket, QuicConfig};
 use super::tls::tests::{identity, name, now};
 
-pub(super) const LATENCY: Duration = Duration::from_millis(2);
+pub(crate) const LATENCY: Duration = Duration::from_millis(2);
 
 /// The sender and the contents.
 type Packet = (SocketAddr, Vec<u8>);
@@ -24,24 +24,24 @@ type Packet = (SocketAddr, Vec<u8>);
 type Rule = Box<dyn FnMut(&Transmit<'_>) -> Option<Duration> + Send>;
 
 #[derive(Clone, Default)]
-pub(super) struct Network {
+pub(crate) struct Network {
     hosts: Arc<Mutex<BTreeMap<SocketAddr, UnboundedSender<Packet>>>>,
     rule: Arc<Mutex<Option<Rule>>>,
 }
 
 impl Network {
-    pub(super) fn set_rule(&self, rule: impl FnMut(&Transmit<'_>) -> Option<Duration> + Send + 'static) {
+    pub(crate) fn set_rule(&self, rule: impl FnMut(&Transmit<'_>) -> Option<Duration> + Send + 'static) {
         *self.rule.lock() = Some(Box::new(rule));
     }
 
-    pub(super) fn socket(&self, host: u8) -> Arc<dyn AsyncUdpSocket> {
+    pub(crate) fn socket(&self, host: u8) -> Arc<dyn AsyncUdpSocket> {
         let (sender, inbox) = unbounded_channel();
         self.hosts.lock().insert(addr(host), sender);
         Arc::new(Socket { network: self.clone(), addr: addr(host), inbox: Mutex::new(inbox) })
     }
 }
 
-pub(super) fn addr(host: u8) -> SocketAddr {
+pub(crate) fn addr(host: u8) -> SocketAddr {
     ([10, 0, 0, host], 7946).into()
 }
 

@@ -5,7 +5,7 @@ mod dial_pacing;
 pub(crate) mod driver;
 pub(crate) mod endpoint;
 #[cfg(test)]
-mod fake_network;
+pub(crate) mod fake_network;
 pub(crate) mod mtu;
 mod offload;
 pub(crate) mod own_address;

@@ -30,9 +30,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{OwnedMutexGuard, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 #[cfg(feature = "status")]
 use self::pool::ConnectionPool;
@@ -44,6 +44,7 @@ pub(crate) use self::stream::Stream;
 pub(crate) use self::stream::{STALL_TIME, splice};
 use self::upgrades::Upgrades;
 use crate::base::ids::InstanceId;
+use crate::base::tasks;
 use crate::engine::router::Router;
 use crate::peers::LinkError;
 use crate::peers::close::{CloseCode, connection_error};
@@ -52,8 +53,12 @@ use crate::peers::peer::{LinkState, Peer, count};
 use crate::quic::endpoint::{Endpoint, FORWARDING_WINDOW_BYTES, MAX_FORWARDED};
 use crate::quic::wire::extensions::Extension;
 
-/// The timeout for opening a stream and, on the accepting server, for handing it to a listener.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The upper bound of [`Forwarder::open_timeout`], because the idle timeout can be turned off.
+const MAX_OPEN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause after a failed dial, and the interval at which a waiting request checks the owner's state.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The timeout for handing an accepted stream to a listener.
+const DISPATCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of accepted streams queued for a listener.
 const ACCEPT_QUEUE: usize = 64;
 
@@ -69,7 +74,7 @@ pub(crate) enum ForwardError {
     Gone,
     #[error("reached the limit of {MAX_FORWARDED} forwarded connections to one server")]
     Full,
-    #[error("the server that owns the session did not respond within {} s", OPEN_TIMEOUT.as_secs())]
+    #[error("the server that owns the session did not respond in time")]
     Late,
     #[error("the server that owns the session is unreachable: {0}")]
     Link(#[from] LinkError),
@@ -159,21 +164,50 @@ impl Forwarder {
         owner: InstanceId,
         client: Option<SocketAddr>,
     ) -> Result<Stream, ForwardError> {
-        let opened = timeout(OPEN_TIMEOUT, self.try_open(owner, client)).await;
-        let opened = opened.unwrap_or(Err(ForwardError::Late));
+        let opened = match self.peer(owner) {
+            Some(peer) => tokio::select! {
+                biased;
+                opened = self.try_open(&peer, client) => opened,
+                () = peer.forwarding_ended.notified() => Err(ForwardError::Gone),
+                error = self.give_up(&peer) => Err(error),
+            },
+            None => Err(ForwardError::Gone),
+        };
         let counters = &self.router.counters;
         count(if opened.is_ok() { &counters.forwarded } else { &counters.forwarding_failures }, 1);
         opened
     }
 
-    async fn try_open(&self, owner: InstanceId, client: Option<SocketAddr>) -> Result<Stream, ForwardError> {
-        let peer = self.peer(owner).ok_or(ForwardError::Gone)?;
+    async fn try_open(&self, peer: &Arc<Peer>, client: Option<SocketAddr>) -> Result<Stream, ForwardError> {
         let permit =
             Arc::clone(&peer.forwarding_permits).try_acquire_owned().map_err(|_| ForwardError::Full)?;
-        let conn = self.connection(&peer).await?;
+        let conn = self.connection(peer).await?;
         let lost = |error: std::io::Error| LinkError::Lost(error.to_string());
         let stream = conn.open_bi().await.map_err(|error| connection_error(&error))?;
         Ok(Stream::begin(stream, client, permit).await.map_err(lost)?)
+    }
+
+    /// Returns when a request has waited long enough for its stream. It measures active time, so a stall of this server does not count.
+    async fn give_up(&self, peer: &Peer) -> ForwardError {
+        let clock = &self.router.clock;
+        let since = |then_ms| Duration::from_millis(clock.now_ms().saturating_sub(then_ms));
+        let began_ms = clock.now_ms();
+        loop {
+            sleep(RETRY_PAUSE).await;
+            // A stalled owner can count as dead while an established connection would still wait for it.
+            let is_silent = since(peer.heard_ms()) >= self.endpoint.config.max_silence();
+            if peer.state() == LinkState::Gone || (is_away(peer) && is_silent) {
+                return ForwardError::Gone;
+            }
+            if since(began_ms) >= self.open_timeout() {
+                return ForwardError::Late;
+            }
+        }
+    }
+
+    /// How long a request waits for a stream to an owner that stays in the cluster: the time of three unanswered dials.
+    fn open_timeout(&self) -> Duration {
+        (3 * self.endpoint.config.idle_timeout).min(MAX_OPEN_TIMEOUT)
     }
 
     /// Counts a forwarded request that got no response.
@@ -185,26 +219,65 @@ impl Forwarder {
     fn peer(&self, owner: InstanceId) -> Option<Arc<Peer>> {
         let is_owner = |peer: &Arc<Peer>| InstanceId::new(&peer.id, peer.incarnation) == owner;
         let peer = self.router.peers().into_iter().find(is_owner)?;
-        let is_there = !matches!(peer.state(), LinkState::Unreachable | LinkState::Dead | LinkState::Gone);
-        (is_there && peer.knows(Extension::Forwarding)).then_some(peer)
+        (!is_away(&peer) && peer.knows(Extension::Forwarding)).then_some(peer)
     }
 
-    /// The forwarding connection to a peer, which is dialled on demand.
-    async fn connection(&self, peer: &Peer) -> Result<Connection, LinkError> {
-        let mut current = peer.for_forwarding.lock().await;
-        if let Some(conn) = current.as_ref().filter(|conn| conn.close_reason().is_none()) {
-            return Ok(conn.clone());
+    /// The forwarding connection to a peer, which is dialled on demand. Nothing of a request has been sent yet, so a dial is repeated
+    /// until it succeeds, it fails permanently, or the caller gives up.
+    async fn connection(&self, peer: &Arc<Peer>) -> Result<Connection, ForwardError> {
+        loop {
+            let current = Arc::clone(&peer.for_forwarding).lock_owned().await;
+            if let Some(conn) = current.as_ref().filter(|conn| conn.close_reason().is_none()) {
+                return Ok(conn.clone());
+            }
+            if let Ok(dialled) = self.dial(Arc::clone(peer), current).await {
+                return dialled;
+            }
         }
+    }
+
+    /// Dials in a separate task, which survives the cancellation of the request. Other requests wait for the lock meanwhile. If another
+    /// dial may succeed, the channel closes without a result, after a pause.
+    fn dial(
+        &self,
+        peer: Arc<Peer>,
+        mut current: OwnedMutexGuard<Option<Connection>>,
+    ) -> oneshot::Receiver<Result<Connection, ForwardError>> {
         // The link's remote address can be dialled even if the peer's address has changed since its start.
         let addr = peer.link().map_or(peer.advertise, |link| link.remote());
         let identity = (self.identity)();
         let connecting = self.endpoint.dial_for_forwarding(addr, &identity.cluster.server_name());
-        let established = handshake::initiate(connecting, &identity, self.router.config.limits, true).await?;
-        if (&established.theirs.id, established.theirs.incarnation) != (&peer.id, peer.incarnation) {
-            CloseCode::Stale.close(&established.conn, "another incarnation of the server was expected");
-            return Err(LinkError::Lost("another server is listening at its address".into()));
-        }
-        Ok(current.insert(established.conn).clone())
+        let limits = self.router.config.limits;
+        let open_timeout = self.open_timeout();
+        let (sender, receiver) = oneshot::channel();
+        tasks::spawn(async move {
+            let greeted =
+                timeout(open_timeout, handshake::initiate(connecting, &identity, limits, true)).await;
+            let dialled = match greeted.unwrap_or_else(|_| Err(LinkError::Lost("no answer".into()))) {
+                Ok(Established { conn, theirs, .. })
+                    if (&theirs.id, theirs.incarnation) == (&peer.id, peer.incarnation) =>
+                {
+                    Ok(current.insert(conn).clone())
+                }
+                Ok(Established { conn, .. }) => {
+                    CloseCode::Stale.close(&conn, "another incarnation of the server was expected");
+                    Err(LinkError::Lost("another server is listening at its address".into()).into())
+                }
+                // One side has timed out, or the owner has reached its limit of handshakes.
+                Err(error @ (LinkError::Lost(_) | LinkError::Closed(_))) => {
+                    tracing::debug!(node = %identity.id, peer = %peer.id, %error, "failed to dial for forwarding");
+                    return sleep(RETRY_PAUSE).await;
+                }
+                Err(error) => Err(error.into()),
+            };
+            drop(current);
+            let _ = sender.send(dialled);
+            if peer.state() == LinkState::Gone {
+                // A shutdown cannot take the connection while it is locked, and its handle would keep the socket open.
+                peer.for_forwarding.lock().await.take();
+            }
+        });
+        receiver
     }
 
     /// Registers a listener for incoming streams, until the receiver is dropped.
@@ -230,7 +303,7 @@ impl Forwarder {
                 stream = established.conn.accept_bi() => match stream {
                     Ok(stream) => {
                         let acceptors = self.acceptors();
-                        streams.spawn(timeout(OPEN_TIMEOUT, dispatch(stream, established.conn.remote_address(), acceptors)));
+                        streams.spawn(timeout(DISPATCH_TIMEOUT, dispatch(stream, established.conn.remote_address(), acceptors)));
                     }
                     Err(_) => return,
                 },
@@ -258,6 +331,10 @@ impl Forwarder {
     pub(crate) fn leave(&self) {
         self.has_left.send_replace(true);
     }
+}
+
+fn is_away(peer: &Peer) -> bool {
+    matches!(peer.state(), LinkState::Unreachable | LinkState::Dead | LinkState::Gone)
 }
 
 /// Hands a stream to the first open listener. A server that has never had a listener refuses the stream. One whose listeners have closed

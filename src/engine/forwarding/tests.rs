@@ -1,10 +1,16 @@
-//! Forwarding streams between real servers on this machine.
+//! Forwarding streams between real servers, on this machine or in virtual time.
 
+use std::time::SystemTime;
+
+use quinn::udp::Transmit;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, advance, sleep};
 
 use super::*;
 use crate::base::ids::{Incarnation, InstanceId, NodeId};
 use crate::node::Node;
+use crate::platform::{CpuTimes, Platform, ProbeSocket};
+use crate::quic::fake_network::{LATENCY, Network, addr};
 use crate::quic::tls::ClusterSecret;
 
 /// Two linked servers.
@@ -185,4 +191,157 @@ async fn no_stream_is_opened_to_an_older_server() {
     peer.pretend_older();
     peer.pretend_link();
     assert_eq!(b.forwarder().open(owner, None).await.unwrap_err(), ForwardError::Gone);
+}
+
+#[test]
+fn a_first_request_survives_the_loss_of_its_dial() {
+    simulate(async |network, [a, b]| {
+        let end = Instant::now() + Duration::from_secs(11);
+        network.set_rule(move |write| (!is_handshake(write) || Instant::now() >= end).then_some(LATENCY));
+        request(&b, &a).await.unwrap();
+    });
+}
+
+#[test]
+fn a_first_request_waits_for_a_silent_owner() {
+    simulate(async |network, [a, b]| {
+        just_heard(&b).await;
+        let end = Instant::now() + Duration::from_millis(6500);
+        network.set_rule(move |_| (Instant::now() >= end).then_some(LATENCY));
+        request(&b, &a).await.unwrap();
+    });
+}
+
+#[test]
+fn a_first_request_survives_a_stall_of_its_own_server() {
+    simulate(async |network, [a, b]| {
+        network.set_rule(|write| (!is_handshake(write)).then_some(LATENCY));
+        let stall = async {
+            sleep(Duration::from_millis(100)).await;
+            advance(Duration::from_secs(20)).await;
+            network.set_rule(|_| Some(LATENCY));
+        };
+        tokio::join!(request(&b, &a), stall).0.unwrap();
+    });
+}
+
+#[test]
+fn a_dial_continues_when_its_request_is_cancelled() {
+    simulate(async |network, [a, b]| {
+        let patience = Duration::from_millis(500);
+        network.set_rule(move |write| Some(if is_handshake(write) { patience } else { LATENCY }));
+        timeout(patience, request(&b, &a)).await.unwrap_err();
+        sleep(10 * patience).await;
+        timeout(patience, request(&b, &a)).await.unwrap().unwrap();
+    });
+}
+
+#[test]
+fn first_requests_fail_within_8_s_of_the_failure_of_their_owner() {
+    for delay in [0, 2, 4].map(Duration::from_secs) {
+        simulate(async |network, [a, b]| {
+            just_heard(&b).await;
+            network.set_rule(|_| None);
+            let failed = Instant::now();
+            sleep(delay).await;
+            let results = tokio::join!(request(&b, &a), request(&b, &a));
+            assert_eq!(results, (Err(ForwardError::Gone), Err(ForwardError::Gone)));
+            assert!(failed.elapsed() < Duration::from_secs(8), "{:?}", failed.elapsed());
+        });
+    }
+}
+
+#[test]
+fn a_dial_does_not_outlast_either_server() {
+    for stopped in [0, 1] {
+        simulate(async |network, nodes| {
+            network.set_rule(|write| (!is_handshake(write)).then_some(LATENCY));
+            let began = Instant::now();
+            let stop = async {
+                sleep(Duration::from_millis(100)).await;
+                nodes[stopped].stop().await;
+            };
+            let (result, ()) = tokio::join!(request(&nodes[1], &nodes[0]), stop);
+            assert_eq!(result, Err(ForwardError::Gone));
+            assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+        });
+    }
+}
+
+#[test]
+fn unanswered_dials_are_shared_and_limited() {
+    simulate(async |_, [a, b]| {
+        // The owner keeps its link, but accepts no more connections.
+        a.forwarder().endpoint.quinn().set_server_config(None);
+        let dials = || b.forwarder().endpoint.quinn().stats().outgoing_handshakes;
+        let before = dials();
+        let began = Instant::now();
+        let results = tokio::join!(request(&b, &a), request(&b, &a));
+        assert_eq!(results, (Err(ForwardError::Late), Err(ForwardError::Late)));
+        assert_eq!(began.elapsed().as_secs(), 15);
+        sleep(Duration::from_secs(60)).await;
+        assert!((2..=150).contains(&(dials() - before)), "{}", dials() - before);
+    });
+}
+
+/// Runs a test with two linked servers, in virtual time.
+fn simulate(test: impl AsyncFnOnce(Network, [Node; 2])) {
+    let runtime =
+        || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    actix::System::with_tokio_rt(runtime).block_on(async {
+        let network = Network::default();
+        let secret = ClusterSecret::generate().unwrap();
+        let builder = |host: u8| {
+            let builder = Node::builder().secret(secret.clone()).platform(Arc::new(NoMachine));
+            builder.id(format!("host-{host}")).simulated(network.socket(host), host.into(), Incarnation(1))
+        };
+        let a = builder(1).start().await.unwrap();
+        let b = builder(2).seeds([addr(1)]).start().await.unwrap();
+        // The failure detector needs some rounds of gossip.
+        sleep(Duration::from_secs(10)).await;
+        timeout(Duration::from_secs(120), test(network, [a, b])).await.unwrap();
+    });
+}
+
+/// Opens a stream, and waits until the owner has accepted it.
+async fn request(forwarder: &Node, owner: &Node) -> Result<(), ForwardError> {
+    let mut streams = owner.forwarder().listen();
+    let _near = forwarder.forwarder().open(owner.forwarder().owner(), None).await?;
+    streams.recv().await.unwrap();
+    Ok(())
+}
+
+/// Waits until data arrives on the server's only link.
+async fn just_heard(node: &Node) {
+    let peer = &node.engine().router.peers()[0];
+    let before = peer.heard_ms();
+    while peer.heard_ms() == before {
+        sleep(LATENCY).await;
+    }
+}
+
+/// Whether the packet has a long header, which established connections do not use.
+fn is_handshake(write: &Transmit<'_>) -> bool {
+    write.contents[0] & 0x80 != 0
+}
+
+/// Keeps port probes off the real network.
+struct NoMachine;
+
+impl Platform for NoMachine {
+    fn probe_socket(&self, _: SocketAddr) -> Option<Box<dyn ProbeSocket>> {
+        None
+    }
+
+    fn cpu_times(&self) -> Option<CpuTimes> {
+        None
+    }
+
+    fn mtu(&self) -> Option<u16> {
+        None
+    }
+
+    fn wall_clock(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH
+    }
 }

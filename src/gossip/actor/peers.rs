@@ -54,6 +54,7 @@ struct Evicted {
 /// connection times out.
 pub(super) fn end_forwarding(peer: Arc<Peer>, code: CloseCode) {
     actix::spawn(async move {
+        peer.forwarding_ended.notify_waiters();
         if let Some(for_forwarding) = peer.for_forwarding.lock().await.take() {
             code.close(&for_forwarding, "the server has gone");
         }

@@ -66,9 +66,11 @@ pub(crate) struct Peer {
     /// The clock offset that heartbeats report to the peer, in microseconds. `i64::MAX` if it is unknown.
     pub(crate) difference_us: AtomicI64,
     /// The connection that forwards client requests whose sessions are on the peer. It is dialled on the first request.
-    pub(crate) for_forwarding: tokio::sync::Mutex<Option<quinn::Connection>>,
+    pub(crate) for_forwarding: Arc<tokio::sync::Mutex<Option<quinn::Connection>>>,
     /// Limits the number of streams on this connection.
     pub(crate) forwarding_permits: Arc<Semaphore>,
+    /// Fails the requests that wait for this connection, because the peer has crashed or gone.
+    pub(crate) forwarding_ended: Notify,
     /// Wakes the link's writer.
     pub(crate) wake: Notify,
     /// Wakes the link's writer for broadcasts, which may be [batched](crate::peers::link::CpuLoad).
@@ -136,8 +138,9 @@ impl Peer {
             heard_ms: AtomicU64::new(0),
             is_silent: AtomicBool::new(false),
             difference_us: AtomicI64::new(i64::MAX),
-            for_forwarding: tokio::sync::Mutex::default(),
+            for_forwarding: Arc::default(),
             forwarding_permits: Arc::new(Semaphore::new(MAX_FORWARDED as usize)),
+            forwarding_ended: Notify::new(),
             wake: Notify::new(),
             has_broadcasts: Notify::new(),
             changed: Notify::new(),

@@ -1,21 +1,25 @@
 """Any worker of each web server takes any request. The workers get no settings to find each other."""
 
 import json
+import os
+import signal
+import time
 from collections import Counter
 
 import pytest
 from harness import js_clients, python_clients, until
-from web_servers import SETUPS, PinnedClient, ask, complaints, dial_all, link_to, slow, start
+from web_servers import SETUPS, PinnedClient, ask, complaints, link_to, slow, start
 
 QUICK = ["uvicorn", "threads-preload"]
 TRANSPORTS = ["polling", "websocket"]
 CLIENT_MEMORY_BYTES = 2 << 20
+# Longer than one dial lasts (5 s), and shorter than the silence after which a request fails (7.5 s).
+STALL_SECONDS = 5.5
 
 
 @pytest.fixture(scope="module", params=[*QUICK, *slow(*(name for name in SETUPS if name not in QUICK))])
 def cluster(request):
     server = start(request.param, workers=4, client_memory_bytes=CLIENT_MEMORY_BYTES)
-    dial_all(server)
     yield server
     server.kill()
 
@@ -129,3 +133,23 @@ def test_clients_that_do_not_read_are_disconnected_at_the_limit(server):
     for reader in readers:
         assert reader.said() == "last"
         reader.close()
+
+
+def test_the_first_forwarded_request_waits_for_a_stalled_owner():
+    # uvicorn would replace a worker that stalls for 5 s.
+    server = start("threads-preload", workers=2)
+    owner, other = server.pids
+    client = PinnedClient(server, owner, owner, "polling")
+    witness = PinnedClient(server, other, other, "polling")
+    link = link_to(server, other)
+    # The silence counts from the owner's last message.
+    ask(server, owner, "say", "before")
+    assert [client.said(), witness.said()] == ["before", "before"]
+    os.kill(owner, signal.SIGSTOP)
+    try:
+        link.request("POST", client.path, b'42["say","after"]')
+        time.sleep(STALL_SECONDS)
+    finally:
+        os.kill(owner, signal.SIGCONT)
+    assert link.getresponse().status == 200
+    assert client.said() == "after"

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from harness import js_clients, python_clients, serve, until
 from puppets import MODES
-from web_servers import SETUPS, PinnedClient, ask, complaints, dial_all, find_workers, link_to, slow, start
+from web_servers import SETUPS, PinnedClient, ask, complaints, find_workers, link_to, slow, start
 
 QUICK = ["uvicorn"]
 RECONNECTING = {"reconnection": True, "reconnectionDelay": 200, "reconnectionDelayMax": 500}
@@ -167,10 +167,11 @@ def use_up(link):
 @pytest.mark.parametrize("name", slow("uvicorn", "threads-preload"))
 def test_a_killed_worker_costs_one_reconnect(name):
     server = start(name, workers=3)
-    dial_all(server)
-    victim, owner, other = server.pids
     clients = js_clients(server.url, 10, **RECONNECTING) + js_clients(server.url, 10, transports=["polling"], **RECONNECTING)
     owners = [client.call("describe")["pid"] for client in clients]
+    # The kernel picks the worker of each client, and may leave one without any.
+    victim, owner, other = sorted(server.pids, key=owners.count, reverse=True)
+    assert victim in owners
     orphans = [PinnedClient(server, victim, other, transport) for transport in ("polling", "websocket")]
     unaffected = PinnedClient(server, owner, other, "websocket")
     forwarded = PinnedClient(server, owner, victim, "websocket")

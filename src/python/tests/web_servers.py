@@ -52,19 +52,6 @@ def start(name, *args, workers, **options):
     return server
 
 
-def dial_all(server):
-    """Makes each worker open its forwarding connections. An overloaded machine can exceed their timeout, which fails a request."""
-    links = [link_to(server, pid) for pid in server.pids]
-    for owner in links:
-        path = "/socket.io/?EIO=4&transport=polling"
-        path += "&sid=" + json.loads(owner.fetch("GET", path).text[1:])["sid"]
-        for link in links:
-            until(lambda link=link, path=path: link.fetch("POST", path, b"3").status == 200, "a forwarded request")
-        owner.fetch("POST", path, b"1")
-    for link in links:
-        link.close()
-
-
 def find_workers(server, count, without=()):
     found = set()
 
