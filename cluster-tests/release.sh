@@ -10,7 +10,8 @@ folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 
 # Versions, links, the code of the pages, and servers and programs of the released versions.
-cargo test --workspace --test all -- docs:: released:: rolling_update _of_0_
+cargo test --workspace --test build --test sources
+cargo test --workspace --test real_time -- docs:: released:: rolling_update _of_0_
 actionlint
 sed 's#^ExecStart=.*#ExecStart=/bin/true#' examples/machines/chat.service >"$folder/chat.service"
 systemd-analyze verify "$folder/chat.service"

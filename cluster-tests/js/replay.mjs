@@ -1,4 +1,4 @@
-// Official clients with `keepUp` that connect and drop on demand, for `tests/all/replay.rs`.
+// Official clients with `keepUp` that connect and drop on demand, for `tests/real_time/replay.rs`.
 //
 // Each line of standard input is a call `{op, page, ...}`, answered by one line of JSON.
 import { once } from "node:events";

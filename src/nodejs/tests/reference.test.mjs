@@ -1,5 +1,5 @@
 // Compares docs/reference.md with the package and a running server: options, events, metrics, routes and the command line.
-// cluster-tests/tests/all/reference.rs checks the variables, the Rust API and the limits.
+// cluster-tests/tests/sources/reference.rs checks the variables, the Rust API and the limits.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";

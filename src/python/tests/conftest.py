@@ -10,25 +10,32 @@ pytest.register_assert_rewrite("harness")
 import harness  # noqa: E402
 
 IS_SLOW = os.environ.get("ROOMCAST_SLOW") == "1"
+REQUIRES_ALL = os.environ.get("ROOMCAST_REQUIRE_ALL") == "1"
+SLOW = "ROOMCAST_SLOW=1"
 collect_ignore = ["apps"]
 
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "slow: runs only with ROOMCAST_SLOW=1")
     for name in list(os.environ):
-        if name.startswith("ROOMCAST_") or name.lower() in ("http_proxy", "https_proxy", "all_proxy"):
+        # The workers of pytest-xdist need these two.
+        is_setting = name.startswith("ROOMCAST_") and name not in ("ROOMCAST_SLOW", "ROOMCAST_REQUIRE_ALL")
+        if is_setting or name.lower() in ("http_proxy", "https_proxy", "all_proxy"):
             del os.environ[name]
 
 
 def pytest_collection_modifyitems(items):
     for item in items:
         if item.get_closest_marker("slow") and not IS_SLOW:
-            item.add_marker(pytest.mark.skip(reason="slow: set ROOMCAST_SLOW=1"))
+            item.add_marker(pytest.mark.skip(reason=SLOW))
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport():
     report = yield
+    if REQUIRES_ALL and report.skipped and not hasattr(report, "wasxfail") and SLOW not in report.longrepr[2]:
+        report.outcome = "failed"
+        report.longrepr = f"{report.longrepr[2]}, but ROOMCAST_REQUIRE_ALL=1 allows no skipped test"
     if report.failed:
         report.sections += [(process.name, process.output[-10_000:]) for process in harness.started if process.output]
     return report

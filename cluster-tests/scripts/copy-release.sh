@@ -1,0 +1,46 @@
+#!/usr/bin/env bash
+# `copy-release.sh COMMIT FOLDER` extracts a release, set up to reuse the dependencies that are already built. It gets today's profile,
+# today's features through an extra workspace member, and today's lock file, unless a package that affects the wire format has changed.
+#
+# All versions are built into the same folder, so the programs and bindings of a release become examples with the commit in their names.
+# `examples.txt` lists them.
+set -euo pipefail
+source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
+commit=$1
+mkdir -p "$2/today/src"
+cd "$2"
+git -C "$ROOT" archive "$commit" | tar -x
+
+sections() { awk -v dev="$1" '/^\[/ { is_dev = /^\[profile\.dev/ } is_dev == dev'; }
+{ git -C "$ROOT" show "$commit:Cargo.toml" | sections 0 && sections 1 <"$ROOT/Cargo.toml"; } >Cargo.toml
+# Cargo names build artifacts by version and features, not by the location of the workspace. Without this empty feature, it would reuse
+# today's library for a release with the same version number.
+sed -i.old 's/^default = \[/released = []\
+&"released", /' Cargo.toml
+
+wire_versions() { grep -A1 -E '^name = "(bincode|chitchat|quinn|quinn-proto|rmp-serde|rustls|serde_json|socketioxide|zstd)"' "$1"; }
+if [ "$(wire_versions "$ROOT/Cargo.lock")" = "$(wire_versions Cargo.lock)" ]; then
+    cp "$ROOT/Cargo.lock" .
+    printf '[package]\nname = "today"\nedition = "2024"\n' >today/Cargo.toml
+    sed -n '/^\[dependencies\]/,/^\[dev-dependencies\]/{/opentelemetry/d; s/, optional = true//; p;}' "$ROOT/Cargo.toml" >>today/Cargo.toml
+    touch today/src/lib.rs
+    sed -i.old 's/^members = \[/&"today", /' Cargo.toml
+fi
+
+# `example NAME PACKAGE PATH CRATE_TYPE` adds an example, if the release has the file.
+example() {
+    [ -e "$2/$3" ] || return 0
+    printf '\n[[example]]\nname = "%s_%s"\npath = "%s"\ncrate-type = ["%s"]\n' "$1" "$commit" "$3" "$4" >>"$2/Cargo.toml"
+    echo "$1_$commit" >>examples.txt
+}
+# Today's program, which is built with both versions.
+ln -s "$ROOT/cluster-tests/tests/released/server.rs" today/server.rs
+example server . today/server.rs bin
+example emitter . examples/emitter.rs bin
+example returns . cluster-tests/tests/returns/server.rs bin
+example nodejs src/nodejs addon.rs cdylib
+example python src/python native/lib.rs cdylib
+# Only the tests of forwarding run a release's chat, from 0.3.0 on.
+if git -C "$ROOT" merge-base --is-ancestor d7dbae1 "$commit"; then
+    example chat . examples/chat/main.rs bin
+fi

@@ -1,0 +1,17 @@
+# shellcheck shell=bash disable=SC2034
+# Where the scripts in this folder find the repository and its builds. They source this file.
+
+ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+SCRIPTS=$ROOT/cluster-tests/scripts
+
+# Cargo's output folder. A Rust test passes its own.
+BUILT=${TEST_PROFILE_DIR:-${CARGO_TARGET_DIR:-target}/debug}
+[[ $BUILT == /* ]] || BUILT=$ROOT/$BUILT
+
+# The suffix of shared libraries.
+LIBRARY=so
+[ "$(uname)" != Darwin ] || LIBRARY=dylib
+
+# The Python environment of the tests.
+VENV=$ROOT/target/python
+[ "${ROOMCAST_SLOW:-}" != 1 ] || VENV=$ROOT/target/python-slow

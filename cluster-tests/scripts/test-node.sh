@@ -1,0 +1,39 @@
+#!/usr/bin/env bash
+# Builds the npm package, and runs `node --test` with the given options and files, by default with all files of this run. A file is a path,
+# or a name like `replay`.
+set -euo pipefail
+source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
+
+# The files that need `ROOMCAST_SLOW=1`, unless they are named: long variants of what other files test, and those that pack or install.
+SLOW_FILES=" alongside-start alongside-timeouts build-tools costs crash emitters-differential forwarding-load-balancer \
+forwarding-stalled-client frameworks frameworks-next frameworks-nuxt install manual pack pages replaced replay-guarantees rolling "
+
+# Most tests wait, so several files run at a time. The timeout ends a file that hangs, and the reporter names its test.
+options=(--test-concurrency=4 --test-reporter=./tests/reporter.mjs)
+if [ "${ROOMCAST_SLOW:-}" = 1 ]; then options+=(--test-timeout=480000); else options+=(--test-timeout=240000); fi
+files=()
+for argument; do
+    case $argument in
+    -*) options+=("$argument") ;;
+    *) files+=("tests/$(basename "$argument" .test.mjs).test.mjs") ;;
+    esac
+done
+
+"$SCRIPTS/prepare.sh" programs
+"$SCRIPTS/prepare.sh" node
+[ "${ROOMCAST_SLOW:-}" != 1 ] || "$SCRIPTS/prepare.sh" packages cluster-tests/frameworks
+cd "$ROOT/src/nodejs"
+
+if [ ${#files[@]} -eq 0 ]; then
+    for file in tests/*.test.mjs; do
+        if [ "${ROOMCAST_SLOW:-}" != 1 ] && [[ $SLOW_FILES == *" $(basename "$file" .test.mjs) "* ]]; then
+            echo "SKIPPED $file: ROOMCAST_SLOW=1"
+        else
+            files+=("$file")
+        fi
+    done
+fi
+
+# With extra certificates, Node.js takes four times as long to start.
+unset ROOMCAST_SECRET NODE_EXTRA_CA_CERTS
+CHAT=$BUILT/examples/chat exec node --test "${options[@]}" "${files[@]}"

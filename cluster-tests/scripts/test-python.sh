@@ -1,0 +1,31 @@
+#!/usr/bin/env bash
+# Builds the Python package, and runs pytest with the given arguments, by default with all tests of this run. A file is a path, or a name
+# like `test_replay.py`. With `TEST_PYTHON`, it uses that interpreter and the package that is installed for it.
+set -euo pipefail
+source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
+
+options=(-q -rfEs --tb=short --durations=5 -p no:cacheprovider)
+# A test that hangs fails, and shows where it is.
+if [ "${ROOMCAST_SLOW:-}" = 1 ]; then options+=(--timeout=600); else options+=(--timeout=240); fi
+# Most tests wait, so two files run at a time.
+[ $# -gt 0 ] || options+=(--numprocesses=2 --dist=loadfile)
+for argument; do
+    options+=("${argument#*src/python/tests/}")
+done
+
+# The official JavaScript client, and servers in the other languages for mixed clusters.
+"$SCRIPTS/prepare.sh" packages cluster-tests/js
+"$SCRIPTS/prepare.sh" programs
+"$SCRIPTS/prepare.sh" node
+export CHAT=$BUILT/examples/chat SELECTS=$BUILT/examples/selects RETURNS=$BUILT/examples/returns
+[ -n "${TEST_PYTHON:-}" ] || "$SCRIPTS/prepare.sh" python
+# Without the history of the repository, the tests with a release skip themselves.
+if [ "${ROOMCAST_SLOW:-}" = 1 ] && "$SCRIPTS/prepare.sh" source 1898295; then
+    "$SCRIPTS/prepare.sh" release 1898295
+    export RELEASED_PYTHON_0_4_0=$BUILT/release-1898295/src/python
+fi
+
+# With extra certificates, Node.js takes four times as long to start.
+unset NODE_EXTRA_CA_CERTS
+cd "$ROOT/src/python/tests"
+exec "${TEST_PYTHON:-$VENV/bin/python}" -m pytest "${options[@]}"

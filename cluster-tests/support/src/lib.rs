@@ -1,0 +1,39 @@
+//! What the suites in `cluster-tests/tests` share.
+//!
+//! - [`skips`]: tools that a machine may lack, slow tests, and the record of what a run left out.
+//! - [`prepare`]: installs and builds, through `scripts/prepare.sh`.
+//! - [`programs`] and [`releases`]: the results, for today's version and for released ones.
+//! - [`pages`]: the code blocks of the manual.
+
+#![expect(clippy::unwrap_used, reason = "only tests call these functions")]
+
+pub mod pages;
+pub mod prepare;
+pub mod programs;
+pub mod releases;
+pub mod skips;
+
+use std::path::PathBuf;
+use std::{env, fs};
+
+pub use self::skips::{runs_slow_tests, slow};
+
+/// The root of the repository.
+pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+/// The folder with the tests' JavaScript and its packages.
+pub const JS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../js");
+/// The npm package.
+pub const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../src/nodejs");
+
+/// `<target>/<profile>` of the running test.
+pub fn profile() -> PathBuf {
+    // The test binary is in its `deps` folder.
+    env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
+}
+
+/// Creates a temporary folder for a test's files.
+pub fn folder(name: &str) -> PathBuf {
+    let folder = env::temp_dir().join(format!("roomcast-{name}-{}", std::process::id()));
+    fs::create_dir(&folder).unwrap();
+    folder
+}

@@ -1,0 +1,28 @@
+//! Tests with complete servers in real time. They have the machine to themselves: builds and simulations belong to the other suites.
+
+#![expect(clippy::unwrap_used, reason = "these are tests, also the functions that help them")]
+
+mod alerts;
+mod balancer;
+mod browser;
+mod cli;
+mod delivery;
+mod docs;
+mod forwarding;
+mod harness;
+mod late_join;
+#[cfg(target_os = "linux")]
+mod machines;
+mod node_api;
+mod nodejs;
+mod presence;
+mod processes;
+mod redis_emitters;
+mod released;
+mod replay;
+mod replay_faults;
+mod reports;
+mod request_forwarding_faults;
+mod shutdown;
+mod socketio_clients;
+mod status;

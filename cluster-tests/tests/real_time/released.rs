@@ -1,0 +1,302 @@
+//! Backward compatibility: released servers form one cluster with today's.
+//!
+//! Building a release takes minutes, so every test that runs one needs `ROOMCAST_SLOW=1`. `just test-released` runs those with the newest
+//! release, in this and other modules: it selects them by the version in their names.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use roomcast::status::Report;
+use roomcast::{ClusterSecret, Node};
+use serde_json::{Value, json};
+use support::prepare;
+use support::releases::Release;
+use tokio::time::{Instant, sleep};
+
+use crate::presence;
+use crate::processes::{self, DEADLINE, PACKAGE, Process, Server, get, own_ip, until};
+use crate::socketio_clients::Clients;
+
+/// The counterpart of `tests/released/server.rs` in the npm package, which runs with both versions.
+const SERVER_JS: &str = "tests/versions-server.mjs";
+
+/// With a shared library, the mixed-version tests would compare today's code with itself.
+#[test]
+fn the_library_of_0_4_0_is_not_todays() {
+    assert!(Release::NEWEST == Release::V0_4_0, "`just test-released` and this test name the newest release");
+    let Some(released) = Release::NEWEST.build() else { return };
+    assert_ne!(released.library, support::programs::library());
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_of_0_1_0_and_today_are_one_cluster_in_both_languages() {
+    are_one_cluster(Release::V0_1_0).await;
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_of_0_1_1_and_today_are_one_cluster_in_both_languages() {
+    are_one_cluster(Release::V0_1_1).await;
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_of_0_2_0_and_today_are_one_cluster_in_both_languages() {
+    are_one_cluster(Release::V0_2_0).await;
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_of_0_3_0_and_today_are_one_cluster_in_both_languages() {
+    are_one_cluster(Release::V0_3_0).await;
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_of_0_4_0_and_today_are_one_cluster_in_both_languages() {
+    are_one_cluster(Release::V0_4_0).await;
+}
+
+/// Servers of both versions, in Rust and in Node.js: each receives acknowledgements from all other servers and their clients, and
+/// broadcasts from servers and emitters reach every client exactly once.
+#[cfg(unix)]
+async fn are_one_cluster(release: Release) {
+    let Some(released) = release.build() else { return };
+    let Some(mut clients) = Clients::start() else { return };
+    let Some(node) = prepare::npm_package() else { return };
+    let free = [SocketAddr::new(own_ip(), 0); 3];
+    let old = Server::of(&released.server, "old", free, []).await;
+    let seeds = old.listen.to_string();
+    // Only new servers accept upper case in the cluster name.
+    let variables = [("ROOMCAST_SEEDS", seeds.clone()), ("ROOMCAST_CLUSTER", "RoomCast".to_owned())];
+    let new = Server::of(processes::server(), "new", free, variables).await;
+    let js = |id: &str, package: &Path| {
+        let mut command = tokio::process::Command::new(&node);
+        command.arg(package.join(SERVER_JS)).args([id, &processes::secret(), &seeds]);
+        Process::spawn(id, command)
+    };
+    let (old_js, new_js) = (js("old-js", &released.package), js("new-js", PACKAGE.as_ref()));
+    let mut servers = vec![("new", new.http), ("old", old.http)];
+    for (id, server) in [("new-js", &new_js), ("old-js", &old_js)] {
+        let ready = server.line("ready http=").await;
+        servers.push((id, ready.split(' ').next().unwrap().parse().unwrap()));
+    }
+    servers.sort();
+
+    // Each client has the name of its server.
+    let names: Vec<&str> = servers.iter().map(|(id, _)| *id).collect();
+    for &(client, server) in &servers {
+        clients.connect(client, server, json!({})).await;
+        clients.emit(client, "name", client).await;
+        clients.emit(client, "join", "lobby").await;
+    }
+    for &client in &names {
+        let end = Instant::now() + DEADLINE;
+        while clients.emit_with_ack(client, "people", "lobby").await != json!(names) {
+            assert!(Instant::now() < end, "not within {DEADLINE:?}: {client} sees all clients");
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+    for &client in &names {
+        assert_eq!(
+            clients.emit_with_ack(client, "ask", "lobby").await,
+            json!(vec![true; names.len()]),
+            "{client}"
+        );
+        let others = names.iter().filter(|other| **other != client);
+        let heard: Vec<String> = others.map(|other| format!("{other} heard hello")).collect();
+        assert_eq!(clients.emit_with_ack(client, "greet", "hello").await, json!(heard), "{client}");
+        clients.emit(client, "message", json!({ "room": "lobby", "text": client })).await;
+    }
+    for (emitter, text) in [(processes::emitter(), "new emitter"), (&released.emitter, "old emitter")] {
+        let mut command = Command::new(emitter);
+        command.args([&seeds, "lobby", text]).env("ROOMCAST_SECRET", processes::secret());
+        assert!(command.status().unwrap().success());
+    }
+    let expected = ["new", "new emitter", "new-js", "old", "old emitter", "old-js"];
+    for client in names {
+        until(format_args!("{client} gets all messages"), || {
+            clients.got(client, "message").len() >= expected.len()
+        })
+        .await;
+        let got = clients.got(client, "message");
+        let mut got: Vec<&str> = got.iter().map(|message| message[0]["text"].as_str().unwrap()).collect();
+        got.sort_unstable();
+        assert_eq!(got, expected, "{client}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn presence_lists_clients_of_a_0_1_1_server_until_they_leave() {
+    are_in_the_list_until_they_leave(Release::V0_1_1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn presence_lists_clients_of_a_0_2_0_server_until_they_leave() {
+    are_in_the_list_until_they_leave(Release::V0_2_0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn presence_lists_clients_of_a_0_3_0_server_until_they_leave() {
+    are_in_the_list_until_they_leave(Release::V0_3_0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn presence_lists_clients_of_a_0_4_0_server_until_they_leave() {
+    are_in_the_list_until_they_leave(Release::V0_4_0).await;
+}
+
+async fn are_in_the_list_until_they_leave(release: Release) {
+    let Some(released) = release.build() else { return };
+    let Some(mut clients) = Clients::start() else { return };
+    let free = SocketAddr::new(own_ip(), 0);
+    let older = Server::of(&released.server, "older", [free; 3], []).await;
+    let secret = ClusterSecret::parse(&processes::secret()).unwrap();
+    let node = Node::builder().listen(free.to_string()).seeds([older.listen]).secret(secret);
+    let node = node.start().await.unwrap();
+    node.ready().await;
+    for client in ["ann", "bob"] {
+        clients.connect(client, older.http, json!({})).await;
+        clients.emit(client, "name", client).await;
+        clients.emit(client, "join", "lobby").await;
+    }
+    let mut list = node.namespace("/").unwrap().presence("lobby").by(presence::name).watch().await.unwrap();
+    presence::becomes(&mut list, &[("ann", 1), ("bob", 1)]).await;
+    clients.emit("ann", "leave", "lobby").await;
+    presence::becomes(&mut list, &[("bob", 1)]).await;
+}
+
+/// Before a command, today's server flushes its late-join buffer to its peers. Version 0.1.0 would deliver those messages to all clients in
+/// the room, including clients that have moved from another server and already have them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_that_move_to_a_server_of_0_1_0_get_nothing_twice() {
+    moved_clients_get_nothing_twice(Release::V0_1_0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_that_move_to_a_server_of_0_3_0_get_nothing_twice() {
+    moved_clients_get_nothing_twice(Release::V0_3_0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_that_move_to_a_server_of_0_4_0_get_nothing_twice() {
+    moved_clients_get_nothing_twice(Release::V0_4_0).await;
+}
+
+async fn moved_clients_get_nothing_twice(release: Release) {
+    let Some(released) = release.build() else { return };
+    let Some(mut clients) = Clients::start() else { return };
+    let free = [SocketAddr::new(own_ip(), 0); 3];
+    let older = Server::of(&released.server, "older", free, []).await;
+    let newer =
+        Server::of(processes::server(), "newer", free, [("ROOMCAST_SEEDS", older.listen.to_string())]).await;
+    clients.connect("ann", newer.http, json!({})).await;
+    for room in 0..20 {
+        let (room, moved) = (format!("room {room}"), format!("bob {room}"));
+        let say = |text: &str| json!({ "room": room, "text": text });
+        clients.emit("ann", "join", &room).await;
+        clients.emit_with_ack("ann", "message", say("before")).await;
+        // A client may get messages from a few milliseconds before its join, so the first message must be older than that.
+        sleep(Duration::from_millis(50)).await;
+        clients.connect(&moved, older.http, json!({})).await;
+        // The other server learns of the join a few milliseconds later.
+        clients.emit(&moved, "join", &room).await;
+        clients.emit_with_ack("ann", "ask", &room).await;
+        until(format_args!("{moved} is in the room"), || !clients.got(&moved, "answer").is_empty()).await;
+        clients.emit_with_ack("ann", "message", say("after")).await;
+        let texts =
+            || clients.got(&moved, "message").iter().map(|got| got[0]["text"].clone()).collect::<Vec<_>>();
+        until(format_args!("{moved} gets a message"), || texts().contains(&json!("after"))).await;
+        assert_eq!(texts(), ["after"], "{moved}");
+    }
+}
+
+/// Version 0.1.0 suspects a server that is silent for 1.8 s. Today's idle server sends a heartbeat only every 2 s, but responds to its
+/// peers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_server_is_not_suspected_by_0_1_0() {
+    an_idle_server_is_not_suspected(Release::V0_1_0, "0.1.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_server_is_not_suspected_by_0_2_0() {
+    an_idle_server_is_not_suspected(Release::V0_2_0, "0.2.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_server_is_not_suspected_by_0_3_0() {
+    an_idle_server_is_not_suspected(Release::V0_3_0, "0.3.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_server_is_not_suspected_by_0_4_0() {
+    an_idle_server_is_not_suspected(Release::V0_4_0, "0.4.0").await;
+}
+
+async fn an_idle_server_is_not_suspected(release: Release, version: &str) {
+    let Some(released) = release.build() else { return };
+    let free = SocketAddr::new(own_ip(), 0);
+    let older = Server::of(&released.server, "older", [free; 3], []).await;
+    let secret = ClusterSecret::parse(&processes::secret()).unwrap();
+    let node = Node::builder().id("idle").listen(free.to_string()).seeds([older.listen]).secret(secret);
+    let node = node.start().await.unwrap();
+    let end = Instant::now() + DEADLINE;
+    loop {
+        let status: Value = serde_json::from_str(&get(older.admin, "/status").await.1).unwrap();
+        let idle = status["members"].as_array().unwrap().iter().find(|member| member["id"] == "idle");
+        if idle.is_some_and(|idle| idle["state"] == "live" && idle["since_ms_ago"].as_u64() > Some(6_000)) {
+            assert_eq!(Report::collect(&node).links[0].version.as_deref(), Some(version));
+            return;
+        }
+        assert!(Instant::now() < end, "not within {DEADLINE:?}: it is live for 6 s: {idle:?}");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn node_js_servers_are_updated_from_0_1_0() {
+    node_js_servers_are_updated(Release::V0_1_0);
+}
+
+#[cfg(unix)]
+#[test]
+fn node_js_servers_are_updated_from_0_1_1_and_back() {
+    node_js_servers_are_updated(Release::V0_1_1);
+}
+
+#[cfg(unix)]
+#[test]
+fn node_js_servers_are_updated_from_0_2_0_and_back() {
+    node_js_servers_are_updated(Release::V0_2_0);
+}
+
+#[cfg(unix)]
+#[test]
+fn node_js_servers_are_updated_from_0_3_0_and_back() {
+    node_js_servers_are_updated(Release::V0_3_0);
+}
+
+#[cfg(unix)]
+#[test]
+fn node_js_servers_are_updated_from_0_4_0_and_back() {
+    node_js_servers_are_updated(Release::V0_4_0);
+}
+
+/// Clients move from one version's servers to the other's, and recover their sessions. For 0.1.1 and newer, the update is also rolled back.
+#[cfg(unix)]
+fn node_js_servers_are_updated(release: Release) {
+    let Some(released) = release.build() else { return };
+    let Some(node) = prepare::npm_package() else { return };
+    let from = released.package.join("tests/rolling-server.mjs");
+    let goes_back = if release >= Release::V0_1_1 { "1" } else { "" };
+    let mut test = Command::new(&node);
+    test.current_dir(PACKAGE).args(["--test", "tests/rolling.test.mjs"]);
+    test.env_remove("ROOMCAST_SECRET").env_remove(processes::EXTRA_CERTIFICATES);
+    let output = test.env("ROLLING_FROM", from).env("ROLLING_BACK", goes_back).output().unwrap();
+    let printed = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&printed));
+}

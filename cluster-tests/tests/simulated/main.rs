@@ -1,0 +1,12 @@
+//! Tests with simulated servers in virtual time. They use all processors, and their results do not depend on the load.
+
+#![expect(clippy::unwrap_used, reason = "these are tests, also the functions that help them")]
+
+mod gap_oracle;
+mod new_servers;
+#[path = "../real_time/reports.rs"]
+mod reports;
+mod scenarios;
+mod seeded;
+mod status;
+mod timeline;

@@ -1,0 +1,353 @@
+//! Compares `docs/reference.md` with the code: variables, settings, features, events, JSON fields and limits.
+//! `src/nodejs/tests/reference.test.mjs` checks the Node.js API, the metrics, the routes and the command line.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use support::ROOT;
+
+const PAGE: &str = "docs/reference.md";
+
+/// The fixed values on the page: the beginning of the row, the file in `src`, and the constant.
+#[rustfmt::skip]
+const CONSTANTS: &[(&str, &str, &str)] = &[
+    ("It finds no server", "gossip/readiness.rs", "LONELY_MS"),
+    ("It is a pod that the DNS", "gossip/discovery.rs", "CACHED_TIME"),
+    ("Other servers may be running", "gossip/readiness.rs", "SILENCE_MS"),
+    ("The same in a pod", "gossip/readiness.rs", "POD_SILENCE_MS"),
+    ("Rooms, excepted rooms", "quic/wire/mod.rs", "MAX_ROOMS"),
+    ("Namespace path", "base/ids.rs", "NamespaceId::MAX_LEN"),
+    ("Wait for older messages", "peers/link/reader.rs", "LONGEST_HOLD"),
+    ("Size of the messages in that wait", "peers/reorder.rs", "MAX_BYTES"),
+    ("Large volatile messages", "peers/connection.rs", "MAX_STREAMS"),
+    ("Size of those volatile messages", "peers/connection.rs", "MAX_BYTES"),
+    ("Time in which a client reads nothing", "node/connections/mod.rs", "WRITE_TIMEOUT"),
+    ("The same on a connection forwarded", "engine/forwarding/stream.rs", "STALL_TIME"),
+    ("Forwarded connections", "quic/endpoint.rs", "MAX_FORWARDED"),
+    ("Largest `missed.time`", "engine/replay/mod.rs", "LONGEST"),
+    ("Origins in a replay cursor", "engine/replay/protocol.rs", "MAX_ORIGINS"),
+    ("Groups in a replay handshake", "engine/replay/protocol.rs", "MAX_GROUPS"),
+    ("Earlier socket ids", "engine/replay/protocol.rs", "MAX_IDS"),
+    ("Wait of `rejoin`", "engine/replay/rounds.rs", "VERDICT_MS"),
+    ("Records of dropped messages", "engine/replay/losses.rs", "MAX_RECORDS"),
+    ("Emitters whose last number", "engine/replay/emitters.rs", "MAX_ORIGINS"),
+    ("Emitters whose last offset", "nodejs/lib/recovery/emitter-offsets.ts", "SESSION_EMITTERS"),
+    ("Silent emitters", "gossip/actor/peers.rs", "MAX_EVICTED_EMITTERS"),
+    ("Rooms that one server watches", "engine/presence/publisher.rs", "MAX_WATCHES"),
+    ("Names of watched rooms", "engine/presence/mod.rs", "MAX_LONG_NAMES"),
+    ("Clients in a presence list", "engine/presence/watches.rs", "MAX_CLIENTS"),
+    ("Rooms in `watch_rooms()`", "engine/presence/room_watch.rs", "MAX_ROOMS"),
+    ("Ports in a range", "base/parse.rs", "MAX_PORTS"),
+    ("Addresses of one seed name", "gossip/discovery.rs", "MAX_ADDRESSES"),
+    ("Time for an emitter", "ingress/emitter.rs", "CONNECT_TIMEOUT"),
+    ("Connections to the status port", "status/accept.rs", "MAX_CONNECTIONS"),
+    ("Duration of a status connection", "status/accept.rs", "CONNECTION_TIMEOUT"),
+    ("Response time of a component", "node/actors.rs", "RESPONSE_TIMEOUT"),
+    ("Body of `POST /emit`", "ingress/http.rs", "MAX_BODY_BYTES"),
+    ("Connections of [Redis emitters]", "ingress/redis/mod.rs", "MAX_CONNECTIONS"),
+    ("Time for a Redis emitter", "ingress/redis/mod.rs", "AUTH_TIMEOUT"),
+    ("Message of a Redis emitter", "ingress/redis/mod.rs", "AUTHENTICATED_LIMITS"),
+    ("Nesting levels", "ingress/command/msgpack.rs", "MAX_DEPTH"),
+    ("Concurrent `roomcast watch`", "engine/router/taps.rs", "MAX_TAPS"),
+    ("Events queued on a server", "engine/router/taps.rs", "MAX_EVENTS"),
+    ("Event size in `roomcast watch`", "engine/router/taps.rs", "MAX_EVENT_BYTES"),
+    ("Backlog for the old broker", "nodejs/lib/alongside/legacy-roles.ts", "MAX_BACKLOG_BYTES"),
+    ("Messages of one sender held", "nodejs/lib/alongside/cutover.ts", "MAX_WAITING"),
+    ("Size of all messages held", "nodejs/lib/alongside/cutover.ts", "MAX_WAITING_BYTES"),
+];
+
+#[test]
+fn the_variables_are_those_that_a_server_reads() {
+    // A unit test ties `env.md` to the code.
+    let defaults = |file: &str| -> BTreeMap<String, String> {
+        let mut defaults = BTreeMap::new();
+        for row in rows(&read(file), &["variable", "default"]) {
+            defaults.extend(spans(&row["variable"]).map(|name| (name.to_owned(), row["default"].clone())));
+        }
+        defaults
+    };
+    let (documented, actual) = (defaults(PAGE), defaults("src/env.md"));
+    assert_same("variables", documented.keys().cloned(), actual.keys().cloned());
+    for (name, default) in &documented {
+        let expected = spans(&actual[name]).next().unwrap_or("none").replace(' ', "");
+        assert!(
+            default.replace(['`', ' ', ','], "").starts_with(&expected),
+            "{name} defaults to {expected}, not {default}"
+        );
+    }
+}
+
+#[test]
+fn the_config_fields_and_their_defaults_are_those_of_the_code() {
+    let mut documented = settings("Rust");
+    documented.retain(|name, _| !name.ends_with("()"));
+    let actual = config_defaults();
+    assert_same("fields of Config", documented.keys().cloned(), actual.keys().cloned());
+    for (name, value) in &actual {
+        let expected = if name.ends_with("_bytes") {
+            format!("{value} bytes")
+        } else if name.ends_with("_ms") {
+            format!("{value} ms")
+        } else {
+            // A `Duration` is printed as `5s` or `200ms`.
+            let unit = value.trim_start_matches(|c: char| c.is_ascii_digit());
+            format!("{} {unit}", value.strip_suffix(unit).unwrap())
+        };
+        match quantity(&expected) {
+            Some(expected) => {
+                assert_eq!(quantity(&documented[name]), Some(expected), "the default of {name}")
+            }
+            None => assert_eq!(documented[name], format!("`{value}`"), "the default of {name}"),
+        }
+    }
+}
+
+#[test]
+fn the_builder_methods_are_those_of_the_code() {
+    let source = code("src/node/builder.rs");
+    let lines: Vec<&str> = source.lines().map(str::trim).collect();
+    let public = lines.windows(2).filter(|pair| pair[0] != "#[doc(hidden)]");
+    let actual =
+        public.filter_map(|pair| Some(format!("{}()", identifier(pair[1].strip_prefix("pub fn ")?))));
+    let documented = settings("Rust").into_keys().filter(|name| name.ends_with("()") && !name.contains("::"));
+    assert_same("methods of NodeBuilder", documented, actual);
+}
+
+#[test]
+fn the_features_are_those_of_the_manifest() {
+    let manifest = read("Cargo.toml");
+    let section = manifest.split_once("\n[features]\n").unwrap().1.split("\n[").next().unwrap();
+    let names = section.lines().filter_map(|line| Some(line.split_once(" = [")?.0.to_owned()));
+    // `bridge`, and its other name `nodejs`, are only for the bindings.
+    let actual = names.filter(|name| !["default", "bridge", "nodejs"].contains(&name.as_str()));
+    let documented = rows(&read(PAGE), &["feature"]).into_iter().map(|row| row["feature"].replace('`', ""));
+    assert_same("features", documented, actual);
+}
+
+#[test]
+fn the_events_and_their_fields_are_those_of_the_code() {
+    let page = read(PAGE);
+    let documented = rows(&page, &["event", "fields"]).into_iter().map(|row| {
+        format!("{} {}", row["event"].replace('`', ""), spans(&row["fields"]).collect::<Vec<_>>().join(" "))
+    });
+    let actual = [
+        variants("src/base/event.rs", "Event"),
+        variants("src/base/event.rs", "RoomEvent"),
+        variants("src/engine/presence/groups/mod.rs", "PresenceChange"),
+    ];
+    assert_same("events", documented, actual.concat());
+
+    let states = rows(&page, &["Rust", "meaning"]).into_iter().map(|row| row["Rust"].replace('`', ""));
+    assert_same("member states", states, variants("src/base/event.rs", "MemberState"));
+}
+
+#[test]
+fn the_json_fields_are_those_of_the_reports() {
+    let cluster = [
+        ("top level", "ClusterReport"),
+        ("problems[]", "Problem"),
+        ("incidents[]", "Incident"),
+        ("outcomes", "Outcomes"),
+        ("servers[]", "ServerReport"),
+        ("servers[].metrics", "ServerMetrics"),
+        ("servers[].links[]", "BrokenLink"),
+    ];
+    let status = [
+        ("top level", "Report"),
+        ("members[]", "MemberReport"),
+        ("links[]", "LinkReport"),
+        ("seeds[]", "SeedReport"),
+        ("memory", "MemoryReport"),
+    ];
+    let page = read(PAGE);
+    for (route, file, objects) in [
+        ("/cluster", "src/node/survey/report.rs", &cluster[..]),
+        ("/status", "src/status/report.rs", &status),
+    ] {
+        let section =
+            page.split_once(&format!("# Fields of `{route}`")).unwrap().1.split("\n#").next().unwrap();
+        let mut documented = Vec::new();
+        for row in rows(section, &["object", "fields"]) {
+            let object = row["object"].replace('`', "");
+            documented.extend(spans(&row["fields"]).map(|field| format!("{object}: {field}")));
+        }
+        let mut actual = Vec::new();
+        for (object, name) in objects {
+            let body = body(file, &format!("pub struct {name}"));
+            let fields = body.lines().filter_map(|line| line.trim().strip_prefix("pub "));
+            actual.extend(fields.map(|field| format!("{object}: {}", identifier(field))));
+        }
+        assert_same(&format!("fields of {route}"), documented, actual);
+    }
+}
+
+#[test]
+fn every_limit_equals_its_constant_or_its_setting() {
+    let page = read(PAGE);
+    let mut defaults = settings("Rust");
+    defaults.extend(settings("Node.js"));
+    let mut unused: BTreeSet<&str> = CONSTANTS.iter().map(|(start, ..)| *start).collect();
+    for (label, column) in [("limit", "value"), ("situation", "longest wait")] {
+        for row in rows(&page, &[label, column]) {
+            let (label, cell) = (&row[label], &row[column]);
+            let Some(documented) = quantity(cell) else { continue };
+            let setting = spans(cell).next();
+            if let Some(name) = setting {
+                let default =
+                    defaults.get(name).unwrap_or_else(|| panic!("{label}: {name} is not a setting"));
+                assert_eq!(Some(documented), quantity(default), "{label}: the default of {name}");
+            }
+            match CONSTANTS.iter().find(|(start, ..)| label.starts_with(start)) {
+                Some((start, file, name)) => {
+                    assert_eq!(documented.0, constant(file, name), "{label}: {name} in src/{file}");
+                    unused.remove(start);
+                }
+                None => assert!(setting.is_some(), "{label}: add its constant to CONSTANTS in {}", file!()),
+            }
+        }
+    }
+    assert!(unused.is_empty(), "{PAGE} has no limits that begin with {unused:?}");
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Unit {
+    Bytes,
+    Milliseconds,
+    Count,
+}
+
+/// Parses the beginning of a text such as `64 MiB`, `5 s` or `16,384`.
+fn quantity(text: &str) -> Option<(u64, Unit)> {
+    let mut words = text.split(' ');
+    let number: u64 = words.next()?.replace(',', "").parse().ok()?;
+    let (factor, unit) = match words.next().unwrap_or_default() {
+        "bytes" => (1, Unit::Bytes),
+        "KiB" => (1 << 10, Unit::Bytes),
+        "MiB" => (1 << 20, Unit::Bytes),
+        "ms" => (1, Unit::Milliseconds),
+        "s" => (1000, Unit::Milliseconds),
+        "min" => (60_000, Unit::Milliseconds),
+        _ => (1, Unit::Count),
+    };
+    Some((number * factor, unit))
+}
+
+/// Evaluates a constant in Rust or TypeScript; a duration in milliseconds. `Type::NAME` is a constant in `impl Type`.
+fn constant(file: &str, path: &str) -> u64 {
+    let file = format!("src/{file}");
+    let (source, name) = match path.split_once("::") {
+        Some((owner, name)) => (body(&file, &format!("impl {owner}")), name),
+        None => (code(&file), path),
+    };
+    let Some(definition) = source.split("const ").skip(1).find(|rest| identifier(rest) == name) else {
+        panic!("{file} has no constant {path}: if it was renamed or moved, update CONSTANTS in {}", file!());
+    };
+    let expression = definition.split(['=', ';']).nth(1).unwrap();
+    // Of a struct, the last field counts.
+    let arithmetic = expression.rsplit([':', '(']).next().unwrap().replace(['_', ' ', ')', '}'], "");
+    let number = |text: &str| -> u64 {
+        text.parse().unwrap_or_else(|_| panic!("cannot evaluate {path} in {file}: {expression}"))
+    };
+    let (product, shift) = arithmetic.split_once("<<").unwrap_or((&arithmetic, "0"));
+    let value = product.split('*').map(number).product::<u64>() << number(shift);
+    if expression.contains("from_secs") { value * 1000 } else { value }
+}
+
+/// The fields of `Config` by path, such as `link.heartbeat`, with the `Debug` output of their defaults.
+fn config_defaults() -> BTreeMap<String, String> {
+    let text = format!("{:#?}", roomcast::Config::default());
+    let mut defaults = BTreeMap::new();
+    let mut parents = Vec::new();
+    for line in text.lines().skip(1) {
+        match line.trim().split_once(": ") {
+            Some((name, value)) if value.ends_with('{') => parents.push(format!("{name}.")),
+            Some((name, value)) => {
+                defaults.insert(parents.concat() + name, value.trim_end_matches(',').to_owned());
+            }
+            None => drop(parents.pop()),
+        }
+    }
+    defaults
+}
+
+/// The variants of an enum, each with its named fields: `Event::LinkDown peer reason`.
+fn variants(file: &str, name: &str) -> Vec<String> {
+    let mut variants: Vec<String> = Vec::new();
+    for line in body(file, &format!("pub enum {name}")).lines() {
+        let word = identifier(line.trim());
+        if word.starts_with(char::is_uppercase) {
+            variants.push(format!("{name}::{word}"));
+        } else if !word.is_empty() {
+            variants.last_mut().unwrap().push_str(&format!(" {word}"));
+        }
+    }
+    variants
+}
+
+/// The text between the braces of a top-level item.
+fn body(file: &str, item: &str) -> String {
+    let source = code(file);
+    let (_, rest) =
+        source.split_once(&format!("\n{item} {{")).unwrap_or_else(|| panic!("{file} has no `{item}`"));
+    rest.split("\n}").next().unwrap().to_owned()
+}
+
+/// A source file without its comment lines.
+fn code(file: &str) -> String {
+    let source = read(file);
+    source.lines().filter(|line| !line.trim().starts_with(['/', '*'])).collect::<Vec<_>>().join("\n")
+}
+
+fn identifier(text: &str) -> &str {
+    text.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap()
+}
+
+/// The documented default of each setting in the column of a language.
+fn settings(language: &str) -> BTreeMap<String, String> {
+    let mut defaults = BTreeMap::new();
+    for row in rows(&read(PAGE), &[language, "default"]) {
+        defaults.extend(spans(&row[language]).map(|name| (name.to_owned(), row["default"].clone())));
+    }
+    defaults
+}
+
+/// The rows of all Markdown tables that have these columns, keyed by column name.
+fn rows(text: &str, columns: &[&str]) -> Vec<BTreeMap<String, String>> {
+    let cells = |line: &str| line.split('|').skip(1).map(|cell| cell.trim().to_owned()).collect::<Vec<_>>();
+    let mut rows = Vec::new();
+    for table in text.split("\n\n").filter(|block| block.starts_with('|')) {
+        let header = cells(table.lines().next().unwrap());
+        if columns.iter().all(|column| header.iter().any(|name| name == column)) {
+            rows.extend(table.lines().skip(2).map(|line| header.iter().cloned().zip(cells(line)).collect()));
+        }
+    }
+    assert!(!rows.is_empty(), "no table has the columns {columns:?}");
+    rows
+}
+
+/// The code spans of a Markdown text.
+fn spans(text: &str) -> impl Iterator<Item = &str> {
+    text.split('`').skip(1).step_by(2)
+}
+
+fn read(file: &str) -> String {
+    fs::read_to_string(Path::new(ROOT).join(file))
+        .unwrap_or_else(|error| panic!("cannot read {file}: {error}"))
+}
+
+#[track_caller]
+fn assert_same(
+    what: &str,
+    documented: impl IntoIterator<Item = String>,
+    actual: impl IntoIterator<Item = String>,
+) {
+    let documented: BTreeSet<_> = documented.into_iter().map(|item| item.trim().to_owned()).collect();
+    let actual: BTreeSet<_> = actual.into_iter().collect();
+    let undocumented: Vec<_> = actual.difference(&documented).collect();
+    let invented: Vec<_> = documented.difference(&actual).collect();
+    assert!(
+        undocumented.is_empty() && invented.is_empty(),
+        "{what}: {PAGE} lacks {undocumented:?}, and the code lacks {invented:?}"
+    );
+}

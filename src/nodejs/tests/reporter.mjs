@@ -1,0 +1,52 @@
+// A reporter for `node --test`: one line for each file, then the failures and the totals. If a file times out, it names the tests that were
+// still running. With `ROOMCAST_REQUIRE_ALL=1`, a skipped test fails the run.
+
+import { relative } from "node:path";
+import { inspect } from "node:util";
+
+/** How many of a file's last output lines a failure shows. */
+const SHOWN_LINES = 40;
+
+export default async function* report(events) {
+  const files = new Map();
+  const totals = [];
+  for await (const { type, data } of events) {
+    if (!data.file) {
+      if (type === "test:diagnostic") totals.push(`# ${data.message}\n`);
+      continue;
+    }
+    const path = relative(".", data.file);
+    if (!files.has(path)) files.set(path, { running: new Set(), failures: [], output: "" });
+    const file = files.get(path);
+    const isFile = data.name === data.file || data.name === path;
+    if (type === "test:stdout" || type === "test:stderr") {
+      file.output += data.message;
+    } else if (type === "test:dequeue" && !isFile) {
+      file.running.add(data.name);
+    } else if (type === "test:complete" && isFile) {
+      yield `${data.details.passed ? "ok    " : "FAILED"} ${path} (${Math.round(data.details.duration_ms / 1000)} s)\n`;
+    } else if (type === "test:complete") {
+      file.running.delete(data.name);
+    } else if (type === "test:pass" && data.skip && !isFiltered(data)) {
+      yield `SKIPPED ${path} > ${data.name}: ${data.skip}\n`;
+      if (process.env.ROOMCAST_REQUIRE_ALL === "1") {
+        file.failures.push(`${data.name}: skipped, because it needs ${data.skip}`);
+        process.exitCode = 1;
+      }
+    } else if (type === "test:fail" && data.details.error.failureType !== "subtestsFailed") {
+      const { error } = data.details;
+      const name = isFile ? `while running ${[...file.running].join(" > ") || "no test"}` : data.name;
+      file.failures.push(`${name}: ${error.cause instanceof Object ? inspect(error.cause) : error.message}`);
+    }
+  }
+  for (const [path, { failures, output }] of files) {
+    if (failures.length > 0 && output) yield `\n--- ${path} printed last:\n${output.split("\n").slice(-SHOWN_LINES).join("\n")}`;
+    for (const failure of failures) yield `\nFAILED ${path} > ${failure}\n`;
+  }
+  yield* totals;
+}
+
+/** Node.js 20 reports the tests that `--test-name-pattern` leaves out as skipped. */
+function isFiltered({ skip }) {
+  return skip === "test name does not match pattern";
+}
