@@ -2,20 +2,13 @@
 
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
-import { connect, createServer } from "node:net";
+import { connect } from "node:net";
 import { startServer, until } from "./cluster.mjs";
-
-async function freePort() {
-  const server = createServer().listen(0, "127.0.0.1");
-  await once(server, "listening");
-  const { port } = server.address();
-  await new Promise((resolve) => server.close(resolve));
-  return port;
-}
+import { stablePort } from "./ports.mjs";
 
 /** Like `startServer`, and also returns the `redisUrl` for emitters. */
 export async function startWithRedisPort(options) {
-  const port = await freePort();
+  const port = await stablePort();
   Object.assign(process.env, { ROOMCAST_REDIS: `127.0.0.1:${port}`, ROOMCAST_EMIT_TOKEN: "change-me" });
   const starting = startServer([], options);
   delete process.env.ROOMCAST_REDIS;
@@ -28,7 +21,7 @@ export async function startRedis(port) {
   if (spawnSync("redis-server", ["--version"]).status !== 0) {
     return undefined;
   }
-  port ??= await freePort();
+  port ??= await stablePort();
   const options = ["--port", port, "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"];
   const redis = spawn("redis-server", options, { stdio: "ignore" });
   await until("Redis has started", async () => {

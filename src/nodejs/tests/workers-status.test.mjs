@@ -131,7 +131,7 @@ test("workers share one status port and one Redis port", OPTIONS, async (t) => {
 });
 
 test("serveStatus shares a single address, and a range gives each worker its own port", OPTIONS, async (t) => {
-  const first = await stablePort();
+  const first = await stablePort(9);
   const workers = await new Machine(t).start().forkAll(2);
   const serve = (address) => Promise.all(workers.map((worker) => worker.ask("serveStatus", address)));
   const single = `127.0.0.1:${first}`;

@@ -142,7 +142,7 @@ test("the variables of one server are enough for several workers on each machine
 
 test("workers with their own settings keep them", OPTIONS, async (t) => {
   const application = new Machine(t).start();
-  const first = await stablePort();
+  const first = await stablePort(8);
   const range = `127.0.0.1:${first}-${first + 7}`;
   const [ranged, ...apart] = await Promise.all([
     application.forkAll(2, { POD_NAME: "chat", ...adapters({ listen: range, seeds: [range], secret: SECRET }) }),

@@ -11,6 +11,7 @@ import contextlib
 import functools
 import itertools
 import json
+import logging
 import os
 import random
 import re
@@ -53,7 +54,8 @@ UPSTREAM_RACES = [
 # The processes of the current test and module, including those that have ended.
 started = []
 _scopes = []
-_used_ports = set()
+_unused_ports = []
+_port_claims = []
 
 
 @contextlib.contextmanager
@@ -80,17 +82,24 @@ def until(condition, describe=None, timeout=DEADLINE_SECONDS):
 
 
 def free_port(count=1):
-    """The first of `count` ports that are free for TCP and UDP. They are below the range that outgoing connections use."""
+    """The first of `count` consecutive ports that are free for TCP and UDP. No other test gets them: see `src/nodejs/tests/ports.mjs`."""
     while True:
-        first = random.SystemRandom().randrange(10_000, 30_000)
-        ports = range(first, first + count)
         with contextlib.suppress(OSError):
+            if len(_unused_ports) < count:
+                _claim_block()
+            ports = [_unused_ports.pop(0) for _ in range(count)]
             for port, kind in itertools.product(ports, [socket.SOCK_STREAM, socket.SOCK_DGRAM]):
                 with socket.socket(type=kind) as probe:
                     probe.bind(("127.0.0.1", port))
-            if _used_ports.isdisjoint(ports):
-                _used_ports.update(ports)
-                return first
+            return ports[0]
+
+
+def _claim_block():
+    first = random.SystemRandom().randrange(10_000, 32_000, 100)
+    with socket.socket(type=socket.SOCK_DGRAM) as claim:
+        claim.bind(("127.0.0.1", first))
+        _port_claims.append(claim.dup())
+    _unused_ports[:] = range(first + 1, first + 100)
 
 
 class Process:
@@ -320,7 +329,9 @@ class PythonClient(Client):
     def __init__(self, url, namespace="/", serializer="default", reconnection=False, **options):
         super().__init__()
         self.namespace = namespace
-        self.sio = socketio.Client(reconnection=reconnection, serializer=serializer, request_timeout=DEADLINE_SECONDS, handle_sigint=False)
+        # With its own log handler, the client would write to the captured output of a test that has ended.
+        settings = {"request_timeout": DEADLINE_SECONDS, "handle_sigint": False, "engineio_logger": logging.getLogger("client")}
+        self.sio = socketio.Client(reconnection=reconnection, serializer=serializer, **settings)
         self.sio.on("connect", self._on_connect, namespace)
         self.sio.on("disconnect", self._on_disconnect, namespace)
         self.sio.on("connect_error", lambda *reason: self.errors.append(reason), namespace)
