@@ -1,6 +1,6 @@
-# The recipes that CI runs have one line each. `.ci/run` reads them from this file, so local runs and CI use the same commands.
+# The recipes that CI runs have one line each. `.ci/steps.sh` reads them from this file, so local runs and CI use the same commands.
 
-# For "$@" in `partition`. The version of just in Ubuntu 24.04 does not support this as a per-recipe attribute.
+# For "$@" in recipes. The version of just in Ubuntu 24.04 does not support this as a per-recipe attribute.
 set positional-arguments
 
 # Lists the recipes.
@@ -23,37 +23,70 @@ check-bare:
 docs:
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --all-features
 
-# Installs the npm packages for `lint` and `picture`; tests install them automatically.
-client:
-    cd cluster-tests/js && npm ci --no-audit --no-fund && cd ../../src/nodejs && npm ci --no-audit --no-fund
+# Installs the pinned npm and Python packages for the linters and the tests. The tests also install theirs on demand.
+install:
+    cluster-tests/scripts/install.sh
+alias client := install
 
 # Installs the frameworks and build tools for the slow tests of `docs/frameworks.md`.
 frameworks:
-    cd cluster-tests/frameworks && npm ci --no-audit --no-fund
-
-# Installs the newest Node.js and the newest dependencies that the npm package's `package.json` allows, for a test that uses them.
-newest-packages:
-    rm -rf target/newest-packages && mkdir -p target/newest-packages && cp src/nodejs/package.json target/newest-packages && npm install --no-audit --no-fund --no-package-lock --prefix target/newest-packages node@latest socket.io@4 socket.io-client@4
+    cluster-tests/scripts/prepare.sh packages cluster-tests/frameworks
 
 # Checks that the libraries compile with the newest crates that `Cargo.toml` allows, as new projects would resolve them.
 newest-crates:
     mkdir -p target/newest-crates && cp Cargo.toml Cargo.lock target/newest-crates && ln -sfn "$PWD"/src "$PWD"/examples "$PWD"/cluster-tests target/newest-crates && cd target/newest-crates && cargo update && cargo check --workspace --lib --all-features
 
-# Runs ESLint on new JavaScript and TypeScript, and type-checks new dashboard scripts; needs the recipe `client`.
+# Runs ESLint on new JavaScript and TypeScript, and type-checks the npm package and new dashboard scripts; needs the recipe `install`.
 lint:
-    cluster-tests/js/node_modules/.bin/eslint --config cluster-tests/js/eslint.config.mjs . && src/nodejs/node_modules/.bin/tsc --project cluster-tests/js
+    cluster-tests/js/node_modules/.bin/eslint --config cluster-tests/js/eslint.config.mjs . && for project in src/nodejs cluster-tests/js; do src/nodejs/node_modules/.bin/tsc --noEmit --project $project || exit; done
 
-# Installs ruff, mypy and the types of pytest for `lint-python`, in the pinned versions.
-python-linters:
-    python3 -m venv target/python-linters && target/python-linters/bin/pip install --quiet --no-compile --disable-pip-version-check --constraint src/python/tests/requirements.txt --constraint src/python/tests/requirements-slow.txt ruff mypy pytest
-
-# Runs ruff on all Python, and mypy in strict mode on the package; needs the recipe `python-linters`.
+# Runs ruff on all Python, and mypy in strict mode on the package; needs the recipe `install`.
 lint-python:
     PATH="$PWD/target/python-linters/bin:$PATH" && ruff check && ruff format --check && cd src/python && mypy
 
-# Runs all tests. A test whose tool is missing is skipped with a reason, unless ROOMCAST_REQUIRE_ALL=1.
+# Checks the workflows and the scripts of CI; needs actionlint and ShellCheck.
+lint-scripts:
+    actionlint && shellcheck --external-sources --source-path=SCRIPTDIR .ci/run .ci/full .ci/*.sh cluster-tests/scripts/*.sh
+
+# Builds all that `test`, `test-released` and `kubernetes-e2e` need. Each of them also builds what it lacks.
+build:
+    cargo test --workspace --locked --no-run && for part in programs node python "release 1898295"; do cluster-tests/scripts/prepare.sh $part || exit; done
+
+# Runs the quick tests of all three languages. A test whose tool is missing is skipped with a reason, unless ROOMCAST_REQUIRE_ALL=1.
 test:
     cargo test --workspace
+
+# Runs all tests, also the slow ones.
+test-slow:
+    ROOMCAST_SLOW=1 cargo test --workspace --no-fail-fast
+
+# Builds the npm package, and runs `node --test`; `just test-node replay` for one file.
+test-node *ARGUMENTS:
+    cluster-tests/scripts/test-node.sh "$@"
+
+# Builds the Python package, and runs pytest; `just test-python test_replay.py -k crash` for some tests.
+test-python *ARGUMENTS:
+    cluster-tests/scripts/test-python.sh "$@"
+
+# Tests mixed clusters with the newest release in all three languages, and type-checks the TypeScript programs for all releases.
+test-released:
+    cluster-tests/scripts/test-released.sh
+
+# Tests the npm package with the newest Node.js and the newest dependencies.
+test-newest-node:
+    cluster-tests/scripts/test-newest-node.sh
+
+# Builds the optimised npm package and wheel, installs them outside the checkout, and runs the README's first examples.
+try-packages:
+    cluster-tests/scripts/try-packages.sh
+
+# Tests that wheel with an interpreter, and with `pinned` or `newest` libraries: `just test-wheel python3.10 pinned`.
+test-wheel PYTHON VERSIONS:
+    cluster-tests/scripts/test-wheel.sh "$@"
+
+# Checks that the crate and both bindings compile for macOS and Windows; needs rustup.
+check-platforms:
+    cluster-tests/scripts/check-platforms.sh
 
 # Benchmarks server-to-server messaging against raw QUIC, Redis, NATS and Zenoh; `--quick`, `--systems a,b`.
 bench-server-to-server *OPTIONS:
@@ -64,12 +97,12 @@ alias bench-peers := bench-server-to-server
 bench-clients *OPTIONS:
     cargo bench -p roomcast-testing --bench clients -- {{OPTIONS}}
 
-# Benchmarks three Rust or Node.js servers with 5,000 clients each against the Redis adapters; `--clients 500,5000`, `--case Rust`. Needs the recipe `client`.
+# Benchmarks three Rust or Node.js servers with 5,000 clients each against the Redis adapters; `--clients 500,5000`, `--case Rust`. Needs the recipe `install`.
 bench-many-clients *OPTIONS:
     cd src/nodejs && npm run build && npm run addon published
     cargo bench -p roomcast-testing --bench many_clients -- {{OPTIONS}}
 
-# Benchmarks the Python managers against the Redis managers; `just bench-python 1 asgi` for one round in one mode. Needs the recipe `client`.
+# Benchmarks the Python managers against the Redis managers; `just bench-python 1 asgi` for one round in one mode. Needs the recipe `install`.
 bench-python *OPTIONS:
     python3 -m venv target/python-bench && target/python-bench/bin/pip install --quiet ./src/python uvicorn websockets gunicorn gevent packaging redis hiredis
     node src/python/bench/index.mjs "$PWD/target/python-bench/bin/python" {{OPTIONS}}
@@ -95,7 +128,7 @@ chat:
 alongside POSTGRES MONGO:
     cd src/nodejs && npm install --no-save --no-audit --no-fund @socket.io/postgres-adapter pg @socket.io/mongo-adapter mongodb && POSTGRES={{POSTGRES}} MONGO={{MONGO}} node --test tests/alongside.test.mjs
 
-# Takes the dashboard screenshot for the docs; needs Chromium, the recipe `client`, and the chat's ports.
+# Takes the dashboard screenshot for the docs; needs Chromium, the recipe `install`, and the chat's ports.
 picture:
     node cluster-tests/js/picture.mjs '{"chromium":"/usr/bin/chromium"}'
 
@@ -126,7 +159,7 @@ packages *PLATFORMS="linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl":
 
 # Checks that the Rust API is compatible with all released versions; run before a release, needs cargo-semver-checks.
 semver:
-    for released in 82a755f 7396061 a758daa d7dbae1; do cargo semver-checks --package roomcast --baseline-rev $released --release-type minor || exit 1; done
+    for released in 82a755f 7396061 a758daa d7dbae1 1898295; do cargo semver-checks --package roomcast --baseline-rev $released --release-type minor || exit 1; done
 
 # Runs all pre-release checks: licences, vulnerabilities, the API, links, the workflow, and the crate and both packages as users install them.
 release: deny deny-advisories docs semver packages
@@ -141,6 +174,10 @@ partition *SCENARIO:
 sim SEEDS="20" FIRST="1" NAME="":
     cargo run -q --release -p roomcast-testing --bin scenario -- --all {{SEEDS}} {{FIRST}} {{NAME}}
 
-# Runs all CI checks.
+# Runs the CI gate.
 ci:
     .ci/run
+
+# Runs the gate and all other checks, or some parts: `just ci-full slow packages`.
+ci-full *PARTS:
+    .ci/full "$@"

@@ -5,6 +5,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 out=target/kubernetes
+venv=target/manifest-tools
 mkdir -p "$out"
 
 # Whether a program is there. Without it a check is skipped, unless nothing may be skipped.
@@ -18,7 +19,7 @@ has() {
 # The oldest version that has all fields that are set, and the newest. There are no schemas of custom resources.
 validate() {
     for version in 1.30 1.37; do
-        "$out/venv/bin/kubernetes-validate" --strict -k "$version" "$1"
+        "$venv/bin/kubernetes-validate" --strict -k "$version" "$1"
     done
 }
 
@@ -26,8 +27,7 @@ if has kubectl "the manifests"; then
     kubectl kustomize examples/kubernetes >"$out/chat.yaml"
     kubectl kustomize cluster-tests/kubernetes >"$out/all.yaml"
     grep -A 1 backendRefs: "$out/all.yaml" | grep -q 'name: eu-chat'
-    python3 -m venv "$out/venv"
-    "$out/venv/bin/python" -m pip install --quiet --no-compile --disable-pip-version-check kubernetes-validate==1.37.0
+    cluster-tests/scripts/prepare.sh manifest-tools
     validate "$out/chat.yaml"
     kubectl kustomize examples/nodejs/kubernetes >"$out/nodejs.yaml"
     validate "$out/nodejs.yaml"
@@ -35,15 +35,15 @@ if has kubectl "the manifests"; then
     validate "$out/python.yaml"
 
     echo "each worker of a pod has a port that the seeds list and the network policy allows"
-    "$out/venv/bin/python" cluster-tests/kubernetes/workers.py "$out/python.yaml"
+    "$venv/bin/python" cluster-tests/kubernetes/workers.py "$out/python.yaml"
 
     echo "the plain YAML has what the component adds"
     validate examples/kubernetes/plain.yaml
     rm -rf "$out/plain" && mkdir "$out/plain" && cp -r examples/kubernetes/components "$out/plain/"
-    "$out/venv/bin/python" cluster-tests/kubernetes/plain.py examples/kubernetes/plain.yaml "$out/plain"
+    "$venv/bin/python" cluster-tests/kubernetes/plain.py examples/kubernetes/plain.yaml "$out/plain"
 
     echo "a server's own readiness probe becomes its startup probe"
-    "$out/venv/bin/python" cluster-tests/kubernetes/probes.py "$out/plain"
+    "$venv/bin/python" cluster-tests/kubernetes/probes.py "$out/plain"
 fi
 
 # The block of docs/kubernetes.md in which a text stands.
@@ -112,7 +112,7 @@ labels: [{ pairs: { team: chat }, includeSelectors: true }]
 END
     kubectl kustomize "$out/named" >"$out/named.yaml"
     validate "$out/named.yaml"
-    "$out/venv/bin/python" cluster-tests/kubernetes/manifests.py "$out/named.yaml"
+    "$venv/bin/python" cluster-tests/kubernetes/manifests.py "$out/named.yaml"
 
     echo "another port for the status"
     sed -i s/9001/9090/ "$own"/components/*/*.yaml

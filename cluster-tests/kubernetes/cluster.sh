@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # A real Kubernetes of one machine, in namespaces and cgroups of its own, without a route to the outside. Needs root and cgroup v1.
 #
-#   cluster.sh check                                         fails with the reason if this machine cannot run it
+#   cluster.sh possible                                      fails with the reason if this machine cannot have it
+#   cluster.sh check                                         also fails if a tool is missing
 #   cluster.sh up
 #   cluster.sh load-image NAME UID PROGRAM [FILE:PLACE]...   PROGRAM is the entry point, with the words of $ARGUMENTS, and runs in /app;
 #                                                            its libraries are added
@@ -10,7 +11,7 @@
 #
 # It needs, in PATH:
 #   apt-get install --no-install-recommends containerd runc containernetworking-plugins iptables conntrack iproute2 openssl procps
-#   micromamba create -y -p DIR -c conda-forge kubernetes-server=1.34 kubernetes-client=1.34 etcd coredns
+#   micromamba create -y -p DIR -c conda-forge --file .ci/conda.txt
 # Not as in production: nobody is authorized (everything is allowed), and nothing enforces network policies.
 set -euo pipefail
 
@@ -33,14 +34,18 @@ inside() {
   nsenter --target "$pid" --net --mount --pid --uts --ipc --wdns="$PWD" env no_proxy='*' NO_PROXY='*' "$@"
 }
 
-check() {
+possible() {
   [ "$(id -u)" = 0 ] || fail "needs root"
   [ -d /sys/fs/cgroup/memory ] || fail "needs cgroup v1"
   [ -w /sys/fs/cgroup/memory ] || fail "cannot make cgroups"
+  unshare --net --mount --pid --cgroup --fork true 2>/dev/null || fail "cannot make namespaces"
+}
+
+check() {
+  possible
   for tool in etcd kube-apiserver kubelet kubectl coredns containerd runc iptables conntrack ip openssl pgrep "$CNI/bridge"; do
     command -v "$tool" >/dev/null || fail "$tool is missing: the head of this script says how to install it"
   done
-  unshare --net --mount --pid --cgroup --fork true 2>/dev/null || fail "cannot make namespaces"
 }
 
 up() {
@@ -255,7 +260,7 @@ down() {
 }
 
 case ${1:-} in
-  check | up | down | boot) "$1" ;;
+  possible | check | up | down | boot) "$1" ;;
   load-image) load_image "${@:2}" ;;
   exec) inside "${@:2}" ;;
   *) sed -n '2,/^set/s/^# \?//p' "$SELF"; exit 2 ;;

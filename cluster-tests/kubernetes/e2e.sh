@@ -4,11 +4,14 @@
 #   e2e.sh [--short] [--rollouts N] [--language rust|nodejs|python]... [SCENE]...
 #
 # Without a language it runs all three, or with --short the first two.
-# Exits with 77 if this machine cannot run the cluster. The logs of the pods and the failed health checks stay in target/kubernetes-e2e.
+# Exits with 77 if this machine cannot have a cluster. A missing tool, or a cluster that does not start, is a failure.
+# The logs of the pods and the failed health checks stay in target/kubernetes-e2e.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+source "$(dirname "${BASH_SOURCE[0]}")/../scripts/paths.sh"
+cd "$ROOT"
 cluster=cluster-tests/kubernetes/cluster.sh
-"$cluster" check || exit 77
+"$cluster" possible || exit 77
+"$cluster" check
 
 if [[ " $* " != *" --language"[\ =]* ]]; then
     set -- "$@" --language rust --language nodejs
@@ -17,21 +20,22 @@ fi
 options=" $* "
 runs() { [[ $options == *" --language"[\ =]"$1 "* ]]; }
 
-cargo build --quiet --workspace --lib --example chat
-built=${CARGO_TARGET_DIR:-target}/debug
-for folder in cluster-tests/js src/nodejs; do
-    [ -d "$folder/node_modules" ] || (cd "$folder" && npm ci --no-audit --no-fund)
-done
-(cd src/nodejs && npm run --silent build)
+"$SCRIPTS/prepare.sh" packages cluster-tests/js
+"$SCRIPTS/prepare.sh" node
+if runs python; then "$SCRIPTS/prepare.sh" python-example; fi
 
 scratch=$(mktemp -d)
 export STATE=$scratch/cluster
 trap '"$cluster" down; rm -rf --one-file-system "$scratch"' EXIT
 trap 'exit 130' INT TERM
-"$cluster" up || exit 77
+if ! "$cluster" up; then
+    tail -n 15 "$STATE"/log/{boot,containerd,etcd,kube*} >&2
+    echo "the cluster has failed to start: the end of its logs is above" >&2
+    exit 1
+fi
 
 if runs rust; then
-    strip -o "$scratch/chat" "$built/examples/chat"
+    strip -o "$scratch/chat" "$BUILT/examples/chat"
     "$cluster" load-image roomcast-chat 65532 "$scratch/chat"
 fi
 
@@ -41,7 +45,7 @@ mkdir -p "$package"
 cp examples/nodejs/{package.json,server.js} "$app"
 tar -cC src/nodejs --exclude typescript --exclude @types --exclude '*redis*' --exclude .bin node_modules | tar -xC "$app"
 cp -r src/nodejs/{package.json,dist} "$package"
-strip -o "$package/roomcast.node" "$built/libroomcast_nodejs.so"
+strip -o "$package/roomcast.node" "$BUILT/libroomcast_nodejs.so"
 if runs nodejs; then
     ARGUMENTS=/app/server.js "$cluster" load-image roomcast-nodejs 1000 "$(node -p process.execPath)" "$app:/app"
 fi
@@ -49,12 +53,11 @@ fi
 # The Python example, with this machine's interpreter, the versions that the package's tests pin, and the arguments of its Dockerfile.
 if runs python; then
     app=$scratch/python library=$scratch/library
-    python3 -m venv "$scratch/venv"
-    "$scratch/venv/bin/pip" install --quiet --disable-pip-version-check --target "$app" --requirement examples/python/requirements.txt \
-        --constraint src/python/tests/requirements.txt --constraint src/python/tests/requirements-slow.txt
+    mkdir "$app"
+    tar -cC target/python-example/lib/python*/site-packages --exclude './pip*' --exclude './setuptools*' . | tar -xC "$app"
     cp examples/python/{server.py,index.html} "$app"
     tar -cC src/python --exclude '*.so' --exclude __pycache__ roomcast | tar -xC "$app"
-    strip -o "$app/roomcast/_native.abi3.so" "$built/libroomcast_python.so"
+    strip -o "$app/roomcast/_native.abi3.so" "$BUILT/libroomcast_python.so"
     python3 -m compileall -q "$app/roomcast"
     standard=$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')
     mkdir "$library"

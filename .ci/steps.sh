@@ -1,0 +1,123 @@
+# shellcheck shell=bash
+# What `run`, `full` and the workflow share: steps with their times, the recipes of the justfile, and the installation of tools.
+
+cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
+set -euo pipefail
+
+# No test may be skipped here: a missing tool fails the test instead.
+export ROOMCAST_REQUIRE_ALL=1
+export CARGO_TERM_COLOR=never
+export RUST_BACKTRACE=0
+# A step that needs the slow tests says so itself.
+unset ROOMCAST_SLOW
+
+TOOLS=$PWD/target/tools
+export PATH="$PATH:$TOOLS/conda/bin:$TOOLS/promtool/usr/bin:$TOOLS/deny/bin"
+
+times=()
+
+# `step NAME COMMAND...` runs a command, and records its time.
+step() {
+    local began=$SECONDS
+    running=$1
+    printf '\n=== %s (at %s s)\n' "$1" "$began"
+    "${@:2}"
+    times+=("$(printf '%6s s  %s' $((SECONDS - began)) "$1")")
+    running=
+}
+
+print_times() {
+    local status=$?
+    printf '\n=== times\n'
+    printf '%s\n' ${times[@]+"${times[@]}"} "$(printf '%6s s  since the start' "$SECONDS")"
+    if [ "$status" -eq 0 ]; then echo "=== passed"; else echo "=== FAILED: ${running:-see above}"; fi
+}
+
+# `recipe NAME ARGUMENT...` runs the indented line after a recipe's name in the justfile. This does not need `just` itself.
+recipe() {
+    local line
+    line=$(awk -v head="^$1( [^:]*)?:\r?\$" '$0 ~ head { if (getline > 0 && /^[ \t]/) { gsub(/^[ \t]+@?|\r$/, ""); print } }' justfile)
+    if [ -z "$line" ]; then
+        echo "the justfile has no recipe $1 of one line" >&2
+        return 1
+    fi
+    bash -euo pipefail -c "$line" "$@"
+}
+
+# A step that is a recipe.
+run() {
+    step "$*" recipe "$@"
+}
+
+# A step with scenes on Kubernetes. Only a machine that cannot have a cluster leaves it out.
+run_on_kubernetes() {
+    local reason
+    if reason=$(cluster-tests/kubernetes/cluster.sh possible 2>&1); then
+        run kubernetes-e2e "$@"
+    else
+        step "kubernetes-e2e: LEFT OUT, this machine cannot have a cluster ($reason)" true
+    fi
+}
+
+missing() {
+    ! command -v "$1" >/dev/null 2>&1
+}
+
+install_debian() {
+    [ $# -gt 0 ] || return 0
+    if missing apt-get || [ "$(id -u)" -ne 0 ]; then
+        echo "missing: $*; install them (names as in Debian): this script does that with apt-get as root only" >&2
+        return 1
+    fi
+    apt-get update -qq
+    DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends "$@" >/dev/null
+}
+
+# `install_conda NAME ARGUMENT...` creates an environment with packages from conda-forge.
+install_conda() {
+    if missing micromamba; then
+        echo "missing: micromamba, which installs Kubernetes, actionlint and other versions of Python" >&2
+        return 1
+    fi
+    micromamba create --quiet --yes --prefix "$TOOLS/$1" --override-channels --channel conda-forge "${@:2}"
+}
+
+# A browser for the web pages, Node.js for the official client and the npm package, Redis for the tests that run alongside it,
+# a C compiler for ring, the tools that commands in the documentation use, and a container runtime.
+install_system_tools() {
+    if missing cargo; then
+        echo "missing: cargo; install Rust first" >&2
+        return 1
+    fi
+    local packages=() tools=(node:nodejs npm curl python3 php:php-cli openssl ip:iproute2 nft:nftables ufw tcpdump ping:iputils-ping)
+    tools+=(redis-server pgrep:procps cc:gcc)
+    if cluster-tests/kubernetes/cluster.sh possible 2>/dev/null; then
+        tools+=(containerd runc iptables conntrack /usr/lib/cni/bridge:containernetworking-plugins)
+    fi
+    for tool in "${tools[@]}"; do
+        if missing "${tool%:*}"; then packages+=("${tool#*:}"); fi
+    done
+    if missing cc; then packages+=(libc6-dev); fi
+    if missing chromium && missing google-chrome; then packages+=(chromium); fi
+    if ! python3 -c 'import ensurepip' 2>/dev/null; then packages+=(python3-venv); fi
+    install_debian ${packages[@]+"${packages[@]}"}
+    for component in rustfmt clippy; do
+        cargo "${component/rustfmt/fmt}" --version >/dev/null 2>&1 || rustup component add "$component"
+    done
+    cargo --version
+    node --version
+    python3 --version
+}
+
+install_pinned_tools() {
+    if ! cmp -s .ci/conda.txt "$TOOLS/conda/installed"; then
+        install_conda conda --file .ci/conda.txt
+        cp .ci/conda.txt "$TOOLS/conda/installed"
+    fi
+    cluster-tests/scripts/prepare.sh venv tools/deny --require-hashes --requirement .ci/deny.txt
+    # Debian ships promtool only in the Prometheus server package, and installing that would start the server.
+    if missing promtool; then
+        mkdir -p "$TOOLS/promtool"
+        (cd "$TOOLS/promtool" && apt-get update -qq && apt-get download -qq prometheus && dpkg -x prometheus_*.deb .)
+    fi
+}

@@ -1,0 +1,80 @@
+# Runs the gate on pushes and pull requests, and the full run every night. `docs/CONTRIBUTING.md` describes both.
+name: ci
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  # Starts the full run.
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.event_name }}-${{ github.event.pull_request.number || github.sha }}
+  cancel-in-progress: true
+
+defaults:
+  run:
+    shell: bash
+
+env:
+  # A newer Clippy has new lints, which would fail a commit that has not changed.
+  RUSTUP_TOOLCHAIN: "1.95.0"
+
+jobs:
+  linux:
+    name: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 'gate' || 'full run' }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 45 || 180 }}
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          # The mixed clusters build the releases from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 20
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
+      # As root, which installs packages and creates network namespaces. Hosted runners have cgroup v2, so they leave out the scenes on
+      # Kubernetes, and say so. A self-hosted runner with cgroup v1 runs them.
+      - name: Run the checks
+        env:
+          SCRIPT: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && '.ci/run' || '.ci/full' }}
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "$SCRIPT"
+
+  packages:
+    name: packages on ${{ matrix.runner }}
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-15, windows-2025]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 22
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - name: Build both packages, and run the README's first examples
+        run: |
+          # shellcheck disable=SC1091
+          source .ci/steps.sh
+          recipe try-packages

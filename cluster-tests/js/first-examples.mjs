@@ -1,0 +1,87 @@
+// Runs the README's first examples as they are printed, with default clients. The current folder is a project in which roomcast is
+// installed, and the argument is its Python. The examples get another port, and one more event, which names the worker.
+
+import assert from "node:assert/strict";
+import { spawn, spawnSync } from "node:child_process";
+import { readFileSync, writeFileSync } from "node:fs";
+import { createRequire } from "node:module";
+import { resolve } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { stablePort } from "../../src/nodejs/tests/ports.mjs";
+
+const CLIENTS = 12;
+/** The kernel may give many connections in a row to one worker. */
+const MAX_CLIENTS = 200;
+const DEADLINE_MS = 60_000;
+
+const { io } = createRequire(resolve("package.json"))("socket.io-client");
+const readme = readFileSync(new URL("../../README.md", import.meta.url), "utf8").replaceAll("\r\n", "\n");
+
+const EXAMPLES = [
+  {
+    file: "server.mjs",
+    source: block("js").replace('io.on("connection"', '$&, (socket) => socket.on("pid", (ack) => ack(process.pid))).on("connection"'),
+    command: [process.execPath, ...command("node").slice(1)],
+  },
+  {
+    file: "server.py",
+    source: `${block("python")}import os; sio.on("pid", lambda sid: os.getpid())\n`,
+    command: [process.argv[2], "-m", ...command("uvicorn")],
+  },
+];
+
+function block(language) {
+  return new RegExp(`^\`\`\`${language}\n(.*?)^\`\`\``, "ms").exec(readme)[1];
+}
+
+function command(program) {
+  return new RegExp(`start four workers with \`(${program} .*?)\``).exec(readme)[1].split(" ");
+}
+
+async function until(what, holds) {
+  for (const end = Date.now() + DEADLINE_MS; !(await holds()); await sleep(100)) {
+    assert.ok(Date.now() < end, `not within ${DEADLINE_MS / 1000} s: ${what}`);
+  }
+}
+
+/** A client with the default transports. It does not reconnect, because that would hide a refused request. */
+async function connect(url) {
+  const client = { socket: io(url, { forceNew: true, reconnection: false }), heard: new Set() };
+  client.socket.on("said", (text) => client.heard.add(text));
+  client.pid = await client.socket.timeout(DEADLINE_MS).emitWithAck("pid");
+  return client;
+}
+
+async function play(url, clients) {
+  await until("the server listens", () => fetch(`${url}/socket.io/?EIO=4&transport=polling`).then(({ ok }) => ok, () => false));
+  const workers = () => new Set(clients.map(({ pid }) => pid)).size;
+  while (clients.length < CLIENTS || workers() < 2) {
+    assert.ok(clients.length < MAX_CLIENTS, "all clients have reached the same worker");
+    clients.push(...(await Promise.all([connect(url), connect(url), connect(url), connect(url)])));
+  }
+  clients.forEach(({ socket }, number) => socket.emit("say", `from ${number}`));
+  await until("every client hears every client", () => clients.every(({ heard }) => heard.size === clients.length));
+  return `${clients.length} clients on ${workers()} workers hear each other`;
+}
+
+for (const { file, source, command } of EXAMPLES) {
+  const port = String(await stablePort());
+  writeFileSync(file, source.replace("3000", port));
+  const [program, ...args] = command.map((word) => (word === "3000" ? port : word));
+  const isWindows = process.platform === "win32";
+  const server = spawn(program, args, { detached: !isWindows, stdio: ["ignore", "ignore", "inherit"] });
+  const clients = [];
+  try {
+    console.log(`ok     ${file}: ${await play(`http://127.0.0.1:${port}`, clients)}`);
+  } catch (error) {
+    console.log(`FAILED ${file}: ${error.message}`);
+    process.exitCode = 1;
+  }
+  clients.forEach(({ socket }) => socket.disconnect());
+  if (isWindows) {
+    spawnSync("taskkill", ["/pid", String(server.pid), "/t", "/f"]);
+  } else {
+    process.kill(-server.pid, "SIGKILL");
+  }
+}
+process.exit();

@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Checks that the crate and both bindings compile for macOS and Windows. Zig compiles the C code of ring and zstd for them.
+set -euo pipefail
+source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
+cd "$ROOT"
+"$SCRIPTS/prepare.sh" venv zig cargo-zigbuild==0.24.1 ziglang==0.17.1
+export PATH=$ROOT/target/zig/bin:$PATH
+
+# For Windows with the GNU toolchain, napi's build script looks for this library, although a check links nothing.
+export LIBNODE_PATH=$ROOT/target/zig
+touch "$LIBNODE_PATH/libnode.dll"
+
+for target in aarch64-apple-darwin x86_64-pc-windows-gnu; do
+    rustup target add "$target"
+    # The test harness is for Unix only.
+    PYO3_NO_PYTHON=1 cargo-zigbuild check --quiet --locked --target "$target" --all-features --lib --bins --examples \
+        --package roomcast --package roomcast-nodejs --package roomcast-python
+    echo "$target: it compiles"
+done

@@ -1,0 +1,35 @@
+#!/usr/bin/env bash
+# `test-wheel.sh PYTHON pinned|newest` installs the wheel of `try-packages.sh` for an interpreter, outside the checkout, and runs the quick
+# Python tests with it. With `newest`, the libraries and web servers have their newest versions, and the tests use all web servers.
+set -euo pipefail
+source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
+cd "$ROOT"
+wheels=(target/tried/wheels/*.whl)
+if [ ! -e "${wheels[0]}" ]; then
+    echo "there is no wheel: run \`just try-packages\` first" >&2
+    exit 1
+fi
+case ${2:-} in
+pinned) libraries=(--requirement src/python/tests/requirements.txt) ;;
+newest)
+    libraries=("python-socketio[client,asyncio_client]" Flask-SocketIO msgpack pytest pytest-timeout pytest-xdist)
+    libraries+=(aiohttp Django fastapi gevent granian gunicorn Hypercorn sanic tornado uvicorn uvicorn-worker websockets)
+    ;;
+*)
+    echo "usage: test-wheel.sh PYTHON pinned|newest" >&2
+    exit 2
+    ;;
+esac
+
+folder=$(mktemp -d)
+trap 'rm -rf "$folder"' EXIT
+"$1" -m venv "$folder"
+export TEST_PYTHON=$folder/bin/python
+"$TEST_PYTHON" -m pip install --quiet --disable-pip-version-check "${wheels[0]}" "${libraries[@]}"
+"$TEST_PYTHON" --version
+"$TEST_PYTHON" -m pip list --disable-pip-version-check | grep -iE 'socketio|engineio|corn|gevent|granian|aiohttp |sanic |tornado'
+
+"$SCRIPTS/test-python.sh"
+if [ "$2" = newest ]; then
+    ROOMCAST_SLOW=1 "$SCRIPTS/test-python.sh" --numprocesses=2 -m slow test_forwarding.py test_shutdown.py
+fi
