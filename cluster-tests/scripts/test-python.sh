@@ -25,7 +25,7 @@ if [ "${ROOMCAST_SLOW:-}" = 1 ] && "$SCRIPTS/prepare.sh" source 1898295; then
     export RELEASED_PYTHON_0_4_0=$BUILT/release-1898295/src/python
 fi
 
-# With extra certificates, Node.js takes four times as long to start.
-unset NODE_EXTRA_CA_CERTS
+# With these, Node.js and Python take several times as long to start.
+unset NODE_EXTRA_CA_CERTS PYTHONDONTWRITEBYTECODE
 cd "$ROOT/src/python/tests"
 exec "${TEST_PYTHON:-$VENV/bin/python}" -m pytest "${options[@]}"
