@@ -146,7 +146,7 @@ fuzz:
 
 # Checks the dependency tree for licences, sources and banned crates; needs cargo-deny.
 deny:
-    cargo deny check bans licenses sources
+    cargo deny check --hide-inclusion-graph bans licenses sources
 
 # Checks the dependency tree for known vulnerabilities; needs cargo-deny and its advisory database.
 deny-advisories:
