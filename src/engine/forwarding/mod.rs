@@ -168,7 +168,6 @@ impl Forwarder {
             Some(peer) => tokio::select! {
                 biased;
                 opened = self.try_open(&peer, client) => opened,
-                () = peer.forwarding_ended.notified() => Err(ForwardError::Gone),
                 error = self.give_up(&peer) => Err(error),
             },
             None => Err(ForwardError::Gone),
@@ -190,18 +189,30 @@ impl Forwarder {
     /// Returns when a request has waited long enough for its stream. It measures active time, so a stall of this server does not count.
     async fn give_up(&self, peer: &Peer) -> ForwardError {
         let clock = &self.router.clock;
-        let since = |then_ms| Duration::from_millis(clock.now_ms().saturating_sub(then_ms));
         let began_ms = clock.now_ms();
         loop {
             sleep(RETRY_PAUSE).await;
-            // A stalled owner can count as dead while an established connection would still wait for it.
-            let is_silent = since(peer.heard_ms()) >= self.endpoint.config.max_silence();
-            if peer.state() == LinkState::Gone || (is_away(peer) && is_silent) {
+            if self.is_gone(peer) {
                 return ForwardError::Gone;
             }
-            if since(began_ms) >= self.open_timeout() {
+            if Duration::from_millis(clock.now_ms().saturating_sub(began_ms)) >= self.open_timeout() {
                 return ForwardError::Late;
             }
+        }
+    }
+
+    /// Whether requests for this owner fail. One that stalls counts as dead after a few seconds, while an established connection would
+    /// still wait for it. So without evidence of its end, it also has to be silent for that long.
+    fn is_gone(&self, peer: &Peer) -> bool {
+        let has_ended = peer.is_forwarding_ended.load(Ordering::Relaxed);
+        let silence = Duration::from_millis(self.router.clock.now_ms().saturating_sub(peer.heard_ms()));
+        match peer.state() {
+            LinkState::Syncing | LinkState::Up => false,
+            LinkState::New | LinkState::Down => has_ended,
+            LinkState::Unreachable | LinkState::Dead => {
+                has_ended || silence >= self.endpoint.config.max_silence()
+            }
+            LinkState::Gone => true,
         }
     }
 
@@ -219,7 +230,7 @@ impl Forwarder {
     fn peer(&self, owner: InstanceId) -> Option<Arc<Peer>> {
         let is_owner = |peer: &Arc<Peer>| InstanceId::new(&peer.id, peer.incarnation) == owner;
         let peer = self.router.peers().into_iter().find(is_owner)?;
-        (!is_away(&peer) && peer.knows(Extension::Forwarding)).then_some(peer)
+        (!self.is_gone(&peer) && peer.knows(Extension::Forwarding)).then_some(peer)
     }
 
     /// The forwarding connection to a peer, which is dialled on demand. Nothing of a request has been sent yet, so a dial is repeated
@@ -331,10 +342,6 @@ impl Forwarder {
     pub(crate) fn leave(&self) {
         self.has_left.send_replace(true);
     }
-}
-
-fn is_away(peer: &Peer) -> bool {
-    matches!(peer.state(), LinkState::Unreachable | LinkState::Dead | LinkState::Gone)
 }
 
 /// Hands a stream to the first open listener. A server that has never had a listener refuses the stream. One whose listeners have closed

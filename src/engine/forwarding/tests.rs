@@ -213,6 +213,20 @@ fn a_first_request_waits_for_a_silent_owner() {
 }
 
 #[test]
+fn a_first_request_waits_for_a_silent_owner_that_already_counts_as_dead() {
+    simulate(async |network, [a, b]| {
+        just_heard(&b).await;
+        let end = Instant::now() + Duration::from_millis(6500);
+        network.set_rule(move |_| (Instant::now() >= end).then_some(LATENCY));
+        while !b.engine().router.peers()[0].is_dead() {
+            sleep(LATENCY).await;
+        }
+        assert!(Instant::now() < end);
+        request(&b, &a).await.unwrap();
+    });
+}
+
+#[test]
 fn a_first_request_survives_a_stall_of_its_own_server() {
     simulate(async |network, [a, b]| {
         network.set_rule(|write| (!is_handshake(write)).then_some(LATENCY));

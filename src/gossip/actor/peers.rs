@@ -53,8 +53,8 @@ struct Evicted {
 /// Closes the session forwarding connection to a server. Otherwise the forwarded clients would only notice that it is gone when this
 /// connection times out.
 pub(super) fn end_forwarding(peer: Arc<Peer>, code: CloseCode) {
+    peer.is_forwarding_ended.store(true, Ordering::Relaxed);
     actix::spawn(async move {
-        peer.forwarding_ended.notify_waiters();
         if let Some(for_forwarding) = peer.for_forwarding.lock().await.take() {
             code.close(&for_forwarding, "the server has gone");
         }

@@ -69,8 +69,8 @@ pub(crate) struct Peer {
     pub(crate) for_forwarding: Arc<tokio::sync::Mutex<Option<quinn::Connection>>>,
     /// Limits the number of streams on this connection.
     pub(crate) forwarding_permits: Arc<Semaphore>,
-    /// Fails the requests that wait for this connection, because the peer has crashed or gone.
-    pub(crate) forwarding_ended: Notify,
+    /// Whether the peer has crashed or gone since its last link came up, so that no request waits for this connection.
+    pub(crate) is_forwarding_ended: AtomicBool,
     /// Wakes the link's writer.
     pub(crate) wake: Notify,
     /// Wakes the link's writer for broadcasts, which may be [batched](crate::peers::link::CpuLoad).
@@ -140,7 +140,7 @@ impl Peer {
             difference_us: AtomicI64::new(i64::MAX),
             for_forwarding: Arc::default(),
             forwarding_permits: Arc::new(Semaphore::new(MAX_FORWARDED as usize)),
-            forwarding_ended: Notify::new(),
+            is_forwarding_ended: AtomicBool::new(false),
             wake: Notify::new(),
             has_broadcasts: Notify::new(),
             changed: Notify::new(),
@@ -452,6 +452,7 @@ impl Peer {
     pub(crate) fn link_up(&self, link: Arc<Link>, extensions: &Extensions) {
         // Fails after the first link. All links to one incarnation have the same extensions.
         let _ = self.extensions.set(extensions.clone());
+        self.is_forwarding_ended.store(false, Ordering::Relaxed);
         let mut outbox = self.outbox.lock();
         if self.lacks(Extension::LongHeaders) {
             // Long frames may have been queued before the extensions were known.
