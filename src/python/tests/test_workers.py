@@ -13,7 +13,7 @@ import pytest
 from harness import free_port, js_clients, python, serve, until
 from web_servers import Link, PinnedClient, ask, complaints, find_workers, launch, link_to, start
 
-pytestmark = pytest.mark.slow
+slow = pytest.mark.slow
 
 
 @pytest.fixture
@@ -74,14 +74,17 @@ def test_a_folder_that_others_can_enter_gets_no_secret(folder):
     assert len(complaints(server)) == 1
 
 
+@slow
 def test_workers_with_ports_of_their_own_form_one_cluster():
     wait_for_cluster(start("tornado", workers=3))
 
 
+@slow
 def test_servers_on_several_ports_form_a_cluster_by_its_name():
     wait_for_cluster(start("uvicorn", workers=1, cluster="chat"), start("gevent", workers=1, env={"ROOMCAST_CLUSTER": "chat"}))
 
 
+@slow
 def test_workers_stay_apart_without_find_workers_and_say_so_once(folder):
     server = start("uvicorn", workers=2, find_workers=False)
     owner, other = server.pids
@@ -114,6 +117,7 @@ def test_workers_of_several_machines_share_the_same_variables(tmp_path):
     assert not any(shared["ROOMCAST_SECRET"] in record for record in records)
 
 
+@slow
 def test_the_workers_of_a_new_pod_are_not_ready_until_they_reach_another_pod(tmp_path):
     port, status = free_port(2), free_port()
     shared = {"ROOMCAST_SECRET": secrets.token_hex(32), "ROOMCAST_SEEDS": f"127.0.0.1:{port}-{port + 1},127.0.0.2:{port}"}
@@ -143,6 +147,7 @@ def test_a_process_that_is_no_worker_joins_nothing(folder):
     assert not folder.exists()
 
 
+@slow
 def test_a_worker_that_serves_one_request_at_a_time_says_so_once():
     server = serve("gunicorn", "web.with_flask:app")
     for _ in range(3):
@@ -151,6 +156,7 @@ def test_a_worker_that_serves_one_request_at_a_time_says_so_once():
     assert len(complaints(server)) == 1
 
 
+@slow
 @pytest.mark.parametrize("name", ["uvicorn", "threads", "gevent", "uvicorn-worker"])
 def test_a_wrong_setting_stops_the_web_server_and_is_named_once(name):
     server = launch(name, workers=1, env={"ROOMCAST_SECRET": "short"}, wait=False)
@@ -158,6 +164,7 @@ def test_a_wrong_setting_stops_the_web_server_and_is_named_once(name):
     assert ["ROOMCAST_SECRET" in line for line in complaints(server) if line.startswith("roomcast")] == [True]
 
 
+@slow
 @pytest.mark.parametrize("name", ["threads-preload", "gevent-preload", "uvicorn-worker-preload"])
 def test_nodes_start_after_the_fork_without_a_request(folder, name):
     server = launch(name, workers=2)
@@ -165,6 +172,7 @@ def test_nodes_start_after_the_fork_without_a_request(folder, name):
     assert {int(file.stem.split("-")[-2]) for file in folder.glob("*.worker")} == find_workers(server, 2)
 
 
+@slow
 @pytest.mark.parametrize("name", ["uvicorn", "aiohttp", "gevent"])
 def test_a_start_that_waits_does_not_block_the_event_loop(folder, name):
     folder.mkdir(mode=0o700)
