@@ -51,11 +51,12 @@ run() {
 
 # A step with scenes on Kubernetes. Only a machine that cannot have a cluster leaves it out.
 run_on_kubernetes() {
-    local reason
-    if reason=$(cluster-tests/kubernetes/cluster.sh possible 2>&1); then
-        run kubernetes-e2e "$@"
-    else
+    local reason status=0
+    reason=$(cluster-tests/kubernetes/cluster.sh possible 2>&1) || status=$?
+    if [ "$status" -eq 77 ]; then
         step "kubernetes-e2e: LEFT OUT, this machine cannot have a cluster ($reason)" true
+    else
+        run kubernetes-e2e "$@"
     fi
 }
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # A real Kubernetes of one machine, in namespaces and cgroups of its own, without a route to the outside. Needs root and cgroup v1.
 #
-#   cluster.sh possible                                      fails with the reason if this machine cannot have it
+#   cluster.sh possible                                      exits with 77 and the reason if this machine cannot have it
 #   cluster.sh check                                         also fails if a tool is missing
 #   cluster.sh up
 #   cluster.sh load-image NAME UID PROGRAM [FILE:PLACE]...   PROGRAM is the entry point, with the words of $ARGUMENTS, and runs in /app;
@@ -35,10 +35,11 @@ inside() {
 }
 
 possible() {
-  [ "$(id -u)" = 0 ] || fail "needs root"
-  [ -d /sys/fs/cgroup/memory ] || fail "needs cgroup v1"
-  [ -w /sys/fs/cgroup/memory ] || fail "cannot make cgroups"
-  unshare --net --mount --pid --cgroup --fork true 2>/dev/null || fail "cannot make namespaces"
+  impossible() { echo "cluster.sh: $*" >&2; exit 77; }
+  [ "$(id -u)" = 0 ] || impossible "needs root"
+  [ -d /sys/fs/cgroup/memory ] || impossible "needs cgroup v1"
+  [ -w /sys/fs/cgroup/memory ] || impossible "cannot make cgroups"
+  unshare --net --mount --pid --cgroup --fork true 2>/dev/null || impossible "cannot make namespaces"
 }
 
 check() {

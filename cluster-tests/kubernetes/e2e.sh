@@ -10,7 +10,6 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/../scripts/paths.sh"
 cd "$ROOT"
 cluster=cluster-tests/kubernetes/cluster.sh
-"$cluster" possible || exit 77
 "$cluster" check
 
 if [[ " $* " != *" --language"[\ =]* ]]; then

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs all that the CI gate needs from npm and PyPI, in the pinned versions.
+# Installs all that the CI gate needs from the registries, in the pinned versions.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 prepare=$SCRIPTS/prepare.sh
@@ -13,4 +13,7 @@ pinned=(--constraint src/python/tests/requirements.txt --constraint src/python/t
 ) &
 "$prepare" requirements
 "$prepare" python-example
+# The release keeps its own versions of the crates that affect the wire format.
+"$prepare" source 1898295
+cargo fetch --quiet --manifest-path "$BUILT/release-1898295/Cargo.toml"
 wait $!

@@ -60,9 +60,12 @@ part_packages() {
     [ -e "$installed" ] && [ -z "$(find "$1/package-lock.json" -newer "$installed")" ] && return
     command -v npm >/dev/null || needs "packages from npm" "install npm"
     echo "npm installs the packages of $1" >&2
-    # This takes the versions of the lock file. `npm ci` would delete the installed packages before it knows whether it can get others.
-    (cd "$1" && npm install --no-save --include=dev --no-audit --no-fund --fetch-retries=1 --fetch-timeout=60000 --loglevel=error >&2) ||
-        needs "packages from npm" "\`npm install\` has failed in $1"
+    # Both take the versions of the lock file. Only `npm ci` fails if that lacks a package, but it deletes the installed ones before it knows
+    # whether it can get others.
+    local install=(install --no-save)
+    [ "${ROOMCAST_REQUIRE_ALL:-}" != 1 ] || install=(ci)
+    (cd "$1" && npm "${install[@]}" --include=dev --no-audit --no-fund --fetch-retries=1 --fetch-timeout=60000 --loglevel=error >&2) ||
+        needs "packages from npm" "\`npm ${install[0]}\` has failed in $1"
 }
 
 part_node() {

@@ -10,6 +10,8 @@ done
 "$SCRIPTS/prepare.sh" release 1898295
 
 "$SCRIPTS/test-node.sh" pages
+# A filter that matches nothing would pass.
+cargo test --quiet --workspace --test real_time _0_4_0 -- --list | grep ': test$' >/dev/null
 ROOMCAST_SLOW=1 cargo test --workspace --test real_time _0_4_0
 # These need only the packages of the quick tests.
 TEST_PYTHON=$VENV/bin/python ROOMCAST_SLOW=1 "$SCRIPTS/test-python.sh" test_mixed_releases.py -k 0_4_0
