@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the npm package, and runs `node --test` with the given options and files, by default with all files of this run. A file is a path,
-# or a name like `replay`.
+# or a name like `replay`. An option takes its value after `=`.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 
@@ -9,7 +9,7 @@ SLOW_FILES=" alongside-start alongside-timeouts build-tools costs crash emitters
 forwarding-stalled-client frameworks frameworks-next frameworks-nuxt install manual pack pages replaced replay-guarantees rolling "
 
 # Most tests wait, so several files run at a time. The timeout ends a file that hangs, and the reporter names its test.
-options=(--test-concurrency=4 --test-reporter=./tests/reporter.mjs)
+options=(--test-concurrency=5 --test-reporter=./tests/reporter.mjs)
 if [ "${ROOMCAST_SLOW:-}" = 1 ]; then options+=(--test-timeout=480000); else options+=(--test-timeout=240000); fi
 files=()
 for argument; do
@@ -33,6 +33,9 @@ if [ ${#files[@]} -eq 0 ]; then
         fi
     done
 fi
+
+# From version 24 on, the timeout ends only the test, and its servers would keep the file running. Before, this option can lose failures.
+[ "$(node -p 'parseInt(process.versions.node)')" -lt 24 ] || options+=(--test-force-exit)
 
 # With extra certificates, Node.js takes four times as long to start.
 unset ROOMCAST_SECRET NODE_EXTRA_CA_CERTS

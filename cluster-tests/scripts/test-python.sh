@@ -5,8 +5,10 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 
 options=(-q -rfEs --tb=short --durations=5 -p no:cacheprovider)
-# A test that hangs fails, and shows where it is.
-if [ "${ROOMCAST_SLOW:-}" = 1 ]; then options+=(--timeout=600); else options+=(--timeout=240); fi
+# A test that hangs fails, and shows where it is. If native code or another thread blocks that, the fault handler ends the process.
+timeout=240
+[ "${ROOMCAST_SLOW:-}" != 1 ] || timeout=540
+options+=("--timeout=$timeout" -o "faulthandler_timeout=$((timeout + 30))" -o faulthandler_exit_on_timeout=true)
 # Most tests wait, so two files run at a time.
 [ $# -gt 0 ] || options+=(--numprocesses=2 --dist=loadfile)
 for argument; do

@@ -5,12 +5,9 @@
 # Identifies the run of cargo, for the list of skipped tests.
 export TEST_RUN=$PPID
 
-case $1 in
-# The runners that this suite starts have their own timeouts.
-*/deps/packages-*) exec "$@" ;;
-*/deps/*) ;;
-*) exec "$@" ;;
-esac
+# Only test binaries have a hash in their names.
+suite=$(printf '%s\n' "${1##*/}" | sed -n 's/-[0-9a-f]\{16\}$//p')
+[ -n "$suite" ] || exec "$@"
 # Benchmarks, output without the names of tests, and sweeps, which have no bound.
 for argument; do
     case $argument in --bench | --list | --nocapture | --no-capture | -q | --quiet | --format*) exec "$@" ;; esac
@@ -19,8 +16,12 @@ done
 
 limit=180
 [ "${ROOMCAST_SLOW:-}" != 1 ] || limit=540
+case $suite in
 # The first build is as slow as the machine and its network.
-case $1 in */deps/build-*) limit=1740 ;; esac
+build) limit=1740 ;;
+# Each of its tests is a whole run of `node --test` or pytest, which end their own tests sooner.
+packages) limit=$((limit * 5)) ;;
+esac
 limit=${HANG_SECONDS:-$limit}
 # The harness sees a pipe instead of the terminal.
 case " $* " in *" --color"*) ;; *) [ ! -t 1 ] || set -- "$@" --color=always ;; esac

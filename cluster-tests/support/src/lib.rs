@@ -27,8 +27,10 @@ pub const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../src/nodejs
 
 /// `<target>/<profile>` of the running test.
 pub fn profile() -> PathBuf {
-    // The test binary is in its `deps` folder.
-    env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
+    let test = env::current_exe().unwrap();
+    // The test binary is in its `deps` folder, or with cargo's new layout in `build/PACKAGE/HASH/out`.
+    let depth = if test.parent().unwrap().ends_with("out") { 5 } else { 2 };
+    test.ancestors().nth(depth).unwrap().to_owned()
 }
 
 /// Creates a temporary folder for a test's files.

@@ -68,8 +68,7 @@ fn the_watchdog_passes_on_the_output_and_the_exit_status() {
 /// Runs a shell script as cargo runs a test binary.
 fn watch(name: &str, hang_seconds: &str, script: &str) -> Output {
     let folder = folder(name);
-    let program = folder.join("deps/sh");
-    fs::create_dir(folder.join("deps")).unwrap();
+    let program = folder.join("sh-0123456789abcdef");
     std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
     let mut watchdog = prepare::script("watchdog.sh");
     watchdog.arg(program).args(["-c", script]).env("HANG_SECONDS", hang_seconds);

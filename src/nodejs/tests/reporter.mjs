@@ -6,6 +6,8 @@ import { inspect } from "node:util";
 
 /** How many of a file's last output lines a failure shows. */
 const SHOWN_LINES = 40;
+/** How long the runner may take to exit after the report. */
+const EXIT_MS = 5000;
 
 export default async function* report(events) {
   const files = new Map();
@@ -16,17 +18,20 @@ export default async function* report(events) {
       continue;
     }
     const path = relative(".", data.file);
-    if (!files.has(path)) files.set(path, { running: new Set(), failures: [], output: "" });
+    if (!files.has(path)) files.set(path, { running: new Set(), last: undefined, failures: [], output: "" });
     const file = files.get(path);
     const isFile = data.name === data.file || data.name === path;
     if (type === "test:stdout" || type === "test:stderr") {
       file.output += data.message;
+    } else if (type === "test:diagnostic") {
+      file.output += `${data.message}\n`;
     } else if (type === "test:dequeue" && !isFile) {
       file.running.add(data.name);
     } else if (type === "test:complete" && isFile) {
       yield `${data.details.passed ? "ok    " : "FAILED"} ${path} (${Math.round(data.details.duration_ms / 1000)} s)\n`;
     } else if (type === "test:complete") {
       file.running.delete(data.name);
+      file.last = data.name;
     } else if (type === "test:pass" && data.skip && !isFiltered(data)) {
       yield `SKIPPED ${path} > ${data.name}: ${data.skip}\n`;
       if (process.env.ROOMCAST_REQUIRE_ALL === "1") {
@@ -35,7 +40,7 @@ export default async function* report(events) {
       }
     } else if (type === "test:fail" && data.details.error.failureType !== "subtestsFailed") {
       const { error } = data.details;
-      const name = isFile ? `while running ${[...file.running].join(" > ") || "no test"}` : data.name;
+      const name = isFile ? position(file) : data.name;
       file.failures.push(`${name}: ${error.cause instanceof Object ? inspect(error.cause) : error.message}`);
     }
   }
@@ -44,6 +49,14 @@ export default async function* report(events) {
     for (const failure of failures) yield `\nFAILED ${path} > ${failure}\n`;
   }
   yield* totals;
+  // The children of a file that has timed out can keep its pipes open, and the runner would wait for them.
+  setTimeout(() => process.exit(), EXIT_MS).unref();
+}
+
+/** Where a file was when it failed. A test that blocks its thread can keep its own start from being reported. */
+function position({ running, last }) {
+  if (running.size > 0) return `in or after ${[...running].join(" > ")}`;
+  return last ? `after ${last}` : "before its first test had ended";
 }
 
 /** Node.js 20 reports the tests that `--test-name-pattern` leaves out as skipped. */

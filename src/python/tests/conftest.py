@@ -1,6 +1,7 @@
 """Isolates the tests from the machine, and shows the output of their processes when they fail."""
 
 import os
+import signal
 import tempfile
 
 import pytest
@@ -17,6 +18,8 @@ collect_ignore = ["apps"]
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "slow: runs only with ROOMCAST_SLOW=1")
+    # So that the fixtures end their processes.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     for name in list(os.environ):
         # The workers of pytest-xdist need these two.
         is_setting = name.startswith("ROOMCAST_") and name not in ("ROOMCAST_SLOW", "ROOMCAST_REQUIRE_ALL")
