@@ -14,7 +14,7 @@ import { createContext, runInContext } from "node:vm";
 import { Server } from "socket.io";
 import { Manager, io as officialClient } from "socket.io-client";
 import msgpack from "socket.io-msgpack-parser";
-import { WebSocket } from "ws";
+import { WebSocket, WebSocketServer } from "ws";
 import { keepUp } from "../dist/client.js";
 import { ReplayState } from "../dist/client/state.js";
 import { PACKAGE, REPOSITORY, readJson, run } from "./project.mjs";
@@ -30,6 +30,32 @@ const CLIENTS = [
   { name: "socket.io.msgpack.min.js", load: () => makePage("socket.io/client-dist/socket.io.msgpack.min.js").io, parser: msgpack },
   { name: "socket.io.min.js 4.4.0", load: () => makePage("socket.io-oldest/client-dist/socket.io.min.js").io, isOldest: true },
 ];
+
+/** Socket.IO closes a connection if it handles a DISCONNECT and the next CONNECT in one tick, as it does after a stall. This server never does. */
+class OneMessagePerTick extends WebSocketServer {
+  constructor(options) {
+    super({ ...options, allowSynchronousEvents: false });
+  }
+}
+
+/** Handles the third message of its first connection in one tick with the fourth. */
+class StallsBeforeThirdMessage extends WebSocketServer {
+  #count = 0;
+
+  handleUpgrade(request, socket, head, accept) {
+    super.handleUpgrade(request, socket, head, (websocket) => {
+      const emit = websocket.emit.bind(websocket);
+      let held;
+      websocket.emit = (event, ...args) => {
+        const number = event === "message" && ++this.#count;
+        if (number === 3) return Boolean((held = args));
+        if (number === 4) emit(event, ...held);
+        return emit(event, ...args);
+      };
+      accept(websocket);
+    });
+  }
+}
 
 /** @typedef {import("node:test").TestContext} TestContext */
 
@@ -256,7 +282,7 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
     });
 
     test("a namespace opened on an existing connection gets the handshake field before the application sees connect", async (t) => {
-      const { io, url } = await serve(t, { parser });
+      const { io, url } = await serve(t, { parser, wsEngine: OneMessagePerTick });
       const sockets = [];
       const received = [];
       io.of("/second").on("connection", (socket) => {
@@ -274,6 +300,21 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
       assert.deepEqual(events, [["connect"], ["rejoined", "a", "ticket-a", true], ["welcome"]]);
       assert.deepEqual([received, io.of("/second").sockets.size], [[client.id], 1]);
       assert.deepEqual((await reconnect(client, sockets)).handshake.auth.roomcast.tickets, [["a", "ticket-a"]]);
+    });
+
+    test("such a namespace gets the field after a reconnect if the server reads DISCONNECT and CONNECT at once", async (t) => {
+      const { io, url } = await serve(t, { parser, wsEngine: StallsBeforeThirdMessage });
+      const fields = [];
+      io.of("/second").on("connection", (socket) => fields.push("roomcast" in socket.handshake.auth));
+      const first = keepUp(connect(url, OPTIONS));
+      record(t, first);
+      await until(() => first.connected);
+      const { engine } = first.io;
+      const client = keepUp(first.io.socket("/second"));
+      record(t, client);
+      await until(() => client.connected && first.connected);
+      assert.notEqual(first.io.engine, engine);
+      assert.deepEqual(fields, [false, true]);
     });
 
     // Connection state recovery was added in 4.6.
