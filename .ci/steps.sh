@@ -12,7 +12,8 @@ export RUST_BACKTRACE=0
 unset ROOMCAST_SLOW
 
 TOOLS=$PWD/target/tools
-export PATH="$PATH:$TOOLS/conda/bin:$TOOLS/promtool/usr/bin:$TOOLS/deny/bin"
+# The pinned tools come before those of the machine.
+export PATH="$TOOLS/conda/bin:$PATH:$TOOLS/promtool/usr/bin"
 
 times=()
 
@@ -116,6 +117,7 @@ install_pinned_tools() {
         cp .ci/conda.txt "$TOOLS/conda/installed"
     fi
     cluster-tests/scripts/prepare.sh venv tools/deny --require-hashes --requirement .ci/deny.txt
+    ln -sf "$TOOLS/deny/bin/cargo-deny" "$TOOLS/conda/bin"
     # Debian ships promtool only in the Prometheus server package, and installing that would start the server.
     if missing promtool; then
         mkdir -p "$TOOLS/promtool"
