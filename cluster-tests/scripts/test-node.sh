@@ -9,7 +9,7 @@ SLOW_FILES=" alongside-start alongside-timeouts build-tools costs crash emitters
 forwarding-stalled-client frameworks frameworks-next frameworks-nuxt install manual pack pages replaced replay-guarantees rolling "
 
 # Most tests wait, so several files run at a time. The timeout ends a file that hangs, and the reporter names its test.
-options=(--test-concurrency=5 --test-reporter=./tests/reporter.mjs)
+options=(--test-concurrency=4 --test-reporter=./tests/reporter.mjs)
 if [ "${ROOMCAST_SLOW:-}" = 1 ]; then options+=(--test-timeout=480000); else options+=(--test-timeout=240000); fi
 files=()
 for argument; do
