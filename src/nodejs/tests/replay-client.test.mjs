@@ -14,10 +14,11 @@ import { createContext, runInContext } from "node:vm";
 import { Server } from "socket.io";
 import { Manager, io as officialClient } from "socket.io-client";
 import msgpack from "socket.io-msgpack-parser";
-import { WebSocket, WebSocketServer } from "ws";
+import { WebSocket } from "ws";
 import { keepUp } from "../dist/client.js";
 import { ReplayState } from "../dist/client/state.js";
 import { PACKAGE, REPOSITORY, readJson, run } from "./project.mjs";
+import { OneMessagePerTick, StallsBeforeThirdMessage } from "./ws-engines.mjs";
 
 const ORIGIN = "AAAAAAAA";
 const POSITION = `${ORIGIN}.1000`;
@@ -30,32 +31,6 @@ const CLIENTS = [
   { name: "socket.io.msgpack.min.js", load: () => makePage("socket.io/client-dist/socket.io.msgpack.min.js").io, parser: msgpack },
   { name: "socket.io.min.js 4.4.0", load: () => makePage("socket.io-oldest/client-dist/socket.io.min.js").io, isOldest: true },
 ];
-
-/** Socket.IO closes a connection if it handles a DISCONNECT and the next CONNECT in one tick, as it does after a stall. This server never does. */
-class OneMessagePerTick extends WebSocketServer {
-  constructor(options) {
-    super({ ...options, allowSynchronousEvents: false });
-  }
-}
-
-/** Handles the third message of its first connection in one tick with the fourth. */
-class StallsBeforeThirdMessage extends WebSocketServer {
-  #count = 0;
-
-  handleUpgrade(request, socket, head, accept) {
-    super.handleUpgrade(request, socket, head, (websocket) => {
-      const emit = websocket.emit.bind(websocket);
-      let held;
-      websocket.emit = (event, ...args) => {
-        const number = event === "message" && ++this.#count;
-        if (number === 3) return Boolean((held = args));
-        if (number === 4) emit(event, ...held);
-        return emit(event, ...args);
-      };
-      accept(websocket);
-    });
-  }
-}
 
 /** @typedef {import("node:test").TestContext} TestContext */
 

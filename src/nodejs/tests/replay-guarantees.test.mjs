@@ -15,6 +15,7 @@ import { WebSocket } from "ws";
 import { Emitter, rejoin } from "../dist/index.js";
 import { SECRET, listen, metrics, startConnecting, startServer, until } from "./cluster.mjs";
 import { Page, rejoinRooms, startReplayCluster, tutorialPage } from "./page.mjs";
+import { OneMessagePerTick } from "./ws-engines.mjs";
 import { PACKAGE } from "./project.mjs";
 
 const LIMIT = { timeout: 250_000 };
@@ -269,6 +270,7 @@ describe("a client with the verdict `complete` has every message", LIMIT, () => 
   test("from an emitter that is older than its server, while the server with the earlier messages stalls", async (t) => {
     const program = `
       import { rejoinRooms } from "./page.mjs";
+import { OneMessagePerTick } from "./ws-engines.mjs";
       import { startServer } from "./cluster.mjs";
       const { io, node, url } = await startServer([], { roomcast: { keepMissed: true } });
       io.on("connection", rejoinRooms);
@@ -412,7 +414,7 @@ describe("a client with the verdict `complete` has every message", LIMIT, () => 
   });
 
   test("in a namespace that it opens on an existing connection", async (t) => {
-    const [server] = await start(t, 1);
+    const [server] = await start(t, 1, { wsEngine: OneMessagePerTick });
     const chat = server.io.of("/chat").on("connection", rejoinRooms);
     const first = await Page.open(t, server, []);
     const create = () => {
