@@ -4,6 +4,7 @@
 #   e2e.sh [--short] [--rollouts N] [--language rust|nodejs|python]... [SCENE]...
 #
 # Without a language it runs all three, or with --short the first two.
+# `WHEEL` names a wheel for the Python example. A rollout has twelve workers, which nearly fill two cores with the unoptimised build.
 # Exits with 77 if this machine cannot have a cluster. A missing tool, or a cluster that does not start, is a failure.
 # The logs of the pods and the failed health checks stay in target/kubernetes-e2e.
 set -euo pipefail
@@ -55,8 +56,12 @@ if runs python; then
     mkdir "$app"
     tar -cC target/python-example/lib/python*/site-packages --exclude './pip*' --exclude './setuptools*' . | tar -xC "$app"
     cp examples/python/{server.py,index.html} "$app"
-    tar -cC src/python --exclude '*.so' --exclude __pycache__ roomcast | tar -xC "$app"
-    strip -o "$app/roomcast/_native.abi3.so" "$BUILT/libroomcast_python.so"
+    if [ -n "${WHEEL:-}" ]; then
+        python3 -m zipfile --extract "$WHEEL" "$app"
+    else
+        tar -cC src/python --exclude '*.so' --exclude __pycache__ roomcast | tar -xC "$app"
+        strip -o "$app/roomcast/_native.abi3.so" "$BUILT/libroomcast_python.so"
+    fi
     python3 -m compileall -q "$app/roomcast"
     standard=$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')
     mkdir "$library"
