@@ -130,7 +130,8 @@ test("a process that is no worker stays alone, and leaves no files", OPTIONS, (t
 });
 
 test("the variables of one server are enough for several workers on each machine", OPTIONS, async (t) => {
-  const addresses = [`127.0.0.1:${await stablePort()}`, `127.0.0.1:${await stablePort()}`];
+  // The second worker of a machine takes the next port, which must not be that of the other machine.
+  const addresses = [`127.0.0.1:${await stablePort(2)}`, `127.0.0.1:${await stablePort(2)}`];
   const starting = addresses.map((address, index) => {
     const env = { ROOMCAST_ID: `host-${index}`, ROOMCAST_LISTEN: address, ROOMCAST_SEEDS: addresses.join(), ROOMCAST_SECRET: SECRET };
     return new Machine(t).start(env).forkAll(2);
