@@ -139,9 +139,12 @@ impl MemberEntry {
     ///
     /// A server with a link that is up is never dead. Without one, it is dead if the failure detector has stopped reporting it alive; a
     /// crash or a goodbye forces that verdict at once. If the detector has not reported it alive yet, a lost link leaves it suspect until
-    /// `unheard_ms` has passed or its heartbeat has not advanced for `stall_ms`. [`settle`](Self::settle) applies the result, and also
-    /// marks a superseded incarnation as dead.
+    /// `unheard_ms` has passed or its heartbeat has not advanced for `stall_ms`. A server that never had a link is also suspect until its
+    /// heartbeat stalls: other servers relay it at random, and the detector can give up after one second. [`settle`](Self::settle) applies
+    /// the result, and also marks a superseded incarnation as dead.
     fn state(&self, now_ms: u64, stall_ms: u64, config: &MembersConfig) -> MemberState {
+        let (heartbeat, advanced_ms) = self.heartbeat;
+        let is_beating = heartbeat > 0 && now_ms.saturating_sub(advanced_ms) < stall_ms;
         let state = match (self.link, self.detector) {
             (LinkSignal::Up, _) if self.silent => MemberState::Suspect,
             (LinkSignal::Never { since_ms: at_ms } | LinkSignal::Lost { at_ms }, Detector::Alive)
@@ -152,11 +155,11 @@ impl MemberEntry {
             (LinkSignal::Lost { .. }, Detector::Alive) => MemberState::Suspect,
             (LinkSignal::Up, _) | (LinkSignal::Never { .. }, Detector::Alive) => MemberState::Live,
             (LinkSignal::Lost { at_ms }, Detector::Never)
-                if now_ms.saturating_sub(at_ms) < config.unheard_ms
-                    && (self.heartbeat.0 == 0 || now_ms.saturating_sub(self.heartbeat.1) < stall_ms) =>
+                if now_ms.saturating_sub(at_ms) < config.unheard_ms && (heartbeat == 0 || is_beating) =>
             {
                 MemberState::Suspect
             }
+            (LinkSignal::Never { .. }, Detector::Gone) if is_beating => MemberState::Suspect,
             _ => MemberState::Dead,
         };
         if self.leaving && state != MemberState::Dead { MemberState::Leaving } else { state }

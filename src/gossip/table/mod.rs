@@ -161,7 +161,7 @@ const STALL_MS: u64 = 4_000;
 /// A member is live while data arrives over its link. Otherwise two signals indicate failure: the link, and the gossip failure detector.
 /// With one signal, the member is suspect. With both, it is dead. [`MemberEntry::state`] implements these rules.
 ///
-/// * The link signals failure when it was up and has closed. If no link ever came up, the failure detector alone decides.
+/// * The link signals failure when it was up and has closed. If no link ever came up, a stalled heartbeat takes its place.
 /// * The failure detector signals failure when it stops reporting the server alive, or no longer lists it. It is ignored while the link
 ///   works: servers gossip rarely in a stable cluster, and the detector then mistakes live servers for dead. A new link resets the
 ///   detector.

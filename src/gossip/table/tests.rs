@@ -206,6 +206,19 @@ fn a_server_that_dies_right_after_its_start_is_gone_as_soon_as_any_other() {
 }
 
 #[test]
+fn a_server_without_a_first_link_is_dead_only_when_its_heartbeat_stalls() {
+    let mut servers = servers();
+    let gossip_at = |servers: &mut MemberTable, heartbeat, alive, now_ms| {
+        apply_gossip(servers, &[GossipEntry { heartbeat, ..gossiped("a", 1, 1, alive) }], now_ms)
+    };
+    assert_eq!(gossip_at(&mut servers, 5, true, 1_000), ["a@1 joined at 1"]);
+    assert_eq!(gossip_at(&mut servers, 5, false, 2_000), ["a@1 suspect"]);
+    assert_eq!(dialled(&servers), ["a@1"]);
+    assert_eq!(gossip_at(&mut servers, 5, false, 4_999), NOTHING);
+    assert_eq!(gossip_at(&mut servers, 5, false, 5_000), ["a@1 dead"]);
+}
+
+#[test]
 fn the_dead_are_forgotten_and_may_come_back() {
     let mut servers = servers();
     up(&mut servers, "a", 1, 1, 0);
