@@ -1,4 +1,6 @@
-"""Client managers for python-socketio and Flask-SocketIO that need neither Redis nor sticky sessions."""
+"""Client managers for python-socketio and Flask-SocketIO that need neither Redis nor sticky
+sessions.
+"""
 
 from typing import TYPE_CHECKING
 
@@ -14,7 +16,8 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> object:
-        # pytest imports this package for its plugin, before gevent can patch the HTTP libraries that python-socketio loads.
+        # pytest imports this package for its plugin, before gevent can patch the HTTP libraries
+        # that python-socketio loads.
         if name not in ("AsyncManager", "Manager"):
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from . import _managers

@@ -1,4 +1,6 @@
-"""What a manager knows and asks about the whole cluster: clients, presence, members and server events."""
+"""What a manager knows and asks about the whole cluster: clients, presence, members and server
+events.
+"""
 
 import json
 from collections.abc import Callable, Hashable, Sequence
@@ -23,27 +25,51 @@ class Cluster(Core):
         found[0].native.set_data(found[1].number, to_json(data))
 
     async def count(self, room: Any, path: str | None, timeout: float) -> int:
-        return await self._ask(path, timeout, lambda ns, id, ms: ns.count(id, _selected(room), ms), int)
+        return await self._ask(
+            path, timeout, lambda ns, id, ms: ns.count(id, _selected(room), ms), int
+        )
 
     async def clients(self, room: Any, path: str | None, timeout: float) -> list[ClientInfo]:
-        return await self._ask(path, timeout, lambda ns, id, ms: ns.clients(id, _selected(room), ms), clients_of)
+        return await self._ask(
+            path, timeout, lambda ns, id, ms: ns.clients(id, _selected(room), ms), clients_of
+        )
 
     async def watch_list(
-        self, room: Hashable, on_change: Callable[[list[PresenceChange]], object] | None, key: str | None, path: str | None
+        self,
+        room: Hashable,
+        on_change: Callable[[list[PresenceChange]], object] | None,
+        key: str | None,
+        path: str | None,
     ) -> PresenceList:
         running = await self._watcher()
-        native = running.namespaces.open(path or "/").cluster.watch_list(str(name_of(room)), _options.text("key", key))
+        native = running.namespaces.open(path or "/").cluster.watch_list(
+            str(name_of(room)), _options.text("key", key)
+        )
         watch = PresenceList(running.node, native, on_change)
         await watch._start()
         return watch
 
-    async def watch_count(self, room: Hashable, on_change: Callable[[int], object] | None, path: str | None) -> PresenceCount:
+    async def watch_count(
+        self, room: Hashable, on_change: Callable[[int], object] | None, path: str | None
+    ) -> PresenceCount:
         running = await self._watcher()
-        watch = PresenceCount(running.node, running.namespaces.open(path or "/").cluster.watch_count(str(name_of(room))), on_change)
+        watch = PresenceCount(
+            running.node,
+            running.namespaces.open(path or "/").cluster.watch_count(str(name_of(room))),
+            on_change,
+        )
         await watch._start()
         return watch
 
-    def inform(self, event: str, rooms: Any, prefix: str | None, key: str | None, fields: Sequence[str] | None, path: str | None) -> None:
+    def inform(
+        self,
+        event: str,
+        rooms: Any,
+        prefix: str | None,
+        key: str | None,
+        fields: Sequence[str] | None,
+        path: str | None,
+    ) -> None:
         if rooms is None and prefix is None:
             raise ValueError("inform_presence needs the argument rooms or prefix")
         _native.check_event(event)
@@ -67,21 +93,39 @@ class Cluster(Core):
     def add_server_handler(self, handler: ServerHandler) -> None:
         with self.locked():
             if self.server:
-                self.server.node.native.listen(handler.namespace, handler.event, len(self.handlers.server))
+                self.server.node.native.listen(
+                    handler.namespace, handler.event, len(self.handlers.server)
+                )
             self.handlers.server.append(handler)
 
     async def emit_to_servers(self, event: str, data: object, path: str | None) -> None:
         text = to_json(data)
-        await self.send(path, lambda running, _: running.namespaces.open(path or "/").cluster.emit_to_servers(event, text))
+        await self.send(
+            path,
+            lambda running, _: running.namespaces.open(path or "/").cluster.emit_to_servers(
+                event, text
+            ),
+        )
 
-    async def call_servers(self, event: str, data: object, path: str | None, timeout: float) -> dict[str, Any]:
+    async def call_servers(
+        self, event: str, data: object, path: str | None, timeout: float
+    ) -> dict[str, Any]:
         text = to_json(data)
-        return await self._ask(path, timeout, lambda ns, id, ms: ns.call_servers(id, event, text, ms), dict)
+        return await self._ask(
+            path, timeout, lambda ns, id, ms: ns.call_servers(id, event, text, ms), dict
+        )
 
     async def _ask(
-        self, path: str | None, timeout: float, send: Callable[[_native.ClusterNamespace, int, int], None], read: Callable[..., T]
+        self,
+        path: str | None,
+        timeout: float,
+        send: Callable[[_native.ClusterNamespace, int, int], None],
+        read: Callable[..., T],
     ) -> T:
-        """Sends a request to all servers. `read` converts their responses, and gets no argument if no server runs."""
+        """Sends a request to all servers.
+
+        `read` converts their responses, and gets no argument if no server runs.
+        """
         timeout_ms = int(_options.seconds("timeout", timeout) * 1000)
         running = await self.sender()
         if running is None:
@@ -97,7 +141,10 @@ class Cluster(Core):
     async def _watcher(self) -> Running:
         running = await self.sender()
         if running is None or running.node.is_emitter:
-            raise Error("only a web worker can watch presence: call it once the web server has started, or use `clients` and `count`")
+            raise Error(
+                "only a web worker can watch presence: call it once the web server has started, "
+                "or use `clients` and `count`"
+            )
         running.node.runtime.enter()
         return running
 

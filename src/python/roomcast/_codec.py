@@ -1,4 +1,7 @@
-"""Converts between arguments, their payload between servers, and packets for clients. Received events are not decoded."""
+"""Converts between arguments, their payload between servers, and packets for clients.
+
+Received events are not decoded.
+"""
 
 import base64
 import itertools
@@ -16,7 +19,10 @@ _dumps = json.JSONEncoder(separators=(",", ":")).encode
 
 
 class Frame:
-    """An Engine.IO message that all its recipients share. Unlike engine.io's packet, it keeps no encoded copy."""
+    """An Engine.IO message that all its recipients share.
+
+    Unlike engine.io's packet, it keeps no encoded copy.
+    """
 
     __slots__ = ("binary", "body", "charged", "head")
     packet_type = engineio.packet.MESSAGE
@@ -30,18 +36,29 @@ class Frame:
 
     @property
     def data(self) -> str | bytes:
-        return self.head + self.body if self.binary else (self.head + self.body).decode(errors="replace")
+        return (
+            self.head + self.body
+            if self.binary
+            else (self.head + self.body).decode(errors="replace")
+        )
 
     def encode(self, b64: bool = False) -> str | bytes:
         if not self.binary:
             return b"".join((b"4", self.head, self.body)).decode(errors="replace")
-        return "b" + base64.b64encode(self.head + self.body).decode() if b64 else self.head + self.body
+        return (
+            "b" + base64.b64encode(self.head + self.body).decode() if b64 else self.head + self.body
+        )
 
 
 def frames_of(encoded: str | bytes | list[str | bytes]) -> list[Frame]:
     """The frames of an encoded Socket.IO packet."""
     parts = encoded if isinstance(encoded, list) else [encoded]
-    return [Frame(b"", part.encode(errors="replace"), False) if isinstance(part, str) else Frame(b"", bytes(part), True) for part in parts]
+    return [
+        Frame(b"", part.encode(errors="replace"), False)
+        if isinstance(part, str)
+        else Frame(b"", bytes(part), True)
+        for part in parts
+    ]
 
 
 class Codec:
@@ -55,7 +72,8 @@ class Codec:
     def encode(self, args: list[Any]) -> Payload:
         if self.packet_class.json is engineio.json:
             try:
-                # Skips python-socketio's search for binary data, which takes longer than the encoding.
+                # Skips python-socketio's search for binary data, which takes longer than the
+                # encoding.
                 return _dumps(args).encode(), []
             except TypeError:
                 pass
@@ -64,14 +82,20 @@ class Codec:
         encoded = event.encode()
         if isinstance(encoded, str):
             return encoded[1:].encode(), []
-        return b"".join([encoded[0].partition("-")[2].encode(), *encoded[1:]]), [len(part) for part in encoded[1:]]
+        return b"".join([encoded[0].partition("-")[2].encode(), *encoded[1:]]), [
+            len(part) for part in encoded[1:]
+        ]
 
     def decode(self, payload: bytes, attachments: Sequence[int]) -> Any:
         text, *parts = self.split(payload, attachments)
 
         def restore(value: Any) -> Any:
             if isinstance(value, dict):
-                return parts[value["num"]] if value.get("_placeholder") else {key: restore(item) for key, item in value.items()}
+                return (
+                    parts[value["num"]]
+                    if value.get("_placeholder")
+                    else {key: restore(item) for key, item in value.items()}
+                )
             return [restore(item) for item in value] if isinstance(value, list) else value
 
         args = self.packet_class.json.loads(text.decode())
@@ -106,18 +130,28 @@ class MessagePackCodec(Codec):
     def frames(self, path: str, parts: list[bytes], ack: int | None = None) -> list[Frame]:
         import msgpack
 
-        fields = {"type": packet.EVENT, "nsp": path, **({} if ack is None else {"id": ack}), "data": None}
+        fields = {
+            "type": packet.EVENT,
+            "nsp": path,
+            **({} if ack is None else {"id": ack}),
+            "data": None,
+        }
         # The payload replaces the last byte, which is the null.
         return [Frame(msgpack.dumps(fields)[:-1], parts[0], True)]
 
 
 class CustomCodec(Codec):
-    """An application's own packet class. Events travel between servers as JSON, and each server encodes them for its clients."""
+    """An application's own packet class.
+
+    Events travel between servers as JSON, and each server encodes them for its clients.
+    """
 
     def frames(self, path: str, parts: list[bytes], ack: int | None = None) -> list[Frame]:
         payload = b"".join(parts)
         args = self.decode(payload, [len(part) for part in parts[1:]])
-        frames = frames_of(self.packet_class(packet.EVENT, data=args, namespace=path, id=ack).encode())
+        frames = frames_of(
+            self.packet_class(packet.EVENT, data=args, namespace=path, id=ack).encode()
+        )
         frames[-1].charged = len(payload)
         return frames
 
@@ -131,7 +165,9 @@ def codec_for(serializer: Any, json_module: Any = None) -> Codec:
     if serializer == "default":
         return Codec(type("Packet", (packet.Packet,), {"json": json_module} if json_module else {}))
     if not isinstance(serializer, type):
-        raise ValueError(f'invalid serializer {serializer!r}: expected "default", "msgpack" or a packet class')
+        raise ValueError(
+            f'invalid serializer {serializer!r}: expected "default", "msgpack" or a packet class'
+        )
     owner = next(base for base in serializer.__mro__ if "encode" in vars(base))
     codecs = {"socketio.packet": Codec, "socketio.msgpack_packet": MessagePackCodec}
     return codecs.get(owner.__module__, CustomCodec)(serializer)

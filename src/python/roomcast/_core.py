@@ -22,13 +22,18 @@ from ._serving import Serving, refuse
 # How long a job's emit waits for the servers' confirmation.
 AUTO_FLUSH_SECONDS = 2
 # The timeout of the `call` that is being emitted.
-_call_timeout: contextvars.ContextVar[float | None] = contextvars.ContextVar("roomcast_call_timeout", default=None)
+_call_timeout: contextvars.ContextVar[float | None] = contextvars.ContextVar(
+    "roomcast_call_timeout", default=None
+)
 
 
 class Core(Membership):
     def attach(self, server: Any) -> None:
         if inspect.iscoroutinefunction(server.emit) != self.is_async:
-            raise TypeError("socketio.AsyncServer needs roomcast.AsyncManager, and other servers need roomcast.Manager")
+            raise TypeError(
+                "socketio.AsyncServer needs roomcast.AsyncManager, and other servers need "
+                "roomcast.Manager"
+            )
         internals = Internals(server, self.is_async)
         internals.install(ServerHooks(self, internals))
         self.set_server(internals, codec_for(internals.packet_class))
@@ -39,7 +44,9 @@ class Core(Membership):
 
         async def call_with_timeout(*args: Any, **kwargs: Any) -> Any:
             timeout = signature.bind(*args, **kwargs).arguments.get("timeout", 60)
-            token = _call_timeout.set(_options.seconds("timeout", float("inf") if timeout is None else max(timeout, 1)))
+            token = _call_timeout.set(
+                _options.seconds("timeout", float("inf") if timeout is None else max(timeout, 1))
+            )
             try:
                 return await call(original, *args, **kwargs)
             finally:
@@ -65,8 +72,23 @@ class Core(Membership):
         self.resume()
         return self.server.node.lock if self.server else contextlib.nullcontext()
 
-    async def emit(self, event: str, data: Any, path: str | None, to: Any, skip: Any, callback: Function | None, is_local: bool) -> None:
-        args = [event, *data] if isinstance(data, tuple) else [event] if data is None else [event, data]
+    async def emit(
+        self,
+        event: str,
+        data: Any,
+        path: str | None,
+        to: Any,
+        skip: Any,
+        callback: Function | None,
+        is_local: bool,
+    ) -> None:
+        args = (
+            [event, *data]
+            if isinstance(data, tuple)
+            else [event]
+            if data is None
+            else [event, data]
+        )
         payload, attachments = self.codec.encode(args)
         rooms = [] if to is None else names_of(to)
         skipped = [] if skip is None else [str(name) for name in names_of(skip)]
@@ -79,11 +101,16 @@ class Core(Membership):
                 return native.emit(rooms, skipped, payload, attachments, is_local, None)
 
             def on_answer(header: _messages.Answer, ack: bytes) -> None:
-                running.node.runtime.spawn(call(callback, *self.codec.decode(ack, header["attachments"])))
+                running.node.runtime.spawn(
+                    call(callback, *self.codec.decode(ack, header["attachments"]))
+                )
 
             timeout_ms = int((_call_timeout.get() or self.options.callback_timeout) * 1000)
             request = running.node.request(
-                lambda id: native.emit(rooms, skipped, payload, attachments, is_local, (id, timeout_ms)), on_answer
+                lambda id: native.emit(
+                    rooms, skipped, payload, attachments, is_local, (id, timeout_ms)
+                ),
+                on_answer,
             )
             request.callback = callback
 
@@ -97,7 +124,9 @@ class Core(Membership):
                 return
         await self.send(path, lambda _, native: native.join_elsewhere(name_of(sid), name_of(room)))
 
-    async def rejoin(self, sid: str, rooms: Any, path: str | None, since: object) -> _replay.Verdict:
+    async def rejoin(
+        self, sid: str, rooms: Any, path: str | None, since: object
+    ) -> _replay.Verdict:
         since_ms = _replay.unix_ms(since)
         if not self.options.keep_missed:
             warn_once("`rejoin` only joins: replay needs the manager's argument keep_missed=True")
@@ -107,8 +136,14 @@ class Core(Membership):
             if running is None or found is None:
                 return _replay.Verdict("pending")
             namespace, client = found
-            names = [namespace.list_in(client, room) for room in (rooms if isinstance(rooms, list | set) else [rooms]) if room is not None]
-            request = running.node.request(lambda id: namespace.native.rejoin(id, client.number, names, since_ms))
+            names = [
+                namespace.list_in(client, room)
+                for room in (rooms if isinstance(rooms, list | set) else [rooms])
+                if room is not None
+            ]
+            request = running.node.request(
+                lambda id: namespace.native.rejoin(id, client.number, names, since_ms)
+            )
         with contextlib.suppress(Error):
             await request.result()
             return _replay.Verdict(*request.missing)
@@ -131,10 +166,19 @@ class Core(Membership):
     async def disconnect_elsewhere(self, sid: str, path: str | None) -> None:
         await self.send(path, lambda _, native: native.disconnect_elsewhere(name_of(sid)))
 
-    async def send(self, path: str | None, action: Callable[[Running, _native.Namespace], None]) -> None:
-        """Passes a message to the engine. Local clients have it when this returns, so that an acknowledgement cannot overtake it."""
+    async def send(
+        self, path: str | None, action: Callable[[Running, _native.Namespace], None]
+    ) -> None:
+        """Passes a message to the engine.
+
+        Local clients have it when this returns, so that an acknowledgement cannot overtake it.
+        """
         while True:
-            running = self.server if self.server and self.server.is_ready and not self.server.is_draining else await self.sender()
+            running = (
+                self.server
+                if self.server and self.server.is_ready and not self.server.is_draining
+                else await self.sender()
+            )
             if running is None:
                 return
             node = running.node
@@ -183,7 +227,11 @@ class ServerHooks:
         return await running.serving.handle(environ, start_response)
 
     async def on_websocket(self, websocket: Any, proceed: Function) -> Any:
-        return await (self._serving.serve_websocket(websocket, proceed) if self._serving else call(proceed, websocket))
+        return await (
+            self._serving.serve_websocket(websocket, proceed)
+            if self._serving
+            else call(proceed, websocket)
+        )
 
     async def on_connect(self, eio_sid: str, path: str, auth: Any, proceed: Function) -> None:
         if eio_sid not in (self._serving.sessions.by_id if self._serving else ()):
@@ -195,14 +243,21 @@ class ServerHooks:
             await call(proceed, auth)
         except NamespaceRefused as error:
             logger.warning("refused a client: %s", error)
-            self.on_packet(eio_sid, self._internals.packet_class(packet.CONNECT_ERROR, data="Unable to connect", namespace=path))
+            self.on_packet(
+                eio_sid,
+                self._internals.packet_class(
+                    packet.CONNECT_ERROR, data="Unable to connect", namespace=path
+                ),
+            )
         except BaseException:
             if not self._internals.server.always_connect:
                 self._remove(eio_sid, path)
             raise
         finally:
             self._resuming.pop((eio_sid, path), None)
-        found = self._core.find(self._internals.server.manager.sid_from_eio_sid(eio_sid, path), path)
+        found = self._core.find(
+            self._internals.server.manager.sid_from_eio_sid(eio_sid, path), path
+        )
         if found and found[1].is_leaving:
             await found[0].send_away(found[1])
 
@@ -216,7 +271,8 @@ class ServerHooks:
     def on_session_closing(self, eio_sid: str) -> None:
         session = self._serving.sessions.by_id.get(eio_sid) if self._serving else None
         if session and self._core.options.keep_missed:
-            # Disconnect handlers often leave rooms. The client must not hear of that, or it would give up its tickets.
+            # Disconnect handlers often leave rooms. The client must not hear of that, or it would
+            # give up its tickets.
             session.is_closed = True
 
     def on_session_closed(self, eio_sid: str) -> None:
@@ -236,7 +292,9 @@ class ServerHooks:
         self._remove(eio_sid, path)
 
     def _remove(self, eio_sid: str, path: str) -> None:
-        """python-socketio keeps a client for ever if its connect or disconnect handler has raised an exception."""
+        """python-socketio keeps a client for ever if its connect or disconnect handler has raised
+        an exception.
+        """
         if sid := self._internals.server.manager.sid_from_eio_sid(eio_sid, path):
             self.on_disconnect(sid, path)
 
@@ -248,11 +306,16 @@ class ServerHooks:
         frames = frames_of(sent.encode())
         with self._core.locked():
             if self._core.options.keep_missed and self._core.server:
-                # A ticket must precede the acknowledgement of a join, and its end must precede the DISCONNECT packet.
+                # A ticket must precede the acknowledgement of a join, and its end must precede the
+                # DISCONNECT packet.
                 self._core.server.node.read()
             if backlog := session.backlog:
                 backlog.charge(sum(frame.charged for frame in frames))
-            found = self._core.find(sent.data["sid"], sent.namespace) if sent.packet_type == packet.CONNECT else None
+            found = (
+                self._core.find(sent.data["sid"], sent.namespace)
+                if sent.packet_type == packet.CONNECT
+                else None
+            )
             if found:
                 self._internals.connect_early(found[1].sid, sent.namespace)
             session.write(frames)
@@ -260,7 +323,9 @@ class ServerHooks:
                 found[0].native.connected(found[1].number)
         return True
 
-    def on_enter(self, sid: str, namespace: str, room: Hashable, eio_sid: str | None = None) -> None:
+    def on_enter(
+        self, sid: str, namespace: str, room: Hashable, eio_sid: str | None = None
+    ) -> None:
         running = self._core.server
         with self._core.locked():
             found = self._core.find(sid, namespace)
@@ -275,7 +340,9 @@ class ServerHooks:
                 raise NamespaceRefused(error) from None
             self._internals.enter_room(sid, namespace, None, eio_sid=eio_sid)
             session = running.serving.sessions.by_id.get(eio_sid)
-            client = opened.connect(sid, eio_sid, session, self._resuming.get((eio_sid, namespace)) if session else None)
+            client = opened.connect(
+                sid, eio_sid, session, self._resuming.get((eio_sid, namespace)) if session else None
+            )
             if not self._internals.hides_pending_clients:
                 opened.native.accept(client.number)
 

@@ -1,14 +1,16 @@
 """Lets only one thread disconnect a client.
 
-python-socketio checks that a client is connected, marks it and calls its handler without a lock. A thread waits for the node's lock
-between these steps, so another one can overtake it, for example when a client closes its connection as the server logs it out.
+python-socketio checks that a client is connected, marks it and calls its handler without a lock. A
+thread waits for the node's lock between these steps, so another one can overtake it, for example
+when a client closes its connection as the server logs it out.
 """
 
 import contextvars
 import threading
 from collections.abc import Callable
 
-# How long to wait for a client's disconnect handler before its session is dropped, the client is removed, or the worker ends.
+# How long to wait for a client's disconnect handler before its session is dropped, the client is
+# removed, or the worker ends.
 HANDLER_SECONDS = 5
 
 
@@ -23,7 +25,9 @@ class _Attempt:
         self.ended = threading.Event()
 
 
-_current: contextvars.ContextVar[_Attempt | None] = contextvars.ContextVar("roomcast_disconnect", default=None)
+_current: contextvars.ContextVar[_Attempt | None] = contextvars.ContextVar(
+    "roomcast_disconnect", default=None
+)
 # The attempts in progress that have claimed a client, by its id.
 _claims: dict[str, _Attempt] = {}
 
@@ -55,7 +59,10 @@ def claim(sid: str, is_first: bool) -> None:
 
 
 def wait_for_handler(sid: str) -> None:
-    """Waits if another thread disconnects this client. Flask-SocketIO skips a handler once the session has gone."""
+    """Waits if another thread disconnects this client.
+
+    Flask-SocketIO skips a handler once the session has gone.
+    """
     other = _claims.get(sid)
     if other and other.thread != threading.get_ident():
         other.ended.wait(HANDLER_SECONDS)

@@ -1,4 +1,6 @@
-"""Calls the application's handlers for cluster events and server events, one at a time and in order."""
+"""Calls the application's handlers for cluster events and server events, one at a time and in
+order.
+"""
 
 import dataclasses
 import functools
@@ -30,7 +32,8 @@ class Member:
 
 @dataclasses.dataclass(frozen=True)
 class ClusterEvent:
-    #: A server has joined or restarted, has a new state, or has left; or messages were lost. Later versions may add types.
+    #: A server has joined or restarted, has a new state, or has left; or messages were lost. Later
+    #: versions may add types.
     type: Literal["join", "state", "leave", "lost"]
     #: The id of that server. It is this one's if it has dropped messages while it was blocked.
     server: str
@@ -114,19 +117,32 @@ class Dispatcher:
 
     def report(self, event: ClusterEvent) -> None:
         if len(self._cluster_events.waiting) >= MAX_WAITING:
-            return self._node.log(logging.WARNING, f"dropped a cluster event, because a handler is too slow: {event}")
+            return self._node.log(
+                logging.WARNING, f"dropped a cluster event, because a handler is too slow: {event}"
+            )
         for handler in self._handlers.cluster:
             self._cluster_events.add(functools.partial(call, handler, event))
 
     def _on_cluster_event(self, header: _messages.Event, _: bytes) -> None:
-        details = (header.get("address"), header.get("state"), header.get("messages", 0), header.get("outgoing", False))
+        details = (
+            header.get("address"),
+            header.get("state"),
+            header.get("messages", 0),
+            header.get("outgoing", False),
+        )
         self.report(ClusterEvent(header["event"], header["id"], *details))
 
     def _on_server_event(self, header: _messages.ServerEvent, data: bytes) -> None:
         async def handle() -> None:
             ack = None
             try:
-                ack = to_json(await call(self._handlers.server[header["handler"]].function, header["server"], json.loads(data)))
+                ack = to_json(
+                    await call(
+                        self._handlers.server[header["handler"]].function,
+                        header["server"],
+                        json.loads(data),
+                    )
+                )
             finally:
                 self._node.native.answer_event(header["event"], ack)
 

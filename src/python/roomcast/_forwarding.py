@@ -1,4 +1,6 @@
-"""Forwards requests to the worker that owns their session, and serves those that other workers forward."""
+"""Forwards requests to the worker that owns their session, and serves those that other workers
+forward.
+"""
 
 import asyncio
 import contextlib
@@ -62,7 +64,12 @@ class Exchange:
         """Returns a WebSocket with the interface of Engine.IO's drivers."""
         self.respond("101", [], b"")
         adapt = self._internals.adapt
-        return types.SimpleNamespace(send=adapt(self.send), wait=adapt(self.wait), close=adapt(lambda: call(self.end)), abort=self.end)
+        return types.SimpleNamespace(
+            send=adapt(self.send),
+            wait=adapt(self.wait),
+            close=adapt(lambda: call(self.end)),
+            abort=self.end,
+        )
 
     async def send(self, message: str | bytes) -> None:
         if self.is_closed:
@@ -90,7 +97,13 @@ class Exchange:
 
 
 class Forwarding:
-    def __init__(self, node: Node, internals: Internals, sessions: Sessions, serve: Callable[[Environ, None], Task[Any]]) -> None:
+    def __init__(
+        self,
+        node: Node,
+        internals: Internals,
+        sessions: Sessions,
+        serve: Callable[[Environ, None], Task[Any]],
+    ) -> None:
         # The polls and WebSockets that this server forwards, which last until they are ended.
         self.lasting: set[Exchange] = set()
         self._open: dict[int, Exchange] = {}
@@ -103,12 +116,20 @@ class Forwarding:
     async def forward(self, session: str, environ: Environ, start_response: Any) -> Any:
         internals = self._internals
         method = environ["REQUEST_METHOD"]
-        headers = [(name.removeprefix("HTTP_").replace("_", "-"), value) for name, value in environ.items() if _is_header(name)]
+        headers = [
+            (name.removeprefix("HTTP_").replace("_", "-"), value)
+            for name, value in environ.items()
+            if _is_header(name)
+        ]
         path = quote(environ.get("SCRIPT_NAME", "") + environ["PATH_INFO"])
         uri = f"{path}?{quote(environ['QUERY_STRING'], safe='%&=+')}"
         body = await self._read_body(environ)
         with self._node.lock:
-            exchange = self._add(self._node.native.forward(session, client_address(environ), method, uri, _encoded(headers), body))
+            exchange = self._add(
+                self._node.native.forward(
+                    session, client_address(environ), method, uri, _encoded(headers), body
+                )
+            )
         if method == "GET":
             self.lasting.add(exchange)
         try:
@@ -118,11 +139,21 @@ class Forwarding:
             head, body = exchange.response
             if head["status"] != 101:
                 status = f"{head['status']} {responses.get(head['status'], 'Error')}"
-                headers = [(name.title(), value) for name, value in head["headers"] if name not in OWN_HEADERS]
+                headers = [
+                    (name.title(), value)
+                    for name, value in head["headers"]
+                    if name not in OWN_HEADERS
+                ]
                 return await internals.respond(status, headers, body, environ, start_response)
-            result = await internals.accept_websocket(lambda client: self._relay(client, exchange), environ, start_response)
+            result = await internals.accept_websocket(
+                lambda client: self._relay(client, exchange), environ, start_response
+            )
             # Sanic needs a response after a WebSocket.
-            return await internals.respond("200 OK", [], b"", environ) if isinstance(result, dict) else result
+            return (
+                await internals.respond("200 OK", [], b"", environ)
+                if isinstance(result, dict)
+                else result
+            )
         finally:
             self._remove(exchange)
 
@@ -132,7 +163,10 @@ class Forwarding:
 
     async def _read_body(self, environ: Environ) -> bytes:
         # One byte too many makes the owner end the session.
-        left = min(int(environ.get("CONTENT_LENGTH") or 0), int(self._internals.eio.max_http_buffer_size) + 1)
+        left = min(
+            int(environ.get("CONTENT_LENGTH") or 0),
+            int(self._internals.eio.max_http_buffer_size) + 1,
+        )
         parts = []
         while left > 0:
             part = await call(environ["wsgi.input"].read, left)
@@ -168,7 +202,8 @@ class Forwarding:
         with self._sessions.track(client) as connection:
             owner.connection = connection
             self._node.runtime.spawn(write())
-            # This is how Sanic reports a closed connection. The wait below ends in any case, because the connection lingers.
+            # This is how Sanic reports a closed connection. The wait below ends in any case,
+            # because the connection lingers.
             with contextlib.suppress(asyncio.CancelledError):
                 await copy(client, owner)
             owner.end()
@@ -188,15 +223,30 @@ class Forwarding:
         if session and request["method"] == "GET" and query.get("transport") != "websocket":
             # The messages in the response would be lost.
             exchange.on_abandoned = lambda: self._node.runtime.spawn(session.close())
-        # The handshake supplies what HTTP does not carry, such as the scheme for the check of the origin.
-        environ = {name: value for name, value in self._internals.handshake(query.get("sid", "")).items() if not _is_header(name)}
+        # The handshake supplies what HTTP does not carry, such as the scheme for the check of the
+        # origin.
+        environ = {
+            name: value
+            for name, value in self._internals.handshake(query.get("sid", "")).items()
+            if not _is_header(name)
+        }
         for name, value in request["headers"]:
-            key = "CONTENT_TYPE" if name == "content-type" else "HTTP_" + name.upper().replace("-", "_")
+            key = (
+                "CONTENT_TYPE"
+                if name == "content-type"
+                else "HTTP_" + name.upper().replace("-", "_")
+            )
             environ[key] = f"{environ[key]},{value}" if key in environ else value
-        environ.update(REQUEST_METHOD=request["method"], QUERY_STRING=request["query"], CONTENT_LENGTH=str(len(body)))
+        environ.update(
+            REQUEST_METHOD=request["method"],
+            QUERY_STRING=request["query"],
+            CONTENT_LENGTH=str(len(body)),
+        )
         environ.setdefault("REMOTE_ADDR", request["client"])
         stream = io.BytesIO(body)
-        environ["wsgi.input"] = types.SimpleNamespace(read=self._internals.adapt(lambda size=None: call(stream.read, size)))
+        environ["wsgi.input"] = types.SimpleNamespace(
+            read=self._internals.adapt(lambda size=None: call(stream.read, size))
+        )
         environ[FORWARDED] = exchange
 
         async def serve() -> None:

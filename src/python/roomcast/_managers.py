@@ -50,11 +50,15 @@ class _Base:
 
         :param write_only: For a job or script, which emits but has no clients.
         :param keep_missed: Whether to keep broadcasts for `rejoin`. Set it on all servers and jobs.
-        :param cluster: The name of the cluster. Without a secret, it joins all processes of this user on this machine that use it.
-        :param callback_timeout: How many seconds the callback of an emit waits for a client of another worker.
+        :param cluster: The name of the cluster. Without a secret, it joins all processes of this
+            user on this machine that use it.
+        :param callback_timeout: How many seconds the callback of an emit waits for a client of
+            another worker.
         :param find_workers: Whether to look for the application's other workers on this machine.
-        :param handle_shutdown: Whether to send the clients away when the web server ends. Otherwise call `stop`.
-        :param auto_flush: Whether each emit of a job waits for the servers' confirmation. Otherwise call `flush`.
+        :param handle_shutdown: Whether to send the clients away when the web server ends. Otherwise
+            call `stop`.
+        :param auto_flush: Whether each emit of a job waits for the servers' confirmation. Otherwise
+            call `flush`.
         :param serializer: The servers' serializer, for a manager without a server.
         :param json: The JSON module, for a manager without a server.
         """
@@ -83,7 +87,9 @@ class _Base:
             handle_shutdown=handle_shutdown,
             callback_timeout=_options.seconds("callback_timeout", callback_timeout),
         )
-        self._core = Cluster(options, isinstance(self, socketio.AsyncManager), sys._getframe(1).f_code.co_filename)
+        self._core = Cluster(
+            options, isinstance(self, socketio.AsyncManager), sys._getframe(1).f_code.co_filename
+        )
 
     def set_server(self, server: Any) -> None:
         socketio.Manager.set_server(self, server)
@@ -100,7 +106,9 @@ class _Base:
         return list(found[1].rooms.values()) if found else []
 
     def set_data(self, sid: str, data: Any, namespace: str | None = None) -> None:
-        """Sets the JSON value, of at most 1,024 bytes, that all servers see of a client of this worker. Raises `KeyError` for any other."""
+        """Sets the JSON value, of at most 1,024 bytes, that all servers see of a client of this
+        worker. Raises `KeyError` for any other.
+        """
         self._core.set_data(sid, data, namespace)
 
     def inform_presence(
@@ -113,31 +121,47 @@ class _Base:
         fields: Sequence[str] | None = None,
         namespace: str | None = None,
     ) -> None:
-        """Pushes the list of each selected room to its clients, where `listPresence` reads it. Call it on every server.
+        """Pushes the list of each selected room to its clients, where `listPresence` reads it.
+
+        Call it on every server.
 
         :param rooms: A room, or a list of rooms.
         :param prefix: Selects the rooms whose names begin with this.
-        :param key: The field of the clients' data that groups them. Clients without it are left out. By default, the key is the `sid`.
-        :param fields: The fields that clients see of an entry, from one of its clients. By default, they see its number of clients.
+        :param key: The field of the clients' data that groups them. Clients without it are left
+            out. By default, the key is the `sid`.
+        :param fields: The fields that clients see of an entry, from one of its clients. By default,
+            they see its number of clients.
         """
         self._core.inform(event, rooms, prefix, key, fields, namespace)
 
     def members(self) -> list[Member]:
-        """The servers of the cluster, this one first. Empty unless this process is a server that has joined."""
+        """The servers of the cluster, this one first.
+
+        Empty unless this process is a server that has joined.
+        """
         return self._core.members()
 
     def on_cluster_event(self, handler: _OnClusterEvent) -> _OnClusterEvent:
-        """A decorator for a handler that hears of servers that join and leave, and of lost messages."""
+        """A decorator for a handler that hears of servers that join and leave, and of lost
+        messages.
+        """
         self._core.handlers.cluster.append(handler)
         return handler
 
-    def on_server_event(self, event: str, namespace: str | None = None) -> Callable[[_OnServerEvent], _OnServerEvent]:
-        """A decorator for the handler of an event from other servers. It gets the sender's id and the data, and returns the answer.
+    def on_server_event(
+        self, event: str, namespace: str | None = None
+    ) -> Callable[[_OnServerEvent], _OnServerEvent]:
+        """A decorator for the handler of an event from other servers.
+
+        It gets the sender's id and the data, and returns the answer.
 
         Handlers run one at a time, in the order of the events.
         """
         if not isinstance(event, str):
-            raise TypeError('on_server_event needs the name of the event, as in @manager.on_server_event("reload")')
+            raise TypeError(
+                "on_server_event needs the name of the event, as in "
+                '@manager.on_server_event("reload")'
+            )
 
         def register(handler: _OnServerEvent) -> _OnServerEvent:
             self._core.add_server_handler(ServerHandler(namespace or "/", event, handler))
@@ -155,15 +179,24 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
     """The manager for `socketio.AsyncServer`."""
 
     async def start(self) -> None:
-        """Joins the cluster now. Otherwise uvicorn or gunicorn does, or the first request or emit. Raises `StartError`."""
+        """Joins the cluster now.
+
+        Otherwise uvicorn or gunicorn does, or the first request or emit. Raises `StartError`.
+        """
         await self._core.start()
 
     async def stop(self) -> None:
-        """Sends the clients away in batches, and leaves the cluster without losing messages. Refuses clients until `start`."""
+        """Sends the clients away in batches, and leaves the cluster without losing messages.
+
+        Refuses clients until `start`.
+        """
         await self._core.stop_for_good()
 
     async def flush(self, timeout: float = 20) -> None:
-        """Waits until the other servers have all messages. Raises `LostError` after a loss since the last flush, or a timeout."""
+        """Waits until the other servers have all messages.
+
+        Raises `LostError` after a loss since the last flush, or a timeout.
+        """
         await self._core.flush(_options.seconds("timeout", timeout))
 
     async def emit(
@@ -178,12 +211,18 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         ignore_queue: bool = False,
         **kwargs: Any,
     ) -> None:
-        """Emits to a client, a room or a list of rooms on all servers, or else to the whole namespace."""
-        await self._core.emit(event, data, namespace, room if to is None else to, skip_sid, callback, ignore_queue)
+        """Emits to a client, a room or a list of rooms on all servers, or else to the whole
+        namespace.
+        """
+        await self._core.emit(
+            event, data, namespace, room if to is None else to, skip_sid, callback, ignore_queue
+        )
         # A loop of emits must let the clients' writers run.
         await asyncio.sleep(0)
 
-    async def enter_room(self, sid: str, namespace: str | None, room: Hashable, eio_sid: str | None = None) -> None:
+    async def enter_room(
+        self, sid: str, namespace: str | None, room: Hashable, eio_sid: str | None = None
+    ) -> None:
         await self._core.enter_room(sid, namespace, room)
 
     async def leave_room(self, sid: str, namespace: str | None, room: Hashable) -> None:
@@ -192,21 +231,41 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
     async def close_room(self, room: Hashable, namespace: str | None = None) -> None:
         await self._core.close_room(room, namespace)
 
-    async def rejoin(self, sid: str, room: Any, namespace: str | None = None, *, since: datetime | float | None = None) -> Verdict:
-        """Puts a client of this worker into a room or a list of rooms, and replays the broadcasts that it has missed there.
+    async def rejoin(
+        self,
+        sid: str,
+        room: Any,
+        namespace: str | None = None,
+        *,
+        since: datetime | float | None = None,
+    ) -> Verdict:
+        """Puts a client of this worker into a room or a list of rooms, and replays the broadcasts
+        that it has missed there.
 
-        It needs `keep_missed=True` and a client with `keepUp`, and is a plain join otherwise. The client joins whatever the verdict.
+        It needs `keep_missed=True` and a client with `keepUp`, and is a plain join otherwise. The
+        client joins whatever the verdict.
 
-        :param since: Nothing is replayed from before this time, for example when the user was last admitted.
+        :param since: Nothing is replayed from before this time, for example when the user was last
+            admitted.
         """
         return await self._core.rejoin(sid, room, namespace, since)
 
-    async def count(self, room: Any = None, namespace: str | None = None, *, timeout: float = 5) -> int:
-        """The number of clients in a room, a list of rooms or the whole namespace, on all servers. Raises `IncompleteError`."""
+    async def count(
+        self, room: Any = None, namespace: str | None = None, *, timeout: float = 5
+    ) -> int:
+        """The number of clients in a room, a list of rooms or the whole namespace, on all servers.
+
+        Raises `IncompleteError`.
+        """
         return await self._core.count(room, namespace, timeout)
 
-    async def clients(self, room: Any = None, namespace: str | None = None, *, timeout: float = 5) -> list[ClientInfo]:
-        """The clients in a room, a list of rooms or the whole namespace, on all servers. Raises `IncompleteError`."""
+    async def clients(
+        self, room: Any = None, namespace: str | None = None, *, timeout: float = 5
+    ) -> list[ClientInfo]:
+        """The clients in a room, a list of rooms or the whole namespace, on all servers.
+
+        Raises `IncompleteError`.
+        """
         return await self._core.clients(room, namespace, timeout)
 
     async def watch_presence(
@@ -219,22 +278,33 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
     ) -> PresenceList:
         """Keeps a list of a room's clients on all servers up to date, until it is closed.
 
-        :param key: The field of the clients' data that groups them. Clients without it are left out. By default, the key is the `sid`.
+        :param key: The field of the clients' data that groups them. Clients without it are left
+            out. By default, the key is the `sid`.
         """
         return await self._core.watch_list(room, on_change, key, namespace)
 
     async def watch_presence_count(
-        self, room: Hashable, on_change: Callable[[int], object] | None = None, *, namespace: str | None = None
+        self,
+        room: Hashable,
+        on_change: Callable[[int], object] | None = None,
+        *,
+        namespace: str | None = None,
     ) -> PresenceCount:
         """Like `watch_presence`, for only the number of clients."""
         return await self._core.watch_count(room, on_change, namespace)
 
-    async def emit_to_servers(self, event: str, data: Any = None, namespace: str | None = None) -> None:
+    async def emit_to_servers(
+        self, event: str, data: Any = None, namespace: str | None = None
+    ) -> None:
         """Emits a JSON value to the handlers of all other servers: see `on_server_event`."""
         await self._core.emit_to_servers(event, data, namespace)
 
-    async def call_servers(self, event: str, data: Any = None, namespace: str | None = None, *, timeout: float = 5) -> dict[str, Any]:
-        """Like `emit_to_servers`, and returns the result of each server's handler by the server's id. Raises `IncompleteError`."""
+    async def call_servers(
+        self, event: str, data: Any = None, namespace: str | None = None, *, timeout: float = 5
+    ) -> dict[str, Any]:
+        """Like `emit_to_servers`, and returns the result of each server's handler by the server's
+        id. Raises `IncompleteError`.
+        """
         return await self._core.call_servers(event, data, namespace, timeout)
 
     async def disconnect(self, sid: str, namespace: str | None = None, **kwargs: Any) -> None:
@@ -258,15 +328,24 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     """The manager for `socketio.Server` and Flask-SocketIO, with threads or gevent."""
 
     def start(self) -> None:
-        """Joins the cluster now. Otherwise uvicorn or gunicorn does, or the first request or emit. Raises `StartError`."""
+        """Joins the cluster now.
+
+        Otherwise uvicorn or gunicorn does, or the first request or emit. Raises `StartError`.
+        """
         run(self._core.start())
 
     def stop(self) -> None:
-        """Sends the clients away in batches, and leaves the cluster without losing messages. Refuses clients until `start`."""
+        """Sends the clients away in batches, and leaves the cluster without losing messages.
+
+        Refuses clients until `start`.
+        """
         run(self._core.stop_for_good())
 
     def flush(self, timeout: float = 20) -> None:
-        """Waits until the other servers have all messages. Raises `LostError` after a loss since the last flush, or a timeout."""
+        """Waits until the other servers have all messages.
+
+        Raises `LostError` after a loss since the last flush, or a timeout.
+        """
         run(self._core.flush(_options.seconds("timeout", timeout)))
 
     def emit(
@@ -281,10 +360,18 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         ignore_queue: bool = False,
         **kwargs: Any,
     ) -> None:
-        """Emits to a client, a room or a list of rooms on all servers, or else to the whole namespace."""
-        run(self._core.emit(event, data, namespace, room if to is None else to, skip_sid, callback, ignore_queue))
+        """Emits to a client, a room or a list of rooms on all servers, or else to the whole
+        namespace.
+        """
+        run(
+            self._core.emit(
+                event, data, namespace, room if to is None else to, skip_sid, callback, ignore_queue
+            )
+        )
 
-    def enter_room(self, sid: str, namespace: str | None, room: Hashable, eio_sid: str | None = None) -> None:
+    def enter_room(
+        self, sid: str, namespace: str | None, room: Hashable, eio_sid: str | None = None
+    ) -> None:
         run(self._core.enter_room(sid, namespace, room))
 
     def leave_room(self, sid: str, namespace: str | None, room: Hashable) -> None:
@@ -293,21 +380,39 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     def close_room(self, room: Hashable, namespace: str | None = None) -> None:
         run(self._core.close_room(room, namespace))
 
-    def rejoin(self, sid: str, room: Any, namespace: str | None = None, *, since: datetime | float | None = None) -> Verdict:
-        """Puts a client of this worker into a room or a list of rooms, and replays the broadcasts that it has missed there.
+    def rejoin(
+        self,
+        sid: str,
+        room: Any,
+        namespace: str | None = None,
+        *,
+        since: datetime | float | None = None,
+    ) -> Verdict:
+        """Puts a client of this worker into a room or a list of rooms, and replays the broadcasts
+        that it has missed there.
 
-        It needs `keep_missed=True` and a client with `keepUp`, and is a plain join otherwise. The client joins whatever the verdict.
+        It needs `keep_missed=True` and a client with `keepUp`, and is a plain join otherwise. The
+        client joins whatever the verdict.
 
-        :param since: Nothing is replayed from before this time, for example when the user was last admitted.
+        :param since: Nothing is replayed from before this time, for example when the user was last
+            admitted.
         """
         return run(self._core.rejoin(sid, room, namespace, since))
 
     def count(self, room: Any = None, namespace: str | None = None, *, timeout: float = 5) -> int:
-        """The number of clients in a room, a list of rooms or the whole namespace, on all servers. Raises `IncompleteError`."""
+        """The number of clients in a room, a list of rooms or the whole namespace, on all servers.
+
+        Raises `IncompleteError`.
+        """
         return run(self._core.count(room, namespace, timeout))
 
-    def clients(self, room: Any = None, namespace: str | None = None, *, timeout: float = 5) -> list[ClientInfo]:
-        """The clients in a room, a list of rooms or the whole namespace, on all servers. Raises `IncompleteError`."""
+    def clients(
+        self, room: Any = None, namespace: str | None = None, *, timeout: float = 5
+    ) -> list[ClientInfo]:
+        """The clients in a room, a list of rooms or the whole namespace, on all servers.
+
+        Raises `IncompleteError`.
+        """
         return run(self._core.clients(room, namespace, timeout))
 
     def watch_presence(
@@ -320,12 +425,17 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     ) -> PresenceList:
         """Keeps a list of a room's clients on all servers up to date, until it is closed.
 
-        :param key: The field of the clients' data that groups them. Clients without it are left out. By default, the key is the `sid`.
+        :param key: The field of the clients' data that groups them. Clients without it are left
+            out. By default, the key is the `sid`.
         """
         return run(self._core.watch_list(room, on_change, key, namespace))
 
     def watch_presence_count(
-        self, room: Hashable, on_change: Callable[[int], object] | None = None, *, namespace: str | None = None
+        self,
+        room: Hashable,
+        on_change: Callable[[int], object] | None = None,
+        *,
+        namespace: str | None = None,
     ) -> PresenceCount:
         """Like `watch_presence`, for only the number of clients."""
         return run(self._core.watch_count(room, on_change, namespace))
@@ -334,8 +444,12 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         """Emits a JSON value to the handlers of all other servers: see `on_server_event`."""
         run(self._core.emit_to_servers(event, data, namespace))
 
-    def call_servers(self, event: str, data: Any = None, namespace: str | None = None, *, timeout: float = 5) -> dict[str, Any]:
-        """Like `emit_to_servers`, and returns the result of each server's handler by the server's id. Raises `IncompleteError`."""
+    def call_servers(
+        self, event: str, data: Any = None, namespace: str | None = None, *, timeout: float = 5
+    ) -> dict[str, Any]:
+        """Like `emit_to_servers`, and returns the result of each server's handler by the server's
+        id. Raises `IncompleteError`.
+        """
         return run(self._core.call_servers(event, data, namespace, timeout))
 
     def disconnect(self, sid: str, namespace: str | None = None, **kwargs: Any) -> None:

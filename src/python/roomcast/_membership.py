@@ -1,4 +1,7 @@
-"""Starts and stops a manager's node. A web worker is a server of the cluster, and any other process is an emitter."""
+"""Starts and stops a manager's node.
+
+A web worker is a server of the cluster, and any other process is an emitter.
+"""
 
 import contextlib
 import json
@@ -22,7 +25,8 @@ from ._runtime import Asyncio, AsyncioJobs, Condition, Gevent, Runtime, Threads,
 from ._serving import Serving
 
 NO_SERVERS = (
-    "this process cannot find the Socket.IO servers: on one machine give its manager and theirs the same `cluster` name, or else set "
+    "this process cannot find the Socket.IO servers: on one machine give its manager and theirs "
+    "the same `cluster` name, or else set "
     "ROOMCAST_SEEDS and ROOMCAST_SECRET"
 )
 # How long `stop` waits for the confirmations of an emitter that other managers still use.
@@ -41,7 +45,14 @@ POLL_SECONDS = 0.1
 class Running:
     """A node with its clients, from its start to its stop."""
 
-    def __init__(self, node: Node, codec: Codec, internals: Internals | None, listeners: _process.Listeners, handlers: Handlers) -> None:
+    def __init__(
+        self,
+        node: Node,
+        codec: Codec,
+        internals: Internals | None,
+        listeners: _process.Listeners,
+        handlers: Handlers,
+    ) -> None:
         self.node = node
         self.namespaces = Namespaces(node, codec)
         self.listeners = listeners
@@ -81,7 +92,10 @@ class Running:
         lost = await node.request(lambda id: node.native.flush(id, int(timeout * 1000))).result()
         node.flush_log()
         if not lost:
-            raise LostError(f"not all servers have confirmed the messages within {timeout} s: they are lost if this process ends now")
+            raise LostError(
+                f"not all servers have confirmed the messages within {timeout} s: they are lost "
+                "if this process ends now"
+            )
         new = int(lost) - self._lost
         if new > 0:
             self._lost += new
@@ -107,14 +121,19 @@ class Running:
         self._ending_since = self._ending_since or time.monotonic()
 
     def pauses_for_successor(self) -> Iterator[float]:
-        """In a reload, gunicorn ends all old workers before a new one has loaded the application and can take their state over."""
+        """In a reload, gunicorn ends all old workers before a new one has loaded the application
+        and can take their state over.
+        """
         if not self.is_ready or self.is_draining or not _process.has_younger_sibling():
             return
         self.begin_ending()
         assert self._ending_since
         self.node.request(lambda id: self.node.native.leave(id, 0))
         end = time.monotonic() + GOSSIP_SECONDS
-        while time.monotonic() < min(end, self._ending_since + SUCCESSOR_SECONDS) and _process.has_younger_sibling():
+        while (
+            time.monotonic() < min(end, self._ending_since + SUCCESSOR_SECONDS)
+            and _process.has_younger_sibling()
+        ):
             yield POLL_SECONDS
             if not any(member.state == "live" for member in members_of(self.node)[1:]):
                 end = time.monotonic() + STARTUP_SECONDS
@@ -129,14 +148,21 @@ class Running:
         self._changed.notify()
 
     def _on_overflow(self, header: _messages.Overflow, _: bytes) -> None:
-        self.node.log(logging.WARNING, f"lost {header['lost']} messages while this worker was blocked: see ROOMCAST_QUEUE_BYTES")
+        self.node.log(
+            logging.WARNING,
+            f"lost {header['lost']} messages while this worker was blocked: see "
+            "ROOMCAST_QUEUE_BYTES",
+        )
         if self._events:
             for own in members_of(self.node)[:1]:
                 self._events.report(ClusterEvent("lost", own.id, messages=header["lost"]))
 
 
 class Emitters:
-    """The emitters of this process, by their settings. Their owners drain them at the exit, and abandon them after a fork."""
+    """The emitters of this process, by their settings.
+
+    Their owners drain them at the exit, and abandon them after a fork.
+    """
 
     def __init__(self) -> None:
         self.reset()
@@ -167,7 +193,8 @@ class Membership:
         # Whether an emit must not start a server, because this process or its parent has had one.
         self._has_served = False
         self._is_exiting = False
-        # The web server's sockets when the application called `stop`. Their requests do not start a server again.
+        # The web server's sockets when the application called `stop`. Their requests do not start a
+        # server again.
         self._stopped_on: _process.Listeners | None = None
         self._keys: list[str] = []
         self._ordinal: int | None = None
@@ -187,13 +214,23 @@ class Membership:
             _process.add_server(self)
 
     async def start(self) -> None:
-        await (self.sender() if self.options.write_only or self.internals is None else self.start_server())
+        await (
+            self.sender()
+            if self.options.write_only or self.internals is None
+            else self.start_server()
+        )
 
     async def restart_if_replaced(self, internals: Internals) -> None:
-        """Stops a node whose Socket.IO server or web server has a successor in this process, as happens in tests."""
+        """Stops a node whose Socket.IO server or web server has a successor in this process, as
+        happens in tests.
+        """
         running = self.server
         if running and running.serving:
-            is_relisted = running.serving.is_leaving and running.has_lost_listeners and _process.Listeners().is_listening()
+            is_relisted = (
+                running.serving.is_leaving
+                and running.has_lost_listeners
+                and _process.Listeners().is_listening()
+            )
             if is_relisted or running.namespaces.internals is not internals:
                 await self.stop()
         self.internals = internals
@@ -205,13 +242,16 @@ class Membership:
         with self._lock:
             self.server = running = self.server or self._launch(is_emitter=False)
             assert running
-            # Only now, because this can switch greenlets, and a lock from before monkey patching does not keep them out.
+            # Only now, because this can switch greenlets, and a lock from before monkey patching
+            # does not keep them out.
             running.node.runtime.enter()
         await self._started(running)
         return running
 
     async def start_for_test_client(self) -> None:
-        """A test suite may create an application for each test and never stop one, so this pauses the nodes of earlier ones."""
+        """A test suite may create an application for each test and never stop one, so this pauses
+        the nodes of earlier ones.
+        """
         is_new = self.server is None and not self.is_async
         clients, self._paused = self._paused or [], None
         running = await self.start_server()
@@ -234,11 +274,23 @@ class Membership:
 
     async def _pause(self) -> None:
         running = self.server
-        if running is None or running.serving is None or running.serving.sessions.by_id or running.listeners.is_listening():
+        if (
+            running is None
+            or running.serving is None
+            or running.serving.sessions.by_id
+            or running.listeners.is_listening()
+        ):
             return
-        clients = [(path, client) for path, namespace in running.namespaces.by_path.items() for client in namespace.by_sid.values()]
+        clients = [
+            (path, client)
+            for path, namespace in running.namespaces.by_path.items()
+            for client in namespace.by_sid.values()
+        ]
         await self.stop()
-        self._paused = [(path, client.sid, client.eio_sid, list(client.rooms.values())) for path, client in clients]
+        self._paused = [
+            (path, client.sid, client.eio_sid, list(client.rooms.values()))
+            for path, client in clients
+        ]
 
     async def sender(self) -> Running | None:
         """The node through which this process emits. `None` if there is nobody to emit to."""
@@ -253,15 +305,25 @@ class Membership:
             return None
         if self.server or (self._emitter is None and self._looks_like_worker()):
             return await self.start_server()
-        running = self._emitter if self._emitter and not self._emitter.is_closed else self._share_emitter()
+        running = (
+            self._emitter
+            if self._emitter and not self._emitter.is_closed
+            else self._share_emitter()
+        )
         if running is None:
             if self.options.write_only or self.internals is None:
                 raise StartError(NO_SERVERS)
-            warn_once(f"an emit before the web server has started reaches nobody. If this is a job, {NO_SERVERS}")
+            warn_once(
+                "an emit before the web server has started reaches nobody. If this is a job, "
+                f"{NO_SERVERS}"
+            )
             return None
         await self._started(running)
         if running.node.native.has_no_servers():
-            warn_once("an emit reaches nobody, because no server of this cluster runs for this user on this machine")
+            warn_once(
+                "an emit reaches nobody, because no server of this cluster runs for this user on "
+                "this machine"
+            )
             return None
         if not running.is_linked:
             try:
@@ -289,7 +351,12 @@ class Membership:
 
     def is_stopped(self) -> bool:
         listeners = self._stopped_on
-        return self.server is None and listeners is not None and listeners.is_listening() and not listeners.have_closed()
+        return (
+            self.server is None
+            and listeners is not None
+            and listeners.is_listening()
+            and not listeners.have_closed()
+        )
 
     async def stop(self) -> None:
         await self.release_clients()
@@ -307,7 +374,11 @@ class Membership:
 
     def serves_here(self) -> bool:
         """Whether this manager ends with the web server on the current event loop."""
-        return self.options.handle_shutdown and self.server is not None and self.server.node.runtime.enter()
+        return (
+            self.options.handle_shutdown
+            and self.server is not None
+            and self.server.node.runtime.enter()
+        )
 
     def on_exit(self) -> None:
         if server := self.server:
@@ -333,19 +404,32 @@ class Membership:
         self._lock = threading.RLock()
 
     def _has_state(self) -> bool:
-        """Whether a successor needs this worker: for its replay log, or to request the application's state with a server event."""
+        """Whether a successor needs this worker: for its replay log, or to request the
+        application's state with a server event.
+        """
         return self.options.keep_missed or bool(self.handlers.server)
 
     def _looks_like_worker(self) -> bool:
-        may_serve = self.internals is not None and not self.options.write_only and not self._has_served
+        may_serve = (
+            self.internals is not None and not self.options.write_only and not self._has_served
+        )
         return may_serve and (self.is_worker or bool(_process.Listeners().addresses()))
 
     def _share_emitter(self) -> Running | None:
-        """Jobs often create a manager for each emit. So those with equal settings share an emitter, which lasts until the exit."""
-        variables = sorted(item for item in os.environ.items() if item[0].startswith("ROOMCAST_") or item[0] == "TMPDIR")
+        """Jobs often create a manager for each emit.
+
+        So those with equal settings share an emitter, which lasts until the exit.
+        """
+        variables = sorted(
+            item
+            for item in os.environ.items()
+            if item[0].startswith("ROOMCAST_") or item[0] == "TMPDIR"
+        )
         with _emitters.lock:
             self._find_keys(_process.Listeners(), is_emitter=True)
-            settings = repr((self.options.engine, variables, self._keys, self.is_async, self.codec.is_binary))
+            settings = repr(
+                (self.options.engine, variables, self._keys, self.is_async, self.codec.is_binary)
+            )
             owner = _emitters.owners.get(settings)
             running = owner._emitter if owner else None
             if running is None or running.is_closed:
@@ -367,7 +451,11 @@ class Membership:
             if running.users:
                 self._emitter = None
                 return False
-            _emitters.owners = {settings: owner for settings, owner in _emitters.owners.items() if owner._emitter is not running}
+            _emitters.owners = {
+                settings: owner
+                for settings, owner in _emitters.owners.items()
+                if owner._emitter is not running
+            }
             return True
 
     def _find_keys(self, listeners: _process.Listeners, is_emitter: bool) -> None:
@@ -377,13 +465,19 @@ class Membership:
             self._keys = ["named"]
         elif not is_emitter or (_process.servers and not self._keys):
             ordinal = len(_process.servers) - 1 if self._ordinal is None else self._ordinal
-            self._keys = _process.worker_keys(listeners, ordinal, "" if is_emitter else self._source)
+            self._keys = _process.worker_keys(
+                listeners, ordinal, "" if is_emitter else self._source
+            )
 
     def _launch(self, is_emitter: bool) -> Running | None:
         listeners = _process.Listeners()
         self._find_keys(listeners, is_emitter)
         try:
-            node = Node({**self.options.engine, "workerKeys": self._keys}, is_emitter, self._runtime(is_emitter))
+            node = Node(
+                {**self.options.engine, "workerKeys": self._keys},
+                is_emitter,
+                self._runtime(is_emitter),
+            )
         except Error as error:
             raise SettingError(with_argument_names(str(error), self.options)) from None
         if is_emitter and not node.native.can_find_servers:
@@ -397,9 +491,14 @@ class Membership:
     def _runtime(self, is_emitter: bool) -> type[Runtime]:
         if self.is_async:
             return AsyncioJobs if is_emitter else Asyncio
-        mode = "threading" if is_emitter or self.internals is None else self.internals.eio.async_mode
+        mode = (
+            "threading" if is_emitter or self.internals is None else self.internals.eio.async_mode
+        )
         if mode == "eventlet" and not sys.modules["eventlet"].patcher.is_monkey_patched("thread"):
-            raise SettingError('eventlet works only after eventlet.monkey_patch(): call that first, or set async_mode="threading"')
+            raise SettingError(
+                "eventlet works only after eventlet.monkey_patch(): call that first, or set "
+                'async_mode="threading"'
+            )
         return Gevent if mode in ("gevent", "gevent_uwsgi") else Threads
 
     async def _started(self, running: Running) -> None:
@@ -431,7 +530,9 @@ class Membership:
                 running.listeners = _process.Listeners()
                 with contextlib.suppress(Error):  # it is draining
                     node.native.set_listening(running.listeners.is_listening())
-            elif self.options.handle_shutdown and (running.listeners.have_closed() or _process.is_ending(self)):
+            elif self.options.handle_shutdown and (
+                running.listeners.have_closed() or _process.is_ending(self)
+            ):
                 running.has_lost_listeners = not _process.Listeners().is_listening()
                 node.tickers.remove(watch_web_server)
                 node.runtime.spawn(_process.end(self))

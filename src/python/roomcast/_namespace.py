@@ -1,4 +1,6 @@
-"""The clients of each namespace: writes to them what the engine says, and keeps python-socketio's rooms in step with the engine's."""
+"""The clients of each namespace: writes to them what the engine says, and keeps python-socketio's
+rooms in step with the engine's.
+"""
 
 import functools
 import inspect
@@ -48,7 +50,9 @@ class Namespace:
     def cluster(self) -> _native.ClusterNamespace:
         return self._all.node.native.cluster(self.path)
 
-    def connect(self, sid: str, eio_sid: str, session: Session | None, replay: str | None) -> Client:
+    def connect(
+        self, sid: str, eio_sid: str, session: Session | None, replay: str | None
+    ) -> Client:
         number = self.native.connect(sid, session.backlog if session else None, replay)
         client = self.by_sid[sid] = self._by_number[number] = Client(sid, eio_sid, number, session)
         return client
@@ -108,12 +112,16 @@ class Namespace:
             callback = self._all.node.requests[ack["own"]].callback
             assert callback
             for client in clients:
-                self.send(client, codec.frames(self.path, parts, add_callback(client.sid, callback)))
+                self.send(
+                    client, codec.frames(self.path, parts, add_callback(client.sid, callback))
+                )
             return
         request = ack["request"]
         self._asked[request] = clients
         for client in clients:
-            client.acks[request] = add_callback(client.sid, functools.partial(self._acknowledge, request, client))
+            client.acks[request] = add_callback(
+                client.sid, functools.partial(self._acknowledge, request, client)
+            )
             self.send(client, codec.frames(self.path, parts, client.acks[request]))
         for gone in header["to"]:
             if gone not in self._by_number:
@@ -205,8 +213,14 @@ class Namespaces:
         self._by_number = {}
 
     def _prune(self) -> None:
-        """Closes unused namespaces now and then, because clients can choose their names and the engine limits their number."""
+        """Closes unused namespaces now and then, because clients can choose their names and the
+        engine limits their number.
+        """
         self._opened += 1
         if self._opened % 256 == 0:
-            self._by_number = {number: namespace for number, namespace in self._by_number.items() if namespace.by_sid}
+            self._by_number = {
+                number: namespace
+                for number, namespace in self._by_number.items()
+                if namespace.by_sid
+            }
             self.by_path = {namespace.path: namespace for namespace in self._by_number.values()}

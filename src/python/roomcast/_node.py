@@ -22,7 +22,9 @@ LEFT = "this process has left the cluster"
 class Request:
     """A call whose results come as messages."""
 
-    def __init__(self, runtime: Runtime, on_answer: Callable[[_messages.Answer, bytes], None] | None) -> None:
+    def __init__(
+        self, runtime: Runtime, on_answer: Callable[[_messages.Answer, bytes], None] | None
+    ) -> None:
         self.on_answer = on_answer
         # For the acknowledgements of local clients.
         self.callback: Callable[..., object] | None = None
@@ -39,11 +41,18 @@ class Request:
 
 
 class Node:
-    def __init__(self, options: dict[str, object], is_emitter: bool, runtime: type[Runtime]) -> None:
-        # Guards rooms, writes and the order of messages. Nothing waits or calls the application while holding it.
+    def __init__(
+        self, options: dict[str, object], is_emitter: bool, runtime: type[Runtime]
+    ) -> None:
+        # Guards rooms, writes and the order of messages. Nothing waits or calls the application
+        # while holding it.
         self.lock = threading.RLock()
         self.requests: dict[int, Request] = {}
-        self.handlers: dict[str, Handler] = {"answer": self._answer, "done": self._done, "log": self._log}
+        self.handlers: dict[str, Handler] = {
+            "answer": self._answer,
+            "done": self._done,
+            "log": self._log,
+        }
         self.tickers: list[Callable[[], None]] = []
         self.is_emitter = is_emitter
         self._is_closed = False
@@ -61,7 +70,11 @@ class Node:
             woken.close()
             raise
 
-    def request(self, send: Callable[[int], object], on_answer: Callable[[_messages.Answer, bytes], None] | None = None) -> Request:
+    def request(
+        self,
+        send: Callable[[int], object],
+        on_answer: Callable[[_messages.Answer, bytes], None] | None = None,
+    ) -> Request:
         with self.lock:
             if self._is_closed:
                 raise Error(LEFT)
@@ -81,7 +94,9 @@ class Node:
                     if handler := self.handlers.get(header["type"]):
                         handler(header, payload)
                 except Exception as error:
-                    self.log(logging.ERROR, f"dropped a message of the type {header['type']}", error)
+                    self.log(
+                        logging.ERROR, f"dropped a message of the type {header['type']}", error
+                    )
 
     def log(self, level: int, text: str, error: BaseException | None = None) -> None:
         """Logs from another task, because a log handler may emit."""

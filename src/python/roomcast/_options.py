@@ -24,7 +24,10 @@ class Options:
 def with_argument_names(error: str, options: Options) -> str:
     """The engine names an argument as Node.js does."""
     for name in options.engine:
-        error = error.replace(f"option {name}", "argument " + re.sub("[A-Z]", lambda capital: "_" + capital[0].lower(), name))
+        error = error.replace(
+            f"option {name}",
+            "argument " + re.sub("[A-Z]", lambda capital: "_" + capital[0].lower(), name),
+        )
     return error
 
 
@@ -47,7 +50,10 @@ def size(name: str, value: object) -> int | None:
         return None
     parsed = read_bytes(str(value))
     if parsed is None:
-        raise ValueError(f'invalid argument {name}: expected a number of bytes, like 67108864 or "64MiB", not {value!r}')
+        raise ValueError(
+            f'invalid argument {name}: expected a number of bytes, like 67108864 or "64MiB", not '
+            f"{value!r}"
+        )
     return parsed
 
 
@@ -55,4 +61,6 @@ def seconds(name: str, value: object) -> float:
     # The protocol has 32 bits for milliseconds.
     if isinstance(value, int | float) and value > 0:
         return min(max(value, 0.001), 4_000_000)
-    raise ValueError(f"invalid argument {name}: expected a positive number of seconds, not {value!r}")
+    raise ValueError(
+        f"invalid argument {name}: expected a positive number of seconds, not {value!r}"
+    )

@@ -29,7 +29,8 @@ class ClientInfo:
 
 @dataclasses.dataclass(frozen=True)
 class PresenceChange:
-    #: `came` for the first client with this key, `left` for the last one, and `changed` for any other, or for new data.
+    #: `came` for the first client with this key, `left` for the last one, and `changed` for any
+    #: other, or for new data.
     type: Literal["came", "changed", "left"]
     key: str
     #: The clients with this key, in the order in which this server learned of them.
@@ -41,8 +42,11 @@ def clients_of(listed: Iterable[dict[str, Any]] = ()) -> list[ClientInfo]:
 
 
 class _Watch(ABC, Generic[T]):
-    def __init__(self, node: Node, native: _native.Watch, on_change: Callable[[T], object] | None) -> None:
-        #: The servers that had not responded when the watch began. Their clients arrive later, as changes.
+    def __init__(
+        self, node: Node, native: _native.Watch, on_change: Callable[[T], object] | None
+    ) -> None:
+        #: The servers that had not responded when the watch began. Their clients arrive later, as
+        #: changes.
         self.missing: list[str] = []
         self._node = node
         self._native = native
@@ -94,13 +98,17 @@ class PresenceList(_Watch[list[PresenceChange]]):
     #: The clients by key. Each change replaces the mapping, so it can be iterated at any time.
     entries: Mapping[str, list[ClientInfo]] = {}
 
-    def _apply(self, response: list[tuple[str, list[dict[str, Any]]]]) -> list[PresenceChange] | None:
+    def _apply(
+        self, response: list[tuple[str, list[dict[str, Any]]]]
+    ) -> list[PresenceChange] | None:
         entries = dict(self.entries)
         changes = []
         for key, listed in response:
             clients = clients_of(listed)
             if clients:
-                changes.append(PresenceChange("changed" if key in entries else "came", key, clients))
+                changes.append(
+                    PresenceChange("changed" if key in entries else "came", key, clients)
+                )
                 entries[key] = clients
             elif entries.pop(key, None):
                 changes.append(PresenceChange("left", key, []))

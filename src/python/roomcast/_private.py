@@ -1,6 +1,7 @@
 """Every use of a private interface of python-socketio, python-engineio and the web servers.
 
-`Internals` checks those of the first two when a server is created. The others are optional, and looked up with a fallback.
+`Internals` checks those of the first two when a server is created. The others are optional, and
+looked up with a fallback.
 """
 
 import contextlib
@@ -25,9 +26,12 @@ Function = Callable[..., Any]
 Headers = list[tuple[str, str]]
 
 _SERVER_NEEDS = (
-    "_handle_connect _handle_disconnect _handle_eio_connect _handle_eio_disconnect _send_eio_packet _send_packet environ packet_class "
-    "eio._async eio.generate_id eio.handle_request eio.sockets manager._generate_ack_id manager.basic_disconnect "
-    "manager.basic_enter_room manager.basic_leave_room manager.callbacks manager.pending_disconnect manager.rooms"
+    "_handle_connect _handle_disconnect _handle_eio_connect _handle_eio_disconnect "
+    "_send_eio_packet _send_packet environ packet_class "
+    "eio._async eio.generate_id eio.handle_request eio.sockets manager._generate_ack_id "
+    "manager.basic_disconnect "
+    "manager.basic_enter_room manager.basic_leave_room manager.callbacks "
+    "manager.pending_disconnect manager.rooms"
 )
 # In the environ of a request that another server has forwarded: its `Responder`.
 FORWARDED = "roomcast.forwarded"
@@ -49,7 +53,9 @@ class Hooks(Protocol):
     def on_session_closing(self, eio_sid: str) -> None: ...
     def on_session_closed(self, eio_sid: str) -> None: ...
     def on_packet(self, eio_sid: str, sent: Any) -> bool: ...
-    def on_enter(self, sid: str, namespace: str, room: Hashable, eio_sid: str | None = None) -> None: ...
+    def on_enter(
+        self, sid: str, namespace: str, room: Hashable, eio_sid: str | None = None
+    ) -> None: ...
     def on_leave(self, sid: str, namespace: str, room: Hashable) -> None: ...
     def on_disconnect(self, sid: str, namespace: str, **kwargs: Any) -> None: ...
 
@@ -61,10 +67,18 @@ class Internals:
         try:
             operator.attrgetter(*_SERVER_NEEDS.split())(server)
             self._driver = server.eio._async
-            operator.itemgetter("websocket", *(["translate_request", "make_response"] if is_async else []))(self._driver)
+            operator.itemgetter(
+                "websocket", *(["translate_request", "make_response"] if is_async else [])
+            )(self._driver)
         except (AttributeError, KeyError) as error:
-            versions = " with ".join(f"{name} {importlib.metadata.version(name)}" for name in ["python-socketio", "python-engineio"])
-            raise StartError(f"roomcast does not support {versions} ({error}): install python-socketio 5.10 to 5.20") from error
+            versions = " with ".join(
+                f"{name} {importlib.metadata.version(name)}"
+                for name in ["python-socketio", "python-engineio"]
+            )
+            raise StartError(
+                f"roomcast does not support {versions} ({error}): install python-socketio 5.10 to "
+                "5.20"
+            ) from error
         self.server = server
         self.eio = server.eio
         self.is_async = is_async
@@ -74,7 +88,8 @@ class Internals:
         self.hides_pending_clients = hasattr(manager, "is_pre_connected")
         # The clients between `connect_early` and python-socketio's own call.
         self.connected_early: set[str] = set()
-        # From the class, because an application factory gives the same manager to several servers in turn.
+        # From the class, because an application factory gives the same manager to several servers
+        # in turn.
         self.enter_room: Function = functools.partial(type(manager).basic_enter_room, manager)
         self.leave_room: Function = functools.partial(type(manager).basic_leave_room, manager)
         self.remove_client: Function = functools.partial(type(manager).basic_disconnect, manager)
@@ -104,7 +119,14 @@ class Internals:
         body = self._handle_request(environ, lambda *args: head.extend(args))
         return environ[FORWARDED].respond(head[0], head[1], b"".join(body)) if head else None
 
-    async def respond(self, status: str, headers: Headers, body: bytes, environ: Environ, start_response: Any = None) -> Any:
+    async def respond(
+        self,
+        status: str,
+        headers: Headers,
+        body: bytes,
+        environ: Environ,
+        start_response: Any = None,
+    ) -> Any:
         if FORWARDED in environ:
             return environ[FORWARDED].respond(status, headers, body)
         if not self.is_async:
@@ -115,7 +137,9 @@ class Internals:
             return environ["tornado.handler"].close()
         return await call(self._driver["make_response"], status, headers, body, environ)
 
-    async def accept_websocket(self, handler: Callable[[Any], Task[Any]], environ: Environ, start_response: Any = None) -> Any:
+    async def accept_websocket(
+        self, handler: Callable[[Any], Task[Any]], environ: Environ, start_response: Any = None
+    ) -> Any:
         if FORWARDED in environ:
             await handler(environ[FORWARDED].accept())
             return None
@@ -126,26 +150,39 @@ class Internals:
                 await tornado.write_message(message, binary=isinstance(message, bytes))
 
             websocket.send = send
-        return await (websocket(environ) if self.is_async else call(websocket, environ, start_response))
+        return await (
+            websocket(environ) if self.is_async else call(websocket, environ, start_response)
+        )
 
     def handshake(self, eio_sid: str) -> Environ:
         return dict(self.server.environ.get(eio_sid, {}))
 
     def connect_early(self, sid: str, path: str) -> None:
-        """python-socketio counts a client as connected only after its CONNECT packet, and ignores other threads' calls until then."""
-        if self.eio.async_mode == "threading" and self.hides_pending_clients and self._manager.is_pre_connected(sid, path):
+        """python-socketio counts a client as connected only after its CONNECT packet, and ignores
+        other threads' calls until then.
+        """
+        if (
+            self.eio.async_mode == "threading"
+            and self.hides_pending_clients
+            and self._manager.is_pre_connected(sid, path)
+        ):
             socketio.Manager.connect(self._manager, sid, path)
             self.connected_early.add(sid)
 
     def is_disconnected(self, sid: str, path: str) -> bool:
         """Also true while the client's disconnect handler runs."""
-        return sid not in self._manager.rooms.get(path, {}).get(None, ()) or sid in self._manager.pending_disconnect.get(path, ())
+        return sid not in self._manager.rooms.get(path, {}).get(
+            None, ()
+        ) or sid in self._manager.pending_disconnect.get(path, ())
 
     def remove_callback(self, sid: str, ack: int) -> None:
         self._manager.callbacks.get(sid, {}).pop(ack, None)
 
     def send_unmanaged(self, eio_sid: str, frame: object) -> Any:
-        """Sends to a client without a session. Flask-SocketIO's test client replaces this method of the server."""
+        """Sends to a client without a session.
+
+        Flask-SocketIO's test client replaces this method of the server.
+        """
         return self.server._send_eio_packet(eio_sid, frame)
 
     def _hook_server(self, hooks: Hooks) -> None:
@@ -158,7 +195,9 @@ class Internals:
         generate_id = self.eio.generate_id
 
         async def connect(eio_sid: str, path: str | None, auth: Any) -> None:
-            await hooks.on_connect(eio_sid, path or "/", auth, functools.partial(handle_connect, eio_sid, path))
+            await hooks.on_connect(
+                eio_sid, path or "/", auth, functools.partial(handle_connect, eio_sid, path)
+            )
 
         async def opened(eio_sid: str, environ: Environ) -> Any:
             if eio_sid in self.eio.sockets:
@@ -168,7 +207,8 @@ class Internals:
         async def closed(eio_sid: str, *reason: str) -> None:
             hooks.on_session_closing(eio_sid)
             try:
-                # Newer versions of Engine.IO pass a reason that older versions of Socket.IO do not take.
+                # Newer versions of Engine.IO pass a reason that older versions of Socket.IO do not
+                # take.
                 await call(close_session, eio_sid, *reason[:reasons])
             finally:
                 hooks.on_session_closed(eio_sid)
@@ -178,7 +218,8 @@ class Internals:
                 await call(send_packet, eio_sid, packet)
 
         async def drop(sid: str | None = None) -> None:
-            # Engine.IO calls this after a failed poll, and would delete the session while its disconnect handlers run.
+            # Engine.IO calls this after a failed poll, and would delete the session while its
+            # disconnect handlers run.
             session = self.eio.sockets.get(sid)
             if session is None or session.closed or not session.closing:
                 await call(drop_session, sid)
@@ -203,7 +244,9 @@ class Internals:
                 _disconnects.wait_for_handler(sid)
 
         server._handle_disconnect = client_left
-        server.disconnect = functools.wraps(server.disconnect)(functools.partial(_disconnects.attempt, server.disconnect))
+        server.disconnect = functools.wraps(server.disconnect)(
+            functools.partial(_disconnects.attempt, server.disconnect)
+        )
 
     def _hook_driver(self, hooks: Hooks) -> None:
         """Wraps Engine.IO's driver, which already hides the differences between web servers."""
@@ -228,9 +271,14 @@ class Internals:
 
 
 class EngineSocket:
-    """The socket of an Engine.IO session. Its transport takes all queued packets at once, by calling `poll`."""
+    """The socket of an Engine.IO session.
 
-    def __init__(self, internals: Internals, eio_sid: str, poll: Callable[[], Task[list[Any]]]) -> None:
+    Its transport takes all queued packets at once, by calling `poll`.
+    """
+
+    def __init__(
+        self, internals: Internals, eio_sid: str, poll: Callable[[], Task[list[Any]]]
+    ) -> None:
         self._socket = internals.eio.sockets[eio_sid]
         self._empty = internals.eio.get_queue_empty_exception()
         self._queue = self._socket.queue
@@ -260,7 +308,10 @@ class EngineSocket:
 
 
 class _BatchedQueue:
-    """A poll waits for one packet, and then takes more until the queue is empty. This one seems empty after `limit` packets."""
+    """A poll waits for one packet, and then takes more until the queue is empty.
+
+    This one seems empty after `limit` packets.
+    """
 
     def __init__(self, queue: Any, limit: int, empty: type[Exception]) -> None:
         self._queue = queue
@@ -314,7 +365,10 @@ def abort_websocket(websocket: Any) -> None:
 
 
 def _close_with_granian(send: Any) -> None:
-    """Granian leaves the connection open if the application returns during a blocked write. Its `send` runs without being awaited."""
+    """Granian leaves the connection open if the application returns during a blocked write.
+
+    Its `send` runs without being awaited.
+    """
     if type(send.__self__).__module__ == "granian._granian":
         send({"type": "websocket.close"})
 
@@ -329,7 +383,10 @@ def is_under_uvicorn() -> bool:
 
 
 def is_gunicorn_worker_alive() -> bool | None:
-    """`None` in another process. A worker ends after SIGTERM, a reload or `max_requests`, once its connections have closed."""
+    """`None` in another process.
+
+    A worker ends after SIGTERM, a reload or `max_requests`, once its connections have closed.
+    """
     return getattr(_sigterm_owner("gunicorn.workers.base", "Worker"), "alive", None)
 
 
@@ -355,8 +412,13 @@ def hook_gunicorn(on_loaded: Callable[[], None]) -> None:
     worker.notify = notify_first
 
 
-def hook_uvicorn(on_startup: Callable[[Function], Task[None]], on_shutdown: Callable[[Function], Task[None]]) -> None:
-    """Wraps uvicorn's startup and shutdown. By itself it closes all WebSockets at once, waits for every poll, and skips `atexit`."""
+def hook_uvicorn(
+    on_startup: Callable[[Function], Task[None]], on_shutdown: Callable[[Function], Task[None]]
+) -> None:
+    """Wraps uvicorn's startup and shutdown.
+
+    By itself it closes all WebSockets at once, waits for every poll, and skips `atexit`.
+    """
     server = getattr(sys.modules.get("uvicorn.server"), "Server", None)
     if server is None or hasattr(server, "_has_roomcast"):
         return
@@ -379,7 +441,10 @@ def hook_uvicorn(on_startup: Callable[[Function], Task[None]], on_shutdown: Call
 
 
 def hook_sanic(on_shutdown: Callable[[], Task[None]]) -> None:
-    """Calls a function before Sanic closes all WebSockets at once. Its workers get SIGINT, which is not held back."""
+    """Calls a function before Sanic closes all WebSockets at once.
+
+    Its workers get SIGINT, which is not held back.
+    """
     app = getattr(sys.modules.get("sanic.app"), "Sanic", None)
     if app is None or not hasattr(app, "_server_event") or hasattr(app, "_has_roomcast"):
         return

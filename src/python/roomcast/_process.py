@@ -53,7 +53,10 @@ class Listeners:
 
     def have_closed(self) -> bool:
         known = set(self.addresses())
-        if not known or any(address in known for _, address, _ in _native.listeners([found[0] for found in self._found])):
+        if not known or any(
+            address in known
+            for _, address, _ in _native.listeners([found[0] for found in self._found])
+        ):
             return False
         # The web server may have moved its socket to another descriptor.
         moved = [found for found in _native.listeners(None) if found[1] in known]
@@ -62,7 +65,10 @@ class Listeners:
 
 
 def worker_keys(listeners: Listeners, ordinal: int, source: str) -> list[str]:
-    """The names of this application. A worker may have further ports of its own, so each address is one."""
+    """The names of this application.
+
+    A worker may have further ports of its own, so each address is one.
+    """
     keys = [f"python {ordinal} {address}" for address in listeners.addresses()]
     parent = multiprocessing.parent_process()
     # Some workers bind their sockets after the application's startup.
@@ -70,7 +76,10 @@ def worker_keys(listeners: Listeners, ordinal: int, source: str) -> list[str]:
 
 
 def is_reloader() -> bool:
-    """Whether this is the parent in Flask's debug mode. It holds the socket and runs the application's code, but only watches files."""
+    """Whether this is the parent in Flask's debug mode.
+
+    It holds the socket and runs the application's code, but only watches files.
+    """
     return "WERKZEUG_SERVER_FD" in os.environ and "WERKZEUG_RUN_MAIN" not in os.environ
 
 
@@ -84,7 +93,9 @@ def has_younger_sibling() -> bool:
     except OSError:
         siblings = [path.name for path in Path("/proc").glob("[0-9]*")]
     own = _birth(str(os.getpid()), parent)
-    return own is not None and any(birth > own for pid in siblings if (birth := _birth(pid, parent)))
+    return own is not None and any(
+        birth > own for pid in siblings if (birth := _birth(pid, parent))
+    )
 
 
 def _birth(pid: str, parent: int) -> tuple[int, int] | None:
@@ -114,7 +125,10 @@ def drain_at_exit() -> None:
 
 
 def is_ending(member: Member) -> bool:
-    """Whether the web server has been told to end. Holds SIGTERM back if it would otherwise drop all clients at once."""
+    """Whether the web server has been told to end.
+
+    Holds SIGTERM back if it would otherwise drop all clients at once.
+    """
     is_alive = _private.is_gunicorn_worker_alive()
     if is_alive is None and sys.platform != "win32" and not _private.is_under_uvicorn():
         _holding.add(member)
@@ -123,7 +137,10 @@ def is_ending(member: Member) -> bool:
 
 
 async def end(member: Member) -> None:
-    """Sends the clients away. The drain follows when the process exits, so that running requests can still emit."""
+    """Sends the clients away.
+
+    The drain follows when the process exits, so that running requests can still emit.
+    """
     try:
         await member.release_clients()
         if member in _holding and _native.Sigterm.is_fatal():
@@ -140,7 +157,9 @@ def release_sigterm(member: Member) -> None:
 
 
 def _newest_server(is_async: bool) -> Member | None:
-    """A script that starts its own web server is imported twice, and only the second manager gets clients."""
+    """A script that starts its own web server is imported twice, and only the second manager gets
+    clients.
+    """
     member = servers[-1]() if servers else None
     return member if member and member.is_async == is_async else None
 

@@ -1,4 +1,6 @@
-"""The Python side of replay: a client's resume request, its verdict, and the files of the browser client."""
+"""The Python side of replay: a client's resume request, its verdict, and the files of the browser
+client.
+"""
 
 import dataclasses
 import datetime
@@ -16,7 +18,8 @@ _FILES = {"client.mjs": client.MODULE.encode(), "client.global.js": client.SCRIP
 class Verdict:
     """The result of `rejoin`. It is true if the replay is complete."""
 
-    #: Why it is incomplete: `expired`, `evicted`, `lost`, `unkept`, `invalid` or `pending`. Later versions may add reasons.
+    #: Why it is incomplete: `expired`, `evicted`, `lost`, `unkept`, `invalid` or `pending`. Later
+    #: versions may add reasons.
     reason: str | None = None
 
     def __bool__(self) -> bool:
@@ -24,7 +27,9 @@ class Verdict:
 
 
 def split_auth(auth: Any) -> tuple[Any, str | None]:
-    """Separates the field that `keepUp` adds from the application's `auth`, because a connect handler need not take that argument."""
+    """Separates the field that `keepUp` adds from the application's `auth`, because a connect
+    handler need not take that argument.
+    """
     if not isinstance(auth, dict) or "roomcast" not in auth:
         return auth, None
     own = {name: value for name, value in auth.items() if name != "roomcast"}
@@ -41,7 +46,9 @@ def unix_ms(since: object) -> int | None:
     # A later time is probably in milliseconds.
     if isinstance(seconds, int | float) and 0 <= seconds < 1e11:
         return int(seconds * 1000)
-    raise ValueError(f"invalid argument since: expected a datetime or a Unix time in seconds, not {since!r}")
+    raise ValueError(
+        f"invalid argument since: expected a datetime or a Unix time in seconds, not {since!r}"
+    )
 
 
 def client_file(environ: Environ) -> tuple[str, Headers, bytes] | None:

@@ -1,4 +1,7 @@
-"""The names of rooms. Any hashable value is a room in Python, while the cluster knows texts and whole numbers."""
+"""The names of rooms.
+
+Any hashable value is a room in Python, while the cluster knows texts and whole numbers.
+"""
 
 import ast
 import dataclasses
@@ -26,7 +29,11 @@ def name_of(room: Hashable) -> str | int:
 
 def names_of(rooms: Any) -> list[str | int]:
     """The names of one room or several. As in python-socketio, a tuple counts as several."""
-    return [name_of(room) for room in rooms] if isinstance(rooms, list | tuple | set) else [name_of(rooms)]
+    return (
+        [name_of(room) for room in rooms]
+        if isinstance(rooms, list | tuple | set)
+        else [name_of(rooms)]
+    )
 
 
 def room_of(name: str | int) -> Hashable:
@@ -61,7 +68,11 @@ def _describe(value: Any) -> str:
         # It equals nothing in another process.
         state = f"{_PROCESS} {os.getpid()} {id(value)}"
     elif dataclasses.is_dataclass(value):
-        state = _describe(tuple(getattr(value, field.name) for field in dataclasses.fields(value) if field.compare))
+        state = _describe(
+            tuple(
+                getattr(value, field.name) for field in dataclasses.fields(value) if field.compare
+            )
+        )
     elif getattr(value, "pk", None) is not None:
         # Two Django models can have the same text.
         state = f"{kind.__module__} {_describe(value.pk)}"

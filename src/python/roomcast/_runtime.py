@@ -1,7 +1,7 @@
 """The differences between asyncio, threads and gevent.
 
-All logic is written once, as coroutines. With threads or gevent, every wait blocks instead of suspending, so `run` takes a coroutine
-to its end in one step.
+All logic is written once, as coroutines. With threads or gevent, every wait blocks instead of
+suspending, so `run` takes a coroutine to its end in one step.
 """
 
 import asyncio
@@ -24,7 +24,10 @@ TICK_SECONDS = 0.2
 
 
 class _ConnectionTaken(BaseException):
-    """Carries the `StopIteration` that tells gunicorn of a finished WebSocket. No coroutine may raise that itself."""
+    """Carries the `StopIteration` that tells gunicorn of a finished WebSocket.
+
+    No coroutine may raise that itself.
+    """
 
 
 def run(task: Task[T]) -> T:
@@ -54,9 +57,13 @@ async def _logged(task: Task[object]) -> None:
 
 
 class Runtime(ABC):
-    """Calls `on_readable` when the engine has written to `wake`, and `on_tick` regularly, until the engine closes its end."""
+    """Calls `on_readable` when the engine has written to `wake`, and `on_tick` regularly, until the
+    engine closes its end.
+    """
 
-    def __init__(self, wake: socket.socket, on_readable: Callable[[], None], on_tick: Callable[[], None]) -> None:
+    def __init__(
+        self, wake: socket.socket, on_readable: Callable[[], None], on_tick: Callable[[], None]
+    ) -> None:
         self.wake = wake
         self.on_readable = on_readable
         self.on_tick = on_tick
@@ -64,7 +71,10 @@ class Runtime(ABC):
 
     @abstractmethod
     def enter(self, is_serving: bool = False) -> bool:
-        """Makes sure that messages are read. Returns whether the caller's thread may touch the sessions."""
+        """Makes sure that messages are read.
+
+        Returns whether the caller's thread may touch the sessions.
+        """
 
     @abstractmethod
     def spawn(self, task: Task[object]) -> None: ...
@@ -103,7 +113,9 @@ class Threads(Runtime):
 
     def enter(self, is_serving: bool = False) -> bool:
         if self._reader is None:
-            self._reader = threading.Thread(target=self._read_while, args=[lambda: True], name="roomcast", daemon=True)
+            self._reader = threading.Thread(
+                target=self._read_while, args=[lambda: True], name="roomcast", daemon=True
+            )
             self._reader.start()
         return True
 
@@ -156,7 +168,9 @@ class Asyncio(Runtime):
 
     def enter(self, is_serving: bool = False) -> bool:
         loop = asyncio.get_running_loop()
-        if loop is not self._loop and (is_serving or self._loop is None or not self._loop.is_running()):
+        if loop is not self._loop and (
+            is_serving or self._loop is None or not self._loop.is_running()
+        ):
             self._loop = loop
             self._post(lambda: self._attach(loop))
         return loop is self._loop

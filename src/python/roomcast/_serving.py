@@ -32,7 +32,9 @@ class _Request:
     user_agent: str
 
 
-_current: contextvars.ContextVar[_Request | None] = contextvars.ContextVar("roomcast_request", default=None)
+_current: contextvars.ContextVar[_Request | None] = contextvars.ContextVar(
+    "roomcast_request", default=None
+)
 
 
 class Serving:
@@ -55,7 +57,9 @@ class Serving:
         session = self.sessions.by_id.get(eio_sid or "")
         if eio_sid is None:
             if self.is_leaving or self._is_displaced:
-                return await refuse(self._internals, "503 Service Unavailable", environ, start_response)
+                return await refuse(
+                    self._internals, "503 Service Unavailable", environ, start_response
+                )
             self._check_web_server(environ)
         elif session:
             is_poll = environ["REQUEST_METHOD"] == "GET" and query.get("transport") == "polling"
@@ -69,16 +73,26 @@ class Serving:
                 response = await self.forwarding.forward(eio_sid, environ, start_response)
                 if response is not FAILED:
                     return response
-            is_foreign = self._is_alone() if is_elsewhere else is_elsewhere is None and len(eio_sid) == NAMED_ID_LENGTH
+            is_foreign = (
+                self._is_alone()
+                if is_elsewhere
+                else is_elsewhere is None and len(eio_sid) == NAMED_ID_LENGTH
+            )
             if is_foreign and not self.is_leaving:
                 warn_once(
-                    "got a request for a session of another cluster. That is normal just after all workers were restarted. Otherwise they "
-                    "do not find each other: on one machine give them the same `cluster` name, and on several set ROOMCAST_SECRET, "
+                    "got a request for a session of another cluster. That is normal just after "
+                    "all workers were restarted. Otherwise they "
+                    "do not find each other: on one machine give them the same `cluster` name, "
+                    "and on several set ROOMCAST_SECRET, "
                     "ROOMCAST_LISTEN and ROOMCAST_SEEDS"
                 )
             if is_elsewhere:
                 return await refuse(self._internals, "400 Bad Request", environ, start_response)
-        request = _Request(session, query.get("t", "") if eio_sid is None else None, environ.get("HTTP_USER_AGENT", ""))
+        request = _Request(
+            session,
+            query.get("t", "") if eio_sid is None else None,
+            environ.get("HTTP_USER_AGENT", ""),
+        )
         _current.set(request)
         try:
             return await self._internals.serve(environ, start_response)
@@ -87,7 +101,10 @@ class Serving:
             request.session = request.handshake_token = None
 
     def name_session(self, plain: str) -> str:
-        """Adds this server to the id of a new session. The same function makes socket ids, which stay as they are."""
+        """Adds this server to the id of a new session.
+
+        The same function makes socket ids, which stay as they are.
+        """
         request = _current.get()
         if request is None or request.handshake_token is None:
             return plain
@@ -119,7 +136,9 @@ class Serving:
         return []
 
     async def release_clients(self) -> None:
-        """Sends all clients away in batches, so that they do not reconnect to the other workers at once."""
+        """Sends all clients away in batches, so that they do not reconnect to the other workers at
+        once.
+        """
         with self._node.lock:
             if not self.is_leaving:
                 self.is_leaving = True
@@ -134,10 +153,14 @@ class Serving:
         try:
             closers = self._closers()
             remaining = iter(closers)
-            await self._node.request(lambda id: self._node.native.leave(id, len(closers)), close_batch).result()
+            await self._node.request(
+                lambda id: self._node.native.leave(id, len(closers)), close_batch
+            ).result()
             self._forwards = False
             for _ in range(CLOSING_STEPS):
-                if not (self.sessions.by_id or self.sessions.connections or self.forwarding.lasting):
+                if not (
+                    self.sessions.by_id or self.sessions.connections or self.forwarding.lasting
+                ):
                     break
                 for close in self._closers():
                     close()
@@ -157,7 +180,11 @@ class Serving:
         def closer(session: Session) -> Callable[[], None]:
             return lambda: runtime.spawn(session.close_when_idle(runtime))
 
-        own = [closer(session) for session in self.sessions.by_id.copy().values() if not session.is_closed]
+        own = [
+            closer(session)
+            for session in self.sessions.by_id.copy().values()
+            if not session.is_closed
+        ]
         return own + [exchange.end for exchange in self.forwarding.lasting.copy()]
 
     def _on_displaced(self, header: _messages.Displaced, _: bytes) -> None:
@@ -167,14 +194,22 @@ class Serving:
                 close()
 
     def _is_alone(self) -> bool:
-        """Servers without any secret take each other's session ids for those of their own cluster."""
+        """Servers without any secret take each other's session ids for their cluster's."""
         native = self._node.native
         return not native.can_find_servers and len(json.loads(native.members())) <= 1
 
     def _check_web_server(self, environ: Environ) -> None:
-        if environ.get("wsgi.multithread") is False and self._internals.eio.async_mode == "threading":
-            warn_once("this worker serves one request at a time, so one client blocks it: use gunicorn's --threads 100 or -k gevent")
+        if (
+            environ.get("wsgi.multithread") is False
+            and self._internals.eio.async_mode == "threading"
+        ):
+            warn_once(
+                "this worker serves one request at a time, so one client blocks it: use "
+                "gunicorn's --threads 100 or -k gevent"
+            )
 
 
 async def refuse(internals: Internals, status: str, environ: Environ, start_response: Any) -> Any:
-    return await internals.respond(status, [("Content-Type", "text/plain")], b'"Connect again"', environ, start_response)
+    return await internals.respond(
+        status, [("Content-Type", "text/plain")], b'"Connect again"', environ, start_response
+    )

@@ -1,4 +1,6 @@
-"""Engine.IO sessions and WebSocket connections: tells the engine how far each client is behind, and closes them."""
+"""Engine.IO sessions and WebSocket connections: tells the engine how far each client is behind, and
+closes them.
+"""
 
 import asyncio
 import contextlib
@@ -64,7 +66,10 @@ class Session:
         await self.socket.close()
 
     async def close_when_idle(self, runtime: Runtime) -> None:
-        """Gives the client a second to fetch its messages. If it were closed during its upgrade, it would not notice."""
+        """Gives the client a second to fetch its messages.
+
+        If it were closed during its upgrade, it would not notice.
+        """
         self.is_closed = True
         for _ in range(50):
             if not self.socket.is_busy():
@@ -73,7 +78,9 @@ class Session:
         await self.close()
 
     async def end_poll(self) -> None:
-        """After a client has left, the asynchronous Engine.IO lets its last poll wait for 45 s, and a web server's shutdown with it."""
+        """After a client has left, the asynchronous Engine.IO lets its last poll wait for 45 s, and
+        a web server's shutdown with it.
+        """
         if self._is_polled and not self.socket.is_busy():
             self.socket.put(None)
 
@@ -122,7 +129,9 @@ class Sessions:
         node.tickers.append(self._abort_overdue)
 
     def open(self, eio_sid: str) -> Session:
-        session = self.by_id[eio_sid] = Session(self._internals, eio_sid, self._node.native.backlog(eio_sid))
+        session = self.by_id[eio_sid] = Session(
+            self._internals, eio_sid, self._node.native.backlog(eio_sid)
+        )
         return session
 
     def forget(self, eio_sid: str) -> None:
@@ -132,15 +141,24 @@ class Sessions:
             if connection := session.connection:
                 self.linger(connection)
             elif self._internals.is_async:
-                # By the time that this runs, Engine.IO has queued its close packet, if it sends one.
+                # By the time that this runs, Engine.IO has queued its close packet, if it sends
+                # one.
                 self._node.runtime.spawn(session.end_poll())
 
     async def wait_for_handlers(self) -> None:
-        """For a worker that ends. Disconnect handlers outlast their connections, so the web server does not wait for them."""
-        deadline = self._handlers_deadline = self._handlers_deadline or time.monotonic() + _disconnects.HANDLER_SECONDS
+        """For a worker that ends.
+
+        Disconnect handlers outlast their connections, so the web server does not wait for them.
+        """
+        deadline = self._handlers_deadline = (
+            self._handlers_deadline or time.monotonic() + _disconnects.HANDLER_SECONDS
+        )
         while unfinished := sum(session.is_closed for session in self.by_id.copy().values()):
             if time.monotonic() > deadline:
-                warn_once(f"this worker ends before the disconnect handlers of {unfinished} clients have finished")
+                warn_once(
+                    f"this worker ends before the disconnect handlers of {unfinished} clients "
+                    "have finished"
+                )
                 return
             await self._node.runtime.sleep(STEP_SECONDS)
 

@@ -1,7 +1,8 @@
 """The browser client: `keepUp` for replay, and `listPresence` for presence lists.
 
-`socketio.ASGIApp`, `socketio.WSGIApp` and Flask-SocketIO serve it as `/socket.io/roomcast/client.mjs` and
-`/socket.io/roomcast/client.global.js`. With other frameworks, send one of these constants from a route.
+`socketio.ASGIApp`, `socketio.WSGIApp` and Flask-SocketIO serve it as
+`/socket.io/roomcast/client.mjs` and `/socket.io/roomcast/client.global.js`. With other frameworks,
+send one of these constants from a route.
 """
 
 from typing import Final

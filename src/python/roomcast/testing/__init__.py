@@ -1,4 +1,6 @@
-"""Runs several instances of your server in a test, and partitions, delays and kills them. `docs/test-a-split.md` is the manual.
+"""Runs several instances of your server in a test, and partitions, delays and kills them.
+
+`docs/test-a-split.md` is the manual.
 
 The pytest fixtures are in `roomcast.testing.plugin`.
 """

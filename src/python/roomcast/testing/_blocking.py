@@ -33,7 +33,10 @@ class Client:
         return block_on(self._inner.emit_with_ack(event, data))
 
     def next(self, event: str) -> Any:
-        """Takes the oldest event of this name, or waits for one. Returns its argument, or a tuple if it has several."""
+        """Takes the oldest event of this name, or waits for one.
+
+        Returns its argument, or a tuple if it has several.
+        """
         return block_on(self._inner.next(event))
 
     def count(self, event: str) -> int:
@@ -42,7 +45,10 @@ class Client:
 
 
 class Cluster:
-    """The servers of a test, numbered from 0, with the ids `s0`, `s1` and so on. Create it with `start`. Times are in seconds."""
+    """The servers of a test, numbered from 0, with the ids `s0`, `s1` and so on.
+
+    Create it with `start`. Times are in seconds.
+    """
 
     def __init__(self, inner: AsyncCluster) -> None:
         self._inner = inner
@@ -58,15 +64,21 @@ class Cluster:
         socketio_path: str = "socket.io",
         timeout: float = 10,
     ) -> "Cluster":
-        """Starts the servers, and waits until they are linked. Use the result in `with`, or call `close`.
+        """Starts the servers, and waits until they are linked.
 
-        :param server: The import string of an ASGI or WSGI application, like `"app:app"`, or a command that starts one worker on `$PORT`.
+        Use the result in `with`, or call `close`.
+
+        :param server: The import string of an ASGI or WSGI application, like `"app:app"`, or a
+            command that starts one worker on `$PORT`.
         :param cwd: The servers' working directory.
         :param env: Further environment variables for the servers.
         :param socketio_path: The path at which they serve Socket.IO.
-        :param timeout: How long a wait lasts before it raises `ClusterError`. A server gets at least 60 s to start or to end.
+        :param timeout: How long a wait lasts before it raises `ClusterError`. A server gets at
+            least 60 s to start or to end.
         """
-        inner = AsyncCluster(count, Launch(server, cwd, env or {}), socketio_path, timeout, is_blocking=True)
+        inner = AsyncCluster(
+            count, Launch(server, cwd, env or {}), socketio_path, timeout, is_blocking=True
+        )
         block_on(inner._start())
         return cls(inner)
 
@@ -74,13 +86,23 @@ class Cluster:
         """The URL of a running server for clients. It changes with a restart."""
         return self._inner.url(server)
 
-    def client(self, server: int, *, namespace: str = "/", prepare: Callable[[Any], object] | None = None, **options: Any) -> Client:
+    def client(
+        self,
+        server: int,
+        *,
+        namespace: str = "/",
+        prepare: Callable[[Any], object] | None = None,
+        **options: Any,
+    ) -> Client:
         """Connects an official client to a server.
 
         :param prepare: Gets the `socketio.Client` before it connects.
-        :param options: `auth`, `headers` and `transports`, which is `["websocket"]` by default, and the arguments of `socketio.Client`.
+        :param options: `auth`, `headers` and `transports`, which is `["websocket"]` by default, and
+            the arguments of `socketio.Client`.
         """
-        return Client(block_on(self._inner.client(server, namespace=namespace, prepare=prepare, **options)))
+        return Client(
+            block_on(self._inner.client(server, namespace=namespace, prepare=prepare, **options))
+        )
 
     def partition(self, one: Iterable[int], other: Iterable[int]) -> None:
         """Drops all packets between the servers in `one` and those in `other`, until `heal`."""
@@ -91,11 +113,18 @@ class Cluster:
         block_on(self._inner.isolate(server))
 
     def delay(self, one: Iterable[int], other: Iterable[int], seconds: float) -> None:
-        """Delays all packets between the servers in `one` and those in `other`, in each direction, until `heal`."""
+        """Delays all packets between the servers in `one` and those in `other`, in each direction,
+        until `heal`.
+        """
         block_on(self._inner.delay(one, other, seconds))
 
-    def disturb(self, sender: int, recipient: int, *, cut: bool = False, loss: float = 0, delay: float = 0) -> None:
-        """Replaces the faults for the packets in one direction, until `heal`. `loss` is a fraction from 0 to 1."""
+    def disturb(
+        self, sender: int, recipient: int, *, cut: bool = False, loss: float = 0, delay: float = 0
+    ) -> None:
+        """Replaces the faults for the packets in one direction, until `heal`.
+
+        `loss` is a fraction from 0 to 1.
+        """
         block_on(self._inner.disturb(sender, recipient, cut=cut, loss=loss, delay=delay))
 
     def heal(self) -> None:
@@ -119,14 +148,19 @@ class Cluster:
         block_on(self._inner.shut_down(server))
 
     def restart(self, server: int) -> None:
-        """Starts a server again under its id, and waits until it is ready. One that still runs is killed first.
+        """Starts a server again under its id, and waits until it is ready.
 
-        While a server is cut off or frozen, this waits only for the start, because the new one may not become ready.
+        One that still runs is killed first.
+
+        While a server is cut off or frozen, this waits only for the start, because the new one may
+        not become ready.
         """
         block_on(self._inner.restart(server))
 
     def converged(self) -> None:
-        """Waits until all servers that run and are not frozen are ready, linked, and list exactly each other as live."""
+        """Waits until all servers that run and are not frozen are ready, linked, and list exactly
+        each other as live.
+        """
         block_on(self._inner.converged())
 
     def eventually(self, condition: Callable[[], object], what: str | None = None) -> None:
@@ -138,7 +172,9 @@ class Cluster:
         block_on(self._inner.sleep(seconds))
 
     def trace(self) -> str:
-        """The events of the network, the servers and the clients so far, and the end of each server's output."""
+        """The events of the network, the servers and the clients so far, and the end of each
+        server's output.
+        """
         return self._inner.trace()
 
     def close(self) -> None:
@@ -148,5 +184,10 @@ class Cluster:
     def __enter__(self) -> "Cluster":
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
         block_on(self._inner.__aexit__(kind, error, traceback))

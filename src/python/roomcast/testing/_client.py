@@ -1,4 +1,7 @@
-"""A test client: the official client, with its events buffered until the test takes them. No event is dropped silently."""
+"""A test client: the official client, with its events buffered until the test takes them.
+
+No event is dropped silently.
+"""
 
 import contextlib
 import functools
@@ -24,7 +27,10 @@ CONNECT_OPTIONS = ["auth", "headers", "socketio_path", "transports"]
 
 
 class AsyncClient:
-    """A client from `AsyncCluster.client`. If its server ends, it reconnects to the next running one."""
+    """A client from `AsyncCluster.client`.
+
+    If its server ends, it reconnects to the next running one.
+    """
 
     def __init__(self, connection: "Connection", waiter: Waiter) -> None:
         self._connection = connection
@@ -32,7 +38,10 @@ class AsyncClient:
 
     @property
     def socket(self) -> Any:
-        """The `socketio.Client`, which runs in threads. An event that has a handler there does not reach `next`."""
+        """The `socketio.Client`, which runs in threads.
+
+        An event that has a handler there does not reach `next`.
+        """
         return self._connection.socket
 
     async def emit(self, event: str, data: Any = None) -> None:
@@ -43,15 +52,24 @@ class AsyncClient:
         """Emits an event, and returns its acknowledgement."""
         responses: list[tuple[Any, ...]] = []
         await self._emit(event, data, lambda *args: responses.append(args))
-        await self._waiter.until(lambda: responses, lambda: f'{self._connection.name} got no acknowledgement of "{event}"')
+        await self._waiter.until(
+            lambda: responses,
+            lambda: f'{self._connection.name} got no acknowledgement of "{event}"',
+        )
         return _unpack(responses[0])
 
     async def next(self, event: str) -> Any:
-        """Takes the oldest event of this name, or waits for one. Returns its argument, or a tuple if it has several."""
+        """Takes the oldest event of this name, or waits for one.
+
+        Returns its argument, or a tuple if it has several.
+        """
         connection = self._connection
         await self._waiter.until(
             lambda: connection.is_full or connection.count(event),
-            lambda: f'no event "{event}" came to {connection.name}; other events: {connection.names() or "none"}',
+            lambda: (
+                f'no event "{event}" came to {connection.name}; other events: '
+                f"{connection.names() or 'none'}"
+            ),
         )
         self._check_full()
         return _unpack(connection.take(event))
@@ -63,17 +81,28 @@ class AsyncClient:
 
     async def _emit(self, event: str, data: Any, callback: Callable[..., None] | None) -> None:
         connection = self._connection
-        await self._waiter.until(connection.is_connected, lambda: f"{connection.name} is not connected")
+        await self._waiter.until(
+            connection.is_connected, lambda: f"{connection.name} is not connected"
+        )
         connection.socket.emit(event, data, namespace=connection.namespace, callback=callback)
 
     def _check_full(self) -> None:
         if self._connection.is_full:
-            raise self._waiter.error(f"{self._connection.name} has received more than {MAX_EVENTS} events that the test has not taken")
+            raise self._waiter.error(
+                f"{self._connection.name} has received more than {MAX_EVENTS} events that the "
+                "test has not taken"
+            )
 
 
 class Connection:
     def __init__(
-        self, name: str, server: Server, successor: Callable[[Server], Server], trace: Trace, namespace: str, options: dict[str, Any]
+        self,
+        name: str,
+        server: Server,
+        successor: Callable[[Server], Server],
+        trace: Trace,
+        namespace: str,
+        options: dict[str, Any],
     ) -> None:
         self.name = name
         self.server = server
@@ -91,7 +120,10 @@ class Connection:
         self._packets: queue.Queue[Callable[[], object] | None] = queue.Queue(MAX_PACKETS)
         self._connect_options = {name: options[name] for name in CONNECT_OPTIONS if name in options}
         self._session = _http_session()
-        self.socket = _official_client(self._session, {name: value for name, value in options.items() if name not in CONNECT_OPTIONS})
+        self.socket = _official_client(
+            self._session,
+            {name: value for name, value in options.items() if name not in CONNECT_OPTIONS},
+        )
         self.socket.on("*", self._on_event, namespace)
         self.socket.on("connect", lambda: self._note("has connected"), namespace)
         self.socket.on("disconnect", lambda *_: self._note("has disconnected"), namespace)
@@ -102,10 +134,15 @@ class Connection:
         start_thread = eio.start_background_task
 
         def start_task(target: Callable[..., object], *args: Any, **kwargs: Any) -> Any:
-            # The client starts a thread for each packet, which reorders events, and separates them from their binary attachments.
+            # The client starts a thread for each packet, which reorders events, and separates them
+            # from their binary attachments.
             if target != eio.handlers["message"]:
                 return start_thread(target, *args, **kwargs)
-            return None if self._is_closed else self._packets.put(functools.partial(target, *args, **kwargs))
+            return (
+                None
+                if self._is_closed
+                else self._packets.put(functools.partial(target, *args, **kwargs))
+            )
 
         eio.start_background_task = start_task
         # Reconnections call this too, and would give the server only 1 s.
@@ -114,7 +151,11 @@ class Connection:
         start_thread(self._connect)
 
     def is_connected(self) -> bool:
-        return self.socket.connected and self.namespace in self.socket.namespaces and not self.server.is_ending
+        return (
+            self.socket.connected
+            and self.namespace in self.socket.namespaces
+            and not self.server.is_ending
+        )
 
     def count(self, event: str) -> int:
         with self._lock:
@@ -141,7 +182,9 @@ class Connection:
             self._packets.put_nowait(None)
 
     def release_sockets(self) -> None:
-        """The client leaves the sockets of a broken connection open, which fails tests that treat warnings as errors."""
+        """The client leaves the sockets of a broken connection open, which fails tests that treat
+        warnings as errors.
+        """
         if websocket := self.socket.eio.ws:
             with contextlib.suppress(AttributeError):
                 # Its reader may close it at the same time.
@@ -186,7 +229,10 @@ class Connection:
 
 def _http_session() -> Any:
     if not all(map(importlib.util.find_spec, ["requests", "websocket"])):
-        raise ImportError('`cluster.client` needs the official client: run `pip install "python-socketio[client]"`')
+        raise ImportError(
+            "`cluster.client` needs the official client: run `pip install "
+            '"python-socketio[client]"`'
+        )
     session = importlib.import_module("requests").Session()
     session.trust_env = False
     return session
@@ -202,7 +248,8 @@ def _official_client(session: object, options: dict[str, Any]) -> Any:
         "handle_sigint": False,
         "engineio_logger": quiet,
         "http_session": session,
-        # The list of exceptions counts only beside a proxy. Without both, one from the environment would be used.
+        # The list of exceptions counts only beside a proxy. Without both, one from the environment
+        # would be used.
         "websocket_extra_options": {"http_proxy_host": HOST, "http_no_proxy": [HOST]},
     }
     return importlib.import_module("socketio").Client(**{**defaults, **options})

@@ -32,17 +32,23 @@ open_clusters: list["AsyncCluster"] = []
 
 
 class AsyncCluster:
-    """The servers of an asynchronous test, numbered from 0, with the ids `s0`, `s1` and so on. Create it with `start`.
+    """The servers of an asynchronous test, numbered from 0, with the ids `s0`, `s1` and so on.
+
+    Create it with `start`.
 
     It works under asyncio and Trio, and belongs to no event loop. Times are in seconds.
     """
 
-    def __init__(self, count: int, launch: Launch, socketio_path: str, timeout: float, is_blocking: bool) -> None:
+    def __init__(
+        self, count: int, launch: Launch, socketio_path: str, timeout: float, is_blocking: bool
+    ) -> None:
         if sys.platform == "win32":
             raise NotImplementedError("roomcast.testing needs Linux or macOS")
         if type(count) is not int or count < 1:
             raise ValueError(f"invalid argument count: expected a number of servers, not {count!r}")
-        self._waiter = Waiter(_number("timeout", timeout), is_blocking, self._find_problem, self.trace)
+        self._waiter = Waiter(
+            _number("timeout", timeout), is_blocking, self._find_problem, self.trace
+        )
         self._process_timeout = max(timeout, PROCESS_SECONDS)
         self._count = count
         self._launch = launch
@@ -68,11 +74,15 @@ class AsyncCluster:
         socketio_path: str = "socket.io",
         timeout: float = 10,
     ) -> "AsyncCluster":
-        """Starts the servers, and waits until they are linked. Use the result in `async with`, or call `close`.
+        """Starts the servers, and waits until they are linked.
+
+        Use the result in `async with`, or call `close`.
 
         The arguments are those of `Cluster.start`.
         """
-        cluster = cls(count, Launch(server, cwd, env or {}), socketio_path, timeout, is_blocking=False)
+        cluster = cls(
+            count, Launch(server, cwd, env or {}), socketio_path, timeout, is_blocking=False
+        )
         await cluster._start()
         return cluster
 
@@ -81,17 +91,36 @@ class AsyncCluster:
         return self._server(server).url
 
     async def client(
-        self, server: int, *, namespace: str = "/", prepare: Callable[[Any], object] | None = None, **options: Any
+        self,
+        server: int,
+        *,
+        namespace: str = "/",
+        prepare: Callable[[Any], object] | None = None,
+        **options: Any,
     ) -> AsyncClient:
         """Connects an official client to a server. The arguments are those of `Cluster.client`."""
         name = f"client {len(self._connections)}"
-        defaults = {"transports": ["websocket"], "socketio_path": self._path, "request_timeout": self._process_timeout}
-        connection = Connection(name, self._server(server), self._successor, self._trace, namespace, {**defaults, **options})
+        defaults = {
+            "transports": ["websocket"],
+            "socketio_path": self._path,
+            "request_timeout": self._process_timeout,
+        }
+        connection = Connection(
+            name,
+            self._server(server),
+            self._successor,
+            self._trace,
+            namespace,
+            {**defaults, **options},
+        )
         if prepare:
             prepare(connection.socket)
         self._connections.append(connection)
         connection.connect(self._waiter.timeout)
-        await self._waiter.until(lambda: connection.refusal or connection.has_connected, lambda: f"{name} did not connect to s{server}")
+        await self._waiter.until(
+            lambda: connection.refusal or connection.has_connected,
+            lambda: f"{name} did not connect to s{server}",
+        )
         if not connection.has_connected:
             raise self._waiter.error(f"{name} did not connect to s{server}: {connection.refusal}")
         return AsyncClient(connection, self._waiter)
@@ -105,13 +134,27 @@ class AsyncCluster:
         await self.partition([server], [other for other in range(self._count) if other != server])
 
     async def delay(self, one: Iterable[int], other: Iterable[int], seconds: float) -> None:
-        """Delays all packets between the servers in `one` and those in `other`, in each direction, until `heal`."""
-        self._between(list(one), list(other), f"packets take {seconds} s longer", delay=_number("seconds", seconds))
+        """Delays all packets between the servers in `one` and those in `other`, in each direction,
+        until `heal`.
+        """
+        self._between(
+            list(one),
+            list(other),
+            f"packets take {seconds} s longer",
+            delay=_number("seconds", seconds),
+        )
 
-    async def disturb(self, sender: int, recipient: int, *, cut: bool = False, loss: float = 0, delay: float = 0) -> None:
-        """Replaces the faults for the packets in one direction, until `heal`. `loss` is a fraction from 0 to 1."""
+    async def disturb(
+        self, sender: int, recipient: int, *, cut: bool = False, loss: float = 0, delay: float = 0
+    ) -> None:
+        """Replaces the faults for the packets in one direction, until `heal`.
+
+        `loss` is a fraction from 0 to 1.
+        """
         self._check(sender, recipient)
-        self._relay.rules[sender, recipient] = Rule(cut, _number("loss", loss, most=1), _number("delay", delay))
+        self._relay.rules[sender, recipient] = Rule(
+            cut, _number("loss", loss, most=1), _number("delay", delay)
+        )
         self._trace.add("*", f"from s{sender} to s{recipient}: {cut=}, {loss=}, {delay=}")
 
     async def heal(self) -> None:
@@ -151,9 +194,12 @@ class AsyncCluster:
             leaving.kill()
 
     async def restart(self, server: int) -> None:
-        """Starts a server again under its id, and waits until it is ready. One that still runs is killed first.
+        """Starts a server again under its id, and waits until it is ready.
 
-        While a server is cut off or frozen, this waits only for the start, because the new one may not become ready.
+        One that still runs is killed first.
+
+        While a server is cut off or frozen, this waits only for the start, because the new one may
+        not become ready.
         """
         self._check(server)
         if server in self._running:
@@ -161,19 +207,33 @@ class AsyncCluster:
         started = self._spawn(server)
         is_split = any(rule.cut or rule.loss == 1 for rule in self._relay.rules.values())
         is_hindered = is_split or any(other.is_frozen for other in self._running.values())
-        await self._until_no(lambda: None if is_hindered and started.report else started.why_not_ready(), self._process_timeout)
+        await self._until_no(
+            lambda: None if is_hindered and started.report else started.why_not_ready(),
+            self._process_timeout,
+        )
 
     async def converged(self) -> None:
-        """Waits until all servers that run and are not frozen are ready, linked, and list exactly each other as live."""
+        """Waits until all servers that run and are not frozen are ready, linked, and list exactly
+        each other as live.
+        """
         since = time.monotonic()
         await self._until_no(lambda: self._why_not_converged(since), self._waiter.timeout)
 
     async def eventually(self, condition: Callable[[], object], what: str | None = None) -> None:
-        """Waits until a function, which may be asynchronous, returns a true value. `what` describes it in the error."""
+        """Waits until a function, which may be asynchronous, returns a true value.
+
+        `what` describes it in the error.
+        """
         if not callable(condition) or not isinstance(what, str | None):
-            raise TypeError("expected a function, and perhaps a text: `timeout` is an argument of `start`")
+            raise TypeError(
+                "expected a function, and perhaps a text: `timeout` is an argument of `start`"
+            )
         code = getattr(condition, "__code__", None)
-        place = f"the condition at {os.path.basename(code.co_filename)}:{code.co_firstlineno}" if code else repr(condition)
+        place = (
+            f"the condition at {os.path.basename(code.co_filename)}:{code.co_firstlineno}"
+            if code
+            else repr(condition)
+        )
         await self._waiter.until(condition, lambda: f"this did not become true: {what or place}")
 
     async def sleep(self, seconds: float) -> None:
@@ -182,9 +242,17 @@ class AsyncCluster:
         await self._waiter.until(lambda: time.monotonic() >= end, str, math.inf)
 
     def trace(self) -> str:
-        """The events of the network, the servers and the clients so far, and the end of each server's output."""
-        servers = sorted([*self._ended, *self._running.values()], key=lambda server: (len(server.id), server.id))
-        outputs = [f"The output of {it.id} at {it.url}:\n{output}" for it in servers if (output := str(it.program.output))]
+        """The events of the network, the servers and the clients so far, and the end of each
+        server's output.
+        """
+        servers = sorted(
+            [*self._ended, *self._running.values()], key=lambda server: (len(server.id), server.id)
+        )
+        outputs = [
+            f"The output of {it.id} at {it.url}:\n{output}"
+            for it in servers
+            if (output := str(it.program.output))
+        ]
         return "\n\n".join([str(self._trace), *outputs])
 
     async def close(self) -> None:
@@ -194,7 +262,12 @@ class AsyncCluster:
     async def __aenter__(self) -> "AsyncCluster":
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
         self._close()
         if error is None or isinstance(error, ClusterError):
             return
@@ -208,7 +281,10 @@ class AsyncCluster:
             since = time.monotonic()
             for server in range(self._count):
                 self._spawn(server)
-            await self._until_no(lambda: self._why_not_converged(since, f". Note that {OWN_SETTINGS}"), self._process_timeout)
+            await self._until_no(
+                lambda: self._why_not_converged(since, f". Note that {OWN_SETTINGS}"),
+                self._process_timeout,
+            )
         except BaseException:
             self._close()
             raise
@@ -231,31 +307,42 @@ class AsyncCluster:
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def _spawn(self, number: int) -> Server:
-        # Servers that share a temporary folder would find each other through it, and also those of other tests.
+        # Servers that share a temporary folder would find each other through it, and also those of
+        # other tests.
         folder = os.path.join(self._folder, str(number))
         os.makedirs(folder, exist_ok=True)
         seeds = [server.address for server in self._running.values()]
         env = {"ROOMCAST_SECRET": self._secret, "TMPDIR": folder}
-        server = self._running[number] = Server(number, self._launch, self._path, self._relay, self._trace, seeds, env)
+        server = self._running[number] = Server(
+            number, self._launch, self._path, self._relay, self._trace, seeds, env
+        )
         return server
 
     def _take(self, number: int, what: str) -> Server:
         server = self._server(number)
         del self._running[number]
         server.is_ending = True
-        self._ended = [old for old in self._ended[:-MAX_ENDED] if old.program.exit_code is None] + self._ended[-MAX_ENDED:] + [server]
+        self._ended = (
+            [old for old in self._ended[:-MAX_ENDED] if old.program.exit_code is None]
+            + self._ended[-MAX_ENDED:]
+            + [server]
+        )
         self._trace.add(server.id, what)
         return server
 
     async def _wait_for_end(self, server: Server, cause: str) -> None:
         program = server.program
         await self._waiter.until(
-            lambda: program.exit_code is not None, lambda: f"{server.id} did not end after {cause}", self._process_timeout
+            lambda: program.exit_code is not None,
+            lambda: f"{server.id} did not end after {cause}",
+            self._process_timeout,
         )
         self._trace.add(server.id, f"has ended with the exit code {program.exit_code}")
         # From here on, `socket.connected` means that a client has reconnected.
         await self._waiter.until(
-            lambda: not any(it.socket.connected and it.server is server for it in self._connections),
+            lambda: (
+                not any(it.socket.connected and it.server is server for it in self._connections)
+            ),
             lambda: f"the clients of {server.id} are still connected",
             self._process_timeout,
         )
@@ -265,8 +352,12 @@ class AsyncCluster:
         if not server.is_ending:
             return server
         number = int(server.id[1:])
-        candidates = (self._running.get((number + step) % self._count) for step in range(self._count))
-        return next((it for it in candidates if it and not it.is_frozen and not it.why_not_ready()), server)
+        candidates = (
+            self._running.get((number + step) % self._count) for step in range(self._count)
+        )
+        return next(
+            (it for it in candidates if it and not it.is_frozen and not it.why_not_ready()), server
+        )
 
     def _between(self, one: list[int], other: list[int], what: str, **faults: Any) -> None:
         self._check(*one, *other)
@@ -297,9 +388,16 @@ class AsyncCluster:
             report = server.report
             if report is None or report.asked_at < since:
                 return f"{server.id} does not respond on its status port"
-            live = {member: report.addresses[member] for member, state in report.states.items() if state == "live"}
+            live = {
+                member: report.addresses[member]
+                for member, state in report.states.items()
+                if state == "live"
+            }
             if live != expected or not report.linked >= expected.keys() - {server.id}:
-                view = f"{server.id} lists {sorted(live)} as live, and is linked to {sorted(report.linked)}"
+                view = (
+                    f"{server.id} lists {sorted(live)} as live, and is linked to "
+                    f"{sorted(report.linked)}"
+                )
                 return f"the servers have not converged: {view}{advice}"
         return None
 
@@ -319,7 +417,9 @@ class AsyncCluster:
             raise self._waiter.error("the cluster is closed")
         for number in numbers:
             if type(number) is not int or not 0 <= number < self._count:
-                raise ValueError(f"there is no server {number!r}: expected a number from 0 to {self._count - 1}")
+                raise ValueError(
+                    f"there is no server {number!r}: expected a number from 0 to {self._count - 1}"
+                )
 
 
 def _number(name: str, value: object, most: float = 86_400) -> float:

@@ -35,7 +35,8 @@ class Program:
         )
         assert self._process.stdin
         with self._process.stdin as gate:
-            # It has its own session, because it must run while the program is frozen, and survive the terminal's signals.
+            # It has its own session, because it must run while the program is frozen, and survive
+            # the terminal's signals.
             self._guard = subprocess.Popen(
                 ["/bin/sh", "-c", GUARD, str(self._process.pid)],
                 stdin=subprocess.PIPE,

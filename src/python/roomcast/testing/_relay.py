@@ -1,4 +1,7 @@
-"""Relays the packets between the servers, and applies the fault rules. The servers know each other only by the relay's ports."""
+"""Relays the packets between the servers, and applies the fault rules.
+
+The servers know each other only by the relay's ports.
+"""
 
 import contextlib
 import dataclasses
@@ -14,7 +17,8 @@ HOST = "127.0.0.1"
 MAX_PACKET_BYTES = 65_507
 # Beyond this, delayed packets are lost, as in a router.
 MAX_DELAYED_BYTES = 64 << 20
-# Beyond this, the emitter that came first loses its socket, and gets a new one with its next packet.
+# Beyond this, the emitter that came first loses its socket, and gets a new one with its next
+# packet.
 MAX_EMITTERS = 64
 
 
@@ -55,7 +59,10 @@ class Relay:
         self._thread.start()
 
     def attach(self, server: int, inside: int) -> str:
-        """Relays for a server that listens on the port `inside`. Returns the address that it must advertise."""
+        """Relays for a server that listens on the port `inside`.
+
+        Returns the address that it must advertise.
+        """
         with self._lock:
             host = self._open(server, inside)
         self._wake.send(b"\0")
@@ -93,7 +100,9 @@ class Relay:
 
     def _run(self) -> None:
         while not self._is_closed:
-            ready = self._selector.select(min(self._delayed[0][0] - time.monotonic(), 60) if self._delayed else None)
+            ready = self._selector.select(
+                min(self._delayed[0][0] - time.monotonic(), 60) if self._delayed else None
+            )
             with self._lock:
                 while self._delayed and self._delayed[0][0] <= time.monotonic():
                     _, _, source, target, packet = heapq.heappop(self._delayed)
@@ -117,7 +126,10 @@ class Relay:
             _send(source, target, packet)
         elif self._delayed_bytes + len(packet) <= MAX_DELAYED_BYTES:
             self._delayed_bytes += len(packet)
-            heapq.heappush(self._delayed, (time.monotonic() + rule.delay, next(self._order), source, target, packet))
+            heapq.heappush(
+                self._delayed,
+                (time.monotonic() + rule.delay, next(self._order), source, target, packet),
+            )
 
     def _open_for_emitter(self, port: int) -> _Host:
         emitters = [host for host in self._hosts.values() if host.server is None]

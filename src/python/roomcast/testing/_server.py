@@ -1,4 +1,7 @@
-"""One incarnation of a server: its ports, its program, and what its status port reports. A restart creates a new `Server`."""
+"""One incarnation of a server: its ports, its program, and what its status port reports.
+
+A restart creates a new `Server`.
+"""
 
 import contextlib
 import dataclasses
@@ -21,8 +24,13 @@ POLL_SECONDS = 0.1
 KNOCK_SECONDS = 1
 # The requests of a server that is frozen or still starts end with its process.
 REQUEST_SECONDS = 600
-NO_MANAGER = "give its Socket.IO server `client_manager=roomcast.AsyncManager()`, or `roomcast.Manager()` with threads or gevent"
-OWN_SETTINGS = "its manager must take `id`, `listen`, `advertise` and `seeds` from the ROOMCAST_* variables"
+NO_MANAGER = (
+    "give its Socket.IO server `client_manager=roomcast.AsyncManager()`, or `roomcast.Manager()` "
+    "with threads or gevent"
+)
+OWN_SETTINGS = (
+    "its manager must take `id`, `listen`, `advertise` and `seeds` from the ROOMCAST_* variables"
+)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -39,7 +47,16 @@ class Report:
 
 
 class Server:
-    def __init__(self, number: int, launch: Launch, path: str, relay: Relay, trace: Trace, seeds: Sequence[str], env: Mapping[str, str]):
+    def __init__(
+        self,
+        number: int,
+        launch: Launch,
+        path: str,
+        relay: Relay,
+        trace: Trace,
+        seeds: Sequence[str],
+        env: Mapping[str, str],
+    ):
         self.id = f"s{number}"
         self.is_frozen = False
         # Whether the test has ended it, or is about to.
@@ -88,13 +105,17 @@ class Server:
         report = self.report
         if report is None and self._response:
             return (
-                f"{self.id} has not joined the cluster, and responds with {self._response} at {self._path}. If Socket.IO is elsewhere, "
+                f"{self.id} has not joined the cluster, and responds with {self._response} at "
+                f"{self._path}. If Socket.IO is elsewhere, "
                 f"pass `socketio_path`. If it does not use roomcast, {NO_MANAGER}"
             )
         if report and report.why_not_ready:
             return f"{self.id} is not ready: {report.why_not_ready}"
         if report is None or not self._is_serving:
-            return f"{self.id} does not serve {self.url}: its command must listen on the port in $PORT, or the address in $HTTP"
+            return (
+                f"{self.id} does not serve {self.url}: its command must listen on the port in "
+                "$PORT, or the address in $HTTP"
+            )
         return None
 
     def kill(self) -> None:
@@ -125,7 +146,11 @@ class Server:
                 return port
 
     def _free_udp_port(self) -> int:
-        """A UDP port cannot be reserved. This one is below the ephemeral range, and parallel tests derive theirs from other TCP ports."""
+        """A UDP port cannot be reserved.
+
+        This one is below the ephemeral range, and parallel tests derive theirs from other TCP
+        ports.
+        """
         while True:
             port = 2000 + self._reserve_two_tcp_ports() % 30_000
             with socket.socket(type=socket.SOCK_DGRAM) as probe, contextlib.suppress(OSError):
@@ -133,7 +158,10 @@ class Server:
                 return port
 
     def _knock(self) -> None:
-        """Sends a request that opens no session. Under some web servers, only a request makes the manager join the cluster."""
+        """Sends a request that opens no session.
+
+        Under some web servers, only a request makes the manager join the cluster.
+        """
         # Each response may add a line to the server's output.
         while not self._ended.wait(KNOCK_SECONDS if self._response else POLL_SECONDS):
             response = _request(self._port, "OPTIONS", f"{self._path}?EIO=4&transport=websocket")
@@ -162,11 +190,19 @@ class Server:
             states={member["id"]: member["state"] for member in status["members"]},
             addresses={member["id"]: member["address"] for member in status["members"]},
             linked={link["peer"] for link in status["links"] if link["state"] == "up"},
-            lost={"to": status["counters"]["lost_sent"], "from": status["counters"]["lost_received"]},
+            lost={
+                "to": status["counters"]["lost_sent"],
+                "from": status["counters"]["lost_received"],
+            },
         )
         if _request(self._status_port + 1, "GET", "/startupz"):
-            self._problem = f"{self.id} has several workers: start one for each server, and more servers instead"
-        elif status["node"] != self.id or report.addresses.get(self.id, self.address) != self.address:
+            self._problem = (
+                f"{self.id} has several workers: start one for each server, and more servers "
+                "instead"
+            )
+        elif (
+            status["node"] != self.id or report.addresses.get(self.id, self.address) != self.address
+        ):
             self._problem = f"{self.id} has settings of its own: {OWN_SETTINGS}"
         before = self.report
         for member, state in report.states.items():
@@ -183,7 +219,9 @@ class Server:
 
 
 def _request(port: int, method: str, path: str) -> tuple[int, bytes] | None:
-    with contextlib.closing(http.client.HTTPConnection(HOST, port, timeout=REQUEST_SECONDS)) as connection:
+    with contextlib.closing(
+        http.client.HTTPConnection(HOST, port, timeout=REQUEST_SECONDS)
+    ) as connection:
         try:
             connection.request(method, path)
             with connection.getresponse() as response:

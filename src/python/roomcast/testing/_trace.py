@@ -23,7 +23,11 @@ class Tail:
     def __str__(self) -> str:
         with self._lock:
             dropped = self._count - len(self._lines)
-            return "\n".join([f"({dropped} earlier lines are left out)", *self._lines] if dropped else self._lines)
+            return "\n".join(
+                [f"({dropped} earlier lines are left out)", *self._lines]
+                if dropped
+                else self._lines
+            )
 
 
 class Trace:

@@ -1,4 +1,7 @@
-"""Waits with a timeout. Threads do all I/O, so the same coroutines serve asyncio, Trio and synchronous tests."""
+"""Waits with a timeout.
+
+Threads do all I/O, so the same coroutines serve asyncio, Trio and synchronous tests.
+"""
 
 import asyncio
 import inspect
@@ -19,7 +22,13 @@ class ClusterError(Error):
 
 
 class Waiter:
-    def __init__(self, timeout: float, is_blocking: bool, find_problem: Callable[[], str | None], trace: Callable[[], str]) -> None:
+    def __init__(
+        self,
+        timeout: float,
+        is_blocking: bool,
+        find_problem: Callable[[], str | None],
+        trace: Callable[[], str],
+    ) -> None:
         self.timeout = timeout
         self._is_blocking = is_blocking
         self._find_problem = find_problem
@@ -28,7 +37,12 @@ class Waiter:
     def error(self, text: str) -> ClusterError:
         return ClusterError(f"{text}\n\n{self._trace()}")
 
-    async def until(self, condition: Callable[[], object], describe: Callable[[], str], timeout: float | None = None) -> None:
+    async def until(
+        self,
+        condition: Callable[[], object],
+        describe: Callable[[], str],
+        timeout: float | None = None,
+    ) -> None:
         """Does not yield after the condition has held, so a cancelled caller has taken nothing."""
         seconds = self.timeout if timeout is None else timeout
         end = time.monotonic() + seconds

@@ -1,4 +1,6 @@
-"""The pytest plugin. pytest finds it by itself; if automatic loading is off, pass `-p roomcast.testing.plugin`."""
+"""The pytest plugin. pytest finds it by itself; if automatic loading is off, pass `-p
+roomcast.testing.plugin`.
+"""
 
 import contextlib
 from collections.abc import Awaitable, Callable, Generator, Iterator
