@@ -13,7 +13,7 @@ case ${2:-} in
 pinned) libraries=(--requirement src/python/tests/requirements.txt) ;;
 newest)
     libraries=("python-socketio[client,asyncio_client]" Flask-SocketIO msgpack pytest pytest-timeout pytest-xdist)
-    libraries+=(aiohttp Django fastapi gevent granian gunicorn Hypercorn sanic tornado uvicorn uvicorn-worker websockets)
+    libraries+=(aiohttp daphne Django eventlet fastapi gevent granian gunicorn Hypercorn pyuwsgi sanic tornado uvicorn uvicorn-worker websockets)
     ;;
 *)
     echo "usage: test-wheel.sh PYTHON pinned|newest" >&2
@@ -31,5 +31,5 @@ export TEST_PYTHON=$folder/bin/python
 
 "$SCRIPTS/test-python.sh"
 if [ "$2" = newest ]; then
-    ROOMCAST_SLOW=1 "$SCRIPTS/test-python.sh" --numprocesses=2 -m slow test_forwarding.py test_shutdown.py
+    ROOMCAST_SLOW=1 "$SCRIPTS/test-python.sh" --numprocesses=2 -m slow test_forwarding.py test_shutdown.py test_web_servers.py
 fi

@@ -2,6 +2,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod event;
+pub(crate) mod forks;
 pub(crate) mod hash;
 pub(crate) mod ids;
 pub mod parse;

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::messages::{ClusterEvent, Message};
 use super::seeds::Seeds;
 use super::system::trim_memory;
-use super::workers::{Turn, Worker, has_settings, ports};
+use super::workers::{Turn, Worker, has_settings, ports, recycling};
 use super::{Options, Queue, Result};
 use crate::base::{parse, tasks};
 use crate::engine::router::Pushes;
@@ -85,6 +85,16 @@ impl Launch {
     /// Whether it has any way to find a server.
     pub fn can_find_servers(&self) -> bool {
         self.builder.has_seeds() || !self.worker_keys.is_empty()
+    }
+
+    /// Whether it can find servers other than its sibling workers.
+    pub fn has_seeds(&self) -> bool {
+        self.builder.has_seeds()
+    }
+
+    /// Whether an error of [`start`](Self::start) can go away while the settings stay the same.
+    pub fn is_temporary(error: &(dyn std::error::Error + 'static)) -> bool {
+        error.downcast_ref().is_some_and(StartError::is_temporary)
     }
 
     /// Starts the host. A server waits until it is linked to the others, because its clients would otherwise miss their messages.
@@ -218,6 +228,18 @@ impl Host {
     pub fn flushed(&self) -> Result<impl Future<Output = u64> + use<>> {
         let emitter = Emitter { node: self.node()? };
         Ok(async move { emitter.flush().await.map_or_else(|lost| lost.frames, |()| 0) })
+    }
+
+    /// Waits until this worker may be recycled: another server has been live for `settle_time`, and no sibling is being recycled.
+    pub fn turn_to_recycle(&self, settle_time: Duration) -> Result<impl Future<Output = ()> + use<>> {
+        let node = self.node()?;
+        let worker = self.worker.clone();
+        Ok(async move {
+            tokio::select! {
+                () = recycling::take_turn(&node, worker.as_deref(), settle_time) => {}
+                () = node.until(|| node.is_draining()) => {}
+            }
+        })
     }
 
     /// Announces that this server leaves, and answers the request `id` with the size of each batch of clients when it is due.

@@ -40,6 +40,8 @@ pub use self::reports::{
     check_event, count_unreadable, has_older, report_backlog, set_listening, upload_warning,
 };
 pub use self::system::runtime;
+#[cfg(unix)]
+pub use crate::base::forks::release_in_child;
 pub use crate::engine::forwarding::polls::DuplicatePollDetector;
 
 /// The error is a message for the binding's caller.

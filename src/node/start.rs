@@ -321,7 +321,7 @@ impl NodeBuilder {
         let both = if is_emitter && is_default { bind_both() } else { None };
         let bound = both.map_or_else(|| self.bind(&listen), Ok).map_err(|error| match error {
             StartError::Bind { source, .. } if listen.len() > 1 => {
-                StartError::Config(format!("cannot listen on any of the ports {}: {source}", self.listen))
+                StartError::of_range(&self.listen, &source)
             }
             error => error,
         });

@@ -6,6 +6,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use super::Platform;
+use crate::base::forks::withhold;
 use crate::quic::own_address::connect;
 
 /// The probe interval and count. One probe is enough on the same machine. To a remote machine, Linux rate-limits the ICMP error to about
@@ -55,7 +56,7 @@ pub(super) struct UdpProbe {
 
 impl UdpProbe {
     pub(super) fn open(addr: SocketAddr) -> io::Result<Self> {
-        let socket = connect(addr)?;
+        let socket = connect(addr).inspect(withhold)?;
         socket.set_nonblocking(true)?;
         firewall::enable_error_queue(&socket);
         Ok(Self { socket, addr })

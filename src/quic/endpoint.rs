@@ -22,6 +22,7 @@ use super::driver::{DriverPriority, Drivers};
 use super::mtu::MtuDiscovery;
 use super::offload::ObservedCubicConfig;
 use super::tls::{Identity, Tls};
+use crate::base::forks;
 
 /// How many packets the peer may leave unacknowledged. It waits up to 25 ms for data to piggyback the ACK on, because a standalone ACK
 /// costs both servers as much as a small message.
@@ -156,6 +157,7 @@ pub(crate) fn bind(listen: SocketAddr, config: &QuicConfig) -> io::Result<UdpSoc
     // Linux clamps a size above its limit, and other systems reject it. The server runs with whatever size it gets.
     let _ = socket.set_recv_buffer_size(config.udp_buffer_bytes);
     let _ = socket.set_send_buffer_size(config.udp_buffer_bytes);
+    forks::withhold(&socket);
     socket.bind(&listen.into())?;
     Ok(socket.into())
 }

@@ -13,6 +13,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
+use crate::base::forks::withhold;
+
 /// How long a worker waits for its turn, and how often it looks.
 const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 const TURN_POLL: Duration = Duration::from_millis(5);
@@ -69,6 +71,7 @@ impl Folder {
     /// Waits until no other worker of this user has its turn.
     pub(super) async fn take_turn(&self) -> io::Result<Locked> {
         let file = self.turn_file()?;
+        withhold(&file);
         let locking = async {
             while is_locked(file.try_lock())? {
                 sleep(TURN_POLL).await;
@@ -117,6 +120,7 @@ impl Folder {
         let publish = || {
             fs::write(&draft, &content)?;
             let file = File::open(&draft)?;
+            withhold(&file);
             file.lock_shared()?;
             fs::rename(&draft, &path)?;
             io::Result::Ok(Locked(file))

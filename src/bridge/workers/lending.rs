@@ -27,6 +27,7 @@ mod linux {
     use tokio::time::{sleep, timeout};
 
     use super::PREFIX;
+    use crate::base::forks::withhold;
 
     /// How long a borrower waits for a lender, which may be stalled.
     const BORROW_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,6 +38,7 @@ mod linux {
     pub(crate) async fn lend(name: &str, listener: &TcpListener) {
         // Without a lender, a sibling binds the port once it is free.
         let Ok(borrowers) = UnixListener::bind(format!("\0{PREFIX}{name}")) else { return };
+        withhold(&borrowers);
         loop {
             match borrowers.accept().await {
                 // A new connection's buffer is empty, so this does not have to wait.

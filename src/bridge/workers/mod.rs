@@ -3,16 +3,18 @@
 //! Each worker lists itself in a private folder, under the keys by which the binding names the application. Workers with a common key are
 //! *siblings*. They start one at a time, so each sees all earlier ones.
 
-// folder   the locked files that list the workers
-// ports    TCP ports that siblings serve together
-// lending  passes a listening socket to a sibling
-// status   the status endpoint on a shared port
-// metrics  merges the metrics of siblings
+// folder     the locked files that list the workers
+// ports      TCP ports that siblings serve together
+// lending    passes a listening socket to a sibling
+// status     the status endpoint on a shared port
+// metrics    merges the metrics of siblings
+// recycling  siblings end one at a time
 
 mod folder;
 mod lending;
 mod metrics;
 pub(super) mod ports;
+pub(super) mod recycling;
 mod status;
 
 use std::io;

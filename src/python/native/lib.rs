@@ -8,7 +8,7 @@ mod listeners;
 mod namespace;
 mod node;
 #[cfg(unix)]
-mod sigterm;
+mod signals;
 
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
@@ -24,6 +24,12 @@ fn failed(reason: impl ToString) -> PyErr {
 #[pyfunction]
 fn never_free(value: Py<PyAny>) {
     std::mem::forget(value);
+}
+
+/// Blocks this thread, whatever monkey patching has done to Python's own functions.
+#[pyfunction]
+fn sleep(py: Python<'_>, ms: u64) {
+    py.detach(|| std::thread::sleep(std::time::Duration::from_millis(ms)));
 }
 
 /// Parses a byte size, like `64MiB`.
@@ -44,8 +50,19 @@ fn run_command(py: Python<'_>, args: Vec<std::ffi::OsString>) -> u8 {
     py.detach(|| cli::run(std::iter::once("roomcast".into()).chain(args)))
 }
 
+/// The C library calls this in every forked child, also if the fork has bypassed Python's hooks.
+#[cfg(unix)]
+extern "C" fn on_fork() {
+    bridge::release_in_child();
+}
+
 #[pymodule(gil_used = true)]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    #[cfg(unix)]
+    #[expect(unsafe_code, reason = "the handler takes no lock, and Python never unloads an extension module")]
+    unsafe {
+        libc::pthread_atfork(None, None, Some(on_fork));
+    }
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
     module.add("CLIENT_MODULE", client::MODULE)?;
     module.add("CLIENT_SCRIPT", client::SCRIPT)?;
@@ -56,8 +73,9 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(never_free, module)?)?;
     module.add_function(wrap_pyfunction!(read_bytes, module)?)?;
     module.add_function(wrap_pyfunction!(run_command, module)?)?;
+    module.add_function(wrap_pyfunction!(sleep, module)?)?;
     #[cfg(unix)]
-    module.add_class::<sigterm::Sigterm>()?;
+    module.add_class::<signals::Signals>()?;
     module.add_class::<cluster::ClusterNamespace>()?;
     module.add_class::<cluster::Subscription>()?;
     module.add_class::<cluster::Watch>()?;

@@ -13,21 +13,6 @@ pub(crate) fn listeners(among: Option<Vec<i32>>) -> Vec<(i32, String, bool)> {
         .collect()
 }
 
-/// Releases this process's share of a UDP socket. Its descriptor stays taken, because the socket's owner is never dropped.
-#[cfg(unix)]
-#[expect(unsafe_code, reason = "a descriptor is only queried, and replaced if it is that socket")]
-pub(crate) fn release_udp(address: std::net::SocketAddr) {
-    let Ok(null) = std::fs::File::open("/dev/null") else { return };
-    for descriptor in descriptors() {
-        let borrowed = unsafe { std::os::fd::BorrowedFd::borrow_raw(descriptor) };
-        let socket = socket2::SockRef::from(&borrowed);
-        let local = socket.local_addr().ok().and_then(|local| local.as_socket());
-        if local == Some(address) && socket.r#type().is_ok_and(|kind| kind == socket2::Type::DGRAM) {
-            unsafe { libc::dup2(std::os::fd::AsRawFd::as_raw_fd(&null), descriptor) };
-        }
-    }
-}
-
 fn descriptors() -> Vec<i32> {
     let entries = std::fs::read_dir("/dev/fd").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
 
@@ -25,12 +26,13 @@ pub(crate) struct Node {
     queue: Arc<Queue>,
     launch: Mutex<Option<Launch>>,
     started: Arc<OnceLock<(Host, Arc<Exchanges>)>>,
-    /// A forked child reads it without a lock.
-    address: Arc<OnceLock<SocketAddr>>,
+    is_error_temporary: Arc<AtomicBool>,
     polls: DuplicatePollDetector,
     server_events: Arc<ServerEvents>,
     #[pyo3(get)]
     can_find_servers: bool,
+    #[pyo3(get)]
+    has_seeds: bool,
 }
 
 #[pymethods]
@@ -49,9 +51,10 @@ impl Node {
             server_events: ServerEvents::new(&mut launch, &queue),
             queue,
             can_find_servers: launch.can_find_servers(),
+            has_seeds: launch.has_seeds(),
             launch: Mutex::new(Some(launch)),
             started: Arc::default(),
-            address: Arc::default(),
+            is_error_temporary: Arc::default(),
             polls: DuplicatePollDetector::default(),
         })
     }
@@ -59,14 +62,20 @@ impl Node {
     fn start(&self, id: u64, max_upload_bytes: usize) {
         let launch = self.launch.lock().unwrap_or_else(PoisonError::into_inner).take();
         let started = Arc::clone(&self.started);
-        let address = Arc::clone(&self.address);
+        let is_temporary = Arc::clone(&self.is_error_temporary);
         self.run(id, async move {
-            let host = launch.ok_or("the node has started before")?.start().await?;
-            let _ = address.set(host.node()?.local_addr());
+            let host = launch.ok_or("the node has started before")?.start().await;
+            let host = host
+                .inspect_err(|error| is_temporary.store(Launch::is_temporary(&**error), Ordering::Relaxed))?;
             let exchanges = Exchanges::accept(&host.node()?, Arc::clone(&host.queue), max_upload_bytes);
             let _ = started.set((host, exchanges));
             Ok(Vec::new())
         });
+    }
+
+    /// After a failed start: whether another attempt can succeed with the same settings.
+    fn is_error_temporary(&self) -> bool {
+        self.is_error_temporary.load(Ordering::Relaxed)
     }
 
     fn has_no_servers(&self) -> PyResult<bool> {
@@ -86,6 +95,15 @@ impl Node {
         self.run(id, async move {
             let lost = tokio::time::timeout(Duration::from_millis(timeout_ms), flushed).await;
             Ok(lost.map(|lost| lost.to_string().into_bytes()).unwrap_or_default())
+        });
+        Ok(())
+    }
+
+    fn take_turn_to_recycle(&self, id: u64, settle_ms: u64) -> PyResult<()> {
+        let turn = self.host()?.turn_to_recycle(Duration::from_millis(settle_ms)).map_err(failed)?;
+        self.run(id, async {
+            turn.await;
+            Ok(Vec::new())
         });
         Ok(())
     }
@@ -115,14 +133,6 @@ impl Node {
             sender.send(())
         });
         py.detach(move || _ = drained.recv());
-    }
-
-    /// For a forked child, which would keep the port open after its parent has crashed. The others would take that for a stall.
-    fn release_port(&self) {
-        #[cfg(unix)]
-        if let Some(address) = self.address.get() {
-            crate::listeners::release_udp(*address);
-        }
     }
 
     /// Closes the socket that wakes Python.
@@ -280,7 +290,7 @@ fn runtime() -> PyResult<&'static Runtime> {
     }
     let runtime: &Runtime = Box::leak(Box::new(bridge::runtime()?));
     #[cfg(unix)]
-    runtime.spawn(crate::sigterm::limit_delay());
+    runtime.spawn(crate::signals::limit_delay());
     *current = Some((std::process::id(), runtime));
     Ok(runtime)
 }

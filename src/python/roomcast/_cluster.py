@@ -1,25 +1,26 @@
-"""What a manager knows and asks about the whole cluster: clients, presence, members and server
-events.
-"""
+"""What a manager knows and asks about the cluster: clients, presence, members and server events."""
 
 import json
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any, TypeVar
 
 from . import _native, _options
-from ._core import Core
+from ._adapter import Adapter
 from ._errors import Error, IncompleteError
 from ._events import Member, ServerHandler, members_of, to_json
-from ._membership import Running
-from ._presence import ClientInfo, PresenceChange, PresenceCount, PresenceList, clients_of
+from ._presence import ClientInfo, PresenceChange, PresenceCount, PresenceList, Watches, clients_of
 from ._rooms import name_of, names_of
 
 T = TypeVar("T")
 
 
-class Cluster(Core):
+class Cluster:
+    def __init__(self, adapter: Adapter) -> None:
+        self._adapter = adapter
+        self._core = adapter.core
+
     def set_data(self, sid: str, data: object, path: str | None) -> None:
-        found = self.find(sid, path)
+        found = self._adapter.find(sid, path)
         if found is None:
             raise KeyError(f"the client {sid!r} is not connected to this worker")
         found[0].native.set_data(found[1].number, to_json(data))
@@ -41,25 +42,21 @@ class Cluster(Core):
         key: str | None,
         path: str | None,
     ) -> PresenceList:
-        running = await self._watcher()
-        native = running.namespaces.open(path or "/").cluster.watch_list(
-            str(name_of(room)), _options.text("key", key)
+        name = str(name_of(room))
+        key = _options.text("key", key)
+        watches = await self._watches()
+        return await watches.open(
+            PresenceList, path or "/", lambda ns: ns.watch_list(name, key), on_change
         )
-        watch = PresenceList(running.node, native, on_change)
-        await watch._start()
-        return watch
 
     async def watch_count(
         self, room: Hashable, on_change: Callable[[int], object] | None, path: str | None
     ) -> PresenceCount:
-        running = await self._watcher()
-        watch = PresenceCount(
-            running.node,
-            running.namespaces.open(path or "/").cluster.watch_count(str(name_of(room))),
-            on_change,
+        name = str(name_of(room))
+        watches = await self._watches()
+        return await watches.open(
+            PresenceCount, path or "/", lambda ns: ns.watch_count(name), on_change
         )
-        await watch._start()
-        return watch
 
     def inform(
         self,
@@ -80,27 +77,28 @@ class Cluster(Core):
             "key": _options.text("key", key),
             "fields": _options.texts("fields", fields),
         }
-        with self.locked():
-            self.pushes[path or "/", event] = push
-            if self.internals:
-                self.accept_resync(path or "/", event)
-            if self.server and self.server.is_ready:
-                self.server.push(path or "/", event, push)
+        with self._adapter.locked():
+            self._core.pushes[path or "/", event] = push
+            if self._core.internals:
+                self._adapter.accept_resync(path or "/", event)
+            if self._core.server and self._core.server.is_ready:
+                self._core.server.push(path or "/", event, push)
 
     def members(self) -> list[Member]:
-        return members_of(self.server.node) if self.server and self.server.is_ready else []
+        server = self._core.server
+        return members_of(server.node) if server and server.is_ready else []
 
     def add_server_handler(self, handler: ServerHandler) -> None:
-        with self.locked():
-            if self.server:
-                self.server.node.native.listen(
-                    handler.namespace, handler.event, len(self.handlers.server)
+        with self._adapter.locked():
+            if self._core.server:
+                self._core.server.node.native.listen(
+                    handler.namespace, handler.event, len(self._core.handlers.server)
                 )
-            self.handlers.server.append(handler)
+            self._core.handlers.server.append(handler)
 
     async def emit_to_servers(self, event: str, data: object, path: str | None) -> None:
         text = to_json(data)
-        await self.send(
+        await self._adapter.send(
             path,
             lambda running, _: running.namespaces.open(path or "/").cluster.emit_to_servers(
                 event, text
@@ -127,7 +125,7 @@ class Cluster(Core):
         `read` converts their responses, and gets no argument if no server runs.
         """
         timeout_ms = int(_options.seconds("timeout", timeout) * 1000)
-        running = await self.sender()
+        running = await self._adapter.sender(needs_responses=True)
         if running is None:
             return read()
         cluster = running.namespaces.open(path or "/").cluster
@@ -138,15 +136,16 @@ class Cluster(Core):
             raise IncompleteError(request.missing, value)
         return value
 
-    async def _watcher(self) -> Running:
-        running = await self.sender()
-        if running is None or running.node.is_emitter:
+    async def _watches(self) -> Watches:
+        self._adapter.test_clients.resume()
+        server = await self._core.watcher()
+        if server is None:
             raise Error(
                 "only a web worker can watch presence: call it once the web server has started, "
                 "or use `clients` and `count`"
             )
-        running.node.runtime.enter()
-        return running
+        server.node.runtime.enter()
+        return server.watches
 
 
 def _selected(rooms: Any) -> list[str] | None:

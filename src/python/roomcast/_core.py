@@ -1,364 +1,443 @@
-"""What both managers do, and the hooks that their server calls."""
+"""Starts and stops a manager's server: reports facts to its `Lifecycle`, and takes the steps."""
 
 import contextlib
-import contextvars
-import inspect
-from collections.abc import Callable, Hashable
-from typing import Any
+import os
+import sys
+import threading
+import time
+from collections.abc import Callable
 
-from socketio import packet
+from . import _applications, _listeners, _process, _web
+from ._codec import Codec
+from ._emitters import NO_SERVERS, Job
+from ._errors import Error, LostError, StartError, logger, warn_once
+from ._events import Handlers, members_of
+from ._lifecycle import NOWHERE, Addresses, Lifecycle, Phase, Step
+from ._listeners import Listener
+from ._node import LEFT
+from ._options import Options
+from ._private import Environ, Internals
+from ._running import Running, Server, create_node
+from ._runtime import Asyncio, Gevent, Runtime, Threads, run
 
-from . import _messages, _native, _options, _replay
-from ._codec import codec_for, frames_of
-from ._disconnects import HANDLER_SECONDS
-from ._errors import Error, LostError, logger, warn_once
-from ._membership import Membership, Running
-from ._namespace import Client, Namespace
-from ._private import Environ, Function, Internals
-from ._rooms import name_of, names_of
-from ._runtime import call
-from ._serving import Serving, refuse
-
-# How long a job's emit waits for the servers' confirmation.
-AUTO_FLUSH_SECONDS = 2
-# The timeout of the `call` that is being emitted.
-_call_timeout: contextvars.ContextVar[float | None] = contextvars.ContextVar(
-    "roomcast_call_timeout", default=None
-)
-
-
-class Core(Membership):
-    def attach(self, server: Any) -> None:
-        if inspect.iscoroutinefunction(server.emit) != self.is_async:
-            raise TypeError(
-                "socketio.AsyncServer needs roomcast.AsyncManager, and other servers need "
-                "roomcast.Manager"
-            )
-        internals = Internals(server, self.is_async)
-        internals.install(ServerHooks(self, internals))
-        self.set_server(internals, codec_for(internals.packet_class))
-        for path, event in self.pushes:
-            self.accept_resync(path, event)
-        original = server.call
-        signature = inspect.signature(original)
-
-        async def call_with_timeout(*args: Any, **kwargs: Any) -> Any:
-            timeout = signature.bind(*args, **kwargs).arguments.get("timeout", 60)
-            token = _call_timeout.set(
-                _options.seconds("timeout", float("inf") if timeout is None else max(timeout, 1))
-            )
-            try:
-                return await call(original, *args, **kwargs)
-            finally:
-                _call_timeout.reset(token)
-
-        server.call = internals.adapt(call_with_timeout)
-
-    def accept_resync(self, path: str, event: str) -> None:
-        """Lets clients ask for new snapshots of a presence event."""
-
-        def resync(sid: str, *_: object) -> None:
-            if found := self.find(sid, path):
-                found[0].native.resync(found[1].number, event)
-
-        assert self.internals
-        self.internals.server.on(f"{event}?", resync, namespace=path)
-
-    def find(self, sid: str, path: str | None) -> tuple[Namespace, Client] | None:
-        self.resume()
-        return self.server.namespaces.find(sid, path or "/") if self.server else None
-
-    def locked(self) -> contextlib.AbstractContextManager[object]:
-        self.resume()
-        return self.server.node.lock if self.server else contextlib.nullcontext()
-
-    async def emit(
-        self,
-        event: str,
-        data: Any,
-        path: str | None,
-        to: Any,
-        skip: Any,
-        callback: Function | None,
-        is_local: bool,
-    ) -> None:
-        args = (
-            [event, *data]
-            if isinstance(data, tuple)
-            else [event]
-            if data is None
-            else [event, data]
-        )
-        payload, attachments = self.codec.encode(args)
-        rooms = [] if to is None else names_of(to)
-        skipped = [] if skip is None else [str(name) for name in names_of(skip)]
-        self.resume()
-        if (to is not None and not rooms) or (is_local and self.server is None):
-            return
-
-        def send(running: Running, native: _native.Namespace) -> None:
-            if callback is None:
-                return native.emit(rooms, skipped, payload, attachments, is_local, None)
-
-            def on_answer(header: _messages.Answer, ack: bytes) -> None:
-                running.node.runtime.spawn(
-                    call(callback, *self.codec.decode(ack, header["attachments"]))
-                )
-
-            timeout_ms = int((_call_timeout.get() or self.options.callback_timeout) * 1000)
-            request = running.node.request(
-                lambda id: native.emit(
-                    rooms, skipped, payload, attachments, is_local, (id, timeout_ms)
-                ),
-                on_answer,
-            )
-            request.callback = callback
-
-        await self.send(path, send)
-
-    async def enter_room(self, sid: str, path: str | None, room: Hashable) -> None:
-        with self.locked():
-            if self.internals and self.find(sid, path):
-                # It comes back to `on_enter`, through the admin UI's wrapper if there is one.
-                self.internals.server.manager.basic_enter_room(sid, path or "/", room)
-                return
-        await self.send(path, lambda _, native: native.join_elsewhere(name_of(sid), name_of(room)))
-
-    async def rejoin(
-        self, sid: str, rooms: Any, path: str | None, since: object
-    ) -> _replay.Verdict:
-        since_ms = _replay.unix_ms(since)
-        if not self.options.keep_missed:
-            warn_once("`rejoin` only joins: replay needs the manager's argument keep_missed=True")
-        running = self.server
-        with self.locked():
-            found = self.find(sid, path)
-            if running is None or found is None:
-                return _replay.Verdict("pending")
-            namespace, client = found
-            names = [
-                namespace.list_in(client, room)
-                for room in (rooms if isinstance(rooms, list | set) else [rooms])
-                if room is not None
-            ]
-            request = running.node.request(
-                lambda id: namespace.native.rejoin(id, client.number, names, since_ms)
-            )
-        with contextlib.suppress(Error):
-            await request.result()
-            return _replay.Verdict(*request.missing)
-        # This server has stopped.
-        return _replay.Verdict("pending")
-
-    async def leave_room(self, sid: str, path: str | None, room: Hashable) -> None:
-        with self.locked():
-            if self.internals and self.find(sid, path):
-                self.internals.server.manager.basic_leave_room(sid, path or "/", room)
-                return
-        await self.send(path, lambda _, native: native.leave_elsewhere(name_of(sid), name_of(room)))
-
-    async def close_room(self, room: Hashable, path: str | None) -> None:
-        name = name_of(room)
-        if isinstance(name, str) and self.find(name, path):
-            raise ValueError("cannot close a sid room")
-        await self.send(path, lambda _, native: native.close_room(name))
-
-    async def disconnect_elsewhere(self, sid: str, path: str | None) -> None:
-        await self.send(path, lambda _, native: native.disconnect_elsewhere(name_of(sid)))
-
-    async def send(
-        self, path: str | None, action: Callable[[Running, _native.Namespace], None]
-    ) -> None:
-        """Passes a message to the engine.
-
-        Local clients have it when this returns, so that an acknowledgement cannot overtake it.
-        """
-        while True:
-            running = (
-                self.server
-                if self.server and self.server.is_ready and not self.server.is_draining
-                else await self.sender()
-            )
-            if running is None:
-                return
-            node = running.node
-            may_read = node.runtime.enter()
-            with node.lock:
-                if running.is_draining:
-                    continue
-                try:
-                    if may_read:
-                        node.native.expect_take()
-                    action(running, running.namespaces.open(path or "/").native)
-                    break
-                finally:
-                    if may_read:
-                        node.read()
-        if node.is_emitter and self.options.auto_flush:
-            # A job's process can end with `os._exit` at any moment.
-            try:
-                await running.flush(AUTO_FLUSH_SECONDS)
-            except LostError as error:
-                logger.warning("%s", error)
+# How long a server without clients looks for further addresses of its web server.
+BIND_SECONDS = 60
+# The pause between the attempts of a worker that cannot start yet.
+RETRY_SECONDS = 1
+# The limit of the cache of ports and paths on which requests have arrived.
+MAX_LOCALS = 64
 
 
-class ServerHooks:
-    """See `_private.Hooks`."""
+class Core:
+    """Its methods, in this order: the application's calls, requests, web servers' hooks (see
+    `_web.base.Worker`), and events of the process (see `_process.Owner`).
+    """
 
-    def __init__(self, core: Core, internals: Internals) -> None:
-        self._core = core
-        self._internals = internals
-        # The resume requests of the clients that are connecting, by session and namespace.
-        self._resuming: dict[tuple[str, str], str | None] = {}
+    def __init__(self, options: Options, is_async: bool, source: str) -> None:
+        _process.check_fork()
+        self.options = options
+        self.is_async = is_async
+        self.codec = options.codec
+        self.internals: Internals | None = None
+        self.lifecycle = Lifecycle(options.handle_shutdown)
+        self.job = Job(options, is_async)
+        self.handlers = Handlers()
+        # The arguments of `inform_presence`, by namespace and event.
+        self.pushes: dict[tuple[str, str], dict[str, object]] = {}
+        self._server: Server | None = None
+        self._application: _applications.Application | None = None
+        self._source = source
+        # Those of the running server.
+        self._keys: list[str] = []
+        self._listeners: list[Listener] = []
+        self._locals: set[int | str | None] = set()
+        # The id of a server that is moving, and its emits from before the bind.
+        self._moved_id: str | None = None
+        self._early_emits = 0
+        self._retry_until = 0.0
+        self._is_booted = False
+        self._lock = threading.RLock()
+        _process.owners.add(self)
 
     @property
-    def _serving(self) -> Serving | None:
-        return self._core.server.serving if self._core.server else None
+    def server(self) -> Server | None:
+        _process.check_fork()
+        return self._server
 
-    async def on_request(self, environ: Environ, start_response: Any) -> Any:
-        if file := _replay.client_file(environ):
-            return await self._internals.respond(*file, environ, start_response)
-        if self._core.is_stopped():
-            return await refuse(self._internals, "503 Service Unavailable", environ, start_response)
-        await self._core.restart_if_replaced(self._internals)
-        running = await self._core.start_server()
-        running.node.runtime.enter(is_serving=True)
-        assert running.serving
-        return await running.serving.handle(environ, start_response)
+    def attach(self, internals: Internals, codec: Codec) -> None:
+        self.internals = internals
+        self.codec = codec
+        if not self.options.write_only:
+            is_late = _web.is_late(self, _applications.is_first())
+            self._application = _applications.register(self, self._source, is_late)
+            self.lifecycle.on_attach(is_late)
+            _web.add_worker(self)
 
-    async def on_websocket(self, websocket: Any, proceed: Function) -> Any:
-        return await (
-            self._serving.serve_websocket(websocket, proceed)
-            if self._serving
-            else call(proceed, websocket)
-        )
-
-    async def on_connect(self, eio_sid: str, path: str, auth: Any, proceed: Function) -> None:
-        if eio_sid not in (self._serving.sessions.by_id if self._serving else ()):
-            # A test client makes no requests.
-            await self._core.restart_if_replaced(self._internals)
-            await self._core.start_for_test_client()
-        auth, self._resuming[eio_sid, path] = _replay.split_auth(auth)
-        try:
-            await call(proceed, auth)
-        except NamespaceRefused as error:
-            logger.warning("refused a client: %s", error)
-            self.on_packet(
-                eio_sid,
-                self._internals.packet_class(
-                    packet.CONNECT_ERROR, data="Unable to connect", namespace=path
-                ),
-            )
-        except BaseException:
-            if not self._internals.server.always_connect:
-                self._remove(eio_sid, path)
-            raise
-        finally:
-            self._resuming.pop((eio_sid, path), None)
-        found = self._core.find(
-            self._internals.server.manager.sid_from_eio_sid(eio_sid, path), path
-        )
-        if found and found[1].is_leaving:
-            await found[0].send_away(found[1])
-
-    def on_new_id(self, plain: str) -> str:
-        return self._serving.name_session(plain) if self._serving else plain
-
-    def on_session_opened(self, eio_sid: str) -> None:
-        if self._serving:
-            self._serving.open_session(eio_sid)
-
-    def on_session_closing(self, eio_sid: str) -> None:
-        session = self._serving.sessions.by_id.get(eio_sid) if self._serving else None
-        if session and self._core.options.keep_missed:
-            # Disconnect handlers often leave rooms. The client must not hear of that, or it would
-            # give up its tickets.
-            session.is_closed = True
-
-    def on_session_closed(self, eio_sid: str) -> None:
-        running = self._core.server
-        if running is None or running.serving is None:
+    async def start(self) -> None:
+        if self.options.write_only or self.internals is None:
+            await self.sender()
             return
-        running.serving.sessions.forget(eio_sid)
-        sid_of = self._internals.server.manager.sid_from_eio_sid
-        for path in list(running.namespaces.by_path):
-            if sid_of(eio_sid, path):
-                running.node.runtime.spawn(self._remove_later(running, eio_sid, path))
+        self._report(self.lifecycle.on_start)
+        await self.joined()
 
-    async def _remove_later(self, running: Running, eio_sid: str, path: str) -> None:
-        await running.node.runtime.sleep(HANDLER_SECONDS)
-        while (eio_sid, path) in self._resuming:
-            await running.node.runtime.sleep(HANDLER_SECONDS)
-        self._remove(eio_sid, path)
+    async def joined(self, is_wanted: Callable[[], bool] = lambda: True) -> Server:
+        """The server, which this starts if necessary. Report the evidence first."""
+        while True:
+            with self._lock:
+                if self.server is None and not self.lifecycle.is_server:
+                    raise Error(LEFT)
+                server = self._server = self.server or self._launch()
+                # Only now, because this can switch greenlets, and a lock from before monkey
+                # patching does not keep them out.
+                server.node.runtime.enter()
+            try:
+                await server.started()
+            except StartError as error:
+                self._forget(server)
+                may_heal = server.node.native.is_error_temporary()
+                if not (may_heal and time.monotonic() < self._retry_until and is_wanted()):
+                    raise
+                warn_once(f"roomcast cannot start yet, and keeps trying: {error}")
+                await server.node.runtime.sleep(RETRY_SECONDS)
+                continue
+            self._begin_serving(server)
+            if self.lifecycle.may_move:
+                self._follow_address(server)
+            if not server.is_moving:
+                return server
+            await server.closed()
 
-    def _remove(self, eio_sid: str, path: str) -> None:
-        """python-socketio keeps a client for ever if its connect or disconnect handler has raised
-        an exception.
-        """
-        if sid := self._internals.server.manager.sid_from_eio_sid(eio_sid, path):
-            self.on_disconnect(sid, path)
+    def ready_server(self) -> Server | None:
+        """The server, if it can take a message at once."""
+        server = self.server
+        if server and server.is_ready and not server.is_draining:
+            return None if self.lifecycle.lacks_address else server
+        return None
 
-    def on_packet(self, eio_sid: str, sent: Any) -> bool:
-        """Queues a packet so that no other thread's comes between it and its attachments."""
-        session = self._serving.sessions.by_id.get(eio_sid) if self._serving else None
-        if session is None:
-            return False
-        frames = frames_of(sent.encode())
-        with self._core.locked():
-            if self._core.options.keep_missed and self._core.server:
-                # A ticket must precede the acknowledgement of a join, and its end must precede the
-                # DISCONNECT packet.
-                self._core.server.node.read()
-            if backlog := session.backlog:
-                backlog.charge(sum(frame.charged for frame in frames))
-            found = (
-                self._core.find(sent.data["sid"], sent.namespace)
-                if sent.packet_type == packet.CONNECT
-                else None
-            )
-            if found:
-                self._internals.connect_early(found[1].sid, sent.namespace)
-            session.write(frames)
-            if found:
-                found[0].native.connected(found[1].number)
+    async def sender(self, needs_responses: bool = False) -> Running | None:
+        """The node through which this process emits. `None` if there is nobody to emit to."""
+        if server := self.ready_server():
+            return server
+        if _process.is_exiting:
+            raise Error(LEFT)
+        if (server := self.server) and server.is_draining:
+            # Earlier messages go first.
+            await server.closed()
+        if self._application and not self.lifecycle.is_server:
+            found = _web.find(self)
+            if found.is_reloader:
+                warn_once("the parent process of the debug mode does not emit, as its child does")
+                return None
+            if found.is_worker and not _process.is_child_of_worker and self.lifecycle.may_infer:
+                self._report(lambda: self.lifecycle.on_emit(bool(found.listeners())))
+        if self.lifecycle.is_server:
+            server = await self.joined()
+            self._early_emits += self.lifecycle.lacks_address
+            return server
+        return await self._emitter(needs_responses)
+
+    async def watcher(self) -> Server | None:
+        """Only a server can watch presence, so this is a `start` wherever a web server may run."""
+        _process.check_fork()
+        if self._application and not self.lifecycle.is_server and not _process.is_child_of_worker:
+            self._report(lambda: self.lifecycle.on_emit(bool(_web.find(self).listeners())))
+        if (server := self.server) and server.is_draining:
+            await server.closed()
+        return await self.joined() if self.lifecycle.is_server else None
+
+    async def flush(self, timeout: float) -> None:
+        server = self.server
+        lost = await self.job.flush(timeout)
+        if server and server.is_ready and not server.is_moving:
+            await server.flush(timeout)
+            lost += server.losses.take()
+        if lost:
+            raise LostError(f"{lost} messages for servers were lost")
+
+    async def stop(self, for_good: bool = False) -> None:
+        """With `for_good`, the requests of the present web server do not start another server."""
+        server = self.server
+        refused = _listeners.listening(self._listeners) if for_good else NOWHERE
+        await self.release_clients()
+        if server and self.has_state():
+            for pause in server.pauses_for_successor():
+                await server.node.runtime.sleep(pause)
+        await self.job.close()
+        if server:
+            # It may never have started, or another caller may have stopped it.
+            with contextlib.suppress(Error):
+                await server.drain()
+        with self._lock:
+            if self._server in (server, None) and self.lifecycle.is_server:
+                self.lifecycle.on_stop(refused)
+        if server:
+            self._forget(server)
+
+    async def serve(self, internals: Internals, environ: Environ) -> Server | None:
+        """The server for a Socket.IO request. `None` if the application has stopped it."""
+        server = self.server
+        lifecycle = self.lifecycle
+        if "sid=" in environ.get("QUERY_STRING", ""):
+            if lifecycle.phase is Phase.STOPPED:
+                return None
+            is_current = server and server.namespaces.internals is internals
+            if server and is_current and server.is_ready and lifecycle.has_requests:
+                return server
+        await self.switch_to(internals)
+        if self._server and lifecycle.may_move:
+            # It can move only before its first client.
+            await self.joined()
+        while True:
+            arrived_on = self._arrived_on(_web.local_address(environ))
+            with self._lock:
+                step = lifecycle.on_request(arrived_on)
+            if step is not Step.RESTART:
+                return None if step is Step.REFUSE else await self.joined()
+            await self.stop()
+
+    async def switch_to(self, internals: Internals) -> None:
+        """Stops a server whose Socket.IO server has a successor, as happens in tests."""
+        if (server := self.server) and server.namespaces.internals is not internals:
+            await self.stop()
+        self.internals = internals
+
+    def is_accepting(self) -> bool:
+        lifecycle = self.lifecycle
+        return lifecycle.phase is Phase.SERVING and (self._is_booted or lifecycle.has_requests)
+
+    def has_state(self) -> bool:
+        return self.options.keep_missed or bool(self.handlers.server)
+
+    def serves_here(self) -> bool:
+        server = self.server
+        return self.options.handle_shutdown and server is not None and server.node.runtime.enter()
+
+    def on_hook(self, patience: float) -> None:
+        self._report(self.lifecycle.on_start)
+        self._retry_until = time.monotonic() + patience
+        if self._application and self._server is None:
+            # This web server's own addresses name it.
+            self._application.private_name = None
+
+    async def boot(self, is_wanted: Callable[[], bool]) -> bool:
+        try:
+            if self.lifecycle.is_server:
+                await self.joined(is_wanted)
+        except StartError as error:
+            if is_wanted():
+                logger.error("roomcast cannot start: %s", error)
+                return False
+        finally:
+            self._retry_until = 0
+        self._is_booted = True
         return True
 
-    def on_enter(
-        self, sid: str, namespace: str, room: Hashable, eio_sid: str | None = None
-    ) -> None:
-        running = self._core.server
-        with self._core.locked():
-            found = self._core.find(sid, namespace)
-            if found:
-                return found[0].enter(found[1], room)
-            if running is None or running.serving is None or room is not None or eio_sid is None:
-                self._internals.enter_room(sid, namespace, room, eio_sid=eio_sid)
-                return
-            try:
-                opened = running.namespaces.open(namespace)
-            except Error as error:
-                raise NamespaceRefused(error) from None
-            self._internals.enter_room(sid, namespace, None, eio_sid=eio_sid)
-            session = running.serving.sessions.by_id.get(eio_sid)
-            client = opened.connect(
-                sid, eio_sid, session, self._resuming.get((eio_sid, namespace)) if session else None
+    def may_be_recycled(self, has_siblings: bool) -> bool:
+        server = self.ready_server()
+        if server is None or (server.is_alone() and not has_siblings):
+            return True
+        return server.has_turn_to_recycle()
+
+    def ends_with(self, remaining: Addresses, is_last: bool) -> bool:
+        return self.lifecycle.on_web_server_end(remaining, is_last) is Step.LEAVE
+
+    async def thin_out_clients(self) -> None:
+        if server := self.ready_server():
+            await server.serving.thin_out_clients()
+
+    async def release_clients(self) -> None:
+        self._report(self.lifecycle.on_leave)
+        if (server := self.server) and server.is_ready:
+            await server.release_clients()
+
+    def before_exit(self) -> None:
+        if server := self._server:
+            server.node.tickers.clear()
+            if not self.is_async:
+                run(server.serving.sessions.wait_for_handlers())
+            for pause in server.pauses_for_successor() if self.has_state() else ():
+                time.sleep(pause)
+
+    def on_exit(self) -> None:
+        if server := self._server:
+            server.drain_now()
+        self.lifecycle.on_stop()
+        if server:
+            self._forget(server)
+
+    def on_fork(self) -> None:
+        if self._server:
+            self._server.abandon()
+        self._lock = threading.RLock()
+        self._reset()
+        self.job = Job(self.options, self.is_async)
+        self.lifecycle.on_fork()
+
+    def _report(self, fact: Callable[[], object]) -> None:
+        _process.check_fork()
+        with self._lock:
+            fact()
+
+    async def _emitter(self, needs_responses: bool) -> Running | None:
+        emitter = await self.job.open(self.codec, self._emitter_keys)
+        if emitter is None:
+            if self._application is None:
+                raise StartError(NO_SERVERS)
+            if not needs_responses:
+                self.job.drop(
+                    "an emit before the web server has started reaches nobody. If this is a job, "
+                    + NO_SERVERS
+                )
+            return None
+        if emitter.node.native.has_no_servers():
+            return None if needs_responses else emitter
+        # Under an unknown web server, the cluster may have no server until its first client comes.
+        if not emitter.is_linked and (
+            needs_responses or self._application is None or not self._may_be_worker()
+        ):
+            await emitter.link()
+        return emitter
+
+    def _may_be_worker(self) -> bool:
+        return self.lifecycle.may_infer and bool(_web.find(self).listeners())
+
+    def _emitter_keys(self) -> list[str]:
+        application = self._application or _applications.newest()
+        if (keys := self._fixed_keys()) is not None or application is None:
+            return keys or []
+        return application.keys(_listeners.bound(_web.find(self).listeners()), is_server=False)
+
+    def _fixed_keys(self) -> list[str] | None:
+        """`None` if the keys depend on the web server's addresses."""
+        if not self.options.find_workers:
+            return []
+        is_named = self.options.engine.get("cluster") or os.environ.get("ROOMCAST_CLUSTER")
+        return ["named"] if is_named else None
+
+    def _launch(self) -> Server:
+        assert self.internals
+        self._listeners = self._web_listeners()
+        addresses = _listeners.bound(self._listeners)
+        fixed = self._fixed_keys()
+        self._keys = fixed or []
+        if fixed is None and (application := self._application):
+            self._keys = application.server_keys = application.keys(addresses, is_server=True)
+        same_id = {"id": self._moved_id} if self._moved_id else {}
+        self._moved_id = None
+        node = create_node(self.options, False, self._runtime(), workerKeys=self._keys, **same_id)
+        self.lifecycle.on_launch(addresses, fixed is None and not node.native.has_seeds)
+        _web.hook()
+        return Server(node, self.codec, self.internals, self.handlers)
+
+    def _runtime(self) -> type[Runtime]:
+        assert self.internals
+        if self.is_async:
+            return Asyncio
+        mode = self.internals.eio.async_mode
+        if mode == "eventlet" and not sys.modules["eventlet"].patcher.is_monkey_patched("thread"):
+            raise StartError(
+                "eventlet works only after eventlet.monkey_patch(): call that first, or set "
+                'async_mode="threading"'
             )
-            if not self._internals.hides_pending_clients:
-                opened.native.accept(client.number)
+        return Gevent if mode in ("gevent", "gevent_uwsgi") else Threads
 
-    def on_leave(self, sid: str, namespace: str, room: Hashable) -> None:
-        with self._core.locked():
-            if found := self._core.find(sid, namespace):
-                found[0].leave(found[1], room)
-            else:
-                self._internals.leave_room(sid, namespace, room)
+    def _web_listeners(self) -> list[Listener]:
+        return _web.find(self).listeners(only_polled=self.is_async)
 
-    def on_disconnect(self, sid: str, namespace: str, **kwargs: Any) -> None:
-        with self._core.locked():
-            if found := self._core.find(sid, namespace):
-                found[0].disconnect(found[1])
-            self._internals.remove_client(sid, namespace, **kwargs)
+    def _arrived_on(self, local: int | str | None) -> Addresses:
+        """Looks each port or path up only once while the server is serving."""
+        is_known = local in self._locals or len(self._locals) >= MAX_LOCALS
+        if is_known and self.lifecycle.has_requests and self.lifecycle.phase is not Phase.CLOSED:
+            return NOWHERE
+        self._locals.add(local)
+        if local is None:
+            found = self._web_listeners()
+        else:
+            found = [listener for listener in _listeners.scan() if listener.is_at(local)]
+        with self._lock:
+            self._listeners = list({*self._listeners, *found})
+        return _listeners.listening(found)
 
+    def _begin_serving(self, server: Server) -> None:
+        with server.node.lock:
+            if server.is_ready:
+                return
+            server.begin_serving(self.pushes)
+            server.node.native.set_listening(bool(_listeners.listening(self._listeners)))
+            bind_deadline = time.monotonic() + BIND_SECONDS
+            server.node.tickers.append(lambda: self._watch_web_server(server, bind_deadline))
+            server.is_ready = True
+        # A signal may come before the first tick.
+        self._watch_web_server(server, bind_deadline)
 
-class NamespaceRefused(Error):
-    """The path of a namespace is invalid, or there are too many."""
+    def _watch_web_server(self, server: Server, bind_deadline: float) -> None:
+        lifecycle = self.lifecycle
+        if not lifecycle.has_listened or (lifecycle.may_move and time.monotonic() < bind_deadline):
+            self._follow_address(server)
+        if server.is_draining:
+            return
+        with self._lock:
+            self._listeners = _listeners.refresh(self._listeners)
+            listening = _listeners.listening(self._listeners)
+            if listening and not lifecycle.has_listened:
+                with contextlib.suppress(Error):  # it is draining
+                    server.node.native.set_listening(True)
+            step = lifecycle.on_listeners(listening)
+            if lifecycle.awaits_signal and _process.is_told_to_end(self):
+                step = lifecycle.on_signal()
+        if step is Step.LEAVE:
+            server.node.runtime.spawn(self._end())
+
+    async def _end(self) -> None:
+        """The drain follows when the process exits, so that running requests can still emit."""
+        try:
+            await self.release_clients()
+            if _process.is_signal_fatal(self):
+                await self.stop(for_good=True)
+        finally:
+            _process.release_signals(self)
+
+    def _follow_address(self, server: Server) -> None:
+        """The engine cannot change its keys and its secret, so a server moves by a restart."""
+        found = self._web_listeners()
+        with self._lock:
+            if server.is_draining:
+                return
+            self._listeners = list({*self._listeners, *found})
+            if self.lifecycle.on_bind(_listeners.bound(found), server.is_alone()) is Step.NONE:
+                return
+            self._moved_id = members_of(server.node)[0].id
+            server.is_moving = server.is_draining = True
+        server.node.runtime.spawn(self._move(server))
+
+    async def _move(self, old: Server) -> None:
+        early_emits = self._early_emits
+        watches = old.watches.pack()
+        with contextlib.suppress(Error):
+            await old.drain()
+        self._forget(old)
+        if self.lifecycle.phase is not Phase.SERVING:
+            return
+        server = await self.joined()
+        server.watches.unpack(watches)
+        if early_emits and not server.is_alone():
+            logger.warning(
+                "%s emits or queries from before the web server had its address have missed the "
+                "other workers: give the manager a `cluster` name",
+                early_emits,
+            )
+
+    def _forget(self, server: Server) -> None:
+        with self._lock:
+            if self._server is not server:
+                return
+            self._reset()
+        server.close()
+        _process.release_signals(self)
+
+    def _reset(self) -> None:
+        self._server = None
+        self._listeners = []
+        self._locals = set()
+        self._early_emits = 0
+        self._is_booted &= self.lifecycle.is_server

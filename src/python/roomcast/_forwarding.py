@@ -14,9 +14,10 @@ from urllib.parse import parse_qsl, quote
 
 from . import _messages
 from ._node import Node
-from ._private import FORWARDED, Environ, Headers, Internals, client_address
+from ._private import FORWARDED, Environ, Headers, Internals
 from ._runtime import Condition, Task, call, current_task
 from ._sessions import Connection, Sessions
+from ._web import client_address
 
 # The client's own web server sets these.
 OWN_HEADERS = {"connection", "content-length", "date", "keep-alive", "server", "transfer-encoding"}

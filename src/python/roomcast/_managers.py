@@ -1,6 +1,7 @@
 """The client managers. Both have the same methods, which are coroutines in `AsyncManager`."""
 
 import asyncio
+import inspect
 import sys
 from collections.abc import Callable, Hashable, Sequence
 from datetime import datetime
@@ -9,10 +10,14 @@ from typing import Any, TypeVar
 import socketio
 
 from . import _disconnects, _options
+from ._adapter import Adapter
 from ._cluster import Cluster
 from ._codec import codec_for
+from ._core import Core
 from ._events import ClusterEvent, Member, ServerHandler
+from ._hooks import ServerHooks
 from ._presence import ClientInfo, PresenceChange, PresenceCount, PresenceList
+from ._private import Internals
 from ._replay import Verdict
 from ._runtime import run
 
@@ -87,29 +92,37 @@ class _Base:
             handle_shutdown=handle_shutdown,
             callback_timeout=_options.seconds("callback_timeout", callback_timeout),
         )
-        self._core = Cluster(
-            options, isinstance(self, socketio.AsyncManager), sys._getframe(1).f_code.co_filename
-        )
+        is_async = isinstance(self, socketio.AsyncManager)
+        self._core = Core(options, is_async, sys._getframe(1).f_code.co_filename)
+        self._adapter = Adapter(self._core)
+        self._cluster = Cluster(self._adapter)
 
     def set_server(self, server: Any) -> None:
         socketio.Manager.set_server(self, server)
-        self._core.attach(server)
+        if inspect.iscoroutinefunction(server.emit) != self._core.is_async:
+            raise TypeError(
+                "socketio.AsyncServer needs roomcast.AsyncManager, and other servers need "
+                "roomcast.Manager"
+            )
+        internals = Internals(server, self._core.is_async)
+        internals.install(ServerHooks(self._adapter, internals))
+        self._adapter.attach(internals)
 
     def pre_disconnect(self, sid: str, namespace: str) -> Any:
-        with self._core.locked():
-            if found := self._core.find(sid, namespace):
+        with self._adapter.locked():
+            if found := self._adapter.find(sid, namespace):
                 found[0].native.disconnecting(found[1].number)
             return socketio.Manager.pre_disconnect(self, sid, namespace)
 
     def get_rooms(self, sid: str, namespace: str) -> list[Hashable]:
-        found = self._core.find(sid, namespace)
+        found = self._adapter.find(sid, namespace)
         return list(found[1].rooms.values()) if found else []
 
     def set_data(self, sid: str, data: Any, namespace: str | None = None) -> None:
         """Sets the JSON value, of at most 1,024 bytes, that all servers see of a client of this
         worker. Raises `KeyError` for any other.
         """
-        self._core.set_data(sid, data, namespace)
+        self._cluster.set_data(sid, data, namespace)
 
     def inform_presence(
         self,
@@ -132,14 +145,14 @@ class _Base:
         :param fields: The fields that clients see of an entry, from one of its clients. By default,
             they see its number of clients.
         """
-        self._core.inform(event, rooms, prefix, key, fields, namespace)
+        self._cluster.inform(event, rooms, prefix, key, fields, namespace)
 
     def members(self) -> list[Member]:
         """The servers of the cluster, this one first.
 
         Empty unless this process is a server that has joined.
         """
-        return self._core.members()
+        return self._cluster.members()
 
     def on_cluster_event(self, handler: _OnClusterEvent) -> _OnClusterEvent:
         """A decorator for a handler that hears of servers that join and leave, and of lost
@@ -164,13 +177,13 @@ class _Base:
             )
 
         def register(handler: _OnServerEvent) -> _OnServerEvent:
-            self._core.add_server_handler(ServerHandler(namespace or "/", event, handler))
+            self._cluster.add_server_handler(ServerHandler(namespace or "/", event, handler))
             return handler
 
         return register
 
     def _accept(self, sid: str | None, namespace: str) -> str | None:
-        if sid and (found := self._core.find(sid, namespace)):
+        if sid and (found := self._adapter.find(sid, namespace)):
             found[0].native.accept(found[1].number)
         return sid
 
@@ -181,7 +194,8 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
     async def start(self) -> None:
         """Joins the cluster now.
 
-        Otherwise uvicorn or gunicorn does, or the first request or emit. Raises `StartError`.
+        Otherwise uvicorn or gunicorn does, or the first request, or the first emit inside a web
+        server. Raises `StartError`.
         """
         await self._core.start()
 
@@ -190,7 +204,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
 
         Refuses clients until `start`.
         """
-        await self._core.stop_for_good()
+        await self._core.stop(for_good=True)
 
     async def flush(self, timeout: float = 20) -> None:
         """Waits until the other servers have all messages.
@@ -214,7 +228,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         """Emits to a client, a room or a list of rooms on all servers, or else to the whole
         namespace.
         """
-        await self._core.emit(
+        await self._adapter.emit(
             event, data, namespace, room if to is None else to, skip_sid, callback, ignore_queue
         )
         # A loop of emits must let the clients' writers run.
@@ -223,13 +237,13 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
     async def enter_room(
         self, sid: str, namespace: str | None, room: Hashable, eio_sid: str | None = None
     ) -> None:
-        await self._core.enter_room(sid, namespace, room)
+        await self._adapter.enter_room(sid, namespace, room)
 
     async def leave_room(self, sid: str, namespace: str | None, room: Hashable) -> None:
-        await self._core.leave_room(sid, namespace, room)
+        await self._adapter.leave_room(sid, namespace, room)
 
     async def close_room(self, room: Hashable, namespace: str | None = None) -> None:
-        await self._core.close_room(room, namespace)
+        await self._adapter.close_room(room, namespace)
 
     async def rejoin(
         self,
@@ -248,7 +262,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         :param since: Nothing is replayed from before this time, for example when the user was last
             admitted.
         """
-        return await self._core.rejoin(sid, room, namespace, since)
+        return await self._adapter.rejoin(sid, room, namespace, since)
 
     async def count(
         self, room: Any = None, namespace: str | None = None, *, timeout: float = 5
@@ -257,7 +271,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
 
         Raises `IncompleteError`.
         """
-        return await self._core.count(room, namespace, timeout)
+        return await self._cluster.count(room, namespace, timeout)
 
     async def clients(
         self, room: Any = None, namespace: str | None = None, *, timeout: float = 5
@@ -266,7 +280,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
 
         Raises `IncompleteError`.
         """
-        return await self._core.clients(room, namespace, timeout)
+        return await self._cluster.clients(room, namespace, timeout)
 
     async def watch_presence(
         self,
@@ -281,7 +295,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         :param key: The field of the clients' data that groups them. Clients without it are left
             out. By default, the key is the `sid`.
         """
-        return await self._core.watch_list(room, on_change, key, namespace)
+        return await self._cluster.watch_list(room, on_change, key, namespace)
 
     async def watch_presence_count(
         self,
@@ -291,13 +305,13 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         namespace: str | None = None,
     ) -> PresenceCount:
         """Like `watch_presence`, for only the number of clients."""
-        return await self._core.watch_count(room, on_change, namespace)
+        return await self._cluster.watch_count(room, on_change, namespace)
 
     async def emit_to_servers(
         self, event: str, data: Any = None, namespace: str | None = None
     ) -> None:
         """Emits a JSON value to the handlers of all other servers: see `on_server_event`."""
-        await self._core.emit_to_servers(event, data, namespace)
+        await self._cluster.emit_to_servers(event, data, namespace)
 
     async def call_servers(
         self, event: str, data: Any = None, namespace: str | None = None, *, timeout: float = 5
@@ -305,22 +319,22 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         """Like `emit_to_servers`, and returns the result of each server's handler by the server's
         id. Raises `IncompleteError`.
         """
-        return await self._core.call_servers(event, data, namespace, timeout)
+        return await self._cluster.call_servers(event, data, namespace, timeout)
 
     async def disconnect(self, sid: str, namespace: str | None = None, **kwargs: Any) -> None:
-        if kwargs.get("ignore_queue") or self._core.find(sid, namespace):
+        if kwargs.get("ignore_queue") or self._adapter.find(sid, namespace):
             await super().disconnect(sid, namespace or "/")
         else:
-            await self._core.disconnect_elsewhere(sid, namespace)
+            await self._adapter.disconnect_elsewhere(sid, namespace)
 
     async def can_disconnect(self, sid: str, namespace: str) -> bool:
-        if self._core.find(sid, namespace):
+        if self._adapter.find(sid, namespace):
             return bool(await super().can_disconnect(sid, namespace))
-        await self._core.disconnect_elsewhere(sid, namespace)
+        await self._adapter.disconnect_elsewhere(sid, namespace)
         return False
 
     async def connect(self, sid: str, namespace: str) -> str | None:
-        with self._core.locked():
+        with self._adapter.locked():
             return self._accept(await super().connect(sid, namespace), namespace)
 
 
@@ -330,7 +344,8 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     def start(self) -> None:
         """Joins the cluster now.
 
-        Otherwise uvicorn or gunicorn does, or the first request or emit. Raises `StartError`.
+        Otherwise uvicorn or gunicorn does, or the first request, or the first emit inside a web
+        server. Raises `StartError`.
         """
         run(self._core.start())
 
@@ -339,7 +354,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
 
         Refuses clients until `start`.
         """
-        run(self._core.stop_for_good())
+        run(self._core.stop(for_good=True))
 
     def flush(self, timeout: float = 20) -> None:
         """Waits until the other servers have all messages.
@@ -364,7 +379,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         namespace.
         """
         run(
-            self._core.emit(
+            self._adapter.emit(
                 event, data, namespace, room if to is None else to, skip_sid, callback, ignore_queue
             )
         )
@@ -372,13 +387,13 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     def enter_room(
         self, sid: str, namespace: str | None, room: Hashable, eio_sid: str | None = None
     ) -> None:
-        run(self._core.enter_room(sid, namespace, room))
+        run(self._adapter.enter_room(sid, namespace, room))
 
     def leave_room(self, sid: str, namespace: str | None, room: Hashable) -> None:
-        run(self._core.leave_room(sid, namespace, room))
+        run(self._adapter.leave_room(sid, namespace, room))
 
     def close_room(self, room: Hashable, namespace: str | None = None) -> None:
-        run(self._core.close_room(room, namespace))
+        run(self._adapter.close_room(room, namespace))
 
     def rejoin(
         self,
@@ -397,14 +412,14 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         :param since: Nothing is replayed from before this time, for example when the user was last
             admitted.
         """
-        return run(self._core.rejoin(sid, room, namespace, since))
+        return run(self._adapter.rejoin(sid, room, namespace, since))
 
     def count(self, room: Any = None, namespace: str | None = None, *, timeout: float = 5) -> int:
         """The number of clients in a room, a list of rooms or the whole namespace, on all servers.
 
         Raises `IncompleteError`.
         """
-        return run(self._core.count(room, namespace, timeout))
+        return run(self._cluster.count(room, namespace, timeout))
 
     def clients(
         self, room: Any = None, namespace: str | None = None, *, timeout: float = 5
@@ -413,7 +428,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
 
         Raises `IncompleteError`.
         """
-        return run(self._core.clients(room, namespace, timeout))
+        return run(self._cluster.clients(room, namespace, timeout))
 
     def watch_presence(
         self,
@@ -428,7 +443,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         :param key: The field of the clients' data that groups them. Clients without it are left
             out. By default, the key is the `sid`.
         """
-        return run(self._core.watch_list(room, on_change, key, namespace))
+        return run(self._cluster.watch_list(room, on_change, key, namespace))
 
     def watch_presence_count(
         self,
@@ -438,11 +453,11 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         namespace: str | None = None,
     ) -> PresenceCount:
         """Like `watch_presence`, for only the number of clients."""
-        return run(self._core.watch_count(room, on_change, namespace))
+        return run(self._cluster.watch_count(room, on_change, namespace))
 
     def emit_to_servers(self, event: str, data: Any = None, namespace: str | None = None) -> None:
         """Emits a JSON value to the handlers of all other servers: see `on_server_event`."""
-        run(self._core.emit_to_servers(event, data, namespace))
+        run(self._cluster.emit_to_servers(event, data, namespace))
 
     def call_servers(
         self, event: str, data: Any = None, namespace: str | None = None, *, timeout: float = 5
@@ -450,22 +465,22 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         """Like `emit_to_servers`, and returns the result of each server's handler by the server's
         id. Raises `IncompleteError`.
         """
-        return run(self._core.call_servers(event, data, namespace, timeout))
+        return run(self._cluster.call_servers(event, data, namespace, timeout))
 
     def disconnect(self, sid: str, namespace: str | None = None, **kwargs: Any) -> None:
-        if kwargs.get("ignore_queue") or self._core.find(sid, namespace):
+        if kwargs.get("ignore_queue") or self._adapter.find(sid, namespace):
             super().disconnect(sid, namespace or "/")
         else:
-            run(self._core.disconnect_elsewhere(sid, namespace))
+            run(self._adapter.disconnect_elsewhere(sid, namespace))
 
     def can_disconnect(self, sid: str, namespace: str) -> bool:
-        if self._core.find(sid, namespace):
+        if self._adapter.find(sid, namespace):
             return bool(super().can_disconnect(sid, namespace))
-        run(self._core.disconnect_elsewhere(sid, namespace))
+        run(self._adapter.disconnect_elsewhere(sid, namespace))
         return False
 
     def connect(self, sid: str, namespace: str) -> str | None:
-        with self._core.locked():
+        with self._adapter.locked():
             if (internals := self._core.internals) and sid in internals.connected_early:
                 internals.connected_early.remove(sid)
                 return self._accept(sid, namespace)
@@ -474,15 +489,15 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     # python-socketio changes its lists of pending clients without a lock.
 
     def pre_connect(self, eio_sid: str, namespace: str) -> Any:
-        with self._core.locked():
+        with self._adapter.locked():
             return super().pre_connect(eio_sid, namespace)
 
     def pre_disconnect(self, sid: str, namespace: str) -> Any:
-        with self._core.locked():
+        with self._adapter.locked():
             if internals := self._core.internals:
                 _disconnects.claim(sid, is_first=not internals.is_disconnected(sid, namespace))
             return super().pre_disconnect(sid, namespace)
 
     def is_connected(self, sid: str, namespace: str) -> bool:
-        with self._core.locked():
+        with self._adapter.locked():
             return bool(super().is_connected(sid, namespace))

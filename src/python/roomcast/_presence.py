@@ -2,12 +2,14 @@
 
 import dataclasses
 import json
+import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Generic, Literal, TypeVar
 
 from . import _native
 from ._errors import Error, logger
+from ._namespace import Namespaces
 from ._node import Node
 from ._runtime import call
 
@@ -68,16 +70,23 @@ class _Watch(ABC, Generic[T]):
         self.missing = request.missing
         self._node.runtime.spawn(self._follow())
 
-    async def _follow(self) -> None:
+    def _move(self, node: Node, native: _native.Watch) -> None:
+        self._node = node
+        self._native = native
+        node.runtime.spawn(self._follow(is_snapshot=True))
+
+    async def _follow(self, is_snapshot: bool = False) -> None:
         """The engine coalesces changes while the callback runs."""
-        while True:
+        native = self._native
+        while native is self._native:
             try:
-                response = await self._node.request(self._native.next).result()
+                response = json.loads(await self._node.request(native.next).result())
             except Error:
                 return
             if self._is_closed:
                 return
-            change = self._apply(json.loads(response))
+            change = self._replace(response) if is_snapshot else self._apply(response)
+            is_snapshot = False
             if change is not None and self._on_change:
                 try:
                     await call(self._on_change, change)
@@ -90,6 +99,9 @@ class _Watch(ABC, Generic[T]):
 
     @abstractmethod
     def _apply(self, response: Any) -> T | None: ...
+
+    @abstractmethod
+    def _replace(self, snapshot: Any) -> T | None: ...
 
 
 class PresenceList(_Watch[list[PresenceChange]]):
@@ -115,6 +127,12 @@ class PresenceList(_Watch[list[PresenceChange]]):
         self.entries = entries
         return changes or None
 
+    def _replace(self, snapshot: Any) -> list[PresenceChange] | None:
+        now: dict[str, Any] = {key: [] for key in self.entries} | dict(snapshot)
+        return self._apply(
+            [it for it in now.items() if clients_of(it[1]) != self.entries.get(it[0])]
+        )
+
 
 class PresenceCount(_Watch[int]):
     """The live number of a room's clients, from `watch_presence_count`."""
@@ -124,3 +142,38 @@ class PresenceCount(_Watch[int]):
     def _apply(self, response: int) -> int:
         self.count = response
         return response
+
+    def _replace(self, snapshot: int) -> int | None:
+        return None if snapshot == self.count else self._apply(snapshot)
+
+
+W = TypeVar("W", bound=_Watch[Any])
+Opener = Callable[[_native.ClusterNamespace], _native.Watch]
+
+
+class Watches:
+    """The watches of a server. If it moves, its successor continues them."""
+
+    def __init__(self, namespaces: Namespaces) -> None:
+        self._namespaces = namespaces
+        # An open watch is referenced by its task.
+        self._open: weakref.WeakKeyDictionary[_Watch[Any], tuple[str, Opener]] = (
+            weakref.WeakKeyDictionary()
+        )
+
+    async def open(self, kind: type[W], path: str, opener: Opener, on_change: Any) -> W:
+        native = opener(self._namespaces.open(path).cluster)
+        watch = kind(self._namespaces.node, native, on_change)
+        self._open[watch] = (path, opener)
+        await watch._start()
+        return watch
+
+    def pack(self) -> "list[tuple[_Watch[Any], tuple[str, Opener]]]":
+        """Call it before the server stops."""
+        return list(self._open.items())
+
+    def unpack(self, packed: "list[tuple[_Watch[Any], tuple[str, Opener]]]") -> None:
+        for watch, (path, opener) in packed:
+            if not watch._is_closed:
+                self._open[watch] = (path, opener)
+                watch._move(self._namespaces.node, opener(self._namespaces.open(path).cluster))

@@ -1,7 +1,6 @@
-"""Every use of a private interface of python-socketio, python-engineio and the web servers.
+"""Every use of a private interface of python-socketio and python-engineio.
 
-`Internals` checks those of the first two when a server is created. The others are optional, and
-looked up with a fallback.
+`Internals` checks them when a server is created.
 """
 
 import contextlib
@@ -9,9 +8,6 @@ import functools
 import importlib.metadata
 import inspect
 import operator
-import signal
-import socket
-import sys
 from collections.abc import Callable, Hashable
 from typing import Any, Protocol
 
@@ -83,6 +79,8 @@ class Internals:
         self.eio = server.eio
         self.is_async = is_async
         self.packet_class = server.packet_class
+        # The application of aiohttp or Sanic to which the server is attached.
+        self.web_app: object = None
         manager = self._manager = server.manager
         # Older versions count a client as connected while its connect handler runs.
         self.hides_pending_clients = hasattr(manager, "is_pre_connected")
@@ -261,10 +259,15 @@ class Internals:
 
             return self.adapt(functools.partial(self.accept_websocket, handler))
 
+        def create_route(app: object, *args: Any) -> None:
+            self.web_app = app
+            self._driver["create_route"](app, *args)
+
         self.eio.handle_request = handle_request if self.is_async else self.adapt(hooks.on_request)
         self.eio._async = {
             **self._driver,
             "websocket": self._driver["websocket"] and websocket,
+            "create_route": create_route,
             "translate_request": lambda environ: environ,
             "make_response": self.respond,
         }
@@ -333,127 +336,3 @@ class _BatchedQueue:
             raise self._empty
         self._taken += 1
         return self._queue.get_nowait()
-
-
-def client_address(environ: Environ) -> str:
-    """The asynchronous drivers report the loopback address for every client."""
-    sources: dict[str, Function] = {
-        "asgi.scope": lambda scope: (scope.get("client") or [""])[0],
-        "aiohttp.request": lambda request: request.remote,
-        "sanic.request": lambda request: request.ip,
-        "tornado.handler": lambda handler: handler.request.remote_ip,
-        "REMOTE_ADDR": str,
-    }
-    return next((str(read(environ[key])) for key, read in sources.items() if key in environ), "")
-
-
-def abort_websocket(websocket: Any) -> None:
-    """Drops the TCP connection of a driver's WebSocket, where the web server exposes it."""
-    ways: list[Callable[[], object]] = [
-        lambda: websocket.ws.sock.shutdown(socket.SHUT_RDWR),
-        lambda: websocket._sock.handler.socket.shutdown(socket.SHUT_RDWR),
-        lambda: websocket.asgi_send.__self__.transport.abort(),
-        lambda: websocket.environ["aiohttp.request"].transport.abort(),
-        lambda: websocket.environ["sanic.request"].transport.abort(),
-        lambda: websocket.tornado_handler.ws_connection.stream.close(),
-        lambda: _close_with_granian(websocket.asgi_send),
-        lambda: websocket.abort(),
-    ]
-    for abort in ways:
-        with contextlib.suppress(AttributeError, KeyError, OSError):
-            abort()
-
-
-def _close_with_granian(send: Any) -> None:
-    """Granian leaves the connection open if the application returns during a blocked write.
-
-    Its `send` runs without being awaited.
-    """
-    if type(send.__self__).__module__ == "granian._granian":
-        send({"type": "websocket.close"})
-
-
-def _sigterm_owner(module: str, name: str) -> Any:
-    owner = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
-    return owner if isinstance(owner, getattr(sys.modules.get(module), name, ())) else None
-
-
-def is_under_uvicorn() -> bool:
-    return _sigterm_owner("uvicorn.server", "Server") is not None
-
-
-def is_gunicorn_worker_alive() -> bool | None:
-    """`None` in another process.
-
-    A worker ends after SIGTERM, a reload or `max_requests`, once its connections have closed.
-    """
-    return getattr(_sigterm_owner("gunicorn.workers.base", "Worker"), "alive", None)
-
-
-def is_gunicorn_loaded() -> bool:
-    return "gunicorn.workers.base" in sys.modules
-
-
-def hook_gunicorn(on_loaded: Callable[[], None]) -> None:
-    """Calls a function in each worker once it has the application, with or without preloading."""
-    worker = getattr(sys.modules.get("gunicorn.workers.base"), "Worker", None)
-    # Each kind of worker has its own main loop, and all begin it with this method.
-    if worker is None or not hasattr(worker, "notify") or hasattr(worker, "_has_roomcast"):
-        return
-    notify = worker.notify
-
-    def notify_first(self: Any) -> None:
-        notify(self)
-        if not self._has_roomcast:
-            self._has_roomcast = True
-            on_loaded()
-
-    worker._has_roomcast = False
-    worker.notify = notify_first
-
-
-def hook_uvicorn(
-    on_startup: Callable[[Function], Task[None]], on_shutdown: Callable[[Function], Task[None]]
-) -> None:
-    """Wraps uvicorn's startup and shutdown.
-
-    By itself it closes all WebSockets at once, waits for every poll, and skips `atexit`.
-    """
-    server = getattr(sys.modules.get("uvicorn.server"), "Server", None)
-    if server is None or hasattr(server, "_has_roomcast"):
-        return
-    startup = server.startup
-    shutdown = server.shutdown
-
-    async def start(self: Any, *args: Any, **kwargs: Any) -> None:
-        await on_startup(functools.partial(startup, self, *args, **kwargs))
-
-    async def stop(self: Any, *args: Any, **kwargs: Any) -> None:
-        # During a lame-duck period, a load balancer may still send requests.
-        if not getattr(self.config, "timeout_lame_duck", 0):
-            for listener in getattr(self, "servers", ()):
-                listener.close()
-        await on_shutdown(functools.partial(shutdown, self, *args, **kwargs))
-
-    server._has_roomcast = True
-    server.startup = start
-    server.shutdown = stop
-
-
-def hook_sanic(on_shutdown: Callable[[], Task[None]]) -> None:
-    """Calls a function before Sanic closes all WebSockets at once.
-
-    Its workers get SIGINT, which is not held back.
-    """
-    app = getattr(sys.modules.get("sanic.app"), "Sanic", None)
-    if app is None or not hasattr(app, "_server_event") or hasattr(app, "_has_roomcast"):
-        return
-    server_event = app._server_event
-
-    async def on_event(self: Any, *args: Any, **kwargs: Any) -> None:
-        if args[:2] == ("shutdown", "before"):
-            await on_shutdown()
-        await server_event(self, *args, **kwargs)
-
-    app._has_roomcast = True
-    app._server_event = on_event

@@ -4,11 +4,13 @@ All logic is written once, as coroutines. With threads or gevent, every wait blo
 suspending, so `run` takes a coroutine to its end in one step.
 """
 
+import _thread
 import asyncio
 import contextlib
 import contextvars
 import importlib
 import inspect
+import os
 import socket
 import threading
 import time
@@ -16,6 +18,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, cast
 
+from . import _native
 from ._errors import logger
 
 T = TypeVar("T")
@@ -68,6 +71,7 @@ class Runtime(ABC):
         self.on_readable = on_readable
         self.on_tick = on_tick
         self.is_closed = False
+        self._pid = os.getpid()
 
     @abstractmethod
     def enter(self, is_serving: bool = False) -> bool:
@@ -98,7 +102,7 @@ class Runtime(ABC):
             while not self.is_closed:
                 is_readable = selector.select(TICK_SECONDS)
                 # Unlike a thread, a greenlet survives a fork.
-                if self.is_closed or not is_wanted():
+                if self.is_closed or self._pid != os.getpid() or not is_wanted():
                     return
                 if is_readable:
                     self._read()
@@ -128,6 +132,32 @@ class Threads(Runtime):
     def event(self) -> tuple[Callable[[], object], Callable[[], object]]:
         event = threading.Event()
         return event.set, event.wait
+
+
+class Unswitched(Threads):
+    """For the forked child of a worker with greenlets. It waits without switching to them.
+
+    They survive the fork, and would serve the worker's clients, or end the child.
+    """
+
+    _is_reading = False
+
+    def enter(self, is_serving: bool = False) -> bool:
+        if not self._is_reading:
+            self._is_reading = True
+            # For the callbacks of emits. `Thread.start` would switch.
+            _thread.start_new_thread(self._read_while, (lambda: True,))
+        return True
+
+    def event(self) -> tuple[Callable[[], object], Callable[[], object]]:
+        event = threading.Event()
+
+        def wait() -> None:
+            while not event.is_set():
+                _native.sleep(1)
+                self.on_readable()
+
+        return event.set, wait
 
 
 class Gevent(Runtime):

@@ -145,17 +145,21 @@ class Serving:
                 self._node.runtime.spawn(self._release())
         await self._changed.wait_for(lambda: self._is_released)
 
-    async def _release(self) -> None:
+    async def thin_out_clients(self) -> None:
+        """Announces that this server leaves, and sends its present clients away in batches."""
+
         def close_batch(_: _messages.Answer, size: bytes) -> None:
             for close in itertools.islice(remaining, int(size)):
                 close()
 
+        closers = self._closers()
+        remaining = iter(closers)
+        native = self._node.native
+        await self._node.request(lambda id: native.leave(id, len(closers)), close_batch).result()
+
+    async def _release(self) -> None:
         try:
-            closers = self._closers()
-            remaining = iter(closers)
-            await self._node.request(
-                lambda id: self._node.native.leave(id, len(closers)), close_batch
-            ).result()
+            await self.thin_out_clients()
             self._forwards = False
             for _ in range(CLOSING_STEPS):
                 if not (

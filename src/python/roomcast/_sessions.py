@@ -14,8 +14,9 @@ from . import _disconnects, _messages, _native
 from ._codec import Frame
 from ._errors import warn_once
 from ._node import Node
-from ._private import EngineSocket, Internals, abort_websocket
+from ._private import EngineSocket, Internals
 from ._runtime import Runtime, call, current_task
+from ._web import abort_websocket
 
 # How long a WebSocket may outlast its session, to write the last messages.
 LINGER_SECONDS = 20

@@ -37,6 +37,9 @@ WEB_SERVERS = {
     "gunicorn": "gunicorn {app} --bind 127.0.0.1:{port} --workers {workers} --timeout 120",
     "hypercorn": "hypercorn {app} --bind 127.0.0.1:{port} --workers {workers}",
     "granian": "granian {app} --interface asgi --port {port} --workers {workers}",
+    "daphne": "daphne --port {port} --verbosity 0 {app}",
+    "flask": "flask --app {app} run --port {port}",
+    "uwsgi": "web.uwsgi --module {app} --http-socket 127.0.0.1:{port} --processes {workers} --master --die-on-term --disable-logging",
     "script": "{app}",
 }
 

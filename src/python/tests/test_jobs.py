@@ -57,7 +57,7 @@ def order(job, line):
 @pytest.mark.parametrize(
     "script",
     [
-        *["exit_normally", "fork_children", "use_a_loop_for_each_job"],
+        *["exit_normally", "fork_children", "fork_with_a_port", "use_a_loop_for_each_job"],
         *slow("exit_at_once", "flush_and_exit", "use_multiprocessing", "use_threads", "use_gevent", "use_the_flask_application"),
         *slow("use_a_manager_for_each_emit"),
     ],
@@ -65,6 +65,34 @@ def order(job, line):
 def test_a_script_loses_nothing(script, clients, room):
     assert python("job.py", script, env={**CLUSTER, "ROOM": room}).wait() == 0
     assert_delivered(clients, COUNT)
+
+
+@pytest.mark.parametrize("port", ["socket", *slow("werkzeug", "asyncio", "aiohttp")])
+def test_a_job_that_serves_metrics_is_no_server(port, clients, room):
+    job = python("job.py", "serve_metrics", env={**CLUSTER, "ROOM": room, "METRICS": port})
+    assert job.wait() == 0
+    assert "members: []" in job.output
+    assert_delivered(clients, COUNT)
+
+
+def test_a_job_retains_its_messages_while_no_server_runs(room):
+    env = {"ROOMCAST_CLUSTER": "retains", "ROOM": room}
+    job = python("job.py", "tell_servers", env=env)
+    job.wait_for("no server of this cluster runs")
+    job.wait_for("LostError: not all servers have confirmed")
+    server = python("job.py", "hear_jobs", env=env)
+    server.wait_for("heard 0")
+    server.wait_for("heard 1")
+    job.write_line("flush")
+    assert job.wait() == 0
+
+
+def test_flush_fails_for_an_emit_that_has_no_way_to_a_server():
+    source = "from web.with_flask import manager, sio; sio.emit('said'); manager.flush()"
+    script = python("-c", source)
+    assert script.wait() == 1
+    assert "reaches nobody" in script.output
+    assert "LostError: 1 messages for servers were lost" in script.output
 
 
 @pytest.mark.slow

@@ -1,16 +1,22 @@
 """Replay, as official clients with `keepUp` see it."""
 
+import contextlib
+import http.client
 import os
 import re
 import signal
 import time
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 import roomcast
 from features import Cluster, verdicts
-from harness import js_clients, python, serve, until
+from harness import APPS, js_clients, python, serve, until
+from puppets import install
+from web_servers import slow
 
 
 @pytest.fixture(
@@ -245,18 +251,78 @@ def test_a_forked_child_does_not_hide_the_crash_of_its_worker():
 @pytest.mark.parametrize(("mode", "args"), [("threading", "--threads 100"), ("asgi", "--worker-class uvicorn_worker.UvicornWorker")])
 def test_the_log_survives_a_reload_of_gunicorn(mode, args):
     server = serve("gunicorn", "features:app", *args.split(), "--graceful-timeout=120", workers=2, env={"MODE": mode, "LOAD_SECONDS": 2})
+
+    def reload():
+        server.signal(signal.SIGHUP)
+        server.wait_for("Worker exiting" if mode == "threading" else "Finished server process", 2)
+
+    assert_the_log_survives(server, reload)
+    server.signal()
+    assert server.wait() == 0
+    assert server.tracebacks == []
+
+
+def assert_the_log_survives(server, replace_workers):
     [client] = js_clients(server.url, replay=True, transports=["websocket"])
     [sender] = js_clients(server.url, transports=["websocket"])
     until(lambda: len(sender.call("do", "members")) == 2)
     assert client.call("do", "rejoin", "me", "room") == {"reason": None}
     client.leave()
-    sender.call("do", "say", "room", ["before the reload"])
-    server.signal(signal.SIGHUP)
-    server.wait_for("Worker exiting" if mode == "threading" else "Finished server process", 2)
+    sender.call("do", "say", "room", ["before the change"])
+    replace_workers()
     client.reconnect(server.url)
     client.call("do", "rejoin", "me", "room")
     until(lambda: len(verdicts(client, "room")) == 2)
-    assert (client.received("said"), verdicts(client, "room")) == (["before the reload"], [None, None])
-    server.signal()
-    assert server.wait() == 0
-    assert server.tracebacks == []
+    assert (client.received("said"), verdicts(client, "room")) == (["before the change"], [None, None])
+
+
+RECYCLED = {
+    "threads": ["threading", "gunicorn", "--threads=20", "--max-requests=30"],
+    "gevent": ["gevent", "gunicorn", "--worker-class=gevent", "--max-requests=30"],
+    "uvicorn-worker": ["asgi", "gunicorn", "--worker-class=uvicorn_worker.UvicornWorker", "--max-requests=30"],
+    # uvicorn notices an exit only after the timeout of a ping that it has just sent.
+    "uvicorn": ["asgi", "uvicorn", "--limit-max-requests=30", "--timeout-worker-healthcheck=10"],
+}
+
+
+@pytest.mark.parametrize("name", ["threads", *slow("gevent", "uvicorn-worker", "uvicorn")])
+def test_workers_that_reach_their_limit_together_take_turns(name):
+    mode, kind, *args = RECYCLED[name]
+    server = serve(kind, "features:app", *args, workers=2, env={"MODE": mode, "LOAD_SECONDS": 1})
+
+    def request(_):
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            server.get("/socket.io/roomcast/client.mjs")
+
+    def has_replaced_all():
+        list(pool.map(request, range(16)))
+        return not any(is_running(pid) for pid in first)
+
+    def replace_workers():
+        first.extend(re.findall(r"(?:Booting worker with pid: |Started server process \[)(\d+)", server.output))
+        until(has_replaced_all, lambda: first)
+
+    first = []
+    with ThreadPoolExecutor(8) as pool:
+        assert_the_log_survives(server, replace_workers)
+    assert "without its turn" not in server.output
+
+
+@pytest.mark.slow
+def test_the_log_survives_a_reload_of_an_older_uvicorn(tmp_path):
+    """It ends each worker before it starts the next one, and waits for none."""
+    env = {"MODE": "asgi", "LOAD_SECONDS": 2, "PYTHONPATH": f"{install(tmp_path, 'uvicorn==0.40.0')}{os.pathsep}{APPS}"}
+    server = serve("uvicorn", "features:app", workers=2, env=env)
+
+    def reload():
+        server.signal(signal.SIGHUP)
+        server.wait_for("Finished server process", 2)
+        server.wait_for("Application startup complete", 4)
+
+    assert_the_log_survives(server, reload)
+
+
+def is_running(pid):
+    with contextlib.suppress(OSError):
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    return False

@@ -1,5 +1,7 @@
 """A worker that ends sends its clients away in batches, and leaves the cluster last."""
 
+import contextlib
+import json
 import os
 import re
 import secrets
@@ -7,7 +9,8 @@ import signal
 from pathlib import Path
 
 import pytest
-from harness import js_clients, python_clients, serve, until
+import websocket
+from harness import DEADLINE_SECONDS, js_clients, python_clients, serve, until
 from puppets import MODES
 from web_servers import SETUPS, PinnedClient, ask, complaints, find_workers, link_to, slow, start
 
@@ -118,6 +121,61 @@ def test_uvicorn_keeps_its_port_open_during_its_lame_duck_period():
     until(lambda: not client.connected)
     server.wait_for("Lame duck")
     assert ask(server, server.pids[0])["members"]
+    # The load balancer has not noticed yet.
+    assert js_clients(server.url)[0].call("describe")["pid"] == server.pids[0]
+
+
+@pytest.mark.slow
+def test_uvicorn_sends_the_clients_of_its_lame_duck_period_away_at_its_end(witness):
+    server = start("uvicorn", "--timeout-lame-duck", "15", workers=1, cluster="ending")
+    server.signal()
+    server.wait_for("Lame duck")
+    [client] = js_clients(server.url, transports=["websocket"])
+    server.wait()
+    assert "batch of 1 after 0" in server.output
+    assert f"disconnected {client.sid}" in server.output
+    assert complaints(server) + complaints(witness) == []
+
+
+def test_the_end_of_another_uvicorn_server_keeps_the_clients():
+    server = serve("script", "layouts.second_uvicorn")
+    [client] = js_clients(server.url)
+    assert client.call("visit") == "the other server has ended"
+    server.signal()
+    server.wait()
+    assert (client.connects, "disconnected" in server.output, server.tracebacks) == (1, True, [])
+
+
+def test_the_disconnect_handlers_of_forwarded_clients_finish(witness):
+    """gunicorn has no connection to wait for."""
+    owner = serve(
+        "gunicorn", "farewell:app", "--threads=10", env={"MODE": "threading", "ROOMCAST_CLUSTER": "ending", "HANDLER_SECONDS": 0.3}
+    )
+    [listener] = js_clients(witness.url)
+    session = json.loads(owner.get("/socket.io/?EIO=4&transport=polling")[1:])["sid"]
+    url = f"ws://127.0.0.1:{witness.port}/socket.io/?EIO=4&transport=websocket&sid={session}"
+    with contextlib.closing(websocket.create_connection(url, DEADLINE_SECONDS)) as forwarded:
+        forwarded.send("2probe")
+        assert forwarded.recv() == "3probe"
+        forwarded.send("5")
+        forwarded.send("40")
+        sid = json.loads(until(lambda: forwarded.recv().partition("40")[2]))["sid"]
+        owner.signal()
+        owner.wait()
+    until(lambda: {sid: {}} in listener.received("farewell"), lambda: listener.events)
+
+
+def test_a_worker_with_threads_sends_its_clients_away_before_its_main_thread_ends():
+    """gunicorn counts a closed WebSocket twice, and then waits for no connection. Python 3.12.1 starts no thread after the main one."""
+    server = start("threads", workers=1, env={"NO_LATE_THREADS": 1})
+    for client in js_clients(server.url, 4, transports=["websocket"]):
+        client.leave()
+    server.wait_for("disconnected", 4)
+    [client] = js_clients(server.url, transports=["websocket"])
+    server.signal()
+    assert server.wait() == 0
+    assert f"disconnected {client.sid}" in server.output
+    assert complaints(server) == []
 
 
 @pytest.mark.parametrize("name", slow("uvicorn", "threads", "gevent-preload", "uvicorn-worker-preload"))

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from harness import free_port, js_clients, python, serve, until
 from web_servers import Link, PinnedClient, ask, complaints, find_workers, launch, link_to, start
+from web_servers import slow as slow_names
 
 slow = pytest.mark.slow
 
@@ -162,6 +163,38 @@ def test_a_wrong_setting_stops_the_web_server_and_is_named_once(name):
     server = launch(name, workers=1, env={"ROOMCAST_SECRET": "short"}, wait=False)
     assert server.wait() != 0
     assert ["ROOMCAST_SECRET" in line for line in complaints(server) if line.startswith("roomcast")] == [True]
+
+
+@pytest.mark.parametrize("name", ["threads", *slow_names("uvicorn", "uvicorn-worker")])
+def test_a_status_port_of_another_program_ends_the_service(name):
+    with socket.create_server(("127.0.0.1", free_port())) as taken:
+        # uvicorn notices the exit only after the timeout of a ping that it has just sent.
+        args = ["--timeout-worker-healthcheck=10"] if name == "uvicorn" else []
+        server = launch(name, *args, workers=2, env={"ROOMCAST_STATUS": f"127.0.0.1:{taken.getsockname()[1]}"}, wait=False)
+        server.wait()
+    assert "roomcast cannot start: cannot serve the status on ROOMCAST_STATUS" in server.output
+
+
+@pytest.mark.parametrize("name", ["threads", *slow_names("uvicorn", "gevent")])
+def test_a_new_worker_waits_for_the_ports_of_old_ones(name):
+    first = free_port(2)
+    with socket.socket(type=socket.SOCK_DGRAM) as one, socket.socket(type=socket.SOCK_DGRAM) as other:
+        one.bind(("127.0.0.1", first))
+        other.bind(("127.0.0.1", first + 1))
+        server = launch(name, workers=1, secret=secrets.token_hex(32), listen=f"127.0.0.1:{first}-{first + 1}")
+        server.wait_for("cannot start yet")
+    assert js_clients(server.url)[0].call("describe")
+    assert ["a range with two ports for each worker" in line for line in complaints(server)] == [True]
+
+
+@slow
+def test_a_port_that_stays_taken_ends_the_service():
+    with socket.socket(type=socket.SOCK_DGRAM) as taken:
+        taken.bind(("127.0.0.1", 0))
+        listen = f"127.0.0.1:{taken.getsockname()[1]}"
+        server = launch("threads", "--graceful-timeout=1", workers=1, secret=secrets.token_hex(32), listen=listen, wait=False)
+        assert server.wait() != 0
+    assert f"roomcast cannot start: cannot listen on {listen}" in server.output
 
 
 @slow

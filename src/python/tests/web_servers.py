@@ -33,6 +33,15 @@ SETUPS = {
     "uvicorn-worker": UVICORN_WORKER,
     "uvicorn-worker-preload": [*UVICORN_WORKER, "--preload"],
 }
+# These have one process, or close each connection, so no test can pin a client to one of their workers.
+UNPINNED = {
+    "daphne": ["daphne", "web.plain_asgi:app"],
+    "uwsgi": ["uwsgi", "web.with_flask:app", "--threads", "20"],
+    "flask-run": ["flask", "web.with_flask"],
+    "werkzeug": ["script", "web.with_flask"],
+    "gevent-run": ["script", "web.with_flask"],
+    "eventlet-run": ["script", "web.with_eventlet"],
+}
 
 
 def slow(*names):
@@ -40,9 +49,9 @@ def slow(*names):
 
 
 def launch(name, *args, workers, env=None, wait=True, **options):
-    """Starts one of `SETUPS`. `options` are the manager's."""
+    """Starts one of `SETUPS` or `UNPINNED`. `options` are the manager's."""
     env = {"ASYNC_MODE": "gevent" if "gevent" in name else "threading", "MANAGER": json.dumps(options), **(env or {})}
-    return serve(*SETUPS[name], *args, workers=workers, env=env, wait=wait)
+    return serve(*(SETUPS | UNPINNED)[name], *args, workers=workers, env=env, wait=wait)
 
 
 def start(name, *args, workers, **options):

@@ -5,6 +5,7 @@ import gc
 import multiprocessing
 import os
 import resource
+import socket
 import sys
 import threading
 
@@ -108,6 +109,73 @@ def use_the_flask_application():
     for number in range(COUNT):
         emit(number, extension)
     os._exit(0)
+
+
+def fork_with_a_port():
+    """A job runner with a metrics port forks for each job, which uses the application's manager."""
+    sio = socketio.Server(async_mode="threading", client_manager=roomcast.Manager())
+    with socket.create_server(("127.0.0.1", 0)):
+        for first in range(0, COUNT, 10):
+            if (child := os.fork()) == 0:
+                for number in range(first, first + 10):
+                    emit(number, sio)
+                os._exit(len(sio.manager.members()))
+            assert os.waitpid(child, 0)[1] == 0
+
+
+def serve_metrics():
+    """The same without a fork, and with each kind of small server that METRICS names."""
+
+    async def with_asyncio(kind):
+        from aiohttp import web
+
+        sio = socketio.AsyncServer(async_mode="aiohttp", client_manager=roomcast.AsyncManager())
+        sio.attach(web.Application())
+        if kind == "aiohttp":
+            runner = web.AppRunner(web.Application())
+            await runner.setup()
+            await web.TCPSite(runner, "127.0.0.1", 0).start()
+        else:
+            await asyncio.start_server(lambda *_: None, "127.0.0.1", 0)
+        for number in range(COUNT):
+            await emit(number, sio)
+        end(sio)
+
+    def end(sio):
+        print("members:", sio.manager.members())
+        os._exit(0)
+
+    kind = os.environ["METRICS"]
+    if kind in ("asyncio", "aiohttp"):
+        asyncio.run(with_asyncio(kind))
+    from werkzeug.serving import make_server
+
+    sio = socketio.Server(async_mode="threading", client_manager=roomcast.Manager())
+    metrics = make_server("127.0.0.1", 0, lambda *_: [])
+    if kind == "werkzeug":
+        threading.Thread(target=metrics.serve_forever).start()
+    for number in range(COUNT):
+        emit(number, sio)
+    end(sio)
+
+
+def tell_servers():
+    for number in range(2):
+        manager.emit_to_servers("job", number)
+    try:
+        manager.flush(0.1)
+    except roomcast.LostError as error:
+        print(f"LostError: {error}")
+    input()
+    manager.flush(60)
+
+
+def hear_jobs():
+    own = roomcast.Manager()
+    socketio.Server(async_mode="threading", client_manager=own)
+    own.on_server_event("job")(lambda _, number: print("heard", number))
+    own.start()
+    input()
 
 
 def use_a_manager_for_each_emit():

@@ -40,6 +40,8 @@ def create(async_mode):
             await sio.manager.stop()
         elif action == "say":
             await sio.emit("said", text)
+        elif action == "fork":
+            probes.fork(lambda: asyncio.SelectorEventLoop().run_until_complete(sio.emit("said", text)))
         elif action == "fill":
             await sio.emit("said", os.urandom(int(text) // 2).hex())
         elif action == "later":

@@ -40,6 +40,8 @@ def route(action, text):
         manager.stop()
     elif action == "say":
         sio.emit("said", text)
+    elif action == "fork":
+        probes.fork(lambda: sio.emit("said", text))
     elif action == "fill":
         sio.emit("said", os.urandom(int(text) // 2).hex())
     elif action == "later":
@@ -48,3 +50,15 @@ def route(action, text):
             sio.sleep(0.02)
         sio.emit("said", text)
     return probes.state(manager)
+
+
+def main():
+    port = int(os.environ["PORT"])
+    options = {"allow_unsafe_werkzeug": True} if sio.async_mode == "threading" else {}
+    sio.run(app, port=port, **options)
+
+
+if "EMIT_AT_IMPORT" in os.environ:
+    sio.emit("said", "at import")
+if __name__ == "__main__":
+    main()

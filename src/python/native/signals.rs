@@ -1,0 +1,132 @@
+//! Holds the signal that ends a web server back until its clients are gone.
+//!
+//! Python's `signal` module cannot do that: it works only on the main thread, and an event loop sees a signal whatever the handler.
+
+#![expect(unsafe_code, reason = "a signal handler")]
+
+use std::ptr::{null, null_mut};
+use std::sync::atomic::{AtomicI32, AtomicPtr, AtomicU32, Ordering::SeqCst};
+
+use libc::{c_int, sigaction};
+use pyo3::prelude::*;
+
+/// Enough to close all clients and to drain.
+const MAX_DELAY_S: u32 = 25;
+
+/// The signals that can be held, each with the action that [`handle`] replaces. That is never freed.
+static PREVIOUS: [(c_int, AtomicPtr<sigaction>); 3] = [
+    (libc::SIGTERM, AtomicPtr::new(null_mut())),
+    (libc::SIGINT, AtomicPtr::new(null_mut())),
+    (libc::SIGHUP, AtomicPtr::new(null_mut())),
+];
+/// The process that holds signals back, or 0. A forked child inherits the handler.
+static PROCESS: AtomicU32 = AtomicU32::new(0);
+/// The signal that has arrived, or 0.
+static PENDING: AtomicI32 = AtomicI32::new(0);
+
+#[pyclass(frozen)]
+pub(crate) struct Signals;
+
+#[pymethods]
+impl Signals {
+    /// Holds back the next of these signals. A second one takes effect at once. Call it again if the application may have set another
+    /// handler.
+    #[staticmethod]
+    fn hold(signals: Vec<c_int>) {
+        if Self::is_pending() {
+            return;
+        }
+        if PROCESS.load(SeqCst) != std::process::id() {
+            PENDING.store(0, SeqCst);
+            PROCESS.store(std::process::id(), SeqCst);
+        }
+        for (signal, previous) in PREVIOUS.iter().filter(|(signal, _)| signals.contains(signal)) {
+            let current = current(*signal);
+            if ![libc::SIG_IGN, own_handler()].contains(&current.sa_sigaction) {
+                previous.store(Box::into_raw(Box::new(current)), SeqCst);
+                let sa_flags = libc::SA_RESTART | libc::SA_ONSTACK;
+                install(*signal, &sigaction { sa_sigaction: own_handler(), sa_flags, ..current });
+            }
+        }
+    }
+
+    #[staticmethod]
+    fn is_pending() -> bool {
+        PENDING.load(SeqCst) != 0 && PROCESS.load(SeqCst) == std::process::id()
+    }
+
+    /// Whether the pending signal has no handler, and so will end the process on the spot.
+    #[staticmethod]
+    fn is_fatal() -> bool {
+        Self::is_pending() && current(PENDING.load(SeqCst)).sa_sigaction == libc::SIG_DFL
+    }
+
+    /// Holds nothing back any more, and delivers a pending signal.
+    #[staticmethod]
+    fn release() {
+        restore();
+        if PROCESS.swap(0, SeqCst) == std::process::id() {
+            deliver(PENDING.swap(0, SeqCst));
+        }
+    }
+}
+
+/// Delivers a signal that Python has not released in time, for example because its event loop is blocked.
+pub(crate) async fn limit_delay() {
+    let mut delay_s = 0;
+    loop {
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        delay_s = if Signals::is_pending() { delay_s + 1 } else { 0 };
+        if delay_s >= MAX_DELAY_S {
+            Signals::release();
+        }
+    }
+}
+
+/// Uses only atomics and async-signal-safe calls.
+extern "C" fn handle(signal: c_int) {
+    // Otherwise a later handler has passed the signal on, so it has been delivered.
+    if current(signal).sa_sigaction == own_handler() {
+        restore();
+        if PROCESS.load(SeqCst) == std::process::id() {
+            PENDING.store(signal, SeqCst)
+        } else {
+            deliver(signal)
+        }
+    }
+}
+
+/// Puts the previous actions back, except where another one has replaced this module's.
+fn restore() {
+    for (signal, previous) in &PREVIOUS {
+        // SAFETY: the pointer is null or comes from a leaked box.
+        let previous = unsafe { previous.load(SeqCst).as_ref() };
+        if let Some(previous) = previous.filter(|_| current(*signal).sa_sigaction == own_handler()) {
+            install(*signal, previous);
+        }
+    }
+}
+
+fn own_handler() -> libc::sighandler_t {
+    handle as *const () as libc::sighandler_t
+}
+
+fn current(signal: c_int) -> sigaction {
+    // SAFETY: zeros are a valid action, and the call only writes to it.
+    unsafe {
+        let mut action = std::mem::zeroed();
+        sigaction(signal, null(), &raw mut action);
+        action
+    }
+}
+
+fn install(signal: c_int, action: &sigaction) {
+    // SAFETY: the handler is `handle`, or was installed before.
+    unsafe { sigaction(signal, action, null_mut()) };
+}
+
+/// The signal 0 has no effect.
+fn deliver(signal: c_int) {
+    // SAFETY: neither call accesses memory.
+    unsafe { libc::kill(libc::getpid(), signal) };
+}

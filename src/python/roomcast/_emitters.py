@@ -1,0 +1,215 @@
+"""Emits for a manager that is not a server, and reports each message that reaches nobody.
+
+Jobs often create a manager for each emit. So managers with equal settings share an emitter, which
+lasts until the process exits.
+"""
+
+import contextlib
+import logging
+import os
+import sys
+import threading
+import weakref
+from collections.abc import Callable
+
+from . import _process
+from ._codec import Codec
+from ._errors import Error, LostError, StartError, logger, warn_of_emit
+from ._node import Node
+from ._options import Options
+from ._running import Losses, Running, create_node, overflow_warning
+from ._runtime import AsyncioJobs, Runtime, Threads, Unswitched
+
+NO_SERVERS = (
+    "this process cannot find the Socket.IO servers: on one machine give its manager and theirs "
+    "the same `cluster` name, or else set ROOMCAST_SEEDS and ROOMCAST_SECRET"
+)
+# How long a job's emit waits for the servers' confirmation.
+AUTO_FLUSH_SECONDS = 2
+# How long `stop` waits for the confirmations of an emitter that other managers still use.
+STOP_FLUSH_SECONDS = 20
+
+
+class Emitter(Running):
+    def __init__(self, node: Node, codec: Codec) -> None:
+        node.handlers["overflow"] = lambda header, _: node.log(
+            logging.WARNING, overflow_warning(header)
+        )
+        super().__init__(node, codec)
+        self.users: weakref.WeakSet[Job] = weakref.WeakSet()
+        self.is_linked = False
+        # Whether the last automatic flush has timed out.
+        self._is_overdue = False
+        self._unreported = Losses(self)
+
+    async def link(self) -> None:
+        if not self.is_linked:
+            try:
+                await self.node.request(self.node.native.link).result()
+            except Error as error:
+                raise StartError(str(error)) from None
+            self.is_linked = True
+
+    def knows_no_server(self) -> bool:
+        return self.node.native.has_no_servers() or (not self.is_linked and self.is_alone())
+
+    async def confirm(self, auto_flush: bool) -> None:
+        """Follows each message. A job's process can end with `os._exit` at any moment."""
+        # While no server runs, only the first message waits for one.
+        if auto_flush and not (self._is_overdue and self.knows_no_server()):
+            try:
+                await self.flush(AUTO_FLUSH_SECONDS)
+            except LostError as error:
+                self._is_overdue = True
+                if not self.knows_no_server():
+                    return logger.warning("%s", error)
+            else:
+                self._is_overdue = False
+                if lost := self._unreported.take():
+                    logger.warning("%s messages for servers were lost", lost)
+                return
+        if self.knows_no_server():
+            warn_of_emit(
+                "an emit reaches nobody so far, because no server of this cluster runs, as far as "
+                "this process can see: it is retained for 15 s, or until this process ends"
+            )
+
+
+class Pool:
+    """The emitters of this process, by their settings."""
+
+    def __init__(self) -> None:
+        self.emitters: dict[str, Emitter] = {}
+        self.lock = threading.RLock()
+
+    def remove(self, emitter: Emitter) -> None:
+        with self.lock:
+            self.emitters = {key: it for key, it in self.emitters.items() if it is not emitter}
+
+    def before_exit(self) -> None:
+        pass
+
+    def on_exit(self) -> None:
+        for emitter in list(self.emitters.values()):
+            emitter.drain_now()
+            self.remove(emitter)
+            emitter.close()
+
+    def on_fork(self) -> None:
+        for emitter in self.emitters.values():
+            emitter.abandon()
+        self.emitters = {}
+        self.lock = threading.RLock()
+
+
+_pool = Pool()
+_process.owners.add(_pool)
+
+
+class Job:
+    """A manager's share in an emitter."""
+
+    def __init__(self, options: Options, is_async: bool) -> None:
+        self.emitter: Emitter | None = None
+        self._options = options
+        self._is_async = is_async
+        self._keys: list[str] = []
+        self._losses: Losses | None = None
+        # The messages since the last `flush` that no emitter of this job retains.
+        self._dropped = 0
+        self._unflushed = 0
+
+    async def open(self, codec: Codec, find_keys: Callable[[], list[str]]) -> Emitter | None:
+        """Returns a started emitter, or `None` if it would have no way to find a server."""
+        if (emitter := self.emitter) and emitter.is_draining:
+            # Earlier messages go first.
+            await emitter.closed()
+        if emitter is None or emitter.is_closed:
+            emitter = self._share(codec, find_keys())
+        elif emitter.is_ready and emitter.node.native.has_no_servers():
+            # The web server may have bound its address since the last emit.
+            emitter = emitter if (keys := find_keys()) == self._keys else self._share(codec, keys)
+        if emitter:
+            try:
+                await emitter.started()
+            except StartError:
+                # The next call tries again.
+                _pool.remove(emitter)
+                emitter.close()
+                raise
+            emitter.is_ready = True
+        return emitter
+
+    def drop(self, reason: str) -> None:
+        self._dropped += 1
+        warn_of_emit(reason)
+
+    async def confirm(self, emitter: Emitter) -> None:
+        self._unflushed += 1
+        await emitter.confirm(self._options.auto_flush)
+
+    async def flush(self, timeout: float) -> int:
+        """Returns the number of messages that were lost since the last call."""
+        if (emitter := self.emitter) and emitter.is_ready and not emitter.is_closed:
+            await emitter.flush(timeout)
+        lost = self._dropped + (self._losses.take() if self._losses else 0)
+        self._dropped = self._unflushed = 0
+        return lost
+
+    async def close(self) -> None:
+        emitter = self.emitter
+        if emitter is None:
+            return
+        # Without a server, the emitter stays in the pool, and retains its messages.
+        is_waiting = emitter.is_ready and not emitter.is_draining and emitter.knows_no_server()
+        with _pool.lock:
+            emitter.users.discard(self)
+            is_last = not emitter.users and not (is_waiting and self._unflushed)
+            if is_last:
+                _pool.remove(emitter)
+        # It may never have started, or another caller may have stopped it.
+        with contextlib.suppress(Error):
+            if is_last:
+                await emitter.drain()
+            elif emitter.is_ready and not is_waiting:
+                await emitter.flush(STOP_FLUSH_SECONDS)
+        if self.emitter is emitter:
+            self.emitter = self._losses = None
+        if is_last and not emitter.is_closed:
+            emitter.close()
+
+    def _share(self, codec: Codec, keys: list[str]) -> Emitter | None:
+        variables = sorted(it for it in os.environ.items() if it[0].startswith("ROOMCAST_"))
+        folder = os.environ.get("TMPDIR")
+        engine = self._options.engine
+        settings = repr((engine, variables, folder, keys, self._is_async, codec.is_binary))
+        with _pool.lock:
+            emitter = _pool.emitters.get(settings)
+            if emitter is None:
+                node = create_node(self._options, True, self._runtime(), workerKeys=keys)
+                if not node.native.can_find_servers:
+                    node.close()
+                    node.runtime.wake.close()
+                    return None
+                emitter = _pool.emitters[settings] = Emitter(node, codec)
+            if emitter is not self.emitter:
+                self._adopt(emitter, keys)
+            emitter.node.runtime.enter()
+            return emitter
+
+    def _runtime(self) -> type[Runtime]:
+        if self._is_async:
+            return AsyncioJobs
+        has_greenlets = "gevent.monkey" in sys.modules or "eventlet" in sys.modules
+        return Unswitched if has_greenlets and _process.is_child_of_worker else Threads
+
+    def _adopt(self, emitter: Emitter, keys: list[str]) -> None:
+        if self.emitter and not self.emitter.is_closed:
+            # It has found no server.
+            self.emitter.users.discard(self)
+            self._dropped += self._unflushed
+        emitter.users.add(self)
+        self.emitter = emitter
+        self._keys = keys
+        self._losses = Losses(emitter)
+        self._unflushed = 0

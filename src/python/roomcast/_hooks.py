@@ -1,0 +1,175 @@
+"""The hooks that a Socket.IO server calls, for its requests, sessions, packets and rooms."""
+
+from collections.abc import Hashable
+from typing import Any
+
+from socketio import packet
+
+from . import _replay
+from ._adapter import Adapter
+from ._codec import frames_of
+from ._disconnects import HANDLER_SECONDS
+from ._errors import Error, logger
+from ._private import Environ, Function, Internals
+from ._running import Server
+from ._runtime import call
+from ._serving import Serving, refuse
+
+
+class ServerHooks:
+    """See `_private.Hooks`."""
+
+    def __init__(self, adapter: Adapter, internals: Internals) -> None:
+        self._adapter = adapter
+        self._core = adapter.core
+        self._internals = internals
+        # The resume requests of the clients that are connecting, by session and namespace.
+        self._resuming: dict[tuple[str, str], str | None] = {}
+
+    @property
+    def _serving(self) -> Serving | None:
+        server = self._core.server
+        return server.serving if server else None
+
+    async def on_request(self, environ: Environ, start_response: Any) -> Any:
+        if file := _replay.client_file(environ):
+            return await self._internals.respond(*file, environ, start_response)
+        running = await self._core.serve(self._internals, environ)
+        if running is None:
+            return await refuse(self._internals, "503 Service Unavailable", environ, start_response)
+        running.node.runtime.enter(is_serving=True)
+        return await running.serving.handle(environ, start_response)
+
+    async def on_websocket(self, websocket: Any, proceed: Function) -> Any:
+        return await (
+            self._serving.serve_websocket(websocket, proceed)
+            if self._serving
+            else call(proceed, websocket)
+        )
+
+    async def on_connect(self, eio_sid: str, path: str, auth: Any, proceed: Function) -> None:
+        if eio_sid not in (self._serving.sessions.by_id if self._serving else ()):
+            # A test client makes no requests.
+            await self._adapter.test_clients.on_connect(self._internals)
+        auth, self._resuming[eio_sid, path] = _replay.split_auth(auth)
+        try:
+            await call(proceed, auth)
+        except NamespaceRefused as error:
+            logger.warning("refused a client: %s", error)
+            self.on_packet(
+                eio_sid,
+                self._internals.packet_class(
+                    packet.CONNECT_ERROR, data="Unable to connect", namespace=path
+                ),
+            )
+        except BaseException:
+            if not self._internals.server.always_connect:
+                self._remove(eio_sid, path)
+            raise
+        finally:
+            self._resuming.pop((eio_sid, path), None)
+        found = self._adapter.find(
+            self._internals.server.manager.sid_from_eio_sid(eio_sid, path), path
+        )
+        if found and found[1].is_leaving:
+            await found[0].send_away(found[1])
+
+    def on_new_id(self, plain: str) -> str:
+        return self._serving.name_session(plain) if self._serving else plain
+
+    def on_session_opened(self, eio_sid: str) -> None:
+        if self._serving:
+            self._serving.open_session(eio_sid)
+
+    def on_session_closing(self, eio_sid: str) -> None:
+        session = self._serving.sessions.by_id.get(eio_sid) if self._serving else None
+        if session and self._core.options.keep_missed:
+            # Disconnect handlers often leave rooms. The client must not hear of that, or it would
+            # give up its tickets.
+            session.is_closed = True
+
+    def on_session_closed(self, eio_sid: str) -> None:
+        running = self._core.server
+        if running is None:
+            return
+        running.serving.sessions.forget(eio_sid)
+        sid_of = self._internals.server.manager.sid_from_eio_sid
+        for path in list(running.namespaces.by_path):
+            if sid_of(eio_sid, path):
+                running.node.runtime.spawn(self._remove_later(running, eio_sid, path))
+
+    async def _remove_later(self, running: Server, eio_sid: str, path: str) -> None:
+        await running.node.runtime.sleep(HANDLER_SECONDS)
+        while (eio_sid, path) in self._resuming:
+            await running.node.runtime.sleep(HANDLER_SECONDS)
+        self._remove(eio_sid, path)
+
+    def _remove(self, eio_sid: str, path: str) -> None:
+        """python-socketio keeps a client for ever if its connect or disconnect handler raises."""
+        if sid := self._internals.server.manager.sid_from_eio_sid(eio_sid, path):
+            self.on_disconnect(sid, path)
+
+    def on_packet(self, eio_sid: str, sent: Any) -> bool:
+        """Queues a packet so that no other thread's comes between it and its attachments."""
+        session = self._serving.sessions.by_id.get(eio_sid) if self._serving else None
+        if session is None:
+            return False
+        frames = frames_of(sent.encode())
+        with self._adapter.locked():
+            if self._core.options.keep_missed and self._core.server:
+                # A ticket must precede the acknowledgement of a join, and its end must precede the
+                # DISCONNECT packet.
+                self._core.server.node.read()
+            if backlog := session.backlog:
+                backlog.charge(sum(frame.charged for frame in frames))
+            found = (
+                self._adapter.find(sent.data["sid"], sent.namespace)
+                if sent.packet_type == packet.CONNECT
+                else None
+            )
+            if found:
+                self._internals.connect_early(found[1].sid, sent.namespace)
+            session.write(frames)
+            if found:
+                found[0].native.connected(found[1].number)
+        return True
+
+    def on_enter(
+        self, sid: str, namespace: str, room: Hashable, eio_sid: str | None = None
+    ) -> None:
+        running = self._core.server
+        with self._adapter.locked():
+            found = self._adapter.find(sid, namespace)
+            if found:
+                return found[0].enter(found[1], room)
+            if running is None or room is not None or eio_sid is None:
+                self._internals.enter_room(sid, namespace, room, eio_sid=eio_sid)
+                return
+            try:
+                opened = running.namespaces.open(namespace)
+            except Error as error:
+                raise NamespaceRefused(error) from None
+            self._internals.enter_room(sid, namespace, None, eio_sid=eio_sid)
+            session = running.serving.sessions.by_id.get(eio_sid)
+            client = opened.connect(
+                sid, eio_sid, session, self._resuming.get((eio_sid, namespace)) if session else None
+            )
+            if not self._internals.hides_pending_clients:
+                opened.native.accept(client.number)
+
+    def on_leave(self, sid: str, namespace: str, room: Hashable) -> None:
+        with self._adapter.locked():
+            if found := self._adapter.find(sid, namespace):
+                found[0].leave(found[1], room)
+            else:
+                self._internals.leave_room(sid, namespace, room)
+
+    def on_disconnect(self, sid: str, namespace: str, **kwargs: Any) -> None:
+        with self._adapter.locked():
+            if found := self._adapter.find(sid, namespace):
+                found[0].disconnect(found[1])
+            self._internals.remove_client(sid, namespace, **kwargs)
+
+
+class NamespaceRefused(Error):
+    """The path of a namespace is invalid, or there are too many."""

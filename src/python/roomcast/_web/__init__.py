@@ -1,0 +1,115 @@
+"""The web servers, with one module each. They report facts, and decide nothing."""
+
+import contextlib
+import signal
+from typing import Any
+
+from .._private import Environ
+from .aiohttp import Aiohttp
+from .base import Found, Scene, WebServer, Worker, workers
+from .daphne import Daphne
+from .generic import Generic, callers_in_request
+from .granian import Granian
+from .greenlets import Greenlets
+from .gunicorn import gunicorn
+from .hypercorn import Hypercorn
+from .sanic import Sanic
+from .tornado import Tornado
+from .uvicorn import Uvicorn
+from .uwsgi import Uwsgi
+from .werkzeug import Werkzeug
+
+# The first one that is found counts, so a web server precedes those that it can run inside.
+_ALL: list[WebServer] = [
+    Uvicorn(),
+    gunicorn,
+    Uwsgi(),
+    Hypercorn(),
+    Granian(),
+    Daphne(),
+    Sanic(),
+    Aiohttp(),
+    Tornado(),
+    Werkzeug(),
+    Greenlets(),
+    Generic(),
+]
+# For the request or the WebSocket of another web server.
+_FOREIGN = (AttributeError, KeyError, OSError, TypeError)
+
+
+def add_worker(worker: Worker) -> None:
+    workers.add(worker)
+    hook(worker.internals.eio.async_mode if worker.internals else None)
+
+
+def hook(async_mode: str | None = None) -> None:
+    for server in _ALL:
+        server.hook(async_mode)
+
+
+def find(worker: Worker | None) -> Found:
+    """The web server of this process. Without one, any listening socket may be its future one."""
+    scene = Scene(worker)
+    return next(filter(None, (server.find(scene) for server in _ALL)), Found(is_worker=False))
+
+
+def has_worker() -> bool:
+    """Whether this process serves requests."""
+    found = [find(worker) for worker in list(workers.all)] or [find(None)]
+    return any(it.is_worker and it.listeners() for it in found)
+
+
+def is_late(worker: Worker, is_first: bool) -> bool:
+    """Whether a manager is created after the startup, so that other workers may not do the same."""
+    if (callers := callers_in_request()) is not None:
+        # A framework may import the application at its first request.
+        return not (is_first and "<module>" in callers)
+    return any(other.is_accepting() for other in list(workers.all) if other is not worker)
+
+
+def on_fork() -> None:
+    for server in _ALL:
+        server.on_fork()
+
+
+def signals_to_hold() -> list[int]:
+    known = (server.signals_to_hold() for server in _ALL)
+    return next((signals for signals in known if signals is not None), [signal.SIGTERM])
+
+
+def skips_exit_handlers() -> bool:
+    return any(server.skips_exit_handlers() for server in _ALL)
+
+
+def is_ending() -> bool:
+    return any(server.is_ending() for server in _ALL)
+
+
+def reloads_without_overlap() -> bool:
+    return any(server.reloads_without_overlap() for server in _ALL)
+
+
+def client_address(environ: Environ) -> str:
+    """Engine.IO's asynchronous drivers report the loopback address for every client."""
+    for server in _ALL:
+        with contextlib.suppress(*_FOREIGN):
+            if (address := server.client_address(environ)) is not None:
+                return str(address)
+    return ""
+
+
+def local_address(environ: Environ) -> int | str | None:
+    """The port or the path on which a request has arrived, if the web server tells."""
+    for server in _ALL:
+        with contextlib.suppress(*_FOREIGN, ValueError):
+            if address := server.local_address(environ):
+                return address if isinstance(address, str) else int(address[1] or 0) or address[0]
+    return None
+
+
+def abort_websocket(websocket: Any) -> None:
+    """Drops the TCP connection of a driver's WebSocket, where the web server exposes it."""
+    for server in _ALL:
+        with contextlib.suppress(*_FOREIGN):
+            server.abort(websocket)

@@ -1,0 +1,191 @@
+"""The interface of a web server's module, and what those modules can see of the process."""
+
+import contextlib
+import dataclasses
+import functools
+import inspect
+import signal
+import sys
+import threading
+import weakref
+from collections.abc import Callable, Iterable, Iterator
+from types import FrameType
+from typing import Any, Protocol
+
+from .. import _listeners
+from .._lifecycle import Addresses
+from .._listeners import Listener
+from .._private import Environ, Internals
+
+# After this exit code, gunicorn and uvicorn stop instead of starting the worker again.
+BOOT_FAILURE = 3
+# How long a new worker waits for a port, beyond the time that old workers get to end.
+BOOT_PATIENCE_SECONDS = 15
+
+
+class Worker(Protocol):
+    """A manager with a Socket.IO server, as a web server's hook sees it."""
+
+    is_async: bool
+    internals: Internals | None
+
+    def on_hook(self, patience: float) -> None:
+        """The web server starts. For `patience` seconds, temporary start errors are retried."""
+
+    async def boot(self, is_wanted: Callable[[], bool]) -> bool:
+        """Joins the cluster. Returns false if it cannot, and the service has to end."""
+
+    def is_accepting(self) -> bool:
+        """Whether the application's startup is over."""
+
+    def has_state(self) -> bool:
+        """Whether a successor needs it: for its replay log, or to request shared state."""
+
+    def may_be_recycled(self, has_siblings: bool) -> bool:
+        """Call it repeatedly once the worker has reached its limit of requests."""
+
+    def serves_here(self) -> bool:
+        """Whether it ends with a web server on the current event loop."""
+
+    def ends_with(self, remaining: Addresses, is_last: bool) -> bool:
+        """See `Lifecycle.on_web_server_end`."""
+
+    async def thin_out_clients(self) -> None: ...
+    async def release_clients(self) -> None: ...
+    async def stop(self) -> None: ...
+
+
+class Workers:
+    """The managers of this process that have a Socket.IO server."""
+
+    def __init__(self) -> None:
+        self.all: weakref.WeakSet[Worker] = weakref.WeakSet()
+        self._newest: Callable[[], Worker | None] = lambda: None
+
+    def add(self, worker: Worker) -> None:
+        self.all.add(worker)
+        self._newest = weakref.ref(worker)
+
+    def newest(self, is_async: bool) -> Worker | None:
+        """A script that starts its own web server is imported twice, and serves the second time."""
+        worker = self._newest()
+        return worker if worker and worker.is_async == is_async else None
+
+    def served(self, is_async: bool) -> list[Worker]:
+        return [it for it in list(self.all) if it.is_async == is_async and it.serves_here()]
+
+
+workers = Workers()
+
+
+@dataclasses.dataclass(frozen=True)
+class Found:
+    """A web server in this process."""
+
+    #: Its sockets. `None` if it does not tell.
+    descriptors: list[int] | None = None
+    #: Whether this process serves its requests, rather than supervising those that do.
+    is_worker: bool = True
+    #: Whether this process only watches files, while a child runs the same code.
+    is_reloader: bool = False
+
+    def listeners(self, only_polled: bool = False) -> list[Listener]:
+        """With `only_polled`, a socket of unknown purpose counts only if it does not block."""
+        found = _listeners.scan(self.descriptors)
+        if only_polled and self.descriptors is None:
+            return [listener for listener in found if listener.is_polled()]
+        return found
+
+
+class Scene:
+    """What runs in this process at one moment."""
+
+    def __init__(self, worker: Worker | None) -> None:
+        self.worker = worker
+        self.internals = worker.internals if worker else None
+
+    def frame(self, module: str, *functions: str) -> FrameType | None:
+        """A running call of one of these functions, on the current or the main thread."""
+        if module not in sys.modules:
+            return None
+        return next((it for it in self._frames if is_call(it, module, *functions)), None)
+
+    @functools.cached_property
+    def _frames(self) -> list[FrameType]:
+        tops = [
+            inspect.currentframe(),
+            sys._current_frames().get(threading.main_thread().ident or 0),
+        ]
+        if greenlet := sys.modules.get("greenlet"):
+            main = greenlet.getcurrent()
+            while main.parent is not None:
+                main = main.parent
+            tops.append(main.gr_frame)
+        return [frame for top in tops for frame in stack(top)]
+
+
+class WebServer:
+    """All methods are optional. Private interfaces are looked up with a fallback."""
+
+    def hook(self, async_mode: str | None) -> None:
+        """Wraps the web server's start and end, if it is loaded. It is called repeatedly."""
+
+    def find(self, scene: Scene) -> Found | None:
+        return None
+
+    def on_fork(self) -> None:
+        pass
+
+    def signals_to_hold(self) -> list[int] | None:
+        """The signals that would drop all clients at once. `None` if it does not run here."""
+        return None
+
+    def skips_exit_handlers(self) -> bool:
+        return False
+
+    def is_ending(self) -> bool:
+        return False
+
+    def reloads_without_overlap(self) -> bool:
+        """Whether a reload tells old workers to end before new ones have started."""
+        return False
+
+    def client_address(self, environ: Environ) -> str | None:
+        """Raises `KeyError` for another web server's request, like `local_address`."""
+        return None
+
+    def local_address(self, environ: Environ) -> Any:
+        """The result of `getsockname`. `SERVER_PORT` would not do: it can come from a header."""
+        return None
+
+    def abort(self, websocket: Any) -> None:
+        """Drops the connection of a driver's WebSocket. Raises `AttributeError` for another's."""
+
+
+def stack(frame: FrameType | None) -> Iterator[FrameType]:
+    while frame:
+        yield frame
+        frame = frame.f_back
+
+
+def is_call(frame: FrameType, module: str, *functions: str) -> bool:
+    return frame.f_code.co_name in functions and frame.f_globals.get("__name__") == module
+
+
+def descriptors_of(sockets: Callable[[], Iterable[Any]]) -> list[int] | None:
+    """`None` if this version of the web server keeps its sockets elsewhere."""
+    with contextlib.suppress(AttributeError, KeyError, OSError, TypeError):
+        return [socket.fileno() for socket in sockets()]
+    return None
+
+
+def loaded(module: str, name: str) -> Any:
+    """An attribute of a module that the application has imported, or `None`."""
+    return getattr(sys.modules.get(module), name, None)
+
+
+def sigterm_owner(module: str, name: str) -> Any:
+    """The instance of this class whose method handles SIGTERM, or `None`."""
+    kind = loaded(module, name)
+    owner = getattr(signal.getsignal(signal.SIGTERM), "__self__", None) if kind else None
+    return owner if kind and isinstance(owner, kind) else None

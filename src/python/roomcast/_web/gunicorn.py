@@ -1,0 +1,125 @@
+"""gunicorn. A worker ends after SIGTERM, a reload or `max_requests`."""
+
+import os
+import sys
+from typing import Any
+
+from .._private import Environ
+from .._runtime import run
+from .base import (
+    BOOT_FAILURE,
+    BOOT_PATIENCE_SECONDS,
+    Found,
+    Scene,
+    WebServer,
+    Worker,
+    descriptors_of,
+    loaded,
+    sigterm_owner,
+    workers,
+)
+
+BASE = "gunicorn.workers.base"
+DEFAULT_GRACEFUL_TIMEOUT_SECONDS = 30
+
+
+class Gunicorn(WebServer):
+    def __init__(self) -> None:
+        self._own: Any = None
+        # The manager that decides when the worker is recycled, and the limit of requests.
+        self._recycled: Worker | None = None
+        self._max_requests = sys.maxsize
+
+    def hook(self, async_mode: str | None) -> None:
+        kind = loaded(BASE, "Worker")
+        if kind is None or not hasattr(kind, "notify") or hasattr(kind, "_has_roomcast"):
+            return
+        notify = kind.notify
+
+        # Each kind of worker has its own main loop, and all begin each round with this method.
+        def on_round(own: Any) -> None:
+            notify(own)
+            if self._own is None and own.pid == os.getpid():
+                self._own = own
+                self._start(own)
+            elif self._recycled:
+                self._check_limit(own, self._recycled)
+
+        kind._has_roomcast = True
+        kind.notify = on_round
+
+    def find(self, scene: Scene) -> Found | None:
+        # Its control socket is not among these. All applications of a user may share that one.
+        if own := self._worker():
+            return Found(descriptors_of(lambda: own.sockets), own.pid == os.getpid())
+        if master := sigterm_owner("gunicorn.arbiter", "Arbiter"):
+            return Found(descriptors_of(lambda: master.LISTENERS), is_worker=False)
+        return None
+
+    def on_fork(self) -> None:
+        self._own = self._recycled = None
+
+    def signals_to_hold(self) -> list[int] | None:
+        return [] if sigterm_owner(BASE, "Worker") else None
+
+    def is_ending(self) -> bool:
+        return not getattr(self._worker(), "alive", True)
+
+    def reloads_without_overlap(self) -> bool:
+        return BASE in sys.modules
+
+    def local_address(self, environ: Environ) -> Any:
+        return environ["gunicorn.socket"].getsockname()
+
+    def graceful_timeout(self) -> float:
+        own = self._worker()
+        return float(own.cfg.graceful_timeout if own else DEFAULT_GRACEFUL_TIMEOUT_SECONDS)
+
+    def has_siblings(self) -> bool:
+        own = self._worker()
+        return bool(own and own.cfg.workers > 1)
+
+    def keep_alive(self) -> bool:
+        """Keeps the master from killing a worker that waits. Returns whether it is to go on."""
+        if own := self._worker():
+            own.tmp.notify()
+        return not self.is_ending()
+
+    def _worker(self) -> Any:
+        if own := self._own or sigterm_owner(BASE, "Worker"):
+            return own
+        # An asynchronous worker has another signal handler.
+        frame = Scene(None).frame(BASE, "init_process")
+        return frame and frame.f_locals.get("self")
+
+    def _start(self, own: Any) -> None:
+        """Runs in each worker once it has the application, with or without preloading."""
+        users_hook = own.cfg.worker_exit
+
+        def worker_exit(master: Any, own: Any) -> None:
+            # gunicorn knows nothing of forwarded clients, and can miscount WebSockets. Once the
+            # main thread has ended, some versions of Python start no threads for handlers.
+            for worker in workers.served(is_async=False):
+                run(worker.release_clients())
+            users_hook(master, own)
+
+        own.cfg.set("worker_exit", worker_exit)
+        worker = workers.newest(is_async=False)
+        if worker is None:
+            return
+        worker.on_hook(self.graceful_timeout() + BOOT_PATIENCE_SECONDS)
+        if not run(worker.boot(self.keep_alive)):
+            sys.exit(BOOT_FAILURE)
+        if worker.has_state() and own.max_requests < sys.maxsize:
+            self._recycled = worker
+            self._max_requests = own.max_requests
+            own.max_requests = sys.maxsize
+
+    def _check_limit(self, own: Any, worker: Worker) -> None:
+        is_due = own.alive and own.nr >= self._max_requests
+        if is_due and worker.may_be_recycled(self.has_siblings()):
+            own.log.info("Autorestarting worker after %s requests.", own.nr)
+            own.alive = False
+
+
+gunicorn = Gunicorn()

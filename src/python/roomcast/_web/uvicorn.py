@@ -1,0 +1,180 @@
+"""uvicorn. By itself it closes all WebSockets at once, waits for every poll, and skips `atexit`.
+
+The hooks wrap the class, and a process may run several servers.
+"""
+
+import asyncio
+import contextlib
+import dataclasses
+import importlib
+import multiprocessing
+import os
+import re
+import signal
+import sys
+from typing import Any
+
+from .. import _listeners
+from .._private import Function
+from .base import (
+    BOOT_FAILURE,
+    BOOT_PATIENCE_SECONDS,
+    Found,
+    Scene,
+    WebServer,
+    Worker,
+    loaded,
+    sigterm_owner,
+    workers,
+)
+from .gunicorn import gunicorn
+
+# From this version on, a reload starts each new worker before it ends an old one.
+OVERLAPPING_RELOADS = (0, 51)
+# roomcast ends the lame-duck period this much earlier than uvicorn would.
+LAME_DUCK_MARGIN_SECONDS = 0.2
+
+
+@dataclasses.dataclass
+class _Instance:
+    server: Any
+    sockets: Any
+    worker: Worker | None
+
+    def descriptors(self) -> list[int]:
+        listeners = getattr(self.server, "servers", ())
+        bound = [it for listener in listeners for it in listener.sockets or ()]
+        inherited = [] if self.server.config.fd is None else [self.server.config.fd]
+        return [it.fileno() for it in bound or self.sockets or ()] or inherited
+
+
+class Uvicorn(WebServer):
+    def __init__(self) -> None:
+        self._running: dict[object, _Instance] = {}
+        self._has_supervisor = False
+
+    def hook(self, async_mode: str | None) -> None:
+        if async_mode == "asgi":
+            # A script may import it only after it has created the manager.
+            with contextlib.suppress(ImportError):
+                importlib.import_module("uvicorn.server")
+        kind = loaded("uvicorn.server", "Server")
+        if kind is None or hasattr(kind, "_has_roomcast"):
+            return
+        startup = kind.startup
+        shutdown = kind.shutdown
+
+        async def start(server: Any, sockets: Any = None, **more: Any) -> None:
+            await self._start(server, sockets, lambda: startup(server, sockets, **more))
+
+        async def stop(server: Any, sockets: Any = None, **more: Any) -> None:
+            await self._stop(server, sockets, lambda: shutdown(server, sockets, **more))
+
+        kind._has_roomcast = True
+        kind.startup = start
+        kind.shutdown = stop
+
+    def find(self, scene: Scene) -> Found | None:
+        running = list(self._running.values())
+        if not running:
+            # It has started before there was a manager, or is loading the application.
+            return Found() if sigterm_owner("uvicorn.server", "Server") else None
+        own = [it for it in running if it.worker is scene.worker] or running
+        return Found([descriptor for it in own for descriptor in it.descriptors()])
+
+    def on_fork(self) -> None:
+        self._running = {}
+        self._has_supervisor = False
+
+    def signals_to_hold(self) -> list[int] | None:
+        return [] if sigterm_owner("uvicorn.server", "Server") else None
+
+    def reloads_without_overlap(self) -> bool:
+        version = tuple(map(int, re.findall(r"\d+", loaded("uvicorn", "__version__") or "")))
+        return self._has_supervisor and version < OVERLAPPING_RELOADS
+
+    def abort(self, websocket: Any) -> None:
+        websocket.asgi_send.__self__.transport.abort()
+
+    async def _start(self, server: Any, sockets: Any, startup: Function) -> None:
+        worker = workers.newest(is_async=True)
+        self._running[server] = _Instance(server, sockets, worker)
+        is_supervised = server.config.workers > 1 and bool(multiprocessing.parent_process())
+        self._has_supervisor |= is_supervised
+        if worker:
+            worker.on_hook(gunicorn.graceful_timeout() + BOOT_PATIENCE_SECONDS)
+        try:
+            await startup()
+        finally:
+            if not server.started:
+                del self._running[server]
+        if worker is None or not server.started:
+            return
+
+        def is_wanted() -> bool:
+            return gunicorn.keep_alive() and not server.should_exit
+
+        if not await worker.boot(is_wanted):
+            if is_supervised and not loaded("uvicorn.supervisors.multiprocess", "STARTUP_FAILURE"):
+                # This version would start the worker again, whatever its exit code.
+                os.kill(os.getppid(), signal.SIGTERM)
+            sys.exit(BOOT_FAILURE)
+        if worker.has_state():
+            _take_over_recycling(server, worker, is_supervised or gunicorn.has_siblings())
+
+    async def _stop(self, server: Any, sockets: Any, shutdown: Function) -> None:
+        own = _listeners.scan(_Instance(server, sockets, None).descriptors())
+        remaining = _listeners.listening(_listeners.scan()) - _listeners.bound(own)
+        is_last = not self._running.keys() - {server}
+        served = [it for it in workers.served(is_async=True) if it.ends_with(remaining, is_last)]
+        try:
+            if served and await _play_lame_duck(server, served, shutdown):
+                return
+            for listener in getattr(server, "servers", ()) if served else ():
+                listener.close()
+            for worker in served:
+                await worker.release_clients()
+            await shutdown()
+        finally:
+            self._running.pop(server, None)
+            for worker in served:
+                await worker.stop()
+
+
+async def _play_lame_duck(server: Any, served: list[Worker], shutdown: Function) -> bool:
+    """Serves on while a load balancer notices the end. Returns whether uvicorn has shut down.
+
+    uvicorn has no hook between this period and the closing of its connections. So its shutdown is
+    cancelled just before, to be repeated without the period.
+    """
+    period = getattr(server.config, "timeout_lame_duck", 0)
+    if not period:
+        return False
+    waiting = asyncio.ensure_future(shutdown())
+    timer = asyncio.get_running_loop().call_later(period - LAME_DUCK_MARGIN_SECONDS, waiting.cancel)
+    await asyncio.gather(*(worker.thin_out_clients() for worker in served))
+    await asyncio.wait([waiting])
+    timer.cancel()
+    server.config.timeout_lame_duck = 0
+    if not waiting.cancelled():
+        waiting.result()
+    return not waiting.cancelled()
+
+
+def _take_over_recycling(server: Any, worker: Worker, has_siblings: bool) -> None:
+    limit = getattr(server, "limit_max_requests", server.config.limit_max_requests)
+    if limit is None or limit >= sys.maxsize:
+        return
+    server.limit_max_requests = server.config.limit_max_requests = None
+    on_tick = server.on_tick
+
+    async def tick(*args: Any) -> bool:
+        if await on_tick(*args):
+            return True
+        if server.server_state.total_requests < limit or not worker.may_be_recycled(has_siblings):
+            return False
+        log = loaded("uvicorn.server", "logger")
+        log.info("Maximum request limit of %d exceeded. Terminating process.", limit)
+        return True
+
+    server.on_tick = tick

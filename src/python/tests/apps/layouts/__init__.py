@@ -1,0 +1,1 @@
+"""Projects whose shape makes it hard to tell what a process is."""

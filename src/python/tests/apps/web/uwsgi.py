@@ -1,0 +1,7 @@
+"""The `uwsgi` command."""
+
+import sys
+
+import pyuwsgi
+
+pyuwsgi.run(sys.argv[1:])

@@ -1,0 +1,100 @@
+"""An application is one cluster, and two never mix, whatever the project's layout."""
+
+import json
+import os
+import re
+import signal
+import urllib.request
+
+import pytest
+from harness import DEADLINE_SECONDS, free_port, js_clients, serve, until
+from web_servers import GUNICORN, PinnedClient, ask, complaints, find_workers, launch, slow
+
+
+def start_factory(**env):
+    server = serve("gunicorn", "layouts.factory:app", *GUNICORN, "--threads=20", workers=2, env=env)
+    server.pids = sorted(find_workers(server, 2))
+    return server
+
+
+def test_a_server_that_starts_before_the_bind_joins_its_siblings_and_keeps_its_watches():
+    first = serve("script", "layouts.early_start")
+    js_clients(first.url, transports=["websocket"])
+    second = serve("script", "layouts.early_start", port=first.port)
+    second.wait_for("counted 1")
+    second.wait_for("came")
+    first.wait_for("join " + re.search(r"started as (\S+)", second.output)[1])
+    second.wait_for("1 emits or queries from before the web server had its address have missed the other workers")
+    js_clients(first.url, transports=["websocket"])
+    for server in (first, second):
+        server.wait_for("counted 2")
+        assert server.tracebacks == []
+    assert "missed" not in first.output
+
+
+@pytest.mark.parametrize("env", [{}, pytest.param({"TWICE": 1}, marks=pytest.mark.slow)])
+def test_a_factory_that_runs_again_reaches_the_clients_and_adds_no_server(env):
+    server = start_factory(**env)
+    clients = [PinnedClient(server, pid, pid, "websocket") for pid in server.pids]
+    for action in ("say", "again", "say", "again"):
+        members = ask(server, server.pids[0], action, action)["members"]
+        assert [client.said() for client in clients] == [action] * 2
+    assert len(members) == (4 if env else 2)
+    assert complaints(server) == []
+
+
+def test_tenants_that_are_created_later_stay_apart_and_say_so():
+    server = start_factory()
+    client = PinnedClient(server, *server.pids, "websocket")
+    for pid, tenant in zip(server.pids, ["shop", "blog"], strict=True):
+        assert len(ask(server, pid, "tenant", tenant)["members"]) == 1
+    ask(server, server.pids[1], "say", "last")
+    assert client.said() == "last"
+    server.wait_for("give it a `cluster` name, or create it during the startup", 2)
+
+
+@pytest.mark.slow
+def test_workers_with_two_addresses_form_one_cluster():
+    ports = [free_port(), free_port()]
+    server = serve("hypercorn", "web.plain_asgi:app", *GUNICORN, "--bind", f"127.0.0.1:{ports[1]}", workers=2, port=ports[0])
+    clients = []
+    for port, pid in zip(ports, find_workers(server, 2), strict=True):
+        server.port = port
+        clients.append(PinnedClient(server, pid, pid, "websocket"))
+    clients[0].send('42["say","across"]')
+    assert clients[1].said() == "across"
+
+
+@pytest.mark.slow
+def test_the_parent_in_debug_mode_does_not_emit_a_second_time(tmp_path):
+    server = serve("script", "layouts.debug", env={"GO": tmp_path / "go"})
+    [client] = js_clients(server.url)
+    (tmp_path / "go").touch()
+    server.wait_for("the thread has finished", 2)
+    assert client.call("ping") == "pong"
+    assert client.received("said") == ["from the thread"]
+    assert "the parent process of the debug mode does not emit" in server.output
+
+
+@pytest.mark.slow
+def test_the_workers_of_uwsgi_serve_after_an_emit_in_its_master():
+    server = launch("uwsgi", workers=2, env={"EMIT_AT_IMPORT": 1})
+    find_workers(server, 2)
+    clients = js_clients(server.url, 6, transports=["polling"])
+    assert json.loads(server.get("/app/say/later"))["members"]
+    until(lambda: all(client.received("said") == ["later"] for client in clients), lambda: clients)
+    assert server.tracebacks == []
+
+
+@pytest.mark.parametrize("kind", ["c", *slow("python")])
+def test_an_orphan_leaves_the_ports_to_the_next_worker(kind):
+    status = f"127.0.0.1:{free_port()}"
+    env = {"ROOMCAST_STATUS": status, "ROOMCAST_LISTEN": f"127.0.0.1:{free_port()}", "ROOMCAST_SECRET": "5f" * 32}
+    server = serve("gunicorn", "layouts.forks:app", "--threads=4", env=env)
+    worker = server.get(f"/fork/{kind}")
+    os.kill(int(worker), signal.SIGKILL)
+    server.wait_for("Booting worker", 2)
+    assert server.get("/pid") != worker
+    with urllib.request.urlopen(f"http://{status}/cluster", timeout=DEADLINE_SECONDS) as response:
+        assert [it["address"] for it in json.load(response)["servers"]] == [env["ROOMCAST_LISTEN"]]
+    assert "roomcast cannot" not in server.output
